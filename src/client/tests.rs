@@ -1,7 +1,7 @@
-//! Goal: the library's loop joins handles, sessions and transport: results, retries over broken
-//! links, shared links, questions to the metaserver, and its own end.
-//! Method: a transport that is itself a tiny cluster of one server and answers at once; faults
-//! are switched on from the test's thread. No network, and no runtime on the test's side.
+//! Goal: the event loop connects handles, sessions and the transport correctly: results, retries
+//! over broken links, shared links, cluster requests and shutdown.
+//! Method: a mock transport acts as a cluster of one server and replies immediately. The test's
+//! thread injects faults, and uses neither the network nor a runtime.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -27,7 +27,7 @@ const S1: Member = Member { server: ServerId(1), incarnation: Incarnation(1) };
 const SETS: u16 = 4;
 const LOSS: LossEpoch = LossEpoch(0);
 
-/// What the tiny cluster knows, and which faults it has.
+/// The mock cluster's data and injected faults.
 #[derive(Default)]
 struct State {
     records: BTreeMap<Bytes, (Bytes, Revision)>,
@@ -38,23 +38,23 @@ struct State {
     /// Which link carried each write, by session.
     carried: Vec<(SessionId, LinkId)>,
     origins: Vec<Origin>,
-    /// Executes the next write, breaks its link and answers nothing.
+    /// Executes the next write, and breaks its link without replying.
     break_after_write: bool,
     /// Breaks the link of the next request before it arrives.
     break_before: bool,
-    /// Answers no request.
+    /// Drops all replies.
     silent: bool,
 }
 
 #[derive(Clone, Default)]
-struct Tiny(Arc<Mutex<State>>);
+struct MockCluster(Arc<Mutex<State>>);
 
-struct TinyTransport {
-    cluster: Tiny,
+struct MockTransport {
+    cluster: MockCluster,
     events: Events,
 }
 
-impl Tiny {
+impl MockCluster {
     fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -64,8 +64,8 @@ impl Tiny {
     }
 
     fn client_with(&self, connections: u16) -> std::result::Result<Client, ConnectError> {
-        let cluster = self.clone();
-        let transport = move |events| Ok(TinyTransport { cluster, events });
+        let mock = self.clone();
+        let transport = move |events| Ok(MockTransport { cluster: mock, events });
         Client::start(&ClientOptions { connections, ..options() }, transport)
     }
 }
@@ -169,7 +169,7 @@ impl State {
     }
 }
 
-impl Transport for TinyTransport {
+impl Transport for MockTransport {
     fn dial(&mut self, link: LinkId, endpoint: &Endpoint, _: Option<Member>) {
         self.cluster.state().dials.push(endpoint.identity.role);
         let is_server = endpoint.identity.role == PartyRole::Server;
@@ -217,14 +217,14 @@ impl Transport for TinyTransport {
 
 #[test]
 fn operations_give_typed_answers_with_positions() {
-    let client = Tiny::default().client();
+    let client = MockCluster::default().client();
     let session = client.session();
     let written = block_on(session.put("a", "1")).expect("the cluster is healthy");
     assert_eq!(written.revision().op, Op(1));
     let read = block_on(session.get("a")).expect("the cluster is healthy");
     let item = Item { value: Bytes::from("1"), revision: written.revision() };
     assert_eq!((read.position, read.item), (written.position, Some(item)));
-    let found = block_on(session.cas("a", Expect::Absent, None)).expect("it was looked at");
+    let found = block_on(session.cas("a", Expect::Absent, None)).expect("the cluster is healthy");
     let revision = Some(written.revision());
     assert_eq!(found, CasAnswer::Mismatch { position: written.position, found: revision });
     assert_eq!(block_on(session.incr("n", 3)).expect("the cluster is healthy").value, 3);
@@ -234,12 +234,12 @@ fn operations_give_typed_answers_with_positions() {
 }
 
 #[test]
-fn a_write_whose_link_breaks_is_sent_again_as_the_same_write() {
-    let tiny = Tiny::default();
-    tiny.state().break_after_write = true;
-    let client = tiny.client();
-    block_on(client.session().put("a", "1")).expect("it is sent again");
-    let state = tiny.state();
+fn a_write_is_retried_with_the_same_origin() {
+    let cluster = MockCluster::default();
+    cluster.state().break_after_write = true;
+    let client = cluster.client();
+    block_on(client.session().put("a", "1")).expect("the retry succeeds");
+    let state = cluster.state();
     assert_eq!((state.op, state.origins.len()), (1, 2));
     assert_eq!(state.origins[0].number, state.origins[1].number);
     assert_eq!(state.origins[0].base, state.origins[1].base);
@@ -247,42 +247,42 @@ fn a_write_whose_link_breaks_is_sent_again_as_the_same_write() {
 
 #[test]
 fn a_lock_that_others_hold_is_no_error_after_a_broken_link() {
-    let tiny = Tiny::default();
-    let session = tiny.client().session();
+    let cluster = MockCluster::default();
+    let session = cluster.client().session();
     let take = || block_on(session.try_lock("lock", "me", Duration::from_secs(60)));
-    tiny.state().break_before = true;
+    cluster.state().break_before = true;
     let plain = block_on(session.cas("lock", Expect::Absent, None));
-    assert!(plain.is_err_and(|it| it.is_unmet_at_last()));
-    tiny.state().break_before = true;
+    assert!(plain.is_err_and(|it| it.is_retry_unmet()));
+    cluster.state().break_before = true;
     assert!(take().expect("it was taken").is_none());
-    // The tiny cluster meets no condition but that of a repeated write.
-    tiny.state().break_after_write = true;
-    let mut lock = take().expect("it is sent again").expect("it is held");
-    tiny.state().break_before = true;
+    // The mock cluster fails every condition, except in a retried write.
+    cluster.state().break_after_write = true;
+    let mut lock = take().expect("the retry succeeds").expect("it is held");
+    cluster.state().break_before = true;
     assert!(!block_on(lock.renew()).expect("it is lost"));
-    tiny.state().break_before = true;
+    cluster.state().break_before = true;
     block_on(lock.release()).expect("it is not held");
 }
 
 #[test]
 fn an_equal_value_does_not_prove_that_an_unanswered_attempt_acquired_the_lock() {
-    let tiny = Tiny::default();
-    let session = tiny.client().session();
+    let cluster = MockCluster::default();
+    let session = cluster.client().session();
     block_on(session.put("lock", "primary")).expect("the cluster is healthy");
-    tiny.state().break_before = true;
+    cluster.state().break_before = true;
     let taken = block_on(session.try_lock("lock", "primary", Duration::from_secs(60)));
     assert!(taken.expect("the retry is answered").is_none());
 }
 
 #[test]
 fn sessions_share_one_link_and_have_ids_of_their_own() {
-    let tiny = Tiny::default();
-    let client = tiny.client();
-    let sessions = [client.session(), client.session(), tiny.client().session()];
+    let cluster = MockCluster::default();
+    let client = cluster.client();
+    let sessions = [client.session(), client.session(), cluster.client().session()];
     for session in &sessions {
         block_on(session.put("a", "1")).expect("the cluster is healthy");
     }
-    let state = tiny.state();
+    let state = cluster.state();
     let mut ids: Vec<SessionId> = state.origins.iter().map(|it| it.session).collect();
     ids.sort();
     ids.dedup();
@@ -297,59 +297,59 @@ impl State {
     }
 }
 
-/// Lets each of `sessions` write, one after the other. Returns the link that carried each write.
-fn links_of(tiny: &Tiny, sessions: &[Session]) -> Vec<LinkId> {
-    tiny.state().carried.clear();
+/// Writes from each session in turn, and returns the link that carried each write.
+fn links_of(cluster: &MockCluster, sessions: &[Session]) -> Vec<LinkId> {
+    cluster.state().carried.clear();
     for session in sessions {
         block_on(session.put("a", "1")).expect("the cluster is healthy");
     }
-    tiny.state().carried.iter().map(|(_, link)| *link).collect()
+    cluster.state().carried.iter().map(|(_, link)| *link).collect()
 }
 
 #[test]
 fn sessions_spread_over_as_many_connections_as_the_options_say() {
     for (connections, dials) in [(1, 1), (2, 2), (3, 3), (9, 6)] {
-        let tiny = Tiny::default();
-        let client = tiny.client_with(connections).expect("a client of that many");
+        let cluster = MockCluster::default();
+        let client = cluster.client_with(connections).expect("the connection count is valid");
         let sessions: Vec<Session> = (0..6).map(|_| client.session()).collect();
-        let links = links_of(&tiny, &sessions);
+        let links = links_of(&cluster, &sessions);
         for (number, link) in links.iter().enumerate() {
             let same = links[number % usize::from(connections)];
             assert_eq!(*link, same, "session {number} of {connections} connections: {links:?}");
         }
-        assert_eq!(tiny.state().server_dials(), dials, "{connections} connections");
-        assert_eq!(links_of(&tiny, &sessions), links, "a session keeps its connection");
+        assert_eq!(cluster.state().server_dials(), dials, "{connections} connections");
+        assert_eq!(links_of(&cluster, &sessions), links, "a session keeps its connection");
     }
 }
 
 #[test]
 fn a_broken_connection_disturbs_its_own_sessions_only() {
-    let tiny = Tiny::default();
-    let client = tiny.client_with(2).expect("a client of two connections");
+    let cluster = MockCluster::default();
+    let client = cluster.client_with(2).expect("a client of two connections");
     let sessions: Vec<Session> = (0..4).map(|_| client.session()).collect();
-    let before = links_of(&tiny, &sessions);
-    tiny.state().break_after_write = true;
-    block_on(sessions[0].put("a", "1")).expect("it is sent again");
-    let after = links_of(&tiny, &sessions);
+    let before = links_of(&cluster, &sessions);
+    cluster.state().break_after_write = true;
+    block_on(sessions[0].put("a", "1")).expect("the retry succeeds");
+    let after = links_of(&cluster, &sessions);
     assert_ne!(before[0], after[0], "its own is dialled again");
     assert_eq!((before[1], before[3]), (after[1], after[3]), "the other goes on");
     assert_eq!(after[0], after[2], "and is shared as before");
-    assert_eq!(tiny.state().server_dials(), 3);
+    assert_eq!(cluster.state().server_dials(), 3);
 }
 
 #[test]
-fn absurd_numbers_of_connections_are_refused() {
+fn invalid_connection_counts_are_refused() {
     for asked in [0, CONNECTIONS_MAX + 1] {
-        let error = Tiny::default().client_with(asked).err().expect("it is refused");
+        let error = MockCluster::default().client_with(asked).err().expect("it is refused");
         assert_eq!(error, ConnectError::Connections { asked });
         assert!(error.to_string().contains("between 1 and 1024"), "{error}");
     }
-    Tiny::default().client_with(CONNECTIONS_MAX).expect("the most that is allowed");
+    MockCluster::default().client_with(CONNECTIONS_MAX).expect("the maximum is allowed");
 }
 
 #[test]
 fn a_scan_merges_the_key_sets_in_the_order_of_keys() {
-    let client = Tiny::default().client();
+    let client = MockCluster::default().client();
     let session = client.session();
     let keys: Vec<String> = (0..50).map(|number| format!("p/{number:02}")).collect();
     for key in keys.iter().rev().chain([&"q".to_owned()]) {
@@ -366,7 +366,7 @@ fn a_scan_merges_the_key_sets_in_the_order_of_keys() {
 
 #[test]
 fn a_batch_larger_than_the_session_s_limit_is_done_in_order() {
-    let client = Tiny::default().client();
+    let client = MockCluster::default().client();
     let operations =
         (0..100).map(|number| Operation::Incr { key: Bytes::from("n"), by: number }).collect();
     let results = block_on(client.session().batch(operations));
@@ -374,7 +374,7 @@ fn a_batch_larger_than_the_session_s_limit_is_done_in_order() {
     assert!(results.iter().all(Result::is_ok), "none is refused for being too many");
 }
 
-/// Waits for all that is in flight.
+/// Waits for all operations in flight.
 fn ended(pipeline: &mut Pipeline) -> BTreeMap<u64, Result<Answer>> {
     let (mut all, mut batch) = (BTreeMap::new(), Vec::new());
     while pipeline.in_flight() > 0 {
@@ -391,8 +391,8 @@ fn put(number: u64) -> Operation {
 }
 
 #[test]
-fn a_pipeline_s_operations_all_end_under_their_tags() {
-    let client = Tiny::default().client();
+fn pipelined_operations_complete_with_their_tags() {
+    let client = MockCluster::default().client();
     let session = client.session();
     let mut pipeline = session.pipeline();
     for round in 0..100 {
@@ -416,10 +416,10 @@ fn a_pipeline_s_operations_all_end_under_their_tags() {
 }
 
 #[test]
-fn a_pipeline_beyond_the_session_s_limit_is_refused_the_rest() {
-    let tiny = Tiny::default();
-    tiny.state().silent = true;
-    let client = tiny.client();
+fn pipelined_operations_beyond_the_limit_are_refused() {
+    let cluster = MockCluster::default();
+    cluster.state().silent = true;
+    let client = cluster.client();
     let session = client.session().with_timeout(Duration::from_millis(50));
     let mut pipeline = session.pipeline();
     (0..20).for_each(|number| pipeline.submit(put(number), number));
@@ -437,21 +437,21 @@ fn a_pipeline_beyond_the_session_s_limit_is_refused_the_rest() {
 }
 
 #[test]
-fn a_closed_client_ends_a_pipeline_s_operations_as_closed() {
-    let tiny = Tiny::default();
-    tiny.state().silent = true;
-    let client = tiny.client();
+fn closing_fails_pipelined_operations() {
+    let cluster = MockCluster::default();
+    cluster.state().silent = true;
+    let client = cluster.client();
     let mut pipeline = client.session().pipeline();
     pipeline.submit(put(1), 1);
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     assert!(pipeline.poll_done(&mut context, &mut Vec::new()).is_pending());
-    block_on(client.view(Duration::from_secs(10))).expect("the view is handed out");
+    block_on(client.view(Duration::from_secs(10))).expect("the view is available");
     let waits = std::thread::spawn(move || {
         let all = ended(&mut pipeline);
         (all, pipeline)
     });
     block_on(client.close());
-    let (all, mut pipeline) = waits.join().expect("the thread lives");
+    let (all, mut pipeline) = waits.join().expect("the thread does not panic");
     let closed = |number: u64| Error::Closed { what: format!("put \"{number}\""), sent: true };
     assert_eq!(all, BTreeMap::from([(1, Err(closed(1)))]));
     pipeline.submit(put(2), 2);
@@ -463,8 +463,8 @@ fn a_closed_client_ends_a_pipeline_s_operations_as_closed() {
 
 #[test]
 fn a_pipeline_may_be_dropped_with_operations_in_flight() {
-    let tiny = Tiny::default();
-    let client = tiny.client();
+    let cluster = MockCluster::default();
+    let client = cluster.client();
     let session = client.session();
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
     for number in 0..4 {
@@ -473,17 +473,17 @@ fn a_pipeline_may_be_dropped_with_operations_in_flight() {
         let _ = pipeline.poll_done(&mut context, &mut Vec::new());
         pipeline.submit(put(100 + number), 1);
     }
-    let read = block_on(session.get("3")).expect("the session goes on");
+    let read = block_on(session.get("3")).expect("the session still works");
     assert!(read.item.is_some(), "what has left is done");
-    let read = block_on(session.get("103")).expect("the session goes on");
+    let read = block_on(session.get("103")).expect("the session still works");
     assert!(read.item.is_none(), "what has not left is not");
 }
 
 #[test]
-fn time_that_is_up_tells_reads_from_writes() {
-    let tiny = Tiny::default();
-    tiny.state().silent = true;
-    let client = tiny.client();
+fn a_timeout_fails_reads_and_leaves_writes_unknown() {
+    let cluster = MockCluster::default();
+    cluster.state().silent = true;
+    let client = cluster.client();
     let session = client.session().with_timeout(Duration::from_millis(50));
     let read = block_on(session.get("a")).expect_err("nobody answers");
     assert!(read.is_surely_not_done(), "{read}");
@@ -493,8 +493,8 @@ fn time_that_is_up_tells_reads_from_writes() {
 }
 
 #[test]
-fn questions_that_change_the_cluster_are_asked_once() {
-    let client = Tiny::default().client();
+fn non_idempotent_cluster_requests_are_sent_once() {
+    let client = MockCluster::default().client();
     let timeout = Duration::from_secs(10);
     let status = block_on(client.ask(MetaRequest::Status, timeout));
     assert!(matches!(status, Ok(MetaAnswer::Status(_))));
@@ -503,25 +503,25 @@ fn questions_that_change_the_cluster_are_asked_once() {
 }
 
 #[test]
-fn a_closed_client_ends_what_is_in_flight() {
-    let tiny = Tiny::default();
-    tiny.state().silent = true;
-    let client = tiny.client();
+fn closing_fails_operations_in_flight() {
+    let cluster = MockCluster::default();
+    cluster.state().silent = true;
+    let client = cluster.client();
     let session = client.session();
     let write = std::thread::spawn({
         let session = session.clone();
         move || block_on(session.put("a", "1"))
     });
-    block_on(client.view(Duration::from_secs(10))).expect("the view is handed out");
+    block_on(client.view(Duration::from_secs(10))).expect("the view is available");
     block_on(client.close());
-    let error = write.join().expect("the thread lives").expect_err("the client is closed");
+    let error = write.join().expect("the thread does not panic").expect_err("the client is closed");
     assert_eq!(error, Error::Closed { what: "put \"a\"".to_owned(), sent: true });
     let error = block_on(session.get("a")).expect_err("the client is closed");
     assert!(error.is_surely_not_done());
 }
 
 #[test]
-fn failures_say_what_and_what_to_do() {
+fn errors_name_the_cause_and_the_remedy() {
     let why = NotDone::Refused(Refusal::Lost);
     let error = Error::NotDone { what: "get \"a\"".to_owned(), why };
     assert!(error.to_string().contains("get \"a\" failed with no effect"));

@@ -1,7 +1,6 @@
 //! Looks up the current addresses of a cluster's processes, which may move while this process runs.
 
 use std::net::SocketAddr;
-
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tandem_protocol::types::ServerId;

@@ -14,10 +14,8 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{Incoming, ValidationTokenConfig};
-
 use tandem_protocol::identity::{Identity, NODE_NAME, PartyRole};
 use tandem_protocol::message::{Hello, HelloAck, Purpose};
-
 use tandem_protocol::wire::{HelloRefusal, Limits};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
@@ -27,7 +25,6 @@ use crate::connection::error::{CloseReason, HandshakeError};
 use crate::connection::handle::Connection;
 use crate::connection::handshake::Handshake;
 use crate::connection::quic_config::{self, ConnectionProfile};
-
 use crate::socket::udp;
 use crate::tls::credentials::Credentials;
 use crate::tls::reload::LiveCredentials;

@@ -1,10 +1,10 @@
-//! The identity of a party of the cluster, as its certificate has it:
+//! The identity of a node or client, as its certificate states it:
 //! `tandem://<cluster>/<role>/<id>`.
 //!
 //! The identity is the only URI among a certificate's subject alternative names. The certificate
 //! also has the constant DNS name `NODE_NAME`, because TLS libraries compare only DNS names and
-//! addresses. That name does not identify the party. Every identity has exactly one spelling, so
-//! two identities are equal exactly if their texts are.
+//! addresses. That name identifies nobody. Every identity has one canonical spelling, so identities
+//! can be compared as strings.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,19 +12,19 @@ use std::str::FromStr;
 use crate::message::Revocations;
 use crate::types::ServerId;
 
-/// The DNS name in every certificate of a cluster, which every dialler asks for.
+/// The DNS name in every certificate of a cluster, which diallers use as the TLS server name.
 pub const NODE_NAME: &str = "tandem-node";
 
-/// The id of the metaserver, of which a cluster has one.
+/// The ID in the certificate that all metaservers share.
 pub const META_ID: &str = "1";
 
-/// Longest name of a cluster, a client or an admin, in bytes.
+/// The maximum length of a cluster, client or admin name, in bytes.
 pub const NAME_BYTES_MAX: usize = 48;
 
-/// The start of every identity's text.
+/// The URI scheme of identities.
 const SCHEME: &str = "tandem://";
 
-/// The role of a party.
+/// The role in an identity.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub enum PartyRole {
     /// The metaserver.
@@ -38,7 +38,7 @@ pub enum PartyRole {
 }
 
 impl PartyRole {
-    /// All roles, in the order in which they are shown to people.
+    /// All roles, in display order.
     pub const ALL: [PartyRole; 4] =
         [PartyRole::Meta, PartyRole::Server, PartyRole::Client, PartyRole::Admin];
 
@@ -71,7 +71,7 @@ impl FromStr for PartyRole {
     }
 }
 
-/// A party of a cluster. `new` and parsing accept only the one valid spelling.
+/// The identity of a node or client. `new` and parsing accept only the canonical spelling.
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub struct Identity {
     /// The cluster's name in `cluster.toml`.
@@ -82,10 +82,10 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Creates the identity with this role and id.
+    /// Creates an identity.
     ///
     /// # Errors
-    /// A name has characters that an identity may not have, or the id does not fit the role.
+    /// A name contains invalid characters, or the ID is not valid for the role.
     pub fn new(cluster: &str, role: PartyRole, id: &str) -> Result<Identity, IdentityError> {
         check_name(cluster)?;
         match role {
@@ -116,8 +116,8 @@ impl Identity {
         Revocations::holder(self.role.name(), &self.id)
     }
 
-    /// The name of this party's certificate and key files, without their endings: `meta`,
-    /// `server-1`, `client-app`, `admin-ops`.
+    /// The stem of this identity's certificate and key files: `meta`, `server-1`, `client-app`,
+    /// `admin-ops`.
     #[must_use]
     pub fn file_stem(&self) -> String {
         match self.role {
@@ -164,13 +164,13 @@ pub fn check_name(name: &str) -> Result<(), IdentityError> {
     }
 }
 
-/// The server number that `id` spells, from 1 to 65535, without a sign or leading zeros.
+/// Parses a server ID from 1 to 65535, without a sign or leading zeros.
 fn server_number(id: &str) -> Option<ServerId> {
     let number = id.parse::<u16>().ok()?;
     (number >= 1 && number.to_string() == id).then_some(ServerId(number))
 }
 
-/// Why a text is not an identity.
+/// The reason that a string is not a valid identity.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum IdentityError {
     /// Not of the form `tandem://<cluster>/<role>/<id>`.

@@ -1,16 +1,16 @@
-//! How late the messages of another process have been, and how long it may be silent because of it.
+//! Adaptive failure timeouts, based on how late a peer's messages have been.
 //!
-//! On a busy machine a process may get no processor for a while. It is silent then, and not dead. A
-//! process that has been late before is given more time before its silence counts. The failure of a
-//! process that was never late is found soon. Safety rests on leases, and not on this.
+//! On a busy machine, a live process can be starved of CPU and fall silent. A peer that has lagged
+//! before gets a longer timeout, while the failure of a punctual peer is detected quickly. Safety
+//! depends on leases, not on these timeouts.
 
 use super::time::{Span, Time};
 
-/// After this time a delay counts half.
+/// The half-life of a lag sample.
 const HALF_LIFE: Span = Span::from_millis(600_000);
 
-/// The allowed silence is at most this many times the usual one.
-const PATIENCE_MAX: u64 = 8;
+/// The timeout is capped at this multiple of the base timeout.
+const TIMEOUT_FACTOR_MAX: u64 = 8;
 
 /// A maximum with exponential decay: the largest sample, halved for every half-life since. It
 /// estimates scheduling lag, which comes in rare spikes that an average would hide.
@@ -36,35 +36,34 @@ impl DecayingMax {
     }
 }
 
-/// How late one process has been.
+/// The lag estimate of one peer.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
 pub struct Lateness(DecayingMax);
 
 impl Lateness {
-    /// Notes that a message came `late` later than it would on an idle machine.
+    /// Records that a message arrived `late` later than it would on an idle machine.
     pub fn note(&mut self, now: Time, late: Span) {
         self.0.record(now, late, HALF_LIFE);
     }
 
-    /// The longest delay, halved for every half-life that has passed since.
+    /// The largest lag, halved for every half-life since it was recorded.
     #[must_use]
     pub fn worst(&self, now: Time) -> Span {
         self.0.get(now, HALF_LIFE)
     }
 
-    /// How long the process may be silent: `usual`, which is enough for a process that is never
-    /// late, and `times` its longest delay, within a limit.
+    /// The peer's failure timeout: the base timeout `usual` plus `times` the lag estimate, capped
+    /// by `TIMEOUT_FACTOR_MAX`.
     #[must_use]
     pub fn patience(&self, now: Time, usual: Span, times: u64) -> Span {
-        (usual + self.worst(now).scaled(times, 1)).min(usual.scaled(PATIENCE_MAX, 1))
+        (usual + self.worst(now).scaled(times, 1)).min(usual.scaled(TIMEOUT_FACTOR_MAX, 1))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: the allowed silence follows the delays that were seen, within its bounds, and forgets
-    //! them.
-    //! Method: messages that come late, by hand.
+    //! Goal: the timeout grows with the observed lag, is capped, and decays.
+    //! Method: hand-written lag samples.
 
     use super::*;
 
@@ -75,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_late_is_given_more_time_for_a_while() {
+    fn lag_extends_the_timeout_and_decays() {
         let mut late = Lateness::default();
         assert_eq!(late.patience(at(1), USUAL, 2), USUAL);
         late.note(at(1), Span::from_millis(300));
@@ -88,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn patience_ends() {
+    fn the_timeout_is_capped() {
         let mut late = Lateness::default();
         late.note(at(1), Span::from_millis(3_600_000));
         assert_eq!(late.patience(at(1), USUAL, 2), Span::from_millis(2_000));

@@ -1,14 +1,14 @@
-//! The protocol: pure state machines that are handed the time and their inputs, and answer with
-//! effects.
+//! The protocol's types, messages and wire format, and the client's state machines. A state machine
+//! is sans-I/O: it receives the time and an input, and returns effects.
 //!
 //! ```text
 //!            inputs                    effects
 //!   driver ----------> Machine::handle ---------> driver (network, store, timers)
-//!   (production, simulator and model checker drive the very same machines)
+//!   (production, simulator and model checker drive the same machines)
 //! ```
 //!
-//! Nothing here reads a clock, draws a random number, logs, awaits or touches a file. All state
-//! that is iterated lives in ordered collections, so that equal inputs give equal effects.
+//! Nothing here reads a clock or a random source, logs, awaits or touches a file. All iterated
+//! state is in ordered collections, so equal inputs produce equal effects.
 
 pub mod identity;
 pub mod lateness;
@@ -46,6 +46,6 @@ pub trait Machine {
     /// Handles one input.
     fn handle(&mut self, now: Time, input: Self::Input, effects: &mut Vec<Self::Effect>);
 
-    /// The next local time at which the machine wants a `Tick`, if any.
+    /// The next local time at which the machine needs a `Tick`, if any.
     fn deadline(&self) -> Option<Time>;
 }

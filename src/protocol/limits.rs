@@ -1,102 +1,105 @@
-//! Every limit of a server's machines in one place: queues, windows, tables and messages.
+//! All limits of a server's state machines: queues, windows, tables and messages.
 //!
-//! A cluster may allow values that are larger than any of these queues. So a queue takes one such
-//! write beyond its limit. Large writes have a separate share of a worker's pending writes, and
-//! small writes may overtake them. Time limits are extended by the time that a large value takes.
-//! `src/cli/size_limits.rs` checks these limits against all other limits on sizes.
+//! A cluster may allow values that are larger than any of these queues, so each queue accepts one
+//! such write beyond its limit. Large writes have a separate budget among a worker's pending
+//! writes, and small writes may overtake them. Timeouts are extended by the time that a large value
+//! takes. `src/cli/size_limits.rs` checks these limits against all other size limits.
 
 use super::message::SizeLimits;
 use super::time::Span;
 
-/// The longest key that a cluster may allow, in bytes: the durable store writes the length of a
-/// row's key as 16 bits, and two bytes of that key name the key set.
+/// The largest configurable key length, in bytes. The durable store encodes the length of a row's
+/// key in 16 bits, and two bytes of that key identify the key set.
 pub const KEY_BYTES_MAX: u32 = u16::MAX as u32 - 2;
 
 /// The most key sets that a cluster can have.
 pub const KEY_SETS_MAX: u16 = 4_096;
 
-/// Up to this many key sets, work on all of them follows each change at once. With more, the
-/// changes of some milliseconds share it.
+/// With up to this many key sets, every change triggers a pass over all key sets. With more, one
+/// pass covers the changes of several milliseconds.
 pub const SETS_FEW: u64 = 256;
 
-/// Writes beyond this many bytes of key and value are large.
+/// A write is *large* if its key and value exceed this many bytes.
 pub const LARGE_BYTES: usize = 4 << 20;
 
-/// The bytes that the slowest disks and networks take in a second beside all other work: each write
-/// goes to the log, to the store, and through the store's merges.
+/// The assumed minimum write throughput of a loaded disk or network. It allows for write
+/// amplification by the log, the store and compaction.
 const BYTES_PER_SECOND_MIN: u64 = 4 << 20;
 
-/// The bytes that a worker reads in a second from a disk, or touches of memory that was not in use.
-/// It does nothing else during that time, and sends no heartbeats.
+/// The assumed minimum rate at which a worker reads from disk or faults in new memory. The worker
+/// is blocked during that time, and sends no heartbeats.
 const BYTES_READ_PER_SECOND_MIN: u64 = 16 << 20;
 
-/// Key sets that are copied to one learner at a time.
+/// The maximum number of key sets that are copied to one learner concurrently.
 pub const COPIES_MAX: usize = 32;
 
-/// Bytes of copy chunks under way to one learner, where values are large.
+/// The maximum bytes of copy chunks in flight to one learner, which matters for large values.
 const COPYING_BYTES_MAX: usize = 256 << 20;
 
-/// Limits of one server; the same on all servers of a cluster where they concern data.
+/// The limits of one server. Limits on data must be the same on all servers of a cluster.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
 pub struct Limits {
-    /// Longest key, in bytes.
+    /// Maximum key length, in bytes.
     pub key_bytes_max: u32,
-    /// Longest value, in bytes.
+    /// Maximum value length, in bytes.
     pub value_bytes_max: u32,
-    /// Most writes of a key set that are prepared and not committed.
+    /// Maximum number of prepared but uncommitted writes per key set.
     pub window_ops_max: usize,
-    /// Most bytes of keys and values in a key set's window.
+    /// Maximum bytes of keys and values in a key set's window.
     pub window_bytes_max: usize,
-    /// Most requests that wait at one key set to be admitted.
+    /// Maximum number of requests in a key set's admission queue.
     pub queue_requests_max: usize,
-    /// Most bytes of requests that wait at one key set to be admitted.
+    /// Maximum bytes of requests in a key set's admission queue.
     pub queue_bytes_max: usize,
-    /// Most duplicate records of a key set; the oldest goes first, and raises the horizon.
+    /// Maximum number of deduplication records per key set. Evicting the oldest record raises the
+    /// horizon.
     pub dedup_records_max: usize,
-    /// Most bytes in a key set's table of expiries. A copy run sends its table at once, and all
-    /// runs that start together do so at the same time.
+    /// Maximum size of a key set's expiry index, in bytes. A copy run sends the index in one burst,
+    /// as do all runs that start with it.
     pub expiries_bytes_max: u32,
-    /// A learner that is this many writes behind loses its run.
+    /// A copy run is aborted if its learner falls this many writes behind.
     pub learner_lag_ops_max: u64,
-    /// A learner with more bytes of writes on their way loses its run, too.
+    /// A copy run is also aborted if more than this many bytes of writes are in flight to its
+    /// learner.
     pub learner_lag_bytes_max: usize,
-    /// Most bytes in the windows of all key sets of a worker. Large writes have a second share of
-    /// the same size. A new link is sent all of this at once.
+    /// Maximum bytes in the windows of all key sets of a worker. Large writes have a second budget
+    /// of the same size. All of this data is resent in one burst on a new link.
     pub worker_window_bytes_max: usize,
-    /// Most bytes of requests that wait at all key sets of a worker, where one of them is large.
+    /// Maximum bytes in all admission queues of a worker, applied if a request is large.
     pub worker_queue_bytes_max: usize,
-    /// The longest lease that a message may ask for, in milliseconds.
+    /// The longest lease that a message may request, in milliseconds.
     pub lease_ms_max: u64,
-    /// Most bytes of records in one copy chunk (one record may be larger).
+    /// Maximum bytes of records per copy chunk. A single record may be larger.
     pub chunk_bytes_max: u32,
-    /// Most records in one copy chunk.
+    /// Maximum number of records per copy chunk.
     pub chunk_items_max: u32,
-    /// Most keys in one answer of what changed: each key is a separate read.
+    /// Maximum number of keys per reply to `Command::Changes`. Each key needs a separate read.
     pub changes_items_max: u32,
-    /// Copy chunks of one run that are sent and not stored yet.
+    /// Maximum number of unacknowledged chunks per copy run.
     pub chunks_in_flight_max: u32,
-    /// Most bytes of entries in one prepare message (one entry may be larger).
+    /// Maximum bytes of entries per `Prepare`. A single entry may be larger.
     pub prepare_bytes_max: usize,
-    /// Most records, and bytes of records, in one page of a scan.
+    /// Maximum number and bytes of records per page of a scan.
     pub page_items_max: u32,
     pub page_bytes_max: u32,
-    /// Most uncommitted writes of a key set that are acknowledged by the primary alone. A new
-    /// primary skips as many ops, so this must be the same on all servers (rule 20).
+    /// Maximum number of uncommitted primary-only writes per key set. A new primary skips this many
+    /// ops, so the limit must be the same on all servers (rule 20).
     pub early_ops_max: usize,
-    /// Most bytes in the watch histories of all key sets of a worker.
+    /// Maximum bytes in the watch histories of all key sets of a worker.
     pub watch_history_bytes_max: usize,
-    /// Most recent deletes that replicas remember, in equal shares of all key sets (rule 33).
+    /// Maximum number of recent deletes that replicas remember, divided equally among the key sets
+    /// (rule 33).
     pub recent_deletes_max: usize,
-    /// Sets in one heartbeat or beacon datagram, so that it fits in a packet.
+    /// Maximum number of key sets per heartbeat or beacon, so that the datagram fits in a packet.
     pub datagram_sets_max: usize,
-    /// Members that a write needs; below it a set serves reads and refuses writes.
+    /// The write floor: a key set with fewer members serves reads and refuses writes.
     pub min_write_copies: u16,
 }
 
 impl Limits {
-    /// Most bytes in a learner's table of expiries. A primary checks only committed keys against
-    /// `expiries_bytes_max`, so a whole window can exceed it, and a short key counts for up to
-    /// eight times its length. A learner has one such table from the copy and one from the log.
+    /// Maximum size of a learner's expiry index, in bytes. A primary checks only committed keys
+    /// against `expiries_bytes_max`, so a full window can exceed it, and a short key counts for up
+    /// to eight times its length. A learner has one such index from the copy and one from the log.
     #[must_use]
     pub fn copied_expiries_bytes_max(&self) -> usize {
         let window = self.window_bytes_max + self.value_bytes_max as usize;
@@ -137,58 +140,58 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Bytes of key and value of the largest write.
+    /// The size of the largest write's key and value, in bytes.
     #[must_use]
     pub fn write_bytes_max(&self) -> usize {
         self.key_bytes_max as usize + self.value_bytes_max as usize
     }
 
-    /// The longest key and the longest value.
+    /// The maximum key and value lengths.
     #[must_use]
     pub fn sizes(&self) -> SizeLimits {
         let Limits { key_bytes_max, value_bytes_max, .. } = *self;
         SizeLimits { key_bytes_max, value_bytes_max }
     }
 
-    /// Whether there may be large writes.
+    /// Whether the limits allow writes above `LARGE_BYTES`.
     #[must_use]
     pub fn allow_large(&self) -> bool {
         self.write_bytes_max() > LARGE_BYTES
     }
 
-    /// How much longer than usual a follower may work on one write before it counts as stuck. It
-    /// takes and syncs the largest write, of whichever key set, before everything that follows.
+    /// The extra time that a follower may spend on one write before it counts as stalled. The
+    /// largest write, of any key set, blocks all later writes until it is received and synced.
     #[must_use]
     pub fn standstill(&self) -> Span {
-        self.largest_takes(BYTES_PER_SECOND_MIN)
+        self.largest_write_time(BYTES_PER_SECOND_MIN)
     }
 
-    /// How much longer than usual a server may be silent before it is suspected: a worker reads the
-    /// largest value in one go.
+    /// The extra time that a server may be silent before it is suspected. Reading the largest value
+    /// blocks a worker.
     #[must_use]
     pub fn silence(&self) -> Span {
-        self.largest_takes(BYTES_READ_PER_SECOND_MIN)
+        self.largest_write_time(BYTES_READ_PER_SECOND_MIN)
     }
 
-    fn largest_takes(&self, bytes_per_second: u64) -> Span {
+    fn largest_write_time(&self, bytes_per_second: u64) -> Span {
         let bytes = if self.allow_large() { self.write_bytes_max() as u64 } else { 0 };
         Span::from_millis(bytes * 1_000 / bytes_per_second)
     }
 
-    /// How many bytes of writes may be on their way to a learner before it loses its run.
+    /// The bytes of writes that may be in flight to a learner before its copy run is aborted.
     #[must_use]
     pub fn learner_lag_bytes(&self) -> usize {
         self.learner_lag_bytes_max.max(2 * self.write_bytes_max())
     }
 
-    /// Most bytes that may wait on a healthy replication link: the windows, each with one write
-    /// beyond its limit, and the writes that a learner is behind.
+    /// The maximum backlog of a healthy replication link: both window budgets, each with one write
+    /// beyond its limit, plus a learner's lag.
     #[must_use]
     pub fn link_bytes_max(&self) -> usize {
         2 * (self.worker_window_bytes_max + self.write_bytes_max()) + self.learner_lag_bytes()
     }
 
-    /// How many key sets are copied to one learner at a time: fewer where their chunks are large.
+    /// The number of key sets that are copied to one learner concurrently. Larger chunks reduce it.
     #[must_use]
     pub fn copies_max(&self) -> usize {
         let chunks = self.chunks_in_flight_max as usize;

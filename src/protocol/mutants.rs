@@ -1,8 +1,9 @@
-//! Bugs planted on purpose: each breaks one rule of the protocol, to prove that a check finds it.
+//! Mutation testing: each mutant is a deliberate bug that breaks one rule of the protocol, to prove
+//! that a check detects it.
 //!
-//! They exist only in builds with the feature `mutants`, which no release has. One such build has
-//! all mutants: the mutant is chosen at run time, for the thread that runs the machines. Without
-//! the feature `planted` is false at compile time, and the compiler removes what depends on it.
+//! Mutants exist only in builds with the feature `mutants`, which releases do not enable. One such
+//! build contains all mutants, and each thread selects one at run time. Without the feature,
+//! `planted` is constantly false and the compiler removes the mutated code.
 
 /// Declares every mutant with its name and with the rule that it breaks.
 macro_rules! mutants {
@@ -14,16 +15,16 @@ macro_rules! mutants {
         }
 
         impl Mutant {
-            /// Every mutant, in the order in which they are declared.
+            /// All mutants, in declaration order.
             pub const ALL: &[Mutant] = &[$(Mutant::$mutant,)*];
 
-            /// Its name on a command line.
+            /// The mutant's name on the command line.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self { $(Mutant::$mutant => $name,)* }
             }
 
-            /// What it does wrong.
+            /// A description of the bug.
             #[must_use]
             pub fn breaks(self) -> &'static str {
                 match self { $(Mutant::$mutant => $breaks,)* }
@@ -205,7 +206,7 @@ mod chosen {
         static CHOSEN: Cell<Option<Mutant>> = const { Cell::new(None) };
     }
 
-    /// Plants one mutant in the machines that this thread runs, or none.
+    /// Selects the mutant for the state machines on this thread, or disables mutation.
     pub fn plant(mutant: Option<Mutant>) {
         CHOSEN.set(mutant);
     }

@@ -1,4 +1,4 @@
-//! Where keys and key sets belong: key to key set, key set to servers, key set to worker.
+//! Partitioning and placement: maps keys to key sets, and key sets to servers and workers.
 
 use std::collections::BTreeMap;
 
@@ -19,13 +19,13 @@ pub fn key_set(key: &[u8], count: u16) -> KeySet {
     KeySet(if count.is_power_of_two() { hash & (count - 1) } else { hash % count } as u16)
 }
 
-/// How a cluster spreads its keys over its key sets; fixed when it is made.
+/// How a cluster maps keys to key sets. This is fixed when the cluster is created.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
 pub struct Spread {
-    /// How many key sets there are.
+    /// The number of key sets.
     pub count: u16,
-    /// Keys with the same tag belong to one key set: only what stands in the first braces counts,
-    /// as in `user:{42}:name`, unless that is nothing.
+    /// Enables hash tags: if the first pair of braces in a key is not empty, as in
+    /// `user:{42}:name`, only its content is hashed.
     pub by_tag: bool,
 }
 
@@ -47,7 +47,7 @@ impl Spread {
     }
 }
 
-/// What stands in the first braces of a key.
+/// The key's hash tag: the content of its first pair of braces, unless that is empty.
 fn tag(key: &[u8]) -> Option<&[u8]> {
     let (_, rest) = key.split_at_checked(key.iter().position(|&it| it == b'{')? + 1)?;
     let end = rest.iter().position(|&it| it == b'}')?;
@@ -66,9 +66,9 @@ pub fn worker(set: KeySet, workers: u16) -> WorkerId {
 
 /// The target placement of one key set, primary first, over `servers` in their given order.
 ///
-/// Primaries go round the servers; the distance to the secondaries changes with every round, so
-/// that the sets of a failed primary spread over all the others. Gives fewer than `copies`
-/// servers if there are fewer.
+/// Primaries are assigned round-robin. The offset of the secondaries changes with every round, so
+/// that the key sets of a failed primary spread over all other servers. The result has fewer than
+/// `copies` servers if there are not enough.
 #[must_use]
 pub fn target(set: KeySet, servers: &[ServerId], copies: usize) -> Vec<ServerId> {
     let count = servers.len();
@@ -88,8 +88,8 @@ pub fn target(set: KeySet, servers: &[ServerId], copies: usize) -> Vec<ServerId>
     chosen
 }
 
-/// As `target`, and no two of the servers share a zone while a server of another zone is left.
-/// `zones` names the zone of each server that has one.
+/// Like `target`, but zone-aware: two replicas share a zone only if no server in another zone
+/// remains. `zones` contains the servers that have a zone.
 #[must_use]
 pub fn target_apart(
     set: KeySet,
@@ -109,7 +109,7 @@ pub fn target_apart(
         };
         let first = left.iter().position(is_apart).unwrap_or(0);
         let zone = zones.get(&left[first]);
-        // The servers of a zone take turns.
+        // Rotate among the servers of the zone.
         let equal: Vec<usize> = (0..left.len())
             .filter(|&it| it == first || zone.is_some() && zones.get(&left[it]) == zone)
             .collect();
@@ -121,8 +121,8 @@ pub fn target_apart(
 
 #[cfg(test)]
 mod tests {
-    //! Goal: placement is fixed, even, and never names a server twice.
-    //! Method: golden hash values, and every set of small clusters enumerated.
+    //! Goal: placement is stable and even, and never uses a server twice.
+    //! Method: golden hash values, and an enumeration of all key sets of small clusters.
 
     use super::*;
 
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_with_one_tag_are_together() {
+    fn keys_with_the_same_tag_share_a_key_set() {
         let by_tag = Spread { count: 4_096, by_tag: true };
         let tagged = key_set(b"42", 4_096);
         for key in ["{42}", "user:{42}:name", "{42}{43}", "a{42}b}"] {
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_are_on_different_servers_and_spread_evenly() {
+    fn replicas_are_on_different_servers_and_spread_evenly() {
         for count in 1..=6u16 {
             let servers: Vec<_> = (1..=count).map(ServerId).collect();
             for copies in 1..=4 {
@@ -166,7 +166,7 @@ mod tests {
         }
     }
     #[test]
-    fn copies_are_in_different_zones_where_that_is_possible() {
+    fn replicas_are_in_different_zones_if_possible() {
         let servers: Vec<_> = (1..=6).map(ServerId).collect();
         let zones: BTreeMap<_, _> = servers.iter().map(|&it| (it, (it.0 - 1) / 2)).collect();
         let mut held: BTreeMap<ServerId, usize> = BTreeMap::new();
@@ -177,7 +177,7 @@ mod tests {
             found.sort_unstable();
             assert_eq!(found, [0, 1, 2]);
             chosen.into_iter().for_each(|it| *held.entry(it).or_default() += 1);
-            assert_eq!(target_apart(set, &servers, 4, &zones).len(), 4, "a zone has two copies");
+            assert_eq!(target_apart(set, &servers, 4, &zones).len(), 4, "a zone has two replicas");
         }
         assert!(held.values().all(|held| (90..=150).contains(held)), "{held:?}");
     }

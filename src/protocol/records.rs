@@ -1,7 +1,7 @@
-//! What the metaserver writes down before it acts: the durable records, and the state that they
-//! rebuild after a restart.
+//! The metaserver's durable records. It persists them before it acts, and rebuilds its state from
+//! them after a restart.
 //!
-//! A record is the whole new value of one row, so that replaying a batch is harmless.
+//! A record contains the complete new value of one row, so replaying a batch is idempotent.
 
 use std::collections::BTreeMap;
 
@@ -71,27 +71,27 @@ impl SettingsRow {
     }
 }
 
-/// Whether an administrator wants a server to hold nothing.
+/// Whether an administrator has drained a server.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct DrainRow {
     pub server: ServerId,
     pub drained: bool,
 }
 
-/// The cluster as a whole.
+/// The cluster-wide state.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct ClusterRow {
     pub cluster: ClusterId,
-    /// Key sets, fixed at creation.
+    /// The number of key sets, fixed at creation.
     pub sets: u16,
-    /// Copies of each key set that the placement aims at.
+    /// The replication factor.
     pub copies: u16,
     /// The last incarnation that was issued, over all servers.
     pub incarnation_last: Incarnation,
     pub recovery_last: RecoveryId,
-    /// Whether epoch 1 was installed.
+    /// Whether the cluster is initialized, that is, epoch 1 was installed.
     pub born: bool,
-    /// Version of the view that these rows make up; never goes back.
+    /// The version of the view that these rows define. It never decreases.
     pub version: ViewVersion,
 }
 
@@ -101,39 +101,42 @@ pub struct ServerRow {
     pub entry: ServerEntry,
     /// The latest incarnation is proven dead.
     pub dead: bool,
-    /// An administrator declared it dead: its memory does not count any more.
+    /// An administrator has declared the incarnation dead, so its data is no longer trusted.
     pub fenced: bool,
-    /// It asked to stop.
+    /// The server has started a graceful stop.
     pub leaving: bool,
-    /// The process that registered it, for a spawner on the same machine.
+    /// The ID of the registered process, for a spawner on the same machine.
     pub process: u32,
-    /// Earlier incarnations with the same memory: the one that this process recovered, and all that
-    /// were issued to processes with that memory. A process may end before it learns its
-    /// incarnation. The next one then still has the older memory, because nothing was acknowledged
-    /// in between. The registration of a process that has ended may also arrive late.
+    /// Earlier incarnations with the same data: the one that this process recovered, and all that
+    /// were issued to processes with that data. A process may exit before it learns its
+    /// incarnation. Its successor then recovers the older incarnation, which is equivalent because
+    /// nothing was acknowledged in between. The registration of an exited process may also arrive
+    /// late.
     pub inherits: Vec<Incarnation>,
 }
 
-/// The disk of a server's latest incarnation: what proves that its next process has its memory.
+/// The disk of a server's latest incarnation, used to verify that the next process has the same
+/// data.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct DiskRow {
     pub server: ServerId,
     pub place: Place,
-    /// The newest age that the server reported.
+    /// The newest disk generation that the server has reported.
     pub age: Age,
 }
 
-/// What a key set has lost.
+/// The data loss of a key set.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct LossRow {
     pub set: KeySet,
-    /// The server that was last asked to keep its old copy, and the loss epoch for it. No other
-    /// configuration gets that number, so a copy that was kept in vain is in none. Server 0 stands
-    /// for a number that is only reserved: by a rebuild, or for sealed replicas (rule 31).
+    /// The server that was last asked to keep its stale replica, and the loss epoch reserved for
+    /// that. No other configuration gets this loss epoch, so the replica of an abandoned recovery
+    /// matches none. Server 0 means that the loss epoch is only reserved, by a rebuild or for
+    /// sealed replicas (rule 31).
     pub offered: Option<(ServerId, LossEpoch)>,
-    /// The last op of a lost set that was reported as committed; 0 if none was.
+    /// The last op of a lost key set that was reported as committed, or 0.
     pub committed: Op,
-    /// Lost writes that no administrator has taken note of.
+    /// Lost writes that no administrator has acknowledged yet.
     pub gone: Option<Gone>,
 }
 
@@ -150,9 +153,10 @@ pub struct SetRow {
     pub set: KeySet,
     pub configuration: Option<Configuration>,
     pub state: SetState,
-    /// The servers that should hold it, the preferred primary first.
+    /// The target placement, with the preferred primary first.
     pub target: Vec<ServerId>,
-    /// Highest request number refused to each requester in this epoch: refusals are final.
+    /// The highest refused request number of each requester in this epoch, because refusals are
+    /// final.
     pub refused: Vec<(Member, u64)>,
     /// With a write floor of 2 or more: the member whose removal left fewer members than that, and
     /// the last op that the others may commit without it (KIP-966's eligible leader replicas).
@@ -174,11 +178,11 @@ pub enum Step {
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Recovery {
     pub id: RecoveryId,
-    /// Incarnation 0 if no replica was lost: the server receives new ones.
+    /// The incarnation is 0 if no replica was lost, and the server only receives new replicas.
     pub failed: Member,
-    /// Sets that it was primary of, ascending.
+    /// The key sets of which it was primary, in ascending order.
     pub primary_of: Vec<KeySet>,
-    /// Sets that it was secondary of, ascending.
+    /// The key sets of which it was a secondary, in ascending order.
     pub secondary_of: Vec<KeySet>,
     pub step: Step,
     /// When each step was finished, in milliseconds since the recovery's start by the metaserver's

@@ -1,11 +1,11 @@
-//! Space: how full a server is, and what follows from that (rule 16).
+//! Space usage, and the thresholds that limit a server as it fills up (rule 16).
 //!
 //! ```text
-//!   ok --soft--> warned --high--> gets nothing new --hard--> writes that grow are refused
+//!   ok --soft--> warning --high--> no new replicas --hard--> writes that add data are refused
 //! ```
 //!
-//! A server measures itself. It reports its level to the metaserver, and with its acknowledgements
-//! to the primaries that it follows. A level ends by itself as soon as there is room again.
+//! Each server measures its own usage. It reports its level to the metaserver, and with its
+//! acknowledgements to its primaries. The level drops automatically when space is freed.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,11 +16,12 @@ use serde::{Deserialize, Serialize};
 pub enum Level {
     #[default]
     Ok,
-    /// A person should look.
+    /// Operators are warned.
     Soft,
-    /// No new copies are placed here.
+    /// No new replicas are placed on the server.
     High,
-    /// Writes that grow are refused; reads, deletes and writes that shrink go on.
+    /// Writes that add data are refused. Reads, deletes and writes that shrink a value still
+    /// succeed.
     Hard,
 }
 
@@ -34,7 +35,7 @@ pub enum Resource {
     Memory,
 }
 
-/// The shares of a capacity, in percent, at which the levels begin.
+/// The usage at which each level starts, in percent of the capacity.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub struct Thresholds {
     pub soft: u8,
@@ -48,17 +49,19 @@ impl Default for Thresholds {
     }
 }
 
-/// A level ends only when the share is this far below its threshold, in percent.
-const SLACK: u8 = 1;
+/// Hysteresis: a level ends only when usage falls this many percentage points below its threshold.
+const HYSTERESIS: u8 = 1;
 
 impl Thresholds {
-    /// The level of a server that uses `used` of `capacity` bytes, and was at `before`.
+    /// Returns the level of a server that uses `used` of `capacity` bytes. `before` is its previous
+    /// level.
     #[must_use]
     pub fn level(self, used: u64, capacity: u64, before: Level) -> Level {
         let reaches =
             |percent: u8| u128::from(used) * 100 >= u128::from(capacity) * u128::from(percent);
         let begins = |percent: u8, level: Level| {
-            let percent = if before >= level { percent.saturating_sub(SLACK) } else { percent };
+            let percent =
+                if before >= level { percent.saturating_sub(HYSTERESIS) } else { percent };
             reaches(percent).then_some(level)
         };
         begins(self.hard, Level::Hard)
@@ -68,7 +71,7 @@ impl Thresholds {
     }
 }
 
-/// The use of the resource that a server has least left of.
+/// The usage of a server's scarcest resource.
 #[derive(
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
@@ -81,7 +84,7 @@ pub struct Space {
 }
 
 impl Space {
-    /// The share that is used, in thousandths.
+    /// The usage in thousandths of the capacity.
     #[must_use]
     pub fn per_mille(&self) -> u64 {
         let share = u128::from(self.used) * 1_000 / u128::from(self.capacity.max(1));
@@ -119,8 +122,8 @@ impl std::iter::Sum for DataSize {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: each level begins at its threshold, and ends only clearly below it.
-    //! Method: figures around the thresholds, from every level.
+    //! Goal: each level starts at its threshold, and ends with hysteresis.
+    //! Method: usages around the thresholds, from every level.
 
     use super::*;
 
@@ -154,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn figures_of_any_size_have_a_level() {
+    fn extreme_sizes_do_not_overflow() {
         let level = |used, capacity| Thresholds::default().level(used, capacity, Level::Ok);
         assert_eq!(level(u64::MAX, u64::MAX), Level::Hard);
         assert_eq!(level(0, 0), Level::Hard, "nothing fits into nothing");

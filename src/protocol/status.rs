@@ -47,8 +47,8 @@ pub struct SetStatus {
     pub set: KeySet,
     pub configuration: Option<Configuration>,
     pub state: SetState,
-    /// All copies that the placement aims at are members.
+    /// The key set has its full number of replicas.
     pub redundant: bool,
-    /// The primary's heartbeat says that it answers.
+    /// The primary's heartbeat reports that it serves requests.
     pub open: bool,
 }

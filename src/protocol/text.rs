@@ -1,38 +1,38 @@
-//! Keys and values as text that people can type back, and files as people save them.
+//! Reversible escaping of keys and values for display, and decoding of text files.
 //!
-//! Readable text stands as it is. All else is quoted as shells quote it, `$'caf\xe9\n'`: bytes that
-//! are no UTF-8, control characters, and what would look like something else.
+//! Readable text is printed unchanged. Invalid UTF-8, control characters and ambiguous text use the
+//! shell's ANSI-C quoting, as in `$'caf\xe9\n'`.
 
 use std::borrow::Cow;
 use std::fmt::{self, Display, Formatter, Write as _};
 
-/// What quoted text stands between.
+/// The delimiters of quoted text.
 const OPEN: &[u8] = b"$'";
 const CLOSE: u8 = b'\'';
 
 /// The byte order mark.
-const MARK: char = '\u{feff}';
+const BOM: char = '\u{feff}';
 
-/// Bytes for a person; see the module's page.
+/// Displays bytes in escaped form; see the module documentation.
 #[derive(Clone, Copy, Debug)]
 pub struct Shown<'a> {
     bytes: &'a [u8],
     always_quoted: bool,
 }
 
-/// `bytes` as text that `read` turns into the same bytes.
+/// Formats `bytes` as text that `read` converts back to the same bytes.
 #[must_use]
 pub fn shown(bytes: &[u8]) -> Shown<'_> {
     Shown { bytes, always_quoted: false }
 }
 
-/// The same, quoted also where it need not be.
+/// Like `shown`, but always quotes.
 #[must_use]
 pub fn quoted(bytes: &[u8]) -> Shown<'_> {
     Shown { bytes, always_quoted: true }
 }
 
-/// `bytes` within a sentence: in quotes of one kind or the other.
+/// Formats `bytes` for use in a sentence: in double quotes, or in `$'...'` if it needs escaping.
 #[must_use]
 pub fn named(bytes: &[u8]) -> String {
     let shown = shown(bytes).to_string();
@@ -48,15 +48,15 @@ impl Display for Shown<'_> {
     }
 }
 
-/// Whether text can be read and typed back as it stands.
+/// Whether `text` is unambiguous without quoting.
 fn is_plain(text: &str) -> bool {
     let is_padded = text.starts_with(char::is_whitespace) || text.ends_with(char::is_whitespace);
     let is_taken = text.as_bytes().starts_with(OPEN) || is_cell(text);
     !is_padded && !is_taken && !text.contains(is_hidden)
 }
 
-/// Whether a spreadsheet has put quotes around it: then a quote within is doubled, and the quotes
-/// may be closed in a later line.
+/// Whether `text` looks like a quoted CSV field: inner quotes are doubled, and the closing quote
+/// may be on a later line.
 #[must_use]
 pub fn is_cell(text: &str) -> bool {
     let quotes = text.matches('"').count();
@@ -67,7 +67,7 @@ pub fn is_cell(text: &str) -> bool {
     }
 }
 
-/// Characters that are not seen, or that change how others are shown.
+/// Whether a character is invisible, or changes how other characters are displayed.
 fn is_hidden(it: char) -> bool {
     it.is_control()
         || matches!(it, '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
@@ -97,16 +97,16 @@ fn escape(bytes: &[u8], f: &mut Formatter<'_>) -> fmt::Result {
     bytes.iter().try_for_each(|byte| write!(f, "\\x{byte:02x}"))
 }
 
-/// Whether a word is in quotes, so that `read` changes it.
+/// Whether `word` has the form `$'...'`.
 #[must_use]
 pub fn is_quoted(word: &[u8]) -> bool {
     word.len() > OPEN.len() && word.starts_with(OPEN) && word.ends_with(&[CLOSE])
 }
 
-/// The bytes that a word stands for: itself, unless it is quoted.
+/// Unescapes `word` if it is quoted, and otherwise returns it unchanged.
 ///
 /// # Errors
-/// What is wrong between the quotes, without what else stands there.
+/// The quoted text is malformed. The message does not include the text.
 pub fn read(word: &[u8]) -> Result<Cow<'_, [u8]>, String> {
     if !is_quoted(word) {
         return Ok(Cow::Borrowed(word));
@@ -123,7 +123,7 @@ pub fn read(word: &[u8]) -> Result<Cow<'_, [u8]>, String> {
     Ok(Cow::Owned(bytes))
 }
 
-/// The byte that stands behind a backslash.
+/// Decodes the escape sequence after a backslash.
 fn unescape(rest: &mut impl Iterator<Item = u8>) -> Result<u8, String> {
     const KNOWN: &str =
         "$'...' supports \\n, \\r, \\t, \\e, \\\\, \\', \\\" and \\xHH (two hexadecimal digits)";
@@ -142,11 +142,11 @@ fn unescape(rest: &mut impl Iterator<Item = u8>) -> Result<u8, String> {
     byte.ok_or_else(|| format!("invalid escape sequence: {KNOWN}"))
 }
 
-/// The text of a file that a person saved: UTF-8 with or without a byte order mark, or UTF-16 with
-/// one, as editors on Windows save it.
+/// Decodes a text file: UTF-8 with or without a byte order mark, or UTF-16 with one, as editors on
+/// Windows save it.
 ///
 /// # Errors
-/// The first line, from 1, that is neither.
+/// The number of the first line that does not decode, counted from 1.
 pub fn of_file(bytes: Vec<u8>) -> Result<String, usize> {
     let text = decoded(bytes)?;
     // Old editors end lines with a carriage return alone.
@@ -163,8 +163,8 @@ fn decoded(bytes: Vec<u8>) -> Result<String, usize> {
                 let before = &error.as_bytes()[..error.utf8_error().valid_up_to()];
                 before.iter().filter(|&&byte| byte == b'\n').count() + 1
             })?;
-            if text.starts_with(MARK) {
-                text.drain(..MARK.len_utf8());
+            if text.starts_with(BOM) {
+                text.drain(..BOM.len_utf8());
             }
             Ok(text)
         }
@@ -176,7 +176,7 @@ fn of_units(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
     String::from_utf16(&pairs.iter().map(|&pair| unit(pair)).collect::<Vec<_>>()).ok()
 }
 
-/// The known word that `found` is most likely a slip of, if any is near.
+/// Returns the known word of which `found` is most likely a typo, if any is close enough.
 pub fn nearest<'a>(found: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let plain = |word: &str| word.to_lowercase().replace('-', "_");
     let found = plain(found);
@@ -202,13 +202,13 @@ fn distance(a: &str, b: &str) -> usize {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: what is shown can be typed back, and files read alike however they were saved.
-    //! Method: texts that people have, then every pair of bytes and seeded random ones.
+    //! Goal: escaping round-trips, and a file decodes to the same text in every supported encoding.
+    //! Method: typical texts, then all pairs of bytes, and seeded random strings.
 
     use super::*;
 
-    /// What is shown of `bytes`, which came back.
-    fn returned(bytes: &[u8]) -> String {
+    /// Checks that `bytes` round-trip, and returns their display form.
+    fn round_trip(bytes: &[u8]) -> String {
         for text in [quoted(bytes).to_string(), shown(bytes).to_string()] {
             assert_eq!(read(text.as_bytes()).as_deref(), Ok(bytes), "{text}");
             assert!(!text.contains(is_hidden), "{text}");
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn readable_text_stands_as_it_is() {
+    fn readable_text_is_not_quoted() {
         let plain = [
             "",
             "a",
@@ -234,11 +234,11 @@ mod tests {
             r#""""#,
             r#"5" or 6""#,
         ];
-        plain.iter().for_each(|text| assert_eq!(returned(text.as_bytes()), *text));
+        plain.iter().for_each(|text| assert_eq!(round_trip(text.as_bytes()), *text));
     }
 
     #[test]
-    fn all_else_is_quoted() {
+    fn ambiguous_text_is_quoted() {
         let quoted: &[(&[u8], &str)] = &[
             (b"caf\xe9", r"$'caf\xe9'"),
             (b"a\tb\r\n", r"$'a\tb\r\n'"),
@@ -252,14 +252,14 @@ mod tests {
             (br#""{""a"": 1}""#, r#"$'"{""a"": 1}"'"#),
             (b"\"two", "$'\"two'"),
         ];
-        quoted.iter().for_each(|(bytes, text)| assert_eq!(returned(bytes), *text));
+        quoted.iter().for_each(|(bytes, text)| assert_eq!(round_trip(bytes), *text));
     }
 
     #[test]
-    fn all_bytes_come_back() {
+    fn all_bytes_round_trip() {
         const LIKELY: &[u8; 8] = b"$'\\\"nx0 ";
         for first in 0..=u8::MAX {
-            (0..=u8::MAX).for_each(|second| drop(returned(&[first, second])));
+            (0..=u8::MAX).for_each(|second| drop(round_trip(&[first, second])));
         }
         let mut state = 1_u64;
         let mut random = || {
@@ -272,16 +272,16 @@ mod tests {
                 _ => (number / 2) as u8,
             };
             let bytes: Vec<u8> = (0..random() % 16).map(|_| byte(random())).collect();
-            returned(&bytes);
+            round_trip(&bytes);
         }
     }
 
     #[test]
-    fn what_is_wrong_between_quotes_is_said() {
+    fn invalid_quoting_is_reported() {
         let wrong = [r"$'\q'", r"$'\x4'", r"$'\xg0'", "$'a'b'", r"$'\'", "$'''"];
         for word in wrong {
-            let words = read(word.as_bytes()).expect_err("it has no meaning");
-            assert!(words.contains("$'...'"), "{words}");
+            let message = read(word.as_bytes()).expect_err("the quoting is invalid");
+            assert!(message.contains("$'...'"), "{message}");
         }
         for word in ["$'", "$'a", "$"] {
             assert_eq!(read(word.as_bytes()).as_deref(), Ok(word.as_bytes()));
@@ -292,11 +292,11 @@ mod tests {
     fn a_file_is_read_however_it_was_saved() {
         let text = "a = \"ö€\"\n";
         let wide = |unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
-            MARK.to_string().encode_utf16().chain(text.encode_utf16()).flat_map(unit).collect()
+            BOM.to_string().encode_utf16().chain(text.encode_utf16()).flat_map(unit).collect()
         };
         let saved = [
             text.as_bytes().to_vec(),
-            format!("{MARK}{text}").into_bytes(),
+            format!("{BOM}{text}").into_bytes(),
             wide(u16::to_le_bytes),
             wide(u16::to_be_bytes),
         ];

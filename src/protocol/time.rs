@@ -1,6 +1,6 @@
-//! Time as the machines see it: readings of one process's own clock, and the spans between them.
+//! Monotonic timestamps and durations for state machines.
 //!
-//! Readings of different processes are never compared with one another; only spans are sent.
+//! Timestamps of different processes are never compared.
 
 use std::ops::{Add, AddAssign, Sub};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 )]
 pub struct Time(pub u64);
 
-/// A length of time in nanoseconds.
+/// A duration in nanoseconds.
 #[derive(
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
@@ -95,9 +95,10 @@ impl From<Span> for Duration {
     }
 }
 
-/// A delay that doubles with every `step`, from `min` to `max`, and is drawn at random from the
-/// upper half of its range. `jitter` may start with any value.
-pub fn backoff(jitter: &mut u64, (min, max): (Span, Span), step: u32) -> Span {
+/// Exponential backoff with equal jitter: the delay doubles with each `step` from `min` to `max`,
+/// and is drawn from the upper half of its range. `jitter` is the generator's state, and may start
+/// with any value.
+pub fn backoff(jitter: &mut u64, min: Span, max: Span, step: u32) -> Span {
     let full = min.0.saturating_mul(1 << step.min(16)).min(max.0).max(1);
     // SplitMix64: every seed gives a full-period sequence.
     *jitter = jitter.wrapping_add(0x9e37_79b9_7f4a_7c15);

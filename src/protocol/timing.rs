@@ -11,11 +11,11 @@ use super::time::Span;
 /// clocks, CLOCK_BOOTTIME too, by at most 10 % and 0.05 % (adjtimex); the rest is for the hardware.
 pub const DRIFT_PPM: u64 = 110_000;
 
-/// The heartbeats of an idle worker come this much later (rule 27). They are still frequent enough
-/// to keep its link alive.
+/// The additional delay between the heartbeats of an idle worker (rule 27). They are still frequent
+/// enough to keep its link alive.
 pub const IDLE_PAUSE: Span = Span::from_millis(900);
 
-/// The durations that a cluster runs by.
+/// The intervals and timeouts of a cluster.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
 pub struct Timing {
     /// A server sends a heartbeat to the metaserver this often.
@@ -24,20 +24,21 @@ pub struct Timing {
     pub lease: Span,
     /// A secondary promises to wait this long after its acknowledgement.
     pub grace: Span,
-    /// The metaserver suspects a server that it has not heard for this long.
+    /// The metaserver suspects a server after this long without a heartbeat.
     pub suspect: Span,
-    /// A primary complains about a follower from which it received nothing for this long.
+    /// A primary reports a follower as unresponsive after this long without a message.
     pub complain: Span,
-    /// A primary paused for this long without hearing the metaserver resigns.
+    /// A primary resigns after it has been paused for this long without contact to the metaserver.
     pub resign: Span,
     /// After this time an unanswered request to the metaserver is sent again, and a primary resumes
     /// from an unanswered handover.
     pub retry: Span,
     /// A client's request waits in a server's queue for at most this long.
     pub queue: Span,
-    /// Twice the longest delay between attempts to connect again.
+    /// Twice the maximum reconnect backoff.
     pub reconnect: Span,
-    /// A server that stops reports what holds it up after this long, and serves on.
+    /// If a graceful stop takes this long, the server reports what blocks it, and continues to
+    /// serve.
     pub stop: Span,
 }
 
@@ -72,16 +73,16 @@ impl Timing {
         lease.scaled(1_000_000 + DRIFT_PPM, 1_000_000 - DRIFT_PPM) + Span(1)
     }
 
-    /// The same durations with a lease that `grace` covers: the present one, or a shorter one.
-    /// Servers of an earlier version may allow for less drift. A shorter lease is safe with them as
-    /// well, and a longer grace would not be.
+    /// Returns these durations with the lease shortened, if necessary, so that `grace` covers it.
+    /// Older servers may allow for less drift. A shorter lease is safe with them, whereas a longer
+    /// grace period would not be.
     #[must_use]
     pub fn covered(self) -> Timing {
         let longest = self.grace.scaled(1_000_000 - DRIFT_PPM, 1_000_000 + DRIFT_PPM);
         Timing { lease: self.lease.min(Span(longest.0.saturating_sub(2))), ..self }
     }
 
-    /// How long an acknowledgement of a message that names `lease` binds its sender.
+    /// How long a follower is bound by acknowledging a request for `lease`.
     #[must_use]
     pub fn promise(&self, lease: Span) -> Span {
         if planted(Mutant::NoDriftMargin) {
@@ -90,32 +91,33 @@ impl Timing {
         self.grace.max(Timing::grace_floor(lease))
     }
 
-    /// A write that takes longer than this to commit is slow: the worker sends less at a time.
+    /// A commit that takes longer than this is slow, and makes the worker reduce its writes in
+    /// flight.
     #[must_use]
     pub fn slow(&self) -> Span {
         self.complain.scaled(1, 4)
     }
 
-    /// A follower that answers, and has taken nothing of what it was sent for this long, is stuck.
-    /// It is removed, so that one disk that hangs does not hold up writes for good. A disk that is
-    /// merely slow or shared takes a second for a sync now and then. To remove its server for that
-    /// would lead to a new copy, which makes the disk slower still.
+    /// A follower that responds, but accepts no entry for this long, is stalled. It is removed, so
+    /// that one hung disk cannot block writes indefinitely. The timeout is generous because a slow
+    /// or shared disk occasionally takes a second to sync, and removing its server would trigger a
+    /// copy that slows the disk further.
     #[must_use]
     pub fn stuck(&self) -> Span {
         self.complain.scaled(5, 1)
     }
 
-    /// How long a server holds back a sync at most, while its store has to catch up. An entry that
-    /// arrives just after a sync began waits for the next one, too.
+    /// The longest time for which a server delays a sync as backpressure while its store catches
+    /// up. An entry that arrives just after a sync has started also waits for the next sync.
     #[must_use]
     pub fn hold(&self) -> Span {
         self.complain.scaled(1, 2)
     }
 
-    /// What is wrong with these durations, in words for a person, if anything.
+    /// Validates the durations.
     ///
     /// # Errors
-    /// The first broken relation.
+    /// The first violated constraint.
     pub fn check(&self) -> Result<(), TimingError> {
         if self.lease == Span::ZERO || self.heartbeat == Span::ZERO {
             return Err(TimingError::Zero);
@@ -128,7 +130,7 @@ impl Timing {
     }
 }
 
-/// A broken relation between durations.
+/// A violated constraint between durations.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum TimingError {
     /// `heartbeat` or `lease` is zero.

@@ -11,8 +11,9 @@
 use super::mutants::{Mutant, planted};
 use super::types::{LossEpoch, Revision};
 
-/// How many loss epochs of a lost key set are skipped, because the lost state may have used them.
-/// Each one takes an administrator's command, and fencing tokens have room for few (rule 32).
+/// The number of loss epochs that a rebuild skips for a lost key set, because the lost state may
+/// have used them. Each loss epoch takes an administrator's command, and fencing tokens have few
+/// bits for them (rule 32).
 pub const LOSS_EPOCH_JUMP: u32 = 10;
 
 /// The number of loss epochs that `rebuild` of released versions skips.

@@ -1,14 +1,14 @@
-//! One process's copy of the cluster-wide clock by which keys expire (rule 30).
+//! One process's replica of the cluster-wide clock by which keys expire (rule 30).
 //!
-//! A message can only be late. A clock that moved back for a late reading would jump forward at the
-//! next one, and keys would expire early. So it moves back only by a lead that all readings of
-//! `LEAD_LASTS` show.
+//! Readings can arrive late, but never early. If the clock moved back for a late reading, it would
+//! jump forward at the next one, and keys would expire early. It therefore moves back only by a
+//! lead that all readings during `LEAD_CONFIRMATION_TIME` confirm.
 
 use super::time::{Span, Time};
 use super::types::{Expiry, Incarnation};
 
 /// How long readings have to agree that this clock is fast.
-const LEAD_LASTS: Span = Span::from_millis(150_000);
+const LEAD_CONFIRMATION_TIME: Span = Span::from_millis(150_000);
 
 /// A first reading that is further behind comes from a different wall clock, and is not just late.
 const LATE_MS_MAX: u64 = 250;
@@ -37,14 +37,17 @@ impl TtlClock {
         let (since, highest) = self.lead.take().filter(|_| !is_first).unwrap_or((now, 0));
         let highest = highest.max(ahead_ms);
         let lead = self.ahead_ms.saturating_sub(highest);
-        if lead == 0 || (is_first && lead > LATE_MS_MAX) || now.since(since) >= LEAD_LASTS {
+        if lead == 0
+            || (is_first && lead > LATE_MS_MAX)
+            || now.since(since) >= LEAD_CONFIRMATION_TIME
+        {
             self.ahead_ms = highest;
         } else {
             self.lead = Some((since, highest));
         }
     }
 
-    /// The time and the clock's origin, in the process `me`.
+    /// Returns the clock's reading and its origin. `me` is the incarnation of this process.
     #[must_use]
     pub fn now(&self, now: Time, me: Incarnation) -> (Expiry, Incarnation) {
         (Expiry(self.ahead_ms.saturating_add(now.0 / 1_000_000)), self.origin.unwrap_or(me))

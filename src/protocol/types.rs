@@ -1,4 +1,4 @@
-//! The words of the protocol as types: a number with a meaning is never a bare integer.
+//! The protocol's basic types. Every number with a meaning has a newtype.
 
 use std::fmt;
 
@@ -29,7 +29,8 @@ number!(
     /// One of a server's workers: a single-threaded runtime with its own port, from 0.
     WorkerId(u16), "w");
 number!(
-    /// Identity of a server's memory, issued by the metaserver at each start; 0 = not registered.
+    /// Identifies one run of a server. The metaserver issues it at registration; 0 = not
+    /// registered.
     Incarnation(u64), "i");
 number!(
     /// A shard, numbered from 0. Keys are assigned to key sets by hash.
@@ -38,30 +39,30 @@ number!(
     /// Number of a configuration; fences all lower ones. 0 = no configuration yet.
     Epoch(u64), "e");
 number!(
-    /// Place of a write in its key set; the first write is 1.
+    /// The sequence number of a write in its key set, starting at 1.
     Op(u64), "op");
 number!(
     /// Grows when a key set is reopened after losing data, and before a restore (rule 31).
     LossEpoch(u32), "L");
 number!(
-    /// One recovery, as the metaserver wrote it down.
+    /// Identifies a recovery in the metaserver's state.
     RecoveryId(u64), "r");
 number!(
     /// One attempt of a primary to copy a key set to one learner; unique per primary incarnation.
     RunId(u64), "run");
 number!(
-    /// Place of a write in its client session; the first is 1.
+    /// The sequence number of a write in its client session, starting at 1.
     RequestNumber(u64), "#");
 number!(
-    /// A connection as its local end names it; never reused by a process.
+    /// A process-local connection ID, which is never reused.
     LinkId(u64), "link");
 number!(
     /// When a value expires: milliseconds since 1970 by the clock of the primary that stored
     /// it.
     Expiry(u64), "t");
 number!(
-    /// A number on a server's disk that grows while the disk is written to, so that an older copy
-    /// of the disk shows an older age.
+    /// A disk generation: a counter that a server persists and increases while it writes, so that a
+    /// rollback of the disk is detected.
     Age(u64), "a");
 number!(
     /// Version of the metaserver's view; grows with every durable change.
@@ -86,11 +87,11 @@ impl Op {
 pub struct ClusterId(pub [u8; 16]);
 
 impl ClusterId {
-    /// A version of UUIDs that their makers give a meaning (RFC 9562).
+    /// The UUID version for custom formats (RFC 9562).
     const TAGGED: u8 = 8;
 
-    /// An id from random bytes. It says whether keys are spread by their tags, so that all who know
-    /// the cluster know it.
+    /// Creates an ID from random bytes. The UUID version records whether the cluster uses hash
+    /// tags, so that the ID is enough to route keys.
     #[must_use]
     pub fn from_random(random: [u8; 16], by_tag: bool) -> ClusterId {
         let mut id = random;
@@ -100,7 +101,7 @@ impl ClusterId {
         ClusterId(id)
     }
 
-    /// Whether the cluster spreads its keys by their tags.
+    /// Whether the cluster uses hash tags.
     #[must_use]
     pub fn has_tags(self) -> bool {
         self.0[6] >> 4 == ClusterId::TAGGED
@@ -125,8 +126,8 @@ impl fmt::Debug for ClusterId {
     }
 }
 
-/// Identifies a state directory on one running machine. A copy of the directory has another place,
-/// and so has the same directory after the machine was started again.
+/// A directory ID: identifies a state directory during one boot of one machine. A copy of the
+/// directory has another ID, and so has the same directory after a reboot.
 #[derive(
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
@@ -140,7 +141,7 @@ pub struct Place(pub [u8; 16]);
 #[repr(Rust, packed(8))]
 pub struct SessionId(pub u128);
 
-/// A replica's owner: a server and the incarnation of its memory.
+/// A replica's owner: a server and its incarnation.
 #[derive(
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
@@ -175,7 +176,7 @@ impl Configuration {
         self.primary == member || self.secondaries.contains(&member)
     }
 
-    /// The number of copies.
+    /// The number of replicas.
     #[must_use]
     pub fn copies(&self) -> usize {
         1 + self.secondaries.len()
@@ -239,49 +240,49 @@ pub type Key = Bytes;
 /// A value: arbitrary bytes, up to the configured limit (1 MiB by default). It may be empty.
 pub type Value = Bytes;
 
-/// The request that a write comes from, so that a retry is recognised.
+/// Identifies the request that a write comes from, for deduplicating retries.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct Origin {
     pub session: SessionId,
     pub number: RequestNumber,
-    /// The session has its answers to all its writes below this number.
+    /// The session has received the replies to all of its writes below this number.
     pub answered_below: RequestNumber,
     /// A revision of the key set that the session saw before its first attempt of this write.
     pub base: Revision,
 }
 
-/// What a write does to its key. Replicas are sent results, never operations: they evaluate
+/// The effect of a write on its key. Followers receive results instead of operations, and evaluate
 /// nothing.
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub enum Change {
     Put(Value),
     Delete,
-    /// A primary deletes it again once its clock is past the expiry.
+    /// A value with an expiry time. The primary deletes it once its clock passes that time.
     Expiring(Value, Expiry),
-    /// Several keys change at once (rule 22); the entry's own key is the first of them.
+    /// An atomic change of several keys (rule 22). The entry's own key is the first of them.
     Several(Vec<Part>),
 }
 
-/// What a transaction does to one of its keys.
+/// The effect of a transaction on one of its keys.
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct Part {
     pub key: Key,
-    /// None = it is deleted.
+    /// `None` for a delete.
     pub value: Option<Value>,
     pub expiry: Option<Expiry>,
 }
 
-/// What an entry does to one key.
+/// The effect of an entry on one key.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct KeyChange<'a> {
     pub key: &'a Key,
-    /// None = it is deleted.
+    /// `None` for a delete.
     pub value: Option<&'a Value>,
     pub expiry: Option<Expiry>,
 }
 
 impl Change {
-    /// The value after a change of one key; none after a delete.
+    /// Returns the value that a single-key change stores.
     #[must_use]
     pub fn value(&self) -> Option<&Value> {
         match self {
@@ -290,7 +291,7 @@ impl Change {
         }
     }
 
-    /// When the value expires that a change of one key stores, if ever.
+    /// Returns the expiry time that a single-key change sets.
     #[must_use]
     pub fn expiry(&self) -> Option<Expiry> {
         match self {
@@ -316,7 +317,7 @@ pub enum Written {
 pub struct Entry {
     /// The epoch in which it was last prepared.
     pub epoch: Epoch,
-    /// The epoch in which it was first prepared; part of the answer's position.
+    /// The epoch in which it was first prepared, which is part of the reply's position.
     pub born: Epoch,
     pub op: Op,
     pub origin: Option<Origin>,
@@ -326,8 +327,8 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// An entry that only uses up an op (rule 20). It deletes the empty key, which cannot exist, so
-    /// replicas and logs of every version take it and change nothing.
+    /// An entry that only consumes an op (rule 20). It deletes the empty key, which cannot exist,
+    /// so replicas and logs of every version accept it without effect.
     #[must_use]
     pub fn no_op(epoch: Epoch, op: Op) -> Entry {
         let (key, change, written) = (Key::new(), Change::Delete, Written::Deleted);
@@ -339,7 +340,7 @@ impl Entry {
         self.key.is_empty()
     }
 
-    /// What it does to each key that it changes.
+    /// Returns the entry's effect on each key that it changes.
     #[inline]
     pub fn changes(&self) -> impl Iterator<Item = KeyChange<'_>> + Clone {
         let count = if let Change::Several(parts) = &self.change { parts.len() } else { 1 };
@@ -360,7 +361,7 @@ impl Entry {
         KeyChange { key, value, expiry }
     }
 
-    /// What it does to `key`; none if it leaves that as it is.
+    /// Returns the entry's effect on `key`, if any.
     #[must_use]
     pub fn change_of(&self, key: &[u8]) -> Option<KeyChange<'_>> {
         match &self.change {
@@ -375,7 +376,7 @@ impl Entry {
     }
 }
 
-/// The present state of keys that changed.
+/// The current state of keys that changed.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct Changes {
     pub records: Vec<Record>,
@@ -392,7 +393,7 @@ pub struct Record {
     pub revision: Revision,
 }
 
-/// A client's request as its server names it: the link that it came on, and its number there.
+/// Identifies a client's request within a server: its link, and its request ID on that link.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub struct Ticket {
     pub link: LinkId,

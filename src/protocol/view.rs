@@ -1,7 +1,7 @@
 //! The view: all configurations, the server table and the incarnations that are proven dead.
 //!
-//! The metaserver's durable view is the truth. Servers and clients merge `Update`s, in any order
-//! and any number of times: a higher epoch replaces a lower one, and nothing ever goes back.
+//! The metaserver's durable view is authoritative. Servers and clients merge `Update`s, which is
+//! commutative, idempotent and monotonic: a higher epoch replaces a lower one.
 
 use std::net::SocketAddr;
 
@@ -17,15 +17,15 @@ use super::types::{
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
 pub enum SetState {
-    /// Not created yet: too few servers have registered.
+    /// Not initialized yet, because too few servers have registered.
     #[default]
     Unborn,
     /// Served by its primary, as far as the metaserver knows.
     Available,
     /// Its members cannot be reached, or none serves.
     Unavailable,
-    /// All members are proven dead and their memory cannot return: only an administrator reopens
-    /// it, with `admin revive` or `admin recover`.
+    /// All members are proven dead, and their data is lost. Only an administrator can reopen the
+    /// key set, with `admin revive` or `admin recover`.
     Lost,
 }
 
@@ -63,7 +63,7 @@ pub struct SetEntry {
     pub state: SetState,
 }
 
-/// A primary's own statement that it serves nothing more in `epoch`.
+/// A primary's declaration that it no longer serves in `epoch`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct Resignation {
     pub set: KeySet,
@@ -71,7 +71,7 @@ pub struct Resignation {
     pub member: Member,
 }
 
-/// Changes from the metaserver, or a whole view.
+/// A partial or complete update of the view.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Update {
     pub version: ViewVersion,
@@ -87,7 +87,7 @@ pub struct Update {
 pub struct View {
     pub cluster: ClusterId,
     pub version: ViewVersion,
-    /// One entry a key set, by number; its length is K.
+    /// One entry per key set, indexed by its number.
     pub sets: Vec<SetEntry>,
     /// By server id.
     pub servers: Vec<ServerEntry>,
@@ -96,14 +96,14 @@ pub struct View {
 }
 
 impl View {
-    /// How the cluster spreads its keys; its count is 0 while nothing is known.
+    /// The mapping of keys to key sets. Its count is 0 in an empty view.
     #[must_use]
     pub fn spread(&self) -> Spread {
         let count = u16::try_from(self.sets.len()).unwrap_or(u16::MAX);
         Spread { count, by_tag: self.cluster.has_tags() }
     }
 
-    /// A view of `count` key sets of which nothing is known.
+    /// Returns a view of `count` uninitialized key sets.
     #[must_use]
     pub fn unborn(cluster: ClusterId, count: u16) -> View {
         let sets = (0..count)
@@ -135,7 +135,7 @@ impl View {
             || self.server(member.server).is_some_and(|it| it.incarnation > member.incarnation)
     }
 
-    /// Takes in what is newer in `update`; sets and servers outside the view are ignored.
+    /// Merges the newer parts of `update`. Key sets outside the view are ignored.
     pub fn merge(&mut self, update: &Update) {
         for entry in &update.servers {
             self.merge_server(entry);
@@ -162,7 +162,7 @@ impl View {
         self.version = self.version.max(update.version);
     }
 
-    /// Whether merging this view into `other` would give this very view.
+    /// Whether merging this view into `other` would yield exactly this view.
     #[must_use]
     pub fn covers(&self, other: &View) -> bool {
         let same = self.cluster == other.cluster && self.sets.len() == other.sets.len();
@@ -199,7 +199,7 @@ impl View {
         }
     }
 
-    /// Everything this view knows, as an update that any other view can merge.
+    /// Converts the entire view into an update that any other view can merge.
     #[must_use]
     pub fn as_update(&self) -> Update {
         Update {
@@ -214,8 +214,8 @@ impl View {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: if a view covers another, merging the two gives the covering view.
-    //! Method: pairs of small random views, each merged and asked.
+    //! Goal: if a view covers another, merging the two yields the covering view.
+    //! Method: compare `covers` with the result of `merge` for pairs of small random views.
 
     use super::*;
     use crate::types::LossEpoch;

@@ -1,5 +1,5 @@
-//! What operations return. Every answer has the position at which it was computed, and every value
-//! the revision of the write that stored it.
+//! The results of operations. Every result has the position at which it was computed, and every
+//! value has the revision of the write that stored it.
 
 use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::session::Outcome;
@@ -70,28 +70,28 @@ pub struct Count {
     pub value: i64,
 }
 
-/// The result of an operation, for callers that want the raw answer. An outcome of `None` means
-/// that the client was closed.
+/// Converts an outcome for callers that want the raw reply. `None` means that the client was
+/// closed.
 pub(crate) fn result_of(command: &Command, outcome: Option<Outcome>) -> Result<Reply> {
     match outcome {
         Some(Outcome::Done(answer)) if !matches!(answer, Reply::Rejected { .. }) => Ok(answer),
-        other => Subject::of(command).answer(other),
+        other => ErrorContext::of(command).answer(other),
     }
 }
 
 /// The name in errors for operations on a whole key set.
 static EVERY_KEY: bytes::Bytes = bytes::Bytes::new();
 
-/// An operation in words, for errors: a verb, and the key or prefix.
+/// Describes an operation in errors: a verb, and the key or prefix.
 #[derive(Clone, Debug)]
-pub(crate) struct Subject {
+pub(crate) struct ErrorContext {
     pub(crate) verb: &'static str,
     pub(crate) name: bytes::Bytes,
     pub(crate) is_write: bool,
 }
 
-impl Subject {
-    pub(crate) fn of(command: &Command) -> Subject {
+impl ErrorContext {
+    pub(crate) fn of(command: &Command) -> ErrorContext {
         let (verb, name) = match command {
             Command::Get { key } | Command::GetWithTtl { key } | Command::Stat { key } => {
                 ("get", key)
@@ -106,14 +106,14 @@ impl Subject {
             Command::Scan { prefix, .. } => ("scan", prefix),
             Command::Changes { .. } => ("read changes under prefix", &EVERY_KEY),
         };
-        Subject { verb, name: name.clone(), is_write: command.is_write() }
+        ErrorContext { verb, name: name.clone(), is_write: command.is_write() }
     }
 
     pub(crate) fn what(&self) -> String {
         describe(self.verb, &self.name)
     }
 
-    /// The answer of an operation that was done. An outcome of `None` means that the client was
+    /// Returns the reply of a successful operation. An outcome of `None` means that the client was
     /// closed.
     pub(crate) fn answer(&self, outcome: Option<Outcome>) -> Result<Reply> {
         let what = || self.what();
@@ -128,8 +128,8 @@ impl Subject {
         }
     }
 
-    /// Reached only if the session let an answer of the wrong type through.
-    pub(crate) fn misfit<T>(&self) -> Result<T> {
+    /// Reached only if the session has accepted a reply of the wrong type.
+    pub(crate) fn unexpected_reply<T>(&self) -> Result<T> {
         let what = self.what();
         if self.is_write {
             Err(Error::Unknown { what, why: Unknown::Misfit })
@@ -144,14 +144,14 @@ impl Subject {
                 Ok(Read { position, item: Some(Item { value, revision }) })
             }
             Reply::Absent { position } => Ok(Read { position, item: None }),
-            _ => self.misfit(),
+            _ => self.unexpected_reply(),
         }
     }
 
     pub(crate) fn write(&self, outcome: Option<Outcome>) -> Result<Write> {
         match self.answer(outcome)? {
             Reply::Written { position, .. } => Ok(Write { position }),
-            _ => self.misfit(),
+            _ => self.unexpected_reply(),
         }
     }
 
@@ -159,7 +159,7 @@ impl Subject {
         match self.answer(outcome)? {
             Reply::Written { position, .. } => Ok(Deleted { position, existed: true }),
             Reply::Absent { position } => Ok(Deleted { position, existed: false }),
-            _ => self.misfit(),
+            _ => self.unexpected_reply(),
         }
     }
 
@@ -167,7 +167,7 @@ impl Subject {
         match self.answer(outcome)? {
             Reply::Written { position, .. } => Ok(CasAnswer::Swapped { position }),
             Reply::Mismatch { position, found } => Ok(CasAnswer::Mismatch { position, found }),
-            _ => self.misfit(),
+            _ => self.unexpected_reply(),
         }
     }
 
@@ -176,7 +176,7 @@ impl Subject {
             Reply::Written { position, written: Written::Counter(value), .. } => {
                 Ok(Count { position, value })
             }
-            _ => self.misfit(),
+            _ => self.unexpected_reply(),
         }
     }
 }

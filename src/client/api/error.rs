@@ -1,4 +1,4 @@
-//! Why an operation has no result: it was surely not done, or its outcome is unknown.
+//! The errors of operations: an operation either failed with no effect, or has an unknown outcome.
 
 use std::fmt;
 
@@ -38,7 +38,7 @@ pub enum Error {
 pub enum ErrorKind {
     /// The operation did not complete within its timeout.
     TimedOut,
-    /// The key set cannot serve the operation at the moment.
+    /// The key set is temporarily unavailable.
     Unavailable,
     /// The session has reached its limit of operations in flight.
     TooManyInFlight,
@@ -146,8 +146,8 @@ impl Error {
         }
     }
 
-    /// Whether the last attempt found its condition unmet, while an earlier one has no answer.
-    pub(crate) fn is_unmet_at_last(&self) -> bool {
+    /// Whether a retry found its condition unmet, while an earlier attempt is unanswered.
+    pub(crate) fn is_retry_unmet(&self) -> bool {
         matches!(self, Error::Unknown { why: Unknown::Earlier(_), .. })
     }
 
@@ -335,13 +335,13 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
     }
 }
 
-/// An operation and its key in words for a person.
+/// Describes an operation and its key for an error message. Long keys are truncated.
 pub(crate) fn describe(verb: &str, key: &[u8]) -> String {
     const SHOWN_BYTES_MAX: usize = 64;
     if key.len() <= SHOWN_BYTES_MAX {
         return format!("{verb} {}", text::named(key));
     }
-    // The end must not be within a character.
+    // Truncate at a UTF-8 character boundary.
     let is_start = |&end: &usize| key[end] & 0xc0 != 0x80;
     let end = (SHOWN_BYTES_MAX - 3..=SHOWN_BYTES_MAX).rev().find(is_start);
     format!("{verb} {}...", text::named(&key[..end.unwrap_or(SHOWN_BYTES_MAX)]))

@@ -1,4 +1,4 @@
-//! The handles that programs hold: `Client` and `Session`.
+//! The handles that applications use: `Client` and `Session`.
 
 use std::future::Future;
 use std::pin::pin;
@@ -22,7 +22,7 @@ use tandem_protocol::types::{Key, KeySet, Position, SessionId, Value};
 use tandem_protocol::view::View;
 use tokio::sync::{Semaphore, oneshot};
 
-use super::answers::{CasAnswer, Count, Deleted, Read, Subject, Write};
+use super::answers::{CasAnswer, Count, Deleted, ErrorContext, Read, Write};
 use super::error::Result;
 use super::pipeline::{Batch, CommandPipeline};
 use super::scan::{Scan, ScanOptions};
@@ -31,7 +31,7 @@ use crate::compat::{MetaAnswer, MetaRequest, NotDone};
 use crate::connect::pool::SessionSlot;
 use crate::runtime::cluster_requests::AskError;
 use crate::runtime::event_loop::SLOTS_MAX;
-use crate::runtime::mailbox::{self, Mailbox, SessionUse, Terms};
+use crate::runtime::mailbox::{self, ConsistencyOptions, Mailbox, SessionUse};
 
 /// A handle to a cluster. Run operations on a [`Session`] from [`Client::session`].
 ///
@@ -42,10 +42,10 @@ pub struct Client {
     pub(crate) shared: Arc<Shared>,
 }
 
-/// What all handles of a client share.
+/// The state that all handles of a client share.
 pub(crate) struct Shared {
     pub(crate) mailbox: Arc<Mailbox>,
-    /// A random number: the upper part of all session ids, so that no two clients share one.
+    /// The random upper bits of all session IDs, which make them unique across clients.
     pub(crate) origin: u128,
     pub(crate) sessions: AtomicU32,
     pub(crate) timeout: Span,
@@ -55,7 +55,7 @@ pub(crate) struct Shared {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        self.mailbox.post(mailbox::Command::Stop { done: None });
+        self.mailbox.post(mailbox::ClientMessage::Stop { done: None });
     }
 }
 
@@ -79,10 +79,10 @@ impl Client {
             SessionUse::Watch => KEY_SETS_MAX.into(),
         };
         let slot = SessionSlot(slot);
-        self.shared.mailbox.post(mailbox::Command::Open { slot, settings, used_for });
-        let room = Semaphore::new((self.shared.outstanding_max / 2).max(1));
-        let open = Arc::new(Open { client: self.clone(), slot, room });
-        Session { open, timeout: self.shared.timeout, terms: Terms::default() }
+        self.shared.mailbox.post(mailbox::ClientMessage::Open { slot, settings, used_for });
+        let batch_permits = Semaphore::new((self.shared.outstanding_max / 2).max(1));
+        let open = Arc::new(SessionGuard { client: self.clone(), slot, batch_permits });
+        Session { open, timeout: self.shared.timeout, terms: ConsistencyOptions::default() }
     }
 
     /// Returns the latest cluster topology known to the client, and fetches it if none is cached.
@@ -91,7 +91,7 @@ impl Client {
     /// No endpoint responded within `timeout`. The message describes the last failure.
     pub async fn view(&self, timeout: Duration) -> std::result::Result<View, String> {
         let (reply, answer) = oneshot::channel();
-        self.shared.mailbox.post(mailbox::Command::View { by: by(timeout.into()), reply });
+        self.shared.mailbox.post(mailbox::ClientMessage::View { by: by(timeout.into()), reply });
         answer.await.unwrap_or_else(|_| Err("the client was closed".to_owned()))
     }
 
@@ -121,7 +121,7 @@ impl Client {
     ) -> std::result::Result<ClusterAnswer, AskError> {
         let set = if let Target::Primary(set) = request.target() { Some(set) } else { None };
         let (reply, answer) = oneshot::channel();
-        self.shared.mailbox.post(mailbox::Command::Ask {
+        self.shared.mailbox.post(mailbox::ClientMessage::ClusterRequest {
             request,
             set,
             by: by(timeout.into()),
@@ -131,7 +131,7 @@ impl Client {
         answer.await.unwrap_or_else(|_| closed())
     }
 
-    /// Which keys of a key set expire, and when.
+    /// Returns the remaining TTLs of a key set's keys.
     #[doc(hidden)]
     pub async fn lifetimes(
         &self,
@@ -173,7 +173,7 @@ impl Client {
         self.last_failure().unwrap_or_else(|| "the client was closed".to_owned())
     }
 
-    /// Whether `stopped` returns at once.
+    /// Whether the client has stopped.
     #[doc(hidden)]
     pub fn has_stopped(&self) -> bool {
         self.shared.mailbox.is_closed()
@@ -183,34 +183,34 @@ impl Client {
     /// [`Error::Closed`](crate::Error::Closed).
     pub async fn close(self) {
         let (done, closed) = oneshot::channel();
-        self.shared.mailbox.post(mailbox::Command::Stop { done: Some(done) });
-        // An error means the same: the loop has ended.
+        self.shared.mailbox.post(mailbox::ClientMessage::Stop { done: Some(done) });
+        // An error also means that the event loop has exited.
         let _ = closed.await;
     }
 }
 
-/// The deadline of something that may last for `timeout`.
+/// Converts a timeout to a deadline.
 fn by(timeout: Span) -> Time {
     clock::now() + timeout
 }
 
-/// A ttl as it is sent: at least a millisecond, because zero has no meaning.
+/// Converts a TTL to milliseconds, at least 1, because servers refuse zero.
 fn milliseconds(ttl: Duration) -> u64 {
     u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1)
 }
 
-/// A session that the client's loop knows, until the last handle is dropped.
-struct Open {
+/// Closes the session in the event loop when the last handle is dropped.
+struct SessionGuard {
     client: Client,
     slot: SessionSlot,
-    /// Half of the session's room for operations in flight, for the batches of all its handles. The
-    /// other half is for single operations.
-    room: Semaphore,
+    /// Limits the batches of all handles to half of the session's operations in flight. The other
+    /// half is reserved for single operations.
+    batch_permits: Semaphore,
 }
 
-impl Drop for Open {
+impl Drop for SessionGuard {
     fn drop(&mut self) {
-        self.client.shared.mailbox.post(mailbox::Command::Close { slot: self.slot });
+        self.client.shared.mailbox.post(mailbox::ClientMessage::Close { slot: self.slot });
     }
 }
 
@@ -227,9 +227,9 @@ impl Drop for Open {
 /// To prevent that, write with [`Session::cas`] and the revision that you read.
 #[derive(Clone)]
 pub struct Session {
-    open: Arc<Open>,
+    open: Arc<SessionGuard>,
     timeout: Span,
-    terms: Terms,
+    terms: ConsistencyOptions,
 }
 
 /// Selects which replicas serve single-key reads. See [`Session::with_reads`].
@@ -266,7 +266,7 @@ pub enum WriteTo {
 }
 
 impl Session {
-    /// The longest value that the client's options allow, in bytes.
+    /// The maximum value length in the client's options, in bytes.
     pub(crate) fn value_bytes_max(&self) -> usize {
         self.open.client.shared.value_bytes_max as usize
     }
@@ -282,7 +282,7 @@ impl Session {
         self.timeout.into()
     }
 
-    /// A number that no other call returns, in any client.
+    /// Returns an ID that is unique across all calls and clients.
     pub(crate) fn unique_id(&self) -> u128 {
         static CALLS: AtomicU64 = AtomicU64::new(0);
         let calls = CALLS.fetch_add(1, Ordering::Relaxed);
@@ -296,8 +296,8 @@ impl Session {
             .client
             .shared
             .mailbox
-            .post(mailbox::Command::Alarm { at: by(duration.into()), ring });
-        // The loop rings by dropping the sender.
+            .post(mailbox::ClientMessage::Alarm { at: by(duration.into()), ring });
+        // The event loop signals by dropping the sender.
         let _ = rung.await;
     }
 
@@ -309,13 +309,13 @@ impl Session {
     /// Returns a handle to the same session that sends single-key reads to the given replicas.
     #[must_use]
     pub fn with_reads(&self, from: ReadFrom) -> Session {
-        Session { terms: Terms { reads: from, ..self.terms }, ..self.clone() }
+        Session { terms: ConsistencyOptions { reads: from, ..self.terms }, ..self.clone() }
     }
 
     /// Returns a handle to the same session with a different acknowledgement mode for writes.
     #[must_use]
     pub fn with_writes(&self, to: WriteTo) -> Session {
-        Session { terms: Terms { writes: to, ..self.terms }, ..self.clone() }
+        Session { terms: ConsistencyOptions { writes: to, ..self.terms }, ..self.clone() }
     }
 
     /// Reports whether a write to `key` that was acknowledged under [`WriteTo::Primary`] has been
@@ -354,7 +354,7 @@ impl Session {
         let (reply, outcome) = oneshot::channel();
         let by = by(self.timeout);
         let (slot, terms) = (self.open.slot, self.terms);
-        self.open.client.shared.mailbox.post(mailbox::Command::Submit {
+        self.open.client.shared.mailbox.post(mailbox::ClientMessage::Submit {
             slot,
             command,
             terms,
@@ -370,7 +370,7 @@ impl Session {
     /// See [`Error`](crate::Error). A failed read has no effect and is safe to retry.
     pub async fn get(&self, key: impl Into<Key>) -> Result<Read> {
         let command = Command::Get { key: key.into() };
-        let subject = Subject::of(&command);
+        let subject = ErrorContext::of(&command);
         subject.read(self.submit(command).await)
     }
 
@@ -380,7 +380,7 @@ impl Session {
     /// See [`Error`](crate::Error).
     pub async fn put(&self, key: impl Into<Key>, value: impl Into<Value>) -> Result<Write> {
         let command = Command::Put { key: key.into(), value: value.into() };
-        let subject = Subject::of(&command);
+        let subject = ErrorContext::of(&command);
         subject.write(self.submit(command).await)
     }
 
@@ -398,7 +398,7 @@ impl Session {
     ) -> Result<Write> {
         let (key, value, ttl_ms) = (key.into(), value.into(), milliseconds(ttl));
         let command = Command::PutWithTtl { key, value, ttl_ms };
-        let subject = Subject::of(&command);
+        let subject = ErrorContext::of(&command);
         subject.write(self.submit(command).await)
     }
 
@@ -408,7 +408,7 @@ impl Session {
     /// See [`Error`](crate::Error).
     pub async fn delete(&self, key: impl Into<Key>) -> Result<Deleted> {
         let command = Command::Delete { key: key.into() };
-        let subject = Subject::of(&command);
+        let subject = ErrorContext::of(&command);
         subject.deleted(self.submit(command).await)
     }
 
@@ -425,7 +425,7 @@ impl Session {
         value: Option<Value>,
     ) -> Result<CasAnswer> {
         let command = Command::Cas { key: key.into(), expect, value };
-        let subject = Subject::of(&command);
+        let subject = ErrorContext::of(&command);
         subject.cas(self.submit(command).await)
     }
 
@@ -443,7 +443,7 @@ impl Session {
     ) -> Result<CasAnswer> {
         let (key, value, ttl_ms) = (key.into(), value.into(), milliseconds(ttl));
         let command = Command::CasWithTtl { key, expect, value, ttl_ms };
-        let subject = Subject::of(&command);
+        let subject = ErrorContext::of(&command);
         subject.cas(self.submit(command).await)
     }
 
@@ -455,31 +455,31 @@ impl Session {
     /// result would overflow. See also [`Error`](crate::Error).
     pub async fn incr(&self, key: impl Into<Key>, by: i64) -> Result<Count> {
         let command = Command::Incr { key: key.into(), by };
-        let subject = Subject::of(&command);
+        let subject = ErrorContext::of(&command);
         subject.count(self.submit(command).await)
     }
 
     /// The implementation of [`Session::batch`], on typed commands and replies.
     #[doc(hidden)]
     pub async fn execute_all(&self, commands: Vec<Command>) -> Vec<Result<Reply>> {
-        let room = &self.open.room;
+        let batch_permits = &self.open.batch_permits;
         let mut results: Vec<Option<Result<Reply>>> = commands.iter().map(|_| None).collect();
         let mut rest = (0..).zip(commands).peekable();
         let mut pipeline = self.command_pipeline();
         let mut ended = Vec::new();
         // The permits for what this batch has in flight. They are returned even if the future is
         // dropped.
-        let mut held = room.try_acquire_many(0).expect("it is never closed");
+        let mut held = batch_permits.try_acquire_many(0).expect("the semaphore is never closed");
         loop {
             while rest.peek().is_some()
-                && let Ok(permit) = room.try_acquire()
+                && let Ok(permit) = batch_permits.try_acquire()
             {
                 held.merge(permit);
                 rest.next().into_iter().for_each(|(tag, it)| pipeline.submit(it, tag));
             }
             if pipeline.in_flight() == 0 {
                 let Some((tag, command)) = rest.next() else { break };
-                held.merge(room.acquire().await.expect("it is never closed"));
+                held.merge(batch_permits.acquire().await.expect("the semaphore is never closed"));
                 pipeline.submit(command, tag);
             }
             pipeline.next_batch(&mut ended).await;
@@ -488,7 +488,7 @@ impl Session {
                 results[number as usize] = Some(result);
             }
         }
-        results.into_iter().map(|result| result.expect("every operation ends")).collect()
+        results.into_iter().map(|result| result.expect("every operation completes")).collect()
     }
 
     /// Creates a pipeline of typed commands.
@@ -501,12 +501,17 @@ impl Session {
     /// Submits a pipeline's operations.
     pub(crate) fn begin_all(&self, batch: Batch) {
         let (slot, terms, by) = (self.open.slot, self.terms, by(self.timeout));
-        self.open.client.shared.mailbox.post(mailbox::Command::Begin { slot, batch, terms, by });
+        self.open.client.shared.mailbox.post(mailbox::ClientMessage::Begin {
+            slot,
+            batch,
+            terms,
+            by,
+        });
     }
 
     /// The implementation of [`Session::begin`], on a typed command and reply.
     pub(crate) fn execute(&self, command: Command) -> impl Future<Output = Result<Reply>> + use<> {
-        let subject = Subject::of(&command);
+        let subject = ErrorContext::of(&command);
         let outcome = self.submit(command);
         async move { subject.answer(outcome.await) }
     }
@@ -539,13 +544,13 @@ impl Session {
         self.spread().await.map(|it| it.count)
     }
 
-    /// How the cluster spreads its keys.
+    /// Returns the cluster's mapping of keys to key sets.
     #[doc(hidden)]
     pub async fn spread(&self) -> Result<Spread> {
         Ok(self.view("scan").await?.spread())
     }
 
-    /// The client's view, which the operation `what` needs.
+    /// Returns the client's view. `what` names the operation in errors.
     pub(crate) async fn view(&self, what: &str) -> Result<View> {
         let client = &self.open.client;
         client.view(self.timeout.into()).await.map_err(|_| {
@@ -567,7 +572,7 @@ impl Session {
 
 /// Runs `future` to completion on the current thread. No async runtime is required.
 pub fn block_on<F: Future>(future: F) -> F::Output {
-    /// Wakes a thread that parked.
+    /// Wakes a parked thread.
     struct Unpark(Thread);
 
     impl Wake for Unpark {

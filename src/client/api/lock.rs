@@ -62,7 +62,7 @@ impl Session {
             Ok(CasAnswer::Swapped { position }) => position.revision(),
             Ok(CasAnswer::Mismatch { .. }) => return Ok(None),
             // The retry found another holder. If the first attempt still arrives, its key expires.
-            Err(error) if error.is_unmet_at_last() => return Ok(None),
+            Err(error) if error.is_retry_unmet() => return Ok(None),
             // A different value proves another holder. An equal value proves nothing.
             Err(error @ Error::Unknown { .. }) => {
                 return match self.get(key).await.map(|read| read.item) {
@@ -168,7 +168,7 @@ impl Lock {
         self.until
     }
 
-    /// What `left` is when a renewal is sent.
+    /// The value of `left` at the time that a renewal is sent.
     #[doc(hidden)]
     pub fn validity(&self) -> Span {
         validity(self.ttl)
@@ -213,7 +213,7 @@ impl Lock {
         let Some(revision) = self.revision else { return Ok(()) };
         match self.session.cas(self.key, Expect::Revision(revision), None).await {
             Ok(CasAnswer::Swapped { .. }) => Ok(()),
-            Err(error) if !error.is_unmet_at_last() => Err(error),
+            Err(error) if !error.is_retry_unmet() => Err(error),
             // A renewal whose outcome is unknown may have changed the revision.
             Ok(CasAnswer::Mismatch { .. }) | Err(_) => settled,
         }

@@ -1,12 +1,12 @@
-//! Many operations in flight from one task, at the least cost.
+//! Pipelining: many operations in flight from one task, with minimal overhead.
 //!
 //! ```text
-//!   submit, submit, ... --> gathered --one Command::Begin--> the client's loop
-//!   poll_done <-- all that ended <--one lock and one wake a turn-- Pipes::land
+//!   submit, submit, ... --> queued --one ClientMessage::Begin--> event loop
+//!   poll_done <-- CompletionQueue <--one lock and one wake-up per turn-- ActivePipelines::deliver
 //! ```
 //!
-//! An operation that is awaited by itself costs a channel of its own and a wake-up. A pipeline
-//! submits all operations that have gathered at once, and takes back all results at once.
+//! An operation that is awaited individually costs a channel and a wake-up. A pipeline submits its
+//! queued operations as one batch, and collects their results as one batch.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -28,36 +28,36 @@ pub type Completion = (u64, Result<Reply>);
 /// The implementation of [`Pipeline`](crate::Pipeline), on typed commands and replies.
 pub struct CommandPipeline {
     session: Session,
-    landing: Arc<Landing>,
-    gathered: Vec<Submitted>,
+    queue: Arc<CompletionQueue>,
+    queued: Vec<Submitted>,
     in_flight: usize,
 }
 
 impl CommandPipeline {
     pub(crate) fn new(session: Session) -> CommandPipeline {
-        CommandPipeline { session, landing: Arc::default(), gathered: Vec::new(), in_flight: 0 }
+        CommandPipeline { session, queue: Arc::default(), queued: Vec::new(), in_flight: 0 }
     }
 
     /// Records when each result arrives, for `next_timed_batch`.
     pub(crate) fn with_times(self) -> CommandPipeline {
-        self.landing.lock().times = Some(VecDeque::new());
+        self.queue.lock().times = Some(VecDeque::new());
         self
     }
 
-    /// Like `next_batch`, with the time at which the client's loop received each result. That time
-    /// does not depend on when the caller asks. The pipeline must be `with_times`.
+    /// Like `next_batch`, with the time at which the event loop received each result, regardless of
+    /// when the caller polls. Requires `with_times`.
     pub(crate) async fn next_timed_batch(&mut self) -> Vec<(Time, Completion)> {
-        let mut ended = Vec::new();
-        self.next_batch(&mut ended).await;
-        let mut landed = self.landing.lock();
-        let times = landed.times.as_mut().expect("the pipeline records times");
-        times.drain(..ended.len()).zip(ended).collect()
+        let mut completed = Vec::new();
+        self.next_batch(&mut completed).await;
+        let mut completions = self.queue.lock();
+        let times = completions.times.as_mut().expect("the pipeline records times");
+        times.drain(..completed.len()).zip(completed).collect()
     }
 
     /// Queues a command. Its result is returned with `tag`.
     #[inline]
     pub fn submit(&mut self, command: Command, tag: u64) {
-        self.gathered.push(Submitted { tag, command });
+        self.queued.push(Submitted { tag, command });
         self.in_flight += 1;
     }
 
@@ -80,75 +80,75 @@ impl CommandPipeline {
         if self.in_flight == 0 {
             return Poll::Ready(());
         }
-        let mut landed = self.landing.lock();
-        if landed.ended.is_empty() {
-            match &mut landed.waker {
+        let mut completions = self.queue.lock();
+        if completions.completed.is_empty() {
+            match &mut completions.waker {
                 Some(waker) => waker.clone_from(context.waker()),
-                None => landed.waker = Some(context.waker().clone()),
+                None => completions.waker = Some(context.waker().clone()),
             }
             return Poll::Pending;
         }
-        self.in_flight -= landed.ended.len();
+        self.in_flight -= completions.completed.len();
         if into.is_empty() {
-            std::mem::swap(into, &mut landed.ended);
+            std::mem::swap(into, &mut completions.completed);
         } else {
-            into.append(&mut landed.ended);
+            into.append(&mut completions.completed);
         }
         Poll::Ready(())
     }
 
     fn flush(&mut self) {
-        if self.gathered.is_empty() {
+        if self.queued.is_empty() {
             return;
         }
-        let spare = Vec::with_capacity(self.gathered.len());
-        let operations = std::mem::replace(&mut self.gathered, spare);
-        self.session.begin_all(Batch { landing: self.landing.clone(), operations });
+        let spare = Vec::with_capacity(self.queued.len());
+        let operations = std::mem::replace(&mut self.queued, spare);
+        self.session.begin_all(Batch { queue: self.queue.clone(), operations });
     }
 }
 
 impl Drop for CommandPipeline {
     fn drop(&mut self) {
-        self.landing.is_left.store(true, Ordering::Relaxed);
+        self.queue.is_dropped.store(true, Ordering::Relaxed);
     }
 }
 
-/// Where the results of a pipeline's operations wait until the pipeline takes them.
+/// Holds the results of a pipeline's operations until the pipeline collects them.
 #[derive(Debug, Default)]
-pub(crate) struct Landing {
-    landed: Mutex<Landed>,
-    /// The pipeline was dropped, and takes no more results.
-    is_left: AtomicBool,
-    /// The place at which the loop may keep this pipeline. Only the loop uses it.
-    place: AtomicUsize,
+pub(crate) struct CompletionQueue {
+    completions: Mutex<Completions>,
+    /// The pipeline was dropped, and collects no more results.
+    is_dropped: AtomicBool,
+    /// The pipeline's last index in `ActivePipelines`, which may be stale. Only the event loop uses it.
+    index: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
-struct Landed {
-    ended: Vec<Completion>,
-    /// When each result arrived, if the pipeline asks for that.
+struct Completions {
+    completed: Vec<Completion>,
+    /// The arrival time of each result, if the pipeline records times.
     times: Option<VecDeque<Time>>,
     waker: Option<Waker>,
 }
 
-impl Landing {
-    fn lock(&self) -> MutexGuard<'_, Landed> {
-        self.landed.lock().unwrap_or_else(PoisonError::into_inner)
+impl CompletionQueue {
+    fn lock(&self) -> MutexGuard<'_, Completions> {
+        self.completions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Moves the results out of `ended`, and wakes the pipeline.
-    fn land(&self, ended: &mut Vec<Completion>) {
-        let mut landed = self.lock();
-        if let Some(times) = &mut landed.times {
-            times.extend(std::iter::repeat_n(clock::now(), ended.len()));
+    /// Moves the given results into the queue, and wakes the pipeline.
+    fn deliver(&self, completed: &mut Vec<Completion>) {
+        let mut completions = self.lock();
+        if let Some(times) = &mut completions.times {
+            times.extend(std::iter::repeat_n(clock::now(), completed.len()));
         }
-        if landed.ended.is_empty() {
-            std::mem::swap(&mut landed.ended, ended);
+        if completions.completed.is_empty() {
+            std::mem::swap(&mut completions.completed, completed);
         } else {
-            landed.ended.append(ended);
+            completions.completed.append(completed);
         }
-        let waker = landed.waker.take();
-        drop(landed);
+        let waker = completions.waker.take();
+        drop(completions);
         if let Some(waker) = waker {
             waker.wake();
         }
@@ -161,9 +161,10 @@ pub(crate) struct Submitted {
     pub(crate) command: Command,
 }
 
-/// Operations on their way to the loop. If they never arrive, they end as closed.
+/// Operations in transit to the event loop. If the batch is dropped, they fail with
+/// `Error::Closed`.
 pub(crate) struct Batch {
-    landing: Arc<Landing>,
+    queue: Arc<CompletionQueue>,
     operations: Vec<Submitted>,
 }
 
@@ -172,8 +173,8 @@ impl Batch {
         self.operations.len()
     }
 
-    pub(crate) fn open(mut self) -> (Arc<Landing>, Vec<Submitted>) {
-        (self.landing.clone(), std::mem::take(&mut self.operations))
+    pub(crate) fn open(mut self) -> (Arc<CompletionQueue>, Vec<Submitted>) {
+        (self.queue.clone(), std::mem::take(&mut self.operations))
     }
 }
 
@@ -181,70 +182,75 @@ impl Drop for Batch {
     fn drop(&mut self) {
         if !self.operations.is_empty() {
             let unread = self.operations.drain(..);
-            let mut ended = unread.map(|it| (it.tag, result_of(&it.command, None))).collect();
-            self.landing.land(&mut ended);
+            let mut completed = unread.map(|it| (it.tag, result_of(&it.command, None))).collect();
+            self.queue.deliver(&mut completed);
         }
     }
 }
 
-/// Where the loop keeps a pipeline that has operations in flight.
+/// The index of a pipeline in `ActivePipelines`.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PipePlace(usize);
+pub(crate) struct PipelineIndex(usize);
 
-/// The pipelines that have operations in flight, on the loop's side.
+/// The event loop's table of pipelines with operations in flight.
 #[derive(Debug, Default)]
-pub(crate) struct Pipes {
-    pipes: Slab<Pipe>,
-    /// The places of pipelines with new results.
+pub(crate) struct ActivePipelines {
+    pipelines: Slab<ActivePipeline>,
+    /// The indexes of pipelines with undelivered results.
     touched: Vec<usize>,
 }
 
 #[derive(Debug)]
-struct Pipe {
-    landing: Arc<Landing>,
+struct ActivePipeline {
+    queue: Arc<CompletionQueue>,
     in_flight: usize,
-    ended: Vec<Completion>,
+    completed: Vec<Completion>,
 }
 
-impl Pipes {
-    /// Registers `count` operations of a pipeline, and returns the pipeline's place.
-    pub(crate) fn join(&mut self, landing: Arc<Landing>, count: usize) -> PipePlace {
-        let place = landing.place.load(Ordering::Relaxed);
-        if let Some(pipe) = self.pipes.get_mut(place)
-            && Arc::ptr_eq(&pipe.landing, &landing)
+impl ActivePipelines {
+    /// Registers `count` operations of a pipeline, and returns the pipeline's index.
+    pub(crate) fn join(&mut self, queue: Arc<CompletionQueue>, count: usize) -> PipelineIndex {
+        let index = queue.index.load(Ordering::Relaxed);
+        if let Some(pipe) = self.pipelines.get_mut(index)
+            && Arc::ptr_eq(&pipe.queue, &queue)
         {
             pipe.in_flight += count;
-            return PipePlace(place);
+            return PipelineIndex(index);
         }
-        let vacant = self.pipes.vacant_entry();
-        let place = vacant.key();
-        landing.place.store(place, Ordering::Relaxed);
-        vacant.insert(Pipe { landing, in_flight: count, ended: Vec::new() });
-        PipePlace(place)
+        let vacant = self.pipelines.vacant_entry();
+        let index = vacant.key();
+        queue.index.store(index, Ordering::Relaxed);
+        vacant.insert(ActivePipeline { queue, in_flight: count, completed: Vec::new() });
+        PipelineIndex(index)
     }
 
-    /// Whether the pipeline still takes results.
-    pub(crate) fn is_wanted(&self, place: PipePlace) -> bool {
-        self.pipes.get(place.0).is_some_and(|pipe| !pipe.landing.is_left.load(Ordering::Relaxed))
+    /// Whether the pipeline still collects results.
+    pub(crate) fn is_wanted(&self, index: PipelineIndex) -> bool {
+        self.pipelines
+            .get(index.0)
+            .is_some_and(|pipe| !pipe.queue.is_dropped.load(Ordering::Relaxed))
     }
 
-    /// Adds the result of an operation. The pipeline receives it with the next `land`.
-    pub(crate) fn end(&mut self, place: PipePlace, tag: u64, result: Result<Reply>) {
-        let pipe = self.pipes.get_mut(place.0).expect("a pipe stays while it has operations");
-        if pipe.ended.is_empty() {
-            self.touched.push(place.0);
+    /// Buffers the result of an operation until the next `deliver`.
+    pub(crate) fn end(&mut self, index: PipelineIndex, tag: u64, result: Result<Reply>) {
+        let pipe = self
+            .pipelines
+            .get_mut(index.0)
+            .expect("a pipeline with operations in flight is registered");
+        if pipe.completed.is_empty() {
+            self.touched.push(index.0);
         }
         pipe.in_flight -= 1;
-        pipe.ended.push((tag, result));
+        pipe.completed.push((tag, result));
     }
 
-    /// Hands all new results to the pipelines.
-    pub(crate) fn land(&mut self) {
-        for place in self.touched.drain(..) {
-            let Some(pipe) = self.pipes.get_mut(place) else { continue };
-            pipe.landing.land(&mut pipe.ended);
+    /// Delivers all buffered results to their pipelines.
+    pub(crate) fn deliver(&mut self) {
+        for index in self.touched.drain(..) {
+            let Some(pipe) = self.pipelines.get_mut(index) else { continue };
+            pipe.queue.deliver(&mut pipe.completed);
             if pipe.in_flight == 0 {
-                self.pipes.remove(place);
+                self.pipelines.remove(index);
             }
         }
     }

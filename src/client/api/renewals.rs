@@ -49,9 +49,13 @@ impl Renewals {
             () = self.pipeline.next_batch(&mut ended) => {}
             () = session.sleep(session.timeout()) => return None,
         }
-        let misfit = || Error::Unknown { what: "a TTL renewal".to_owned(), why: Unknown::Misfit };
+        let unexpected_reply =
+            || Error::Unknown { what: "a TTL renewal".to_owned(), why: Unknown::Misfit };
         let results = ended.into_iter().map(|(tag, result)| {
-            (tag, new_revision(result.and_then(|it| update_answer(it).ok_or_else(misfit))))
+            (
+                tag,
+                new_revision(result.and_then(|it| update_answer(it).ok_or_else(unexpected_reply))),
+            )
         });
         Some(results.collect())
     }
@@ -62,7 +66,7 @@ pub(crate) fn renewal(revision: Revision, ttl: Duration) -> Update {
     Update { only: Only::Revision(revision), action: Action::Expire(expiry(ttl), When::Always) }
 }
 
-/// A TTL as updates take it: at least a millisecond, because zero deletes the key.
+/// Converts a TTL for an update. The minimum is 1 ms, because zero deletes the key.
 pub(crate) fn expiry(ttl: Duration) -> Ttl {
     Ttl::Milliseconds(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1))
 }
@@ -73,7 +77,7 @@ pub(crate) fn new_revision(outcome: Result<UpdateAnswer>) -> Renewed {
         Ok(UpdateAnswer::Done { position, .. }) => Ok(Some(position.revision())),
         Ok(UpdateAnswer::Unmet { .. }) => Ok(None),
         // Had the unanswered attempt been applied, the retry would have returned its result.
-        Err(error) if error.is_unmet_at_last() => Ok(None),
+        Err(error) if error.is_retry_unmet() => Ok(None),
         Err(error) => Err(error),
     }
 }

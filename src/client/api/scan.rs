@@ -1,12 +1,12 @@
-//! Scans: all keys with a prefix, in order, over all key sets.
+//! Prefix scans: a k-way merge of the pages of all key sets.
 //!
-//! Keys are spread over key sets by their hash, so every key set has a part of the range. A scan
-//! reads the key sets concurrently, page by page, and merges them: once the next key of every key
-//! set is known, the smallest of them comes next.
+//! Keys are hash-partitioned, so every key set holds a part of the range. A scan reads the key sets
+//! concurrently, page by page. Once the next key of every key set is known, it returns the
+//! smallest.
 //!
-//! If values are large, the first pages of all key sets together may be larger than memory. So the
-//! scan reads a few pages at a time. If they take too much memory, it keeps only the first key of a
-//! page, and reads that page again when its turn comes.
+//! With large values, the first pages of all key sets may not fit in RAM. The scan therefore reads
+//! a few pages at a time. Above its memory budget, it keeps only the first key of a page, and reads
+//! the page again when that key is next.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
@@ -19,10 +19,10 @@ use super::error::{Error, Result};
 use super::handle::Session;
 use crate::compat::NotDone;
 
-/// Bytes of a page. One more record may exceed them.
+/// The size limit of a page. The last record may exceed it.
 const PAGE_BYTES_MAX: u32 = 64 << 10;
 
-/// Bytes of the pages that are requested at a time, and of those that are kept.
+/// The memory budget for pages in flight, and separately for buffered pages.
 pub const HELD_BYTES_MAX: usize = 160 << 20;
 
 /// Options for [`Session::scan`].
@@ -40,9 +40,9 @@ impl Default for ScanOptions {
     }
 }
 
-/// What the scan knows of one key set.
+/// The scan's progress in one key set.
 #[derive(Debug)]
-struct Part {
+struct KeySetCursor {
     records: VecDeque<Record>,
     /// The first key of a page that was dropped.
     next: Option<Key>,
@@ -56,13 +56,13 @@ pub struct Scan {
     prefix: Bytes,
     options: ScanOptions,
     keys_only: bool,
-    /// By key set; none until the number of key sets is known.
-    parts: Vec<Part>,
-    /// The next key of each part that knows it, the smallest first.
+    /// Indexed by key set. Empty until the number of key sets is known.
+    cursors: Vec<KeySetCursor>,
+    /// A min-heap of the next key of each key set for which that key is known.
     firsts: BinaryHeap<Reverse<(Key, KeySet)>>,
-    /// The parts whose next page has to be read before any record is returned.
+    /// The key sets whose next page must be read before any record is returned.
     unknown: VecDeque<KeySet>,
-    /// Bytes of all records that are kept.
+    /// The total size of the buffered records.
     held: usize,
 }
 
@@ -73,8 +73,8 @@ impl Scan {
         options: ScanOptions,
         keys_only: bool,
     ) -> Scan {
-        let (parts, firsts, unknown) = Default::default();
-        Scan { session, prefix, options, keys_only, parts, firsts, unknown, held: 0 }
+        let (cursors, firsts, unknown) = Default::default();
+        Scan { session, prefix, options, keys_only, cursors, firsts, unknown, held: 0 }
     }
 
     /// Returns the next record in key order, or `None` when the scan is complete.
@@ -82,11 +82,16 @@ impl Scan {
     /// # Errors
     /// A page could not be read. Calling `next` again retries that page.
     pub async fn next(&mut self) -> Result<Option<Record>> {
-        if self.parts.is_empty() {
+        if self.cursors.is_empty() {
             let count = self.session.key_sets().await?;
             let (after, more) = (self.options.after.clone(), true);
-            let part = || Part { records: VecDeque::new(), next: None, after: after.clone(), more };
-            self.parts = (0..count).map(|_| part()).collect();
+            let cursor = || KeySetCursor {
+                records: VecDeque::new(),
+                next: None,
+                after: after.clone(),
+                more,
+            };
+            self.cursors = (0..count).map(|_| cursor()).collect();
             self.unknown = (0..count).map(KeySet).collect();
         }
         loop {
@@ -94,7 +99,7 @@ impl Scan {
                 self.read(HELD_BYTES_MAX).await?;
             }
             let Some(Reverse((_, set))) = self.firsts.pop() else { return Ok(None) };
-            if let Some(record) = self.parts[usize::from(set.0)].records.pop_front() {
+            if let Some(record) = self.cursors[usize::from(set.0)].records.pop_front() {
                 self.held -= bytes(&record);
                 self.queue(set);
                 return Ok(Some(record));
@@ -105,18 +110,18 @@ impl Scan {
         }
     }
 
-    /// Puts a part among `firsts` or among `unknown`, unless it has ended.
+    /// Adds a key set to `firsts` or `unknown`, unless it is exhausted.
     fn queue(&mut self, set: KeySet) {
-        let part = &self.parts[usize::from(set.0)];
-        match part.first() {
+        let cursor = &self.cursors[usize::from(set.0)];
+        match cursor.first() {
             Some(key) => self.firsts.push(Reverse((key, set))),
-            None if part.more => self.unknown.push_back(set),
+            None if cursor.more => self.unknown.push_back(set),
             None => {}
         }
     }
 
-    /// Reads the next pages of the first parts of `unknown`. Large pages are dropped, except for
-    /// their first key, if more than `held_max` bytes would be kept.
+    /// Reads the next pages of the first key sets in `unknown`. If the buffered records would
+    /// exceed `held_max` bytes, large pages are dropped except for their first key.
     async fn read(&mut self, held_max: usize) -> Result<()> {
         let page_bytes = self.session.value_bytes_max() + PAGE_BYTES_MAX as usize;
         let at_a_time = (HELD_BYTES_MAX / page_bytes).max(1);
@@ -124,23 +129,24 @@ impl Scan {
         let pages = sets.iter().map(|&set| Command::Scan {
             set,
             prefix: self.prefix.clone(),
-            after: self.parts[usize::from(set.0)].after.clone(),
+            after: self.cursors[usize::from(set.0)].after.clone(),
             items_max: self.options.page_items_max,
             bytes_max: PAGE_BYTES_MAX,
             keys_only: self.keys_only,
         });
         let pages = self.session.execute_all(pages.collect()).await;
         for (set, page) in sets.into_iter().zip(pages) {
-            let part = &mut self.parts[usize::from(set.0)];
-            let before = part.after.clone();
-            part.take(page?, &self.prefix)?;
-            let taken: usize = part.records.iter().map(bytes).sum();
+            let cursor = &mut self.cursors[usize::from(set.0)];
+            let before = cursor.after.clone();
+            cursor.take(page?, &self.prefix)?;
+            let taken: usize = cursor.records.iter().map(bytes).sum();
             if self.held + taken > held_max && taken > PAGE_BYTES_MAX as usize {
-                part.remove_surplus(before);
+                cursor.remove_surplus(before);
             } else {
                 self.held += taken;
             }
-            // A part stays unknown until here, so a call that fails or is dropped skips nothing.
+            // The key set stays in `unknown` until here, so a failed or cancelled call skips
+            // nothing.
             self.unknown.pop_front();
             self.queue(set);
         }
@@ -152,7 +158,7 @@ fn bytes(record: &Record) -> usize {
     record.key.len() + record.value.len()
 }
 
-impl Part {
+impl KeySetCursor {
     /// The next key, if it is known.
     fn first(&self) -> Option<Key> {
         self.records.front().map(|record| &record.key).or(self.next.as_ref()).cloned()
@@ -171,7 +177,7 @@ impl Part {
             let what = super::error::describe("scan", prefix);
             return Err(Error::NotDone { what, why: NotDone::Misfit });
         };
-        // An empty page that announces more would be requested again for ever.
+        // An empty page that announces more would be requested again indefinitely.
         self.more = more && !records.is_empty();
         self.after = records.last().map(|record| record.key.clone()).or(self.after.take());
         self.next = None;

@@ -1,6 +1,6 @@
-//! Reads a whole key set as it is at one revision, while writes to it continue.
+//! Reads a key set as of one revision, without blocking writes.
 //!
-//! `progress` decides what to read; this file sends the requests.
+//! `progress` decides what to read, and this file sends the requests.
 
 mod progress;
 #[cfg(test)]
@@ -15,7 +15,7 @@ use self::progress::{Progress, Read};
 use super::error::Result;
 use super::handle::Session;
 
-/// The most records and the most bytes of a page. The server's limits may be lower.
+/// The maximum number and bytes of records per page. The server's limits may be lower.
 const ITEMS_MAX: u32 = 4_096;
 const BYTES_MAX: u32 = 256 << 10;
 

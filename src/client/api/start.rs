@@ -1,4 +1,4 @@
-//! How a client starts: with a thread of its own, or on its caller's.
+//! Starts a client's event loop, on a dedicated thread or on the caller's thread.
 
 use std::future::Future;
 use std::sync::atomic::AtomicU32;
@@ -30,7 +30,7 @@ impl Client {
         let (started, outcome) = mpsc::channel();
         let options = options.clone();
         let body = move || {
-            let told = started.clone();
+            let failed = started.clone();
             let events = Events::default();
             let ended = net::run_on_thread(async move {
                 match transport(events.clone()) {
@@ -45,7 +45,7 @@ impl Client {
             });
             if let Err(error) = ended {
                 // The starting thread waits for this message.
-                let _ = told.send(Err(error.to_string()));
+                let _ = failed.send(Err(error.to_string()));
             }
         };
         thread::Builder::new()
@@ -59,7 +59,7 @@ impl Client {
         Ok(client)
     }
 
-    /// A client and its loop, with the transport that `transport` makes.
+    /// Creates a client, and the future that runs its event loop.
     pub(crate) fn start_local<T, F>(
         options: &ClientOptions,
         random: u128,
@@ -78,7 +78,7 @@ impl Client {
         Ok((client, body))
     }
 
-    /// A client, and the mailbox that its loop reads.
+    /// Creates a client, and the reader of its mailbox.
     fn new(options: &ClientOptions, random: u128) -> Result<(Client, Reader), ConnectError> {
         let asked = options.connections;
         if !(1..=CONNECTIONS_MAX).contains(&asked) {
@@ -98,7 +98,7 @@ impl Client {
     }
 }
 
-/// Runs a client's loop until the client is closed.
+/// Runs the event loop until the client is closed.
 async fn serve<T: Transport>(
     options: &ClientOptions,
     random: u128,
@@ -110,7 +110,7 @@ async fn serve<T: Transport>(
     event_loop.run(&inbox.0, &events, clock::now).await;
 }
 
-/// A random number, which no other client has.
+/// Draws the client's random ID from the kernel.
 pub(super) fn draw() -> Result<u128, ConnectError> {
     let mut random = [0; 16];
     getrandom(&mut random, GetRandomFlags::empty()).map_err(|error| ConnectError::NotStarted {

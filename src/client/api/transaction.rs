@@ -1,12 +1,12 @@
-//! Transactions: reads and writes of several keys that happen at one moment, or not at all.
+//! Optimistic transactions on the keys of one key set.
 //!
 //! ```text
-//!   read a, read b --> draft: a = 5, b deleted --commit--> the primary: a and b as they were read?
-//!                                                          then both changes are one entry
+//!   read a, read b --> buffer: a = 5, delete b --commit--> primary: if a and b are unchanged,
+//!                                                          logs both writes as one entry
 //! ```
 //!
-//! Nothing is locked. A transaction that others got ahead of changes nothing, and its program
-//! begins again. All of its keys must be in one key set.
+//! A transaction takes no locks. After a conflict it has written nothing, and the application
+//! retries it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,7 +20,7 @@ use tandem_protocol::session::{Ambiguity, Failure, Outcome};
 use tandem_protocol::text;
 use tandem_protocol::types::{Change, Expiry, Key, Position, Revision, Value};
 
-use super::answers::Subject;
+use super::answers::ErrorContext;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Session;
 use super::update::ReadWithTtl;
@@ -36,23 +36,23 @@ const PREFETCH_KEYS_MAX: usize = 256;
 #[derive(Clone)]
 pub struct Transaction {
     session: Session,
-    keys: BTreeMap<Key, Draft>,
+    keys: BTreeMap<Key, BufferedKey>,
     /// Conditions from reads before the transaction began.
     guards: BTreeMap<Key, Only>,
 }
 
-/// A key in a transaction.
+/// The buffered state of one key in a transaction.
 #[derive(Clone, Debug)]
-struct Draft {
+struct BufferedKey {
     /// The position at which the key was read; none if it was overwritten without a read.
     read_at: Option<Position>,
-    /// What it was when the transaction read it, by this process's clock.
-    was: State,
-    is: State,
+    /// The state that the transaction read. Its expiry time is on the local clock.
+    was: KeyState,
+    is: KeyState,
     is_changed: bool,
 }
 
-type State = Option<(Value, Revision, Option<Expiry>)>;
+type KeyState = Option<(Value, Revision, Option<Expiry>)>;
 
 /// The result of [`Transaction::commit`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -96,12 +96,13 @@ impl From<Error> for CommitError {
     }
 }
 
-/// Now, as transactions count it.
+/// The local monotonic time, on which a transaction computes expiry times.
 fn now() -> Expiry {
     Expiry(clock::now().0 / 1_000_000)
 }
 
-/// The outcome of a transaction that changes nothing, whatever became of an unanswered attempt.
+/// Converts the outcome of a read-only transaction. Its unanswered attempts cannot have had an
+/// effect.
 fn as_read(outcome: Outcome) -> Outcome {
     match outcome {
         Outcome::Unknown(Ambiguity::Earlier(answer)) => Outcome::Done(answer),
@@ -162,8 +163,8 @@ impl Session {
         Error::NotDone { what, why: NotDone::Refused(Refusal::ValueTooLarge { bytes_max }) }
     }
 
-    /// Reads distinct keys of one key set atomically, and returns those that exist. None if the
-    /// values are too large for one answer, or the primary has an earlier version.
+    /// Reads distinct keys of one key set atomically, and returns those that exist. Returns `None`
+    /// if the values are too large for one reply, or the primary runs an older version.
     #[doc(hidden)]
     pub async fn read_atomically(
         &self,
@@ -176,7 +177,7 @@ impl Session {
             operand: Value::new(),
         };
         let command = Command::Transaction { updates: keys.map(get).collect() };
-        let subject = Subject { verb: "get", is_write: false, ..Subject::of(&command) };
+        let subject = ErrorContext { verb: "get", is_write: false, ..ErrorContext::of(&command) };
         let outcome = self.submit(command).await;
         match subject.answer(outcome.map(as_read)) {
             Ok(Reply::Records { records, .. }) => {
@@ -198,7 +199,7 @@ impl Session {
         }
         let Some(first) = updates.first() else { return Ok(Commit::Done { position: None }) };
         let is_write = updates.iter().any(|it| it.update.action != Action::Check);
-        let subject = Subject { verb: "transaction on", name: first.key.clone(), is_write };
+        let subject = ErrorContext { verb: "transaction on", name: first.key.clone(), is_write };
         let command = match <[KeyUpdate; 1]>::try_from(updates) {
             Ok([update]) => Command::Update(Box::new(update)),
             Err(updates) => Command::Transaction { updates },
@@ -257,7 +258,7 @@ impl Transaction {
     /// Stores a value without reading the key, so concurrent writes to the key do not conflict.
     #[doc(hidden)]
     pub fn overwrite(&mut self, key: &Key, value: Value, ttl_ms: Option<u64>) {
-        let unread = Draft { read_at: None, was: None, is: None, is_changed: true };
+        let unread = BufferedKey { read_at: None, was: None, is: None, is_changed: true };
         let draft = self.keys.entry(key.clone()).or_insert(unread);
         let expiry = ttl_ms.map(|it| Expiry(now().0.saturating_add(it)));
         draft.is = Some((value, draft.revision().unwrap_or_default(), expiry));
@@ -270,7 +271,8 @@ impl Transaction {
         self.guards.insert(key, only);
     }
 
-    /// Does an update on the draft. A value that would be too long changes nothing.
+    /// Applies an update to the buffered state. An update that would exceed the size limit has no
+    /// effect.
     #[doc(hidden)]
     pub async fn update(&mut self, key: &Key, update: &Update, operand: &Value) -> Result<Updated> {
         let bytes_max = self.session.value_bytes_max();
@@ -293,7 +295,8 @@ impl Transaction {
         Ok(updated)
     }
 
-    /// The value of a key and how many milliseconds it has left, as the transaction has left it.
+    /// Returns a key's value and remaining TTL in milliseconds, including the transaction's own
+    /// writes.
     #[doc(hidden)]
     pub async fn look(&mut self, key: &Key) -> Result<Option<(Value, Option<u64>)>> {
         let draft = self.draft(key).await?;
@@ -318,19 +321,19 @@ impl Transaction {
     pub async fn prefetch(&mut self, keys: &[Key]) -> Result<()> {
         let unread: BTreeSet<&Key> = keys.iter().filter(|it| !self.has(it)).collect();
         for batch in Vec::from_iter(unread).chunks(PREFETCH_KEYS_MAX) {
-            let looks =
+            let reads =
                 join_all(batch.iter().map(|&key| self.session.get_with_ttl(key.clone()))).await;
-            for (&key, look) in batch.iter().zip(looks) {
-                self.keys.insert(key.clone(), Draft::read(look?));
+            for (&key, look) in batch.iter().zip(reads) {
+                self.keys.insert(key.clone(), BufferedKey::read(look?));
             }
         }
         Ok(())
     }
 
-    async fn draft(&mut self, key: &Key) -> Result<&mut Draft> {
+    async fn draft(&mut self, key: &Key) -> Result<&mut BufferedKey> {
         if !self.keys.contains_key(key) {
             let look = self.session.get_with_ttl(key.clone()).await?;
-            self.keys.insert(key.clone(), Draft::read(look));
+            self.keys.insert(key.clone(), BufferedKey::read(look));
         }
         Ok(self.keys.get_mut(key).expect("it was just read"))
     }
@@ -339,7 +342,7 @@ impl Transaction {
     /// such reads are a snapshot and need no validation.
     fn is_snapshot(&self) -> bool {
         let position = self.keys.values().next().and_then(|it| it.read_at);
-        let is_part = |it: &Draft| {
+        let is_part = |it: &BufferedKey| {
             // An absence may come from a primary-only delete that is not committed.
             let is_committed =
                 it.revision().zip(position).is_some_and(|(it, at)| it <= at.revision());
@@ -383,12 +386,12 @@ impl Transaction {
     }
 }
 
-impl Draft {
-    fn read(look: ReadWithTtl) -> Draft {
+impl BufferedKey {
+    fn read(look: ReadWithTtl) -> BufferedKey {
         let until = |left: std::time::Duration| Expiry(now().0 + left.as_millis() as u64);
         let expiry = look.expires_in.map(until);
         let was = look.item.map(|item| (item.value, item.revision, expiry));
-        Draft { read_at: Some(look.position), is: was.clone(), was, is_changed: false }
+        BufferedKey { read_at: Some(look.position), is: was.clone(), was, is_changed: false }
     }
 
     /// The revision that was read; none if the key was absent or not read.
@@ -396,7 +399,7 @@ impl Draft {
         self.was.as_ref().map(|&(_, revision, _)| revision)
     }
 
-    /// What the primary has to check.
+    /// The condition that the primary must check.
     fn condition(&self) -> Only {
         match self.read_at {
             Some(_) => self.revision().map_or(Only::Absent, Only::Revision),
@@ -404,7 +407,7 @@ impl Draft {
         }
     }
 
-    /// What the primary has to change.
+    /// The write that the primary must apply.
     fn action(self) -> (Action, Value) {
         let before = self.was.as_ref().and_then(|&(_, _, expiry)| expiry);
         match self.is {
@@ -414,12 +417,12 @@ impl Draft {
             None if self.was.is_none() => (Action::Check, Value::new()),
             None => (Action::Delete, Value::new()),
             Some((value, _, expiry)) => {
-                let lifetime = match expiry {
+                let ttl = match expiry {
                     _ if expiry == before && self.was.is_some() => Ttl::Unchanged,
                     Some(expiry) => Ttl::Milliseconds(expiry.0.saturating_sub(now().0).max(1)),
                     None => Ttl::Endless,
                 };
-                (Action::Put(lifetime), value)
+                (Action::Put(ttl), value)
             }
         }
     }

@@ -1,11 +1,11 @@
-//! Updates of one key at its primary, and reads that tell when a key expires.
+//! Atomic single-key updates, and reads that return a key's TTL.
 
 use std::time::Duration;
 
 use tandem_protocol::message::{Command, Reply, Update};
 use tandem_protocol::types::{Key, Position, Revision, Value, Written};
 
-use super::answers::{Item, Subject};
+use super::answers::{ErrorContext, Item};
 use super::error::Result;
 use super::handle::Session;
 
@@ -67,9 +67,9 @@ impl Session {
         operand: impl Into<Value>,
     ) -> Result<UpdateAnswer> {
         let command = Command::update(key.into(), update.clone(), operand.into());
-        let subject = Subject::of(&command);
+        let subject = ErrorContext::of(&command);
         update_answer(subject.answer(self.submit(command).await)?)
-            .map_or_else(|| subject.misfit(), Ok)
+            .map_or_else(|| subject.unexpected_reply(), Ok)
     }
 
     /// Reads the value of a key and its remaining TTL.
@@ -78,7 +78,7 @@ impl Session {
     /// See [`Error`](crate::Error). A failed read has no effect and is safe to retry.
     pub async fn get_with_ttl(&self, key: impl Into<Key>) -> Result<ReadWithTtl> {
         let command = Command::GetWithTtl { key: key.into() };
-        let subject = Subject::of(&command);
+        let subject = ErrorContext::of(&command);
         match subject.answer(self.submit(command).await)? {
             Reply::FoundWithTtl { position, revision, value, ttl_ms } => {
                 let (item, expires_in) =
@@ -88,7 +88,7 @@ impl Session {
             Reply::Absent { position } => {
                 Ok(ReadWithTtl { position, item: None, expires_in: None })
             }
-            _ => subject.misfit(),
+            _ => subject.unexpected_reply(),
         }
     }
 
@@ -98,18 +98,18 @@ impl Session {
     /// See [`Error`](crate::Error). A failed read has no effect and is safe to retry.
     pub async fn stat(&self, key: impl Into<Key>) -> Result<Stat> {
         let command = Command::Stat { key: key.into() };
-        let subject = Subject::of(&command);
+        let subject = ErrorContext::of(&command);
         match subject.answer(self.submit(command).await)? {
             Reply::Stat { length, ttl_ms, .. } => {
                 Ok(Stat { length: Some(length), expires_in: ttl_ms.map(Duration::from_millis) })
             }
             Reply::Absent { .. } => Ok(Stat { length: None, expires_in: None }),
-            _ => subject.misfit(),
+            _ => subject.unexpected_reply(),
         }
     }
 }
 
-/// What the answer to an update means; none if it is the answer to something else.
+/// Converts the reply to an update. Returns `None` for other types of reply.
 #[must_use]
 #[doc(hidden)]
 pub fn update_answer(answer: Reply) -> Option<UpdateAnswer> {

@@ -22,7 +22,7 @@ use crate::compat::NotDone;
 /// The timeout of a query. Servers answer sooner, even if nothing has changed.
 const TIMEOUT: Duration = Duration::from_secs(70);
 
-/// The most queries that `watch_position` has in flight in its caller's session.
+/// The maximum number of queries that `watch_position` has in flight in its caller's session.
 const POSITION_QUERIES_MAX: usize = 256;
 
 /// The starting point of a watch.

@@ -93,7 +93,7 @@ impl Dialler {
     /// The delay before the next attempt, after a number of earlier `rejections`.
     fn backoff(&self, rejections: u32) -> Duration {
         let mut jitter = self.jitter.get();
-        let delay = backoff(&mut jitter, (POLICY.backoff_min, POLICY.backoff_max), rejections);
+        let delay = backoff(&mut jitter, POLICY.backoff_min, POLICY.backoff_max, rejections);
         self.jitter.set(jitter);
         delay.into()
     }

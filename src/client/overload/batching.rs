@@ -20,7 +20,7 @@ use tandem_protocol::overload::{BatchingPolicy, OVERLOAD};
 use tandem_protocol::time::{Span, Time};
 
 use crate::connect::pool::SessionSlot;
-use crate::runtime::mailbox::Command;
+use crate::runtime::mailbox::ClientMessage;
 
 const POLICY: BatchingPolicy = OVERLOAD.batching;
 
@@ -36,7 +36,7 @@ struct BatchGroup {
     /// Single-key operations in flight. Scan pages and watches do not count, because they may take
     /// very long.
     in_flight: usize,
-    commands: Vec<Command>,
+    commands: Vec<ClientMessage>,
     /// The number of operations in `commands`.
     operations: usize,
     /// The latest time at which the batch is released.
@@ -76,30 +76,32 @@ impl Batcher {
         &mut self,
         now: Time,
         queueing: Span,
-        posted: impl Iterator<Item = Command>,
-        ready: &mut VecDeque<Command>,
+        posted: impl Iterator<Item = ClientMessage>,
+        ready: &mut VecDeque<ClientMessage>,
     ) {
         let wait = queueing.scaled(POLICY.delay_factor, 1).min(POLICY.delay_max);
         let wait = if queueing < POLICY.queueing_min { Span::ZERO } else { wait };
         for command in posted {
             match command {
-                Command::Submit { slot, by, .. } | Command::Begin { slot, by, .. } => {
+                ClientMessage::Submit { slot, by, .. } | ClientMessage::Begin { slot, by, .. } => {
                     let wait = wait.min(by.since(now).scaled(1, POLICY.timeout_divisor));
                     self.add(self.index(slot), command, now + wait);
                     continue;
                 }
-                Command::Close { .. } | Command::Stop { .. } => self.release(ready, |_| true),
-                Command::Open { .. }
-                | Command::Ask { .. }
-                | Command::View { .. }
-                | Command::Alarm { .. } => {}
+                ClientMessage::Close { .. } | ClientMessage::Stop { .. } => {
+                    self.release(ready, |_| true)
+                }
+                ClientMessage::Open { .. }
+                | ClientMessage::ClusterRequest { .. }
+                | ClientMessage::View { .. }
+                | ClientMessage::Alarm { .. } => {}
             }
             ready.push_back(command);
         }
         self.release(ready, |group| group.is_ready(now));
     }
 
-    fn add(&mut self, index: usize, command: Command, due: Time) {
+    fn add(&mut self, index: usize, command: ClientMessage, due: Time) {
         let group = &mut self.groups[index];
         if group.commands.is_empty() {
             self.waiting.push(index);
@@ -111,7 +113,11 @@ impl Batcher {
         group.has_grown = true;
     }
 
-    fn release(&mut self, ready: &mut VecDeque<Command>, leaves: impl Fn(&mut BatchGroup) -> bool) {
+    fn release(
+        &mut self,
+        ready: &mut VecDeque<ClientMessage>,
+        leaves: impl Fn(&mut BatchGroup) -> bool,
+    ) {
         self.waiting.retain(|&index| {
             let group = &mut self.groups[index];
             let leaves = leaves(group);
@@ -151,7 +157,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::runtime::mailbox::Terms;
+    use crate::runtime::mailbox::ConsistencyOptions;
 
     const SLOT: SessionSlot = SessionSlot(0);
     const CONGESTED: Span = Span::from_millis(4);
@@ -160,9 +166,10 @@ mod tests {
         message::Command::Get { key: "key".into() }
     }
 
-    fn submit(slot: SessionSlot) -> Command {
-        let (terms, by, reply) = (Terms::default(), at(1_000_000), oneshot::channel().0);
-        Command::Submit { slot, command: get(), terms, by, reply }
+    fn submit(slot: SessionSlot) -> ClientMessage {
+        let (terms, by, reply) =
+            (ConsistencyOptions::default(), at(1_000_000), oneshot::channel().0);
+        ClientMessage::Submit { slot, command: get(), terms, by, reply }
     }
 
     fn at(us: u64) -> Time {
@@ -241,10 +248,10 @@ mod tests {
 
     #[test]
     fn closing_does_not_overtake_a_batch() {
-        for end in [Command::Close { slot: SLOT }, Command::Stop { done: None }] {
+        for end in [ClientMessage::Close { slot: SLOT }, ClientMessage::Stop { done: None }] {
             let (mut batcher, mut ready) = (awaiting(11), VecDeque::new());
             batcher.release_ready(at(0), CONGESTED, [submit(SLOT), end].into_iter(), &mut ready);
-            assert_eq!(ready.iter().map(Command::operations).collect::<Vec<_>>(), [1, 0]);
+            assert_eq!(ready.iter().map(ClientMessage::operations).collect::<Vec<_>>(), [1, 0]);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The client's event loop, which connects the session state machines to the transport.
 //!
 //! ```text
-//!   any thread --Command--> Mailbox --+                  +--> replies (oneshot, pipelines)
+//!   any thread --message--> Mailbox --+                  +--> replies (oneshot, pipelines)
 //!                                     +--> EventLoop ----+
 //!   network ----Event-----> Events ---+                  +--> Transport
 //! ```
@@ -27,11 +27,11 @@ use tandem_protocol::view::View;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::mailbox::{Command, Mailbox, SessionUse, ViewReply};
+use super::mailbox::{ClientMessage, Mailbox, SessionUse, ViewReply};
 use super::pending_replies::{PendingReplies, ReplyTo};
 use crate::api::answers::result_of;
 use crate::api::options::ClientOptions;
-use crate::api::pipeline::{Pipes, Submitted};
+use crate::api::pipeline::{ActivePipelines, Submitted};
 use crate::compat::transport::{ATTEMPTS_MAX, upgrade};
 use crate::connect::pool::{LinkStatus, LinkUser, Pool, SessionSlot};
 use crate::connect::transport::{Endpoint, Event, Events, Report, Transport};
@@ -75,7 +75,7 @@ pub(crate) struct EventLoop<T: Transport> {
     /// Indexed by slot. `None` for a closed session.
     sessions: Vec<Option<Box<SessionEntry>>>,
     batcher: Batcher,
-    pipes: Pipes,
+    pipelines: ActivePipelines,
     /// Shared with the sessions that have the same view.
     view: Rc<View>,
     views: Vec<(Time, ViewReply)>,
@@ -90,7 +90,7 @@ pub(crate) struct EventLoop<T: Transport> {
 impl<T: Transport> Drop for EventLoop<T> {
     fn drop(&mut self) {
         self.slots().into_iter().for_each(|slot| self.close(slot));
-        self.pipes.land();
+        self.pipelines.deliver();
     }
 }
 
@@ -116,7 +116,7 @@ impl<T: Transport> EventLoop<T> {
             cluster_requests: ClusterRequests::new(options.metaserver.clone()),
             sessions: Vec::new(),
             batcher: Batcher::new(options.connections),
-            pipes: Pipes::default(),
+            pipelines: ActivePipelines::default(),
             view: Rc::default(),
             views: Vec::new(),
             alarms: Vec::new(),
@@ -125,7 +125,7 @@ impl<T: Transport> EventLoop<T> {
         }
     }
 
-    /// Runs until `Command::Stop`. `now` is the clock, which is read once per turn. Responses that
+    /// Runs until `ClientMessage::Stop`. `now` is the clock, which is read once per turn. Responses that
     /// have arrived are handled before timeouts.
     pub(crate) async fn run(mut self, mailbox: &Mailbox, events: &Events, now: fn() -> Time) {
         let (mut posted, mut reported) = (Vec::new(), Vec::new());
@@ -186,7 +186,7 @@ impl<T: Transport> EventLoop<T> {
             while operations < TURN_OPERATIONS_MAX
                 && let Some(command) = commands.pop_front()
             {
-                if let Command::Stop { done } = command {
+                if let ClientMessage::Stop { done } = command {
                     self.transport.shutdown().await;
                     // The caller may have stopped waiting.
                     let _ = done.map(|done| done.send(()));
@@ -196,7 +196,7 @@ impl<T: Transport> EventLoop<T> {
                 self.on_command(turn, command);
             }
             self.on_time(turn);
-            self.pipes.land();
+            self.pipelines.deliver();
             if !commands.is_empty() {
                 tokio::task::yield_now().await;
                 continue;
@@ -253,28 +253,30 @@ impl<T: Transport> EventLoop<T> {
         views.chain(others.into_iter().flatten()).min()
     }
 
-    fn on_command(&mut self, now: Time, command: Command) {
+    fn on_command(&mut self, now: Time, command: ClientMessage) {
         match command {
-            Command::Open { slot, settings, used_for } => self.open(now, slot, settings, used_for),
-            Command::Submit { slot, command, terms, by, reply } => {
+            ClientMessage::Open { slot, settings, used_for } => {
+                self.open(now, slot, settings, used_for)
+            }
+            ClientMessage::Submit { slot, command, terms, by, reply } => {
                 self.submit(now, slot, terms.request(command), by, ReplyTo::One(reply));
             }
-            Command::Begin { slot, batch, terms, by } => {
-                let (landing, operations) = batch.open();
-                let pipe = self.pipes.join(landing, operations.len());
+            ClientMessage::Begin { slot, batch, terms, by } => {
+                let (queue, operations) = batch.open();
+                let pipe = self.pipelines.join(queue, operations.len());
                 for Submitted { tag, command } in operations {
-                    let reply_to = ReplyTo::Piped { pipe, tag };
+                    let reply_to = ReplyTo::Pipeline { pipe, tag };
                     self.submit(now, slot, terms.request(command), by, reply_to);
                 }
             }
-            Command::Close { slot } => {
+            ClientMessage::Close { slot } => {
                 self.close(slot);
                 self.pool.forget(slot);
             }
-            Command::Ask { request, set: None, by, reply } => {
+            ClientMessage::ClusterRequest { request, set: None, by, reply } => {
                 self.cluster_requests.add(now, request, None, by, reply);
             }
-            Command::Ask { request, set: Some(set), by, reply } => {
+            ClientMessage::ClusterRequest { request, set: Some(set), by, reply } => {
                 match primary(&self.view, &self.cluster, set) {
                     Some(target) => {
                         self.cluster_requests.add(now, request, Some(target), by, reply)
@@ -286,15 +288,15 @@ impl<T: Transport> EventLoop<T> {
                     }
                 }
             }
-            Command::View { by, reply } if self.view.sets.is_empty() => {
+            ClientMessage::View { by, reply } if self.view.sets.is_empty() => {
                 self.views.push((by, reply));
                 self.discovery.start(now);
             }
-            Command::View { reply, .. } => {
+            ClientMessage::View { reply, .. } => {
                 let _ = reply.send(Ok(View::clone(&self.view)));
             }
-            Command::Alarm { at, ring } => self.alarms.push((at, ring)),
-            Command::Stop { .. } => {}
+            ClientMessage::Alarm { at, ring } => self.alarms.push((at, ring)),
+            ClientMessage::Stop { .. } => {}
         }
     }
 
@@ -332,8 +334,8 @@ impl<T: Transport> EventLoop<T> {
             let Some(operation) = entry.machine.command(call) else { continue };
             self.batcher.on_end(slot, operation);
             // For `ReplyTo::One`, dropping the sender reports the same error.
-            if let ReplyTo::Piped { pipe, tag } = reply_to {
-                self.pipes.end(pipe, tag, result_of(operation, None));
+            if let ReplyTo::Pipeline { pipe, tag } = reply_to {
+                self.pipelines.end(pipe, tag, result_of(operation, None));
             }
         }
     }
@@ -355,8 +357,8 @@ impl<T: Transport> EventLoop<T> {
             }
             // The session is closed. Dropping the sender reports that.
             (None, ReplyTo::One(_)) => {}
-            (None, ReplyTo::Piped { pipe, tag }) => {
-                self.pipes.end(pipe, tag, result_of(&request.command, None));
+            (None, ReplyTo::Pipeline { pipe, tag }) => {
+                self.pipelines.end(pipe, tag, result_of(&request.command, None));
             }
         }
     }
@@ -542,7 +544,7 @@ impl<T: Transport> EventLoop<T> {
             overload: &self.overload,
             overload_state: self.overload_state,
             batcher: &mut self.batcher,
-            pipes: &mut self.pipes,
+            pipelines: &mut self.pipelines,
             pending_replies,
             follow_ups: &mut self.follow_ups,
         };
@@ -579,7 +581,7 @@ struct SessionEffects<'a, T> {
     overload: &'a RefCell<OverloadDetector>,
     overload_state: OverloadState,
     batcher: &'a mut Batcher,
-    pipes: &'a mut Pipes,
+    pipelines: &'a mut ActivePipelines,
     pending_replies: &'a mut PendingReplies,
     /// Inputs that effects produce immediately: a link that is already up, or a local refusal.
     follow_ups: &'a mut Vec<SessionInput>,
@@ -602,7 +604,7 @@ impl<T: Transport> SessionHost for SessionEffects<'_, T> {
     }
 
     fn send(&mut self, link: LinkId, attempt: AttemptId, request: &Request) {
-        assert!(attempt.0 < ATTEMPTS_MAX, "a session has fewer attempts");
+        assert!(attempt.0 < ATTEMPTS_MAX, "the attempt number fits the request ID");
         let id = u64::from(self.slot.0) << ATTEMPT_BITS | attempt.0;
         if let Err(refusal) = self.transport.send_command(link, id, request) {
             self.follow_ups.push(SessionInput::Answer {
@@ -626,8 +628,8 @@ impl<T: Transport> SessionHost for SessionEffects<'_, T> {
         match self.pending_replies.settle(call) {
             // The caller may have dropped its future.
             Some(ReplyTo::One(reply)) => drop(reply.send(outcome)),
-            Some(ReplyTo::Piped { pipe, tag }) => {
-                self.pipes.end(pipe, tag, result_of(operation, Some(outcome)));
+            Some(ReplyTo::Pipeline { pipe, tag }) => {
+                self.pipelines.end(pipe, tag, result_of(operation, Some(outcome)));
             }
             None => {}
         }
@@ -636,7 +638,7 @@ impl<T: Transport> SessionHost for SessionEffects<'_, T> {
     fn is_wanted(&self, call: CallId) -> bool {
         match self.pending_replies.get(call) {
             Some(ReplyTo::One(reply)) => !reply.is_closed(),
-            Some(ReplyTo::Piped { pipe, .. }) => self.pipes.is_wanted(*pipe),
+            Some(ReplyTo::Pipeline { pipe, .. }) => self.pipelines.is_wanted(*pipe),
             None => false,
         }
     }

@@ -18,12 +18,12 @@ use crate::runtime::cluster_requests::AskReply;
 
 /// The consistency options of a session handle.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Terms {
+pub(crate) struct ConsistencyOptions {
     pub(crate) reads: ReadFrom,
     pub(crate) writes: WriteTo,
 }
 
-impl Terms {
+impl ConsistencyOptions {
     /// Returns the request for `command`, with the options that apply to it.
     #[inline]
     pub(crate) fn request(self, command: message::Command) -> Request {
@@ -48,7 +48,7 @@ pub(crate) enum SessionUse {
 }
 
 /// A command from a handle to the loop.
-pub(crate) enum Command {
+pub(crate) enum ClientMessage {
     Open {
         slot: SessionSlot,
         settings: SessionSettings,
@@ -57,7 +57,7 @@ pub(crate) enum Command {
     Submit {
         slot: SessionSlot,
         command: message::Command,
-        terms: Terms,
+        terms: ConsistencyOptions,
         by: Time,
         reply: oneshot::Sender<Outcome>,
     },
@@ -65,14 +65,14 @@ pub(crate) enum Command {
     Begin {
         slot: SessionSlot,
         batch: Batch,
-        terms: Terms,
+        terms: ConsistencyOptions,
         by: Time,
     },
     Close {
         slot: SessionSlot,
     },
     /// A cluster request for the primary of `set`, or for the metaserver if `set` is `None`.
-    Ask {
+    ClusterRequest {
         request: ClusterRequest,
         set: Option<KeySet>,
         by: Time,
@@ -93,18 +93,18 @@ pub(crate) enum Command {
     },
 }
 
-impl Command {
+impl ClientMessage {
     /// The number of operations that the command starts.
     pub(crate) fn operations(&self) -> usize {
         match self {
-            Command::Submit { .. } => 1,
-            Command::Begin { batch, .. } => batch.len(),
-            Command::Open { .. }
-            | Command::Close { .. }
-            | Command::Ask { .. }
-            | Command::View { .. }
-            | Command::Alarm { .. }
-            | Command::Stop { .. } => 0,
+            ClientMessage::Submit { .. } => 1,
+            ClientMessage::Begin { batch, .. } => batch.len(),
+            ClientMessage::Open { .. }
+            | ClientMessage::Close { .. }
+            | ClientMessage::ClusterRequest { .. }
+            | ClientMessage::View { .. }
+            | ClientMessage::Alarm { .. }
+            | ClientMessage::Stop { .. } => 0,
         }
     }
 }
@@ -116,7 +116,7 @@ pub(crate) type ViewReply = oneshot::Sender<Result<View, String>>;
 pub(crate) struct Mailbox {
     /// `None` once the event loop has exited. Later commands are dropped, which fails their
     /// replies.
-    commands: Mutex<Option<Vec<Command>>>,
+    commands: Mutex<Option<Vec<ClientMessage>>>,
     pub(crate) notify: Notify,
     on_close: Notify,
     /// Why the last dial failed.
@@ -153,7 +153,7 @@ impl Drop for Reader {
 }
 
 impl Mailbox {
-    pub(crate) fn post(&self, command: Command) {
+    pub(crate) fn post(&self, command: ClientMessage) {
         let mut commands = self.commands.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(queue) = &mut *commands else {
             // Dropped without the lock, because the drop wakes the task that waits for the reply.
@@ -204,7 +204,7 @@ impl Mailbox {
     }
 
     /// Moves all commands, oldest first, into `into`, which must be empty.
-    pub(crate) fn take(&self, into: &mut Vec<Command>) {
+    pub(crate) fn take(&self, into: &mut Vec<ClientMessage>) {
         let mut commands = self.commands.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(commands) = &mut *commands {
             std::mem::swap(commands, into);

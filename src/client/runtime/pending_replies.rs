@@ -9,7 +9,7 @@ use slab::Slab;
 use tandem_protocol::session::{CallId, Outcome};
 use tokio::sync::oneshot;
 
-use crate::api::pipeline::PipePlace;
+use crate::api::pipeline::PipelineIndex;
 
 /// The bits of a call ID that hold the slab index.
 const INDEX_BITS: u32 = 24;
@@ -23,8 +23,8 @@ fn index_of(call: CallId) -> usize {
 pub(crate) enum ReplyTo {
     One(oneshot::Sender<Outcome>),
     /// A pipeline, and its tag for the operation.
-    Piped {
-        pipe: PipePlace,
+    Pipeline {
+        pipe: PipelineIndex,
         tag: u64,
     },
 }
@@ -42,8 +42,8 @@ impl PendingReplies {
         let vacant = self.slab.vacant_entry();
         let index = vacant.key() as u64;
         self.count += 1;
-        assert!(index >> INDEX_BITS == 0, "a session has fewer calls in flight");
-        assert!(self.count >> (64 - INDEX_BITS) == 0, "a session has fewer calls in its life");
+        assert!(index >> INDEX_BITS == 0, "the calls in flight fit the slot index");
+        assert!(self.count >> (64 - INDEX_BITS) == 0, "the call counter fits the call ID");
         let call = CallId(self.count << INDEX_BITS | index);
         vacant.insert((call, reply_to));
         call
@@ -58,7 +58,7 @@ impl PendingReplies {
     /// Removes the pending reply of a completed call.
     pub(crate) fn settle(&mut self, call: CallId) -> Option<ReplyTo> {
         let (stored, reply_to) = self.slab.try_remove(index_of(call))?;
-        assert!(stored == call, "a place is used again only once its call has ended");
+        assert!(stored == call, "an index is reused only after its call has completed");
         Some(reply_to)
     }
 

@@ -16,10 +16,10 @@ const BEGUN: usize = 2_000;
 const TURN_MAX: usize = 256;
 
 /// A client, and the task of its event loop.
-fn client_here(tiny: &Tiny) -> (Client, JoinHandle<()>) {
-    let cluster = tiny.clone();
+fn local_client(cluster: &MockCluster) -> (Client, JoinHandle<()>) {
+    let mock = cluster.clone();
     let options = ClientOptions { outstanding_max: BEGUN, ..options() };
-    let transport = |events| Ok(TinyTransport { cluster, events });
+    let transport = |events| Ok(MockTransport { cluster: mock, events });
     let (client, body) = Client::start_local(&options, 1, transport).expect("good options");
     (client, spawn_local(body))
 }
@@ -32,13 +32,13 @@ fn on_this_thread(test: impl Future<Output = ()>) {
 #[test]
 fn operations_complete_and_closing_stops_the_event_loop() {
     on_this_thread(async {
-        let (client, running) = client_here(&Tiny::default());
+        let (client, running) = local_client(&MockCluster::default());
         let session = client.session();
-        session.put("a", "1").await.expect("the tiny cluster answers");
-        let read = session.get("a").await.expect("the tiny cluster answers");
+        session.put("a", "1").await.expect("the mock cluster replies");
+        let read = session.get("a").await.expect("the mock cluster replies");
         assert_eq!(read.item.expect("it was put").value, "1");
         client.close().await;
-        running.await.expect("the loop ended by itself");
+        running.await.expect("the event loop exits");
         let error = session.get("a").await.expect_err("the client is closed");
         assert!(error.is_surely_not_done(), "{error}");
     });
@@ -47,12 +47,12 @@ fn operations_complete_and_closing_stops_the_event_loop() {
 #[test]
 fn only_a_response_resets_the_reported_wait() {
     on_this_thread(async {
-        let (tiny, (sender, receiver)) = (Tiny::default(), mpsc::channel());
-        tiny.state().silent = true;
-        let cluster = tiny.clone();
+        let (cluster, (sender, receiver)) = (MockCluster::default(), mpsc::channel());
+        cluster.state().silent = true;
+        let mock = cluster.clone();
         let transport = move |events: Events| {
             sender.send(events.overload.clone()).expect("the test listens");
-            Ok(TinyTransport { cluster, events })
+            Ok(MockTransport { cluster: mock, events })
         };
         let (client, body) = Client::start_local(&options(), 1, transport).expect("good options");
         spawn_local(body);
@@ -68,8 +68,8 @@ fn only_a_response_resets_the_reported_wait() {
         let hasty = client.session().with_timeout(Duration::from_millis(20));
         hasty.get("a").await.expect_err("no answer comes");
         assert_eq!(dial_mode(3_000), queued(23_000));
-        tiny.state().silent = false;
-        client.session().get("a").await.expect("the tiny cluster answers");
+        cluster.state().silent = false;
+        client.session().get("a").await.expect("the mock cluster replies");
         assert_eq!(dial_mode(4_000), queued(0));
     });
 }
@@ -77,12 +77,12 @@ fn only_a_response_resets_the_reported_wait() {
 #[test]
 fn dropping_the_event_loop_fails_operations_in_flight() {
     on_this_thread(async {
-        let tiny = Tiny::default();
-        tiny.state().silent = true;
-        let (client, running) = client_here(&tiny);
+        let cluster = MockCluster::default();
+        cluster.state().silent = true;
+        let (client, running) = local_client(&cluster);
         let session = client.session();
         let write = session.begin(Operation::Put { key: "a".into(), value: "1".into() });
-        while tiny.state().requests == 0 {
+        while cluster.state().requests == 0 {
             yield_now().await;
         }
         running.abort();
@@ -94,22 +94,22 @@ fn dropping_the_event_loop_fails_operations_in_flight() {
 #[test]
 fn the_event_loop_yields_between_batches_of_requests() {
     on_this_thread(async {
-        let tiny = Tiny::default();
-        let (client, _running) = client_here(&tiny);
+        let cluster = MockCluster::default();
+        let (client, _running) = local_client(&cluster);
         let session = client.session();
-        session.get("a").await.expect("the tiny cluster answers");
+        session.get("a").await.expect("the mock cluster replies");
         let get = |_| session.begin(Operation::Get { key: "a".into() });
         let reads: Vec<_> = (0..BEGUN).map(get).collect();
-        let (mut seen, mut steps) = (tiny.state().requests, Vec::new());
+        let (mut seen, mut steps) = (cluster.state().requests, Vec::new());
         while seen <= BEGUN {
             yield_now().await;
-            let requests = tiny.state().requests;
+            let requests = cluster.state().requests;
             steps.push(requests - seen);
             seen = requests;
         }
         assert!(steps.iter().all(|&step| step <= TURN_MAX), "{steps:?}");
         for read in reads {
-            read.await.expect("the tiny cluster answers");
+            read.await.expect("the mock cluster replies");
         }
     });
 }

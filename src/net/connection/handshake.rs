@@ -8,7 +8,6 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use quinn::{ConnectionError, ReadError, TransportErrorCode};
 use rustls::pki_types::{CertificateDer, UnixTime};
-
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{Hello, HelloAck, Purpose};
 use tandem_protocol::overload::OVERLOAD;

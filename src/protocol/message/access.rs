@@ -1,4 +1,4 @@
-//! Which clients may read and write which keys (rule 25).
+//! Access control: which clients may read and write which keys (rule 25).
 
 use std::collections::BTreeMap;
 
@@ -7,61 +7,61 @@ use serde::{Deserialize, Serialize};
 use super::{Command, Footprint, KeyUpdate};
 use crate::types::Key;
 
-/// Stands for all clients that have no entry of their own.
+/// The name of the entry for all clients that have no entry of their own.
 pub const OTHERS: &str = "*";
 
-/// The rules of a cluster, as its metaserver tells them to servers.
+/// The access rules of a cluster, which the metaserver sends to servers.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Access {
-    /// By the client's name; none = every client may do everything.
+    /// By client name. `None` disables access control.
     pub grants: Option<BTreeMap<String, Grant>>,
 }
 
-/// What a client may do. Administrators may do everything.
+/// A client's permissions and limits. Administrators are unrestricted.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Grant {
-    /// It may read keys that start with one of these.
+    /// The key prefixes that the client may read.
     pub read: Vec<Key>,
-    /// It may read and change keys that start with one of these.
+    /// The key prefixes that the client may read and write.
     pub write: Vec<Key>,
-    /// Requests a second, at each server; none = not limited.
+    /// The rate limit in requests per second and server, if any.
     pub requests: Option<u32>,
-    /// Bytes a second to and from each server; none = not limited.
+    /// The bandwidth limit in bytes per second and server, counting both directions, if any.
     pub bytes: Option<u32>,
-    /// Bytes of keys and values that may be stored under `write`, in the whole cluster and without
-    /// copies; none = not limited.
+    /// The storage quota, if any: the bytes of keys and values under the `write` prefixes in the
+    /// whole cluster, not counting replication.
     pub stored: Option<u64>,
 }
 
 impl Access {
-    /// What this client may do; none = everything.
+    /// Returns the client's grant, or `None` if access control is disabled.
     #[must_use]
     pub fn of(&self, client: &str) -> Option<Grant> {
         let grants = self.grants.as_ref()?;
         Some(grants.get(client).or_else(|| grants.get(OTHERS)).cloned().unwrap_or_default())
     }
 
-    /// The name of the entry that counts for this client.
+    /// Returns the name of the entry that applies to the client.
     #[must_use]
     pub fn entry_of<'a>(&self, client: &'a str) -> &'a str {
         let has_own = self.grants.as_ref().is_some_and(|it| it.contains_key(client));
         if has_own { client } else { OTHERS }
     }
 
-    /// The entries that limit what is stored.
+    /// Returns the entries that have a storage quota.
     pub fn quotas(&self) -> impl Iterator<Item = (&String, &Grant)> {
         self.grants.iter().flatten().filter(|(_, grant)| grant.stored.is_some())
     }
 }
 
 impl Grant {
-    /// Whether it may read the keys that start with `prefix`.
+    /// Whether the client may read all keys that start with `prefix`.
     #[must_use]
     pub fn reads(&self, prefix: &[u8]) -> bool {
         self.writes(prefix) || self.read.iter().any(|it| prefix.starts_with(it))
     }
 
-    /// Whether it may change the keys that start with `prefix`.
+    /// Whether the client may write all keys that start with `prefix`.
     #[must_use]
     pub fn writes(&self, prefix: &[u8]) -> bool {
         self.write.iter().any(|it| prefix.starts_with(it))
@@ -81,14 +81,14 @@ impl Grant {
         }
     }
 
-    /// Whether something that `before` allowed is not allowed any more.
+    /// Whether this grant lacks a permission that `before` had.
     #[must_use]
     pub fn takes_from(&self, before: &Grant) -> bool {
         !before.read.iter().all(|it| self.reads(it))
             || !before.write.iter().all(|it| self.writes(it))
     }
 
-    /// What a client may do where there are no rules.
+    /// The unrestricted grant, which applies if access control is disabled.
     #[must_use]
     pub fn everything() -> Grant {
         Grant { write: vec![Key::new()], ..Grant::default() }
@@ -97,8 +97,8 @@ impl Grant {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a client does what its entry says, and nothing else. Method: one entry, and requests
-    //! of each kind on both sides of its border.
+    //! Goal: a grant allows exactly the commands within its prefixes.
+    //! Method: one grant, and each kind of command on keys inside and outside its prefixes.
 
     use super::*;
     use crate::message::{Action, Expect, Lifetime, Only, Update};
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_known_what_was_taken_away() {
+    fn withdrawn_permissions_are_detected() {
         let more = Grant { read: vec![Key::new()], ..grant() };
         assert!(grant().takes_from(&more) && !more.takes_from(&grant()));
         assert!(!grant().takes_from(&grant()) && !Grant::everything().takes_from(&more));

@@ -1,4 +1,5 @@
-//! Server and metaserver: registration, liveness, questions, orders, changes.
+//! Messages between a server and the metaserver: registration, heartbeats, failure detection and
+//! reconfiguration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,19 +15,20 @@ use crate::types::{
 };
 use crate::view::{Update, View};
 
-/// What a replica is doing, as heartbeats report it.
+/// A replica's role and state, as heartbeats report them.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub enum Activity {
-    /// Primary that answers.
+    /// A primary that serves requests.
     Open,
-    /// Primary whose lease ran out.
+    /// A primary whose lease has expired.
     Paused,
-    /// Primary that is not free yet, or whose secondaries have not all acknowledged its epoch.
+    /// A primary that still waits for earlier primaries' leases to expire, or for a secondary to
+    /// acknowledge its epoch.
     Reconciling,
-    /// Primary that fell silent in this epoch.
+    /// A primary that has stopped serving in this epoch.
     Resigned,
     Secondary,
-    /// Learner; `complete` once its run's last chunk is stored.
+    /// A learner. `complete` is true once the last chunk of its copy run is stored.
     Learner {
         complete: bool,
     },
@@ -43,14 +45,14 @@ pub struct SetReport {
 }
 
 impl SetReport {
-    /// Whether the replica does what `other` reports. Its log may have grown.
+    /// Whether both reports have the same epoch and activity. The log positions may differ.
     #[must_use]
     pub fn is_as_before(&self, other: &SetReport) -> bool {
         self.epoch == other.epoch && self.activity == other.activity
     }
 }
 
-/// A member's answer to a probe about one set.
+/// A member's response to a probe, for one key set.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct ProbeReport {
     pub set: KeySet,
@@ -58,48 +60,48 @@ pub struct ProbeReport {
     pub epoch: Epoch,
     /// The suspect may still hold a lease that this member granted.
     pub hears: bool,
-    /// Epoch and op of its last prepared entry.
+    /// The epoch and op of the member's last prepared entry.
     pub last_epoch: Epoch,
     pub last_op: Op,
 }
 
-/// Names a request for a change; the same id is sent again until answered.
+/// Identifies a reconfiguration request. Retries use the same ID.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct ChangeId {
     pub member: Member,
-    /// Grows with every request of this incarnation's worker for this set.
+    /// Increases with each request of this incarnation for the key set.
     pub number: u64,
 }
 
-/// A change of configuration that a replica asks for; it takes effect at `epoch + 1`.
+/// A reconfiguration that a replica requests. It takes effect in `epoch + 1`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub enum ChangeKind {
-    /// The primary adds a learner that holds everything, for the recovery that asked for it.
+    /// The primary adds a learner that has caught up, as part of `recovery`.
     Add { learner: Member, recovery: RecoveryId },
-    /// The primary hands its role to a secondary.
+    /// The primary transfers its role to a secondary.
     HandOver { to: Member },
-    /// The primary withdraws what it asked for before: the same members again.
+    /// The primary withdraws its pending request, by requesting a new epoch with the same members.
     Reaffirm,
 }
 
-/// Why the metaserver refuses a change; final for that id.
+/// The reason that the metaserver refuses a reconfiguration. A refusal is final for its `ChangeId`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub enum ChangeRefusal {
-    /// The set is in another epoch: the update that names it travels ahead of this answer.
+    /// The key set is in another epoch. The view update with that epoch precedes this response.
     WrongEpoch,
     /// The requester does not have the role that this change needs.
     WrongRole,
-    /// An incarnation in it has a registered successor or is proven dead.
+    /// The change involves an incarnation that has a registered successor or is proven dead.
     Superseded,
-    /// The recovery that it belongs to is over.
+    /// The change belongs to a recovery that has finished.
     StaleRecovery,
-    /// This id was refused before.
+    /// This ID was already refused.
     RefusedBefore,
-    /// It would leave no copy, or no eligible member.
+    /// The change would leave no replica, or no eligible member.
     NotAllowed,
 }
 
-/// Server to metaserver.
+/// A message from a server to the metaserver.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum ToMeta {
     /// The first message of a process on its control link, from worker 0.
@@ -113,14 +115,15 @@ pub enum ToMeta {
         nonce: u64,
         reports: Vec<ProbeReport>,
     },
-    /// The primary gets nothing from `member`, or no progress, in these sets, or can go on without
-    /// it where it wants to stop; with its prepared point in each.
+    /// The primary confirms that `member` is silent or stalled in these key sets, or that a
+    /// stopping `member` is not needed. Each key set comes with the primary's last prepared op.
     RemovalConfirmed {
         nonce: u64,
         member: Member,
         sets: Vec<(KeySet, Epoch, Op)>,
     },
-    /// A hint: the primary's follower does not answer. Only a question gets it removed.
+    /// A hint that a follower is unresponsive. The metaserver removes the follower only after
+    /// `ConfirmRemoval`.
     Complaint {
         member: Member,
         sets: Vec<(KeySet, Epoch)>,
@@ -136,73 +139,71 @@ pub enum ToMeta {
         epoch: Epoch,
         member: Member,
     },
-    /// The server wants to stop: its primaries are to be handed over.
+    /// The server starts a graceful stop, and asks to hand over its primary roles.
     Leaving,
-    /// The server serves nothing any more and is about to exit: a proof of its death.
+    /// The server has stopped serving and is about to exit. This proves the incarnation dead.
     Left,
-    /// How full the server is, from worker 0: when that changes, and on every new link.
+    /// The server's space usage. Worker 0 sends it on every new link and after each change.
     Space(Space),
-    /// A secondary of these sets that is not needed there asks to be let go.
+    /// A surplus secondary asks to be removed from these key sets.
     RequestRemoval {
         sets: Vec<(KeySet, Epoch)>,
     },
-    /// The answer to `ReportState`, of a registered server.
+    /// A registered server's response to `ReportState`.
     StateReport(Box<StateReport>),
-    /// The answer to `Quiesce`: nothing is admitted here any more, and nothing is under way.
+    /// The response to `Quiesce`: this worker admits no requests, and has none in flight.
     Quiet,
-    /// The answer to `Halt`: all is on the disk, and this worker ends.
+    /// The response to `Halt`: all data is synced, and this worker exits.
     Halted,
-    /// What people need to know of the server's credentials, from worker 0: on every new link, and
-    /// when they were renewed. Only to a metaserver that has `FEATURE_CREDENTIALS`.
+    /// The validity of the server's certificates. Worker 0 sends it on every new link and after a
+    /// renewal. Requires `FEATURE_CREDENTIALS`.
     Credentials(CredentialFacts),
-    /// `Register`, of a process that keeps its memory on a disk.
+    /// `Register` for a server with durable storage.
     Enroll {
         registration: Registration,
         disk: Disk,
         logs: Vec<LogEnd>,
     },
-    /// The disk of this server holds a newer age: everything that was acknowledged before is older.
+    /// The server has persisted a new disk generation. All earlier acknowledgements belong to older
+    /// generations.
     Aged {
         age: Age,
     },
-    /// These lost key sets can be taken back from here. Only to a metaserver that has
-    /// `FEATURE_LOSSES`, as the next one.
+    /// This server's stale replicas, from which lost key sets can be recovered. Requires
+    /// `FEATURE_LOSSES`.
     OldCopies {
         copies: Vec<OldCopy>,
     },
-    /// The answer to `TakeBack`: the copy stays when the set is reopened in that loss epoch, also
-    /// over a restart.
+    /// The response to `TakeBack`: the stale replica will be kept, even across a restart, when the
+    /// key set reopens in this loss epoch. Requires `FEATURE_LOSSES`.
     Kept {
         set: KeySet,
         loss_epoch: LossEpoch,
     },
-    /// `Enroll`, with what the disk holds of every key set. Only to a metaserver that has
-    /// `FEATURE_STORED_SETS`.
+    /// `Enroll` with the stored state of every key set. Requires `FEATURE_STORED_SETS`.
     EnrollWith {
         registration: Registration,
         disk: Disk,
         sets: Vec<StoredSet>,
     },
-    /// The longest keys and values that this server takes, and those that it accepts from clients
-    /// so far: the first message on every link to a metaserver that has `FEATURE_SIZES`.
+    /// The server's configured size limits, and those that it currently applies to clients. This is
+    /// the first message on every link. Requires `FEATURE_SIZES`.
     Takes {
         own: SizeLimits,
         accepts: SizeLimits,
     },
-    /// The bytes that each entry of `[access]` with a quota has in the key sets that this worker
-    /// leads. Only to a metaserver that has `FEATURE_ACCESS`.
+    /// The bytes that each `[access]` entry with a quota uses in the key sets of which this worker
+    /// is primary. Requires `FEATURE_ACCESS`.
     Stored(BTreeMap<String, u64>),
-    /// The key sets that had requests in the last second. Only to a metaserver that has
-    /// `FEATURE_ELASTIC`.
+    /// The load of the key sets that had requests in the last second. Requires `FEATURE_ELASTIC`.
     Load(Vec<(KeySet, Load)>),
-    /// Datagram: a heartbeat whose replicas are as last reported. If it is echoed, the next one
-    /// comes later by `pause`. Only to a metaserver that has `FEATURE_IDLE`.
+    /// Datagram: a heartbeat that reports no change. If it is echoed, the next heartbeat is delayed
+    /// by `pause`. Requires `FEATURE_IDLE`.
     Idle {
         sequence: u64,
         pause: Span,
     },
-    /// A client was told that its early write is lost. Only to a metaserver that has
-    /// `FEATURE_KEYS`.
+    /// The server has reported a primary-only write as lost to a client. Requires `FEATURE_KEYS`.
     LostWrite {
         set: KeySet,
         write: Position,
@@ -212,7 +213,7 @@ pub enum ToMeta {
         now: Expiry,
         origin: Incarnation,
     },
-    /// The answer to `Seal`, once the seal is durable. Requires `FEATURE_RAISE`.
+    /// The response to `Seal`, once the seal is durable. Requires `FEATURE_RAISE`.
     Sealed {
         seal: Seal,
         committed: Op,
@@ -223,12 +224,12 @@ pub enum ToMeta {
     /// The sizes of this worker's replicas that have changed, or all of them on a new link (rule
     /// 36). Requires `FEATURE_SET_SIZES`.
     SetSizes(Vec<(KeySet, DataSize)>),
-    /// Precedes a `StateReport`: `TakeBack` has moved an old replica of a lost key set to this loss
-    /// epoch, which the rebuilt state must not reuse. Requires `FEATURE_COMMANDS`.
+    /// Precedes a `StateReport`: `TakeBack` has moved a stale replica of a lost key set to this
+    /// loss epoch, which the rebuilt state must not reuse. Requires `FEATURE_COMMANDS`.
     OldCopyKept(Seal),
 }
 
-/// A member serves nothing more in `epoch`, and keeps its data in `loss_epoch` (rule 31).
+/// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Seal {
     pub set: KeySet,
@@ -236,7 +237,7 @@ pub struct Seal {
     pub loss_epoch: LossEpoch,
 }
 
-/// The longest key and the longest value.
+/// The maximum key and value lengths.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct SizeLimits {
     pub key_bytes_max: u32,
@@ -244,7 +245,7 @@ pub struct SizeLimits {
 }
 
 impl SizeLimits {
-    /// What both allow.
+    /// The minimum of each limit.
     #[must_use]
     pub fn smaller(self, other: SizeLimits) -> SizeLimits {
         SizeLimits {
@@ -253,7 +254,7 @@ impl SizeLimits {
         }
     }
 
-    /// What one of them allows.
+    /// The maximum of each limit.
     #[must_use]
     pub fn larger(self, other: SizeLimits) -> SizeLimits {
         SizeLimits {
@@ -263,15 +264,15 @@ impl SizeLimits {
     }
 }
 
-/// What a server holds of a lost key set.
+/// A server's stale replica of a lost key set.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct OldCopy {
     pub end: LogEnd,
-    /// When it was written to last, in seconds since 1970; none if that is not known.
+    /// The time of the last write in seconds since 1970, if known.
     pub written: Option<i64>,
 }
 
-/// The disk that a process found its memory on.
+/// The directory ID and disk generation of the state that a process has recovered.
 #[derive(
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
@@ -280,7 +281,7 @@ pub struct Disk {
     pub age: Age,
 }
 
-/// How far the log of a recovered copy reaches.
+/// The end of a recovered replica's log.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct LogEnd {
     pub set: KeySet,
@@ -289,50 +290,53 @@ pub struct LogEnd {
     pub op: Op,
 }
 
-/// Why a registration waits. The metaserver answers it once the reason is gone.
+/// The reason that a registration is deferred. The metaserver responds once the reason no longer
+/// applies.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub enum Delay {
-    /// The server's last process runs elsewhere, as far as anybody can tell.
+    /// The server's previous process may still be running elsewhere.
     Alive { member: Member },
-    /// Key sets depend on the memory of the server's last process, and this process lacks it.
+    /// Key sets depend on the data of the server's previous process, and this process lacks that
+    /// data.
     Needed { member: Member },
 }
 
-/// How a process introduces itself.
+/// The registration request of a server process.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Registration {
     pub server: ServerId,
-    /// Where each worker listens, as others reach it.
+    /// The advertised address of each worker.
     pub workers: Vec<std::net::SocketAddr>,
     /// The cluster that its state directory belongs to, if any.
     pub cluster: Option<ClusterId>,
-    /// The highest epoch that its state directory knows; none = empty.
+    /// The highest epoch in its state directory, or 0 if the directory is empty.
     pub highest_epoch: Epoch,
-    /// The incarnation whose intact log this process holds; none = memory is gone.
+    /// The incarnation whose intact log this process has recovered, or `None` if that state is
+    /// lost.
     pub inherits: Option<Incarnation>,
-    /// Process id, for a spawner on the same machine.
+    /// The process ID, for a spawner on the same machine.
     pub process: u32,
 }
 
-/// Why the metaserver will not have this process.
+/// The reason that the metaserver refuses a registration.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum RegistrationRefusal {
     /// Not in the metaserver's server table.
     UnknownServer,
     /// The state directory belongs to another cluster.
     OtherCluster { ours: ClusterId },
-    /// The server knows a cluster, the metaserver's state is empty.
+    /// The server belongs to a cluster, but the metaserver's state is empty.
     MetaserverEmpty,
-    /// This incarnation is proven dead or superseded: start again.
+    /// This incarnation is proven dead or superseded, and the server must restart.
     Superseded,
-    /// The metaserver's state is older than this incarnation: it is a copy, or was rebuilt since.
+    /// The metaserver's state predates this incarnation: it was restored from a backup, or rebuilt.
     MetaserverOutdated,
 }
 
-/// Metaserver to server.
+/// A message from the metaserver to a server.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum ToServer {
-    /// The answer to `Register`: who it is, and everything that is known.
+    /// The response to `Register`: the server's new incarnation, and the full view.
     Registered {
         member: Member,
         cluster: ClusterId,
@@ -343,35 +347,36 @@ pub enum ToServer {
     HeartbeatEcho {
         sequence: u64,
     },
-    /// Do you still hear `suspect`, the primary of these sets?
+    /// Asks a member whether it still receives messages from `suspect`, the primary of these key
+    /// sets.
     Probe {
         nonce: u64,
         suspect: Member,
         sets: Vec<(KeySet, Epoch)>,
     },
-    /// Does `member`, your follower in these sets, really not answer?
+    /// Asks a primary to confirm that its follower `member` is unresponsive in these key sets.
     ConfirmRemoval {
         nonce: u64,
         member: Member,
         sets: Vec<(KeySet, Epoch)>,
     },
-    /// Primary: make `learner` a copy of these sets. Repeating it is harmless.
+    /// Instructs a primary to copy these key sets to `learner`. Idempotent.
     Copy {
         recovery: RecoveryId,
         learner: Member,
         sets: Vec<(KeySet, Epoch)>,
     },
-    /// Primary: stop copying to `learner`.
+    /// Instructs a primary to stop copying to `learner`.
     CancelCopy {
         learner: Member,
         sets: Vec<KeySet>,
     },
-    /// Primary: hand these sets over to `to`.
+    /// Instructs a primary to hand these key sets over to `to`.
     HandOver {
         to: Member,
         sets: Vec<(KeySet, Epoch)>,
     },
-    /// Primary: serve nothing more in these epochs.
+    /// Instructs a primary to stop serving in these epochs.
     Resign {
         sets: Vec<(KeySet, Epoch)>,
     },
@@ -380,48 +385,49 @@ pub enum ToServer {
         set: KeySet,
         outcome: Result<Configuration, ChangeRefusal>,
     },
-    /// Can you go on without `member`, your follower in these sets, which wants to stop?
+    /// Asks a primary whether it can continue without its follower `member`, which is stopping.
     ConfirmLeave {
         nonce: u64,
         member: Member,
         sets: Vec<(KeySet, Epoch)>,
     },
-    /// The answer to `Leaving`: no configuration names you, and none will.
+    /// The response to `Leaving`: the server is in no configuration, and will not be added to one.
     Released,
-    /// These sets belong on other servers, which hold them. Where you are secondary, ask to be let
-    /// go; where you are none of the members, drop what you hold.
+    /// These key sets are fully replicated on their target servers, which exclude the receiver. A
+    /// secondary requests its removal, and a non-member deletes its data.
     NotInTarget {
         sets: Vec<(KeySet, Epoch)>,
     },
-    /// The metaserver's state is lost and to be rebuilt: what do you know?
+    /// Requests a `StateReport`, from which the metaserver rebuilds its lost state.
     ReportState {
         round: u64,
     },
-    /// The whole cluster stops: admit nothing more, and say when nothing is under way.
+    /// The first phase of a cluster stop: admit no more requests, and respond when none is in
+    /// flight.
     Quiesce,
-    /// The whole cluster stops: end as you are, in every configuration that names you, once what
-    /// you have is on the disk.
+    /// The second phase of a cluster stop: sync all data and exit, without leaving any
+    /// configuration.
     Halt,
-    /// To `Enroll`: the registration waits.
+    /// A response to `Enroll`: the registration is deferred.
     Delayed(Delay),
-    /// This lost key set is to go on from the old copy that you hold, in this loss epoch.
+    /// Recovers a lost key set from the receiver's stale replica, in this loss epoch.
     TakeBack {
         set: KeySet,
         epoch: Epoch,
         loss_epoch: LossEpoch,
     },
-    /// To `Takes`: accept nothing longer from clients, because some server would refuse it.
+    /// The response to `Takes`: the size limits to apply to clients, which every server supports.
     Accept(SizeLimits),
-    /// What clients may do: the first message on every link to worker 0 of a server that has
-    /// `FEATURE_ACCESS`, and sent again whenever it changes.
+    /// The access rules. This is the first message on every link to worker 0, and is resent after
+    /// each change. Requires `FEATURE_ACCESS`.
     Access(Access),
-    /// Hand over all roles, and start over as the program that is in your place now. Only to
-    /// worker 0 of a server that has `FEATURE_RESTART`.
+    /// Instructs worker 0 to hand over all roles, and restart with the currently installed binary.
+    /// Requires `FEATURE_RESTART`.
     StartOver,
-    /// The entries of `[access]` that have stored all that they may: after each `Access`, and
-    /// whenever they change.
+    /// The `[access]` entries that have reached their quota. Sent after each `Access` and each
+    /// change.
     OverQuota(BTreeSet<String>),
-    /// On every link to a worker that has `FEATURE_KEYS`, and whenever they change.
+    /// The `[[keys]]` rules. Sent on every link and after each change. Requires `FEATURE_KEYS`.
     Keys(KeyRules),
     /// The metaserver's reading of the TTL clock, which it follows from the server process
     /// `source` (rule 30). Requires `FEATURE_CLOCK_RELAY`.
@@ -436,6 +442,7 @@ pub enum ToServer {
         seal: Seal,
         committed: Option<Op>,
     },
-    /// The answer to `ToMeta::Settings`, and every later version. It replaces `Access` and `Keys`.
+    /// The response to `ToMeta::Settings`, and every later version. It replaces `Access` and
+    /// `Keys`.
     Settings(Box<VersionedSettings>),
 }

@@ -1,40 +1,40 @@
-//! Load, plans of moves, and the decisions that follow from load (rule 26).
+//! Load reports, rebalancing plans and autoscaling decisions (rule 26).
 
 use serde::{Deserialize, Serialize};
 
 use crate::time::Span;
 use crate::types::{KeySet, ServerId};
 
-/// So many bytes cost a server about as much as one more request.
+/// Transferring this many bytes costs a server about as much as one request.
 const REQUEST_BYTES: u64 = 1 << 10;
 
-/// What clients ask of a key set in a second.
+/// The client load on a key set, per second.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Load {
     pub requests: u64,
-    /// Of the keys and values that are written and read.
+    /// The bytes of keys and values that are written and read.
     pub bytes: u64,
 }
 
 impl Load {
-    /// Both as one number of requests. Sums over all key sets do not overflow.
+    /// The load in request equivalents, capped so that sums over all key sets cannot overflow.
     #[must_use]
     pub fn weight(self) -> u64 {
         self.requests.saturating_add(self.bytes / REQUEST_BYTES).min(u32::MAX.into())
     }
 }
 
-/// A question or an order about where key sets are.
+/// A request about the placement of key sets.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum ElasticRequest {
-    /// Loads, spares and the last decisions.
+    /// Returns the loads, the spares and the recent decisions.
     Report,
-    /// What a command would move; nothing changes. Administrators only.
+    /// A dry run: returns the moves that a command would cause. Administrators only.
     Plan(MoveCommand),
-    /// Evens out shares and load now; asked again, it tells how many key sets are left.
-    /// Administrators only.
+    /// Rebalances replicas and load now. Repeating the request returns the number of remaining key
+    /// sets. Administrators only.
     Rebalance,
-    /// Begins no further move for `Rebalance`. Administrators only.
+    /// Stops `Rebalance` from starting further moves. Administrators only.
     Cancel,
     /// The old encoding of `ClusterRequest::LostWrites`; see `wire::compat`.
     LostWrites,
@@ -45,14 +45,14 @@ pub enum ElasticRequest {
 /// Whether a server belongs to the cluster (rule 29).
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum Membership {
-    /// As long as `cluster.toml` lists it.
+    /// The server is a member while `cluster.toml` lists it.
     #[default]
     ByFile,
-    /// Although the file does not list it.
+    /// The server is a member although `cluster.toml` does not list it.
     Joined,
-    /// Not until it registers again.
+    /// The server is not a member until it registers again.
     Removed,
-    /// Not until an administrator allows it.
+    /// The server cannot join until an administrator allows it.
     Forbidden,
 }
 
@@ -66,7 +66,7 @@ pub enum MoveCommand {
     Membership(ServerId, Membership),
 }
 
-/// The servers of a key set before and after, the primary first.
+/// The servers of a key set before and after a move, each with the primary first.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Move {
     pub set: KeySet,
@@ -74,43 +74,43 @@ pub struct Move {
     pub to: Vec<ServerId>,
 }
 
-/// The answer to `ElasticRequest::Report`.
+/// The response to `ElasticRequest::Report`.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct ElasticReport {
-    /// The weight of the key sets that each server should lead.
+    /// For each server, the total weight of the key sets whose target primary it is.
     pub loads: Vec<(ServerId, u64)>,
     pub spares: Vec<ServerId>,
-    /// With the time since each, oldest first.
+    /// The recent decisions with their ages, oldest first.
     pub decisions: Vec<(Span, Decision)>,
 }
 
-/// What the metaserver decided by itself.
+/// An automatic scaling or rebalancing decision of the metaserver.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Decision {
     pub choice: Choice,
-    /// It is only told: `dry_run` is set.
+    /// The decision was only reported, because `dry_run` is set.
     pub is_dry: bool,
 }
 
-/// A decision with its reason. Loads are weights.
+/// An action and its reason. Loads are values of `Load::weight`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum Choice {
-    /// A spare gets key sets.
+    /// A spare starts to receive key sets.
     Activate(ServerId, Pressure),
     /// A server becomes a spare.
     Retire(ServerId, Pressure),
-    /// Another server leads a key set, because `from` has much more load than others.
+    /// A key set's primary moves, because `from` has much more load than the other servers.
     Relieve { set: KeySet, load: u64, from: ServerId, to: ServerId },
 }
 
-/// Why the number of servers changes.
+/// The reason that the number of active servers changes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum Pressure {
-    /// The mean load of a server is beyond `high` or `low`.
+    /// The mean load per server is above `high` or below `low`.
     Load(u64),
-    /// The servers together are beyond `space_soft`.
+    /// The total space usage is above `space_soft`.
     Space,
-    /// This number of servers is beyond `min` or `max`.
+    /// The number of servers is below `min` or above `max`.
     Count(u16),
 }
 

@@ -1,4 +1,7 @@
-//! The first frames of every connection.
+//! The handshake of every connection, and the feature bits that it negotiates.
+//!
+//! A peer closes the link if it receives an unknown message, so a message is sent only to peers
+//! that have its feature.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,82 +10,80 @@ use crate::types::{ClusterId, KeySet, Member, Revision, WorkerId};
 /// The purpose of a connection, named in its `Hello`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub enum Purpose {
-    /// Server worker to server worker: lanes and beacons; the dialler is the primary's side.
+    /// Between server workers: replication streams and beacons. The primary's side dials.
     Replication,
-    /// Server worker to server worker: copy chunks only.
+    /// Between server workers: copy chunks only.
     Bulk,
-    /// Server to metaserver: control lane and heartbeats.
+    /// From a server to the metaserver: the control stream and heartbeats.
     Control,
-    /// Client to server worker, or to the metaserver.
+    /// From a client to a server worker or the metaserver.
     Client,
 }
 
-/// The accepting side is a metaserver that takes `ToMeta::Credentials`. A side that does not know a
-/// message closes the link, so that what came later is said only where it is known.
+/// A metaserver that accepts `ToMeta::Credentials`.
 pub const FEATURE_CREDENTIALS: u64 = 1;
 
-/// It knows of disks: `Enroll`, `Aged`, `Delayed` and `Behind`.
+/// Durable storage: `ToMeta::Enroll`, `ToMeta::Aged`, `ToServer::Delayed` and
+/// `PeerMessage::Behind`.
 pub const FEATURE_DISKS: u64 = 2;
 
-/// It compares histories by epoch and op: `RunHolds`.
+/// A server that compares histories by epoch and op: `PeerMessage::RunHolds`.
 pub const FEATURE_HISTORIES: u64 = 4;
 
-/// It knows of lost key sets that are taken back: `OldCopies`, `TakeBack` and `Kept`, and what
-/// administrators ask about losses.
+/// Recovery of lost key sets from stale replicas: `ToMeta::OldCopies`, `ToServer::TakeBack`,
+/// `ToMeta::Kept`, and the administrative requests about losses.
 pub const FEATURE_LOSSES: u64 = 8;
 
-/// It tells which copies are missing and why a server does not come, and replaces a server at once
-/// where an administrator asks.
+/// A metaserver that reports missing replicas and exited servers, and accepts
+/// `ClusterRequest::Replace`.
 pub const FEATURE_SHORTAGES: u64 = 16;
 
-/// It knows `PeerMessage::Clock`.
+/// A server that accepts `PeerMessage::Clock`.
 pub const FEATURE_CLOCK: u64 = 32;
 
-/// It takes `EnrollWith`.
+/// A metaserver that accepts `ToMeta::EnrollWith`.
 pub const FEATURE_STORED_SETS: u64 = 64;
 
-/// It says which keys and values are too long for some server: `Takes` and `Accept`.
+/// Negotiation of size limits: `ToMeta::Takes` and `ToServer::Accept`.
 pub const FEATURE_SIZES: u64 = 128;
 
-/// It says how long servers may be silent.
+/// A metaserver that reports each server's failure timeout.
 pub const FEATURE_PATIENCE: u64 = 256;
 
-/// A server that tells which keys expire.
+/// A server that lists the TTLs of a key set.
 pub const FEATURE_LIFETIMES: u64 = 512;
 
-/// A metaserver that drains servers and changes the number of copies.
+/// A metaserver that drains servers and changes the replication factor.
 pub const FEATURE_DRAIN: u64 = 1_024;
 
-/// It knows `AskPoint` and `Point`.
+/// A server that supports the read index: `PeerMessage::AskPoint` and `PeerMessage::Point`.
 pub const FEATURE_POINTS: u64 = 2_048;
 
-/// A server that answers writes early, and tells what became of them (`ClusterRequest::Fate`); a
-/// metaserver that takes `ClusterRequest::ChoosePrimary`. Servers with it know
-/// `PeerMessage::History`.
+/// A server that supports primary-only writes, reports their status (`ClusterRequest::Fate`) and
+/// accepts `PeerMessage::History`; a metaserver that accepts `ClusterRequest::ChoosePrimary`.
 pub const FEATURE_EARLY: u64 = 4_096;
 
-/// A server with this feature takes entries that change several keys (`Change::Several`).
+/// A server that accepts entries that change several keys (`Change::Several`).
 pub const FEATURE_TRANSACTIONS: u64 = 8_192;
 
-/// A server with it answers watches, and keeps changes for them if it is told to
-/// (`PeerMessage::Watched`).
+/// A server that serves watches, and records a watch history on request (`PeerMessage::Watched`).
 pub const FEATURE_WATCHES: u64 = 16_384;
 
-/// A server that keeps clients to the rules of `ToServer::Access`; a metaserver that takes
-/// `ClusterRequest::BackedUp`.
+/// A server that enforces `ToServer::Access`; a metaserver that accepts `ClusterRequest::BackedUp`.
 pub const FEATURE_ACCESS: u64 = 32_768;
 
-/// It starts over when it is asked to: `StartOver`, `Restart` and `RestartSelf`.
+/// Restarts on request: `ToServer::StartOver`, `ClusterRequest::Restart` and
+/// `ClusterRequest::RestartSelf`.
 pub const FEATURE_RESTART: u64 = 65_536;
 
-/// A metaserver that takes `ToMeta::Load` and `ClusterRequest::Elastic`.
+/// A metaserver that accepts `ToMeta::Load` and `ClusterRequest::Elastic`.
 pub const FEATURE_ELASTIC: u64 = 131_072;
 
-/// A metaserver that takes `ToMeta::Idle`.
+/// A metaserver that accepts `ToMeta::Idle`.
 pub const FEATURE_IDLE: u64 = 262_144;
 
-/// A server that takes `ToServer::Keys`, a client that accepts a primary-only acknowledgement, a metaserver that
-/// counts lost writes.
+/// A server that accepts `ToServer::Keys`; a client that accepts a primary-only acknowledgement; a
+/// metaserver that counts lost writes.
 pub const FEATURE_KEYS: u64 = 524_288;
 
 /// A metaserver that removes, forbids and allows servers.
@@ -95,10 +96,10 @@ pub const FEATURE_CLOCK_RELAY: u64 = 1 << 21;
 /// `ToServer::Seal`.
 pub const FEATURE_RAISE: u64 = 1 << 22;
 
-/// A server that takes `ClusterRequest::AwaitFailover`.
+/// A server that accepts `ClusterRequest::AwaitFailover`.
 pub const FEATURE_FAILOVER_POLL: u64 = 1 << 23;
 
-/// A server that knows `Only::AbsentSince`, `Action::Increment` and `Action::Get`.
+/// A server that supports `Only::AbsentSince`, `Action::Increment` and `Action::Get`.
 pub const FEATURE_STRICT_UPDATES: u64 = 1 << 24;
 
 /// A metaserver that accepts `ToMeta::Settings` and `ClusterRequest::Settings`; a server that
@@ -119,7 +120,7 @@ pub const FEATURE_COMMANDS: u64 = 1 << 28;
 /// A server or metaserver that accepts `ClusterRequest::Ping`.
 pub const FEATURE_PING: u64 = 1 << 29;
 
-/// The features that this build has beyond the oldest version.
+/// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
     | FEATURE_HISTORIES
@@ -151,8 +152,8 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_COMMANDS
     | FEATURE_PING;
 
-/// The first frame on every connection, from the side that dialled. The other side answers with
-/// `HelloAck`; before that the link does not count as up.
+/// The dialler's first frame on every connection. The link is up once the other side has responded
+/// with `HelloAck`.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Hello {
     pub version_min: u16,
@@ -161,10 +162,10 @@ pub struct Hello {
     /// Zero if the dialler does not know its cluster yet.
     pub cluster: ClusterId,
     pub purpose: Purpose,
-    /// The dialler, where it is a server; incarnation 0 before registration.
+    /// The dialler, if it is a server. Its incarnation is 0 before registration.
     pub from: Option<Member>,
     pub from_worker: WorkerId,
-    /// The server that the dialler means to reach, where it is one.
+    /// The intended receiver, if it is a server.
     pub to: Option<Member>,
 }
 
@@ -174,9 +175,9 @@ pub struct HelloAck {
     pub version: u16,
     pub features: u64,
     pub cluster: ClusterId,
-    /// The accepting side, where it is a server.
+    /// The accepting side, if it is a server.
     pub from: Option<Member>,
-    /// To clients of a server: the committed positions of the sets that it is primary of, as
-    /// bases for their first writes.
+    /// From a server to a client: the committed revision of each key set of which the server is
+    /// primary. The client uses these as the bases of its first writes.
     pub bases: Vec<(KeySet, Revision)>,
 }

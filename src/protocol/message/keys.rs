@@ -1,4 +1,4 @@
-//! Keys whose writes are answered early, whichever client writes them (rule 20).
+//! The `[[keys]]` rules, which make the writes of all clients to a prefix primary-only (rule 20).
 
 use serde::{Deserialize, Serialize};
 
@@ -6,19 +6,20 @@ use super::Command;
 use crate::mutants::{Mutant, planted};
 use crate::types::{Epoch, Key, KeySet};
 
-/// The entries of `[[keys]]`: a prefix each, and none where its writes wait for every copy.
+/// The entries of `[[keys]]`. A prefix has `None` if its writes wait for every replica.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct KeyRules(pub Vec<(Key, Option<OnPending>)>);
 
-/// What becomes of a write to a key whose last write no other copy has yet.
+/// The handling of a write to a key whose previous write is not replicated yet.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum OnPending {
-    /// It is answered once every copy has it.
+    /// The write is acknowledged once every replica has it.
     Wait,
     Refuse,
 }
 
-/// Early writes of one epoch that a failover has lost, and that clients have asked about.
+/// The primary-only writes of one epoch that a failover has lost. Only writes whose status a client
+/// has queried are counted.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct LostWrites {
     pub set: KeySet,

@@ -1,4 +1,4 @@
-//! Clients and administrators to the metaserver.
+//! Status and administrative requests, and their responses.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,62 +11,61 @@ use crate::time::Span;
 use crate::types::{Key, KeySet, LossEpoch, Member, Op, Position, Revision, ServerId, ViewVersion};
 use crate::view::View;
 
-/// Client or administrator to the metaserver; `View` also to any server.
+/// A status or administrative request. Most are served by the metaserver; see `target`.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum ClusterRequest {
     /// The newest view.
     View,
     /// Servers, key sets and recoveries. Metaserver only.
     Status,
-    /// Reopens lost sets under a new loss epoch, empty. Administrators only.
+    /// Reopens lost key sets empty, in a new loss epoch. Administrators only.
     Revive { sets: Vec<KeySet> },
-    /// Declares an incarnation dead on the administrator's word. Administrators only.
+    /// Declares an incarnation dead without proof. Administrators only.
     Fence { member: Member },
-    /// How full the servers are that measure it. Metaserver only.
+    /// The space usage of the servers that measure it. Metaserver only.
     Space,
-    /// Ends every server as it is, and then the metaserver; asked again, it tells how far that
-    /// is. Where servers keep nothing it needs consent. Administrators only.
+    /// Stops all servers without handovers, and then the metaserver. Repeating the request returns
+    /// the progress. Without durable storage, `accept_loss` must be set. Administrators only.
     StopCluster { accept_loss: bool },
-    /// How full the disk of the metaserver's own state is. Metaserver only.
+    /// The usage of the metaserver's disk. Metaserver only.
     OwnSpace,
-    /// How long the credentials of the metaserver and of the servers are good. Metaserver only.
+    /// The expiry times of the metaserver's and the servers' certificates. Metaserver only.
     Credentials,
-    /// `Fence`, also of a member that is heard. Administrators only.
+    /// Like `Fence`, even if the member still sends heartbeats. Administrators only.
     FenceAlive { member: Member },
-    /// What is lost, and who holds an old copy of it. Metaserver only.
+    /// The data losses, and the stale replicas of lost key sets. Metaserver only.
     Losses,
-    /// Reopens a lost set with the old copy that `from` holds; asked again, it tells whether that
-    /// is done. Administrators only.
+    /// Reopens a lost key set from the stale replica on `from`. Repeating the request returns
+    /// whether that is done. Administrators only.
     TakeBack { set: KeySet, from: ServerId },
-    /// Says no more of these sets that acknowledged writes are gone. Administrators only.
+    /// Acknowledges the data loss of these key sets, which clears the warning. Administrators only.
     AcceptLoss { sets: Vec<KeySet> },
-    /// Which copies are missing, and what happens next. Metaserver only.
+    /// The missing replicas, and how they will be restored. Metaserver only.
     Shortages,
-    /// Has others take the places of a server that is away, without waiting any longer.
-    /// Administrators only.
+    /// Moves the replicas of an absent server to other servers immediately. Administrators only.
     Replace { server: ServerId },
-    /// How servers ended that the metaserver started and that have not come back. Metaserver only.
+    /// The exit status of spawned servers that have not registered again. Metaserver only.
     Endings,
-    /// How long each server may be silent before it is suspected. Metaserver only.
+    /// Each server's current failure timeout. Metaserver only.
     Patience,
-    /// Which keys of `set` expire. Its primary only.
+    /// The keys of `set` that have a TTL. Served by its primary.
     Lifetimes { set: KeySet },
-    /// Moves all key sets from a server, or lets it hold some again; asked again, it tells how many
-    /// are left. Administrators only.
+    /// Moves all replicas off a server, or allows it to hold replicas again. Repeating the request
+    /// returns the number of remaining key sets. Administrators only.
     Drain { server: ServerId, drained: bool },
-    /// Changes how many copies of each key set there are; asked again, it tells how many key sets
-    /// are left to change. Administrators only.
+    /// Changes the replication factor. Repeating the request returns the number of remaining key
+    /// sets. Administrators only.
     SetCopies { copies: u16 },
-    /// Makes a server that has a copy of `set` its primary; asked again, it tells whether that is
-    /// left to do. Administrators only.
+    /// Makes a replica of `set` its primary. Repeating the request returns whether the move is
+    /// still pending. Administrators only.
     ChoosePrimary { set: KeySet, server: ServerId },
-    /// What became of a write to `set` that was answered early. Its primary only.
+    /// The status of a primary-only write to `set`. Served by its primary.
     Fate { set: KeySet, write: Position },
-    /// There is a backup of this time, in seconds since 1970. Administrators only.
+    /// Records the time of a backup, in seconds since 1970. Administrators only.
     BackedUp { at: u64 },
-    /// Has a server start over, if this is its latest incarnation. Administrators only.
+    /// Restarts a server, if `member` is its latest incarnation. Administrators only.
     Restart { member: Member },
-    /// Asks which process of the metaserver this is. If it is `run`, it starts over.
+    /// Returns the metaserver's run ID, and restarts the metaserver if that ID equals `run`.
     /// Administrators only.
     RestartSelf { run: Option<u64> },
     /// Metaserver only.
@@ -191,7 +190,7 @@ pub enum ClusterAnswer {
     Stopping(StopReport),
     OwnSpace(OwnSpace),
     Credentials(CredentialsReport),
-    /// The sets of which something is lost.
+    /// The key sets that have lost data.
     Losses(Vec<SetLoss>),
     TakingBack {
         done: bool,
@@ -202,13 +201,13 @@ pub enum ClusterAnswer {
     Endings(Vec<Ending>),
     Patience(Vec<(ServerId, Span)>),
     Lifetimes(Lifetimes),
-    /// So many key sets are not yet as they should be.
+    /// The number of key sets that have not reached their target placement.
     Moving {
         left: u16,
     },
     Fate(WriteStatus),
     Noted,
-    /// This process of the metaserver answers. Each has another number.
+    /// The run ID of the responding metaserver process, which differs after each restart.
     Runs {
         run: u64,
     },
@@ -232,70 +231,70 @@ pub enum WriteStatus {
     Unknown,
 }
 
-/// The keys of a key set that expire.
+/// The remaining TTLs of a key set's keys.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Lifetimes {
-    /// After all writes up to here, and none of the later ones.
+    /// The list reflects exactly the writes up to this revision.
     pub as_of: Revision,
-    /// Milliseconds that are left, at least 1, in the order of the keys.
+    /// The remaining TTLs in milliseconds, at least 1, in key order.
     pub keys: Vec<(Key, u64)>,
 }
 
-/// Why a `ClusterRequest` is refused.
+/// The reason that a `ClusterRequest` is refused.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum ClusterRefusal {
     /// The certificate is not an administrator's.
     NotAdministrator,
-    /// This set is not lost.
+    /// This key set is not lost.
     NotLost(KeySet),
-    /// No server is registered that could hold it.
+    /// No registered server can hold the key set.
     NoServers,
     UnknownMember(Member),
-    /// Ask the metaserver.
+    /// Only the metaserver serves this request.
     NotMetaserver,
-    /// The cluster is not created yet.
+    /// The cluster is not initialized yet.
     Unborn,
-    /// Too many ask at once: try again later.
+    /// Too many requests are in flight. Retry later.
     Busy,
-    /// Servers keep nothing: to stop the whole cluster is to lose all that it holds.
+    /// The servers have no durable storage, so stopping the cluster would lose all data.
     WouldLoseAll,
     /// The whole cluster is being stopped.
     Stopping,
-    /// The disk of the metaserver's state is full: nothing changes until there is room.
+    /// The metaserver's disk is full, so it cannot persist changes.
     DiskFull,
-    /// The metaserver's state is older than the cluster: what it says of it is not so.
+    /// The metaserver's state is older than the cluster's, and cannot be trusted.
     Outdated,
-    /// This member is heard, and key sets depend on it: to fence it may lose them.
+    /// This member sends heartbeats, and fencing it could lose the key sets that depend on it.
     Alive(Member),
-    /// An older version does not know the request. The asking side creates this answer itself.
+    /// The peer's version does not support the request. The client generates this refusal locally.
     Older,
-    /// This server is not up, or holds no old copy of the set.
+    /// This server is down, or has no stale replica of the key set.
     NoOldCopy {
         set: KeySet,
         server: ServerId,
     },
-    /// This server is up, or has no place in any key set.
+    /// This server is up, or is not in the placement of any key set.
     NotAway(ServerId),
     /// `cluster.toml` does not list this server.
     UnknownServer(ServerId),
-    /// Without this server there are fewer servers than copies.
+    /// Without this server, there would be fewer servers than the replication factor.
     Needed(ServerId),
-    /// Only so many servers may hold key sets.
+    /// Only this many servers are eligible to hold replicas.
     TooFewServers {
         servers: u16,
     },
-    /// Key sets with fewer copies than this refuse writes.
+    /// Key sets with fewer replicas than this refuse writes.
     BelowFloor {
         floor: u16,
     },
-    /// Every server has every key set: there is no other number of copies.
+    /// Every server replicates every key set, so the replication factor cannot be set.
     Everywhere,
-    /// This server has no place in the set.
+    /// This server is not in the key set's placement.
     NoCopy {
         set: KeySet,
         server: ServerId,
     },
-    /// The program in this one's place does not run, or its configuration is invalid.
+    /// The installed binary does not run, or its configuration is invalid.
     NoProgram,
     /// This server cannot be removed yet.
     Holds {
@@ -309,7 +308,7 @@ pub enum ClusterRefusal {
     Settings(SettingsError),
 }
 
-/// Copies that a server should have and that are missing.
+/// The missing replicas of one server.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Shortage {
     pub server: ServerId,
@@ -317,115 +316,115 @@ pub struct Shortage {
     pub next: Next,
 }
 
-/// The end of a process that the metaserver started.
+/// The exit of a server process that the metaserver spawned.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Ending {
     pub server: ServerId,
-    /// Its number; 0 if none could be started.
+    /// The process ID, or 0 if the process could not be spawned.
     pub process: u32,
-    /// How it ended.
+    /// The exit status, as text.
     pub status: String,
     /// The last line of its log, if there is one.
     pub words: String,
-    /// Where that log is, as the metaserver names it.
+    /// The path of the log on the metaserver's machine.
     pub log: String,
 }
 
-/// What becomes of missing copies.
+/// How missing replicas will be restored.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub enum Next {
-    /// The server is up: they are made there.
+    /// The server is up, and the key sets are being copied to it.
     Copied,
-    /// Others get them if the server is not back within this time.
+    /// Other servers receive the replicas unless the server returns within this time.
     Replaced { within: Span },
-    /// They wait for the server, or for room: no other that is up could take them.
+    /// No live server can take the replicas. They wait for this server or for more capacity.
     NoRoom,
-    /// No copy is up: the sets wait for this server, or for another that has them.
+    /// No replica is up. The key sets wait for this server, or for another one that has their data.
     Waited,
 }
 
-/// What is lost of a key set.
+/// The data loss of a key set.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct SetLoss {
     pub set: KeySet,
-    /// All copies that had every acknowledged write are gone.
+    /// All replicas that had every acknowledged write are lost.
     pub lost: bool,
-    /// The last op that was heard to be committed before; 0 if none was.
+    /// The last op that was reported as committed before the loss, or 0.
     pub committed: Op,
-    /// Who holds an old copy of a lost set.
+    /// The stale replicas of a lost key set.
     pub copies: Vec<(ServerId, OldCopy)>,
-    /// Acknowledged writes that a set which is served lacks.
+    /// The acknowledged writes that a reopened key set lacks.
     pub gone: Option<Gone>,
 }
 
-/// The disk of the metaserver's own state.
+/// The usage of the disk that holds the metaserver's state.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct OwnSpace {
     pub space: Space,
-    /// The folder of the state, as the metaserver names it.
+    /// The path of the state directory on the metaserver's machine.
     pub directory: String,
-    /// Decisions wait for room.
+    /// Changes are blocked until space is freed.
     pub waits: bool,
 }
 
-/// How far the stop of a whole cluster is.
+/// The progress of a cluster stop.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct StopReport {
     pub phase: StopPhase,
-    /// Every server of the metaserver's table, with its last process.
+    /// Every known server, with its latest process ID.
     pub servers: Vec<(ServerId, u32, StopState)>,
 }
 
-/// The steps of a cluster's stop.
+/// The phases of a cluster stop.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum StopPhase {
-    /// Servers admit nothing more, and finish what is under way.
+    /// Servers admit no more requests, and finish those in flight.
     Quiescing,
-    /// They end.
+    /// Servers sync their data and exit.
     Ending,
-    /// No server is left to wait for; the metaserver ends too.
+    /// No server remains to wait for, and the metaserver exits.
     Over,
 }
 
-/// A server in a cluster's stop.
+/// The state of a server during a cluster stop.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum StopState {
-    /// Something is under way there, or it was not told yet.
+    /// The server has requests in flight, or has not received `Quiesce` yet.
     Busy,
-    /// Nothing is under way, and nothing is admitted any more.
+    /// The server admits no requests, and has none in flight.
     Quiet,
-    /// It has ended, or does not run.
+    /// The server has exited, or was not running.
     Ended,
-    /// It was registered and has no link: it is unknown whether it runs.
+    /// The server is registered but has no link, so it may or may not be running.
     Unreached,
 }
 
-/// What people need to know of a process's credentials; times in seconds since 1970.
+/// The validity of a process's certificates. Times are in seconds since 1970.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct CredentialFacts {
-    /// Until when others accept its certificate.
+    /// The expiry of the process's own certificate.
     pub ends: i64,
-    /// Until when the authority is good that vouches for it; none if that is not known.
+    /// The expiry of the issuing CA's certificate, if known.
     pub authority_ends: Option<i64>,
-    /// How many authorities the process trusts; 0 if that is not known.
+    /// The number of CAs that the process trusts, or 0 if unknown.
     pub authorities: u16,
 }
 
 impl CredentialFacts {
-    /// With fewer days left than this people are warned.
+    /// A certificate with fewer remaining days than this causes a warning.
     pub const DAYS_LEFT_MIN: i64 = 30;
 
-    /// The whole days from `now` to `end`; negative once it is over.
+    /// The number of full days from `now` to `end`. Negative once `end` has passed.
     #[must_use]
     pub fn days_left(end: i64, now: i64) -> i64 {
         end.saturating_sub(now).div_euclid(86_400)
     }
 }
 
-/// What is known of the credentials of the cluster's processes.
+/// The validity of the certificates of the cluster's processes.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct CredentialsReport {
     pub metaserver: CredentialFacts,
-    /// Of the servers that have a link to the metaserver.
+    /// Only servers with a link to the metaserver are listed.
     pub servers: Vec<(ServerId, CredentialFacts)>,
 }

@@ -1,15 +1,16 @@
-//! Every message of the protocol, by the kind of link that it travels on.
+//! All protocol messages, grouped by the kind of link that carries them.
 //!
 //! ```text
-//!   server  <-- PeerMessage -->  server       lanes (a stream a key set), bulk, datagrams
-//!   server  --- ToMeta ------->  metaserver   control lane, heartbeat datagrams
+//!   server  <-- PeerMessage -->  server       one stream per key set, bulk link, datagrams
+//!   server  --- ToMeta ------->  metaserver   control stream, heartbeat datagrams
 //!   server  <-- ToServer ------  metaserver
 //!   client  --- Request ------>  server       one stream, replies in any order
 //!   client  <-- Reply ---------  server
 //!   client  - ClusterRequest ->  metaserver or any server (views, status, administration)
 //! ```
 //!
-//! Enums are append-only: postcard encodes a variant by its place. A new field is a new variant.
+//! Enums are append-only, because postcard encodes a variant by its index. A new field needs a new
+//! variant.
 
 mod access;
 mod causes;

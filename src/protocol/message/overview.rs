@@ -10,7 +10,7 @@
 //! 1. Add a line with an unused tag to `sections!` below. The type implements `Default`; use an
 //!    `Option` if "not reported" must differ from "empty".
 //! 2. Fill it in `Reporter::overview` (`metaserver/status.rs`), or in `ProcessFacts::add_to`
-//!    (`roles/meta/clients.rs`) if the state machine does not know it.
+//!    (`server/meta/clients.rs`) if the state machine does not know it.
 //! 3. Show it in `src/cli/status/table.rs` and `src/server/status/json.rs`.
 //! 4. Add a sample with only that section (`wire/tests/samples/overview.rs`), and list the tag in
 //!    `docs/formats.md`.

@@ -1,4 +1,4 @@
-//! Server to server: replication, copies, leases.
+//! Messages between servers: replication, leases and copy runs.
 
 use std::rc::Rc;
 
@@ -12,35 +12,35 @@ use crate::types::{
     Record, RequestNumber, RunId, SessionId, Written,
 };
 
-/// What a message of a primary asks its receiver to promise, and when it was sent.
+/// The lease request that a primary attaches to its messages.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct LeaseAsk {
-    /// The primary's own clock at sending; echoed by the acknowledgement, meaningless elsewhere.
+    /// The send time on the primary's clock. The receiver only echoes it in the acknowledgement.
     pub sent: Time,
-    /// The lease that the primary will take from the acknowledgement.
+    /// The duration of the lease that the acknowledgement grants, counted from `sent`.
     pub lease: Span,
 }
 
-/// One duplicate record: what a session's write was answered.
+/// A deduplication record: the result of one write of a session.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct DedupRecord {
     pub session: SessionId,
     pub number: RequestNumber,
-    /// The session has its answers to all its writes below this number.
+    /// The session has received the replies to all of its writes below this number.
     pub answered_below: RequestNumber,
     pub position: Position,
     pub written: Written,
 }
 
-/// The duplicate records of a key set at its committed point.
+/// The deduplication records of a key set at its commit point.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct DedupSnapshot {
-    /// Records at or below this op may be gone.
+    /// Records at or below this op may have been evicted.
     pub horizon: Op,
     pub records: Vec<DedupRecord>,
 }
 
-/// Server to server.
+/// A message between two servers.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum PeerMessage {
     /// A primary's first message of an epoch to a secondary, and the first on a new connection.
@@ -51,7 +51,8 @@ pub enum PeerMessage {
         prepared: Op,
         ask: LeaseAsk,
     },
-    /// Writes in order; `commit` is the commit point, and may come without entries.
+    /// Log entries in order, and the commit point. A message without entries only advances the
+    /// commit point.
     Prepare {
         set: KeySet,
         epoch: Epoch,
@@ -60,15 +61,15 @@ pub enum PeerMessage {
         commit: Op,
         ask: LeaseAsk,
     },
-    /// The sender has everything up to `accepted`, accepted in `epoch`, and makes the promise
-    /// that the message sent at `sent` asked for.
+    /// The sender has accepted all entries up to `accepted` in `epoch`, and grants the lease that
+    /// was requested at `sent`.
     Ack { set: KeySet, epoch: Epoch, accepted: Op, sent: Time },
-    /// The sender learned a higher configuration and is fenced from the receiver's epoch.
+    /// The sender knows a newer configuration, and rejects the receiver's epoch.
     Fenced { set: KeySet, configuration: Configuration },
-    /// The named primary's own word that it serves nothing more in that epoch.
+    /// The primary `member` has declared that it no longer serves in `epoch`.
     Resigned { set: KeySet, epoch: Epoch, member: Member },
-    /// Starts a copy run at a learner. The live feed follows on the same lane from
-    /// `committed + 1`, chunks come on the bulk link. `dedup` is as of `committed`.
+    /// Starts a copy run at a learner. Log entries from `committed + 1` follow on the same stream,
+    /// and chunks arrive on the bulk link. `dedup` is as of `committed`.
     RunStart {
         set: KeySet,
         run: RunId,
@@ -77,7 +78,7 @@ pub enum PeerMessage {
         dedup: DedupSnapshot,
         ask: LeaseAsk,
     },
-    /// All live records with `after < key <= through` (none = open end) as of op `read_at`.
+    /// All records with `after < key <= through`, as of op `read_at`. `None` is an open bound.
     CopyChunk {
         set: KeySet,
         run: RunId,
@@ -86,20 +87,20 @@ pub enum PeerMessage {
         read_at: Op,
         records: Vec<Record>,
     },
-    /// The learner holds the chunk that ended at `through`; none = the last one.
+    /// The learner has stored the chunk that ends at `through`. `None` denotes the last chunk.
     ChunkStored { set: KeySet, run: RunId, through: Option<Key> },
     /// The learner does not know this run, or dropped it.
     RunLost { set: KeySet, run: RunId },
-    /// Datagram: renew the leases of these sets.
+    /// Datagram: requests a lease renewal for these key sets.
     Beacon { number: u64, ask: LeaseAsk, sets: Vec<(KeySet, Epoch)> },
-    /// Datagram: the promise asked for by beacon `number`, for these sets only, each with the
-    /// epoch it was granted in and the receiver's accepted point as progress.
+    /// Datagram: grants the lease that beacon `number` requested, for these key sets only. Each
+    /// comes with the epoch of the grant and the follower's last accepted op.
     Grant { number: u64, sent: Time, sets: Vec<(KeySet, Epoch, Op)> },
-    /// From earlier versions: the learner of this run holds the whole set as it was at op `base`.
-    /// An op alone does not say of which history, so that it counts for nothing.
+    /// Sent by older versions: the learner has the key set as of op `base`. It is ignored, because
+    /// an op without its epoch does not identify a history.
     RunBase { set: KeySet, run: RunId, base: Op },
-    /// What the keys were as of op `read_at` that writes above `after` and up to `ends` changed.
-    /// `through` names the chunk (none = the last one), as that of a `CopyChunk` does.
+    /// An incremental chunk: the keys that ops in `after + 1..=ends` changed, as of op `read_at`.
+    /// `through` identifies the chunk, as in `CopyChunk`.
     CopyChanges {
         set: KeySet,
         run: RunId,
@@ -110,30 +111,30 @@ pub enum PeerMessage {
         records: Vec<Record>,
         deleted: Vec<Key>,
     },
-    /// A part of the run's expiries as of its `committed`; sent right after `RunStart`.
+    /// A part of the expiry index as of the run's `committed`. Sent right after `RunStart`.
     RunExpiries { set: KeySet, run: RunId, keys: Vec<(Key, Expiry)> },
-    /// How full the sender is, before the acknowledgements that follow: at the beginning of an
-    /// epoch or a run, and when it changes.
+    /// The sender's space level. It precedes the acknowledgements at the start of an epoch or a
+    /// copy run, and is resent after each change.
     Space { set: KeySet, level: Level },
-    /// To the primary of `epoch`: a secondary has writes that are committed and that the primary
-    /// lacks, so that the primary's disk is an old one.
+    /// To the primary of `epoch`: a secondary has committed writes that the primary lacks, so the
+    /// primary's disk was rolled back.
     Behind { set: KeySet, epoch: Epoch, committed: Op },
-    /// The learner of this run holds the whole set as it was at the first of `writes`, and of some
-    /// keys what they were later, up to the others. Where all of them are in the primary's history,
-    /// it needs only what changed since the first. Sent before its first acknowledgement.
+    /// The learner has the entire key set as of the first of `writes`, and newer values of some
+    /// keys, up to the other `writes`. If all of them are in the primary's history, the learner
+    /// needs only the changes since the first. Sent before the learner's first acknowledgement.
     RunHolds { set: KeySet, run: RunId, writes: Vec<LogId> },
-    /// What the clock says by which keys expire, and which process read it off the calendar. On a
-    /// lane before an epoch's first message and its first acknowledgement; also a datagram.
+    /// A reading of the TTL clock, and the process that initialized it from its wall clock. Sent on
+    /// a stream before an epoch's first message and first acknowledgement, and also as a datagram.
     Clock { now: Expiry, of: Incarnation },
-    /// Datagram: a secondary asks how far these sets are committed, so that it can answer reads.
+    /// Datagram: a secondary requests the read index of these key sets, to serve follower reads.
     AskPoint { asked: Time, sets: Vec<(KeySet, Epoch)> },
-    /// Datagram: the committed points of the sets whose reads the sender may answer. `asked` is the
-    /// question's.
+    /// Datagram: the read index (commit point) of each key set for which the sender may serve
+    /// reads. `asked` echoes the request.
     Point { asked: Time, sets: Vec<(KeySet, Epoch, Op)> },
-    /// Where epochs began among the committed writes, for a secondary that was copied: after the
-    /// first message of `epoch`.
+    /// The first committed write of each epoch, for a secondary that was initialized by a copy run.
+    /// Follows the first message of `epoch`.
     History { set: KeySet, epoch: Epoch, starts: Vec<LogId> },
-    /// The primary has watches: the receiver keeps the last changes for this long.
+    /// The primary has watches, so the receiver must keep a watch history for this long.
     Watched { set: KeySet, keep: Span },
     /// The old encoding of `Backfill`. Only `wire::compat` creates and interprets it.
     LegacyBackfill { set: KeySet, after: Op, through: Op, changes: Vec<Record> },
@@ -142,7 +143,7 @@ pub enum PeerMessage {
 }
 
 impl PeerMessage {
-    /// The key set that it is about; beacons and grants are about many.
+    /// Returns the message's key set, or `None` if it does not concern exactly one.
     #[must_use]
     pub fn set(&self) -> Option<KeySet> {
         match self {
@@ -173,7 +174,7 @@ impl PeerMessage {
         }
     }
 
-    /// The promise that it asks its receiver for, if it asks for one.
+    /// Returns the message's lease request, if it has one.
     #[must_use]
     pub fn ask(&self) -> Option<LeaseAsk> {
         match self {
@@ -205,17 +206,17 @@ impl PeerMessage {
     }
 }
 
-/// An entry that is shared as soon as it is read. (The library's own way to an `Rc` is by a `Box`
-/// first: two allocations and a copy.)
-struct Shared(Rc<Entry>);
+/// Deserializes an entry directly into an `Rc`. Serde's own implementation goes through a `Box`,
+/// which costs a second allocation and a copy.
+struct SharedEntry(Rc<Entry>);
 
-impl<'de> Deserialize<'de> for Shared {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Shared, D::Error> {
-        Entry::deserialize(deserializer).map(|entry| Shared(Rc::new(entry)))
+impl<'de> Deserialize<'de> for SharedEntry {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<SharedEntry, D::Error> {
+        Entry::deserialize(deserializer).map(|entry| SharedEntry(Rc::new(entry)))
     }
 }
 
 fn shared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Rc<Entry>>, D::Error> {
-    let entries = Vec::<Shared>::deserialize(deserializer)?;
-    Ok(entries.into_iter().map(|Shared(entry)| entry).collect())
+    let entries = Vec::<SharedEntry>::deserialize(deserializer)?;
+    Ok(entries.into_iter().map(|SharedEntry(entry)| entry).collect())
 }

@@ -28,7 +28,8 @@ pub enum SettingsRequest {
 pub struct SettingsReport {
     pub current: VersionedSettings,
     pub status: SettingsStatus,
-    /// Live servers that are not sent new versions: they are unreachable, or run an older program.
+    /// Live servers that are not sent new versions, because they are unreachable or run an older
+    /// binary.
     pub unsubscribed: Vec<ServerId>,
 }
 

@@ -1,5 +1,4 @@
-//! A server's report of all that it knows, from which a lost or outdated state of the metaserver is
-//! rebuilt.
+//! The reports from which the metaserver rebuilds a lost or outdated state.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,44 +6,44 @@ use super::{Activity, LogEnd};
 use crate::types::{ClusterId, Configuration, KeySet, Member, ViewVersion};
 use crate::view::{ServerEntry, SetEntry};
 
-/// The word of one worker of a registered server. Who it is, its link says.
+/// The report of one worker of a registered server. The link identifies the sender.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct StateReport {
-    /// The question's.
+    /// Echoes the round of `ToServer::ReportState`.
     pub round: u64,
     pub cluster: ClusterId,
-    /// Of its view.
+    /// The version of the worker's view.
     pub version: ViewVersion,
-    /// The server's process id, from worker 0; 0 from the others.
+    /// The server's process ID. Workers other than worker 0 send 0.
     pub process: u32,
-    /// Every server that it heard of, itself among them.
+    /// All servers in the worker's view, including its own.
     pub servers: Vec<ServerEntry>,
-    /// The proven dead that it heard of.
+    /// The incarnations that the worker knows to be dead.
     pub dead: Vec<Member>,
-    /// The newest configuration that it knows of every key set of the cluster.
+    /// The newest known configuration of every key set.
     pub sets: Vec<SetEntry>,
     /// This worker's replicas.
     pub replicas: Vec<ReplicaStateReport>,
 }
 
-/// One replica of the worker that reports.
+/// One replica of the reporting worker.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct ReplicaStateReport {
     pub set: KeySet,
-    /// None where it neither has a role nor learns.
+    /// `None` if the replica is neither a member nor a learner.
     pub activity: Option<Activity>,
-    /// What it holds is a copy.
+    /// The replica has the complete key set.
     pub whole: bool,
-    /// A primary's learner whose addition it asked for, while the outcome is unknown.
+    /// The learner that this primary has asked to add, while the outcome is unknown.
     pub proposed: Option<Member>,
 }
 
-/// What a process that is not registered yet found on its disk of one key set.
+/// The stored state of one key set, as an unregistered process has recovered it.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct StoredSet {
     pub set: KeySet,
-    /// The newest one that the disk knows.
+    /// The newest stored configuration.
     pub configuration: Option<Configuration>,
-    /// How far its log reaches; none if what it holds is no copy.
+    /// The end of the log, or `None` if the replica is incomplete.
     pub end: Option<LogEnd>,
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::Rejection;
 use crate::types::{Change, Expiry, Key, Revision, Value, Written};
 
-/// The most keys of a transaction.
+/// The maximum number of keys in a transaction.
 pub const TRANSACTION_KEYS_MAX: usize = 1_024;
 
 /// An atomic, conditional change to one key.
@@ -79,7 +79,7 @@ pub struct KeyUpdate {
 }
 
 impl KeyUpdate {
-    /// A condition on a key, which changes nothing.
+    /// Returns an update that only checks a condition.
     #[must_use]
     pub fn check(key: Key, only: Only) -> KeyUpdate {
         KeyUpdate { key, update: Update { only, action: Action::Check }, operand: Value::new() }
@@ -130,7 +130,7 @@ pub enum When {
     ExpiringSooner,
 }
 
-/// What an update finds under its key.
+/// The current value of the key that an update applies to.
 #[derive(Clone, Copy, Debug)]
 pub struct Present<'a> {
     pub value: &'a Value,
@@ -138,7 +138,7 @@ pub struct Present<'a> {
     pub expiry: Option<Expiry>,
 }
 
-/// What comes of an update.
+/// The outcome of evaluating an update.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Updated {
     Changed(Change, Written),
@@ -146,7 +146,7 @@ pub enum Updated {
     Same,
     /// The condition does not hold.
     Unmet,
-    /// The value would be longer than values may be.
+    /// The value would exceed the size limit.
     TooLong,
     /// The stored value does not permit the action.
     Rejected(Rejection),
@@ -167,14 +167,14 @@ impl Update {
         }
         let value = found.map(|it| it.value.as_ref()).unwrap_or_default();
         let known = found.and_then(|it| it.expiry);
-        // A change of a part of the value leaves its lifetime as it is.
+        // Changing a part of the value preserves the TTL.
         let put = |value: Vec<u8>, result: i64| {
             let change = Ttl::Unchanged.store(Bytes::from(value), known, now);
             Updated::Changed(change, Written::Counter(result))
         };
         match self.action {
-            Action::Put(lifetime) => {
-                Updated::Changed(lifetime.store(operand.clone(), known, now), Written::Stored)
+            Action::Put(ttl) => {
+                Updated::Changed(ttl.store(operand.clone(), known, now), Written::Stored)
             }
             Action::Delete if found.is_some() => Updated::Changed(Change::Delete, Written::Deleted),
             Action::Delete => Updated::Unmet,
@@ -205,21 +205,21 @@ impl Update {
                 let length = changed.len() as i64;
                 put(changed, length)
             }
-            Action::SetBit(place, on) => {
-                let Some(index) = usize::try_from(place / 8).ok().filter(|it| *it < bytes_max)
+            Action::SetBit(offset, on) => {
+                let Some(index) = usize::try_from(offset / 8).ok().filter(|it| *it < bytes_max)
                 else {
                     return Updated::TooLong;
                 };
                 let mut changed = value.to_vec();
                 changed.resize(value.len().max(index + 1), 0);
-                let bit = 0x80 >> (place % 8);
+                let bit = 0x80 >> (offset % 8);
                 let was = changed[index] & bit != 0;
                 changed[index] = if on { changed[index] | bit } else { changed[index] & !bit };
                 put(changed, i64::from(was))
             }
-            Action::Expire(lifetime, when) => match found {
-                Some(found) if when.holds(found.expiry, lifetime.end(found.expiry, now)) => {
-                    let change = lifetime.store(found.value.clone(), found.expiry, now);
+            Action::Expire(ttl, when) => match found {
+                Some(found) if when.holds(found.expiry, ttl.end(found.expiry, now)) => {
+                    let change = ttl.store(found.value.clone(), found.expiry, now);
                     Updated::Changed(change, Written::Counter(1))
                 }
                 Some(_) | None => Updated::Unmet,
@@ -263,7 +263,7 @@ impl Only {
 }
 
 impl Ttl {
-    /// When a value expires that had the expiry `known` before.
+    /// Returns the new expiry time of a key whose current expiry time is `known`.
     fn end(self, known: Option<Expiry>, now: Expiry) -> Option<Expiry> {
         match self {
             Ttl::Endless => None,
@@ -282,7 +282,7 @@ impl Ttl {
 }
 
 impl When {
-    /// Whether a key that expires at `known` may expire at `new`.
+    /// Whether the expiry time may change from `known` to `new`.
     fn holds(self, known: Option<Expiry>, new: Option<Expiry>) -> bool {
         let time = |it: Option<Expiry>| it.unwrap_or(Expiry(u64::MAX));
         match self {
@@ -298,9 +298,9 @@ impl When {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: each action does to a value what its comment says, keeps its lifetime where it should,
-    //! and never makes a value longer than it may be.
-    //! Method: updates of one value by hand.
+    //! Goal: each action has its documented effect, preserves the TTL where it should, and respects
+    //! the size limit.
+    //! Method: hand-written updates of one value.
 
     use super::*;
 
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_a_value_change_and_its_lifetime_stays() {
+    fn partial_updates_keep_the_ttl() {
         let found = Some(("abc", Some(5_000)));
         assert_eq!(update(Action::Append, found, "de"), stored("abcde", Some(5_000), 5));
         assert_eq!(update(Action::Append, None, "de"), stored("de", None, 2));
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lifetime_changes_where_its_condition_holds() {
+    fn the_ttl_changes_only_if_its_condition_holds() {
         let two_seconds = Ttl::Milliseconds(2_000);
         let outcomes =
             |when, known| update(Action::Expire(two_seconds, when), Some(("a", known)), "");

@@ -1,7 +1,7 @@
-//! One operation in flight: its phase, and the attempts whose fate is open.
+//! One operation in flight: its phase, and its open attempts, whose outcome is unknown.
 //!
-//! Invariant: an attempt leaves `open` only by its own answer. A link that goes down turns its
-//! attempts into lost ones, which stay open for ever.
+//! Invariant: only its own reply removes an attempt from `open`. If its link closes, the attempt is
+//! *lost*, and stays open permanently.
 
 use super::{AttemptId, Waiting};
 use crate::message::{AckLevel, Command, Consistency, Refusal, Request};
@@ -9,17 +9,17 @@ use crate::placement::Spread;
 use crate::time::Time;
 use crate::types::{KeySet, LinkId, Member, WorkerId};
 
-/// Where a call stands.
+/// The phase of a call.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
 pub(super) enum Phase {
     /// No view names a primary with an address for its key set.
     NoPrimary,
-    /// A dial is under way to the worker that serves its key set.
+    /// The session is dialling the worker that serves the key set.
     Dialling { peer: Member, worker: WorkerId },
-    /// This attempt is with the primary that the view names.
+    /// This attempt was sent, and awaits its reply.
     Sent { attempt: AttemptId },
-    /// Waits for its timer. Where `from` names who would not have it, a view that names another
-    /// primary wakes it as well.
+    /// The call waits for its timer. If `from` is the member that failed it, a view with another
+    /// primary also wakes the call.
     BackingOff { from: Option<Member> },
 }
 
@@ -41,23 +41,23 @@ impl Phase {
     }
 }
 
-/// An attempt whose fate is open.
+/// An attempt whose outcome is unknown.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
 pub(super) struct Attempt {
     pub(super) id: AttemptId,
     pub(super) member: Member,
-    /// None once the link is gone: no answer comes any more.
+    /// `None` once the link has closed, after which no reply can arrive.
     pub(super) link: Option<LinkId>,
-    /// The first later attempt that was sent when this one could not be admitted any more: its
-    /// server was proven dead, or had told that it is deposed.
-    pub(super) over_before: Option<AttemptId>,
+    /// The first attempt that was sent after this one could no longer be admitted, because its
+    /// server was proven dead or had reported that it is deposed.
+    pub(super) fenced_before: Option<AttemptId>,
 }
 
-/// The open attempts of a call, oldest first. Nearly every call has one in all its life, which
-/// takes no memory of its own.
+/// The open attempts of a call, oldest first. Most calls have only one attempt, which is stored
+/// inline.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub(super) struct Attempts {
-    /// None only if there are no later ones.
+    /// `None` only if `later` is empty.
     first: Option<Attempt>,
     later: Vec<Attempt>,
 }
@@ -96,17 +96,17 @@ impl Attempts {
 /// An operation in flight.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub(super) struct Call {
-    /// What is sent; a write that was sent keeps the number and the base of its origin.
+    /// A write keeps the request number and the base of its origin across retries.
     pub(super) request: Request,
-    /// The key set it belongs to, once their number is known.
+    /// The call's key set, cached once the number of key sets is known.
     set: Option<KeySet>,
     pub(super) deadline: Time,
     /// Its entry in the session's timers.
     pub(super) timer: Time,
     pub(super) phase: Phase,
     pub(super) open: Attempts,
-    /// Refusals and failed dials so far, for the backoff.
-    pub(super) setbacks: u32,
+    /// The number of refusals and failed dials so far, which is the backoff's exponent.
+    pub(super) retries: u32,
     pub(super) refusal: Option<Box<Refusal>>,
 }
 
@@ -119,49 +119,49 @@ impl Call {
             timer: deadline,
             phase: Phase::NoPrimary,
             open: Attempts::default(),
-            setbacks: 0,
+            retries: 0,
             refusal: None,
         }
     }
 
-    /// Whether it waits for changes, and so may be unanswered for long.
+    /// Whether the call is a long poll, which may stay unanswered for a long time.
     pub(super) fn is_watch(&self) -> bool {
         matches!(self.request.command, Command::Watch { .. })
     }
 
-    pub(super) fn is_early(&self) -> bool {
+    pub(super) fn is_primary_only(&self) -> bool {
         self.request.ack_level == AckLevel::Primary
     }
 
-    pub(super) fn is_near(&self) -> bool {
+    pub(super) fn is_follower_read(&self) -> bool {
         self.request.consistency.is_follower()
     }
 
-    /// From now on only the primary may answer.
-    pub(super) fn leave_to_primary(&mut self) {
+    /// Turns a follower read into a read from the primary.
+    pub(super) fn require_primary(&mut self) {
         self.request.consistency = Consistency::Linearizable;
     }
 
-    /// The key set it belongs to; none while there are none.
+    /// Returns the call's key set, or `None` before the first view.
     #[inline]
     pub(super) fn key_set(&self, spread: Spread) -> Option<KeySet> {
         let known = self.set;
         known.or_else(|| (spread.count > 0).then(|| self.request.command.set_in(spread)))
     }
 
-    /// The same, and remembers it.
-    pub(super) fn placed(&mut self, spread: Spread) -> Option<KeySet> {
+    /// Like `key_set`, and caches the result.
+    pub(super) fn resolve_key_set(&mut self, spread: Spread) -> Option<KeySet> {
         self.set = self.key_set(spread);
         self.set
     }
 
-    /// Whether it was dispatched since the session knows any view.
-    pub(super) fn is_placed(&self) -> bool {
+    /// Whether the call has been dispatched since the session got its first view.
+    pub(super) fn has_key_set(&self) -> bool {
         self.set.is_some()
     }
 
-    /// Whether this call is a write that some attempt may have done, or may still do.
-    pub(super) fn may_be_done(&self) -> bool {
+    /// Whether the call is a write that an attempt may have applied, or may still apply.
+    pub(super) fn may_be_applied(&self) -> bool {
         self.is_write() && !self.open.is_empty()
     }
 
@@ -175,13 +175,14 @@ impl Call {
         self.open.iter().find(|it| it.link == Some(link)).map(|it| it.id)
     }
 
-    /// Takes the attempt that was answered out of the open ones.
+    /// Removes an answered attempt from the open attempts.
     #[inline]
     pub(super) fn close(&mut self, attempt: AttemptId) -> Option<Attempt> {
         self.open.remove(attempt)
     }
 
-    /// Notes a new attempt; `is_dead` tells which members were proven dead before it was sent.
+    /// Records a new attempt. `is_dead` identifies the members that were proven dead before it was
+    /// sent.
     pub(super) fn opened(
         &mut self,
         id: AttemptId,
@@ -190,16 +191,16 @@ impl Call {
         is_dead: impl Fn(Member) -> bool,
     ) {
         for earlier in self.open.iter_mut() {
-            if earlier.over_before.is_none() && is_dead(earlier.member) {
-                earlier.over_before = Some(id);
+            if earlier.fenced_before.is_none() && is_dead(earlier.member) {
+                earlier.fenced_before = Some(id);
             }
         }
-        self.open.push(Attempt { id, member, link: Some(link), over_before: None });
+        self.open.push(Attempt { id, member, link: Some(link), fenced_before: None });
         self.phase = Phase::Sent { attempt: id };
     }
 
-    /// The link is gone: its attempt will never be answered. Lost attempts to one member are
-    /// alike, so that one of them stands for all: the list is as long as there are members.
+    /// Marks the attempt on a closed link as lost. Lost attempts to the same member are equivalent,
+    /// so only one is kept, which bounds the list by the number of members.
     pub(super) fn lose(&mut self, link: LinkId) -> Option<AttemptId> {
         let lost = *self.open.iter().find(|it| it.link == Some(link))?;
         let known = self.open.iter().any(|it| it.link.is_none() && it.member == lost.member);
@@ -211,17 +212,17 @@ impl Call {
         Some(lost.id)
     }
 
-    /// The deposed primary told what it knows of this attempt: nothing of it comes later than
-    /// what the new primary answers to `next`, which is sent after that word.
+    /// A deposed primary has given up `attempt`. The attempt cannot take effect after the new
+    /// primary's reply to `next`, which is sent later.
     pub(super) fn depose(&mut self, attempt: AttemptId, next: AttemptId) {
-        if let Some(told) = self.open.iter_mut().find(|it| it.id == attempt) {
-            told.over_before.get_or_insert(next);
+        if let Some(deposed) = self.open.iter_mut().find(|it| it.id == attempt) {
+            deposed.fenced_before.get_or_insert(next);
         }
     }
 
-    /// Whether an answer to `attempt` that wrote nothing is the last word: no other open attempt
-    /// could write after it, because they were over when `attempt` was sent.
-    pub(super) fn is_last_word(&self, attempt: AttemptId) -> bool {
-        self.open.iter().all(|it| it.over_before.is_some_and(|after| after <= attempt))
+    /// Whether a reply to `attempt` that wrote nothing is conclusive: all other open attempts were
+    /// fenced before `attempt` was sent, so none can write afterwards.
+    pub(super) fn is_conclusive(&self, attempt: AttemptId) -> bool {
+        self.open.iter().all(|it| it.fenced_before.is_some_and(|after| after <= attempt))
     }
 }

@@ -1,16 +1,16 @@
-//! The operations in flight: each in a slot that is used again, and found by its id.
+//! A slab of the calls in flight, with an index by call ID.
 
 use std::hash::{Hash, Hasher};
 
 use super::CallId;
 use super::call::Call;
-use super::window::Window;
+use super::slot_map::SlotMap;
 
-/// Where a call lies until it completes.
+/// The index of a call in the slab. It is stable until the call completes.
 pub(super) type Slot = u32;
 
-/// Slots whose memory is taken together. No call is moved when more are needed: a session that has
-/// fallen behind would spend its time copying what it waits for.
+/// Slots are allocated in chunks of this size. Growing never moves calls, because a session with a
+/// backlog would otherwise spend its time copying them.
 const CHUNK_SLOTS: usize = 16;
 
 /// The operations in flight.
@@ -18,7 +18,7 @@ const CHUNK_SLOTS: usize = 16;
 pub(super) struct Calls {
     slots: Slots,
     free: Vec<Slot>,
-    by_id: Window,
+    by_id: SlotMap,
 }
 
 /// Calls by slot; every chunk but the last is full.
@@ -34,11 +34,11 @@ impl Slots {
     }
 
     fn push(&mut self, held: (CallId, Call)) -> Slot {
-        let slot = Slot::try_from(self.len()).expect("a session has fewer calls in flight");
+        let slot = Slot::try_from(self.len()).expect("the calls in flight fit the slot index");
         if self.chunks.last().is_none_or(|chunk| chunk.len() == CHUNK_SLOTS) {
             self.chunks.push(Vec::with_capacity(CHUNK_SLOTS));
         }
-        self.chunks.last_mut().expect("there is one now").push(Some(held));
+        self.chunks.last_mut().expect("a chunk was just added").push(Some(held));
         slot
     }
 
@@ -48,7 +48,7 @@ impl Slots {
         self.chunks.get(slot / CHUNK_SLOTS)?.get(slot % CHUNK_SLOTS)?.as_ref()
     }
 
-    /// What a slot holds that was given out.
+    /// Returns the content of an allocated slot.
     #[inline]
     fn at(&mut self, slot: Slot) -> Option<&mut Option<(CallId, Call)>> {
         let slot = slot as usize;
@@ -73,7 +73,7 @@ impl Calls {
     pub(super) fn insert(&mut self, id: CallId, call: Call) {
         let slot = match self.free.pop() {
             Some(slot) => {
-                *self.slots.at(slot).expect("a free slot was given out once") = Some((id, call));
+                *self.slots.at(slot).expect("a free slot is allocated") = Some((id, call));
                 slot
             }
             None => self.slots.push((id, call)),
@@ -87,18 +87,18 @@ impl Calls {
     }
 
     #[inline]
-    pub(super) fn change(&mut self, id: CallId) -> Option<&mut Call> {
+    pub(super) fn get_mut(&mut self, id: CallId) -> Option<&mut Call> {
         self.with_slot(id).map(|(_, call)| call)
     }
 
-    /// A call, and the slot in which it lies.
+    /// Returns a call and its slot.
     #[inline]
     pub(super) fn with_slot(&mut self, id: CallId) -> Option<(Slot, &mut Call)> {
         let slot = self.by_id.get(id.0)?;
         self.slots.at(slot)?.as_mut().map(|(_, call)| (slot, call))
     }
 
-    /// The call that lies in `slot`.
+    /// Returns the call in `slot`.
     #[inline]
     pub(super) fn at(&mut self, slot: Slot) -> Option<(CallId, &mut Call)> {
         self.slots.at(slot)?.as_mut().map(|(id, call)| (*id, call))
@@ -107,11 +107,11 @@ impl Calls {
     #[inline]
     pub(super) fn remove(&mut self, id: CallId) {
         let slot = self.by_id.remove(id.0).expect("a call completes once");
-        *self.slots.at(slot).expect("a call lies in a slot") = None;
+        *self.slots.at(slot).expect("the slot is allocated") = None;
         self.free.push(slot);
     }
 
-    /// The calls that `wanted` picks, by id.
+    /// Returns the IDs of the calls that match `wanted`, in ascending order.
     pub(super) fn ids_where(&self, mut wanted: impl FnMut(&Call) -> bool) -> Vec<CallId> {
         let found = self.slots.iter().filter(|(_, call)| wanted(call));
         let mut ids: Vec<CallId> = found.map(|&(id, _)| id).collect();
@@ -126,7 +126,7 @@ impl Calls {
     }
 }
 
-/// Equal calls are equal, wherever they lie.
+/// Equality ignores which slots the calls occupy.
 impl PartialEq for Calls {
     fn eq(&self, other: &Calls) -> bool {
         self.len() == other.len() && self.ascending() == other.ascending()
@@ -145,14 +145,15 @@ impl std::ops::Index<CallId> for Calls {
     type Output = Call;
 
     fn index(&self, id: CallId) -> &Call {
-        self.get(id).expect("only calls in flight are looked at")
+        self.get(id).expect("the call is in flight")
     }
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: calls are found by id and by slot, and none is moved, however many more come.
-    //! Method: the place of one in memory, before and after hundreds of others come and go.
+    //! Goal: calls are found by ID and by slot, and never move in memory.
+    //! Method: compare the address of one call before and after hundreds of insertions and
+    //! removals.
 
     use bytes::Bytes;
 
@@ -166,25 +167,25 @@ mod tests {
     }
 
     #[test]
-    fn calls_stay_where_they_are() {
+    fn calls_keep_their_address() {
         let mut calls = Calls::default();
         calls.insert(CallId(0), call(0));
-        let place = std::ptr::from_ref(&calls[CallId(0)]);
+        let address = std::ptr::from_ref(&calls[CallId(0)]);
         for number in 1..500 {
             calls.insert(CallId(number), call(number));
             if number % 3 == 0 {
                 calls.remove(CallId(number));
             }
         }
-        assert_eq!(std::ptr::from_ref(&calls[CallId(0)]), place);
+        assert_eq!(std::ptr::from_ref(&calls[CallId(0)]), address);
         for number in 0..500 {
-            let there = number == 0 || number % 3 != 0;
+            let exists = number == 0 || number % 3 != 0;
             let (slot, found) = match calls.with_slot(CallId(number)) {
                 Some((slot, found)) => (slot, found.deadline),
-                None if there => panic!("call {number} is gone"),
+                None if exists => panic!("call {number} is missing"),
                 None => continue,
             };
-            assert!(there && found == Time(number), "call {number}: {found:?}");
+            assert!(exists && found == Time(number), "call {number}: {found:?}");
             let (id, _) = calls.at(slot).expect("the slot holds it");
             assert_eq!(id, CallId(number));
         }

@@ -1,35 +1,35 @@
-//! Where a session sends its calls: the view, the dials, and the search for a newer view.
+//! Routes calls to servers, dials their workers, and refreshes the view.
 //!
-//! A call goes to the primary that the newest known configuration names. When that changes, an
-//! unanswered call goes to the new primary at once, and its first attempt stays open.
+//! A call goes to the primary of the newest known configuration. If the primary changes, an
+//! unanswered call is resent to the new primary immediately, and its earlier attempt stays open.
 
 use std::rc::Rc;
 
 use super::call::Phase;
 use super::calls::Slot;
-use super::routes::{Dial, Target};
-use super::{AttemptId, CallId, SessionHost, SessionMachine, rest_end};
+use super::routes::{DialState, Route, WorkerAddress};
+use super::{AttemptId, CallId, SessionHost, SessionMachine, wait_deadline};
 use crate::message::{Consistency, Refusal};
 use crate::time::Time;
 use crate::types::{KeySet, LinkId, Member, Origin, RequestNumber, Revision, WorkerId};
 use crate::view::{SetState, View};
 
-/// The search for a newer view.
+/// The state of the view refresh.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
-pub(super) struct Fetch {
+pub(super) struct ViewRefresh {
     pub(super) wanted: bool,
-    /// The next question is asked no sooner.
+    /// The earliest time of the next request.
     pub(super) due: Time,
-    /// Questions since the view last changed, for the backoff.
-    pub(super) asked: u32,
+    /// The number of requests since the view last changed, which is the backoff's exponent.
+    pub(super) attempts: u32,
 }
 
 impl SessionMachine {
-    /// Brings a call as far as it can get now, unless its program has given it up: a late attempt
-    /// could undo what its program has written since. A call that only waits for the start of its
-    /// session is made in any case.
+    /// Advances a call as far as possible, unless the application has cancelled it: a late attempt
+    /// could overwrite the application's later writes. A call that has only waited for the
+    /// session's first view is always sent.
     pub(super) fn dispatch(&mut self, now: Time, id: CallId, host: &mut impl SessionHost) {
-        let is_new = self.calls.get(id).is_some_and(|call| !call.is_placed());
+        let is_new = self.calls.get(id).is_some_and(|call| !call.has_key_set());
         if is_new || host.is_wanted(id) {
             self.start(now, id, host);
         } else {
@@ -37,18 +37,18 @@ impl SessionMachine {
         }
     }
 
-    /// The same for a new call, whether or not anybody waits for it.
+    /// Like `dispatch`, but does not check for cancellation.
     pub(super) fn start(&mut self, now: Time, id: CallId, host: &mut impl SessionHost) {
         let (slot, call) = self.calls.with_slot(id).expect("a call in flight is dispatched");
-        let Some(set) = call.placed(self.routes.spread()) else {
+        let Some(set) = call.resolve_key_set(self.routes.spread()) else {
             self.wait_for_primary(now, id);
             return;
         };
-        if call.is_near() {
-            return self.start_near(now, (id, slot), set, host);
+        if call.is_follower_read() {
+            return self.start_follower_read(now, id, slot, set, host);
         }
-        if let Some((peer, link)) = self.routes.way(set) {
-            self.send(now, (id, slot), set, (peer, link), host);
+        if let Some(route) = self.routes.route(set) {
+            self.send(now, slot, set, route, host);
         } else if self.routes.view().set(set).is_none() {
             self.refuse(id, Refusal::UnknownSet, host);
         } else if let Some(target) = self.routes.target(set) {
@@ -58,89 +58,96 @@ impl SessionMachine {
         }
     }
 
-    /// Sends a read to one of the copies. The primary is asked if that one is not there or refuses.
-    fn start_near(
+    /// Sends a follower read to one of the replicas. It falls back to the primary if that replica
+    /// is unreachable or refuses.
+    fn start_follower_read(
         &mut self,
         now: Time,
-        (id, slot): (CallId, Slot),
+        id: CallId,
+        slot: Slot,
         set: KeySet,
         host: &mut impl SessionHost,
     ) {
-        let Some(target) = self.routes.near_target(set, self.settings.seed) else {
-            return self.ask_primary(now, id, host);
+        let Some(target) = self.routes.follower_read_target(set, self.settings.seed) else {
+            return self.fall_back_to_primary(now, id, host);
         };
         match self.routes.dial(target.peer, target.worker) {
-            Some(Dial::Up { link }) => {
+            Some(DialState::Up { link }) => {
                 let base = self.bases.get(usize::from(set.0)).copied().unwrap_or_default();
-                let call = self.calls.change(id).expect("a call in flight is sent");
+                let call = self.calls.get_mut(id).expect("a call in flight is sent");
                 if let Consistency::Follower { seen, .. } = &mut call.request.consistency {
                     *seen = base;
                 }
-                self.send(now, (id, slot), set, (target.peer, link), host);
+                self.send(now, slot, set, Route { peer: target.peer, link }, host);
             }
-            None | Some(Dial::Dialling { .. }) => self.dial(now, id, target, host),
-            Some(Dial::Failed { .. }) => self.ask_primary(now, id, host),
+            None | Some(DialState::Dialling { .. }) => self.dial(now, id, target, host),
+            Some(DialState::Failed { .. }) => self.fall_back_to_primary(now, id, host),
         }
     }
 
-    /// Has the primary answer a read that another copy does not answer.
-    pub(super) fn ask_primary(&mut self, now: Time, id: CallId, host: &mut impl SessionHost) {
-        self.calls.change(id).expect("a call in flight is sent on").leave_to_primary();
+    /// Sends a failed follower read to the primary.
+    pub(super) fn fall_back_to_primary(
+        &mut self,
+        now: Time,
+        id: CallId,
+        host: &mut impl SessionHost,
+    ) {
+        self.calls.get_mut(id).expect("the call is in flight").require_primary();
         self.start(now, id, host);
     }
 
     fn wait_for_primary(&mut self, now: Time, id: CallId) {
-        self.want_view();
+        self.request_view();
         self.enter(id, Phase::NoPrimary);
-        self.rest(now, id);
+        self.start_wait(now, id);
     }
 
-    /// Waits for a link to the worker that serves a call, and dials it unless that is under way
-    /// or was in vain just now.
-    fn dial(&mut self, now: Time, id: CallId, target: Target, host: &mut impl SessionHost) {
-        let Target { peer, worker, address } = target;
+    /// Makes a call wait for a link to its worker. Dials the worker, unless a dial is in progress
+    /// or has just failed.
+    fn dial(&mut self, now: Time, id: CallId, target: WorkerAddress, host: &mut impl SessionHost) {
+        let WorkerAddress { peer, worker, address } = target;
         let dial = self.routes.dial(peer, worker);
         match dial {
-            Some(Dial::Failed { until, .. }) if until > now => {
-                self.want_view();
+            Some(DialState::Failed { until, .. }) if until > now => {
+                self.request_view();
                 self.enter(id, Phase::BackingOff { from: Some(peer) });
                 self.set_timer(id, until);
             }
-            Some(Dial::Dialling { .. }) => {
+            Some(DialState::Dialling { .. }) => {
                 self.enter(id, Phase::Dialling { peer, worker });
-                self.rest(now, id);
+                self.start_wait(now, id);
             }
-            None | Some(Dial::Failed { .. } | Dial::Up { .. }) => {
+            None | Some(DialState::Failed { .. } | DialState::Up { .. }) => {
                 let failures = match dial {
-                    Some(Dial::Failed { failures, .. }) => failures,
-                    None | Some(Dial::Dialling { .. } | Dial::Up { .. }) => 0,
+                    Some(DialState::Failed { failures, .. }) => failures,
+                    None | Some(DialState::Dialling { .. } | DialState::Up { .. }) => 0,
                 };
-                self.routes.set_dial(peer, worker, Dial::Dialling { failures });
+                self.routes.set_dial(peer, worker, DialState::Dialling { failures });
                 host.connect(peer, worker, address);
                 self.enter(id, Phase::Dialling { peer, worker });
-                self.rest(now, id);
+                self.start_wait(now, id);
             }
         }
     }
 
     fn enter(&mut self, id: CallId, phase: Phase) {
-        self.calls.change(id).expect("a call in flight changes its phase").phase = phase;
+        self.calls.get_mut(id).expect("a call in flight changes its phase").phase = phase;
     }
 
-    /// Sends a call, unless its attempt on this very link is still unanswered.
+    /// Sends a call, unless it already has an unanswered attempt on this link.
     fn send(
         &mut self,
         now: Time,
-        (id, slot): (CallId, Slot),
+        slot: Slot,
         set: KeySet,
-        (peer, link): (Member, LinkId),
+        Route { peer, link }: Route,
         host: &mut impl SessionHost,
     ) {
-        let (_, call) = self.calls.at(slot).expect("a call in flight is sent");
-        let due = rest_end(now, call, self.waits.answer, self.settings.patience);
+        let (id, call) = self.calls.at(slot).expect("a call in flight is sent");
+        let due = wait_deadline(now, call, self.waits.answer, self.settings.patience);
         if let Some(attempt) = call.open_on(link) {
             call.phase = Phase::Sent { attempt };
-            self.timers.rest(id, call, due);
+            self.timers.start_wait(id, call, due);
             return;
         }
         if call.is_write() {
@@ -162,7 +169,7 @@ impl SessionMachine {
         call.opened(self.attempt_last, peer, link, |member| view.is_dead(member));
         self.attempts.insert(self.attempt_last.0, slot);
         host.send(link, self.attempt_last, &call.request);
-        self.timers.rest(id, call, due);
+        self.timers.start_wait(id, call, due);
     }
 
     pub(super) fn on_link_up(
@@ -178,8 +185,8 @@ impl SessionMachine {
             self.learn_base(set, base);
         }
         let dial = self.routes.dial(peer, worker);
-        let is_first = matches!(dial, Some(Dial::Dialling { failures: 0 }));
-        self.routes.set_dial(peer, worker, Dial::Up { link });
+        let is_first = matches!(dial, Some(DialState::Dialling { failures: 0 }));
+        self.routes.set_dial(peer, worker, DialState::Up { link });
         for id in self.calls_where(|phase| phase == Phase::Dialling { peer, worker }) {
             let is_new = self.calls.get(id).is_some_and(|call| call.request.origin.is_none());
             if is_first && is_new {
@@ -192,21 +199,22 @@ impl SessionMachine {
 
     pub(super) fn on_connect_failed(&mut self, now: Time, peer: Member, worker: WorkerId) {
         let failures = match self.routes.dial(peer, worker) {
-            Some(Dial::Dialling { failures }) => failures,
-            // A dial that this session did not ask for, or that is over.
-            None | Some(Dial::Up { .. } | Dial::Failed { .. }) => return,
+            Some(DialState::Dialling { failures }) => failures,
+            // This session has no dial in progress.
+            None | Some(DialState::Up { .. } | DialState::Failed { .. }) => return,
         };
         let until = now + self.backoff(failures);
         let failures = failures.saturating_add(1);
-        self.routes.set_dial(peer, worker, Dial::Failed { until, failures });
+        self.routes.set_dial(peer, worker, DialState::Failed { until, failures });
         for id in self.calls_where(|phase| phase == Phase::Dialling { peer, worker }) {
             self.enter(id, Phase::BackingOff { from: Some(peer) });
             self.set_timer(id, until);
         }
-        self.want_view();
+        self.request_view();
     }
 
-    /// A call that was sent waits for its answer, or for the end of its link.
+    /// Fails the unsent calls. A call that was sent still waits for its reply, or for its link to
+    /// close.
     pub(super) fn on_revoked(&mut self, host: &mut impl SessionHost) {
         for id in self.calls_where(|phase| !matches!(phase, Phase::Sent { .. })) {
             self.refuse(id, Refusal::CertificateRevoked, host);
@@ -216,12 +224,12 @@ impl SessionMachine {
     pub(super) fn on_link_down(&mut self, now: Time, link: LinkId, host: &mut impl SessionHost) {
         if let Some((peer, worker)) = self.routes.dialled_by(link) {
             let until = now + self.backoff(0);
-            self.routes.set_dial(peer, worker, Dial::Failed { until, failures: 1 });
+            self.routes.set_dial(peer, worker, DialState::Failed { until, failures: 1 });
         }
-        self.drop_strays(|_, on| on == link);
+        self.drop_orphaned_attempts(|_, on| on == link);
         let mut unsent = Vec::new();
         for id in self.calls.ids_where(|call| call.open_on(link).is_some()) {
-            let call = self.calls.change(id).expect("it was just found");
+            let call = self.calls.get_mut(id).expect("it was just found");
             let Some(lost) = call.lose(link) else { continue };
             self.attempts.remove(lost.0);
             if call.phase == (Phase::Sent { attempt: lost }) {
@@ -229,7 +237,7 @@ impl SessionMachine {
             }
         }
         if !unsent.is_empty() {
-            self.want_view();
+            self.request_view();
         }
         for id in unsent {
             self.dispatch(now, id, host);
@@ -237,12 +245,12 @@ impl SessionMachine {
     }
 
     pub(super) fn on_view(&mut self, now: Time, view: Rc<View>, host: &mut impl SessionHost) {
-        // Where many calls wait long, many views come that say nothing new. They move no call that
-        // has its way; those without a primary go on asking.
+        // While many calls wait, most views are unchanged. Such a view reroutes no call, but the
+        // calls without a primary must request another view.
         let known = self.routes.knows(&view);
         let changed = self.routes.learn(view);
         if changed {
-            self.fetch.asked = 0;
+            self.refresh.attempts = 0;
         }
         self.refuse_lost(host);
         let waiting = self.calls_where(|phase| match phase {
@@ -253,7 +261,7 @@ impl SessionMachine {
         self.reroute(now, waiting, host);
     }
 
-    /// Sends on the calls of one key set, after its configuration changed.
+    /// Reroutes the calls of a key set whose configuration has changed.
     pub(super) fn reroute_set(&mut self, now: Time, set: KeySet, host: &mut impl SessionHost) {
         let spread = self.routes.spread();
         let waiting = self.calls.ids_where(|call| {
@@ -263,7 +271,7 @@ impl SessionMachine {
         self.reroute(now, waiting, host);
     }
 
-    /// Dispatches the calls whose way has changed; the others keep their phase and timer.
+    /// Dispatches the calls whose route has changed. The others keep their phase and timer.
     fn reroute(&mut self, now: Time, ids: Vec<CallId>, host: &mut impl SessionHost) {
         for id in ids {
             let Some(call) = self.calls.get(id) else { continue };
@@ -276,7 +284,7 @@ impl SessionMachine {
                 }
                 Phase::Sent { attempt } => {
                     let sent = call.open.iter().find(|it| it.id == attempt);
-                    // Without a primary, the answer may still come from the old one.
+                    // While there is no primary, the old primary may still reply.
                     primary.is_none() || primary == sent.map(|it| it.member)
                 }
                 Phase::BackingOff { from } => primary.is_none() || primary == from,
@@ -291,7 +299,7 @@ impl SessionMachine {
         self.calls.ids_where(|call| wanted(call.phase))
     }
 
-    /// Refuses the calls of key sets that are lost: no server is left that would refuse them.
+    /// Refuses the calls to lost key sets, because no server remains to refuse them.
     fn refuse_lost(&mut self, host: &mut impl SessionHost) {
         let (spread, view) = (self.routes.spread(), self.routes.view());
         if view.sets.iter().all(|entry| entry.state != SetState::Lost) {
@@ -315,21 +323,21 @@ impl SessionMachine {
         *known = (*known).max(base);
     }
 
-    pub(super) fn want_view(&mut self) {
-        self.fetch.wanted = true;
+    pub(super) fn request_view(&mut self) {
+        self.refresh.wanted = true;
     }
 
-    pub(super) fn fetch_if_due(&mut self, now: Time, host: &mut impl SessionHost) {
-        if !self.fetch.wanted || self.fetch.due > now {
+    pub(super) fn refresh_view_if_due(&mut self, now: Time, host: &mut impl SessionHost) {
+        if !self.refresh.wanted || self.refresh.due > now {
             return;
         }
-        // A search that begins after a quiet time begins in a hurry.
-        if now.since(self.fetch.due) > self.settings.backoff_max {
-            self.fetch.asked = 0;
+        // Reset the backoff after an idle period.
+        if now.since(self.refresh.due) > self.settings.backoff_max {
+            self.refresh.attempts = 0;
         }
-        self.fetch.wanted = false;
-        self.fetch.due = now + self.backoff(self.fetch.asked);
-        self.fetch.asked = self.fetch.asked.saturating_add(1);
+        self.refresh.wanted = false;
+        self.refresh.due = now + self.backoff(self.refresh.attempts);
+        self.refresh.attempts = self.refresh.attempts.saturating_add(1);
         host.fetch_view();
     }
 }

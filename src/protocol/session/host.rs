@@ -1,7 +1,7 @@
-//! What a session wants done, as calls on its host or as a list.
+//! The effects of a session, as method calls on its host or as a list.
 //!
-//! The simulator and the tests take effects as a list, through `Machine::handle`. The client's
-//! loop does them as they come, because what is only looked at needs no memory of its own.
+//! The simulator and the tests collect effects in a list, through `Machine::handle`. The client's
+//! event loop performs them immediately, which avoids cloning requests.
 
 use std::net::SocketAddr;
 
@@ -9,23 +9,23 @@ use super::{AttemptId, CallId, Outcome};
 use crate::message::{Command, Request};
 use crate::types::{LinkId, Member, WorkerId};
 
-/// What a session wants done.
+/// An effect that a session asks its host to perform.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum SessionEffect {
-    /// Dial this worker once; completes as `LinkUp` or `ConnectFailed`. Links may be shared by
-    /// many sessions.
+    /// Dials this worker once, and completes as `LinkUp` or `ConnectFailed`. Sessions may share
+    /// links.
     Connect { peer: Member, worker: WorkerId, address: SocketAddr },
-    /// Send `request` on `link`, under a number that the answer brings back.
+    /// Sends `request` on `link`. The reply carries `attempt`.
     Send { link: LinkId, attempt: AttemptId, request: Request },
-    /// Ask any server or the metaserver for the view. Asking while a question is under way may
-    /// be ignored; an answer comes as `ViewLearned`, no answer needs no input.
+    /// Requests the view from any server or the metaserver. The host may ignore this while a
+    /// request is in flight. A response arrives as `ViewLearned`, and a failure needs no input.
     FetchView,
-    /// The operation's end.
+    /// Completes an operation.
     Complete { call: CallId, outcome: Outcome },
 }
 
-/// Who does what a session wants; see `SessionEffect`. It is called while the session handles an
-/// input, and hands it no other before that is done.
+/// Performs a session's effects; see `SessionEffect`. The host is called while the session handles
+/// an input, and must not feed it another input until that returns.
 pub trait SessionHost {
     /// `SessionEffect::Connect`.
     fn connect(&mut self, peer: Member, worker: WorkerId, address: SocketAddr);
@@ -39,7 +39,7 @@ pub trait SessionHost {
     /// `SessionEffect::Complete`, of `command`.
     fn complete(&mut self, call: CallId, command: &Command, outcome: Outcome);
 
-    /// Whether the program still waits for the outcome. If not, the call ends before its next
+    /// Whether the application still waits for the outcome. If not, the call ends before its next
     /// attempt.
     fn is_wanted(&self, _call: CallId) -> bool {
         true

@@ -1,21 +1,21 @@
-//! A client's session: routes operations to primaries, retries them, and never blurs the three
-//! outcomes.
+//! A client session: routes operations to primaries, retries them, and classifies each outcome as
+//! done, not done or unknown.
 //!
 //! ```text
 //!   Submit --> [no view] --> [no link] --> Sent --> Complete(Done | NotDone | Unknown)
 //!                  ^             ^          | refused, link down, primary replaced
-//!                  +-------------+----------+ (backing off where nothing new is known)
+//!                  +-------------+----------+ (with backoff unless the view has changed)
 //! ```
 //!
-//! Every call is in exactly one phase and has exactly one timer. What tells the outcomes apart is
-//! the list of attempts whose fate is open: an attempt leaves it only by its own answer. While it
-//! is not empty, a write cannot be called "not done".
+//! Every call is in exactly one phase and has exactly one timer. The outcome depends on the call's
+//! open attempts. Only its own reply closes an attempt, and a write with an open attempt is never
+//! reported as not done.
 //!
-//! A write keeps its number and its base over all its attempts, so that a primary recognises it.
-//! An answer that says "nothing was written" (a mismatch, say) leaves no duplicate record, so an
-//! older attempt that may still lie in some queue could write after it. It counts as the answer
-//! only if no such attempt exists, or if before the answered attempt was sent their servers were
-//! proven dead or told that they are deposed; otherwise the outcome is unknown.
+//! A write keeps its request number and its base across attempts, so that the primary can
+//! deduplicate it. A reply that wrote nothing, such as a mismatch, leaves no deduplication record,
+//! so an earlier attempt that is still queued somewhere could write afterwards. Such a reply is
+//! conclusive only if the servers of all other open attempts were proven dead, or had reported that
+//! they are deposed, before the answered attempt was sent. Otherwise the outcome is unknown.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -28,56 +28,56 @@ use super::types::{KeySet, LinkId, Member, RequestNumber, Revision, SessionId, W
 use super::view::View;
 use call::{Call, Phase};
 use calls::Calls;
-use dispatch::Fetch;
+use dispatch::ViewRefresh;
 use routes::Routes;
+use slot_map::SlotMap;
 use timers::Timers;
-use unanswered::Unanswered;
-use window::Window;
+use unanswered::UnansweredWrites;
 
 pub use host::{SessionEffect, SessionHost};
 
-mod answer;
 mod call;
 mod calls;
 mod dispatch;
 mod host;
+mod replies;
 mod routes;
+mod slot_map;
 #[cfg(test)]
 mod tests;
 mod timers;
 mod unanswered;
-mod window;
 
-/// How often a session looks at a watch that is not answered.
-const WATCH_PATIENCE: Span = Span::from_millis(60_000);
+/// The timer interval of a watch that waits for its reply.
+const WATCH_CHECK_INTERVAL: Span = Span::from_millis(60_000);
 
-/// One submitted operation, as its submitter names it; never reused in a session.
+/// Identifies an operation. The submitter chooses the ID, and never reuses it within a session.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub struct CallId(pub u64);
 
-/// One attempt to have an operation done; grows within a session and is never reused.
+/// Identifies one attempt of an operation. IDs increase within a session.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub struct AttemptId(pub u64);
 
-/// What a session is made of.
+/// The parameters of a session.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
 pub struct SessionSettings {
-    /// Drawn at random by the caller, unique in the cluster's life.
+    /// Chosen at random by the caller, and unique across all clients.
     pub session: SessionId,
-    /// Spreads the retries of many sessions.
+    /// Seeds the jitter of retries, and the choice of replicas for follower reads.
     pub seed: u64,
-    /// Operations in flight; more are refused as `Failure::TooMany`.
+    /// The maximum number of operations in flight. Further operations fail with `Failure::TooMany`.
     pub outstanding_max: usize,
-    /// An attempt, a dial or a search for a primary that lasts longer makes the session ask for
-    /// a newer view.
+    /// If a call waits this long for a reply, a link or a primary, the session requests a newer
+    /// view.
     pub patience: Span,
-    /// The first and the longest delay between retries.
+    /// The range of the exponential backoff between retries.
     pub backoff_min: Span,
     pub backoff_max: Span,
 }
 
 impl SessionSettings {
-    /// The usual limits.
+    /// Returns the default settings.
     #[must_use]
     pub fn new(session: SessionId, seed: u64) -> SessionSettings {
         SessionSettings {
@@ -91,17 +91,18 @@ impl SessionSettings {
     }
 }
 
-/// How long a link and an answer may take under overload, where that is longer than `patience`.
+/// The timeouts for a link and for a reply under overload. They apply if they exceed
+/// `SessionSettings::patience`.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
 pub struct Waits {
     pub link: Span,
     pub answer: Span,
 }
 
-/// What happens to a session.
+/// An input to a session.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum SessionInput {
-    /// Its `deadline` came.
+    /// The session's `deadline` has passed.
     Tick,
     /// Executes a request by `deadline`. The session fills in the request's origin.
     Submit { call: CallId, request: Request, deadline: Time },
@@ -111,22 +112,23 @@ pub enum SessionInput {
     ConnectFailed { peer: Member, worker: WorkerId },
     /// A dial was refused because this client is revoked. Calls without a link fail.
     Revoked,
-    /// That link is gone; no answer comes from it any more.
+    /// The link has closed, and delivers no more replies.
     LinkDown { link: LinkId },
-    /// The answer to the attempt `Send` named.
+    /// The reply to an attempt.
     Answer { link: LinkId, attempt: AttemptId, answer: Reply },
-    /// A view, asked for or not.
+    /// A view, whether requested or not.
     ViewLearned(Rc<View>),
 }
 
-/// How an operation ended.
+/// The outcome of an operation.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum Outcome {
-    /// It was executed; never a refusal, nor `Forgotten`.
+    /// The operation was executed. The reply is never `Refused` or `Forgotten`.
     Done(Reply),
-    /// Surely not done: it was never sent, or every attempt was refused before admission.
+    /// The operation had no effect: it was never sent, or every attempt was refused before
+    /// admission.
     NotDone(Failure),
-    /// It may or may not have been done, or may still be.
+    /// The write may have been applied, or may still be applied later.
     Unknown(Ambiguity),
 }
 
@@ -172,40 +174,40 @@ pub enum Ambiguity {
     UnexpectedReply,
 }
 
-/// A client session; see the module's page.
+/// A client session; see the module documentation.
 #[derive(Clone, Debug)]
 pub struct SessionMachine {
     settings: SessionSettings,
-    /// State of the generator that spreads retries.
+    /// The state of the random generator for backoff jitter.
     jitter: u64,
     routes: Routes,
-    /// The newest revision seen of each key set, by number; of none behind the last it is known.
+    /// The newest revision seen of each key set, indexed by key set. Missing entries count as zero.
     bases: Vec<Revision>,
     calls: Calls,
-    /// One entry a call: when it wants to be looked at.
+    /// One timer per call.
     timers: Timers,
-    /// The attempts on live links that are not answered yet, and the slots of their calls.
-    attempts: Window,
+    /// Maps the unanswered attempts on live links to the slots of their calls.
+    attempts: SlotMap,
     attempt_last: AttemptId,
     number_last: RequestNumber,
-    /// Writes that were sent and are not finally answered. A completed write stays while an
-    /// attempt of it is unanswered on a live link.
-    unanswered: Unanswered,
+    /// The numbers of writes that were sent and may still get a reply. A completed write stays
+    /// while it has an unanswered attempt on a live link.
+    unanswered: UnansweredWrites,
     /// Unanswered attempts of completed writes.
-    strays: BTreeMap<AttemptId, (LinkId, RequestNumber)>,
-    fetch: Fetch,
+    orphaned_attempts: BTreeMap<AttemptId, (LinkId, RequestNumber)>,
+    refresh: ViewRefresh,
     waits: Waits,
 }
 
 impl SessionMachine {
-    /// A session that knows nothing yet.
+    /// Creates a session without a view.
     ///
     /// # Panics
-    /// If the settings allow no operation at all.
+    /// If `outstanding_max` or the view refresh timeout is zero.
     #[must_use]
     pub fn new(settings: SessionSettings) -> SessionMachine {
         assert!(settings.outstanding_max > 0, "a session allows at least one operation");
-        assert!(settings.patience > Span::ZERO, "patience without length would never rest");
+        assert!(settings.patience > Span::ZERO, "the view refresh timeout is positive");
         SessionMachine {
             settings,
             jitter: settings.seed,
@@ -213,12 +215,12 @@ impl SessionMachine {
             bases: Vec::new(),
             calls: Calls::default(),
             timers: Timers::default(),
-            attempts: Window::default(),
+            attempts: SlotMap::default(),
             attempt_last: AttemptId(0),
             number_last: RequestNumber(0),
-            unanswered: Unanswered::default(),
-            strays: BTreeMap::new(),
-            fetch: Fetch::default(),
+            unanswered: UnansweredWrites::default(),
+            orphaned_attempts: BTreeMap::new(),
+            refresh: ViewRefresh::default(),
             waits: Waits::default(),
         }
     }
@@ -254,13 +256,12 @@ impl SessionMachine {
         Some(&call.request.command)
     }
 
-    /// Sets how long calls that begin to wait from now on do so, before they want a newer view.
+    /// Sets the overload timeouts. They apply to waits that start from now on.
     pub fn expect(&mut self, waits: Waits) {
         self.waits = waits;
     }
 
-    /// Handles one input, and tells `host` what is to be done as it comes to it: `handle`
-    /// without memory for the effects.
+    /// Like `handle`, but passes each effect to `host` immediately instead of collecting it.
     pub fn feed(&mut self, now: Time, input: SessionInput, host: &mut impl SessionHost) {
         match input {
             SessionInput::Tick => {}
@@ -276,17 +277,17 @@ impl SessionMachine {
             SessionInput::Revoked => self.on_revoked(host),
             SessionInput::LinkDown { link } => self.on_link_down(now, link, host),
             SessionInput::Answer { link, attempt, answer } => {
-                self.on_answer(now, link, attempt, answer, host);
+                self.on_reply(now, link, attempt, answer, host);
             }
             SessionInput::ViewLearned(view) => self.on_view(now, view, host),
         }
         self.on_tick(now, host);
-        self.fetch_if_due(now, host);
+        self.refresh_view_if_due(now, host);
     }
 
     fn on_submit(&mut self, now: Time, id: CallId, call: Call, host: &mut impl SessionHost) {
         let outstanding_max = self.settings.outstanding_max;
-        if self.calls.len() + self.strays.len() >= outstanding_max {
+        if self.calls.len() + self.orphaned_attempts.len() >= outstanding_max {
             let outcome = Outcome::NotDone(Failure::TooMany { outstanding_max });
             host.complete(id, &call.request.command, outcome);
             return;
@@ -312,35 +313,35 @@ impl SessionMachine {
                 self.on_deadline(id, host);
             } else if call.phase.is_backing_off() {
                 self.dispatch(now, id, host);
-            } else if call.is_near() {
-                self.ask_primary(now, id, host);
+            } else if call.is_follower_read() {
+                self.fall_back_to_primary(now, id, host);
             } else if call.is_watch() && matches!(call.phase, Phase::Sent { .. }) {
-                // A link that breaks, and a primary that ends, are told otherwise.
-                self.set_timer(id, now + WATCH_PATIENCE);
+                // Broken links and failovers arrive as separate inputs.
+                self.set_timer(id, now + WATCH_CHECK_INTERVAL);
             } else {
-                self.want_view();
-                self.rest(now, id);
+                self.request_view();
+                self.start_wait(now, id);
             }
         }
     }
 
-    /// Sets the timer of a call that waits for someone else: patience, or its deadline.
-    fn rest(&mut self, now: Time, id: CallId) {
-        let call = self.calls.change(id).expect("a call in flight rests");
+    /// Sets the timer of a call that waits for a reply, a link or a primary.
+    fn start_wait(&mut self, now: Time, id: CallId) {
+        let call = self.calls.get_mut(id).expect("a waiting call is in flight");
         let is_sent = matches!(call.phase, Phase::Sent { .. });
         let wait = if is_sent { self.waits.answer } else { self.waits.link };
-        let due = rest_end(now, call, wait, self.settings.patience);
-        self.timers.rest(id, call, due);
+        let due = wait_deadline(now, call, wait, self.settings.patience);
+        self.timers.start_wait(id, call, due);
     }
 
-    /// Moves the one timer of a call, which never lies beyond its deadline.
+    /// Moves a call's timer, at most to the call's deadline.
     fn set_timer(&mut self, id: CallId, due: Time) {
-        let call = self.calls.change(id).expect("a timer is set for a call in flight");
+        let call = self.calls.get_mut(id).expect("a timer is set for a call in flight");
         self.timers.set(id, call, due);
     }
 
-    /// All that tells this session from another.
-    fn knowledge(&self) -> impl Eq + Hash + '_ {
+    /// The state that determines the session's behaviour, for `Eq` and `Hash`.
+    fn logical_state(&self) -> impl Eq + Hash + '_ {
         let SessionMachine {
             settings,
             jitter,
@@ -352,32 +353,32 @@ impl SessionMachine {
             attempt_last,
             number_last,
             unanswered,
-            strays,
-            fetch,
+            orphaned_attempts,
+            refresh,
             waits,
         } = self;
         let counters = (jitter, attempt_last, number_last);
-        (settings, counters, routes, bases, calls, unanswered, strays, fetch, waits)
+        (settings, counters, routes, bases, calls, unanswered, orphaned_attempts, refresh, waits)
     }
 
     fn backoff(&mut self, step: u32) -> Span {
         let SessionSettings { backoff_min, backoff_max, .. } = self.settings;
         let first = backoff_min.max(self.waits.answer.scaled(1, 8));
-        time::backoff(&mut self.jitter, (first, backoff_max.max(self.waits.answer)), step)
+        time::backoff(&mut self.jitter, first, backoff_max.max(self.waits.answer), step)
     }
 }
 
-/// When a call that rests wants a newer view. Under overload it keeps most of its time for another
-/// server.
-fn rest_end(now: Time, call: &Call, wait: Span, patience: Span) -> Time {
+/// The time at which a waiting call requests a newer view. Under overload, the call saves three
+/// quarters of its remaining time for another server.
+fn wait_deadline(now: Time, call: &Call, wait: Span, patience: Span) -> Time {
     now + wait.min(Span(call.deadline.since(now).0 / 4)).max(patience)
 }
 
-/// Two sessions are equal if they do the same from here on, however they got there: `timers` and
-/// `attempts` say nothing that the calls do not say.
+/// Two sessions are equal if their future behaviour is the same. `timers` and `attempts` are
+/// derived from the calls, and are ignored.
 impl PartialEq for SessionMachine {
     fn eq(&self, other: &SessionMachine) -> bool {
-        self.knowledge() == other.knowledge()
+        self.logical_state() == other.logical_state()
     }
 }
 
@@ -385,7 +386,7 @@ impl Eq for SessionMachine {}
 
 impl Hash for SessionMachine {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.knowledge().hash(state);
+        self.logical_state().hash(state);
     }
 }
 
@@ -399,7 +400,7 @@ impl Machine for SessionMachine {
 
     fn deadline(&self) -> Option<Time> {
         let timer = self.timers.first().map(|(due, _)| due);
-        let fetch = self.fetch.wanted.then_some(self.fetch.due);
-        timer.into_iter().chain(fetch).min()
+        let refresh = self.refresh.wanted.then_some(self.refresh.due);
+        timer.into_iter().chain(refresh).min()
     }
 }

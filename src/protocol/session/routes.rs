@@ -1,7 +1,7 @@
-//! The way to every primary: the view that names it, and the dials that reach it.
+//! A session's routing table: the view, and the state of the dials to workers.
 //!
-//! The way of a key set is looked up once and remembered until the view or a dial changes:
-//! whatever changes them passes through here and forgets it.
+//! The route of each key set is cached. Every change of the view or of a dial passes through this
+//! module, and invalidates the cache.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
@@ -13,74 +13,81 @@ use crate::time::Time;
 use crate::types::{Configuration, KeySet, LinkId, Member, WorkerId};
 use crate::view::{SetEntry, SetState, Update, View};
 
-/// A worker that the session dialled.
+/// The state of the session's connection to one worker.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
-pub(super) enum Dial {
-    /// `failures` dials in a row failed before this one.
+pub(super) enum DialState {
+    /// `failures` consecutive dials have failed before this one.
     Dialling {
         failures: u32,
     },
     Up {
         link: LinkId,
     },
-    /// Not before `until` again.
+    /// The next dial starts no earlier than `until`.
     Failed {
         until: Time,
         failures: u32,
     },
 }
 
-/// The worker that serves a key set, as far as the view knows.
+/// The worker that serves a key set on one server, according to the view.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Target {
+pub(super) struct WorkerAddress {
     pub(super) peer: Member,
     pub(super) worker: WorkerId,
     pub(super) address: SocketAddr,
 }
 
+/// A replica, and an established link to its worker.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) struct Route {
+    pub(super) peer: Member,
+    pub(super) link: LinkId,
+}
+
 /// The view and the dials of a session.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Routes {
-    /// Shared by the sessions of a client while they know the same.
+    /// Shared by all sessions of a client that have the same view.
     view: Rc<View>,
-    dials: BTreeMap<(Member, WorkerId), Dial>,
-    /// What was looked up since view or dials last changed.
-    found: Found,
+    dials: BTreeMap<(Member, WorkerId), DialState>,
+    /// The routes that were looked up since the view or a dial last changed.
+    cache: RouteCache,
 }
 
-/// The primaries of key sets and the links to them. Many sets share a way: a set's own part is
-/// small, so that those of many sessions stay in the processor's cache.
+/// Caches the route to each key set's primary. Routes are interned, so a key set takes two bytes,
+/// and the tables of many sessions fit in the CPU cache.
 #[derive(Clone, Debug, Default)]
-struct Found {
-    /// By key set: one more than the place of its way; 0 where it was not looked up.
+struct RouteCache {
+    /// Indexed by key set: the index of its route plus one, or 0 if it is not cached.
     by_set: Vec<u16>,
-    ways: Vec<(Member, LinkId)>,
+    routes: Vec<Route>,
 }
 
-impl Found {
+impl RouteCache {
     #[inline]
-    fn get(&self, set: KeySet) -> Option<(Member, LinkId)> {
-        let place = usize::from(*self.by_set.get(usize::from(set.0))?).checked_sub(1)?;
-        Some(self.ways[place])
+    fn get(&self, set: KeySet) -> Option<Route> {
+        let position = usize::from(*self.by_set.get(usize::from(set.0))?).checked_sub(1)?;
+        Some(self.routes[position])
     }
 
-    fn note(&mut self, set: KeySet, way: (Member, LinkId)) {
+    fn insert(&mut self, set: KeySet, route: Route) {
         let index = usize::from(set.0);
         if self.by_set.len() <= index {
             self.by_set.resize(index + 1, 0);
         }
-        let known = self.ways.iter().position(|it| *it == way);
-        let place = known.unwrap_or_else(|| {
-            self.ways.push(way);
-            self.ways.len() - 1
+        let known = self.routes.iter().position(|it| *it == route);
+        let position = known.unwrap_or_else(|| {
+            self.routes.push(route);
+            self.routes.len() - 1
         });
-        // There are no more ways than key sets.
-        self.by_set[index] = u16::try_from(place + 1).unwrap_or_default();
+        // There are at most as many routes as key sets.
+        self.by_set[index] = u16::try_from(position + 1).unwrap_or_default();
     }
 
     fn clear(&mut self) {
         self.by_set.clear();
-        self.ways.clear();
+        self.routes.clear();
     }
 }
 
@@ -89,71 +96,71 @@ impl Routes {
         &self.view
     }
 
-    /// How keys are spread; there are 0 key sets while no view is known. Once known it never
-    /// changes.
+    /// The mapping of keys to key sets. Its count is 0 before the first view, and constant
+    /// afterwards.
     #[inline]
     pub(super) fn spread(&self) -> Spread {
         self.view.spread()
     }
 
-    /// The primary of a key set and the link to it, where the link is up.
+    /// Returns the route to a key set's primary, if the link is up.
     #[inline]
-    pub(super) fn way(&mut self, set: KeySet) -> Option<(Member, LinkId)> {
-        self.found.get(set).or_else(|| self.look_up(set))
+    pub(super) fn route(&mut self, set: KeySet) -> Option<Route> {
+        self.cache.get(set).or_else(|| self.look_up(set))
     }
 
-    fn look_up(&mut self, set: KeySet) -> Option<(Member, LinkId)> {
-        let Target { peer, worker, .. } = self.target(set)?;
-        let Some(Dial::Up { link }) = self.dial(peer, worker) else { return None };
-        self.found.note(set, (peer, link));
-        Some((peer, link))
+    fn look_up(&mut self, set: KeySet) -> Option<Route> {
+        let WorkerAddress { peer, worker, .. } = self.target(set)?;
+        let Some(DialState::Up { link }) = self.dial(peer, worker) else { return None };
+        self.cache.insert(set, Route { peer, link });
+        Some(Route { peer, link })
     }
 
-    /// The worker that serves a key set; none without a primary whose address is known.
-    pub(super) fn target(&self, set: KeySet) -> Option<Target> {
+    /// Returns the primary's worker for a key set, or `None` if the primary or its address is
+    /// unknown.
+    pub(super) fn target(&self, set: KeySet) -> Option<WorkerAddress> {
         self.target_at(self.view.configuration(set)?.primary, set)
     }
 
-    /// The worker that has a copy of a key set: the sessions of a cluster spread over its copies by
-    /// their `turn`.
-    pub(super) fn near_target(&self, set: KeySet, turn: u64) -> Option<Target> {
+    /// Chooses a replica's worker for a follower read. `offset` spreads sessions over the replicas.
+    pub(super) fn follower_read_target(&self, set: KeySet, offset: u64) -> Option<WorkerAddress> {
         let members: Vec<Member> = self.view.configuration(set)?.members().collect();
-        let turn = turn.wrapping_add(u64::from(set.0)) % members.len().max(1) as u64;
-        self.target_at(*members.get(turn as usize)?, set)
+        let offset = offset.wrapping_add(u64::from(set.0)) % members.len().max(1) as u64;
+        self.target_at(*members.get(offset as usize)?, set)
     }
 
-    fn target_at(&self, peer: Member, set: KeySet) -> Option<Target> {
+    fn target_at(&self, peer: Member, set: KeySet) -> Option<WorkerAddress> {
         let server = self.view.server(peer.server)?;
         if server.incarnation != peer.incarnation || self.view.is_dead(peer) {
             return None;
         }
         let (worker, address) = server.address(set)?;
-        Some(Target { peer, worker, address })
+        Some(WorkerAddress { peer, worker, address })
     }
 
-    pub(super) fn dial(&self, peer: Member, worker: WorkerId) -> Option<Dial> {
+    pub(super) fn dial(&self, peer: Member, worker: WorkerId) -> Option<DialState> {
         self.dials.get(&(peer, worker)).copied()
     }
 
-    pub(super) fn set_dial(&mut self, peer: Member, worker: WorkerId, dial: Dial) {
-        self.found.clear();
+    pub(super) fn set_dial(&mut self, peer: Member, worker: WorkerId, dial: DialState) {
+        self.cache.clear();
         self.dials.insert((peer, worker), dial);
     }
 
     /// The worker to which `link` leads.
     pub(super) fn dialled_by(&self, link: LinkId) -> Option<(Member, WorkerId)> {
-        let up = self.dials.iter().find(|(_, dial)| **dial == Dial::Up { link });
+        let up = self.dials.iter().find(|(_, dial)| **dial == DialState::Up { link });
         up.map(|(&worker, _)| worker)
     }
 
-    /// Whether `view` is what is known already.
+    /// Whether `view` equals the current view.
     pub(super) fn knows(&self, view: &Rc<View>) -> bool {
         self.view == *view
     }
 
-    /// Takes in a view; whether it was news.
+    /// Merges a view, and returns whether it was newer.
     pub(super) fn learn(&mut self, view: Rc<View>) -> bool {
-        self.found.clear();
+        self.cache.clear();
         let changed = if self.view.sets.is_empty() {
             self.view = view;
             !self.view.sets.is_empty()
@@ -169,14 +176,14 @@ impl Routes {
         if changed {
             let view = &self.view;
             self.dials.retain(|(peer, _), dial| match dial {
-                Dial::Up { .. } | Dial::Dialling { .. } => true,
-                Dial::Failed { .. } => !view.is_dead(*peer),
+                DialState::Up { .. } | DialState::Dialling { .. } => true,
+                DialState::Failed { .. } => !view.is_dead(*peer),
             });
         }
         changed
     }
 
-    /// Adopts a configuration that came with a refusal; whether it was news.
+    /// Merges a configuration from a refusal, and returns whether it was newer.
     pub(super) fn learn_configuration(
         &mut self,
         set: KeySet,
@@ -186,10 +193,10 @@ impl Routes {
         if Some(configuration.epoch) <= known {
             return false;
         }
-        self.found.clear();
+        self.cache.clear();
         let configuration = Some(configuration.clone());
         let entry = SetEntry { set, configuration, state: SetState::Available };
-        // The version stays: the rest of the view is as old as it was.
+        // Keep the version, because the rest of the view has not been updated.
         let version = self.view.version;
         let update = Update { version, sets: vec![entry], ..Update::default() };
         Rc::make_mut(&mut self.view).merge(&update);
@@ -197,7 +204,7 @@ impl Routes {
     }
 }
 
-/// What was looked up is no knowledge of its own.
+/// Equality ignores the cache.
 impl PartialEq for Routes {
     fn eq(&self, other: &Routes) -> bool {
         self.view == other.view && self.dials == other.dials

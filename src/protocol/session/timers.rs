@@ -1,12 +1,12 @@
-//! The timers of calls, one each: when a call wants to be looked at.
+//! The timers of a session's calls, one per call: a FIFO queue with lazy deletion, and an ordered
+//! set.
 //!
-//! Nearly all timers are set when a call begins to rest, by one span of patience, and dropped
-//! unused at its answer. They come in the order in which they are due, so that a queue holds
-//! them. What is dropped stays in the queue until it gets to the front, and counts for nothing:
-//! an entry is alive only while it says what its call says. All other timers lie in a set.
+//! Most timers are set to a fixed timeout when a call starts to wait, and are cancelled by its
+//! reply. These are created in the order of their due times, so a queue suffices. A cancelled entry
+//! stays in the queue until it reaches the front: an entry is live only while it equals its call's
+//! `timer`. All other timers are in the set.
 //!
-//! Invariant: between two inputs the front of the queue is alive, so that the next deadline is
-//! exact.
+//! Invariant: between inputs, the front of the queue is live, so the next deadline is exact.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -15,38 +15,39 @@ use super::call::Call;
 use super::calls::Calls;
 use crate::time::Time;
 
-/// Dropped timers that the queue may hold beyond as many as there are calls.
+/// The queue is compacted when its cancelled entries exceed the number of calls by this much.
 const DROPPED_MAX: usize = 64;
 
-/// The timers of all calls, which themselves say how their own is set.
+/// The timers of all calls. `Call::timer` is the authoritative due time.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Timers {
     /// Strictly ascending.
-    resting: VecDeque<(Time, CallId)>,
+    waiting: VecDeque<(Time, CallId)>,
     others: BTreeSet<(Time, CallId)>,
 }
 
 impl Timers {
-    /// Moves the timer of a call that rests until `due`, or its deadline.
+    /// Sets the timer of a waiting call to `due`, at most to its deadline. Uses the queue if
+    /// possible.
     #[inline]
-    pub(super) fn rest(&mut self, id: CallId, call: &mut Call, due: Time) {
-        if due < call.deadline && self.resting.back().is_none_or(|&last| last < (due, id)) {
+    pub(super) fn start_wait(&mut self, id: CallId, call: &mut Call, due: Time) {
+        if due < call.deadline && self.waiting.back().is_none_or(|&last| last < (due, id)) {
             self.drop(call.timer, id);
             call.timer = due;
-            self.resting.push_back((due, id));
+            self.waiting.push_back((due, id));
         } else {
             self.set(id, call, due);
         }
     }
 
-    /// Moves any other timer of a call, which never lies beyond its deadline.
+    /// Sets any other timer of a call, at most to its deadline.
     pub(super) fn set(&mut self, id: CallId, call: &mut Call, due: Time) {
         self.drop(call.timer, id);
         call.timer = due.min(call.deadline);
         self.others.insert((call.timer, id));
     }
 
-    /// Drops the timer of a call that ended or got another timer.
+    /// Cancels the timer of a call that has completed or got another timer.
     #[inline]
     pub(super) fn drop(&mut self, due: Time, id: CallId) {
         if !self.others.is_empty() {
@@ -54,24 +55,24 @@ impl Timers {
         }
     }
 
-    /// The first timer of all. The front of the queue is alive.
+    /// Returns the earliest timer. The front of the queue must be live.
     #[inline]
     pub(super) fn first(&self) -> Option<(Time, CallId)> {
-        match (self.resting.front(), self.others.first()) {
-            (Some(&resting), Some(&other)) => Some(resting.min(other)),
+        match (self.waiting.front(), self.others.first()) {
+            (Some(&waiting), Some(&other)) => Some(waiting.min(other)),
             (first, other) => first.or(other).copied(),
         }
     }
 
-    /// Brings a timer that is alive to the front of the queue.
+    /// Removes cancelled entries from the front of the queue, and compacts it if necessary.
     #[inline]
     pub(super) fn trim(&mut self, calls: &Calls) {
         let alive = |&(due, id): &(Time, CallId)| calls.get(id).is_some_and(|it| it.timer == due);
-        while self.resting.front().is_some_and(|first| !alive(first)) {
-            self.resting.pop_front();
+        while self.waiting.front().is_some_and(|first| !alive(first)) {
+            self.waiting.pop_front();
         }
-        if self.resting.len() > 2 * calls.len() + DROPPED_MAX {
-            self.resting.retain(alive);
+        if self.waiting.len() > 2 * calls.len() + DROPPED_MAX {
+            self.waiting.retain(alive);
         }
     }
 }

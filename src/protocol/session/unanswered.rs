@@ -1,20 +1,20 @@
-//! The numbers of writes that are not finally answered, of which every write tells the lowest.
+//! The request numbers of unanswered writes. Every write carries the lowest as `answered_below`.
 //!
-//! Numbers are added in ascending order, and mostly removed in that order. One that was removed
-//! out of turn stays as a gap until it gets to the front.
+//! Numbers are added in ascending order, and mostly removed in that order. A number that is removed
+//! out of order stays as a gap (a tombstone) until it reaches the front.
 
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
 use crate::types::RequestNumber;
 
-/// Gaps that may be kept beyond as many as there are numbers.
+/// The queue is compacted when its gaps exceed its live numbers by this much.
 const GAPS_MAX: usize = 64;
 
-/// Numbers, ascending.
+/// An ordered set of request numbers.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Unanswered {
-    /// The first is no gap.
+pub(super) struct UnansweredWrites {
+    /// Ascending. The first entry is never a gap.
     numbers: VecDeque<Entry>,
     gaps: usize,
 }
@@ -25,19 +25,19 @@ struct Entry {
     is_gap: bool,
 }
 
-impl Unanswered {
+impl UnansweredWrites {
     pub(super) fn lowest(&self) -> Option<RequestNumber> {
         self.numbers.front().map(|first| first.number)
     }
 
-    /// Adds a number above all that were ever added.
+    /// Adds a number, which must be higher than all earlier numbers.
     pub(super) fn add(&mut self, number: RequestNumber) {
         let last = self.numbers.back().map(|last| last.number);
-        assert!(last < Some(number), "numbers of writes grow");
+        assert!(last < Some(number), "request numbers increase");
         self.numbers.push_back(Entry { number, is_gap: false });
     }
 
-    /// Removes a number, if it is there.
+    /// Removes a number if it is present.
     pub(super) fn remove(&mut self, number: RequestNumber) {
         let Some(index) = self.index(number) else { return };
         if self.numbers[index].is_gap {
@@ -55,7 +55,7 @@ impl Unanswered {
         }
     }
 
-    /// Where a number lies: by its distance to the first, unless gaps were closed in between.
+    /// Finds a number by its offset from the first, or by binary search after a compaction.
     fn index(&self, number: RequestNumber) -> Option<usize> {
         let first = self.lowest()?;
         let guess = usize::try_from(number.0.checked_sub(first.0)?).ok()?;
@@ -70,16 +70,16 @@ impl Unanswered {
     }
 }
 
-/// Equal numbers are equal, whatever gaps are between them.
-impl PartialEq for Unanswered {
-    fn eq(&self, other: &Unanswered) -> bool {
+/// Equality ignores gaps.
+impl PartialEq for UnansweredWrites {
+    fn eq(&self, other: &UnansweredWrites) -> bool {
         self.iter().eq(other.iter())
     }
 }
 
-impl Eq for Unanswered {}
+impl Eq for UnansweredWrites {}
 
-impl Hash for Unanswered {
+impl Hash for UnansweredWrites {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write_usize(self.numbers.len() - self.gaps);
         self.iter().for_each(|number| number.hash(state));
@@ -88,8 +88,8 @@ impl Hash for Unanswered {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: the lowest unanswered number is always told, and answered ones take no memory.
-    //! Method: many steps beside a `BTreeSet`.
+    //! Goal: the lowest unanswered number is always correct, and memory use is bounded.
+    //! Method: random operations, compared with a `BTreeSet`.
 
     use std::collections::BTreeSet;
 
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn the_lowest_is_always_known() {
-        let (mut numbers, mut set) = (Unanswered::default(), BTreeSet::new());
+        let (mut numbers, mut set) = (UnansweredWrites::default(), BTreeSet::new());
         let (mut random, mut last) = (7_u64, 0);
         for _ in 0..20_000 {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -107,7 +107,7 @@ mod tests {
                 numbers.add(RequestNumber(last));
                 set.insert(RequestNumber(last));
             } else {
-                // The lowest ones rarely, so that gaps come to be.
+                // Remove the lowest numbers rarely, so that gaps accumulate.
                 let first = if draw.is_multiple_of(1_000) { 0 } else { 5 };
                 let index = first + draw as usize % (set.len() - first);
                 let number = *set.iter().nth(index).expect("the index is within the set");

@@ -7,23 +7,23 @@ use crate::time::Span;
 /// The section `[elastic]`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Elastic {
-    /// Shares and load are evened out without a command.
+    /// Replicas and load are rebalanced automatically.
     pub is_automatic: bool,
-    /// None = all servers hold key sets.
+    /// `None` disables autoscaling, and all servers hold key sets.
     pub scaling: Option<Scaling>,
-    /// How long a load has to last before it leads to a decision.
+    /// How long a load must persist before it triggers a decision.
     pub hold: Span,
-    /// Decisions are told, and not carried out.
+    /// Decisions are reported but not executed.
     pub is_dry: bool,
 }
 
-/// How many servers hold key sets, and the mean loads beyond which that number changes.
+/// The bounds on the number of active servers, and the mean loads that trigger scaling.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Scaling {
     pub min: u16,
     pub max: u16,
     pub low: u64,
-    /// At least twice `low`, so that no step makes the opposite one necessary.
+    /// At least twice `low`, so that scaling does not oscillate.
     pub high: u64,
 }
 

@@ -22,7 +22,8 @@ pub use entries::Difference;
 use super::message::{Access, KeyRules, OnPending, Revocations};
 use super::types::{ClusterId, Key, ServerId};
 
-/// The most `[[keys]]` entries. Servers compare the key of each write with all of them.
+/// The maximum number of `[[keys]]` entries. Servers compare the key of each write with all of
+/// them.
 pub const KEY_RULES_MAX: usize = 64;
 
 /// The largest encoding of `VersionedSettings`, which has to fit into one control message.

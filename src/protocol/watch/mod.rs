@@ -29,7 +29,7 @@ use super::types::{ClusterId, KeySet, Position, Record};
 pub use position::{Listing, RestartReason, Scope, WatchPosition};
 use position::{PartialTransaction, Source};
 
-/// The bytes of changes in one answer. The last op of an answer may exceed them.
+/// The maximum bytes of changes per reply. The last op of a reply may exceed the limit.
 const PAGE_BYTES_MAX: u32 = 256 << 10;
 
 /// With precise times: a page that took longer than this may have been delayed on its way, so the
@@ -43,9 +43,9 @@ const ONE_WAY_MAX: Span = Span::from_millis(25);
 /// Where a watch starts.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Start {
-    /// With the changes from now on.
+    /// Deliver only future changes.
     Now,
-    /// With the existing keys, and the changes after them.
+    /// Deliver the existing keys, followed by all later changes.
     State,
     Resume(WatchPosition),
 }
@@ -72,7 +72,7 @@ pub struct Query {
     pub command: Command,
 }
 
-/// An answer that is not a page of changes.
+/// The reply to a query was not a page of changes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct MalformedAnswer;
 
@@ -87,14 +87,14 @@ enum Phase {
         sets: usize,
         restart: Option<RestartReason>,
     },
-    /// The host scans the existing keys, and has got this far.
+    /// The host is scanning the existing keys.
     Listing(Listing),
     Following,
 }
 
-/// What to ask a key set's primary for.
+/// The kinds of queries to a key set's primary.
 #[derive(Clone, Debug)]
-enum Ask {
+enum QueryKind {
     CurrentPosition,
     ChangesAfter(Position),
     /// The age of the first change of a page that came after `from`.
@@ -118,7 +118,7 @@ struct Page {
 #[derive(Clone, Debug)]
 struct InFlight {
     set: KeySet,
-    ask: Ask,
+    kind: QueryKind,
     sent_at: Time,
 }
 
@@ -132,7 +132,7 @@ enum Step {
     Restart(RestartReason, WatchPosition),
 }
 
-/// One watch; see the module's page.
+/// One watch; see the module documentation.
 #[derive(Clone, Debug)]
 pub struct Watcher {
     scope: Scope,
@@ -140,9 +140,9 @@ pub struct Watcher {
     spread: Spread,
     has_precise_times: bool,
     phase: Phase,
-    /// Where the changes begin that follow the listing.
+    /// The positions from which changes are delivered after the listing.
     start: BTreeMap<KeySet, Position>,
-    unsent: VecDeque<(KeySet, Ask)>,
+    unsent: VecDeque<(KeySet, QueryKind)>,
     in_flight: BTreeMap<QueryId, InFlight>,
     last_query: QueryId,
     restarts: u64,
@@ -196,7 +196,7 @@ impl Watcher {
         matches!(self.phase, Phase::Listing(_) | Phase::Following)
     }
 
-    /// Grows when the queries in flight and the scan of the host become obsolete.
+    /// A counter that increases whenever the queries in flight and the host's scan become obsolete.
     #[must_use]
     pub fn restarts(&self) -> u64 {
         self.restarts
@@ -243,7 +243,7 @@ impl Watcher {
 
     fn read_positions(&mut self, listing: Option<Listing>, restart: Option<RestartReason>) {
         let sets = self.scope.key_sets(self.spread).into_iter();
-        self.unsent = sets.map(|set| (set, Ask::CurrentPosition)).collect();
+        self.unsent = sets.map(|set| (set, QueryKind::CurrentPosition)).collect();
         let next = WatchPosition { source: Some(self.source()), listing, ..Default::default() };
         self.phase = Phase::Starting { next, sets: self.unsent.len(), restart };
     }
@@ -262,18 +262,18 @@ impl Watcher {
 
     fn follow(&mut self) {
         let start = std::mem::take(&mut self.start).into_iter();
-        self.unsent = start.map(|(set, from)| (set, Ask::ChangesAfter(from))).collect();
+        self.unsent = start.map(|(set, from)| (set, QueryKind::ChangesAfter(from))).collect();
         self.phase = Phase::Following;
     }
 
-    /// While this is some, the host scans the keys of the scope after `after`, in key order, and
-    /// calls `on_listed` with each.
+    /// While this returns `Some`, the host scans the keys of the scope after `after`, in key order,
+    /// and calls `on_listed` with each.
     #[must_use]
     pub fn listing(&self) -> Option<&Listing> {
         if let Phase::Listing(listing) = &self.phase { Some(listing) } else { None }
     }
 
-    /// The next record of the host's scan; none at its end.
+    /// Takes the next record of the host's scan, or `None` at its end.
     pub fn on_listed(&mut self, record: Option<Record>) {
         let Phase::Listing(listing) = &mut self.phase else { return };
         // A watched key sorts before all other keys that it is a prefix of.
@@ -293,16 +293,16 @@ impl Watcher {
         }
     }
 
-    /// The next query, which the host submits now.
+    /// Returns the next query, which the host must submit immediately.
     pub fn next_query(&mut self, now: Time) -> Option<Query> {
-        let (set, ask) = self.unsent.pop_front()?;
-        let (from, bytes_max) = match ask {
-            Ask::CurrentPosition => (None, 1),
-            Ask::ChangesAfter(from) => (Some(from), PAGE_BYTES_MAX),
-            Ask::Probe { from, .. } => (Some(from), 1),
+        let (set, kind) = self.unsent.pop_front()?;
+        let (from, bytes_max) = match kind {
+            QueryKind::CurrentPosition => (None, 1),
+            QueryKind::ChangesAfter(from) => (Some(from), PAGE_BYTES_MAX),
+            QueryKind::Probe { from, .. } => (Some(from), 1),
         };
         self.last_query.0 += 1;
-        self.in_flight.insert(self.last_query, InFlight { set, ask, sent_at: now });
+        self.in_flight.insert(self.last_query, InFlight { set, kind, sent_at: now });
         let prefix = self.scope.prefix().clone();
         let command = Command::Watch { set, prefix, after: from, bytes_max };
         Some(Query { id: self.last_query, command })
@@ -310,7 +310,7 @@ impl Watcher {
 
     /// A query timed out or was refused. `next_query` returns it again.
     pub fn on_failure(&mut self, id: QueryId) {
-        self.unsent.extend(self.in_flight.remove(&id).map(|it| (it.set, it.ask)));
+        self.unsent.extend(self.in_flight.remove(&id).map(|it| (it.set, it.kind)));
     }
 
     /// The answer to a query, which the host received at `now`.
@@ -334,26 +334,30 @@ impl Watcher {
             self.on_failure(id);
             return Err(MalformedAnswer);
         };
-        let Some(InFlight { set, ask, sent_at }) = self.in_flight.remove(&id) else {
+        let Some(InFlight { set, kind, sent_at }) = self.in_flight.remove(&id) else {
             return Ok(());
         };
         let needs_probe = self.has_precise_times && now.since(sent_at) > ROUND_TRIP_MAX;
-        match (ask, page) {
-            (Ask::CurrentPosition, Some(page)) => self.on_position(set, page.end),
-            (ask @ Ask::CurrentPosition, None) => {
-                self.unsent.push_back((set, ask));
+        match (kind, page) {
+            (QueryKind::CurrentPosition, Some(page)) => self.on_position(set, page.end),
+            (kind @ QueryKind::CurrentPosition, None) => {
+                self.unsent.push_back((set, kind));
                 return Err(MalformedAnswer);
             }
-            (Ask::ChangesAfter(_), None) => self.restart(RestartReason::HistoryLost),
-            (Ask::ChangesAfter(from), Some(page)) if needs_probe && !page.changes.is_empty() => {
-                self.unsent.push_back((set, Ask::Probe { from, page, probes: 1, earliest: None }));
+            (QueryKind::ChangesAfter(_), None) => self.restart(RestartReason::HistoryLost),
+            (QueryKind::ChangesAfter(from), Some(page))
+                if needs_probe && !page.changes.is_empty() =>
+            {
+                self.unsent
+                    .push_back((set, QueryKind::Probe { from, page, probes: 1, earliest: None }));
             }
-            (Ask::ChangesAfter(_), Some(page)) => self.on_page(set, page),
-            (Ask::Probe { from, mut page, probes, earliest }, probe) => {
+            (QueryKind::ChangesAfter(_), Some(page)) => self.on_page(set, page),
+            (QueryKind::Probe { from, mut page, probes, earliest }, probe) => {
                 match probe.and_then(|probe| page.calibrate(&probe, sent_at, earliest)) {
                     earliest @ Some(_) if probes < PROBES_MAX => {
                         let probes = probes + 1;
-                        self.unsent.push_back((set, Ask::Probe { from, page, probes, earliest }));
+                        self.unsent
+                            .push_back((set, QueryKind::Probe { from, page, probes, earliest }));
                     }
                     _ => self.on_page(set, page),
                 }
@@ -372,7 +376,7 @@ impl Watcher {
     }
 
     fn on_page(&mut self, set: KeySet, Page { mut changes, end, served_at }: Page) {
-        // Servers of earlier versions pass on no-op entries, whose key is empty.
+        // Older servers include no-op entries, whose key is empty.
         changes.retain(|it| {
             !it.key.is_empty()
                 && self.scope.contains(&it.key)
@@ -388,10 +392,10 @@ impl Watcher {
             }
         }
         self.steps.push_back(Step::Advance(set, end));
-        self.unsent.push_back((set, Ask::ChangesAfter(end)));
+        self.unsent.push_back((set, QueryKind::ChangesAfter(end)));
     }
 
-    /// The next event; none until the host has fed the watcher more.
+    /// Returns the next event, or `None` if the watcher needs more input.
     pub fn next_event(&mut self) -> Option<Event> {
         self.take_silent_steps();
         let event = match self.steps.pop_front()? {

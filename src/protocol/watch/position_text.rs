@@ -60,8 +60,9 @@ impl FromStr for WatchPosition {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: positions of both formats are read, and a damaged one is refused.
-    //! Method: a position of format 1, printed in format 2, then cut and changed at every place.
+    //! Goal: both formats parse, and a corrupt position is rejected.
+    //! Method: a position of format 1 is printed in format 2, then truncated and altered at every
+    //! index.
 
     use super::*;
     use crate::types::{KeySet, Op};
@@ -73,10 +74,10 @@ mod tests {
         assert_eq!(position.key_sets().get(&KeySet(3)).map(|it| it.op), Some(Op(7)));
         let text = position.to_string();
         assert_eq!(text.parse(), Ok(position));
-        for place in FORMAT_2.len()..text.len() {
-            let other = if &text[place..=place] == "A" { "B" } else { "A" };
-            let changed = [&text[..place], other, &text[place + 1..]].concat();
-            for damaged in [&text[..place], &changed] {
+        for index in FORMAT_2.len()..text.len() {
+            let other = if &text[index..=index] == "A" { "B" } else { "A" };
+            let changed = [&text[..index], other, &text[index + 1..]].concat();
+            for damaged in [&text[..index], &changed] {
                 assert!(damaged.parse::<WatchPosition>().is_err(), "{damaged}");
             }
         }

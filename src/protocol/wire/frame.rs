@@ -24,7 +24,7 @@ const LENGTH_BYTES: usize = 4;
 const FIXED_BYTES: usize = 9;
 
 /// Once this much of a large frame has arrived, space for the rest is reserved.
-const CLAIM_BYTES: usize = 1 << 20;
+const RESERVE_AFTER_BYTES: usize = 1 << 20;
 
 /// The size that most headers do not exceed.
 pub(super) const HEADER_BYTES_USUAL: usize = 256;
@@ -32,19 +32,19 @@ pub(super) const HEADER_BYTES_USUAL: usize = 256;
 /// Bytes before a frame's body.
 pub const HEAD_BYTES: usize = LENGTH_BYTES + FIXED_BYTES;
 
-/// A complete frame whose body is not decoded yet, in the memory in which it arrived.
+/// A complete frame with an undecoded body, which borrows the receive buffer.
 #[derive(Clone, Copy, Debug)]
 pub struct Frame<'a> {
     pub kind: Kind,
     /// Matches an answer to its request; 0 in kinds without answers.
     pub request: u64,
     pub body: &'a [u8],
-    /// The memory of which `body` is a part.
+    /// The buffer that contains `body`.
     memory: &'a Bytes,
 }
 
 impl Frame<'_> {
-    /// A part of the body, which shares its memory.
+    /// Returns a part of the body without copying it.
     pub(super) fn share(&self, part: &[u8]) -> Bytes {
         self.memory.slice_ref(part)
     }
@@ -72,7 +72,7 @@ impl From<Frame<'_>> for FrameBuf {
     }
 }
 
-/// Complete frames that were taken off a stream together, with one reference count for all of them.
+/// Complete frames that were read from a stream together, and share one reference count.
 #[derive(Clone, Debug, Default)]
 pub struct Frames(Bytes);
 
@@ -92,7 +92,7 @@ impl Frames {
     }
 }
 
-/// Why bytes are not a valid message. Each variant names the kind if it is known.
+/// The reason that bytes are not a valid message. Each variant names the kind if it is known.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum WireError {
     UnknownKind {
@@ -162,7 +162,7 @@ impl fmt::Display for WireError {
 
 impl std::error::Error for WireError {}
 
-/// Takes frames off a buffer to which received bytes are appended.
+/// Splits frames off the front of a receive buffer.
 #[derive(Clone, Copy, Debug)]
 pub struct Decoder {
     limits: Limits,
@@ -204,12 +204,12 @@ impl Decoder {
         Ok(Frames(buffer.split_to(whole).freeze()))
     }
 
-    /// How many bytes are missing of the frame at the front of `bytes`, if it is a large one of
-    /// which `CLAIM_BYTES` have arrived. With this number the caller reserves the space once,
-    /// instead of copying the existing bytes again and again.
+    /// Returns the number of missing bytes of the first frame in `bytes`, if it is large and
+    /// `RESERVE_AFTER_BYTES` of it have arrived. The caller can then reserve the space once, instead of
+    /// reallocating repeatedly.
     #[must_use]
     pub fn missing(&self, bytes: &[u8]) -> Option<usize> {
-        let is_there = bytes.len() >= CLAIM_BYTES;
+        let is_there = bytes.len() >= RESERVE_AFTER_BYTES;
         let frame = is_there.then(|| self.frame_bytes(bytes).ok()).flatten()??;
         (frame > LARGE_BYTES).then(|| frame.saturating_sub(bytes.len()))
     }
@@ -287,11 +287,11 @@ fn head(mut frame: &[u8]) -> Result<(Kind, u64), WireError> {
     Ok((kind, frame.get_u64_le()))
 }
 
-/// Appends a frame to `buffer`: `header` in postcard, then `tail` unchanged. `expected` is the
-/// usual largest size of the header; a larger header is encoded more slowly.
+/// Appends a frame to `buffer`: `header` in postcard, then `tail` unchanged. `expected` is a size
+/// hint for the header; a larger header takes a slower path.
 ///
 /// # Errors
-/// The frame would be longer than its kind's limit; `buffer` is unchanged.
+/// The frame would exceed its kind's limit; `buffer` is unchanged.
 pub(super) fn encode<T: Serialize>(
     buffer: &mut BytesMut,
     limits: &Limits,
@@ -352,7 +352,7 @@ fn append<T: Serialize>(
 ) -> postcard::Result<()> {
     let start = buffer.len();
     buffer.resize(start + expected, 0);
-    let filler = Filler { place: &mut buffer[start..], at: 0 };
+    let filler = SliceWriter { target: &mut buffer[start..], at: 0 };
     match postcard::serialize_with_flavor(header, filler) {
         Ok(length) => {
             buffer.truncate(start + length);
@@ -399,19 +399,19 @@ pub(super) fn no_tail(kind: Kind, tail: &[u8]) -> Result<(), WireError> {
 }
 
 /// Lets postcard write into a slice of a fixed size.
-struct Filler<'a> {
-    place: &'a mut [u8],
+struct SliceWriter<'a> {
+    target: &'a mut [u8],
     at: usize,
 }
 
-impl postcard::ser_flavors::Flavor for Filler<'_> {
+impl postcard::ser_flavors::Flavor for SliceWriter<'_> {
     type Output = usize;
 
     #[inline]
     fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {
         let end = self.at + data.len();
-        let place = self.place.get_mut(self.at..end);
-        fill(place.ok_or(postcard::Error::SerializeBufferFull)?, data);
+        let target = self.target.get_mut(self.at..end);
+        fill(target.ok_or(postcard::Error::SerializeBufferFull)?, data);
         self.at = end;
         Ok(())
     }
@@ -429,19 +429,20 @@ impl postcard::ser_flavors::Flavor for Filler<'_> {
 /// Copies `data` into a slice of the same length. Most data are numbers of a few bytes, for which a
 /// call of `memcpy` takes longer than the copy itself.
 #[inline]
-fn fill(place: &mut [u8], data: &[u8]) {
-    fn short<const N: usize>(place: &mut [u8], data: &[u8]) {
-        if let (Some(place), Some(data)) = (place.first_chunk_mut::<N>(), data.first_chunk::<N>()) {
-            *place = *data;
+fn fill(target: &mut [u8], data: &[u8]) {
+    fn short<const N: usize>(target: &mut [u8], data: &[u8]) {
+        if let (Some(target), Some(data)) = (target.first_chunk_mut::<N>(), data.first_chunk::<N>())
+        {
+            *target = *data;
         }
     }
     match data.len() {
-        1 => short::<1>(place, data),
-        2 => short::<2>(place, data),
-        3 => short::<3>(place, data),
-        4 => short::<4>(place, data),
-        5 => short::<5>(place, data),
-        _ => place.copy_from_slice(data),
+        1 => short::<1>(target, data),
+        2 => short::<2>(target, data),
+        3 => short::<3>(target, data),
+        4 => short::<4>(target, data),
+        5 => short::<5>(target, data),
+        _ => target.copy_from_slice(data),
     }
 }
 

@@ -1,8 +1,8 @@
-//! The admission of a connection: versions, and the checks of a `Hello`.
+//! The handshake: version negotiation, and the validation of a `Hello`.
 //!
-//! There are two checks. `check_party` compares the `Hello` with the party that the dialler's
-//! certificate proves. `admit` compares it with the identity of the accepting side. A link is up
-//! only after both. Each refusal has a type, and is sent to the dialler.
+//! A link is up only after two checks. `check_party` compares the `Hello` with the identity in the
+//! dialler's certificate, and `admit` compares it with the accepting side. A typed refusal is sent
+//! to the dialler.
 
 use std::fmt;
 
@@ -12,10 +12,10 @@ use crate::identity::{Identity, PartyRole};
 use crate::message::{FEATURES, Hello, HelloAck, Purpose};
 use crate::types::{ClusterId, Member, ServerId, WorkerId};
 
-/// The oldest minor version of the protocol that this build speaks.
+/// The oldest minor protocol version that this build supports.
 pub const VERSION_MIN: u16 = 1;
 
-/// The newest minor version of the protocol that this build speaks.
+/// The newest minor protocol version that this build supports.
 pub const VERSION_MAX: u16 = 1;
 
 /// A client's `Hello` to the server `to`, or to any server. A client does not know the cluster's id
@@ -45,15 +45,15 @@ pub enum HelloRefusal {
     Role { role: String, purpose: Purpose },
     /// The `Hello` names another server than the certificate.
     WrongSender { certificate: String, claimed: Option<Member> },
-    /// The dialler wants to reach another party. `ours` is the accepting side, if it is a server.
+    /// The dialler wants to reach another node. `ours` is the accepting side, if it is a server.
     WrongDestination { ours: Option<Member>, meant: Option<Member> },
-    /// The accepting side takes no connections of this purpose.
+    /// The accepting side does not accept connections with this purpose.
     WrongPurpose { purpose: Purpose },
     /// The dialler's incarnation has a successor or is proven dead.
     Superseded { member: Member },
-    /// The limit for connections of this kind is reached: try again later.
+    /// The limit for connections of this kind is reached. Retry later.
     Full,
-    /// The accepting side is not ready, or is about to stop: try again later, or elsewhere.
+    /// The accepting side is starting or stopping. Retry later, or elsewhere.
     NotReady,
 }
 
@@ -108,7 +108,7 @@ impl fmt::Display for HelloRefusal {
 
 impl std::error::Error for HelloRefusal {}
 
-/// Shows a member to people; none stands for the metaserver or a client.
+/// Displays a member in messages. `None` stands for the metaserver or a client.
 struct Named(Option<Member>);
 
 impl fmt::Display for Named {
@@ -120,10 +120,10 @@ impl fmt::Display for Named {
     }
 }
 
-/// Compares a `Hello` with the party that the dialler's certificate proves.
+/// Compares a `Hello` with the identity in the dialler's certificate.
 ///
 /// # Errors
-/// The party may not open connections of this purpose, or is not the one that the `Hello` names.
+/// The identity may not open connections with this purpose, or differs from the one in the `Hello`.
 pub fn check_party(party: &Identity, hello: &Hello) -> Result<(), HelloRefusal> {
     let allowed = match hello.purpose {
         Purpose::Replication | Purpose::Bulk | Purpose::Control => {
@@ -153,10 +153,10 @@ pub struct Local {
 }
 
 impl Local {
-    /// Compares a `Hello` with this side, and returns the answer, without `bases`.
+    /// Validates a `Hello` against this side, and returns the response, without `bases`.
     ///
     /// # Errors
-    /// There is no common version, or the `Hello` is for another cluster or another party.
+    /// There is no common version, or the `Hello` is for another cluster or another node.
     pub fn admit(&self, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         let version = VERSION_MAX.min(hello.version_max);
         if version < VERSION_MIN || version < hello.version_min {

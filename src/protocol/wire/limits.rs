@@ -63,7 +63,7 @@ impl Kind {
             .ok_or(WireError::UnknownKind { number })
     }
 
-    /// The kind's name in messages to people.
+    /// The kind's name in error messages.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -93,15 +93,15 @@ impl fmt::Display for Kind {
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;
 
-/// Space beside keys and values in a request. A request that exceeds their limits by less than this
-/// still decodes, so that it gets a typed refusal.
+/// The allowance in a request in addition to its keys and values. A request that exceeds the size
+/// limits by less than this still decodes, so that it gets a typed refusal.
 const HEADER_SLACK_BYTES: usize = 64 * KIB;
 
-/// Space beside one largest record in a message between servers, and in an answer such as a page of
-/// a scan.
+/// The allowance in addition to one maximum-size record, in a message between servers or in a reply
+/// such as a page of a scan.
 const BATCH_SLACK_BYTES: usize = MIB;
 
-/// A datagram's frame must fit into a packet of the smallest size that every QUIC path takes.
+/// A datagram's frame must fit into a packet at QUIC's minimum MTU.
 pub const DATAGRAM_BYTES_MAX: usize = 1_100;
 
 /// First byte, connection id, packet number, the frame's header, and the encryption's tag.

@@ -1,4 +1,4 @@
-//! The messages between servers. Writes are decoded without a copy of their keys and values.
+//! The frames of messages between servers. Keys and values are decoded without copying.
 
 use std::rc::Rc;
 
@@ -22,8 +22,7 @@ const COPY_CHANGES: u8 = 12;
 /// The smallest size of an entry.
 const ENTRY_BYTES_MIN: usize = 7;
 
-/// The longest encodings of numbers in postcard: of 32 bits (as lengths of keys and values), 64,
-/// 128.
+/// The maximum lengths of postcard varints of 32 bits (such as lengths), 64 bits and 128 bits.
 const LENGTH_BYTES_MAX: usize = 5;
 const NUMBER_BYTES_MAX: usize = 10;
 const SESSION_BYTES_MAX: usize = 19;
@@ -94,7 +93,7 @@ fn decode_prepare(frame: Frame<'_>) -> Result<PeerMessage, WireError> {
     let mut rest = &frame.body[1..];
     let (set, epoch) = next(&mut rest)?;
     let count: usize = next(&mut rest)?;
-    // A false count allocates little, because the frame's length limits it.
+    // The frame's length bounds the allocation, even if the count is false.
     let mut entries = Vec::with_capacity(count.min(rest.len() / ENTRY_BYTES_MIN));
     for _ in 0..count {
         let header: EntryHeader<'_> = next(&mut rest)?;
@@ -183,7 +182,7 @@ impl EntryHeader<'_> {
     }
 }
 
-/// The approximate size of a message's lists, usually more than the actual one.
+/// Estimates the encoded size of a message's lists, usually from above.
 fn peer_bytes(message: &PeerMessage) -> usize {
     let (entries, records) = contents(message);
     let deleted = match message {

@@ -1,8 +1,7 @@
-//! Messages in pieces: a large value is not copied, but is a piece between the bytes around it.
+//! Zero-copy encoding for vectored writes: a large value becomes a separate piece of the output.
 //!
-//! A copy of 64 MiB takes a tenth of a second, mostly because the new memory was never touched
-//! before. A worker that makes one such copy after another sends no heartbeats, and looks like a
-//! failed one.
+//! Copying 64 MiB takes about 100 ms, mostly in page faults. A worker that makes several such
+//! copies in a row misses its heartbeats, and is suspected of failure.
 
 use std::borrow::Cow;
 
@@ -12,7 +11,7 @@ use serde::Serialize;
 use crate::limits::LARGE_BYTES;
 use crate::types::Value;
 
-/// Encoded messages, one after the other.
+/// A sequence of encoded messages, stored as a list of buffers.
 #[derive(Clone, Debug, Default)]
 pub struct Pieces {
     pieces: Vec<Bytes>,

@@ -1,4 +1,4 @@
-//! Bytes of a message that are not copied out of its frame.
+//! Zero-copy deserialization of byte strings, which borrow from their frame.
 
 use bytes::Bytes;
 use serde::de::{Error, Visitor};

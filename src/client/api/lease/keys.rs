@@ -15,10 +15,11 @@ use crate::api::handle::Session;
 use crate::api::pipeline::CommandPipeline;
 use crate::api::renewals::{Renewals, expiry, renewal, unanswered};
 
-/// The most requests in flight for one lease.
+/// The maximum number of requests in flight per lease.
 const IN_FLIGHT_MAX: usize = 1_024;
 
-/// The renewals of a lease's keys, and their results until the lease's record has them.
+/// The renewals of a lease's keys. Their results are kept until they are saved in the lease's
+/// record.
 pub(super) struct KeyRenewals {
     renewals: Renewals,
     /// By tag.
@@ -100,7 +101,7 @@ impl KeyRenewals {
         self.next_tag += 1;
     }
 
-    /// Notes the result of a renewal, and returns the claim that follows from it.
+    /// Records the result of a renewal, and returns the new claim.
     fn note(&mut self, key: &Key, claim: Claim, renewed: Option<Revision>) -> Option<Claim> {
         match (claim, renewed) {
             // Earlier versions list a key before they store it, so its absence proves nothing.
@@ -209,10 +210,11 @@ async fn for_each<T>(
 
 fn first_failure(results: Vec<(usize, Result<Reply>)>) -> Result<()> {
     let mut errors = results.into_iter().filter_map(|(_, result)| result.err());
-    errors.find(|it| !it.is_unmet_at_last() && !is_impossible_key(it)).map_or(Ok(()), Err)
+    errors.find(|it| !it.is_retry_unmet() && !is_impossible_key(it)).map_or(Ok(()), Err)
 }
 
-/// Whether no such key can exist. Earlier versions listed a key even if its put was refused.
+/// Whether the key is invalid, and so cannot exist. Earlier versions listed a key even if its put
+/// was refused.
 fn is_impossible_key(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::KeyTooLarge | ErrorKind::EmptyKey)
         && error.is_surely_not_done()

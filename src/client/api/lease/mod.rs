@@ -42,12 +42,12 @@ pub struct Lease {
     session: Session,
     name: Key,
     record: LeaseRecord,
-    /// The revision at which the record's key had exactly `record`; none if that is not known.
+    /// The revision at which the stored record equalled `record`, if known.
     revision: Option<Revision>,
     key_renewals: KeyRenewals,
     /// Whether this client is known to have write access to the record.
     is_writable: bool,
-    /// When this handle last saw the lease renewed, or was made.
+    /// When this handle was created, or last renewed the lease.
     renewed_at: Time,
 }
 
@@ -67,7 +67,7 @@ impl Session {
             Ok(CasAnswer::Mismatch { .. }) => return Ok(None),
             // The id shows whether the lease was created.
             Err(error @ Error::Unknown { .. }) if !matches!(lease.refresh().await, Ok(Some(_))) => {
-                return if error.is_unmet_at_last() { Ok(None) } else { Err(error) };
+                return if error.is_retry_unmet() { Ok(None) } else { Err(error) };
             }
             Err(Error::Unknown { .. }) => {}
             Err(error) => return Err(error),
@@ -104,9 +104,9 @@ impl Session {
     }
 }
 
-/// The record's key as a read found it.
+/// The revision and remaining TTL of the lease's record, as last read.
 #[derive(Clone, Copy)]
-struct Live {
+struct RecordState {
     revision: Revision,
     /// The remaining TTL, at most that of the lease.
     left: Duration,
@@ -166,7 +166,7 @@ impl Lease {
     /// without being attached, and will then expire; repeat the put.
     pub async fn put(&mut self, key: impl Into<Key>, value: impl Into<Value>) -> Result<bool> {
         let key = key.into();
-        let Some(live) = self.refresh().await? else { return Ok(false) };
+        let Some(state) = self.refresh().await? else { return Ok(false) };
         let bytes_max = self.session.value_bytes_max();
         if !self.record.has_room_for(&key, bytes_max) {
             let what = format!("{} to a lease whose key list is full", describe("attach", &key));
@@ -177,8 +177,8 @@ impl Lease {
             keys::check_writable(&self.session, &[&key_of(&self.name)]).await?;
             self.is_writable = true;
         }
-        let revision = self.store(&key, value.into(), live.left).await?;
-        self.attach(&key, revision, live).await.map_err(|error| partly_done("attach", &key, error))
+        let revision = self.store(&key, value.into(), state.left).await?;
+        self.attach(&key, revision, state).await.map_err(|error| partly_done("attach", &key, error))
     }
 
     /// Stores a key with a TTL. The write has a condition, so that no `[[keys]]` rule acknowledges
@@ -195,8 +195,13 @@ impl Lease {
         }
     }
 
-    /// Lists a key that was stored at `revision` with the TTL that `live` had left.
-    async fn attach(&mut self, key: &Key, mut revision: Revision, mut live: Live) -> Result<bool> {
+    /// Lists a key that was stored at `revision` with the TTL that `state` had left.
+    async fn attach(
+        &mut self,
+        key: &Key,
+        mut revision: Revision,
+        mut state: RecordState,
+    ) -> Result<bool> {
         let give_up = self.deadline();
         loop {
             let claim = self.record.claim_at(revision);
@@ -210,7 +215,7 @@ impl Lease {
                 None => (Action::Append, record::line(key, claim)),
                 Some(_) => (Action::Put(Ttl::Unchanged), self.record.encode()),
             };
-            if self.write_record(live, action, operand).await? {
+            if self.write_record(state, action, operand).await? {
                 return Ok(true);
             }
             self.check_deadline(give_up)?;
@@ -219,13 +224,13 @@ impl Lease {
                 return keys::delete(&self.session, &claims).await.map(|()| false);
             };
             // A renewal in between has missed the key.
-            if current.left > live.left {
+            if current.left > state.left {
                 let extend = renewal(revision, current.left);
                 let extended = self.session.update(key.clone(), &extend, Value::new()).await;
                 // Otherwise a later write has replaced this one, and the claim is void.
                 revision = new_revision(extended)?.unwrap_or(revision);
             }
-            live = current;
+            state = current;
         }
     }
 
@@ -255,9 +260,9 @@ impl Lease {
 
     /// Resets the TTL of the record, and reads the keys that were attached until then.
     async fn renew_record(&mut self) -> Result<bool> {
-        let Some(live) = self.refresh().await? else { return Ok(false) };
+        let Some(state) = self.refresh().await? else { return Ok(false) };
         let ttl = expiry(self.record.ttl);
-        if !self.write_record(live, Action::Expire(ttl, When::Always), String::new()).await? {
+        if !self.write_record(state, Action::Expire(ttl, When::Always), String::new()).await? {
             // Frequent puts could starve a renewal by revision. At worst this one extends a lease
             // of the same name that was granted since the read, once.
             if self.refresh().await?.is_none() {
@@ -273,15 +278,16 @@ impl Lease {
         Ok(true)
     }
 
-    /// Writes the results of the keys' renewals to the record; false if the lease has ended.
+    /// Saves the results of the keys' renewals in the record. Returns false if the lease no longer
+    /// exists.
     async fn save_renewals(&mut self) -> Result<bool> {
         let give_up = self.deadline();
         while self.key_renewals.has_results() {
-            let Some(live) = self.refresh().await? else { return Ok(false) };
+            let Some(state) = self.refresh().await? else { return Ok(false) };
             self.revision = None;
             self.key_renewals.apply(&mut self.record);
             let value = self.record.encode();
-            if self.write_record(live, Action::Put(Ttl::Unchanged), value).await? {
+            if self.write_record(state, Action::Put(Ttl::Unchanged), value).await? {
                 self.key_renewals.clear_results();
             } else {
                 self.check_deadline(give_up)?;
@@ -299,7 +305,7 @@ impl Lease {
         let record_key = key_of(&self.name);
         let mut deleted = BTreeSet::new();
         let mut give_up = None;
-        while let Some(live) = self.refresh().await.map_err(|it| self.unfinished(&deleted, it))? {
+        while let Some(state) = self.refresh().await.map_err(|it| self.unfinished(&deleted, it))? {
             let mut record = self.record.clone();
             self.key_renewals.apply(&mut record);
             let claims = record.keys().clone().into_iter();
@@ -310,7 +316,7 @@ impl Lease {
             deleted.extend(claims.iter().cloned());
             let finish = async {
                 keys::delete(&self.session, &claims).await?;
-                if self.write_record(live, Action::Delete, String::new()).await? {
+                if self.write_record(state, Action::Delete, String::new()).await? {
                     return Ok(true);
                 }
                 self.check_deadline(*give_up.get_or_insert(self.deadline())).map(|()| false)
@@ -327,8 +333,8 @@ impl Lease {
         if deleted.is_empty() { error } else { partly_done("revoke", &key_of(&self.name), error) }
     }
 
-    /// Reads the record; none if this lease has ended.
-    async fn refresh(&mut self) -> Result<Option<Live>> {
+    /// Reads the record. Returns `None` if this lease no longer exists.
+    async fn refresh(&mut self) -> Result<Option<RecordState>> {
         let ReadWithTtl { item, expires_in, .. } =
             self.session.get_with_ttl(key_of(&self.name)).await?;
         let Some(Item { value, revision }) = item else { return Ok(None) };
@@ -338,14 +344,19 @@ impl Lease {
             (self.record, self.revision) = (record, Some(revision));
         }
         let left = expires_in.map_or(self.record.ttl, |left| left.min(self.record.ttl));
-        Ok(Some(Live { revision, left }))
+        Ok(Some(RecordState { revision, left }))
     }
 
-    /// Updates the record's key if it has not changed since `live` was read. The update must leave
+    /// Updates the record's key if it has not changed since `state` was read. The update must leave
     /// the key with the content of `self.record`. After false the caller reads the record again,
     /// which also resolves an unknown outcome.
-    async fn write_record(&mut self, live: Live, action: Action, operand: String) -> Result<bool> {
-        let update = Update { only: Only::Revision(live.revision), action };
+    async fn write_record(
+        &mut self,
+        state: RecordState,
+        action: Action,
+        operand: String,
+    ) -> Result<bool> {
+        let update = Update { only: Only::Revision(state.revision), action };
         self.revision = match self.session.update(key_of(&self.name), &update, operand).await {
             Err(Error::Unknown { why: Unknown::Forgotten, .. }) => None,
             outcome => new_revision(outcome)?,
@@ -353,7 +364,7 @@ impl Lease {
         Ok(self.revision.is_some())
     }
 
-    /// Until when a write of the record is retried after conflicts.
+    /// The deadline for retrying a write of the record after conflicts.
     fn deadline(&self) -> Time {
         clock::now() + Span::from(self.session.timeout())
     }

@@ -17,18 +17,18 @@ use std::time::Duration;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, LossEpoch, Op, Revision};
 
-/// The bytes of a line beside its key: a newline, a revision and a space. Revisions are padded to
-/// this width, because a full server would refuse a renewal that makes the record longer.
+/// The bytes of a line in addition to its key: a newline, a revision and a space. Revisions are
+/// padded to this width, because a full server would refuse a renewal that makes the record longer.
 const LINE_BYTES: usize = "\n4294967295.18446744073709551615 ".len();
 
-/// The most bytes of the first line.
+/// The maximum length of the first line.
 const HEADER_BYTES_MAX: usize = 64;
 
 /// Distinguishes a lease from earlier and later leases of the same name.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct LeaseId(pub(super) u128);
 
-/// What shows that a key still belongs to the lease.
+/// The evidence that a key still belongs to the lease.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub(super) enum Claim {
     /// The key has a TTL. Earlier versions recorded nothing better.
@@ -106,7 +106,7 @@ impl LeaseRecord {
         self.keys.contains_key(key) || self.bytes_max + self.line_bytes(key) <= bytes_max
     }
 
-    /// Adds a claim. Of two claims to a key the newer one stays, so claims merge in any order.
+    /// Adds a claim. The newer of two claims to a key wins, so merging is commutative.
     pub(super) fn insert(&mut self, key: Key, claim: Claim) {
         if let Some(known) = self.keys.get_mut(&key) {
             *known = claim.max(*known);

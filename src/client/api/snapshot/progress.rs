@@ -155,7 +155,7 @@ impl Progress {
             Ok(answer) => answer,
             Err(error) => return self.on_error(error),
         };
-        let position = answer.position().ok_or_else(misfit)?;
+        let position = answer.position().ok_or_else(unexpected_reply)?;
         // After a loss of data, revisions belong to another history.
         if self.cursor.is_some_and(|it| it.revision().loss_epoch != position.loss_epoch) {
             return Ok(Some(self.restart(Phase::Scan)));
@@ -190,7 +190,7 @@ impl Progress {
             (_, Some(Cursor::Log(after)), Reply::Events { events, .. }) => {
                 return self.on_log(after, position, events);
             }
-            _ => return Err(misfit()),
+            _ => return Err(unexpected_reply()),
         }
         Ok(None)
     }
@@ -258,6 +258,6 @@ fn what() -> String {
     describe("read changes under prefix", b"")
 }
 
-fn misfit() -> Error {
+fn unexpected_reply() -> Error {
     Error::NotDone { what: what(), why: NotDone::Misfit }
 }

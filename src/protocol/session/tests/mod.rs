@@ -1,5 +1,6 @@
-//! Goal: every rule of a session holds, one test a rule.
-//! Method: hand inputs to the machine and read its effects; two servers, one key set, no network.
+//! Goal: a session follows each of its rules, with one test per rule.
+//! Method: feed inputs to the state machine and check its effects, with two servers and one key
+//! set.
 
 use std::net::SocketAddr;
 
@@ -13,9 +14,9 @@ use crate::types::{
 };
 use crate::view::{ServerEntry, SetEntry, SetState};
 
-mod early;
-mod near;
+mod follower_reads;
 mod outcomes;
+mod primary_only;
 mod routing;
 
 const S1: Member = Member { server: ServerId(1), incarnation: Incarnation(1) };
@@ -23,8 +24,8 @@ const S2: Member = Member { server: ServerId(2), incarnation: Incarnation(2) };
 const W0: WorkerId = WorkerId(0);
 const SET: KeySet = KeySet(0);
 
-/// A session under test, at its own time.
-struct Bench {
+/// A session under test, with a simulated clock.
+struct Harness {
     session: SessionMachine,
     now: Time,
     calls: u64,
@@ -43,22 +44,22 @@ impl Sent {
     }
 }
 
-impl Bench {
-    fn new() -> Bench {
+impl Harness {
+    fn new() -> Harness {
         let mut settings = SessionSettings::new(SessionId(7), 42);
         settings.outstanding_max = 4;
-        Bench { session: SessionMachine::new(settings), now: Time(1_000_000_000), calls: 0 }
+        Harness { session: SessionMachine::new(settings), now: Time(1_000_000_000), calls: 0 }
     }
 
     /// A session that knows that S1 is primary, and has link 1 to it.
-    fn connected() -> Bench {
-        let mut bench = Bench::new();
-        bench.input(SessionInput::ViewLearned(Rc::new(view(1, S1, &[S1, S2]))));
-        let (_, effects) = bench.submit(get());
+    fn connected() -> Harness {
+        let mut harness = Harness::new();
+        harness.input(SessionInput::ViewLearned(Rc::new(view(1, S1, &[S1, S2]))));
+        let (_, effects) = harness.submit(get());
         assert_eq!(dials(&effects), vec![S1]);
-        let sent = bench.link_up(S1, 1);
-        bench.answer(&sent[0], absent(1, 5));
-        bench
+        let sent = harness.link_up(S1, 1);
+        harness.answer(&sent[0], absent(1, 5));
+        harness
     }
 
     fn input(&mut self, input: SessionInput) -> Vec<SessionEffect> {
@@ -77,7 +78,7 @@ impl Bench {
         (call, effects)
     }
 
-    /// Submits and expects one attempt at once.
+    /// Submits a command, and expects one immediate attempt.
     fn send(&mut self, operation: Command) -> (CallId, Sent) {
         let (call, effects) = self.submit(operation);
         (call, only(sends(effects)))
@@ -98,7 +99,7 @@ impl Bench {
         self.answer(sent, Reply::Refused(refusal))
     }
 
-    /// Goes from timer to timer until `wanted` is among the effects, or none is left.
+    /// Fires timers until an effect matches `wanted`, or no timer remains.
     fn tick_until(&mut self, wanted: impl Fn(&SessionEffect) -> bool) -> Vec<SessionEffect> {
         let mut all = Vec::new();
         while let Some(due) = self.session.deadline() {
@@ -121,7 +122,7 @@ impl Bench {
         only(outcomes(&self.tick_until(is_end)))
     }
 
-    /// The answer to a question for the view, S2 being primary now.
+    /// Delivers a view in which S2 is primary.
     fn learn_failover(&mut self) -> Vec<SessionEffect> {
         self.input(SessionInput::ViewLearned(Rc::new(view(2, S2, &[S1, S2]))))
     }

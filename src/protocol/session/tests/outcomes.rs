@@ -1,5 +1,6 @@
-//! Goal: done, surely not done and unknown are never blurred.
-//! Method: one history of attempts a test, ended by an answer, a refusal or the deadline.
+//! Goal: every outcome is classified correctly as done, not done or unknown.
+//! Method: each test is one sequence of attempts, which ends with a reply, a refusal or the
+//! deadline.
 
 use super::*;
 
@@ -7,41 +8,41 @@ const LOST: SessionInput = SessionInput::LinkDown { link: LinkId(1) };
 
 #[test]
 fn an_answer_completes_its_call_once() {
-    let mut bench = Bench::connected();
-    let (_, sent) = bench.send(put());
-    let effects = bench.answer(&sent, stored(1, 6));
+    let mut harness = Harness::connected();
+    let (_, sent) = harness.send(put());
+    let effects = harness.answer(&sent, stored(1, 6));
     assert_eq!(outcomes(&effects), vec![Outcome::Done(stored(1, 6))]);
-    assert!(bench.answer(&sent, stored(1, 6)).is_empty(), "a second answer is ignored");
-    assert_eq!(bench.session.outstanding(), 0);
+    assert!(harness.answer(&sent, stored(1, 6)).is_empty(), "a second answer is ignored");
+    assert_eq!(harness.session.outstanding(), 0);
 }
 
 #[test]
 fn an_answer_on_another_link_is_ignored() {
-    let mut bench = Bench::connected();
-    let (_, mut sent) = bench.send(put());
+    let mut harness = Harness::connected();
+    let (_, mut sent) = harness.send(put());
     sent.link = LinkId(9);
-    assert!(bench.answer(&sent, stored(1, 6)).is_empty());
+    assert!(harness.answer(&sent, stored(1, 6)).is_empty());
     sent.link = LinkId(1);
-    assert_eq!(outcomes(&bench.answer(&sent, stored(1, 6))).len(), 1);
+    assert_eq!(outcomes(&harness.answer(&sent, stored(1, 6))).len(), 1);
 }
 
 #[test]
-fn a_write_that_was_never_sent_is_surely_not_done() {
-    let mut bench = Bench::new();
-    bench.submit(put());
+fn an_unsent_write_has_no_effect() {
+    let mut harness = Harness::new();
+    harness.submit(put());
     let waiting = Waiting::Primary;
     let expected = Failure::Deadline { waiting, refusal: None };
-    assert_eq!(bench.tick_until_complete(), Outcome::NotDone(expected));
+    assert_eq!(harness.tick_until_complete(), Outcome::NotDone(expected));
 }
 
 #[test]
-fn a_write_that_was_only_refused_is_surely_not_done() {
-    let mut bench = Bench::connected();
-    let (_, mut sent) = bench.send(put());
+fn a_refused_write_has_no_effect() {
+    let mut harness = Harness::connected();
+    let (_, mut sent) = harness.send(put());
     let floor = Refusal::BelowWriteFloor { copies: 1, floor: 2 };
     let outcome = loop {
-        bench.refuse(&sent, floor.clone());
-        let effects = bench.tick_until(|it| {
+        harness.refuse(&sent, floor.clone());
+        let effects = harness.tick_until(|it| {
             matches!(it, SessionEffect::Send { .. } | SessionEffect::Complete { .. })
         });
         if let Some(outcome) = outcomes(&effects).pop() {
@@ -55,23 +56,23 @@ fn a_write_that_was_only_refused_is_surely_not_done() {
 
 #[test]
 fn an_unanswered_write_is_unknown_at_its_deadline_and_a_read_is_not_done() {
-    let mut bench = Bench::connected();
-    bench.send(put());
+    let mut harness = Harness::connected();
+    harness.send(put());
     let waiting = Waiting::Answer;
-    assert_eq!(bench.tick_until_complete(), Outcome::Unknown(Ambiguity::Deadline { waiting }));
-    bench.send(get());
+    assert_eq!(harness.tick_until_complete(), Outcome::Unknown(Ambiguity::Deadline { waiting }));
+    harness.send(get());
     let expected = Failure::Deadline { waiting, refusal: None };
-    assert_eq!(bench.tick_until_complete(), Outcome::NotDone(expected));
+    assert_eq!(harness.tick_until_complete(), Outcome::NotDone(expected));
 }
 
 #[test]
 fn a_write_whose_link_broke_stays_unknown_although_its_retry_is_refused() {
-    let mut bench = Bench::connected();
-    bench.send(put());
-    bench.input(LOST);
-    bench.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
-    let retry = only(bench.link_up(S1, 2));
-    let effects = bench.refuse(&retry, Refusal::Lost);
+    let mut harness = Harness::connected();
+    harness.send(put());
+    harness.input(LOST);
+    harness.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
+    let retry = only(harness.link_up(S1, 2));
+    let effects = harness.refuse(&retry, Refusal::Lost);
     assert_eq!(outcomes(&effects), vec![Outcome::Unknown(Ambiguity::Refused(Refusal::Lost))]);
 }
 
@@ -87,27 +88,27 @@ fn final_refusals_end_a_call_at_once() {
         Refusal::Malformed,
         Refusal::Full { server: ServerId(2) },
     ] {
-        let mut bench = Bench::connected();
-        let (_, sent) = bench.send(put());
-        let effects = bench.refuse(&sent, refusal.clone());
+        let mut harness = Harness::connected();
+        let (_, sent) = harness.send(put());
+        let effects = harness.refuse(&sent, refusal.clone());
         assert_eq!(outcomes(&effects), vec![Outcome::NotDone(Failure::Refused(refusal))]);
     }
 }
 
 #[test]
 fn a_retry_keeps_number_and_base() {
-    let mut bench = Bench::connected();
-    let (_, first) = bench.send(put());
+    let mut harness = Harness::connected();
+    let (_, first) = harness.send(put());
     assert_eq!(first.origin().number, RequestNumber(1));
     assert_eq!(first.origin().base, revision(5), "the newest answer's position");
-    let (_, read) = bench.send(get());
-    bench.answer(&read, absent(1, 9));
-    bench.input(LOST);
-    bench.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
-    let retry = only(bench.link_up(S1, 2));
+    let (_, read) = harness.send(get());
+    harness.answer(&read, absent(1, 9));
+    harness.input(LOST);
+    harness.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
+    let retry = only(harness.link_up(S1, 2));
     assert_eq!(retry.origin(), first.origin());
     assert_ne!(retry.attempt, first.attempt);
-    let (_, next) = bench.send(put());
+    let (_, next) = harness.send(put());
     assert_eq!(next.origin().number, RequestNumber(2));
     assert_eq!(next.origin().base, revision(9));
     assert_eq!(next.origin().answered_below, RequestNumber(1));
@@ -115,93 +116,93 @@ fn a_retry_keeps_number_and_base() {
 
 #[test]
 fn the_first_base_comes_with_the_link() {
-    let mut bench = Bench::new();
-    bench.input(SessionInput::ViewLearned(Rc::new(view(1, S1, &[S1, S2]))));
-    bench.submit(put());
-    let sent = only(bench.link_up(S1, 1));
+    let mut harness = Harness::new();
+    harness.input(SessionInput::ViewLearned(Rc::new(view(1, S1, &[S1, S2]))));
+    harness.submit(put());
+    let sent = only(harness.link_up(S1, 1));
     assert_eq!(sent.origin().base, revision(3));
     assert_eq!(sent.origin().session, SessionId(7));
 }
 
 #[test]
 fn answered_below_is_the_lowest_unanswered_number() {
-    let mut bench = Bench::connected();
-    let (_, one) = bench.send(put());
-    let (_, two) = bench.send(put());
-    bench.answer(&two, stored(1, 6));
-    let (_, three) = bench.send(put());
+    let mut harness = Harness::connected();
+    let (_, one) = harness.send(put());
+    let (_, two) = harness.send(put());
+    harness.answer(&two, stored(1, 6));
+    let (_, three) = harness.send(put());
     assert_eq!(three.origin().answered_below, RequestNumber(1));
-    bench.answer(&one, stored(1, 7));
-    let (_, four) = bench.send(put());
+    harness.answer(&one, stored(1, 7));
+    let (_, four) = harness.send(put());
     assert_eq!(four.origin().answered_below, RequestNumber(3));
 }
 
 #[test]
 fn an_abandoned_write_counts_as_unanswered_until_its_answer_or_its_links_end() {
-    let mut bench = Bench::connected();
-    let (_, abandoned) = bench.send(put());
-    bench.tick_until_complete();
-    let (_, next) = bench.send(put());
+    let mut harness = Harness::connected();
+    let (_, abandoned) = harness.send(put());
+    harness.tick_until_complete();
+    let (_, next) = harness.send(put());
     assert_eq!(next.origin().answered_below, RequestNumber(1));
-    assert!(outcomes(&bench.answer(&abandoned, stored(1, 6))).is_empty());
-    let (_, last) = bench.send(put());
+    assert!(outcomes(&harness.answer(&abandoned, stored(1, 6))).is_empty());
+    let (_, last) = harness.send(put());
     assert_eq!(last.origin().answered_below, RequestNumber(2));
 }
 
 #[test]
 fn a_missing_base_is_supplied_at_once() {
-    let mut bench = Bench::connected();
-    let (_, first) = bench.send(put());
+    let mut harness = Harness::connected();
+    let (_, first) = harness.send(put());
     let base = revision(40);
-    let retry = only(sends(bench.refuse(&first, Refusal::BaseNeeded { base })));
+    let retry = only(sends(harness.refuse(&first, Refusal::BaseNeeded { base })));
     assert_eq!(retry.origin(), Origin { base, ..first.origin() });
-    let again = bench.refuse(&retry, Refusal::BaseNeeded { base });
+    let again = harness.refuse(&retry, Refusal::BaseNeeded { base });
     assert!(sends(again).is_empty(), "the same base again waits for its turn");
-    assert_eq!(bench.tick_until_sent().origin().base, base);
+    assert_eq!(harness.tick_until_sent().origin().base, base);
 }
 
 #[test]
 fn a_newer_base_is_never_given_to_a_write_that_may_be_done() {
-    let mut bench = Bench::connected();
-    bench.send(put());
-    bench.input(LOST);
-    bench.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
-    let retry = only(bench.link_up(S1, 2));
-    let effects = bench.refuse(&retry, Refusal::BaseNeeded { base: revision(40) });
+    let mut harness = Harness::connected();
+    harness.send(put());
+    harness.input(LOST);
+    harness.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
+    let retry = only(harness.link_up(S1, 2));
+    let effects = harness.refuse(&retry, Refusal::BaseNeeded { base: revision(40) });
     assert_eq!(outcomes(&effects), vec![Outcome::Unknown(Ambiguity::Forgotten)]);
 }
 
 #[test]
 fn a_forgotten_retry_is_unknown_and_a_forgotten_first_attempt_begins_anew() {
-    let mut bench = Bench::connected();
-    let (_, first) = bench.send(put());
+    let mut harness = Harness::connected();
+    let (_, first) = harness.send(put());
     let forgotten = Reply::Forgotten { position: position(1, 50) };
-    let anew = only(sends(bench.answer(&first, forgotten.clone())));
+    let anew = only(sends(harness.answer(&first, forgotten.clone())));
     assert_eq!(anew.origin().base, revision(50));
-    bench.input(LOST);
-    bench.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
-    let retry = only(bench.link_up(S1, 2));
-    let effects = bench.answer(&retry, forgotten);
+    harness.input(LOST);
+    harness.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
+    let retry = only(harness.link_up(S1, 2));
+    let effects = harness.answer(&retry, forgotten);
     assert_eq!(outcomes(&effects), vec![Outcome::Unknown(Ambiguity::Forgotten)]);
 }
 
-/// A cas is lost with its link, and its retry at S2 finds a mismatch; `dead` tells whether S1
-/// was proven dead before the retry was sent.
+/// A compare-and-swap is lost with its link, and its retry at S2 gets a mismatch. `dead` is whether
+/// S1 was proven dead before the retry was sent.
 fn mismatch_after_lost_attempt(dead: bool) -> Vec<Outcome> {
-    let mut bench = Bench::connected();
-    bench.send(cas());
-    bench.input(LOST);
+    let mut harness = Harness::connected();
+    harness.send(cas());
+    harness.input(LOST);
     let mut news = view(2, S2, &[S1, S2]);
     if dead {
         news.dead.push(S1);
     }
-    assert_eq!(dials(&bench.input(SessionInput::ViewLearned(Rc::new(news)))), vec![S2]);
-    let retry = only(bench.link_up(S2, 2));
-    outcomes(&bench.answer(&retry, mismatch(2, 8)))
+    assert_eq!(dials(&harness.input(SessionInput::ViewLearned(Rc::new(news)))), vec![S2]);
+    let retry = only(harness.link_up(S2, 2));
+    outcomes(&harness.answer(&retry, mismatch(2, 8)))
 }
 
 #[test]
-fn a_mismatch_is_the_last_word_only_if_no_older_attempt_can_come_later() {
+fn a_mismatch_is_conclusive_only_if_older_attempts_are_fenced() {
     let done = Outcome::Done(mismatch(2, 8));
     let unknown = Outcome::Unknown(Ambiguity::Earlier(mismatch(2, 8)));
     assert_eq!(mismatch_after_lost_attempt(true), vec![done]);
@@ -209,57 +210,57 @@ fn a_mismatch_is_the_last_word_only_if_no_older_attempt_can_come_later() {
 }
 
 #[test]
-fn a_write_that_a_deposed_primary_admitted_is_told_by_the_new_one() {
+fn the_new_primary_resolves_a_write_that_a_deposed_primary_admitted() {
     for told in [stored(2, 8), mismatch(2, 8)] {
-        let mut bench = Bench::connected();
-        let (_, first) = bench.send(cas());
+        let mut harness = Harness::connected();
+        let (_, first) = harness.send(cas());
         let configuration = Some(configuration(2, S2));
-        let effects = bench.answer(&first, Reply::Moved { configuration });
+        let effects = harness.answer(&first, Reply::Moved { configuration });
         assert_eq!((outcomes(&effects).len(), dials(&effects)), (0, vec![S2]));
-        let retry = only(bench.link_up(S2, 2));
+        let retry = only(harness.link_up(S2, 2));
         assert_eq!(retry.origin(), first.origin());
-        // The new primary opened with all that the old one's followers had, so that nothing of
-        // the first attempt comes later.
-        assert_eq!(outcomes(&bench.answer(&retry, told.clone())), vec![Outcome::Done(told)]);
+        // The new primary has everything that the old primary's followers had, so the first attempt
+        // cannot take effect later.
+        assert_eq!(outcomes(&harness.answer(&retry, told.clone())), vec![Outcome::Done(told)]);
     }
 }
 
 #[test]
-fn a_write_that_a_deposed_primary_admitted_stays_unknown_where_nobody_tells_more() {
-    let mut bench = Bench::connected();
-    let (_, first) = bench.send(put());
-    bench.answer(&first, Reply::Moved { configuration: None });
-    bench.input(LOST);
-    assert!(matches!(bench.tick_until_complete(), Outcome::Unknown(Ambiguity::Deadline { .. })));
+fn a_write_that_a_deposed_primary_admitted_stays_unknown_without_a_new_primary() {
+    let mut harness = Harness::connected();
+    let (_, first) = harness.send(put());
+    harness.answer(&first, Reply::Moved { configuration: None });
+    harness.input(LOST);
+    assert!(matches!(harness.tick_until_complete(), Outcome::Unknown(Ambiguity::Deadline { .. })));
 }
 
 #[test]
-fn an_answer_that_does_not_fit_is_no_success() {
-    let mut bench = Bench::connected();
-    let (_, write) = bench.send(put());
-    let effects = bench.answer(&write, mismatch(1, 6));
+fn an_unexpected_reply_is_an_error() {
+    let mut harness = Harness::connected();
+    let (_, write) = harness.send(put());
+    let effects = harness.answer(&write, mismatch(1, 6));
     assert_eq!(outcomes(&effects), vec![Outcome::Unknown(Ambiguity::UnexpectedReply)]);
-    let (_, read) = bench.send(get());
-    let effects = bench.answer(&read, stored(1, 6));
+    let (_, read) = harness.send(get());
+    let effects = harness.answer(&read, stored(1, 6));
     assert_eq!(outcomes(&effects), vec![Outcome::NotDone(Failure::UnexpectedReply)]);
 }
 
 #[test]
 fn outstanding_operations_are_bounded() {
-    let mut bench = Bench::connected();
+    let mut harness = Harness::connected();
     for _ in 0..4 {
-        bench.send(put());
+        harness.send(put());
     }
-    let (_, effects) = bench.submit(put());
+    let (_, effects) = harness.submit(put());
     let expected = Outcome::NotDone(Failure::TooMany { outstanding_max: 4 });
     assert_eq!(outcomes(&effects), vec![expected]);
 }
 
 #[test]
 fn a_call_past_its_deadline_is_never_sent() {
-    let mut bench = Bench::connected();
-    let (call, deadline) = (CallId(99), bench.now);
+    let mut harness = Harness::connected();
+    let (call, deadline) = (CallId(99), harness.now);
     let effects =
-        bench.input(SessionInput::Submit { call, request: Request::new(put()), deadline });
-    assert_eq!((sends(effects).len(), bench.session.outstanding()), (0, 0));
+        harness.input(SessionInput::Submit { call, request: Request::new(put()), deadline });
+    assert_eq!((sends(effects).len(), harness.session.outstanding()), (0, 0));
 }

@@ -38,7 +38,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Its name in logs and metrics.
+    /// Returns the operation's name in logs and metrics.
     #[must_use]
     pub fn name(&self) -> &'static str {
         Self::NAMES[self.name_index()]
@@ -47,7 +47,7 @@ impl Operation {
     /// All names.
     pub const NAMES: [&'static str; 7] = ["get", "put", "delete", "cas", "incr", "scan", "changes"];
 
-    /// Where its name stands in `NAMES`.
+    /// Returns the index of the operation's name in `NAMES`.
     #[must_use]
     #[inline]
     pub fn name_index(&self) -> usize {
@@ -62,7 +62,7 @@ impl Operation {
         }
     }
 
-    /// Whether it may change data, and so needs an origin.
+    /// Returns true if the operation may change data, and so needs an origin.
     #[must_use]
     pub fn is_write(&self) -> bool {
         match self {
@@ -76,7 +76,7 @@ impl Operation {
         }
     }
 
-    /// The key it is about; none for a whole key set.
+    /// Returns the operation's key, or `None` if it addresses a whole key set.
     #[must_use]
     pub fn key(&self) -> Option<&Key> {
         match self {
@@ -91,7 +91,7 @@ impl Operation {
         }
     }
 
-    /// The value that it may store.
+    /// Returns the value that the operation may store.
     #[must_use]
     pub fn value(&self) -> Option<&Value> {
         match self {
@@ -107,7 +107,7 @@ impl Operation {
         }
     }
 
-    /// The value that its condition names.
+    /// Returns the value that the condition compares with.
     #[must_use]
     pub fn expected(&self) -> Option<&Value> {
         match self {
@@ -117,14 +117,14 @@ impl Operation {
         }
     }
 
-    /// Bytes of its key and of all values in it.
+    /// Returns the total size of the key and the values.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let values = self.expected().into_iter().chain(self.value());
         self.key().map_or(0, Key::len) + values.map(Value::len).sum::<usize>()
     }
 
-    /// For how long what it stores is there; none = for good.
+    /// Returns the TTL that the operation sets, in milliseconds.
     #[must_use]
     pub fn lifetime_ms(&self) -> Option<u64> {
         match self {
@@ -135,13 +135,13 @@ impl Operation {
         }
     }
 
-    /// The key set it belongs to, of `count`.
+    /// Returns the operation's key set in a cluster with `count` key sets and no hash tags.
     #[must_use]
     pub fn key_set(&self, count: u16) -> KeySet {
         self.set_in(count.into())
     }
 
-    /// The key set it belongs to, where keys are spread like this.
+    /// Returns the operation's key set.
     #[must_use]
     pub fn set_in(&self, spread: Spread) -> KeySet {
         match self {
@@ -157,7 +157,7 @@ impl Operation {
     }
 }
 
-/// Which reads a client accepts.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum ReadLevel {
     /// Committed state at the primary under its leases.
@@ -165,7 +165,7 @@ pub enum ReadLevel {
     Linearizable,
     /// As above, confirmed by a beacon round trip begun after the request.
     Confirmed,
-    /// Any copy's committed state.
+    /// The committed state of any replica.
     Any,
 }
 
@@ -183,7 +183,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// A read, as strong as reads are.
+    /// Returns a linearizable read.
     #[must_use]
     pub fn read(operation: Operation) -> Request {
         Request {
@@ -266,7 +266,7 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// The name of its outcome in logs and metrics.
+    /// Returns the name of the outcome in logs and metrics.
     #[must_use]
     pub fn name(&self) -> &'static str {
         Self::NAMES[self.name_index()]
@@ -276,7 +276,7 @@ impl Answer {
     pub const NAMES: [&'static str; 6] =
         ["done", "absent", "mismatch", "refused", "moved", "forgotten"];
 
-    /// Where its name stands in `NAMES`.
+    /// Returns the index of the outcome's name in `NAMES`.
     #[must_use]
     #[inline]
     pub fn name_index(&self) -> usize {
@@ -293,7 +293,7 @@ impl Answer {
         }
     }
 
-    /// Where the answer was computed; refusals have none.
+    /// Returns the position at which the answer was computed. Refusals have none.
     #[must_use]
     pub fn position(&self) -> Option<Position> {
         match self {

@@ -1,5 +1,6 @@
-//! The requests and answers of `Client::ask`: the part of `ClusterRequest` and `ClusterAnswer` that
-//! version 0.1.0 has. Programs match these enums without a wildcard, so they gain no variant.
+//! The requests and responses of `Client::ask`: the subset of `ClusterRequest` and `ClusterAnswer`
+//! that version 0.1.0 has. Applications match these enums without a wildcard, so they cannot gain
+//! variants.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +10,7 @@ use crate::status::Status;
 use crate::types::{KeySet, Member, ServerId};
 use crate::view::View;
 
-/// Each variant means what it means in `ClusterRequest`.
+/// The released subset of `ClusterRequest`.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum MetaRequest {
     View,
@@ -34,7 +35,7 @@ pub enum MetaAnswer {
     OwnSpace(OwnSpace),
 }
 
-/// Each variant means what it means in `ClusterRefusal`.
+/// The released subset of `ClusterRefusal`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum MetaRefusal {
     NotAdministrator,
@@ -64,7 +65,7 @@ impl From<MetaRequest> for ClusterRequest {
 }
 
 impl MetaRequest {
-    /// None if there is no such variant here.
+    /// Returns `None` if the request has no released equivalent.
     #[must_use]
     pub fn of(request: ClusterRequest) -> Option<MetaRequest> {
         Some(match request {
@@ -96,7 +97,7 @@ impl From<MetaAnswer> for ClusterAnswer {
 }
 
 impl MetaAnswer {
-    /// None if there is no such variant here.
+    /// Returns `None` if the response has no released equivalent.
     #[must_use]
     pub fn of(answer: ClusterAnswer) -> Option<MetaAnswer> {
         Some(match answer {
@@ -145,7 +146,8 @@ impl From<ClusterRefusal> for MetaRefusal {
             ClusterRefusal::WouldLoseAll => MetaRefusal::WouldLoseAll,
             ClusterRefusal::Stopping => MetaRefusal::Stopping,
             ClusterRefusal::DiskFull => MetaRefusal::DiskFull,
-            // Also an outdated metaserver. The others refuse no `MetaRequest`.
+            // This includes an outdated metaserver. The other refusals do not apply to a
+            // `MetaRequest`.
             _ => MetaRefusal::NotMetaserver,
         }
     }

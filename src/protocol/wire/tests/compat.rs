@@ -23,7 +23,7 @@ fn mutations(sample: Message) -> impl Iterator<Item = Message> {
     sample.encode(&mut buffer, 0).expect("samples are within the limits");
     let frame = Decoder::new(Limits::default()).datagram(buffer.freeze()).expect("one frame");
     let mutate = move |seed| {
-        let body = damaged(&mut Seeded(seed), &frame.body);
+        let body = damaged(&mut Rng(seed), &frame.body);
         Message::decode(&FrameBuf { body, ..frame.clone() }).ok()
     };
     std::iter::once(sample).chain((1..2_000).filter_map(mutate))

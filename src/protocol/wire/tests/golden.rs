@@ -31,10 +31,10 @@ fn no_message_changes_its_bytes() {
     let mut text = String::new();
     for (name, bytes) in sampled() {
         let hex = bytes.iter().fold(String::new(), |mut hex, byte| {
-            write!(hex, "{byte:02x}").expect("strings take all that is written");
+            write!(hex, "{byte:02x}").expect("writing to a string cannot fail");
             hex
         });
-        writeln!(text, "{name} {hex}").expect("strings take all that is written");
+        writeln!(text, "{name} {hex}").expect("writing to a string cannot fail");
     }
     if std::env::var_os("TANDEM_GOLDEN").is_some_and(|value| value == "write") {
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/wire/tests/golden.txt");

@@ -66,7 +66,7 @@ fn large_values_are_not_copied() {
     assert!(pieces.iter().any(|piece| piece.as_ptr() == value.as_ptr()), "sent as a copy");
 
     let mut stream = BytesMut::from(&pieces.concat()[..]);
-    let frame = Decoder::new(LARGEST).next(&mut stream).expect("good").expect("whole");
+    let frame = Decoder::new(LARGEST).next(&mut stream).expect("good").expect("complete");
     let decoded = decode_peer(&frame).expect("a message");
     assert!(decoded == message, "another message");
     let PeerMessage::CopyChunk { records, .. } = decoded else { unreachable!("it is the same") };

@@ -1,6 +1,7 @@
-//! Goal: an encoded message decodes to itself, however the bytes are cut. Invalid bytes are refused
-//! with the reason, without a panic, and without memory for a length that they only claim.
-//! Method: the samples of every variant; a seeded generator for values, cuts and damage.
+//! Goal: messages round-trip, however the stream is fragmented. Invalid bytes are rejected with a
+//! reason, without a panic, and without allocating the length that they claim.
+//! Method: a sample of every variant, and a seeded generator for values, fragmentation and
+//! corruption.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -20,9 +21,9 @@ mod round_trips;
 mod samples;
 
 /// A small seeded generator (xorshift64*).
-struct Seeded(u64);
+struct Rng(u64);
 
-impl Seeded {
+impl Rng {
     fn below(&mut self, bound: usize) -> usize {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
@@ -53,11 +54,11 @@ fn samples_survive_any_cut_of_the_stream() {
     }
     let decoder = Decoder::new(Limits::default());
     for seed in 1..40 {
-        let mut seeded = Seeded(seed);
+        let mut rng = Rng(seed);
         let mut rest = stream.clone().freeze();
         let (mut buffer, mut decoded) = (BytesMut::new(), Vec::new());
         while !rest.is_empty() {
-            let piece = rest.split_to((1 + seeded.below(90)).min(rest.len()));
+            let piece = rest.split_to((1 + rng.below(90)).min(rest.len()));
             buffer.extend_from_slice(&piece);
             while let Some(frame) = decoder.next(&mut buffer).expect("good frames") {
                 decoded.push(Message::decode(&frame).expect("a good message"));
@@ -70,12 +71,12 @@ fn samples_survive_any_cut_of_the_stream() {
 
 #[test]
 fn keys_and_values_of_any_bytes_survive_and_share_the_frame() {
-    let mut seeded = Seeded(7);
+    let mut rng = Rng(7);
     let (limits, mut buffer) = (Limits::default(), BytesMut::new());
     for id in 0..500 {
-        let request = put(seeded.bytes(1_024), seeded.bytes(5_000));
+        let request = put(rng.bytes(1_024), rng.bytes(5_000));
         encode_command(&mut buffer, &limits, id, &request).expect("within the limits");
-        let frame = Decoder::new(limits).next(&mut buffer).expect("good").expect("whole");
+        let frame = Decoder::new(limits).next(&mut buffer).expect("good").expect("complete");
         let decoded = decode_command(&frame).expect("a request");
         assert_eq!((frame.request, &decoded), (id, &request));
         if let Command::Put { key, value } = decoded.command {
@@ -146,21 +147,21 @@ fn damaged_bytes_never_panic() {
     }
     let (decoder, mut refused) = (Decoder::new(Limits::default()), 0);
     for seed in 1..3_000 {
-        let mut seeded = Seeded(seed);
+        let mut rng = Rng(seed);
         let mut damaged = stream.clone();
-        for _ in 0..=seeded.below(8) {
-            let index = seeded.below(damaged.len());
-            damaged[index] = seeded.below(256) as u8;
+        for _ in 0..=rng.below(8) {
+            let index = rng.below(damaged.len());
+            damaged[index] = rng.below(256) as u8;
         }
         while let Ok(Some(frame)) = decoder.next(&mut damaged) {
             refused += usize::from(Message::decode(&frame).is_err());
         }
-        let mut noise = BytesMut::from(seeded.bytes(300).as_ref());
+        let mut noise = BytesMut::from(rng.bytes(300).as_ref());
         while let Ok(Some(frame)) = decoder.next(&mut noise) {
             refused += usize::from(Message::decode(&frame).is_err());
         }
         for kind in Kind::ALL {
-            let frame = FrameBuf { kind, request: 0, body: seeded.bytes(120) };
+            let frame = FrameBuf { kind, request: 0, body: rng.bytes(120) };
             refused += usize::from(Message::decode(&frame).is_err());
         }
     }
@@ -173,7 +174,7 @@ fn an_empty_value_is_not_an_absent_one() {
     let (position, revision) = (Position::default(), Revision::default());
     let answer = Reply::Found { position, revision, value: Bytes::new() };
     encode_reply(&mut buffer, &limits, 1, &answer).expect("within the limits");
-    let frame = Decoder::new(limits).next(&mut buffer).expect("good").expect("whole");
+    let frame = Decoder::new(limits).next(&mut buffer).expect("good").expect("complete");
     assert_eq!(decode_reply(&frame), Ok(answer));
 }
 
@@ -209,7 +210,7 @@ fn peers_agree_on_the_newest_common_minor_version() {
         ..client_hello(None)
     };
     let refused = HelloRefusal::Version { min: VERSION_MIN, max: VERSION_MAX };
-    let older = local.admit(&of(0, VERSION_MIN - 1, 0)).expect_err("it speaks none of ours");
+    let older = local.admit(&of(0, VERSION_MIN - 1, 0)).expect_err("there is no common version");
     assert!(older == refused && older.to_string().contains("upgrade the older process"), "{older}");
     assert_eq!(local.admit(&of(VERSION_MAX + 1, VERSION_MAX + 3, 0)), Err(refused));
     // A newer peer also speaks our version, and has unknown features. The answer has the common

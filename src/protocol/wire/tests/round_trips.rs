@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 
-use super::Seeded;
+use super::Rng;
 use super::samples::{self, Message};
 use crate::message::PeerMessage;
 use crate::wire::{Decoder, FrameBuf, Kind, Limits, decode_peer};
@@ -25,10 +25,10 @@ fn writes_decode_as_the_library_decodes_them() {
         }
         let mut buffer = BytesMut::new();
         message.encode(&mut buffer, 0).expect("samples are within the limits");
-        let sample = decoder.next(&mut buffer).expect("a good frame").expect("a whole one");
+        let sample = decoder.next(&mut buffer).expect("a good frame").expect("a complete frame");
         for seed in 1..=20_000 {
-            let mut seeded = Seeded(seed);
-            let body = damaged(&mut seeded, &sample.body);
+            let mut rng = Rng(seed);
+            let body = damaged(&mut rng, &sample.body);
             let decoded = decode_peer(&FrameBuf { body: body.clone(), ..sample.clone() }).ok();
             let expected = postcard::take_from_bytes::<PeerMessage>(&body).ok();
             let expected = expected.filter(|(_, tail)| tail.is_empty()).map(|(it, _)| it);
@@ -47,19 +47,19 @@ fn every_decoded_message_survives_a_round_trip() {
         .map(|(_, message)| {
             let mut buffer = BytesMut::new();
             message.encode(&mut buffer, 9).expect("samples are within the limits");
-            decoder.next(&mut buffer).expect("a good frame").expect("a whole one")
+            decoder.next(&mut buffer).expect("a good frame").expect("a complete frame")
         })
         .collect();
     let mut survivors: BTreeMap<Kind, usize> = BTreeMap::new();
     for seed in 1..=400 {
-        let mut seeded = Seeded(seed);
+        let mut rng = Rng(seed);
         for sample in &samples {
-            let frame = FrameBuf { body: damaged(&mut seeded, &sample.body), ..sample.clone() };
+            let frame = FrameBuf { body: damaged(&mut rng, &sample.body), ..sample.clone() };
             let Ok(message) = Message::decode(&frame) else { continue };
             let mut buffer = BytesMut::new();
             message.encode(&mut buffer, frame.request).expect("it came within the limits");
             let bytes = buffer.clone();
-            let again = decoder.next(&mut buffer).expect("a good frame").expect("a whole one");
+            let again = decoder.next(&mut buffer).expect("a good frame").expect("a complete frame");
             assert!(buffer.is_empty(), "seed {seed}: more than one frame for {message:?}");
             assert_eq!(Message::decode(&again).as_ref(), Ok(&message), "seed {seed}");
             let mut twice = BytesMut::new();
@@ -75,12 +75,12 @@ fn every_decoded_message_survives_a_round_trip() {
 }
 
 /// A body with a few bytes replaced, added or taken away.
-pub(super) fn damaged(seeded: &mut Seeded, body: &Bytes) -> Bytes {
+pub(super) fn damaged(rng: &mut Rng, body: &Bytes) -> Bytes {
     let mut bytes = body.to_vec();
-    for _ in 0..=seeded.below(3) {
-        let at = seeded.below(bytes.len() + 1);
-        let byte = seeded.below(256) as u8;
-        match seeded.below(4) {
+    for _ in 0..=rng.below(3) {
+        let at = rng.below(bytes.len() + 1);
+        let byte = rng.below(256) as u8;
+        match rng.below(4) {
             0 => bytes.insert(at, byte),
             1 if at < bytes.len() => {
                 bytes.remove(at);

@@ -313,7 +313,7 @@ fn peers() -> Vec<(&'static str, PeerMessage)> {
     ]
 }
 
-/// What a copy by difference consists of.
+/// The messages of an incremental copy.
 fn differences() -> Vec<(&'static str, PeerMessage)> {
     let (set, run) = (SET, RunId(3));
     vec![

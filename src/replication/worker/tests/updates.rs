@@ -115,7 +115,10 @@ fn the_values_that_a_transaction_produces_are_limited_together() {
     let mut stage = open_primary(Limits::default());
     let grow = |key| update(key, Only::Always, Action::Overwrite(600_000), "x");
     let number = stage.transact(vec![grow("a"), grow("b")]);
-    assert!(matches!(stage.answer(number), Some(Reply::Refused(Refusal::TransactionTooLarge { .. }))));
+    assert!(matches!(
+        stage.answer(number),
+        Some(Reply::Refused(Refusal::TransactionTooLarge { .. }))
+    ));
 }
 
 #[test]

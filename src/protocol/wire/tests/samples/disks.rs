@@ -1,4 +1,4 @@
-//! Messages about the disks of servers, and whose memory is on them.
+//! Messages about the durable state of servers.
 
 use super::*;
 

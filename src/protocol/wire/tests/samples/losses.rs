@@ -1,4 +1,4 @@
-//! Messages about lost key sets, and about their recovery from an old copy.
+//! Messages about lost key sets, and their recovery from a stale replica.
 
 use super::*;
 use crate::records::Gone;

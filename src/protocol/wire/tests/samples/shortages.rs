@@ -1,4 +1,4 @@
-//! Messages about missing copies, the servers that take them over, and servers that do not start.
+//! Messages about missing replicas, replaced servers, and servers that fail to start.
 
 use super::*;
 use crate::message::{KeyRules, LostWrites, Membership, OnPending};

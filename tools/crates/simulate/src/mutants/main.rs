@@ -23,8 +23,8 @@ use anyhow::{Context, Result};
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 use tandem_protocol::mutants::Mutant;
-
 use tandem_simulate::Output;
+
 use crate::hunt::{Hunt, replay, search};
 use crate::kills::Kills;
 use crate::report::Row;

@@ -1,4 +1,4 @@
-//! What a session makes of answers and of passed deadlines: retries, and the three outcomes.
+//! Handles replies and deadlines: decides between a retry and one of the three outcomes.
 
 use super::call::{Attempt, Call, Phase};
 use super::{Ambiguity, AttemptId, CallId, Failure, Outcome, SessionHost, SessionMachine};
@@ -6,20 +6,20 @@ use crate::message::{AckLevel, Refusal, Reply};
 use crate::time::Time;
 use crate::types::{Configuration, KeySet, LinkId, Member, RequestNumber, Revision};
 
-/// What a refusal means for its call.
-enum Verdict {
-    /// The operation can never be admitted as it is.
+/// How a call reacts to a refusal.
+enum RetryDecision {
+    /// The operation fails, because a retry cannot succeed.
     Final,
-    /// Another server, or a newer configuration.
-    Elsewhere,
-    /// Once more with this base.
-    Base(Revision),
-    /// The same again, later.
-    Later,
+    /// Retry at another server, or with a newer configuration.
+    Redirect,
+    /// Retry with this base revision.
+    Rebase(Revision),
+    /// Retry unchanged after a backoff.
+    Backoff,
 }
 
 impl SessionMachine {
-    pub(super) fn on_answer(
+    pub(super) fn on_reply(
         &mut self,
         now: Time,
         link: LinkId,
@@ -27,11 +27,11 @@ impl SessionMachine {
         answer: Reply,
         host: &mut impl SessionHost,
     ) {
-        if self.strays.contains_key(&attempt) {
-            self.drop_strays(|id, on| id == attempt && on == link);
+        if self.orphaned_attempts.contains_key(&attempt) {
+            self.drop_orphaned_attempts(|id, on| id == attempt && on == link);
             return;
         }
-        // An answer to nothing, or on the wrong link, is no answer.
+        // Ignore a reply that matches no attempt, or that arrives on the wrong link.
         let Some(slot) = self.attempts.get(attempt.0) else { return };
         let (id, call) = self.calls.at(slot).expect("an open attempt belongs to a call");
         if call.open_on(link) != Some(attempt) {
@@ -43,30 +43,30 @@ impl SessionMachine {
         let Some(Attempt { member, .. }) = call.close(attempt) else { return };
         self.attempts.remove(attempt.0);
         let was_current = call.phase == Phase::Sent { attempt };
-        let set = call.key_set(self.routes.spread()).expect("a call that was sent is placed");
-        // A primary-only write may be lost, and its op given to another write. Older servers do not
-        // report the level if the call asked for it.
-        let is_early = matches!(answer, Reply::Written { ack_level, .. } if call.is_early() || ack_level == AckLevel::Primary);
-        if let Some(position) = answer.position().filter(|_| !is_early) {
+        let set = call.key_set(self.routes.spread()).expect("a sent call has a key set");
+        // A primary-only write may be lost and its op reused, so its position is not a valid base.
+        // Older servers do not report the level if the call requested it.
+        let is_primary_only = matches!(answer, Reply::Written { ack_level, .. } if call.is_primary_only() || ack_level == AckLevel::Primary);
+        if let Some(position) = answer.position().filter(|_| !is_primary_only) {
             self.learn_base(set, position.revision());
         }
         match answer {
             Reply::Refused(refusal) => {
-                let mut news = false;
+                let mut is_newer = false;
                 if let Refusal::NotPrimary { configuration: Some(configuration) } = &refusal {
-                    news = self.routes.learn_configuration(set, configuration);
+                    is_newer = self.routes.learn_configuration(set, configuration);
                 }
-                // Where another attempt has taken over, this one is merely over.
+                // If a later attempt is in flight, the refusal only closes this attempt.
                 if was_current {
                     self.on_refused(now, id, set, member, refusal, host);
                 }
-                if news {
+                if is_newer {
                     self.reroute_set(now, set, host);
                 }
             }
-            // Not executed for its old base; nor was any other attempt, so that it is a first
-            // attempt again.
-            Reply::Forgotten { position } if was_current && !self.calls[id].may_be_done() => {
+            // The base was too old, but no attempt can have been applied, so the write can start
+            // over with a new base.
+            Reply::Forgotten { position } if was_current && !self.calls[id].may_be_applied() => {
                 self.rebase(now, id, set, position.revision(), host);
             }
             answer => {
@@ -76,8 +76,8 @@ impl SessionMachine {
         }
     }
 
-    /// A deposed primary had admitted the write: its attempt's fate stays open, and the new
-    /// primary is asked with the same number.
+    /// A deposed primary had admitted the write. The attempt's outcome remains unknown, and the
+    /// write is retried at the new primary with the same request number.
     fn on_moved(
         &mut self,
         now: Time,
@@ -86,19 +86,19 @@ impl SessionMachine {
         configuration: Option<&Configuration>,
         host: &mut impl SessionHost,
     ) {
-        let call = self.calls.change(id).expect("an open attempt belongs to a call");
-        let set = call.key_set(self.routes.spread()).expect("a call that was sent is placed");
+        let call = self.calls.get_mut(id).expect("an open attempt belongs to a call");
+        let set = call.key_set(self.routes.spread()).expect("a sent call has a key set");
         let by = call.open.iter().find(|it| it.link == Some(link)).map(|it| it.member);
         let Some(lost) = call.lose(link) else { return };
         call.depose(lost, AttemptId(self.attempt_last.0 + 1));
         let was_current = call.phase == Phase::Sent { attempt: lost };
         self.attempts.remove(lost.0);
-        let news = configuration.is_some_and(|it| self.routes.learn_configuration(set, it));
+        let is_newer = configuration.is_some_and(|it| self.routes.learn_configuration(set, it));
         if was_current {
             self.back_off(now, id, by);
-            self.want_view();
+            self.request_view();
         }
-        if news {
+        if is_newer {
             self.reroute_set(now, set, host);
         }
     }
@@ -112,41 +112,41 @@ impl SessionMachine {
         refusal: Refusal,
         host: &mut impl SessionHost,
     ) {
-        let call = self.calls.change(id).expect("a refused call is in flight");
-        if call.is_near() {
-            return self.ask_primary(now, id, host);
+        let call = self.calls.get_mut(id).expect("a refused call is in flight");
+        if call.is_follower_read() {
+            return self.fall_back_to_primary(now, id, host);
         }
-        if call.is_early() && refusal == Refusal::Unsupported {
-            // An earlier version answers writes only once all copies have them.
+        if call.is_primary_only() && refusal == Refusal::Unsupported {
+            // Older servers acknowledge a write only once all replicas have it.
             call.request.ack_level = AckLevel::Every;
             return self.dispatch(now, id, host);
         }
-        match verdict_of(&refusal) {
-            Verdict::Final => self.refuse(id, refusal, host),
-            Verdict::Elsewhere => {
+        match retry_decision(&refusal) {
+            RetryDecision::Final => self.refuse(id, refusal, host),
+            RetryDecision::Redirect => {
                 call.refusal = Some(Box::new(refusal));
                 self.back_off(now, id, Some(by));
-                self.want_view();
+                self.request_view();
             }
-            Verdict::Later => {
+            RetryDecision::Backoff => {
                 call.refusal = Some(Box::new(refusal));
                 self.back_off(now, id, None);
             }
-            Verdict::Base(base) if call.may_be_done() => {
-                // An older attempt may have been done under the old base, and its record may
-                // be gone: the new base would have it done twice.
+            RetryDecision::Rebase(base) if call.may_be_applied() => {
+                // An earlier attempt may have been applied, and its deduplication record evicted. A
+                // retry with the new base could apply the write twice.
                 self.learn_base(set, base);
                 self.complete(id, Outcome::Unknown(Ambiguity::Forgotten), host);
             }
-            Verdict::Base(base) => {
+            RetryDecision::Rebase(base) => {
                 call.refusal = Some(Box::new(refusal));
                 self.rebase(now, id, set, base, host);
             }
         }
     }
 
-    /// Starts a write again from a newer base, where no attempt can have been done. A server that
-    /// names no newer base than it was given is asked again later.
+    /// Retries a write with a newer base. No attempt may have been applied. If the server's base is
+    /// not newer than the write's, the retry backs off.
     fn rebase(
         &mut self,
         now: Time,
@@ -156,7 +156,7 @@ impl SessionMachine {
         host: &mut impl SessionHost,
     ) {
         self.learn_base(set, base);
-        let call = self.calls.change(id).expect("a refused call is in flight");
+        let call = self.calls.get_mut(id).expect("a refused call is in flight");
         let known = call.request.origin.map(|it| it.base);
         if let Some(origin) = &mut call.request.origin {
             origin.base = base;
@@ -168,20 +168,20 @@ impl SessionMachine {
         }
     }
 
-    /// Lets a call rest until its next turn, or until another primary than `from` is named.
+    /// Delays a call by its backoff, or until the view names a primary other than `from`.
     fn back_off(&mut self, now: Time, id: CallId, from: Option<Member>) {
-        let call = self.calls.change(id).expect("a call in flight backs off");
+        let call = self.calls.get_mut(id).expect("a call in flight backs off");
         call.phase = Phase::BackingOff { from };
-        let setbacks = call.setbacks;
-        call.setbacks = setbacks.saturating_add(1);
-        let until = now + self.backoff(setbacks);
+        let retries = call.retries;
+        call.retries = retries.saturating_add(1);
+        let until = now + self.backoff(retries);
         self.set_timer(id, until);
     }
 
-    /// Ends a call by a refusal that is final.
+    /// Completes a call with a final refusal.
     pub(super) fn refuse(&mut self, id: CallId, refusal: Refusal, host: &mut impl SessionHost) {
         let call = self.calls.get(id).expect("a refused call is in flight");
-        let outcome = if call.may_be_done() {
+        let outcome = if call.may_be_applied() {
             Outcome::Unknown(Ambiguity::Refused(refusal))
         } else {
             Outcome::NotDone(Failure::Refused(refusal))
@@ -190,9 +190,9 @@ impl SessionMachine {
     }
 
     pub(super) fn on_deadline(&mut self, id: CallId, host: &mut impl SessionHost) {
-        let call = self.calls.change(id).expect("a deadline belongs to a call in flight");
+        let call = self.calls.get_mut(id).expect("a deadline belongs to a call in flight");
         let waiting = call.phase.waiting();
-        let outcome = if call.may_be_done() {
+        let outcome = if call.may_be_applied() {
             Outcome::Unknown(Ambiguity::Deadline { waiting })
         } else {
             let refusal = call.refusal.take().map(|refusal| *refusal);
@@ -201,22 +201,22 @@ impl SessionMachine {
         self.complete(id, outcome, host);
     }
 
-    /// Ends a call. A write with unanswered attempts on live links stays unanswered in the
-    /// session's word to the servers, until those are answered or their links are gone.
+    /// Completes a call. If a write has unanswered attempts on live links, it holds back
+    /// `answered_below` until those attempts are answered or their links close.
     fn complete(&mut self, id: CallId, outcome: Outcome, host: &mut impl SessionHost) {
         let call = self.calls.get(id).expect("a call completes once");
         self.timers.drop(call.timer, id);
         let origin = call.request.origin.filter(|_| call.is_write());
-        let mut strays = false;
+        let mut orphaned_attempts = false;
         for attempt in call.open.iter() {
             self.attempts.remove(attempt.id.0);
             if let (Some(link), Some(origin)) = (attempt.link, origin) {
-                self.strays.insert(attempt.id, (link, origin.number));
-                strays = true;
+                self.orphaned_attempts.insert(attempt.id, (link, origin.number));
+                orphaned_attempts = true;
             }
         }
         if let Some(origin) = origin
-            && !strays
+            && !orphaned_attempts
         {
             self.unanswered.remove(origin.number);
         }
@@ -224,29 +224,32 @@ impl SessionMachine {
         self.calls.remove(id);
     }
 
-    /// Forgets the unanswered attempts of completed writes that `gone` names.
-    pub(super) fn drop_strays(&mut self, gone: impl Fn(AttemptId, LinkId) -> bool) {
+    /// Forgets the unanswered attempts of completed writes that match the predicate.
+    pub(super) fn drop_orphaned_attempts(
+        &mut self,
+        is_finished: impl Fn(AttemptId, LinkId) -> bool,
+    ) {
         let mut numbers: Vec<RequestNumber> = Vec::new();
-        self.strays.retain(|&attempt, &mut (link, number)| {
-            let is_gone = gone(attempt, link);
+        self.orphaned_attempts.retain(|&attempt, &mut (link, number)| {
+            let is_gone = is_finished(attempt, link);
             if is_gone {
                 numbers.push(number);
             }
             !is_gone
         });
         for number in numbers {
-            if self.strays.values().all(|&(_, other)| other != number) {
+            if self.orphaned_attempts.values().all(|&(_, other)| other != number) {
                 self.unanswered.remove(number);
             }
         }
     }
 }
 
-fn verdict_of(refusal: &Refusal) -> Verdict {
+fn retry_decision(refusal: &Refusal) -> RetryDecision {
     match refusal {
-        Refusal::NotPrimary { .. } => Verdict::Elsewhere,
-        Refusal::BaseNeeded { base } => Verdict::Base(*base),
-        Refusal::Busy | Refusal::BelowWriteFloor { .. } | Refusal::Unborn => Verdict::Later,
+        Refusal::NotPrimary { .. } => RetryDecision::Redirect,
+        Refusal::BaseNeeded { base } => RetryDecision::Rebase(*base),
+        Refusal::Busy | Refusal::BelowWriteFloor { .. } | Refusal::Unborn => RetryDecision::Backoff,
         Refusal::KeyTooLarge { .. }
         | Refusal::ValueTooLarge { .. }
         | Refusal::EmptyKey
@@ -260,11 +263,11 @@ fn verdict_of(refusal: &Refusal) -> Verdict {
         | Refusal::CertificateRevoked
         | Refusal::QuotaExceeded
         | Refusal::PreviousWriteUnreplicated
-        | Refusal::TransactionTooLarge { .. } => Verdict::Final,
+        | Refusal::TransactionTooLarge { .. } => RetryDecision::Final,
     }
 }
 
-/// The outcome of an answer that is no refusal, after its attempt was closed.
+/// Returns the outcome for a reply that is not a refusal. The attempt must already be closed.
 fn outcome_of(call: &Call, attempt: AttemptId, answer: Reply) -> Outcome {
     let is_write = call.is_write();
     if let Reply::Forgotten { .. } = answer
@@ -280,7 +283,7 @@ fn outcome_of(call: &Call, attempt: AttemptId, answer: Reply) -> Outcome {
         };
     }
     let wrote_nothing = !matches!(answer, Reply::Written { .. });
-    if is_write && wrote_nothing && !call.is_last_word(attempt) {
+    if is_write && wrote_nothing && !call.is_conclusive(attempt) {
         return Outcome::Unknown(Ambiguity::Earlier(answer));
     }
     Outcome::Done(answer)
