@@ -75,9 +75,13 @@ impl Replicas {
         Some(result)
     }
 
-    /// Runs `action` on every replica. The action must not change the replica's memory usage.
-    pub fn for_each(&mut self, action: impl FnMut(&mut Replica)) {
-        self.replicas.iter_mut().for_each(action);
+    /// Runs `action` on every replica, and accounts for the changes in memory usage.
+    pub fn for_each(&mut self, mut action: impl FnMut(&mut Replica)) {
+        for replica in &mut self.replicas {
+            let before = replica.memory();
+            action(replica);
+            self.memory.replace(before, replica.memory());
+        }
     }
 
     /// Drops the queued requests of a client that has disconnected.

@@ -34,7 +34,7 @@ use tandem_protocol::types::{
 };
 use tandem_protocol::view::{SetState, View};
 
-use super::stage::{SET, Stage, configuration, entry, member, open_primary};
+use super::stage::{CLIENT, SET, Stage, configuration, entry, member, open_primary};
 use super::{Start, Worker, WorkerSettings};
 use crate::effect::{Lane, Note, StoreEffect, StoreRead, WorkerEffect, WorkerInput};
 
@@ -120,6 +120,17 @@ fn waiting_failed_conditions_count_against_the_queue_limit() {
         last = stage.request(Command::Cas { key, expect: Expect::Absent, value });
     }
     assert_eq!(stage.answer(last), Some(&Reply::Refused(Refusal::Busy)));
+}
+
+#[test]
+fn a_disconnect_releases_the_queue_budget_of_the_clients_requests() {
+    let mut stage = open_primary(Limits::default());
+    // The lease expires, so requests are queued.
+    stage.now += Span::from_millis(1_000);
+    stage.request(Command::Get { key: Bytes::from_static(b"k") });
+    assert!(stage.worker.replicas.memory().queued > 0);
+    stage.input(WorkerInput::ClientGone { link: CLIENT });
+    assert_eq!(stage.worker.replicas.memory().queued, 0);
 }
 
 #[test]
