@@ -30,7 +30,7 @@ fn an_invalid_line_is_reported_with_its_number_and_a_remedy() {
         ("\"return_ns\":2", "\"return_ns\":null", "`return_ns` is missing"),
         ("\"return_ns\":2", "\"return_ns\":0", "before `invoke_ns`"),
         ("\"result\":null", "\"result\":7", "but must be the value"),
-        ("\"get\"", "\"incr\"", "`arg` is null, but must be a number"),
+        ("\"get\"", "\"incr\"", "`arg` is null, but must be a 64-bit integer"),
         ("\"get\"", "\"cas\"", "\"expect\""),
         ("\"ok\"", "\"maybe\"", "unknown variant `maybe`"),
         ("\"process\":1", "\"process\":\"one\"", "invalid type"),
