@@ -90,6 +90,8 @@ pub struct ServerProcess {
     pub wanted: Wanted,
     /// Requests as their clients sent them.
     pub unanswered: BTreeMap<Ticket, Request>,
+    /// Unanswered writes whose clients have disconnected. The worker may still acknowledge them.
+    pub abandoned: BTreeMap<Ticket, Request>,
     pub uncommitted: Uncommitted,
     /// Completions that are due before anything else.
     pub completions: VecDeque<WorkerInput>,

@@ -84,9 +84,10 @@ impl World {
                 self.learn(Fact::Requested { process });
             }
             WorkerInput::ClientGone { link } => {
-                let before = running.unanswered.len();
-                running.unanswered.retain(|ticket, _| ticket.link != *link);
-                let requests = before - running.unanswered.len();
+                let gone = running.unanswered.extract_if(.., |ticket, _| ticket.link == *link);
+                let gone: Vec<_> = gone.collect();
+                let requests = gone.len();
+                running.abandoned.extend(gone.into_iter().filter(|it| it.1.command.is_write()));
                 self.learn(Fact::Abandoned { process, requests });
             }
             _ => {}
@@ -175,7 +176,9 @@ impl World {
 
     fn reply(&mut self, server: ServerId, process: Process, ticket: Ticket, answer: Reply) {
         let request = self.running_mut(server).and_then(|it| it.unanswered.remove(&ticket));
-        let Some(request) = request else { return };
+        let Some(request) = request else {
+            return self.record_abandoned_reply(server, process, ticket, &answer);
+        };
         let set = request.command.key_set(self.settings.key_sets);
         let is_near = request.consistency.is_follower() && answer.position().is_some();
         if is_near && self.is_secondary(server, set) {

@@ -110,17 +110,7 @@ impl World {
         answer: &Reply,
     ) {
         let set = request.command.key_set(self.settings.key_sets);
-        let is_asked = request.ack_level == AckLevel::Primary;
-        // A reply that claims to be committed is checked as such, whatever the request allowed.
-        if let Reply::Written { position, ack_level: AckLevel::Primary, .. } = *answer
-            && self.may_answer_early(&request.command, is_asked)
-            && let Some(uncommitted) = self.running_mut(server).map(|it| &mut it.uncommitted)
-            && let Some(entry) = uncommitted.logged.get(&(set, position.op)).cloned()
-            && entry.origin.map(write_id) == request.origin.map(write_id)
-        {
-            uncommitted.answered.insert((set, position.op), entry.clone());
-            self.counts.add(Count::PrimaryOnlyWrites, 1);
-            self.counts.add(Count::PrimaryOnlyWritesByRule, u64::from(!is_asked));
+        if let Some((position, entry)) = self.track_primary_ack(server, request, answer) {
             return self.learn(Fact::AnsweredEarly { process, set, position, entry: &entry });
         }
         if let Command::Get { key } = &request.command
@@ -132,6 +122,53 @@ impl World {
         self.learn(Fact::Answered { process, set, request, answer });
     }
 
+    /// Records a reply to a client that has disconnected. No client receives the reply, but a
+    /// primary-only acknowledgement still makes its write visible to reads.
+    pub(super) fn record_abandoned_reply(
+        &mut self,
+        server: ServerId,
+        process: Process,
+        ticket: Ticket,
+        answer: &Reply,
+    ) {
+        let request = self.running_mut(server).and_then(|it| it.abandoned.remove(&ticket));
+        let Some(request) = request else { return };
+        let set = request.command.key_set(self.settings.key_sets);
+        if let Some((position, entry)) = self.track_primary_ack(server, &request, answer) {
+            // `Fact::Abandoned` has already removed this request from the count of unanswered ones.
+            self.learn(Fact::Requested { process });
+            self.learn(Fact::AnsweredEarly { process, set, position, entry: &entry });
+        }
+    }
+
+    /// If `answer` is a permitted acknowledgement of an uncommitted write, marks the write as
+    /// acknowledged, and returns its position and log entry.
+    fn track_primary_ack(
+        &mut self,
+        server: ServerId,
+        request: &Request,
+        answer: &Reply,
+    ) -> Option<(Position, Rc<Entry>)> {
+        // A reply that claims to be committed is checked as such, whatever the request allowed.
+        let Reply::Written { position, ack_level: AckLevel::Primary, .. } = *answer else {
+            return None;
+        };
+        let is_asked = request.ack_level == AckLevel::Primary;
+        if !self.may_answer_early(&request.command, is_asked) {
+            return None;
+        }
+        let slot = (request.command.key_set(self.settings.key_sets), position.op);
+        let uncommitted = &mut self.running_mut(server)?.uncommitted;
+        let entry = uncommitted.logged.get(&slot)?.clone();
+        if entry.origin.map(write_id) != request.origin.map(write_id) {
+            return None;
+        }
+        uncommitted.answered.insert(slot, entry.clone());
+        self.counts.add(Count::PrimaryOnlyWrites, 1);
+        self.counts.add(Count::PrimaryOnlyWritesByRule, u64::from(!is_asked));
+        Some((position, entry))
+    }
+
     /// Counts the primary-only writes that were acknowledged and never committed.
     pub(super) fn count_lost_writes(&mut self) {
         let truth = &self.truth;
@@ -140,5 +177,62 @@ impl World {
             applied.is_none_or(|(_, op)| *op != position.op)
         });
         self.counts.add(Count::PrimaryOnlyWritesLost, lost.count() as u64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a primary-only write may be read even if its acknowledgement had no recipient.
+    //! Method: the client disconnects while a stalled store delays the evaluation of its write. A
+    //! partition keeps the write uncommitted, and another client reads it.
+
+    use tandem_protocol::time::Span;
+
+    use super::*;
+    use crate::Settings;
+    use crate::calls::Mode;
+    use crate::faults::Fault;
+    use crate::invariants::healed;
+    use crate::trace::Trace;
+
+    const TIMEOUT: Span = Span::from_millis(10_000);
+
+    #[test]
+    fn a_write_acknowledged_to_a_disconnected_client_may_be_read() {
+        let mut settings = Settings::quiet(2, 2, 1);
+        settings.limits.early_ops_max = 4;
+        let mut world = World::new(settings, 1, Trace::default());
+        world.start_all();
+        assert!(world.run_until(TIMEOUT, |it| healed::obstacle(it).is_none()));
+        let key = Key::from("counter");
+        let get = |world: &mut World, client| {
+            let id = world.submit(client, Command::Get { key: key.clone() }, TIMEOUT);
+            let is_complete = |it: &World| it.clients[&client].running.outcomes.contains_key(&id);
+            assert!(world.run_until(TIMEOUT, is_complete), "{:?}", world.violation);
+        };
+        let (writer, reader) = (world.add_client(None, None), world.add_client(None, None));
+        get(&mut world, writer);
+        get(&mut world, reader);
+        let configuration = world.truth.configurations[&KeySet(0)].clone();
+        let server = configuration.primary.server;
+        let primary = Node::Server(server);
+
+        world.cut(primary, Node::Server(configuration.secondaries[0].server));
+        world.strike(Fault::Stall(server, Span::from_millis(5)));
+        let increment = Command::Incr { key: key.clone(), by: 1 };
+        world.submit_as(writer, increment, Mode::PrimaryOnly, TIMEOUT);
+        let has_request =
+            |it: &World| it.running(server).is_some_and(|it| !it.unanswered.is_empty());
+        assert!(world.run_until(TIMEOUT, has_request));
+        world.cut(Node::Client(writer), primary);
+        for link in world.network.links_between(Node::Client(writer), primary) {
+            world.close(link, primary);
+        }
+        world.run(Span::from_millis(10));
+        get(&mut world, reader);
+
+        assert_eq!(world.invariants.linearizable.finish(&world.truth), Ok(()));
+        assert!(world.violation.is_none(), "{:?}", world.violation);
+        assert_eq!(world.counts.of(Count::UncommittedReads), 1);
     }
 }

@@ -106,6 +106,7 @@ impl World {
             view: View::default(),
             wanted: BTreeMap::new(),
             unanswered: BTreeMap::new(),
+            abandoned: BTreeMap::new(),
             uncommitted: Uncommitted::default(),
             completions: VecDeque::new(),
             completed_last: Time(0),

@@ -23,11 +23,11 @@ use anyhow::{Context, Result};
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 use tandem_protocol::mutants::Mutant;
-use tandem_simulate::Output;
 
 use crate::hunt::{Hunt, replay, search};
 use crate::kills::Kills;
 use crate::report::Row;
+use tandem_simulate::Output;
 
 /// Plants protocol bugs in the production machines, one at a time, and demands that a check of
 /// the suite finds each.
