@@ -34,6 +34,43 @@ pub enum MetaRecord {
     Causes(CausesRow),
 }
 
+/// The primary key of a row. A record replaces the earlier record with the same key.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+pub enum RowKey {
+    Cluster,
+    Server(ServerId),
+    Set(KeySet),
+    Recovery(RecoveryId),
+    Causes,
+    Disk(ServerId),
+    Loss(KeySet),
+    Drain(ServerId),
+    Membership(ServerId),
+    LastBackup,
+    Settings,
+}
+
+impl MetaRecord {
+    /// The row that this record writes or, for `RecoveryForgotten`, deletes.
+    #[must_use]
+    pub fn row_key(&self) -> RowKey {
+        match self {
+            MetaRecord::Cluster(_) => RowKey::Cluster,
+            MetaRecord::Server(row) => RowKey::Server(row.entry.id),
+            MetaRecord::Set(row) => RowKey::Set(row.set),
+            MetaRecord::Recovery(recovery) => RowKey::Recovery(recovery.id),
+            MetaRecord::Causes(_) => RowKey::Causes,
+            MetaRecord::Disk(row) => RowKey::Disk(row.server),
+            MetaRecord::Loss(row) => RowKey::Loss(row.set),
+            MetaRecord::Membership(server, _) => RowKey::Membership(*server),
+            MetaRecord::LastBackup(_) => RowKey::LastBackup,
+            MetaRecord::Settings(_) => RowKey::Settings,
+            MetaRecord::Drain(row) => RowKey::Drain(row.server),
+            MetaRecord::RecoveryForgotten(id) => RowKey::Recovery(*id),
+        }
+    }
+}
+
 /// The cluster settings (rule 34).
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct SettingsRow {

@@ -14,7 +14,7 @@ use tandem_protocol::message::Membership;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{
     Cause, CausesRow, ClusterRow, DiskRow, DrainRow, LossRow, MetaRecord, Outcome, Recovery,
-    ServerRow, SetRow, SettingsRow, Step,
+    RowKey, ServerRow, SetRow, SettingsRow, Step,
 };
 use tandem_protocol::settings::VersionedSettings;
 use tandem_protocol::time::{Span, Time};
@@ -32,21 +32,6 @@ const FINISHED_MAX: usize = 32;
 /// for which an age is not persisted. It widens the window in which a rollback goes unnoticed after
 /// the metaserver and a server have crashed together.
 const AGES_INTERVAL: Span = Span::from_millis(5_000);
-
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
-enum RowKey {
-    Cluster,
-    Server(ServerId),
-    Set(KeySet),
-    Recovery(RecoveryId),
-    Causes,
-    Disk(ServerId),
-    Loss(KeySet),
-    Drain(ServerId),
-    Membership(ServerId),
-    LastBackup,
-    Settings,
-}
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Ledger {

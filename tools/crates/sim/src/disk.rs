@@ -4,24 +4,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use tandem_protocol::records::{ClusterRow, MetaRecord, Recovery, SetRow};
-use tandem_protocol::types::{Age, ClusterId, Epoch, KeySet, Place, RecoveryId, ServerId};
-
-/// Which row a record is the value of.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
-enum RowKey {
-    Cluster,
-    Server(ServerId),
-    Set(KeySet),
-    Recovery(RecoveryId),
-    Causes,
-    Disk(ServerId),
-    Loss(KeySet),
-    Drain(ServerId),
-    Membership(ServerId),
-    LastBackup,
-    Settings,
-}
+use tandem_protocol::records::{ClusterRow, MetaRecord, Recovery, RowKey, SetRow};
+use tandem_protocol::types::{Age, ClusterId, Epoch, KeySet, Place, ServerId};
 
 /// The metaserver's disk.
 #[derive(Clone, Debug, Default)]
@@ -70,24 +54,11 @@ impl MetaDisk {
     }
 
     fn store(&mut self, record: MetaRecord) {
-        let key = match &record {
-            MetaRecord::Cluster(_) => RowKey::Cluster,
-            MetaRecord::Server(row) => RowKey::Server(row.entry.id),
-            MetaRecord::Set(row) => RowKey::Set(row.set),
-            MetaRecord::Recovery(recovery) => RowKey::Recovery(recovery.id),
-            MetaRecord::Causes(_) => RowKey::Causes,
-            MetaRecord::Disk(row) => RowKey::Disk(row.server),
-            MetaRecord::Loss(row) => RowKey::Loss(row.set),
-            MetaRecord::Membership(server, _) => RowKey::Membership(*server),
-            MetaRecord::LastBackup(_) => RowKey::LastBackup,
-            MetaRecord::Settings(_) => RowKey::Settings,
-            MetaRecord::Drain(row) => RowKey::Drain(row.server),
-            MetaRecord::RecoveryForgotten(id) => {
-                self.rows.remove(&RowKey::Recovery(*id));
-                return;
-            }
+        let key = record.row_key();
+        match record {
+            MetaRecord::RecoveryForgotten(_) => self.rows.remove(&key),
+            record => self.rows.insert(key, record),
         };
-        self.rows.insert(key, record);
     }
 
     /// All rows, as a restart finds them.

@@ -10,8 +10,8 @@ use tandem_replication::effect::WorkerInput;
 use super::World;
 use super::authority::Asked;
 use super::judge::SET;
-use super::link::Side;
 use super::node::Node;
+use tandem_sim::network::Side;
 
 /// The lane that a message waits in.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]

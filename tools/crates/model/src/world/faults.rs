@@ -14,7 +14,7 @@ use super::World;
 use super::act::Action;
 use super::authority::index_of;
 use super::judge::SET;
-use super::link::Side;
+use tandem_sim::network::Side;
 
 impl World {
     pub(super) fn list_faults(&self, actions: &mut Vec<Action>) {

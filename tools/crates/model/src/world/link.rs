@@ -11,25 +11,9 @@ use std::rc::Rc;
 use tandem_protocol::message::PeerMessage;
 use tandem_protocol::types::{LinkId, Member};
 use tandem_replication::effect::Lane;
+use tandem_sim::network::Side;
 
 use crate::hash::Fingerprint;
-
-/// One of the two ends.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
-pub enum Side {
-    Dialler,
-    Acceptor,
-}
-
-impl Side {
-    #[must_use]
-    pub fn other(self) -> Side {
-        match self {
-            Side::Dialler => Side::Acceptor,
-            Side::Acceptor => Side::Dialler,
-        }
-    }
-}
 
 /// The messages in flight to one end.
 #[derive(Clone, Debug, Default, Hash)]

@@ -5,7 +5,7 @@ use tandem_protocol::types::{Configuration, Member};
 
 use super::World;
 use super::act::{Action, Way};
-use super::link::Side;
+use tandem_sim::network::Side;
 
 /// A configuration in its usual notation: epoch, primary, secondaries.
 #[must_use]
