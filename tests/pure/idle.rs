@@ -7,7 +7,7 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, ServerId};
 use tandem_sim::invariants::healed;
 use tandem_sim::trace::Trace;
-use tandem_sim::{Node, Settings, World};
+use tandem_sim::{Node, World, WorldSettings};
 
 const SECOND: Span = Span::from_millis(1_000);
 const LONG: Span = Span::from_millis(20_000);
@@ -18,7 +18,7 @@ fn is_idle(world: &World) -> bool {
 }
 
 fn idle_world() -> World {
-    let settings = Settings { idle_after: Some(SECOND), ..Settings::quiet(3, 2, 6) };
+    let settings = WorldSettings { idle_after: Some(SECOND), ..WorldSettings::quiet(3, 2, 6) };
     let mut world = World::new(settings, 1, Trace::default());
     world.start_all();
     world.run(LONG);
@@ -72,7 +72,7 @@ fn the_death_of_an_idle_server_is_repaired() {
         let mut world = idle_world();
         world.run(SECOND.scaled(tenths, 10));
         world.kill(FIRST);
-        let is_served = |world: &World| healed::unserved(world).is_none();
+        let is_served = |world: &World| healed::unavailable(world).is_none();
         assert!(world.run_until(Span::from_millis(1_400), is_served), "at {tenths}");
     }
 }
@@ -92,7 +92,7 @@ fn lost_and_reordered_heartbeats_cause_no_failover() {
     let mut world = idle_world();
     let before = configurations(&world);
     let network = &mut world.network.settings;
-    (network.drop_ppm, network.double_ppm) = (20_000, 200_000);
+    (network.drop_ppm, network.duplicate_ppm) = (20_000, 200_000);
     network.delay_max = Span::from_millis(10);
     world.run(LONG.scaled(30, 1));
     assert_eq!(configurations(&world), before);

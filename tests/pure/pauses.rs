@@ -8,10 +8,10 @@ use tandem_protocol::message::Command;
 use tandem_protocol::session::Outcome;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, ServerId, Value};
+use tandem_sim::clients::workload::key_in;
 use tandem_sim::invariants::healed;
 use tandem_sim::trace::Trace;
-use tandem_sim::workload::key_in;
-use tandem_sim::{ClientId, Settings, World};
+use tandem_sim::{ClientId, World, WorldSettings};
 
 const SETS: u16 = 24;
 
@@ -43,7 +43,8 @@ fn primary_of(world: &World, set: KeySet) -> Option<ServerId> {
 #[test]
 fn a_planned_handover_waits_for_one_sync() {
     let disk = Span::from_millis(20);
-    let settings = Settings { disk_min: disk, disk_max: disk, ..Settings::quiet(3, 2, SETS) };
+    let settings =
+        WorldSettings { disk_min: disk, disk_max: disk, ..WorldSettings::quiet(3, 2, SETS) };
     let mut longest = Span::ZERO;
     // Each run observes another key set, because a write only meets the pause of its own.
     for round in 0..4 {

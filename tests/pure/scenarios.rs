@@ -29,12 +29,12 @@ use tandem_protocol::records::Step;
 use tandem_protocol::session::{Failure, Outcome};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, Key, KeySet, ServerId, Value, Written};
+use tandem_sim::clients::workload::key_in;
 use tandem_sim::faults::Fault;
 use tandem_sim::invariants::healed;
+use tandem_sim::oracle::OperationId;
 use tandem_sim::trace::Trace;
-use tandem_sim::truth::OperationId;
-use tandem_sim::workload::key_in;
-use tandem_sim::{ClientId, Node, Settings, World};
+use tandem_sim::{ClientId, Node, World, WorldSettings};
 
 /// The output of a line, or the reason why the line failed.
 type Output = Result<String, String>;
@@ -102,7 +102,7 @@ fn outcome(outcome: &Outcome) -> String {
 
 impl Script {
     fn new(words: &[&str]) -> Result<Script, String> {
-        let mut settings = Settings::quiet(3, 2, 1);
+        let mut settings = WorldSettings::quiet(3, 2, 1);
         for word in words {
             match word.split_once('=') {
                 Some(("servers", it)) => settings.servers = number(it)? as u16,
@@ -169,7 +169,10 @@ impl Script {
             },
             ["pause", it, time] => world.freeze(node(it)?, span(time)?),
             ["fuse", it, effects] => {
-                world.plan(Span::ZERO, Fault::KillSoon(node(it)?, number(effects)? as u32));
+                world.schedule_fault(
+                    Span::ZERO,
+                    Fault::KillSoon(node(it)?, number(effects)? as u32),
+                );
                 world.run(Span::ZERO);
             }
             ["cut", from, to, "oneway"] => world.cut(node(from)?, node(to)?),
@@ -202,7 +205,7 @@ impl Script {
     fn obstacle(&self, condition: &[&str]) -> Result<Option<String>, String> {
         let world = &self.world;
         match condition {
-            ["served"] => Ok(healed::unserved(world)),
+            ["served"] => Ok(healed::unavailable(world)),
             ["redundant"] => Ok(healed::obstacle(world)),
             ["step", name] => {
                 let wanted = match *name {

@@ -6,20 +6,22 @@
 //! the events of a failing run.
 
 use tandem_protocol::records::Cause;
-use tandem_sim::counts::{Count, Counts};
 use tandem_sim::faults::Fault;
-use tandem_sim::features::{Feature, Features};
-use tandem_sim::{Options, Report, simulate, simulate_maintenance};
+use tandem_sim::random::features::{Feature, Features};
+use tandem_sim::stats::counts::{Count, Counts};
+use tandem_sim::{SimulationOptions, SimulationReport, simulate, simulate_maintenance};
 
 fn number(name: &str, default: u64) -> u64 {
     std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
 /// Runs `count` seeds, which must hold every invariant and make progress.
-fn run(count: u64, options: Options) -> Vec<Report> {
+fn run(count: u64, options: SimulationOptions) -> Vec<SimulationReport> {
     let (first, count) = (number("TANDEM_SEED", 1), number("TANDEM_SEEDS", count));
-    let options = Options { hash: false, text: number("TANDEM_TRACE", 0) != 0, ..options };
-    let reports: Vec<Report> = (first..first + count).map(|it| simulate(it, options)).collect();
+    let options =
+        SimulationOptions { hash: false, text: number("TANDEM_TRACE", 0) != 0, ..options };
+    let reports: Vec<SimulationReport> =
+        (first..first + count).map(|it| simulate(it, options)).collect();
     for report in &reports {
         assert!(report.violation.is_none(), "{}\n{report}", report.text);
     }
@@ -28,23 +30,28 @@ fn run(count: u64, options: Options) -> Vec<Report> {
     reports
 }
 
-fn sum(reports: &[Report], of: impl Fn(&Report) -> u64) -> u64 {
+fn sum(reports: &[SimulationReport], of: impl Fn(&SimulationReport) -> u64) -> u64 {
     reports.iter().map(of).sum()
 }
 
-fn only(features: impl IntoIterator<Item = Feature>) -> Options {
-    Options { with: features.into_iter().collect(), without: Features::ALL, ..Options::default() }
+fn only(features: impl IntoIterator<Item = Feature>) -> SimulationOptions {
+    SimulationOptions {
+        with: features.into_iter().collect(),
+        without: Features::ALL,
+        ..SimulationOptions::default()
+    }
 }
 
 #[test]
 fn worlds_with_drawn_features_hold_every_invariant() {
-    run(12, Options::default());
+    run(12, SimulationOptions::default());
 }
 
 #[test]
 fn worlds_with_all_features_exercise_each_of_them() {
     let mut counts = Counts::default();
-    for report in run(10, Options { with: Features::ALL, ..Options::default() }) {
+    for report in run(10, SimulationOptions { with: Features::ALL, ..SimulationOptions::default() })
+    {
         counts.merge(&report.counts);
     }
     let expected = Count::ALL.into_iter().filter(|it| *it != Count::WatchRestartsWithAmpleHistory);
@@ -63,7 +70,7 @@ fn watches_with_ample_history_rarely_restart() {
 
 #[test]
 fn power_cuts_violate_no_invariant() {
-    let reports = run(5, Options { power_cuts: 20, ..Options::default() });
+    let reports = run(5, SimulationOptions { power_cuts: 20, ..SimulationOptions::default() });
     let cuts = sum(&reports, |it| it.power_cuts);
     assert!(cuts >= 10 * reports.len() as u64, "only {cuts} power cuts");
 }
@@ -71,9 +78,9 @@ fn power_cuts_violate_no_invariant() {
 #[test]
 fn full_and_drained_servers_give_up_replicas() {
     let reports = run(4, only([Feature::Space, Feature::Moves]));
-    for moment in ["let go", "unplaced"] {
-        let count = sum(&reports, |it| it.coverage.moments(moment));
-        assert!(count >= 3, "'{moment}' happened only {count} times");
+    for milestone in ["let go", "unplaced"] {
+        let count = sum(&reports, |it| it.coverage.milestones(milestone));
+        assert!(count >= 3, "'{milestone}' happened only {count} times");
     }
 }
 
@@ -81,7 +88,7 @@ fn full_and_drained_servers_give_up_replicas() {
 fn placement_that_ignores_reported_sizes_is_detected() {
     use tandem_protocol::mutants::{Mutant, plant};
 
-    let options = Options { failovers: 3, hash: false, ..only([Feature::Space]) };
+    let options = SimulationOptions { failovers: 3, hash: false, ..only([Feature::Space]) };
     for (mutant, check) in [(Mutant::SizeFromDiskUsage, "healed"), (Mutant::SizesAveraged, "fits")]
     {
         plant(Some(mutant));
@@ -95,16 +102,16 @@ fn placement_that_ignores_reported_sizes_is_detected() {
 fn old_disk_images_violate_no_invariant() {
     let reports = run(6, only([Feature::Images]));
     let is_clone = |fault: &Fault| matches!(fault, Fault::Clone(_));
-    let clones = sum(&reports, |it| it.strikes.iter().filter(|it| is_clone(&it.1)).count() as u64);
+    let clones = sum(&reports, |it| it.injected.iter().filter(|it| is_clone(&it.1)).count() as u64);
     assert!(clones >= reports.len() as u64, "only {clones} clones were started");
     assert!(sum(&reports, |it| it.clones) >= 1, "no clone was admitted");
     // Diverged histories are rare, and any change of the protocol moves them to other seeds.
     let diverges = |seed| {
-        let report = simulate(seed, Options { hash: false, ..only([Feature::Images]) });
+        let report = simulate(seed, SimulationOptions { hash: false, ..only([Feature::Images]) });
         assert!(report.violation.is_none(), "{report}");
-        report.parted > 0
+        report.diverged > 0
     };
-    let is_found = sum(&reports, |it| it.parted) > 0 || (7..=60).any(diverges);
+    let is_found = sum(&reports, |it| it.diverged) > 0 || (7..=60).any(diverges);
     assert!(is_found, "no histories diverged");
 }
 
@@ -122,9 +129,9 @@ fn maintenance_counts_each_crash_and_nothing_else() {
 #[test]
 fn the_same_seed_gives_the_same_run() {
     let seed = number("TANDEM_SEED", 3);
-    let short = Options { failovers: 50, ..Options::default() };
-    let all = Options { with: Features::ALL, ..short };
-    for options in [short, all, Options { power_cuts: 5, ..all }] {
+    let short = SimulationOptions { failovers: 50, ..SimulationOptions::default() };
+    let all = SimulationOptions { with: Features::ALL, ..short };
+    for options in [short, all, SimulationOptions { power_cuts: 5, ..all }] {
         let (one, two) = (simulate(seed, options), simulate(seed, options));
         assert_eq!((one.hash, one.steps), (two.hash, two.steps));
         assert_ne!(one.hash, simulate(seed + 1, options).hash);

@@ -13,14 +13,14 @@ use crate::allocation::within;
 /// The longest subject or URI that is kept from a peer's certificate, in characters.
 const TEXT_CHARS_MAX: usize = 200;
 
-/// Reads a certificate in DER. Text that looks like PEM is also read as the files of a party.
+/// Reads a certificate in DER. Text that looks like PEM is also read as credential files.
 pub fn read(data: &[u8]) {
     let bytes_max = 256 * data.len() + 65_536;
     if let Some(certificate) = within(bytes_max, || PeerCertificate::parse(data)) {
         assert!(certificate.subject.chars().count() <= TEXT_CHARS_MAX);
         assert!(certificate.uris.iter().all(|it| it.chars().count() <= TEXT_CHARS_MAX));
-        let told = certificate.to_string();
-        assert!(told.chars().all(|it| !it.is_control()), "unescaped: {told:?}");
+        let text = certificate.to_string();
+        assert!(text.chars().all(|it| !it.is_control()), "unescaped: {text:?}");
         if let Some(identity) = certificate.identity() {
             round_trip(&identity);
         }

@@ -2,26 +2,26 @@
 
 use tandem_config::{ClusterConfig, ConfigError};
 
-/// Parses a whole file.
+/// Parses a complete file.
 pub fn parse(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     match ClusterConfig::parse(text, "cluster.toml") {
-        Ok(config) => judge(&config),
+        Ok(config) => check(&config),
         Err(ConfigError::Unreadable { .. }) => panic!("nothing was read"),
         Err(error @ ConfigError::Wrong { .. }) => {
-            let told = error.to_string();
+            let message = error.to_string();
             let ConfigError::Wrong { line, column, problem, remedy, .. } = error else { return };
             let lines = text.split('\n').count();
-            assert!((1..=lines).contains(&line), "line {line} of {lines}: {told}");
-            assert!(column >= 1, "{told}");
-            assert!(!problem.is_empty() && !remedy.is_empty(), "{told}");
-            assert!(told.starts_with("cluster.toml:"), "{told}");
+            assert!((1..=lines).contains(&line), "line {line} of {lines}: {message}");
+            assert!(column >= 1, "{message}");
+            assert!(!problem.is_empty() && !remedy.is_empty(), "{message}");
+            assert!(message.starts_with("cluster.toml:"), "{message}");
         }
     }
 }
 
 /// Checks what every user of a configuration relies on.
-fn judge(config: &ClusterConfig) {
+fn check(config: &ClusterConfig) {
     assert!(config.key_sets() >= 1 && config.replicas() >= 1);
     assert!(config.min_write_copies() <= config.replicas());
     for server in config.servers() {

@@ -8,7 +8,7 @@ use tandem_protocol::wire::*;
 
 use crate::allocation::within;
 
-/// A stream gives the same frames, whatever pieces it arrives in.
+/// A stream gives the same frames, however it is fragmented.
 pub fn stream(data: &[u8]) {
     // The lengths of the pieces depend on the bytes themselves, so that an input reproduces
     // everything.
@@ -20,15 +20,15 @@ pub fn stream(data: &[u8]) {
         1 + (state >> 27) as usize
     };
     // The receive buffer holds what has arrived, and a frame shares its memory.
-    let whole = within(16 * data.len() + 4_096, || cut(data, || data.len().max(1)));
-    assert_eq!(whole, cut(data, &mut piece), "frames depend on how the bytes were cut");
-    for frame in &whole.0 {
-        judge(frame);
+    let unfragmented = within(16 * data.len() + 4_096, || cut(data, || data.len().max(1)));
+    assert_eq!(unfragmented, cut(data, &mut piece), "frames depend on how the bytes were cut");
+    for frame in &unfragmented.0 {
+        check_round_trip(frame);
     }
     let decoder = Decoder::new(Limits::default());
     // A datagram is exactly the first frame of a stream, or invalid.
     if let Ok(frame) = decoder.datagram(Bytes::copy_from_slice(data)) {
-        assert_eq!(whole.0, [frame], "a datagram is not the frame that a stream has");
+        assert_eq!(unfragmented.0, [frame], "a datagram is not the frame that a stream has");
     }
 }
 
@@ -60,11 +60,11 @@ pub fn message(data: &[u8]) {
         return;
     }
     let request = u64::from_le_bytes(*id);
-    judge(&FrameBuf { kind, request, body: Bytes::copy_from_slice(body) });
+    check_round_trip(&FrameBuf { kind, request, body: Bytes::copy_from_slice(body) });
 }
 
 /// Decodes a frame as its kind says; a decoded message is encoded and decoded again.
-fn judge(frame: &FrameBuf) {
+fn check_round_trip(frame: &FrameBuf) {
     // A short body may claim a long list: serde reserves at most 1 MiB for it, in each of the
     // nested lists. Entries may be larger in memory than on the wire.
     let bytes_max = 4 * (1 << 20) + 256 * frame.body.len();

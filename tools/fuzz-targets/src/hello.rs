@@ -1,4 +1,4 @@
-//! `Hello`: the two checks of a new link, for every party and every accepting side.
+//! `Hello`: the two checks of a new link, for every peer identity and every accepting side.
 
 use bytes::Bytes;
 use tandem_protocol::identity::{Identity, META_ID, PartyRole};
@@ -8,7 +8,7 @@ use tandem_protocol::wire::*;
 
 /// Input: a byte for the owner of the certificate, a byte for the accepting side, then the body of
 /// a `Hello`.
-pub fn judge(data: &[u8]) {
+pub fn check(data: &[u8]) {
     let [party, accepting, body @ ..] = data else { return };
     let body = Bytes::copy_from_slice(body);
     let Ok(hello) = decode_hello(&FrameBuf { kind: Kind::Hello, request: 0, body }) else { return };

@@ -1,7 +1,7 @@
 //! The fuzzer: one binary for all targets; `TANDEM_FUZZ_TARGET` selects the target.
 //!
-//! libFuzzer provides `main`. With `TANDEM_FUZZ_SEEDS` the program writes the first corpus of every
-//! target to that folder. `tools/fuzz` builds and runs the fuzzer.
+//! libFuzzer provides `main`. With `TANDEM_FUZZ_SEEDS` the binary writes the seed corpus of every
+//! target to that directory. `tools/fuzz` builds and runs the fuzzer.
 
 #![no_main]
 
@@ -28,7 +28,7 @@ type Target = fn(&[u8]);
 const TARGETS: &[(&str, Target)] = &[
     ("frames", frames::stream),
     ("messages", frames::message),
-    ("hello", hello::judge),
+    ("hello", hello::check),
     #[cfg(feature = "net")]
     ("cluster_toml", cluster_toml::parse),
     #[cfg(feature = "net")]
@@ -54,8 +54,8 @@ fn choose() -> Target {
 
 fuzz_target!(
     init: {
-        if let Some(folder) = std::env::var_os("TANDEM_FUZZ_SEEDS") {
-            seeds::write(folder.as_ref()).expect("the folder for the seeds is writable");
+        if let Some(directory) = std::env::var_os("TANDEM_FUZZ_SEEDS") {
+            seeds::write(directory.as_ref()).expect("the folder for the seeds is writable");
         }
     },
     |data: &[u8]| TARGET.get_or_init(choose)(data)

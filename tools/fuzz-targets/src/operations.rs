@@ -7,14 +7,14 @@ use tandem_cli::{Layout, records as of_text};
 pub fn records(data: &[u8]) {
     for layout in [Layout::Detect, Layout::Csv(None)] {
         let wrong = of_text(data, layout).find_map(Result::err);
-        assert!(wrong.is_none_or(|words| !words.is_empty()));
+        assert!(wrong.is_none_or(|message| !message.is_empty()));
     }
     let mut records = of_text(data, Layout::Verbatim);
     let lines = (1..).zip(data.split(|&byte| byte == b'\n')).filter(|it| !it.1.is_empty());
     for (number, line) in lines {
         match records.next().expect("every line is told of") {
             Ok((key, value)) => assert_eq!([&key[..], b"\t", &value[..]].concat(), line),
-            Err(words) => assert!(words.starts_with(&format!("line {number} ")), "{words}"),
+            Err(message) => assert!(message.starts_with(&format!("line {number} ")), "{message}"),
         }
     }
     assert!(records.next().is_none(), "a record out of nothing");
@@ -24,7 +24,7 @@ pub fn records(data: &[u8]) {
 pub fn arguments(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let arguments = std::iter::once("tandem").chain(text.split('\n')).map(Into::into);
-    if let Err(words) = cli::check(arguments) {
-        assert!(!words.is_empty());
+    if let Err(message) = cli::check(arguments) {
+        assert!(!message.is_empty());
     }
 }

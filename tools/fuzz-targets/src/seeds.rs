@@ -1,4 +1,4 @@
-//! The first corpus of every target: valid inputs, which the fuzzer then modifies.
+//! The seed corpus of every target: valid inputs, which the fuzzer then mutates.
 
 use std::fs;
 use std::io;
@@ -31,12 +31,12 @@ const ARGUMENTS: &[&str] = &[
     "--role\nserver\n--id\n2\n--config\nc.toml",
 ];
 
-/// Writes `folder/TARGET/NAME` for every seed.
-pub fn write(folder: &Path) -> io::Result<()> {
+/// Writes `directory/TARGET/NAME` for every seed.
+pub fn write(directory: &Path) -> io::Result<()> {
     let put = |target: &str, name: &str, bytes: &[u8]| {
-        let folder = folder.join(target);
-        fs::create_dir_all(&folder)?;
-        fs::write(folder.join(name), bytes)
+        let directory = directory.join(target);
+        fs::create_dir_all(&directory)?;
+        fs::write(directory.join(name), bytes)
     };
     let mut all = Vec::new();
     for line in GOLDEN.lines() {

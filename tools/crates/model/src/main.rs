@@ -1,15 +1,15 @@
 //! `tandem-model`: explores every state of small worlds of Tandem's own state machines.
 //!
 //! The worlds run the production worker, the engine in memory and the simulator's truth and
-//! properties. The possible next steps are enumerated, not drawn. `world` describes a world; `node`
-//! and `faults` describe which steps are left out, and why that loses nothing.
+//! properties. The possible next steps are enumerated, not drawn. `world` describes a world;
+//! `server` and `faults` describe which steps are left out, and why that loses nothing.
 
-mod checker;
-mod clock;
-mod hash;
+mod fingerprint;
 mod mutants;
-mod plan;
 mod report;
+mod search;
+mod spec;
+mod stopwatch;
 mod world;
 mod worlds;
 
@@ -21,9 +21,9 @@ use clap::{Parser, ValueEnum};
 use serde_json::{Value, json};
 use tandem_protocol::mutants::{Mutant, plant};
 
-use crate::checker::{Bounds, End, Outcome, explore};
 use crate::mutants::Reach;
-use crate::plan::Plan;
+use crate::search::{Bounds, SearchEnd, SearchResult, explore};
+use crate::spec::WorldSpec;
 
 /// Default limit for the number of states.
 const STATES_MAX: usize = 20_000_000;
@@ -88,7 +88,7 @@ impl Arguments {
         }
     }
 
-    fn say(&self, text: &str, value: &Value) {
+    fn print(&self, text: &str, value: &Value) {
         match self.output {
             Format::Text => println!("{text}"),
             Format::Json => println!("{value}"),
@@ -96,16 +96,16 @@ impl Arguments {
     }
 
     /// The requested worlds.
-    fn worlds(&self) -> Result<Vec<Plan>, String> {
+    fn worlds(&self) -> Result<Vec<WorldSpec>, String> {
         let mut all = worlds::all();
-        for plan in &mut all {
-            plan.budget.ticks = self.ticks.or(plan.budget.ticks);
+        for spec in &mut all {
+            spec.budget.ticks = self.ticks.or(spec.budget.ticks);
         }
         match self.world.as_deref() {
             None => Ok(all.into_iter().filter(|it| !it.deep).collect()),
             Some("all") => Ok(all),
             Some(name) => {
-                let found: Vec<Plan> = all.into_iter().filter(|it| it.name == name).collect();
+                let found: Vec<WorldSpec> = all.into_iter().filter(|it| it.name == name).collect();
                 if found.is_empty() {
                     return Err(format!("no world is called '{name}': see --list"));
                 }
@@ -132,17 +132,17 @@ fn main() -> ExitCode {
     match done {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
-        Err(words) => {
-            eprintln!("tools/model: {words}");
+        Err(message) => {
+            eprintln!("tools/model: {message}");
             ExitCode::from(2)
         }
     }
 }
 
 fn list() {
-    for plan in worlds::all() {
-        let deep = if plan.deep { " (large)" } else { "" };
-        println!("{:<20}{}{deep}", plan.name, plan.about);
+    for spec in worlds::all() {
+        let deep = if spec.deep { " (large)" } else { "" };
+        println!("{:<20}{}{deep}", spec.name, spec.about);
     }
 }
 
@@ -150,23 +150,23 @@ fn run_worlds(arguments: &Arguments) -> Result<bool, String> {
     let bounds = arguments.bounds(STATES_MAX, SECONDS_MAX);
     let bounded = arguments.seconds.is_some() || arguments.states_max.is_some();
     let (mut states, mut steps, mut exhausted, mut broken) = (0, 0, 0, 0);
-    let plans = arguments.worlds()?;
-    let count = plans.len();
+    let specs = arguments.worlds()?;
+    let count = specs.len();
     if arguments.output == Format::Text {
         println!("{}", report::HEAD);
     }
-    for plan in plans {
-        let plan = Rc::new(plan);
-        let outcome = explore(&plan, bounds);
+    for spec in specs {
+        let spec = Rc::new(spec);
+        let outcome = explore(&spec, bounds);
         states += outcome.states;
         steps += outcome.steps;
-        exhausted += usize::from(outcome.end == End::Exhausted);
-        broken += usize::from(outcome.end == End::Violated);
-        let mut text = report::line(&plan, &outcome);
+        exhausted += usize::from(outcome.end == SearchEnd::Exhausted);
+        broken += usize::from(outcome.end == SearchEnd::Violated);
+        let mut text = report::line(&spec, &outcome);
         if let Some(it) = &outcome.counterexample {
-            text = format!("{text}\n{}", report::story(it));
+            text = format!("{text}\n{}", report::format_counterexample(it));
         }
-        arguments.say(&text, &report::json(&plan, &outcome));
+        arguments.print(&text, &report::json(&spec, &outcome));
     }
     let text = format!(
         "model: {count} worlds, {exhausted} exhausted, {states} states, {steps} steps, {broken} \
@@ -175,25 +175,25 @@ fn run_worlds(arguments: &Arguments) -> Result<bool, String> {
     let summary = json!({
         "worlds": count, "exhausted": exhausted, "states": states, "steps": steps, "broken": broken
     });
-    arguments.say(&text, &summary);
+    arguments.print(&text, &summary);
     Ok(broken == 0 && (bounded || exhausted == count))
 }
 
 /// Searches for a planted bug in one world.
-fn look_for(arguments: &Arguments, mutant: Mutant, plan: &Plan) -> Outcome {
+fn search_for_mutant(arguments: &Arguments, mutant: Mutant, spec: &WorldSpec) -> SearchResult {
     let bounds = arguments.bounds(MUTANT_STATES_MAX, MUTANT_SECONDS_MAX);
     plant(Some(mutant));
-    let outcome = explore(&Rc::new(Plan { mutant: Some(mutant), ..plan.clone() }), bounds);
+    let outcome = explore(&Rc::new(WorldSpec { mutant: Some(mutant), ..spec.clone() }), bounds);
     plant(None);
     outcome
 }
 
 /// The world that finds a mutant, or the reason why there is none.
-fn home(mutant: Mutant) -> Result<Plan, &'static str> {
+fn world_of(mutant: Mutant) -> Result<WorldSpec, &'static str> {
     match mutants::reach(mutant) {
         Reach::Found(name) => {
-            let plan = worlds::all().into_iter().find(|it| it.name == name);
-            Ok(plan.expect("a mutant's world is one of the worlds"))
+            let spec = worlds::all().into_iter().find(|it| it.name == name);
+            Ok(spec.expect("a mutant's world is one of the worlds"))
         }
         Reach::Out(reason) => Err(reason),
     }
@@ -202,18 +202,18 @@ fn home(mutant: Mutant) -> Result<Plan, &'static str> {
 fn run_mutant(arguments: &Arguments, name: &str) -> Result<bool, String> {
     let mutant = Mutant::ALL.iter().copied().find(|it| it.name() == name);
     let Some(mutant) = mutant else { return Err(format!("no mutant is called '{name}'")) };
-    let plans = match (&arguments.world, home(mutant)) {
-        (None, Ok(home)) => vec![home],
+    let specs = match (&arguments.world, world_of(mutant)) {
+        (None, Ok(spec)) => vec![spec],
         _ => arguments.worlds()?,
     };
-    for plan in plans {
-        let outcome = look_for(arguments, mutant, &plan);
-        let mut text = report::line(&plan, &outcome);
+    for spec in specs {
+        let outcome = search_for_mutant(arguments, mutant, &spec);
+        let mut text = report::line(&spec, &outcome);
         if let Some(it) = &outcome.counterexample {
-            text = format!("{text}\n{}", report::story(it));
+            text = format!("{text}\n{}", report::format_counterexample(it));
         }
-        arguments.say(&text, &report::json(&plan, &outcome));
-        if outcome.end == End::Violated {
+        arguments.print(&text, &report::json(&spec, &outcome));
+        if outcome.end == SearchEnd::Violated {
             return Ok(true);
         }
     }
@@ -223,19 +223,19 @@ fn run_mutant(arguments: &Arguments, name: &str) -> Result<bool, String> {
 fn run_mutants(arguments: &Arguments) -> bool {
     let (mut looked_for, mut found) = (0, 0);
     for &mutant in Mutant::ALL {
-        let plan = match home(mutant) {
-            Ok(plan) => plan,
+        let spec = match world_of(mutant) {
+            Ok(spec) => spec,
             Err(reason) => {
                 let (text, value) = report::out_of_reach(mutant, reason);
-                arguments.say(&text, &value);
+                arguments.print(&text, &value);
                 continue;
             }
         };
-        let outcome = look_for(arguments, mutant, &plan);
+        let outcome = search_for_mutant(arguments, mutant, &spec);
         looked_for += 1;
-        found += usize::from(outcome.end == End::Violated);
-        let (text, value) = report::hunt(mutant, &plan, &outcome);
-        arguments.say(&text, &value);
+        found += usize::from(outcome.end == SearchEnd::Violated);
+        let (text, value) = report::mutant_result(mutant, &spec, &outcome);
+        arguments.print(&text, &value);
     }
     let all = Mutant::ALL.len();
     let summary = json!({ "mutants": all, "looked_for": looked_for, "found": found });
@@ -244,6 +244,6 @@ fn run_mutants(arguments: &Arguments) -> bool {
         "mutants: {found} found of {looked_for} that have a world; {argued} are argued, and found \
          by tools/mutants"
     );
-    arguments.say(&text, &summary);
+    arguments.print(&text, &summary);
     found == looked_for
 }

@@ -1,7 +1,7 @@
 //! Which world finds which planted bug.
 //!
-//! Bugs of the metaserver are also planted in `world::authority`, which has the rules of the
-//! nondeterministic metaserver.
+//! Bugs of the metaserver are also planted in `world::abstract_metaserver`, which has the rules of
+//! the nondeterministic metaserver.
 
 use tandem_protocol::mutants::Mutant;
 

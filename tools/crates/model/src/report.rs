@@ -3,17 +3,17 @@
 use serde_json::{Value, json};
 use tandem_protocol::mutants::Mutant;
 
-use crate::checker::{Counterexample, End, Outcome};
-use crate::plan::Plan;
+use crate::search::{Counterexample, SearchEnd, SearchResult};
+use crate::spec::WorldSpec;
 
 /// The end of a search as text.
 #[must_use]
-pub fn end(end: End) -> &'static str {
+pub fn end(end: SearchEnd) -> &'static str {
     match end {
-        End::Exhausted => "exhausted",
-        End::Violated => "VIOLATED",
-        End::StatesBound => "stopped by the bound on states",
-        End::TimeBound => "stopped by the bound on time",
+        SearchEnd::Exhausted => "exhausted",
+        SearchEnd::Violated => "VIOLATED",
+        SearchEnd::StatesBound => "stopped by the bound on states",
+        SearchEnd::TimeBound => "stopped by the bound on time",
     }
 }
 
@@ -22,38 +22,38 @@ pub const HEAD: &str = "world               states      steps  depth  seconds  e
 
 /// A line of that table.
 #[must_use]
-pub fn line(plan: &Plan, outcome: &Outcome) -> String {
-    let Outcome { steps, states, depth, took, .. } = outcome;
-    let (name, seconds, end) = (plan.name, took.as_secs_f64(), end(outcome.end));
+pub fn line(spec: &WorldSpec, outcome: &SearchResult) -> String {
+    let SearchResult { steps, states, depth, took, .. } = outcome;
+    let (name, seconds, end) = (spec.name, took.as_secs_f64(), end(outcome.end));
     format!("{name:<17}{states:>9}{steps:>11}{depth:>7}{seconds:>9.1}  {end}")
 }
 
 /// A counterexample, step by step.
 #[must_use]
-pub fn story(it: &Counterexample) -> String {
+pub fn format_counterexample(it: &Counterexample) -> String {
     let mut text = String::new();
     for (number, step) in it.steps.iter().enumerate() {
         text.push_str(&format!("  {:>3}. {step}\n", number + 1));
     }
-    text.push_str(&format!("       {}: {}", it.property, it.words));
+    text.push_str(&format!("       {}: {}", it.property, it.message));
     text
 }
 
 /// The results of a world as JSON.
 #[must_use]
-pub fn json(plan: &Plan, outcome: &Outcome) -> Value {
+pub fn json(spec: &WorldSpec, outcome: &SearchResult) -> Value {
     let counterexample = outcome
         .counterexample
         .as_ref()
-        .map(|it| json!({ "property": it.property, "words": it.words, "steps": it.steps }));
+        .map(|it| json!({ "property": it.property, "words": it.message, "steps": it.steps }));
     json!({
-        "world": plan.name,
-        "about": plan.about,
+        "world": spec.name,
+        "about": spec.about,
         "states": outcome.states,
         "steps": outcome.steps,
         "depth": outcome.depth,
         "seconds": outcome.took.as_secs_f64(),
-        "exhausted": outcome.end == End::Exhausted,
+        "exhausted": outcome.end == SearchEnd::Exhausted,
         "end": end(outcome.end),
         "counterexample": counterexample,
     })
@@ -61,8 +61,8 @@ pub fn json(plan: &Plan, outcome: &Outcome) -> Value {
 
 /// The results of the search for a mutant in one world.
 #[must_use]
-pub fn hunt(mutant: Mutant, plan: &Plan, outcome: &Outcome) -> (String, Value) {
-    let (name, world, seconds) = (mutant.name(), plan.name, outcome.took.as_secs_f64());
+pub fn mutant_result(mutant: Mutant, spec: &WorldSpec, outcome: &SearchResult) -> (String, Value) {
+    let (name, world, seconds) = (mutant.name(), spec.name, outcome.took.as_secs_f64());
     let property = outcome.counterexample.as_ref().map(|it| it.property);
     let text = match &outcome.counterexample {
         Some(it) => {
@@ -78,7 +78,7 @@ pub fn hunt(mutant: Mutant, plan: &Plan, outcome: &Outcome) -> (String, Value) {
         "mutant": name,
         "breaks": mutant.breaks(),
         "property": property,
-        "outcome": json(plan, outcome),
+        "outcome": json(spec, outcome),
     });
     (text, value)
 }

@@ -2,7 +2,7 @@
 
 use tandem_protocol::timing::DRIFT_PPM;
 
-use crate::plan::{Budget, Plan, What, Write};
+use crate::spec::{Budget, ClientWrite, WorldSpec, WriteKind};
 
 const NONE: Budget = Budget {
     installs: 0,
@@ -20,16 +20,16 @@ const NONE: Budget = Budget {
     ticks: None,
 };
 
-const PUT: Write = Write { what: What::Put, attempts: 1 };
-const DELETE: Write = Write { what: What::Delete, attempts: 1 };
-const RETRIED: Write = Write { what: What::Put, attempts: 2 };
+const PUT: ClientWrite = ClientWrite { kind: WriteKind::Put, attempts: 1 };
+const DELETE: ClientWrite = ClientWrite { kind: WriteKind::Delete, attempts: 1 };
+const RETRIED: ClientWrite = ClientWrite { kind: WriteKind::Put, attempts: 2 };
 
 /// The primary's clock is slow and the others are fast: the worst case of the allowed drift.
 const WORST: &[u64] = &[1_000_000 - DRIFT_PPM, 1_000_000 + DRIFT_PPM, 1_000_000 + DRIFT_PPM];
 
-/// Two copies.
-fn pair() -> Plan {
-    Plan {
+/// Two replicas.
+fn pair() -> WorldSpec {
+    WorldSpec {
         name: "",
         about: "",
         servers: 2,
@@ -44,52 +44,56 @@ fn pair() -> Plan {
         slow_reads: 0,
         budget: NONE,
         only: &[],
-        deaf: &[],
+        uninformed: &[],
         dedup_records_max: 16,
         deep: false,
         mutant: None,
     }
 }
 
-/// Three copies.
-fn trio() -> Plan {
-    Plan { servers: 3, members: 3, ..pair() }
+/// Three replicas.
+fn trio() -> WorldSpec {
+    WorldSpec { servers: 3, members: 3, ..pair() }
 }
 
-/// One copy and a spare server.
-fn lone() -> Plan {
-    Plan { servers: 2, members: 1, ..pair() }
+/// One replica and a spare server.
+fn lone() -> WorldSpec {
+    WorldSpec { servers: 2, members: 1, ..pair() }
 }
 
-/// Two copies and the production metaserver, which acts by its clock.
-fn governed() -> Plan {
-    Plan { metaserver: true, complain: Some(2), retry: Some(1), rerun: Some(1), ..pair() }
+/// Two replicas and the production metaserver, which acts on its timers.
+fn with_metaserver() -> WorldSpec {
+    WorldSpec { metaserver: true, complain: Some(2), retry: Some(1), rerun: Some(1), ..pair() }
 }
 
 /// All worlds, the small ones first.
 #[must_use]
-pub fn all() -> Vec<Plan> {
+pub fn all() -> Vec<WorldSpec> {
     let mut all = writes();
     all.extend(failovers());
     all.extend(failures());
     all.extend(additions());
     all.extend(learners());
     all.extend(trios());
-    all.extend(governments());
+    all.extend(metaserver_worlds());
     all
 }
 
 /// One configuration.
-fn writes() -> Vec<Plan> {
+fn writes() -> Vec<WorldSpec> {
     vec![
-        Plan { name: "pair", about: "two copies, nothing happens but time and a write", ..pair() },
-        Plan {
+        WorldSpec {
+            name: "pair",
+            about: "two copies, nothing happens but time and a write",
+            ..pair()
+        },
+        WorldSpec {
             name: "pair-condition",
             about: "two copies, a put and two deletes",
             writes: &[PUT, DELETE, DELETE],
             ..pair()
         },
-        Plan {
+        WorldSpec {
             name: "lone-horizon",
             about: "one copy that keeps one duplicate record, two writes, one tried twice",
             dedup_records_max: 1,
@@ -99,38 +103,42 @@ fn writes() -> Vec<Plan> {
     ]
 }
 
-/// Two copies, and epochs that the metaserver installs at any time.
-fn failovers() -> Vec<Plan> {
-    let epoch = Plan { budget: Budget { installs: 1, ..NONE }, ..pair() };
+/// Two replicas, and epochs that the metaserver installs at any time.
+fn failovers() -> Vec<WorldSpec> {
+    let epoch = WorldSpec { budget: Budget { installs: 1, ..NONE }, ..pair() };
     vec![
-        Plan { name: "pair-epoch", about: "two copies, one new epoch, a write", ..epoch.clone() },
-        Plan {
+        WorldSpec {
+            name: "pair-epoch",
+            about: "two copies, one new epoch, a write",
+            ..epoch.clone()
+        },
+        WorldSpec {
             name: "pair-slow-read",
             about: "two copies, one new epoch, a read whose store takes its time",
             slow_reads: 1,
             writes: &[],
             ..epoch.clone()
         },
-        Plan {
+        WorldSpec {
             name: "pair-retry",
             about: "two copies, one new epoch, a write that is tried twice",
             writes: &[RETRIED],
             ..epoch
         },
-        Plan {
+        WorldSpec {
             name: "pair-handover",
             about: "two copies, a handover that may be refused, a write, two ticks",
             retry: Some(1),
             budget: Budget { handovers: 1, refusals: 1, ticks: Some(2), ..NONE },
             ..pair()
         },
-        Plan {
+        WorldSpec {
             name: "pair-epochs-still",
             about: "two copies, two new epochs, a write, no time",
             budget: Budget { installs: 2, ticks: Some(0), ..NONE },
             ..pair()
         },
-        Plan {
+        WorldSpec {
             name: "pair-resign",
             about: "two copies, a primary that is told to resign, two new epochs, three ticks",
             writes: &[],
@@ -138,7 +146,7 @@ fn failovers() -> Vec<Plan> {
             deep: true,
             ..pair()
         },
-        Plan {
+        WorldSpec {
             name: "pair-epochs",
             about: "two copies, two new epochs, a write",
             budget: Budget { installs: 2, ..NONE },
@@ -148,54 +156,54 @@ fn failovers() -> Vec<Plan> {
     ]
 }
 
-/// Two copies, and faults of servers, links and the metaserver.
-fn failures() -> Vec<Plan> {
-    let epoch = Plan { budget: Budget { installs: 1, ..NONE }, ..pair() };
+/// Two replicas, and faults of servers, links and the metaserver.
+fn failures() -> Vec<WorldSpec> {
+    let epoch = WorldSpec { budget: Budget { installs: 1, ..NONE }, ..pair() };
     vec![
-        Plan {
+        WorldSpec {
             name: "pair-crash",
             about: "two copies, one new epoch, a crash",
             budget: Budget { crashes: 1, ..epoch.budget },
             ..epoch.clone()
         },
-        Plan {
+        WorldSpec {
             name: "pair-return",
             about: "two copies, one new epoch, a crash and a return with nothing",
             budget: Budget { crashes: 1, restarts: 1, ..epoch.budget },
             ..epoch.clone()
         },
-        Plan {
+        WorldSpec {
             name: "pair-heir",
             about: "two copies, a crash and a return with the disk, three ticks",
             budget: Budget { crashes: 1, returns: 1, ticks: Some(3), ..NONE },
             ..pair()
         },
-        Plan {
+        WorldSpec {
             name: "pair-break",
             about: "two copies, one new epoch, a link that breaks, no time",
             budget: Budget { breaks: 1, ticks: Some(0), ..epoch.budget },
             ..epoch.clone()
         },
-        Plan {
+        WorldSpec {
             name: "pair-removal",
             about: "two copies, a link that breaks and is complained of, three ticks",
             complain: Some(1),
             budget: Budget { breaks: 1, ticks: Some(3), ..NONE },
             ..pair()
         },
-        Plan {
+        WorldSpec {
             name: "pair-meta-restart",
             about: "two copies, one new epoch, a metaserver that restarts, one tick",
             budget: Budget { meta_restarts: 1, ticks: Some(1), ..epoch.budget },
             ..epoch.clone()
         },
-        Plan {
+        WorldSpec {
             name: "pair-heir-still",
             about: "two copies, one new epoch, a crash and a return with the disk, no time",
             budget: Budget { crashes: 1, returns: 1, ticks: Some(0), ..epoch.budget },
             ..epoch.clone()
         },
-        Plan {
+        WorldSpec {
             name: "pair-heir-epoch",
             about: "two copies, one new epoch, a crash and a return with the disk",
             budget: Budget { crashes: 1, returns: 1, ..epoch.budget },
@@ -205,22 +213,22 @@ fn failures() -> Vec<Plan> {
     ]
 }
 
-/// One copy, and a learner that becomes the second.
-fn additions() -> Vec<Plan> {
-    let add = Plan {
+/// One replica, and a learner that becomes the second.
+fn additions() -> Vec<WorldSpec> {
+    let add = WorldSpec {
         writes: &[],
         budget: Budget { installs: 1, copies: 1, ticks: Some(3), ..NONE },
         ..lone()
     };
     vec![
-        Plan {
+        WorldSpec {
             name: "lone-add-still",
             about: "one copy and a learner, one new epoch, a write, no time",
             writes: &[PUT],
             budget: Budget { ticks: Some(0), ..add.budget },
             ..add.clone()
         },
-        Plan {
+        WorldSpec {
             name: "lone-add",
             about: "one copy and a learner, one new epoch, a write, two ticks",
             writes: &[PUT],
@@ -228,14 +236,14 @@ fn additions() -> Vec<Plan> {
             deep: true,
             ..add.clone()
         },
-        Plan {
+        WorldSpec {
             name: "lone-add-writes",
             about: "one copy and a learner, two puts and a delete, no time",
             writes: &[PUT, PUT, DELETE],
             budget: Budget { copies: 1, ticks: Some(0), ..NONE },
             ..lone()
         },
-        Plan {
+        WorldSpec {
             name: "lone-refused",
             about: "one copy and a learner, a request that is refused and sent again, one new \
                     epoch, three ticks",
@@ -243,7 +251,7 @@ fn additions() -> Vec<Plan> {
             budget: Budget { refusals: 1, ..add.budget },
             ..add.clone()
         },
-        Plan {
+        WorldSpec {
             name: "lone-retry",
             about: "one copy and a learner, one new epoch, a write that is tried twice, two ticks",
             writes: &[RETRIED],
@@ -251,7 +259,7 @@ fn additions() -> Vec<Plan> {
             deep: true,
             ..add.clone()
         },
-        Plan {
+        WorldSpec {
             name: "lone-add-forever",
             about: "one copy and a learner, one new epoch, a write, unlimited ticks",
             writes: &[PUT],
@@ -262,10 +270,10 @@ fn additions() -> Vec<Plan> {
     ]
 }
 
-/// A learner that falls silent or restarts, or that is added to two copies.
-fn learners() -> Vec<Plan> {
+/// A learner that stops responding or restarts, or that is added to two replicas.
+fn learners() -> Vec<WorldSpec> {
     vec![
-        Plan {
+        WorldSpec {
             name: "lone-withdraw",
             about: "one copy and a silent learner, whose addition is withdrawn, a write, two ticks",
             complain: Some(1),
@@ -274,7 +282,7 @@ fn learners() -> Vec<Plan> {
             budget: Budget { copies: 1, ticks: Some(2), ..NONE },
             ..lone()
         },
-        Plan {
+        WorldSpec {
             name: "lone-rerun",
             about: "one copy and a learner, a link that breaks, a second copy run, two writes, \
                     one tick",
@@ -284,32 +292,32 @@ fn learners() -> Vec<Plan> {
             deep: true,
             ..lone()
         },
-        Plan {
+        WorldSpec {
             name: "pair-add",
             about: "two copies and a learner, a write, no time",
             servers: 3,
             budget: Budget { copies: 1, ticks: Some(0), ..NONE },
             ..pair()
         },
-        Plan {
+        WorldSpec {
             name: "pair-add-skip",
             about: "two copies and a learner, the second becomes primary and the first again, \
                     which hears of the latter only, no time",
             servers: 3,
             only: &[&[1, 0], &[0, 1]],
-            deaf: &[0],
+            uninformed: &[0],
             writes: &[],
             budget: Budget { installs: 2, copies: 1, control_breaks: 1, ticks: Some(0), ..NONE },
             deep: true,
             ..pair()
         },
-        Plan {
+        WorldSpec {
             name: "pair-copy-late",
             about: "two copies and a learner, the second becomes primary alone, a copy by each, no \
                     time",
             servers: 3,
             only: &[&[1]],
-            deaf: &[2],
+            uninformed: &[2],
             writes: &[],
             budget: Budget { installs: 1, copies: 2, ticks: Some(0), ..NONE },
             ..pair()
@@ -317,43 +325,43 @@ fn learners() -> Vec<Plan> {
     ]
 }
 
-/// Three copies.
-fn trios() -> Vec<Plan> {
+/// Three replicas.
+fn trios() -> Vec<WorldSpec> {
     vec![
-        Plan {
+        WorldSpec {
             name: "trio-still",
             about: "three copies, the second becomes primary, a write, no time",
             only: &[&[1, 2]],
             budget: Budget { installs: 1, ticks: Some(0), ..NONE },
             ..trio()
         },
-        Plan {
+        WorldSpec {
             name: "trio-skip",
             about: "three copies, the second becomes primary and the first again, which hears of \
                     it from others, a write, no time",
             only: &[&[1, 0, 2], &[0, 1, 2]],
-            deaf: &[0, 2],
+            uninformed: &[0, 2],
             budget: Budget { installs: 2, ticks: Some(0), ..NONE },
             ..trio()
         },
-        Plan {
+        WorldSpec {
             name: "trio-deaf",
             about: "three copies, the second becomes primary, then the third alone, and the first \
                     hears of nothing, no time",
             only: &[&[1, 2], &[2]],
-            deaf: &[0],
+            uninformed: &[0],
             writes: &[],
             budget: Budget { installs: 2, ticks: Some(0), ..NONE },
             ..trio()
         },
-        Plan {
+        WorldSpec {
             name: "trio-deaths",
             about: "three copies, two crashes, the third becomes primary alone, a write, no time",
             only: &[&[2]],
             budget: Budget { installs: 1, crashes: 2, ticks: Some(0), ..NONE },
             ..trio()
         },
-        Plan {
+        WorldSpec {
             name: "trio-failover",
             about: "three copies, the second becomes primary, a write, two ticks",
             only: &[&[1, 2]],
@@ -361,7 +369,7 @@ fn trios() -> Vec<Plan> {
             deep: true,
             ..trio()
         },
-        Plan {
+        WorldSpec {
             name: "trio-cut",
             about: "three copies, the second becomes primary, then the third alone, two writes, \
                     two ticks",
@@ -371,14 +379,14 @@ fn trios() -> Vec<Plan> {
             deep: true,
             ..trio()
         },
-        Plan {
+        WorldSpec {
             name: "trio-epoch",
             about: "three copies, one new epoch, a write",
             budget: Budget { installs: 1, ..NONE },
             deep: true,
             ..trio()
         },
-        Plan {
+        WorldSpec {
             name: "trio-crashes",
             about: "three copies, two crashes, two new epochs, a write, three ticks",
             budget: Budget { installs: 2, crashes: 2, ticks: Some(3), ..NONE },
@@ -389,39 +397,39 @@ fn trios() -> Vec<Plan> {
 }
 
 /// The production metaserver.
-fn governments() -> Vec<Plan> {
+fn metaserver_worlds() -> Vec<WorldSpec> {
     vec![
-        Plan {
+        WorldSpec {
             name: "meta-restart",
             about: "two copies and the production metaserver, which restarts; one tick",
             budget: Budget { meta_restarts: 1, ticks: Some(1), ..NONE },
-            ..governed()
+            ..with_metaserver()
         },
-        Plan {
+        WorldSpec {
             name: "meta-silence",
             about: "two copies and the production metaserver; two ticks",
             budget: Budget { ticks: Some(2), ..NONE },
-            ..governed()
+            ..with_metaserver()
         },
-        Plan {
+        WorldSpec {
             name: "meta-crash",
             about: "two copies and the production metaserver, a crash; one tick",
             budget: Budget { crashes: 1, ticks: Some(1), ..NONE },
-            ..governed()
+            ..with_metaserver()
         },
-        Plan {
+        WorldSpec {
             name: "meta-crash-later",
             about: "two copies and the production metaserver, a crash; five ticks",
             budget: Budget { crashes: 1, ticks: Some(5), ..NONE },
             deep: true,
-            ..governed()
+            ..with_metaserver()
         },
-        Plan {
+        WorldSpec {
             name: "meta-restart-later",
             about: "two copies and the production metaserver, which restarts; five ticks",
             budget: Budget { meta_restarts: 1, ticks: Some(5), ..NONE },
             deep: true,
-            ..governed()
+            ..with_metaserver()
         },
     ]
 }

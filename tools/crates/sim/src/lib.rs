@@ -1,56 +1,43 @@
-//! The simulator: the production machines in a world of seeded clocks, links, disks and faults.
+//! Deterministic simulation: the production state machines with seeded clocks, links, disks and
+//! faults.
 //!
 //! ```text
-//!            agenda (true time)
-//!               | event
-//!               v
+//!      event queue (true time)
+//!           | event
+//!           v
 //!   World::step -> a machine's handle -> effects -> more events
 //!                        |                  |
-//!                        +---- facts -------+--> Truth, and the invariants that judge it
+//!                        +---- facts -------+--> invariants, then the ground truth
 //! ```
 //!
-//! One seed gives one run, input by input. `simulate` draws a whole world and its faults from a
-//! seed. The transcripts of `tests/scenarios` script a quiet world by hand. A model checker can
-//! choose among `World::enabled` instead of following time.
+//! | Module | Subject |
+//! |---|---|
+//! | `world` | the event loop, nodes, clocks and processes |
+//! | `network`, `storage` | the simulated connections and disks |
+//! | `clients` | sessions, watchers and their workload |
+//! | `faults` | fault injection |
+//! | `oracle` | the facts of a run, and the sequential specification |
+//! | `invariants` | the properties that are checked against those facts |
+//! | `stats`, `trace` | coverage, counters and the record of a run |
+//! | `random` | drivers that derive a world and its faults from a seed |
+//!
+//! A seed determines a run, input by input. `simulate` draws a world and its faults from a seed.
+//! The transcripts of `tests/scenarios` script a quiet world by hand.
 
-pub mod agenda;
-pub mod calls;
 pub mod clients;
-pub mod clock;
-mod clones;
-pub mod counts;
-pub mod coverage;
-pub mod disk;
 pub mod faults;
-pub mod features;
 pub mod invariants;
-mod lineage;
-mod links;
-mod looks;
-mod maintenance;
-mod moments;
 pub mod network;
-pub mod node;
-mod perform;
-pub mod primary_only;
-mod processes;
+pub mod oracle;
 pub mod random;
-mod rebuild;
-pub mod repeater;
 pub mod rng;
-pub mod semantics;
-pub mod server_disk;
-mod settings;
-mod space;
-mod standby;
+pub mod stats;
+pub mod storage;
 pub mod trace;
-pub mod truth;
-pub mod watchers;
-pub mod workload;
 pub mod world;
 
-pub use maintenance::simulate_maintenance;
-pub use random::{Options, Report, simulate, simulate_with};
+pub use random::maintenance::simulate_maintenance;
+pub use random::{SimulationOptions, SimulationReport, simulate, simulate_with};
 pub use world::World;
 
 use std::fmt;
@@ -61,27 +48,27 @@ use tandem_protocol::time::Span;
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::ServerId;
 
-use clock::Rates;
 use network::NetworkSettings;
+use world::clock::Rates;
 
-/// A process that runs a machine, numbered over the whole run: a restart is another process.
+/// Identifies a process within a run. A restart creates a new process.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub struct Process(pub u32);
 
-/// How many bytes of the latest changes of a key set servers remember. There are so few that some
-/// copy runs send only changes, and others everything.
+/// The size of a replica's change log. It is so small that some copy runs are incremental, and
+/// others are full.
 pub(crate) const TRAIL_BYTES_MAX: usize = 512;
 
-/// A client of the world, from 0.
+/// Identifies a client of the world, counting from 0.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub struct ClientId(pub u16);
 
-/// A place where processes run.
+/// A simulated host.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub enum Node {
     /// The active metaserver.
     Meta,
-    /// A metaserver that was the active one, and does not know yet that it is not.
+    /// A former active metaserver that has not learned of the takeover yet.
     Deposed,
     Server(ServerId),
     Client(ClientId),
@@ -98,32 +85,32 @@ impl fmt::Display for Node {
     }
 }
 
-/// What a world is made of.
+/// The parameters of a world.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct WorldSettings {
     pub servers: u16,
     pub copies: u16,
     pub key_sets: u16,
     pub min_write_copies: u16,
     pub timing: Timing,
-    /// The limits of servers. `min_write_copies` above takes the place of theirs.
+    /// The limits of servers. `min_write_copies` above overrides the field of the same name.
     pub limits: Limits,
-    /// The metaserver starts servers itself and knows when a process is gone.
+    /// The metaserver spawns the servers, and sees their processes exit.
     pub spawn: bool,
-    /// Servers keep log and store over a restart, and recover from them.
+    /// Servers keep their log and store across restarts.
     pub durable: bool,
     pub network: NetworkSettings,
     /// How long the metaserver's disk takes to make records durable.
     pub disk_min: Span,
     pub disk_max: Span,
-    /// How long a store takes at most; zero = it completes before anything else happens.
+    /// The longest latency of a store operation; zero means synchronous completion.
     pub store_max: Span,
     pub rates: Rates,
     /// Timers fire up to this late.
     pub tick_late: Span,
-    /// A server that stays away for this long is replaced by others in the targets of key sets.
+    /// A server that is down for this long is replaced in the targets of key sets.
     pub replace_after: Span,
-    /// A process that the metaserver refuses starts again after this.
+    /// The delay before a process that the metaserver refused is restarted.
     pub restart_after: Span,
     /// Workers become idle after this; none = never.
     pub idle_after: Option<Span>,
@@ -131,11 +118,11 @@ pub struct Settings {
     pub key_rules: KeyRules,
 }
 
-impl Settings {
-    /// A quiet world: exact clocks, a steady network, stores that complete at once.
+impl WorldSettings {
+    /// A quiet world: exact clocks, constant network latency and synchronous stores.
     #[must_use]
-    pub fn quiet(servers: u16, copies: u16, key_sets: u16) -> Settings {
-        Settings {
+    pub fn quiet(servers: u16, copies: u16, key_sets: u16) -> WorldSettings {
+        WorldSettings {
             servers,
             copies,
             key_sets,

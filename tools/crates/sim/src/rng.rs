@@ -1,6 +1,6 @@
-//! The simulator's own random numbers: the same seed gives the same sequence, for ever.
+//! The simulator's pseudorandom generator. The sequence of a seed never changes.
 //!
-//! SplitMix64 (Steele, Lea and Flood, OOPSLA 2014): one word of state, passes the usual test
+//! SplitMix64 (Steele, Lea and Flood, OOPSLA 2014) has one word of state, passes the usual test
 //! batteries, and needs no dependency whose next version could change old seeds.
 
 use tandem_protocol::time::Span;
@@ -45,7 +45,7 @@ impl Rng {
         self.below(1_000_000) < ppm
     }
 
-    /// A place in `shares`, each as likely as its share is large; 0 if all are zero.
+    /// An index into `shares`, with a probability proportional to its share; 0 if all are zero.
     pub fn weighted(&mut self, shares: &[u64]) -> usize {
         let mut draw = self.below(shares.iter().sum());
         let here = |&share: &u64| {

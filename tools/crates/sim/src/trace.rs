@@ -1,8 +1,7 @@
-//! The record of a run: one number that identifies it and, on demand, its text.
+//! The trace of a run: a hash of all inputs and, on request, their text.
 //!
-//! The number tells whether two runs were the same, step by step. The text is for people. It has
-//! only the last lines, and is written only on demand, because formatting every input costs more
-//! than running it.
+//! The hash shows whether two runs were identical, step by step. The text has only the last lines,
+//! and is optional because formatting an input costs more than running it.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -16,7 +15,7 @@ const LINES_MAX: usize = 50_000;
 /// The record of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Trace {
-    /// None = not asked for.
+    /// None if no hash was requested.
     hash: Option<u64>,
     steps: u64,
     lines: Option<VecDeque<String>>,
@@ -35,31 +34,31 @@ impl Trace {
         Trace::new(true, true)
     }
 
-    /// Takes in one step: when, where and what.
+    /// Records one input, with its time and its node.
     pub fn step<W: Hash + fmt::Debug, I: Hash + fmt::Debug>(&mut self, at: Time, who: W, what: &I) {
         if let Some(hash) = &mut self.hash {
-            let mut hasher = Fold(*hash);
+            let mut hasher = StableHasher(*hash);
             at.hash(&mut hasher);
             who.hash(&mut hasher);
             what.hash(&mut hasher);
             *hash = hasher.finish();
         }
         self.steps += 1;
-        self.say(at, || format!("{who:?} <- {what:?}"));
+        self.log(at, || format!("{who:?} <- {what:?}"));
     }
 
     /// Adds a line to the text, if there is one.
-    pub fn say(&mut self, at: Time, words: impl FnOnce() -> String) {
+    pub fn log(&mut self, at: Time, line_text: impl FnOnce() -> String) {
         let Some(lines) = &mut self.lines else { return };
         if lines.len() == LINES_MAX {
             lines.pop_front();
         }
         let micros = at.0 / 1_000;
         let (ms, micros) = (micros / 1_000, micros % 1_000);
-        lines.push_back(format!("{ms:>7}.{micros:03} {}", words()));
+        lines.push_back(format!("{ms:>7}.{micros:03} {}", line_text()));
     }
 
-    /// The number that identifies the run so far; zero if it was not asked for.
+    /// The hash of the run so far; zero if no hash was requested.
     #[must_use]
     pub fn hash(&self) -> u64 {
         self.hash.unwrap_or_default()
@@ -70,7 +69,7 @@ impl Trace {
         self.lines.as_mut().map(|lines| lines.drain(..).collect()).unwrap_or_default()
     }
 
-    /// How many inputs machines were handed.
+    /// The number of inputs to state machines.
     #[must_use]
     pub fn steps(&self) -> u64 {
         self.steps
@@ -90,15 +89,15 @@ impl Trace {
 
 /// A fast hash that is the same on every machine and in every version of the toolchain.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Fold(pub u64);
+pub struct StableHasher(pub u64);
 
-impl Fold {
+impl StableHasher {
     fn add(&mut self, word: u64) {
         self.0 = (self.0.rotate_left(23) ^ word).wrapping_mul(0x517c_c1b7_2722_0a95);
     }
 }
 
-impl Hasher for Fold {
+impl Hasher for StableHasher {
     fn finish(&self) -> u64 {
         self.0
     }
@@ -132,16 +131,16 @@ impl Hasher for Fold {
     }
 }
 
-/// The fold of one value.
-pub fn fold<T: Hash + ?Sized>(value: &T) -> u64 {
-    let mut hasher = Fold::default();
+/// Hashes one value with `StableHasher`.
+pub fn stable_hash<T: Hash + ?Sized>(value: &T) -> u64 {
+    let mut hasher = StableHasher::default();
     value.hash(&mut hasher);
     hasher.finish()
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: the number tells runs apart by what, where, when and in which order.
+    //! Goal: the hash depends on each input, its node, its time and the order.
     //! Method: traces that differ in one of these.
 
     use super::*;
@@ -169,8 +168,8 @@ mod tests {
         let mut silent = Trace::default();
         silent.step(Time(1), "who", &"what");
         assert_eq!(silent.text(), "");
-        let mut telling = Trace::with_text();
-        telling.step(Time(1_500_000), "who", &"what");
-        assert!(telling.text().contains("1.500 \"who\" <- \"what\""));
+        let mut verbose = Trace::with_text();
+        verbose.step(Time(1_500_000), "who", &"what");
+        assert!(verbose.text().contains("1.500 \"who\" <- \"what\""));
     }
 }

@@ -1,7 +1,7 @@
-//! What a death and a join cost the metaserver's processor, as the number of servers grows.
+//! The metaserver's CPU cost of a server failure and of a join, as the number of servers grows.
 //!
-//! The production machine runs with fake servers around it, and only its own time counts. What
-//! heartbeats cost at any time is told as "idle", and is no part of a death or a join.
+//! The production state machine runs among fake servers, and only its own time counts. The constant
+//! cost of heartbeats is reported as "idle", and is excluded from the other two results.
 
 use std::time::Duration;
 
@@ -35,10 +35,10 @@ pub fn print() {
         cluster.ask(ClusterRequest::FenceAlive { member });
         cluster.step();
         cluster.ask(ClusterRequest::Replace { server: member.server });
-        until_whole(&mut cluster);
+        run_until_replicated(&mut cluster);
         let death = cluster.take_spent();
         cluster.start(ServerId(1));
-        until_whole(&mut cluster);
+        run_until_replicated(&mut cluster);
         let join = cluster.take_spent();
         let ms = |span: Span| Duration::from(span).as_secs_f64() * 1e3;
         println!(
@@ -50,15 +50,15 @@ pub fn print() {
     }
 }
 
-/// Goes on until every key set has its copies where they belong, for a second.
-fn until_whole(cluster: &mut Cluster) {
+/// Runs until every key set has been available and fully replicated for a second.
+fn run_until_replicated(cluster: &mut Cluster) {
     let mut calm = 0;
     while calm < 40 {
         cluster.step();
         let spent = cluster.spent;
-        let is_whole = cluster.status().sets.iter().all(|it| it.open && it.redundant);
-        // The question is not part of it.
+        let is_replicated = cluster.status().sets.iter().all(|it| it.open && it.redundant);
+        // The status request does not count.
         cluster.spent = spent;
-        calm = if is_whole { calm + 1 } else { 0 };
+        calm = if is_replicated { calm + 1 } else { 0 };
     }
 }

@@ -17,11 +17,11 @@ use anyhow::{Context, Result, anyhow};
 use clap::Parser;
 use tandem_os::clock;
 use tandem_protocol::time::Span;
-use tandem_sim::features::{Feature, Features};
-use tandem_sim::{Options, Report, simulate};
+use tandem_sim::random::features::{Feature, Features};
+use tandem_sim::{SimulationOptions, SimulationReport, simulate};
 use tandem_simulate::Output;
 use tandem_simulate::shrink::shrink;
-use tandem_simulate::trace_file::{self, Recipe};
+use tandem_simulate::trace_file::{self, ReplaySpec};
 
 use crate::summary::Summary;
 
@@ -87,7 +87,7 @@ struct Arguments {
     seed: Option<u64>,
     /// Failovers, or power cuts, of one seed's run: more of them spend less time on birth and
     /// healing.
-    #[arg(long, default_value_t = Options::default().failovers)]
+    #[arg(long, default_value_t = SimulationOptions::default().failovers)]
     length: u64,
     /// Runs at a time; as many as there are cores unless told otherwise.
     #[arg(long)]
@@ -115,7 +115,7 @@ struct Arguments {
 
 impl Arguments {
     /// The options of one seed's run.
-    fn options(&self) -> Options {
+    fn options(&self) -> SimulationOptions {
         let flags = [
             (self.space, Feature::Space),
             (self.images, Feature::Images),
@@ -126,12 +126,23 @@ impl Arguments {
         ];
         let flagged = flags.into_iter().filter_map(|(is_set, it)| is_set.then_some(it)).collect();
         let (with, without) = (self.with | flagged, self.without);
-        let usual = Options { hash: false, text: false, with, without, ..Options::default() };
+        let usual = SimulationOptions {
+            hash: false,
+            text: false,
+            with,
+            without,
+            ..SimulationOptions::default()
+        };
         if self.power_cuts == 0 {
-            return Options { failovers: self.length, ..usual };
+            return SimulationOptions { failovers: self.length, ..usual };
         }
-        let trouble = POWER_CUT_MAX.scaled(self.length, 1);
-        Options { power_cuts: self.length, trouble, steps_max: self.length * STEPS_MAX, ..usual }
+        let fault_phase_max = POWER_CUT_MAX.scaled(self.length, 1);
+        SimulationOptions {
+            power_cuts: self.length,
+            fault_phase_max,
+            steps_max: self.length * STEPS_MAX,
+            ..usual
+        }
     }
 
     fn wanted(&self) -> String {
@@ -152,7 +163,7 @@ impl Arguments {
 /// State that all runs share.
 struct Shared {
     arguments: Arguments,
-    options: Options,
+    options: SimulationOptions,
     next: AtomicU64,
     stop: AtomicBool,
     summary: Mutex<Summary>,
@@ -207,13 +218,13 @@ fn work(shared: &Shared) -> Result<()> {
     while !shared.stop.load(Ordering::Relaxed) {
         let seed = shared.next.fetch_add(1, Ordering::Relaxed);
         let twice = seed.is_multiple_of(TWICE);
-        let options = Options { hash: twice, ..shared.options };
+        let options = SimulationOptions { hash: twice, ..shared.options };
         // The message of the panic is on standard error, and does not name the seed.
         let report = catch_unwind(|| simulate(seed, options)).map_err(|_| {
             shared.stop.store(true, Ordering::Relaxed);
             anyhow!("seed {seed} panicked: repeat it with the same options and --seed {seed}")
         })?;
-        let strayed = twice && {
+        let is_nondeterministic = twice && {
             let again = simulate(seed, options);
             (again.hash, again.steps) != (report.hash, report.steps)
         };
@@ -225,7 +236,7 @@ fn work(shared: &Shared) -> Result<()> {
             println!("{report}");
         }
         let mut summary = shared.summary.lock().expect("no run panicked");
-        summary.add(&report, twice, strayed, trace);
+        summary.add(&report, twice, is_nondeterministic, trace);
         let late = arguments
             .seconds
             .is_some_and(|limit| clock::now().since(began) >= Span::from_millis(limit * 1_000));
@@ -237,23 +248,27 @@ fn work(shared: &Shared) -> Result<()> {
 }
 
 /// Reduces the failing run, reports the remaining faults, and writes its trace.
-fn keep_trace(arguments: &Arguments, report: &Report, options: Options) -> Result<PathBuf> {
+fn keep_trace(
+    arguments: &Arguments,
+    report: &SimulationReport,
+    options: SimulationOptions,
+) -> Result<PathBuf> {
     println!("{report}");
-    let smaller = shrink(report, options, arguments.shrink_runs);
-    let mut recipe = Recipe::of(report, options, None);
-    if let Some(smaller) = smaller {
-        let faults = smaller.kept.iter().map(|&place| report.strikes[place]);
+    let shrunk = shrink(report, options, arguments.shrink_runs);
+    let mut spec = ReplaySpec::of(report, options, None);
+    if let Some(shrunk) = shrunk {
+        let faults = shrunk.kept.iter().map(|&index| report.injected[index]);
         let begun = faults.filter(|(_, fault)| tandem_simulate::shrink::is_beginning(*fault));
         let begun: Vec<_> = begun.collect();
-        println!("  it takes {} of its {} faults:", begun.len(), smaller.begun);
+        println!("  it takes {} of its {} faults:", begun.len(), shrunk.begun);
         for (at, fault) in begun.iter().take(30) {
             println!("    {:>10} us  {fault:?}", at.0 / 1_000);
         }
-        recipe = Recipe::of(&smaller.report, options, Some(smaller.kept));
+        spec = ReplaySpec::of(&shrunk.report, options, Some(shrunk.kept));
     }
-    let again = recipe.run();
-    recipe.hash = again.hash;
-    let path = trace_file::write(&arguments.folder, &recipe, &again.text);
+    let again = spec.run();
+    spec.hash = again.hash;
+    let path = trace_file::write(&arguments.folder, &spec, &again.text);
     let path = path.context("keeping the trace")?;
     println!("  tools/replay {}", path.display());
     Ok(path)

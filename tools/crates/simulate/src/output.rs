@@ -1,4 +1,4 @@
-//! How the commands tell their results.
+//! The output format of the commands.
 
 use clap::ValueEnum;
 

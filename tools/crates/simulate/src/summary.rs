@@ -1,4 +1,4 @@
-//! The sum of all runs: figures, coverage, and failures.
+//! The totals of all runs: counters, coverage and failures.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use serde_json::{Map, Value, json};
 use tandem_os::clock;
 use tandem_protocol::time::Time;
-use tandem_sim::Report;
-use tandem_sim::counts::{Count, Counts};
-use tandem_sim::coverage::{self, Coverage, MOMENTS};
-use tandem_sim::features::Feature;
+use tandem_sim::SimulationReport;
+use tandem_sim::random::features::Feature;
+use tandem_sim::stats::counts::{Count, Counts};
+use tandem_sim::stats::coverage::{self, Coverage, MILESTONES};
 
 /// The results of all runs.
 pub struct Summary {
@@ -54,8 +54,14 @@ impl Summary {
         }
     }
 
-    /// Adds a run; `strayed` if it ran twice with different results.
-    pub fn add(&mut self, report: &Report, twice: bool, strayed: bool, trace: Option<PathBuf>) {
+    /// Adds a run. `is_nondeterministic` means that it ran twice with different results.
+    pub fn add(
+        &mut self,
+        report: &SimulationReport,
+        twice: bool,
+        is_nondeterministic: bool,
+        trace: Option<PathBuf>,
+    ) {
         self.seeds += 1;
         self.twice += u64::from(twice);
         self.failovers += report.failovers;
@@ -72,9 +78,9 @@ impl Summary {
         if let Some(violation) = &report.violation {
             self.broken.push((report.seed, violation.to_string(), trace));
         }
-        if strayed {
-            let words = "deterministic: two runs of the seed differ".to_owned();
-            self.broken.push((report.seed, words, None));
+        if is_nondeterministic {
+            let message = "deterministic: two runs of the seed differ".to_owned();
+            self.broken.push((report.seed, message, None));
         }
     }
 
@@ -130,8 +136,8 @@ impl Summary {
             a_minute(self.steps),
             a_minute(self.seeds),
         );
-        for (seed, words, _) in &self.broken {
-            println!("BROKEN: seed {seed}: {words}");
+        for (seed, message, _) in &self.broken {
+            println!("BROKEN: seed {seed}: {message}");
         }
         for gap in &self.gaps {
             println!("NOT COVERED: {gap}");
@@ -154,9 +160,9 @@ impl Summary {
                 })
             })
             .collect();
-        let moments: Map<String, Value> = MOMENTS
+        let milestones: Map<String, Value> = MILESTONES
             .iter()
-            .map(|name| ((*name).to_owned(), self.coverage.moments(name).into()))
+            .map(|name| ((*name).to_owned(), self.coverage.milestones(name).into()))
             .collect();
         let counts: Map<String, Value> = Count::ALL
             .iter()
@@ -167,7 +173,7 @@ impl Summary {
         let broken: Vec<Value> = self
             .broken
             .iter()
-            .map(|(seed, words, trace)| json!({"seed": seed, "words": words, "trace": trace}))
+            .map(|(seed, message, trace)| json!({"seed": seed, "words": message, "trace": trace}))
             .collect();
         json!({
             "simulation": if self.holds() { "holds" } else { "broken" },
@@ -177,7 +183,7 @@ impl Summary {
             "failovers": self.failovers, "failovers_a_minute": failovers_a_minute,
             "operations": self.operations, "inputs": self.steps, "epochs": self.epochs,
             "faults": self.coverage.faults(), "virtual_ms": self.virtual_ms,
-            "broken": broken, "gaps": self.gaps, "cells": cells, "moments": moments,
+            "broken": broken, "gaps": self.gaps, "cells": cells, "moments": milestones,
             "counts": counts, "seeds_by_feature": features,
         })
     }

@@ -1,9 +1,9 @@
-//! The state of every node of a world at one moment, as tables.
+//! A snapshot of every node of a world, as tables.
 
 use serde_json::{Value, json};
 use tandem_protocol::records::{Recovery, SetRow};
 use tandem_protocol::types::{Configuration, Member, ServerId};
-use tandem_sim::network::{Phase, Side};
+use tandem_sim::network::{LinkPhase, Side};
 use tandem_sim::{Node, World};
 
 /// One row: the node or key set, and its columns.
@@ -52,7 +52,7 @@ impl Table {
     }
 }
 
-/// The whole state: replicas by server, the metaserver's rows, its recoveries, and cuts.
+/// The full state: replicas by server, the metaserver's rows, its recoveries, and cuts.
 #[must_use]
 pub fn tables(world: &World) -> Vec<Table> {
     let servers = world.servers.keys().flat_map(|&server| replicas(world, server)).collect();
@@ -142,7 +142,7 @@ fn links(world: &World, node: Node) -> String {
         let mine = ends.iter().find(|end| end.node == node);
         let other = ends.iter().find(|end| end.node != node);
         if let (Some(mine), Some(other)) = (mine, other)
-            && mine.phase == Phase::Up
+            && mine.phase == LinkPhase::Up
             && !matches!(other.node, Node::Client(_))
         {
             peers.push(other.node.to_string());
@@ -155,19 +155,20 @@ fn links(world: &World, node: Node) -> String {
 
 fn set_row(world: &World, row: &SetRow) -> Row {
     let decided = world.meta.running.as_ref().and_then(|it| it.machine.decided(row.set));
-    let told = |it: Option<&Configuration>| it.map_or_else(|| "-".to_owned(), configuration);
+    let format_optional =
+        |it: Option<&Configuration>| it.map_or_else(|| "-".to_owned(), configuration);
     let target: Vec<_> = row.target.iter().map(ToString::to_string).collect();
     Row {
         columns: vec![
             ("set", row.set.to_string()),
             ("state", format!("{:?}", row.state)),
-            ("durable", told(row.configuration.as_ref())),
+            ("durable", format_optional(row.configuration.as_ref())),
             (
                 "decided",
                 if decided == row.configuration.as_ref() {
                     "the same".to_owned()
                 } else {
-                    told(decided)
+                    format_optional(decided)
                 },
             ),
             ("target", target.join(",")),
@@ -202,14 +203,14 @@ mod tests {
     //! Method: a quiet world shortly after its creation.
 
     use tandem_protocol::time::Span;
-    use tandem_sim::Settings;
+    use tandem_sim::WorldSettings;
     use tandem_sim::trace::Trace;
 
     use super::*;
 
     #[test]
     fn everyone_is_in_the_tables() {
-        let mut world = World::new(Settings::quiet(3, 2, 2), 1, Trace::default());
+        let mut world = World::new(WorldSettings::quiet(3, 2, 2), 1, Trace::default());
         world.start_all();
         world.run(Span::from_millis(3_000));
         let tables = tables(&world);

@@ -11,30 +11,34 @@ use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 use tandem_protocol::time::{Span, Time};
 use tandem_sim::faults::Fault;
-use tandem_sim::features::Features;
-use tandem_sim::{Options, Report, simulate, simulate_with};
+use tandem_sim::random::features::Features;
+use tandem_sim::{SimulationOptions, SimulationReport, simulate, simulate_with};
 
 /// The most lines of text in a file.
 const LINES_MAX: usize = 20_000;
 
 /// How to repeat a run.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Recipe {
+pub struct ReplaySpec {
     pub version: String,
     pub seed: u64,
-    pub options: Options,
-    /// The indices of the faults that remain of the whole run; none means all faults.
+    pub options: SimulationOptions,
+    /// The indices of the remaining faults in the original run; none means all faults.
     pub kept: Option<Vec<usize>>,
     /// The hash of the run, and the property that it broke.
     pub hash: u64,
     pub violation: String,
 }
 
-impl Recipe {
+impl ReplaySpec {
     /// The recipe of a completed run.
     #[must_use]
-    pub fn of(report: &Report, options: Options, kept: Option<Vec<usize>>) -> Recipe {
-        Recipe {
+    pub fn of(
+        report: &SimulationReport,
+        options: SimulationOptions,
+        kept: Option<Vec<usize>>,
+    ) -> ReplaySpec {
+        ReplaySpec {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             seed: report.seed,
             options,
@@ -48,20 +52,28 @@ impl Recipe {
     #[must_use]
     pub fn script(&self) -> Option<Vec<(Time, Fault)>> {
         let kept = self.kept.as_ref()?;
-        let whole = simulate(self.seed, Options { text: false, ..self.options }).strikes;
-        Some(kept.iter().filter_map(|&place| whole.get(place).copied()).collect())
+        let whole = simulate(self.seed, SimulationOptions { text: false, ..self.options }).injected;
+        Some(kept.iter().filter_map(|&index| whole.get(index).copied()).collect())
     }
 
     /// Repeats the run, and records its text.
     #[must_use]
-    pub fn run(&self) -> Report {
-        let options = Options { text: true, hash: true, ..self.options };
+    pub fn run(&self) -> SimulationReport {
+        let options = SimulationOptions { text: true, hash: true, ..self.options };
         simulate_with(self.seed, options, self.script(), &mut |_| ())
     }
 
     fn to_json(&self) -> Value {
-        let Options { failovers, power_cuts, with, without, trouble, heal_max, steps_max, .. } =
-            self.options;
+        let SimulationOptions {
+            failovers,
+            power_cuts,
+            with,
+            without,
+            fault_phase_max,
+            heal_max,
+            steps_max,
+            ..
+        } = self.options;
         json!({
             "version": self.version,
             "seed": self.seed,
@@ -69,7 +81,7 @@ impl Recipe {
             "power_cuts": power_cuts,
             "with": with.to_string(),
             "without": without.to_string(),
-            "trouble_ms": trouble.as_millis(),
+            "trouble_ms": fault_phase_max.as_millis(),
             "heal_ms_max": heal_max.as_millis(),
             "steps_max": steps_max,
             "kept": self.kept,
@@ -78,22 +90,22 @@ impl Recipe {
         })
     }
 
-    fn from_json(value: &Value) -> Option<Recipe> {
+    fn from_json(value: &Value) -> Option<ReplaySpec> {
         let number = |name: &str| value.get(name)?.as_u64();
         let text = |name: &str| Some(value.get(name)?.as_str()?.to_owned());
         let features = |name: &str| text(name).map_or(Some(Features::NONE), |it| it.parse().ok());
-        let kept = value.get("kept").and_then(Value::as_array).map(|places| {
-            places.iter().filter_map(|it| it.as_u64().map(|it| it as usize)).collect()
+        let kept = value.get("kept").and_then(Value::as_array).map(|indices| {
+            indices.iter().filter_map(|it| it.as_u64().map(|it| it as usize)).collect()
         });
-        Some(Recipe {
+        Some(ReplaySpec {
             version: text("version")?,
             seed: number("seed")?,
-            options: Options {
+            options: SimulationOptions {
                 failovers: number("failovers")?,
                 power_cuts: number("power_cuts").unwrap_or(0),
                 with: features("with")?,
                 without: features("without")?,
-                trouble: Span::from_millis(number("trouble_ms")?),
+                fault_phase_max: Span::from_millis(number("trouble_ms")?),
                 heal_max: Span::from_millis(number("heal_ms_max")?),
                 steps_max: number("steps_max")?,
                 hash: true,
@@ -106,16 +118,16 @@ impl Recipe {
     }
 }
 
-/// Writes the trace of a run into `folder`.
+/// Writes the trace of a run into `directory`.
 ///
 /// # Errors
 /// The error of the file system.
-pub fn write(folder: &Path, recipe: &Recipe, text: &str) -> Result<PathBuf> {
-    fs::create_dir_all(folder).with_context(|| format!("making {}", folder.display()))?;
-    let path = folder.join(format!("seed-{}.trace", recipe.seed));
+pub fn write(directory: &Path, spec: &ReplaySpec, text: &str) -> Result<PathBuf> {
+    fs::create_dir_all(directory).with_context(|| format!("making {}", directory.display()))?;
+    let path = directory.join(format!("seed-{}.trace", spec.seed));
     let lines: Vec<&str> = text.lines().collect();
     let last = &lines[lines.len().saturating_sub(LINES_MAX)..];
-    let whole = format!("{}\n{}\n", recipe.to_json(), last.join("\n"));
+    let whole = format!("{}\n{}\n", spec.to_json(), last.join("\n"));
     fs::write(&path, whole).with_context(|| format!("writing {}", path.display()))?;
     Ok(path)
 }
@@ -124,12 +136,12 @@ pub fn write(folder: &Path, recipe: &Recipe, text: &str) -> Result<PathBuf> {
 ///
 /// # Errors
 /// The file cannot be read, or is not a trace file.
-pub fn read(path: &Path) -> Result<Recipe> {
+pub fn read(path: &Path) -> Result<ReplaySpec> {
     let text = fs::read_to_string(path).with_context(|| format!("reading {}", path.display()))?;
     let first = text.lines().next().unwrap_or_default();
-    let recipe = serde_json::from_str(first).ok().as_ref().and_then(Recipe::from_json);
-    match recipe {
-        Some(recipe) => Ok(recipe),
+    let spec = serde_json::from_str(first).ok().as_ref().and_then(ReplaySpec::from_json);
+    match spec {
+        Some(spec) => Ok(spec),
         None => bail!(
             "{} is no trace of tools/simulate: its first line does not say how to run it",
             path.display()
@@ -140,31 +152,31 @@ pub fn read(path: &Path) -> Result<Recipe> {
 #[cfg(test)]
 mod tests {
     //! Goal: reading a trace file returns what was written, and other files are refused.
-    //! Method: write and read one in a folder of its own.
+    //! Method: write and read one in a temporary directory.
 
     use super::*;
 
     #[test]
-    fn a_file_brings_the_recipe_back() {
-        let folder = std::env::temp_dir().join(format!("tandem-trace-{}", std::process::id()));
-        let recipe = Recipe {
+    fn a_trace_file_round_trips() {
+        let directory = std::env::temp_dir().join(format!("tandem-trace-{}", std::process::id()));
+        let spec = ReplaySpec {
             version: "0.0.0".to_owned(),
             seed: 7,
-            options: Options {
+            options: SimulationOptions {
                 text: true,
                 power_cuts: 3,
                 with: "space,moves".parse().expect("two features"),
                 without: Features::ALL,
-                ..Options::default()
+                ..SimulationOptions::default()
             },
             kept: Some(vec![1, 5]),
             hash: 0xabc,
             violation: "it: broke".to_owned(),
         };
-        let path = write(&folder, &recipe, "a line\n").expect("a folder of its own");
-        assert_eq!(read(&path).expect("just written"), recipe);
+        let path = write(&directory, &spec, "a line\n").expect("a folder of its own");
+        assert_eq!(read(&path).expect("just written"), spec);
         fs::write(&path, "something else\n").expect("the same folder");
         assert!(read(&path).is_err());
-        fs::remove_dir_all(&folder).expect("made above");
+        fs::remove_dir_all(&directory).expect("made above");
     }
 }

@@ -10,10 +10,10 @@ use tandem_protocol::message::{Command, Request};
 use tandem_protocol::types::Ticket;
 use tandem_protocol::types::{LinkId, Origin, RequestNumber, Revision, SessionId};
 
-use super::judge::KEY;
-use crate::plan::{What, Write};
+use crate::spec::{ClientWrite, WriteKind};
+use crate::world::checker::KEY;
 
-/// Links of clients have numbers of their own, apart from those of servers.
+/// The first link id of clients, far above the ids of links between servers.
 const CLIENT_LINKS: u64 = 1 << 20;
 
 /// The ticket of all reads.
@@ -21,16 +21,16 @@ pub const READER: Ticket = Ticket { link: LinkId(CLIENT_LINKS - 1), request: 0 }
 
 /// The progress of a client's write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
-pub enum Fate {
-    Wished,
+pub enum WriteProgress {
+    NotStarted,
     Begun,
     Ended,
 }
 
 /// A client.
 #[derive(Clone, Copy, Debug, Hash)]
-pub struct Client {
-    pub fate: Fate,
+pub struct ModelClient {
+    pub progress: WriteProgress,
     /// Attempts that the client may still make, and attempts without an answer.
     pub left: u8,
     pub open: u8,
@@ -38,20 +38,25 @@ pub struct Client {
     pub unsure: bool,
 }
 
-impl Client {
+impl ModelClient {
     #[must_use]
-    pub fn new(write: Write) -> Client {
-        Client { fate: Fate::Wished, left: write.attempts, open: 0, unsure: false }
+    pub fn new(write: ClientWrite) -> ModelClient {
+        ModelClient {
+            progress: WriteProgress::NotStarted,
+            left: write.attempts,
+            open: 0,
+            unsure: false,
+        }
     }
 }
 
 /// The value that the client with this number writes.
 #[must_use]
-pub fn operation(client: usize, what: What) -> Command {
+pub fn operation(client: usize, kind: WriteKind) -> Command {
     let value: &'static [u8] = &b"abcdefgh"[client..=client];
-    match what {
-        What::Put => Command::Put { key: KEY, value: Bytes::from_static(value) },
-        What::Delete => Command::Delete { key: KEY },
+    match kind {
+        WriteKind::Put => Command::Put { key: KEY, value: Bytes::from_static(value) },
+        WriteKind::Delete => Command::Delete { key: KEY },
     }
 }
 
@@ -67,10 +72,10 @@ pub fn write_id(client: usize) -> (SessionId, RequestNumber) {
 
 /// A client's write as a request.
 #[must_use]
-pub fn write(client: usize, what: What) -> Request {
+pub fn write(client: usize, kind: WriteKind) -> Request {
     let (session, number) = write_id(client);
     let origin = Origin { session, number, answered_below: number, base: Revision::default() };
-    request(operation(client, what), Some(origin))
+    request(operation(client, kind), Some(origin))
 }
 
 /// A read as a request.

@@ -8,26 +8,27 @@ use tandem_protocol::mutants::Mutant;
 use tandem_protocol::types::{Incarnation, LinkId, Member};
 use tandem_protocol::view::{ServerEntry, Update};
 use tandem_replication::effect::WorkerInput;
-use tandem_sim::truth::Fact;
-
-use super::World;
-use super::act::Action;
-use super::authority::index_of;
-use super::judge::SET;
 use tandem_sim::network::Side;
+use tandem_sim::oracle::Fact;
 
-impl World {
+use super::ModelWorld;
+use crate::world::abstract_metaserver::index_of;
+use crate::world::actions::Action;
+use crate::world::checker::SET;
+
+impl ModelWorld {
     pub(super) fn list_faults(&self, actions: &mut Vec<Action>) {
         let budget = &self.budget;
         for link in &self.links {
-            let whole = [Side::Dialler, Side::Acceptor].iter().all(|&it| link.to(it).attached);
-            if budget.breaks > 0 && whole {
+            let is_complete =
+                [Side::Dialler, Side::Acceptor].iter().all(|&it| link.to(it).attached);
+            if budget.breaks > 0 && is_complete {
                 let sides = [Side::Dialler, Side::Acceptor];
                 actions.extend(sides.map(|side| Action::Break { link: link.id, side }));
             }
         }
-        for (server, place) in self.places.iter().enumerate() {
-            if place.node.is_some() {
+        for (server, slot) in self.slots.iter().enumerate() {
+            if slot.node.is_some() {
                 if budget.crashes > 0 {
                     actions.push(Action::Crash(server));
                 }
@@ -38,7 +39,7 @@ impl World {
                 if budget.restarts > 0 {
                     actions.push(Action::Restart(server));
                 }
-                if budget.returns > 0 && place.server_disk.is_some() {
+                if budget.returns > 0 && slot.server_disk.is_some() {
                     actions.push(Action::Return(server));
                 }
             }
@@ -77,9 +78,9 @@ impl World {
         true
     }
 
-    /// An acceptor notices the end of its link at once if no message is left in flight to it. It
-    /// cannot tell the difference, because it only answers messages.
-    fn notice_the_silent(&mut self) {
+    /// An acceptor notices a closed link immediately if no message is in flight to it. The timing
+    /// is unobservable, because an acceptor only replies to messages.
+    fn close_drained_links(&mut self) {
         while let Some(link) = self.links.iter().find(|it| {
             let inbound = it.to(Side::Acceptor);
             inbound.attached && inbound.is_empty() && !it.to(Side::Dialler).attached
@@ -88,35 +89,34 @@ impl World {
         }
     }
 
-    /// Takes steps whose time does not matter: they change nothing that any other step depends on,
-    /// and no other step can change their result.
-    pub(super) fn clear_away(&mut self) {
-        for server in 0..self.places.len() {
-            while self.hears_old_news(server) {
-                self.hear_meta(server);
+    /// A partial-order reduction: eagerly takes the steps that are independent of all others.
+    pub(super) fn take_independent_steps(&mut self) {
+        for server in 0..self.slots.len() {
+            while self.has_stale_update(server) {
+                self.deliver_from_meta(server);
             }
         }
         for index in 0..self.links.len() {
             for to in [Side::Dialler, Side::Acceptor] {
                 while let Some(message) = self.links[index].to(to).stream.front()
-                    && self.is_void(self.links[index].server(to), message)
+                    && self.is_ignored(self.links[index].server(to), message)
                 {
                     self.links[index].to_mut(to).stream.pop_front();
                 }
                 if let Some(message) = &self.links[index].to(to).datagram
-                    && self.is_void(self.links[index].server(to), message)
+                    && self.is_ignored(self.links[index].server(to), message)
                 {
                     self.links[index].to_mut(to).datagram = None;
                 }
             }
         }
-        self.notice_the_silent();
+        self.close_drained_links();
     }
 
     /// Whether the next message of the metaserver only has configurations that this server knows or
     /// has passed.
-    fn hears_old_news(&self, server: usize) -> bool {
-        let Some(ToServer::Update(update)) = self.places[server].control.front().map(|it| &**it)
+    fn has_stale_update(&self, server: usize) -> bool {
+        let Some(ToServer::Update(update)) = self.slots[server].control.front().map(|it| &**it)
         else {
             return false;
         };
@@ -131,12 +131,12 @@ impl World {
 
     /// Whether the receiver ignores this message at any time: epochs only grow, and roles change
     /// with them.
-    fn is_void(&self, server: usize, message: &PeerMessage) -> bool {
+    fn is_ignored(&self, server: usize, message: &PeerMessage) -> bool {
         let Some(replica) = self.node(server).and_then(|it| it.worker.replica(SET)) else {
             return false;
         };
         let known = replica.epoch();
-        let counts_always = self.plan.mutant == Some(Mutant::AcksOfAnyEpoch);
+        let counts_always = self.spec.mutant == Some(Mutant::AcksOfAnyEpoch);
         let answers_nothing =
             |epoch| (epoch < known && !counts_always) || (epoch <= known && !replica.is_primary());
         match message {
@@ -174,13 +174,13 @@ impl World {
         self.notice(link, side)
     }
 
-    /// A server's control link breaks, comes up again, and carries the whole state.
+    /// A server's control link breaks, reconnects, and delivers the full state.
     pub(super) fn break_control(&mut self, server: usize) {
         let Some(member) = self.node(server).map(|it| it.member) else { return };
-        self.places[server].control.clear();
-        Rc::make_mut(&mut self.authority).lose(member);
+        self.slots[server].control.clear();
+        Rc::make_mut(&mut self.abstract_meta).lose(member);
         self.feed(server, WorkerInput::MetaDown);
-        self.tell(server, ToServer::Update(self.authority.greeting()));
+        self.send_to_server(server, ToServer::Update(self.abstract_meta.greeting()));
         self.feed(server, WorkerInput::MetaUp);
     }
 
@@ -191,29 +191,29 @@ impl World {
             self.restart_metaserver();
             return true;
         }
-        for server in 0..self.places.len() {
+        for server in 0..self.slots.len() {
             self.break_control(server);
         }
         true
     }
 
-    /// A server loses its memory. Its messages are still in flight, and its peers notice later.
+    /// A server crashes. Its messages are still in flight, and its peers notice later.
     pub(super) fn crash(&mut self, server: usize) -> bool {
         self.budget.crashes -= 1;
         self.end(server)
     }
 
-    /// Ends a process.
+    /// Terminates a process.
     pub(super) fn end(&mut self, server: usize) -> bool {
         if let Some(metaserver) = &mut self.metaserver {
             Rc::make_mut(metaserver).lose(server);
         }
-        self.places[server].stale = true;
-        self.places[server].control.clear();
-        let Some(node) = self.places[server].node.take() else { return false };
+        self.slots[server].stale = true;
+        self.slots[server].control.clear();
+        let Some(node) = self.slots[server].node.take() else { return false };
         let node = Rc::unwrap_or_clone(node);
-        self.places[server].server_disk = node.server_disk.map(Rc::new);
-        self.learn(&Fact::Died { process: node.process });
+        self.slots[server].server_disk = node.server_disk.map(Rc::new);
+        self.record(&Fact::Died { process: node.process });
         self.forget_attempts(node.unanswered.keys().copied());
         for link in &mut self.links {
             if let Some(side) = link.side_of(server) {
@@ -227,12 +227,12 @@ impl World {
     /// A server starts again without data: its registration proves its predecessor dead.
     pub(super) fn restart(&mut self, server: usize) -> bool {
         self.budget.restarts -= 1;
-        self.places[server].server_disk = None;
+        self.slots[server].server_disk = None;
         if self.metaserver.is_some() {
             self.start_unregistered(server);
             return true;
         }
-        self.register(server, self.plan.mutant == Some(Mutant::EmptyHeir));
+        self.register(server, self.spec.mutant == Some(Mutant::EmptyHeir));
         self.start(server, None);
         true
     }
@@ -241,8 +241,8 @@ impl World {
     /// unless the predecessor was proven dead before.
     pub(super) fn return_with_disk(&mut self, server: usize) -> bool {
         self.budget.returns -= 1;
-        let Some(server_disk) = self.places[server].server_disk.take() else { return false };
-        let dead = self.authority.is_dead(self.authority.member(server));
+        let Some(server_disk) = self.slots[server].server_disk.take() else { return false };
+        let dead = self.abstract_meta.is_dead(self.abstract_meta.member(server));
         self.register(server, !dead);
         self.start(server, Some(Rc::unwrap_or_clone(server_disk)));
         true
@@ -250,18 +250,18 @@ impl World {
 
     /// The metaserver issues the next incarnation of a server, and informs all servers.
     fn register(&mut self, server: usize, inherits: bool) {
-        let authority = Rc::make_mut(&mut self.authority);
-        let predecessor = authority.member(server);
-        let last = authority.latest.iter().map(|it| it.0).max().unwrap_or_default();
-        authority.latest[server] = Incarnation(last + 1);
-        let recovered = authority.member(server);
+        let abstract_meta = Rc::make_mut(&mut self.abstract_meta);
+        let predecessor = abstract_meta.member(server);
+        let last = abstract_meta.latest.iter().map(|it| it.0).max().unwrap_or_default();
+        abstract_meta.latest[server] = Incarnation(last + 1);
+        let recovered = abstract_meta.member(server);
         let servers = vec![ServerEntry {
             id: recovered.server,
             incarnation: recovered.incarnation,
             workers: Vec::new(),
         }];
-        self.tell_all(&ToServer::Update(Update { servers, ..Update::default() }));
-        let now = &self.authority.configuration;
+        self.broadcast(&ToServer::Update(Update { servers, ..Update::default() }));
+        let now = &self.abstract_meta.configuration;
         if inherits && now.contains(predecessor) {
             let stand_in = |it: Member| if it == predecessor { recovered } else { it };
             let secondaries = now.secondaries.iter().copied().map(stand_in).collect();
@@ -271,10 +271,10 @@ impl World {
 
     /// The metaserver gets a proof that an incarnation is dead.
     pub(super) fn prove(&mut self, member: Member) -> bool {
-        debug_assert!(self.places[index_of(member.server)].node.is_none(), "only the dead are");
-        Rc::make_mut(&mut self.authority).dead.insert(member);
+        debug_assert!(self.slots[index_of(member.server)].node.is_none(), "only the dead are");
+        Rc::make_mut(&mut self.abstract_meta).dead.insert(member);
         let dead = vec![member];
-        self.tell_all(&ToServer::Update(Update { dead, ..Update::default() }));
+        self.broadcast(&ToServer::Update(Update { dead, ..Update::default() }));
         true
     }
 }

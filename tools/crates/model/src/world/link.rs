@@ -13,7 +13,7 @@ use tandem_protocol::types::{LinkId, Member};
 use tandem_replication::effect::Lane;
 use tandem_sim::network::Side;
 
-use crate::hash::Fingerprint;
+use crate::fingerprint::Fingerprint;
 
 /// The messages in flight to one end.
 #[derive(Clone, Debug, Default, Hash)]
@@ -43,7 +43,7 @@ impl Inbound {
 
 /// A replication link together with its bulk connection.
 #[derive(Clone, Debug)]
-pub struct Link {
+pub struct ModelLink {
     pub id: LinkId,
     /// The servers at both ends, by index.
     pub dialler: usize,
@@ -54,11 +54,11 @@ pub struct Link {
     to_acceptor: Inbound,
 }
 
-impl Link {
+impl ModelLink {
     #[must_use]
-    pub fn new(id: LinkId, dialler: usize, acceptor: usize, peer_member: Member) -> Link {
+    pub fn new(id: LinkId, dialler: usize, acceptor: usize, peer_member: Member) -> ModelLink {
         let (to_dialler, to_acceptor) = (Inbound::attached(), Inbound::attached());
-        Link { id, dialler, acceptor, peer_member, to_dialler, to_acceptor }
+        ModelLink { id, dialler, acceptor, peer_member, to_dialler, to_acceptor }
     }
 
     #[must_use]

@@ -22,18 +22,18 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{ClusterId, Epoch, LinkId, Member, WorkerId};
 use tandem_replication::effect::WorkerInput;
 use tandem_sim::Process;
-use tandem_sim::truth::Fact;
+use tandem_sim::oracle::Fact;
 
-use super::World;
-use super::act::Action;
-use super::authority::server_id;
-use super::judge::{SET, Violation};
-use crate::hash::{CLOCK_START, Clock, Fingerprint};
-use crate::plan::{Plan, TICK};
+use super::ModelWorld;
+use crate::fingerprint::{CLOCK_START, Fingerprint, ReferenceClock};
+use crate::spec::{TICK, WorldSpec};
+use crate::world::abstract_metaserver::server_id;
+use crate::world::actions::Action;
+use crate::world::checker::{ModelViolation, SET};
 
 /// The process, its disk, and the messages in flight to it.
 #[derive(Clone, Debug, Hash)]
-pub struct Metaserver {
+pub struct ProductionMetaserver {
     machine: MetaServer,
     /// The newest row for each kind and name.
     disk: Vec<MetaRecord>,
@@ -46,17 +46,17 @@ pub struct Metaserver {
     links_made: u64,
 }
 
-fn settings(plan: &Plan) -> MetaSettings {
+fn settings(spec: &WorldSpec) -> MetaSettings {
     MetaSettings {
         durable: false,
         thresholds: Thresholds::default(),
-        timing: plan.timing(),
-        servers: (0..plan.servers).map(|server| (server_id(server), false)).collect(),
+        timing: spec.timing(),
+        servers: (0..spec.servers).map(|server| (server_id(server), false)).collect(),
         zones: BTreeMap::new(),
         everywhere: false,
         elastic: Elastic::default(),
         key_sets: 1,
-        copies: plan.members as u16,
+        copies: spec.members as u16,
         min_write_copies: 1,
         copies_max: 1,
         replace_after: Span(1 << 40),
@@ -77,43 +77,43 @@ fn replaces(new: &MetaRecord, old: &MetaRecord) -> bool {
     }
 }
 
-impl Metaserver {
+impl ProductionMetaserver {
     #[must_use]
-    pub fn new(plan: &Plan) -> Metaserver {
-        Metaserver {
-            machine: MetaServer::new(settings(plan), Vec::new(), Time(CLOCK_START)),
+    pub fn new(spec: &WorldSpec) -> ProductionMetaserver {
+        ProductionMetaserver {
+            machine: MetaServer::new(settings(spec), Vec::new(), Time(CLOCK_START)),
             disk: Vec::new(),
             writing: VecDeque::new(),
-            links: vec![None; plan.servers],
-            inbox: vec![VecDeque::new(); plan.servers],
-            beats: vec![None; plan.servers],
+            links: vec![None; spec.servers],
+            inbox: vec![VecDeque::new(); spec.servers],
+            beats: vec![None; spec.servers],
             links_made: 0,
         }
     }
 
     /// All times are on the metaserver's own clock; messages in flight have none.
     #[must_use]
-    pub fn fingerprint(&self, clock: Clock) -> u64 {
+    pub fn fingerprint(&self, clock: ReferenceClock) -> u64 {
         let mut fingerprint = Fingerprint::at(clock);
         self.hash(&mut fingerprint);
         fingerprint.finish()
     }
 
     /// Sends a message to the metaserver.
-    pub fn hear(&mut self, server: usize, message: ToMeta) {
+    pub fn send_to_meta(&mut self, server: usize, message: ToMeta) {
         if let Some(link) = self.links[server] {
             self.inbox[server].push_back((link, Some(Rc::new(message))));
         }
     }
 
     /// Sends a datagram to the metaserver.
-    pub fn hear_datagram(&mut self, server: usize, message: ToMeta) {
+    pub fn send_datagram_to_meta(&mut self, server: usize, message: ToMeta) {
         if self.links[server].is_some() {
             self.beats[server] = Some(Rc::new(message));
         }
     }
 
-    /// A server has ended: its messages are still in flight.
+    /// A server has exited. Its messages are still in flight.
     pub fn lose(&mut self, server: usize) {
         self.beats[server] = None;
         if let Some(link) = self.links[server].take() {
@@ -122,22 +122,22 @@ impl Metaserver {
     }
 }
 
-impl World {
-    /// Founds a world with the production metaserver, from an empty cluster until the key set is
-    /// served.
-    pub(super) fn found(&mut self) {
+impl ModelWorld {
+    /// Bootstraps a world with the production metaserver, from an empty cluster until the key set
+    /// is served.
+    pub(super) fn bootstrap(&mut self) {
         self.feed_meta(MetaInput::Tick);
-        for server in 0..self.places.len() {
+        for server in 0..self.slots.len() {
             self.start_unregistered(server);
             self.reach(server);
         }
         for _ in 0..32 {
-            self.settle_down();
-            let copies = self.plan.members;
-            let configuration = self.judge.truth.configurations.get(&SET);
-            let whole = configuration.is_some_and(|it| it.copies() == copies);
+            self.deliver_all();
+            let copies = self.spec.members;
+            let configuration = self.checker.truth.configurations.get(&SET);
+            let is_complete = configuration.is_some_and(|it| it.copies() == copies);
             let idle = self.metaserver.as_ref().is_some_and(|it| it.writing.is_empty());
-            if whole && idle && self.places.iter().any(|it| it.answer.is_some()) {
+            if is_complete && idle && self.slots.iter().any(|it| it.answer.is_some()) {
                 return;
             }
             let ticks = self.budget.ticks;
@@ -145,19 +145,19 @@ impl World {
             self.budget.ticks = ticks;
             self.refresh();
         }
-        let words = "the cluster is not served".to_owned();
-        self.violated(Violation { property: "birth", words });
+        let message = "the cluster is not served".to_owned();
+        self.violated(ModelViolation { property: "birth", message });
     }
 
     fn meta_now(&self) -> Time {
         Time(CLOCK_START + self.ticks * TICK)
     }
 
-    pub(super) fn meta_clock(&self) -> Clock {
-        Clock { now: self.meta_now().0, unit: TICK, horizon: self.plan.horizon() + 4 }
+    pub(super) fn meta_clock(&self) -> ReferenceClock {
+        ReferenceClock { now: self.meta_now().0, unit: TICK, horizon: self.spec.horizon() + 4 }
     }
 
-    fn metaserver_mut(&mut self) -> Option<&mut Metaserver> {
+    fn metaserver_mut(&mut self) -> Option<&mut ProductionMetaserver> {
         self.metaserver.as_mut().map(Rc::make_mut)
     }
 
@@ -178,15 +178,15 @@ impl World {
         if !meta.writing.is_empty() {
             actions.push(Action::Written);
         }
-        for server in 0..self.places.len() {
+        for server in 0..self.slots.len() {
             if !meta.inbox[server].is_empty() {
-                actions.push(Action::MetaHears(server));
+                actions.push(Action::DeliverToMeta(server));
             }
             if meta.beats[server].is_some() {
                 actions.push(Action::Beat(server));
             }
             let free = meta.links[server].is_none() && meta.inbox[server].is_empty();
-            if free && self.places[server].node.is_some() {
+            if free && self.slots[server].node.is_some() {
                 actions.push(Action::Reach(server));
             }
         }
@@ -212,7 +212,7 @@ impl World {
             MetaEffect::Persist { number, records } => meta.writing.push_back((number, records)),
             MetaEffect::Send { link, message } => {
                 if let Some(server) = meta.links.iter().position(|it| *it == Some(link)) {
-                    self.tell(server, message);
+                    self.send_to_server(server, message);
                 }
             }
             MetaEffect::CloseLink { link, .. } => {
@@ -221,7 +221,7 @@ impl World {
                 }
             }
             MetaEffect::Note { note: MetaNote::Misbehaved { reason, .. } } => {
-                self.learn(&Fact::Accused { process: Process(0), reason });
+                self.record(&Fact::Accused { process: Process(0), reason });
             }
             // An echo only shows a server that its metaserver is alive.
             MetaEffect::SendDatagram { .. }
@@ -236,7 +236,7 @@ impl World {
 
     /// Breaks a server's control link, and loses its messages.
     fn cut_control(&mut self, server: usize) {
-        self.places[server].control.clear();
+        self.slots[server].control.clear();
         let Some(meta) = self.metaserver_mut() else { return };
         meta.links[server] = None;
         meta.inbox[server].clear();
@@ -270,7 +270,7 @@ impl World {
             if let MetaRecord::Set(row) = record
                 && let Some(configuration) = &row.configuration
             {
-                self.learn(&Fact::Configured { set: row.set, configuration });
+                self.record(&Fact::Configured { set: row.set, configuration });
             }
         }
         self.feed_meta(MetaInput::Persisted { number });
@@ -278,7 +278,7 @@ impl World {
     }
 
     /// The metaserver receives a server's next message, or the end of its link.
-    pub(super) fn meta_hears(&mut self, server: usize) -> bool {
+    pub(super) fn deliver_to_meta(&mut self, server: usize) -> bool {
         let Some(meta) = self.metaserver_mut() else { return false };
         let Some((link, next)) = meta.inbox[server].pop_front() else { return false };
         self.feed_meta(match next {
@@ -301,10 +301,10 @@ impl World {
 
     /// The process ends, and a new one starts with the disk.
     pub(super) fn restart_metaserver(&mut self) {
-        for server in 0..self.places.len() {
+        for server in 0..self.slots.len() {
             self.cut_control(server);
         }
-        let (now, settings) = (self.meta_now(), settings(&self.plan));
+        let (now, settings) = (self.meta_now(), settings(&self.spec));
         let Some(meta) = self.metaserver_mut() else { return };
         meta.writing.clear();
         meta.machine = MetaServer::new(settings, meta.disk.clone(), now);
@@ -315,7 +315,7 @@ impl World {
     pub(super) fn tick_metaserver(&mut self) {
         let Some(meta) = self.metaserver_mut() else { return };
         meta.beats.fill(None);
-        for server in 0..self.places.len() {
+        for server in 0..self.slots.len() {
             self.wake(server);
         }
         self.feed_meta(MetaInput::Tick);
@@ -326,6 +326,6 @@ impl World {
         if let Some(node) = self.node_mut(server) {
             node.member = member;
         }
-        self.learn(&Fact::Registered { process, member });
+        self.record(&Fact::Registered { process, member });
     }
 }

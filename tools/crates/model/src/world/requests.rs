@@ -5,16 +5,16 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::Ticket;
 use tandem_replication::effect::WorkerInput;
 use tandem_sim::Process;
-use tandem_sim::truth::{Ending, Fact, OperationId};
+use tandem_sim::oracle::{Fact, OperationEnd, OperationId};
 
-use super::act::Action;
-use super::client::{self, Fate, READER};
-use super::judge::SET;
-use super::{World, both_answer};
+use super::client::{self, READER, WriteProgress};
+use super::{ModelWorld, both_answer};
+use crate::world::actions::Action;
+use crate::world::checker::SET;
 
-impl World {
+impl ModelWorld {
     pub(super) fn list_client_actions(&self, actions: &mut Vec<Action>) {
-        for server in 0..self.places.len() {
+        for server in 0..self.slots.len() {
             let Some(node) = self.node(server) else { continue };
             for (client, it) in self.clients.iter().enumerate() {
                 if it.left > 0 {
@@ -30,23 +30,23 @@ impl World {
     /// A client tries its write at a server. If the server refuses at once, the state is unchanged,
     /// and the attempt does not count.
     pub(super) fn attempt(&mut self, client: usize, server: usize) -> bool {
-        let what = self.plan.writes[client].what;
-        let operation = client::operation(client, what);
-        if self.clients[client].fate == Fate::Wished {
-            self.clients[client].fate = Fate::Begun;
+        let kind = self.spec.writes[client].kind;
+        let operation = client::operation(client, kind);
+        if self.clients[client].progress == WriteProgress::NotStarted {
+            self.clients[client].progress = WriteProgress::Begun;
             let operation_id = OperationId(client as u64);
             let (by, age_max) = (Process(client as u32), Span::ZERO);
-            let what = &operation;
-            self.learn(&Fact::Invoked { by, operation: operation_id, set: SET, age_max, what });
+            let command = &operation;
+            self.record(&Fact::Invoked { by, operation: operation_id, set: SET, age_max, command });
         }
         let ticket = client::ticket(client, self.clients[client].left);
         self.clients[client].left -= 1;
         self.clients[client].open += 1;
         let before = self.clients[client];
-        self.feed(server, WorkerInput::Request { ticket, request: client::write(client, what) });
+        self.feed(server, WorkerInput::Request { ticket, request: client::write(client, kind) });
         let after = self.clients[client];
         let refused = after.open < before.open && after.unsure == before.unsure;
-        !(refused && after.fate == Fate::Begun) || self.violation.is_some()
+        !(refused && after.progress == WriteProgress::Begun) || self.violation.is_some()
     }
 
     /// Begins a read at a server with a slow store.
@@ -75,9 +75,9 @@ impl World {
     ) {
         let request = self.node_mut(server).and_then(|it| it.unanswered.remove(&ticket));
         let Some(request) = request else { return };
-        self.learn(&Fact::Answered { process, set: SET, request: &request, answer });
+        self.record(&Fact::Answered { process, set: SET, request: &request, answer });
         if ticket == READER {
-            return self.judge_slow_read(server, answer);
+            return self.check_slow_read(server, answer);
         }
         let Some(index) = client::client_of(ticket) else { return };
         let operation = OperationId(index as u64);
@@ -87,10 +87,10 @@ impl World {
         match answer {
             Reply::Refused(_) => {}
             Reply::Moved { .. } | Reply::Forgotten { .. } => client.unsure = true,
-            _ if client.fate == Fate::Begun => {
-                client.fate = Fate::Ended;
-                let ending = Ending::Done(answer);
-                self.learn(&Fact::Ended { operation, write, ending });
+            _ if client.progress == WriteProgress::Begun => {
+                client.progress = WriteProgress::Ended;
+                let ending = OperationEnd::Done(answer);
+                self.record(&Fact::Ended { operation, write, ending });
             }
             _ => {}
         }
@@ -98,13 +98,13 @@ impl World {
     }
 
     /// Checks the answer to a slow read: it is correct, and no other server answers reads.
-    fn judge_slow_read(&mut self, server: usize, answer: &Reply) {
-        if let Err(violation) = self.judge.judge_read(server, answer) {
+    fn check_slow_read(&mut self, server: usize, answer: &Reply) {
+        if let Err(violation) = self.checker.check_read(server, answer) {
             self.violated(violation);
         }
         let is_read = matches!(answer, Reply::Found { .. } | Reply::Absent { .. });
-        let other = (0..self.places.len())
-            .find(|&other| other != server && self.places[other].answer.is_some());
+        let other = (0..self.slots.len())
+            .find(|&other| other != server && self.slots[other].answer.is_some());
         if let (true, Some(other)) = (is_read, other) {
             self.violated(both_answer(server, other));
         }
@@ -114,11 +114,11 @@ impl World {
     fn give_up(&mut self, index: usize) {
         let client = &mut self.clients[index];
         let over = client.left == 0 && client.open == 0 && !client.unsure;
-        if over && client.fate == Fate::Begun {
-            client.fate = Fate::Ended;
-            let (operation, ending) = (OperationId(index as u64), Ending::NotDone);
+        if over && client.progress == WriteProgress::Begun {
+            client.progress = WriteProgress::Ended;
+            let (operation, ending) = (OperationId(index as u64), OperationEnd::NotDone);
             let write = Some(client::write_id(index));
-            self.learn(&Fact::Ended { operation, write, ending });
+            self.record(&Fact::Ended { operation, write, ending });
         }
     }
 

@@ -4,17 +4,16 @@ use tandem_protocol::message::Reply;
 use tandem_protocol::time::Time;
 
 use super::Invariant;
-use crate::semantics::absence_conditions;
-use crate::truth::{Fact, Truth};
+use crate::oracle::semantics::absence_conditions;
+use crate::oracle::{Fact, GroundTruth};
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct AbsentSince;
 
 impl Invariant for AbsentSince {
     const NAME: &'static str = "absent-since";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
         let Fact::Answered { set, request, answer, .. } = *fact else { return Ok(()) };
         // The condition was evaluated on the state before this op.
         let end = match answer {

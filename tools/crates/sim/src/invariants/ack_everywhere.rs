@@ -1,23 +1,22 @@
-//! At the instant at which a write is acknowledged, every living member of the configuration on
-//! the metaserver's disk has it, in its log or in its store.
+//! When a write is acknowledged, every live member of the durable configuration has it in its log
+//! or in its store.
 //!
-//! A primary that was replaced and does not know it yet may acknowledge late what it committed
-//! before. `acknowledged_kept` checks these acknowledgements.
+//! A deposed primary may still acknowledge a write that it committed earlier. `acknowledged_kept`
+//! checks those acknowledgements.
 
 use tandem_protocol::message::Reply;
 use tandem_protocol::time::Time;
 
 use super::Invariant;
-use crate::truth::{Fact, Truth};
+use crate::oracle::{Fact, GroundTruth};
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct AckEverywhere;
 
 impl Invariant for AckEverywhere {
     const NAME: &'static str = "ack-everywhere";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
         let Fact::Answered { process, set, answer: Reply::Written { position, .. }, .. } = *fact
         else {
             return Ok(());
@@ -30,7 +29,7 @@ impl Invariant for AckEverywhere {
             return Ok(());
         }
         for member in configuration.members().filter(|&it| truth.is_alive(it)) {
-            if !truth.copy_of(member, set).is_some_and(|copy| copy.holds(position.op)) {
+            if !truth.replica_of(member, set).is_some_and(|replica| replica.holds(position.op)) {
                 let primary = configuration.primary;
                 let epoch = configuration.epoch;
                 return Err(format!(
@@ -44,8 +43,8 @@ impl Invariant for AckEverywhere {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: an acknowledgement that one member does not cover is found.
-    //! Method: two members; the secondary has the entry, or not, or is no member.
+    //! Goal: an acknowledgement of a write that one member lacks is detected.
+    //! Method: two members; the secondary has the entry, lacks it, or is not a member.
 
     use tandem_protocol::types::KeySet;
 

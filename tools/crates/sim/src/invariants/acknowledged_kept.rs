@@ -1,8 +1,8 @@
-//! An acknowledged write is at its place in every later committed state: the place is never
-//! given to another write, and no primary opens below it in the latest epoch.
+//! Durability: an acknowledged write keeps its position in every later committed state. No other
+//! write gets that position, and no primary of the latest epoch opens without the write.
 //!
-//! This covers every strict acknowledgement, also next to primary-only writes that are lost, and
-//! every acknowledgement of a transaction.
+//! This covers every strict acknowledgement, even next to lost primary-only writes, and every
+//! acknowledgement of a transaction.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,8 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, LossEpoch, Op};
 
 use super::Invariant;
-use crate::truth::{Fact, Truth, WriteId, write_id};
+use crate::oracle::{Fact, GroundTruth, WriteId, write_id};
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct AcknowledgedKept {
     acknowledged: BTreeMap<KeySet, BTreeMap<(LossEpoch, Op), WriteId>>,
@@ -22,28 +21,28 @@ pub struct AcknowledgedKept {
 impl Invariant for AcknowledgedKept {
     const NAME: &'static str = "acknowledged-kept";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
         match *fact {
             Fact::Answered { set, request, answer: Reply::Written { position, .. }, .. } => {
                 let Some(write) = request.origin.map(write_id) else { return Ok(()) };
-                let place = (position.loss_epoch, position.op);
-                let there = truth.committed_at(set, position.revision());
-                if there.is_none_or(|there| there.write != Some(write)) {
+                let slot = (position.loss_epoch, position.op);
+                let committed = truth.committed_at(set, position.revision());
+                if committed.is_none_or(|committed| committed.write != Some(write)) {
                     return Err(format!(
                         "{write:?} acknowledged at {position} of {set}, where \
                         {:?} was committed",
-                        there.map(|it| it.write)
+                        committed.map(|it| it.write)
                     ));
                 }
-                let known = self.acknowledged.entry(set).or_default().insert(place, write);
+                let known = self.acknowledged.entry(set).or_default().insert(slot, write);
                 if known.is_some_and(|known| known != write) {
                     return Err(format!("{set} acknowledged two writes at {position}"));
                 }
                 Ok(())
             }
             Fact::Applied { process, set, revision, entry, .. } => {
-                let place = (revision.loss_epoch, revision.op);
-                let known = self.acknowledged.get(&set).and_then(|set| set.get(&place));
+                let slot = (revision.loss_epoch, revision.op);
+                let known = self.acknowledged.get(&set).and_then(|set| set.get(&slot));
                 match known {
                     Some(&known) if entry.origin.map(write_id) != Some(known) => Err(format!(
                         "{process:?} applied {:?} at {revision:?} of {set}, where {known:?} was \
@@ -65,16 +64,16 @@ impl AcknowledgedKept {
         process: crate::Process,
         set: KeySet,
         epoch: tandem_protocol::types::Epoch,
-        truth: &Truth,
+        truth: &GroundTruth,
     ) -> Result<(), String> {
-        // A primary that wakes up in an epoch that has passed may open: its reads have no lease.
+        // A primary that resumes in a stale epoch may open, because it has no lease for reads.
         let current = truth.configurations.get(&set).filter(|it| it.epoch == epoch);
         let loss_epoch = current.map(|it| it.loss_epoch);
         let last = self.acknowledged.get(&set).and_then(|set| set.last_key_value());
         let Some((&(loss, op), _)) = last.filter(|((loss, _), _)| Some(*loss) == loss_epoch) else {
             return Ok(());
         };
-        let holds = truth.copies.get(&(process, set)).is_some_and(|copy| copy.holds(op));
+        let holds = truth.replicas.get(&(process, set)).is_some_and(|replica| replica.holds(op));
         if holds {
             return Ok(());
         }
@@ -124,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn another_write_at_the_place_is_found() {
+    fn another_write_at_the_position_is_found() {
         let mut other = entry(2, 1, "a", "y");
         Rc::make_mut(&mut other).origin = Some(origin(9, 9));
         let (revision, copying) = (revision(1), false);

@@ -12,7 +12,7 @@ use tandem_protocol::types::ServerId;
 
 const DELAY_MAX: Span = Span::from_millis(5_000);
 
-/// Since when one metaserver process has had an age of each server in memory alone.
+/// For each server, the time since which a metaserver process has had an unpersisted age.
 #[derive(Clone, Debug, Default)]
 pub struct UnsavedAges(BTreeMap<ServerId, Time>);
 

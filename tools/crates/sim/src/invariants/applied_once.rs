@@ -1,4 +1,4 @@
-//! A write takes effect at one place only, however often its client sent it.
+//! Exactly-once writes: a write takes effect at one position only, however often it is retried.
 //!
 //! A write that was lost with its key set may take effect again in a later loss epoch.
 
@@ -6,21 +6,20 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::Revision;
 
 use super::Invariant;
-use crate::truth::{Fact, Truth, write_id};
+use crate::oracle::{Fact, GroundTruth, write_id};
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct AppliedOnce;
 
 impl Invariant for AppliedOnce {
     const NAME: &'static str = "applied-once";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
         let Fact::Applied { set, revision, entry, .. } = *fact else { return Ok(()) };
         let Some(write) = entry.origin.map(write_id) else { return Ok(()) };
         let Some(&(loss_epoch, op)) = truth.writes.get(&(set, write)) else { return Ok(()) };
         let first = Revision { loss_epoch, op };
-        // A recovered learner commits entries that its copy already reflects, at their old ops.
+        // A recovered learner commits entries that its data already reflects, at their old ops.
         if first.op != revision.op && truth.survives(set, first, revision.loss_epoch) {
             return Err(format!("{write:?} of {set} was applied at {first:?} and at {revision:?}"));
         }
@@ -30,7 +29,7 @@ impl Invariant for AppliedOnce {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: the same write at two places is found, the same place at two replicas is not.
+    //! Goal: one write at two positions is a violation; one position on two replicas is not.
     //! Method: apply one write twice, at equal and at different ops.
 
     use std::rc::Rc;
@@ -56,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_place_is_found() {
+    fn a_second_position_is_found() {
         assert_eq!(twice(1), Ok(()));
         assert!(twice(2).is_err());
     }

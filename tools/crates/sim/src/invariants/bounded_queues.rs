@@ -1,5 +1,4 @@
-//! No queue passes its limit: requests that a server has not answered, and writes that a copy
-//! has logged and not applied.
+//! Queues are bounded: a server's unanswered requests, and a replica's logged but unapplied writes.
 
 use std::collections::BTreeMap;
 
@@ -7,15 +6,14 @@ use tandem_protocol::time::Time;
 
 use super::Invariant;
 use crate::Process;
-use crate::truth::{Fact, Truth};
+use crate::oracle::{Fact, GroundTruth};
 
-/// Requests that a server may owe answers to, over all its key sets.
+/// The most unanswered requests of a server, over all its key sets.
 pub const UNANSWERED_MAX: usize = 16_384;
-/// Writes that a copy may hold beyond its applied point. Two windows, because a new primary
-/// takes over a window and fills its own.
+/// The most unapplied writes of a replica. This is two windows, because a new primary inherits one
+/// window and fills its own.
 pub const LOGGED_MAX: usize = 8_192;
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct BoundedQueues {
     unanswered: BTreeMap<Process, usize>,
@@ -24,7 +22,7 @@ pub struct BoundedQueues {
 impl Invariant for BoundedQueues {
     const NAME: &'static str = "bounded-queues";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
         match *fact {
             Fact::Requested { process } => {
                 let count = self.unanswered.entry(process).or_default();
@@ -33,15 +31,16 @@ impl Invariant for BoundedQueues {
                     return Err(format!("{process:?} owes {count} answers"));
                 }
             }
-            Fact::Answered { process, .. } | Fact::AnsweredEarly { process, .. } => {
-                self.less(process, 1)
+            Fact::Answered { process, .. } | Fact::PrimaryAcked { process, .. } => {
+                self.subtract(process, 1)
             }
-            Fact::Abandoned { process, requests } => self.less(process, requests),
+            Fact::Abandoned { process, requests } => self.subtract(process, requests),
             Fact::Died { process } => {
                 self.unanswered.remove(&process);
             }
             Fact::Appended { process, set, entries } => {
-                let held = truth.copies.get(&(process, set)).map_or(0, |copy| copy.log.len());
+                let held =
+                    truth.replicas.get(&(process, set)).map_or(0, |replica| replica.log.len());
                 if held + entries.len() > LOGGED_MAX {
                     return Err(format!("{process:?} has {held} writes of {set} unapplied"));
                 }
@@ -53,7 +52,7 @@ impl Invariant for BoundedQueues {
 }
 
 impl BoundedQueues {
-    fn less(&mut self, process: Process, requests: usize) {
+    fn subtract(&mut self, process: Process, requests: usize) {
         if let Some(count) = self.unanswered.get_mut(&process) {
             *count = count.saturating_sub(requests);
         }

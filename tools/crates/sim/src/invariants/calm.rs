@@ -1,11 +1,11 @@
-//! Configurations change only for a reason: the faults of a run limit its epochs, and there is no
-//! new epoch once everything is healed and redundant.
+//! Configurations are stable: the number of faults bounds the number of epochs, and a healed, fully
+//! replicated cluster starts no new epoch.
 
 use std::collections::BTreeMap;
 
 use tandem_protocol::types::{Epoch, KeySet};
 
-use crate::truth::Truth;
+use crate::oracle::GroundTruth;
 
 /// The most epochs of a key set for each fault: promotion, removal, addition and handover, and the
 /// same again if messages get lost.
@@ -16,13 +16,13 @@ const EPOCHS_FREE: u64 = 40;
 
 /// The epoch of every key set on the metaserver's disk.
 #[must_use]
-pub fn epochs(truth: &Truth) -> BTreeMap<KeySet, Epoch> {
+pub fn epochs(truth: &GroundTruth) -> BTreeMap<KeySet, Epoch> {
     truth.configurations.iter().map(|(&set, it)| (set, it.epoch)).collect()
 }
 
 /// The number of configurations that each key set has had. Epochs themselves jump in a rebuild.
 #[must_use]
-pub fn configurations(truth: &Truth) -> BTreeMap<KeySet, u64> {
+pub fn configurations(truth: &GroundTruth) -> BTreeMap<KeySet, u64> {
     let mut counts = BTreeMap::new();
     for (set, _) in truth.history.keys() {
         *counts.entry(*set).or_default() += 1;
@@ -30,10 +30,10 @@ pub fn configurations(truth: &Truth) -> BTreeMap<KeySet, u64> {
     counts
 }
 
-/// Checks the numbers of configurations of a run with this many faults.
+/// Checks the number of configurations of each key set against the number of faults.
 ///
 /// # Errors
-/// The key set with too many.
+/// Names a key set with too many configurations.
 pub fn bounded(configurations: &BTreeMap<KeySet, u64>, faults: u64) -> Result<(), String> {
     let most = EPOCHS_FREE + EPOCHS_PER_FAULT * faults;
     match configurations.iter().find(|(_, count)| **count > most) {
@@ -42,10 +42,10 @@ pub fn bounded(configurations: &BTreeMap<KeySet, u64>, faults: u64) -> Result<()
     }
 }
 
-/// Checks that no epoch changed while nothing went wrong.
+/// Checks that no epoch changed during a period without faults.
 ///
 /// # Errors
-/// The key set that was given another configuration.
+/// Names a key set whose configuration changed.
 pub fn unchanged(
     before: &BTreeMap<KeySet, Epoch>,
     after: &BTreeMap<KeySet, Epoch>,

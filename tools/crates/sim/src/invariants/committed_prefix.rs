@@ -1,19 +1,18 @@
-//! Committed writes are the same everywhere: two copies never apply different writes at one
-//! place, and no copy skips a place.
+//! Log matching: two replicas never apply different writes at one position, and no replica skips a
+//! position.
 
 use tandem_protocol::time::Time;
 
 use super::Invariant;
-use crate::truth::{Fact, Truth, fingerprint};
+use crate::oracle::{Fact, GroundTruth, fingerprint};
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct CommittedPrefix;
 
 impl Invariant for CommittedPrefix {
     const NAME: &'static str = "committed-prefix";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
         let Fact::Applied { process, set, revision, entry, copying } = *fact else {
             return Ok(());
         };
@@ -27,7 +26,7 @@ impl Invariant for CommittedPrefix {
                  committed"
             ));
         }
-        let applied = truth.copies.get(&(process, set)).map_or(0, |copy| copy.applied.0);
+        let applied = truth.replicas.get(&(process, set)).map_or(0, |replica| replica.applied.0);
         if !copying && revision.op.0 > applied + 1 {
             return Err(format!("{process:?} applied {} of {set} after op{applied}", revision.op));
         }
@@ -37,8 +36,8 @@ impl Invariant for CommittedPrefix {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: divergence and gaps are found.
-    //! Method: a second copy applies the same write, another one, or one too far on.
+    //! Goal: divergence and gaps are detected.
+    //! Method: a replica applies the same write, a different write, or a write after a gap.
 
     use tandem_protocol::types::{Entry, KeySet};
 

@@ -1,5 +1,5 @@
-//! Epochs only grow, on the metaserver's disk and in the view of every process, and an epoch has
-//! one configuration for ever.
+//! Epochs increase monotonically, on the metaserver's disk and in the view of every process, and
+//! each epoch has exactly one configuration.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +8,8 @@ use tandem_protocol::types::{Epoch, KeySet};
 
 use super::Invariant;
 use crate::Process;
-use crate::truth::{Fact, Truth};
+use crate::oracle::{Fact, GroundTruth};
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct EpochsGrow {
     viewed: BTreeMap<(Process, KeySet), Epoch>,
@@ -19,7 +18,7 @@ pub struct EpochsGrow {
 impl Invariant for EpochsGrow {
     const NAME: &'static str = "epochs-grow";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
         match *fact {
             Fact::Configured { set, configuration } => {
                 let epoch = configuration.epoch;
@@ -69,11 +68,11 @@ mod tests {
     fn the_disk_never_goes_back_nor_repeats_an_epoch() {
         let first = configuration(1, member(1, 1), &[]);
         let second = configuration(2, member(2, 2), &[]);
-        let twin = configuration(2, member(3, 3), &[]);
+        let conflicting = configuration(2, member(3, 3), &[]);
         let fact = |configuration| Fact::Configured { set: SET, configuration };
         assert_eq!(run::<EpochsGrow>(&[fact(&first), fact(&second), fact(&second)]), Ok(()));
         assert!(run::<EpochsGrow>(&[fact(&second), fact(&first)]).is_err());
-        assert!(run::<EpochsGrow>(&[fact(&second), fact(&twin)]).is_err());
+        assert!(run::<EpochsGrow>(&[fact(&second), fact(&conflicting)]).is_err());
     }
 
     #[test]

@@ -1,20 +1,20 @@
-//! A full primary admits no write that grows, and refuses nothing else for lack of room.
+//! A full primary admits no write that increases its data, and refuses no read or delete for lack
+//! of space.
 
 use tandem_protocol::message::{Command, Refusal, Reply};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::Written;
 
 use super::Invariant;
-use crate::truth::{Fact, Truth};
+use crate::oracle::{Fact, GroundTruth};
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct FullRefuses;
 
 impl Invariant for FullRefuses {
     const NAME: &'static str = "full-refuses";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, _: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, _: &GroundTruth) -> Result<(), String> {
         match *fact {
             Fact::Admitted { process, set, entry, key, before } => {
                 let counts = before.is_some() && matches!(entry.written, Written::Counter(_));
@@ -62,9 +62,9 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_grow_is_not_refused() {
+    fn reads_and_deletes_are_not_refused() {
         let answer = Reply::Refused(Refusal::Full { server: ServerId(2) });
-        let judged = |operation| {
+        let checked = |operation| {
             let request = request(operation, None);
             let (process, set) = (Process(1), KeySet(0));
             run::<FullRefuses>(&[Fact::Answered {
@@ -74,8 +74,8 @@ mod tests {
                 answer: &answer,
             }])
         };
-        assert_eq!(judged(put("a", "x")), Ok(()));
-        assert!(judged(get("a")).is_err());
-        assert!(judged(Command::Delete { key: Key::from_static(b"a") }).is_err());
+        assert_eq!(checked(put("a", "x")), Ok(()));
+        assert!(checked(get("a")).is_err());
+        assert!(checked(Command::Delete { key: Key::from_static(b"a") }).is_err());
     }
 }

@@ -1,9 +1,9 @@
-//! Once faults have ended, everything is served and fully redundant again, within a bound.
+//! Liveness: within a bounded time after the last fault, every key set is available and fully
+//! replicated.
 //!
-//! This checks a whole world. Every key set has as many members as it should. All of them are alive
-//! and act in the same configuration, and the primary would answer a read at this moment. The
-//! metaserver has a link to every server, no link is down at one end only, and every recovery is
-//! done.
+//! This check inspects the entire world. Every key set has its target number of members. All
+//! members are alive and act in the same configuration, and the primary would serve a read now. The
+//! metaserver has a link to every server, no link is half-open, and every recovery is complete.
 
 use tandem_protocol::records::Step;
 use tandem_protocol::types::{KeySet, Member, ServerId};
@@ -12,14 +12,14 @@ use tandem_protocol::view::SetState;
 use crate::Node;
 use crate::world::World;
 
-/// Why the world is not yet served and redundant; none if it is.
+/// Why the world has not healed yet; none if it has.
 #[must_use]
 pub fn obstacle(world: &World) -> Option<String> {
-    unserved(world).or_else(|| thin(world)).or_else(|| unfinished(world))
+    unavailable(world).or_else(|| under_replicated(world)).or_else(|| unfinished(world))
 }
 
-/// A server that the metaserver cannot hear, a link that is up at one end only, or a recovery that
-/// is under way. Each of them still leads to changes.
+/// Finds a server without a control link, a half-open link or a recovery in progress. Each of them
+/// leads to further changes.
 fn unfinished(world: &World) -> Option<String> {
     let running = world.servers.values().filter(|it| it.running.is_some());
     let mut unheard = running.filter(|it| !world.is_attached(it.id));
@@ -33,9 +33,9 @@ fn unfinished(world: &World) -> Option<String> {
     open.next().map(|it| format!("recovery {} of {} is at {:?}", it.id.0, it.failed, it.step))
 }
 
-/// A key set without a living primary.
+/// Finds a key set without a serving primary.
 #[must_use]
-pub fn unserved(world: &World) -> Option<String> {
+pub fn unavailable(world: &World) -> Option<String> {
     if world.meta.running.is_none() {
         return Some("the metaserver is down".to_owned());
     }
@@ -58,7 +58,7 @@ pub fn unserved(world: &World) -> Option<String> {
     None
 }
 
-/// Whether `primary` would answer a read of `set` at this moment, or once that has woken it.
+/// Whether `primary` would serve a read of `set` now, or after the read wakes it from idle.
 fn serves(world: &World, set: KeySet, primary: Member) -> bool {
     let Some(node) = world.servers.get(&primary.server) else { return false };
     let reading = node.host.clock.read(world.now());
@@ -70,9 +70,9 @@ fn serves(world: &World, set: KeySet, primary: Member) -> bool {
     })
 }
 
-/// A key set with fewer living members than it should have.
+/// Finds a key set whose live members differ from its target.
 #[must_use]
-pub fn thin(world: &World) -> Option<String> {
+pub fn under_replicated(world: &World) -> Option<String> {
     let alive = world.servers.keys().filter(|&&id| world.alive_at(Node::Server(id)).is_some());
     let copies = usize::from(world.settings.copies).min(alive.count());
     for row in world.meta.disk.sets() {
@@ -85,7 +85,8 @@ pub fn thin(world: &World) -> Option<String> {
         if configuration.copies() < copies {
             return Some(format!("{set} has {} copies of {copies}", configuration.copies()));
         }
-        let measured = world.siege.as_ref().is_some_and(|siege| !siege.levels.is_empty());
+        let measured =
+            world.fault_state.as_ref().is_some_and(|fault_state| !fault_state.levels.is_empty());
         if measured && configuration.copies() > copies {
             return Some(format!("{set} has {} copies of {copies}", configuration.copies()));
         }
@@ -112,12 +113,12 @@ mod tests {
     //! Method: a world in which nothing was started.
 
     use super::*;
-    use crate::Settings;
+    use crate::WorldSettings;
     use crate::trace::Trace;
 
     #[test]
     fn a_world_that_never_started_is_not_healed() {
-        let mut world = World::new(Settings::quiet(3, 2, 4), 1, Trace::default());
+        let mut world = World::new(WorldSettings::quiet(3, 2, 4), 1, Trace::default());
         assert!(obstacle(&world).is_some());
         world.start(Node::Meta);
         assert!(obstacle(&world).is_some());

@@ -1,5 +1,5 @@
-//! Incarnations identify memories: no two processes have the same, and a server's later process has
-//! a higher one.
+//! Incarnations are unique: no two processes share one, and a server's later process has a higher
+//! one.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +8,8 @@ use tandem_protocol::types::{Incarnation, ServerId};
 
 use super::Invariant;
 use crate::Process;
-use crate::truth::{Fact, Truth};
+use crate::oracle::{Fact, GroundTruth};
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct IncarnationsGrow {
     latest: BTreeMap<ServerId, (Incarnation, Process)>,
@@ -19,7 +18,7 @@ pub struct IncarnationsGrow {
 impl Invariant for IncarnationsGrow {
     const NAME: &'static str = "incarnations-grow";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, _: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, _: &GroundTruth) -> Result<(), String> {
         let Fact::Registered { process, member } = *fact else { return Ok(()) };
         let known = self.latest.insert(member.server, (member.incarnation, process));
         match known {

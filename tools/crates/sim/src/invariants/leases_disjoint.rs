@@ -1,8 +1,8 @@
-//! Leases are disjoint in true time: once a primary of a later epoch opened, no primary of an
-//! earlier one would answer a read.
+//! Leases are disjoint in true time: once a primary of a later epoch has opened, no primary of an
+//! earlier epoch would serve a read.
 //!
-//! The simulator asks the replica itself, by the replica's clock, whether it would answer. So a
-//! mistake shows even if no client reads at the last instant of a lease.
+//! The simulator probes the replica itself, with the replica's clock. So a bug is detected even if
+//! no client reads at the very end of a lease.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +10,8 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::{Epoch, KeySet};
 
 use super::Invariant;
-use crate::truth::{Fact, Truth};
+use crate::oracle::{Fact, GroundTruth};
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct LeasesDisjoint {
     opened: BTreeMap<KeySet, Epoch>,
@@ -21,7 +20,7 @@ pub struct LeasesDisjoint {
 impl Invariant for LeasesDisjoint {
     const NAME: &'static str = "leases-disjoint";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, _: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, _: &GroundTruth) -> Result<(), String> {
         match *fact {
             Fact::Opened { set, epoch, .. } => {
                 let latest = self.opened.entry(set).or_default();

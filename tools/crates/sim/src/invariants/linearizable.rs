@@ -1,14 +1,13 @@
-//! What clients saw can be put into one order that respects real time.
+//! Linearizability: the clients' operations have a total order that respects real time.
 //!
-//! Every answer carries its position, so the servers themselves name the order. The check is a
-//! replay and two sweeps. It does not trust the positions: a history that it accepts is
-//! linearizable (a witness check). Each answer must be what the committed writes up to its position
-//! lead to. No operation may stand before one that had ended before it began. A read that allows an
-//! age counts as begun that much earlier.
+//! Every reply carries its position, so the servers supply a witness order, and no search is
+//! needed. The check verifies that witness without trusting it. Each reply must match a replay of
+//! the committed writes up to its position. No operation may be ordered before one that completed
+//! before it began. A read with bounded staleness counts as invoked that much earlier.
 //!
-//! Rule 20 allows two exceptions, and only for the writes that a primary really acknowledged early.
-//! Such a write may be lost, and does not order later operations until it commits. The primary's
-//! `get` of its key may return it.
+//! Rule 20 allows two exceptions, and only for writes that a primary really acknowledged before
+//! their commit. Such a write may be lost, and does not order later operations until it commits.
+//! The primary's `get` of its key may return it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -19,14 +18,14 @@ use tandem_protocol::timing::DRIFT_PPM;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Position, Revision};
 
 use super::Invariant;
-use crate::semantics::{Changes, State, fits};
-use crate::truth::{Committed, Ending, Fact, OperationId, Truth, WriteId};
+use crate::oracle::semantics::{Changes, State, fits};
+use crate::oracle::{Committed, Fact, GroundTruth, OperationEnd, OperationId, WriteId};
 
-/// An operation whose end is known.
+/// An operation that completed with a reply.
 #[derive(Clone, Debug)]
-struct Seen {
+struct CompletedOperation {
     set: KeySet,
-    what: Command,
+    command: Command,
     began: Time,
     ended: Time,
     write: Option<WriteId>,
@@ -57,73 +56,81 @@ impl UncommittedRead {
 
 /// An operation in flight.
 #[derive(Clone, Debug)]
-struct Begun {
+struct PendingOperation {
     set: KeySet,
-    what: Command,
+    command: Command,
     began: Time,
-    /// The highest place of the operations that had ended before, and the operation at that place.
-    after: Option<(Place, usize)>,
+    /// The highest order key of the operations that completed earlier, and that operation's index.
+    after: Option<(OrderKey, usize)>,
 }
 
-/// Place in the order: a write stands at its op, a read after it.
-type Place = (LossEpoch, Op, bool);
+/// An operation's rank in the witness order: a write is at its op, and a read just after it.
+type OrderKey = (LossEpoch, Op, bool);
 
-impl Seen {
+impl CompletedOperation {
     /// The operation as text, for the message about a violation.
-    fn told(&self) -> String {
-        let Seen { what, began, ended, answer, .. } = self;
-        format!("{what:?} from {} to {} us: {answer:?}", began.0 / 1_000, ended.0 / 1_000)
+    fn describe(&self) -> String {
+        let CompletedOperation { command, began, ended, answer, .. } = self;
+        format!("{command:?} from {} to {} us: {answer:?}", began.0 / 1_000, ended.0 / 1_000)
     }
 
     /// The committed entry at the position of this write, if it is this write.
-    fn entry<'a>(&self, truth: &'a Truth) -> Option<&'a Committed> {
+    fn entry<'a>(&self, truth: &'a GroundTruth) -> Option<&'a Committed> {
         let there = truth.committed_at(self.set, self.answer.position()?.revision())?;
         (there.write == self.write && there.write.is_some()).then_some(there)
     }
 
-    fn place(&self) -> Option<Place> {
+    fn order_key(&self) -> Option<OrderKey> {
         let position = self.answer.position()?;
         let is_write = matches!(self.answer, Reply::Written { .. });
         Some((position.loss_epoch, position.op, !is_write))
     }
 }
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default)]
 pub struct Linearizable {
-    begun: BTreeMap<OperationId, Begun>,
-    seen: Vec<Seen>,
+    pending: BTreeMap<OperationId, PendingOperation>,
+    completed: Vec<CompletedOperation>,
     uncommitted_reads: BTreeSet<UncommittedRead>,
-    /// The highest place of all operations that have ended, by key set, with the operation there
-    /// and the time since when it is the highest.
-    highest: BTreeMap<KeySet, Vec<(Time, Place, usize)>>,
+    /// For each key set, the successive maxima of the order keys of completed operations. Each has
+    /// the time when it became the maximum, and its operation's index.
+    highest: BTreeMap<KeySet, Vec<(Time, OrderKey, usize)>>,
 }
 
 impl Invariant for Linearizable {
     const NAME: &'static str = "linearizable";
 
-    fn judge(&mut self, at: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
+    fn check(&mut self, at: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
         match *fact {
-            Fact::Invoked { operation, set, age_max, what, .. } => {
+            Fact::Invoked { operation, set, age_max, command, .. } => {
                 let after = self.highest_at(set, at, age_max);
-                let what = what.clone();
-                self.begun.insert(operation, Begun { set, what, began: at, after });
+                let command = command.clone();
+                self.pending.insert(operation, PendingOperation { set, command, began: at, after });
                 Ok(())
             }
             Fact::Ended { operation, write, ending } => {
-                let begun = self.begun.remove(&operation);
-                let (Some(begun), Ending::Done(answer) | Ending::DoneEarly(answer)) =
-                    (begun, ending)
+                let pending = self.pending.remove(&operation);
+                let (
+                    Some(pending),
+                    OperationEnd::Done(answer) | OperationEnd::PrimaryAcked(answer),
+                ) = (pending, ending)
                 else {
                     return Ok(());
                 };
-                let Begun { set, what, began, after } = begun;
+                let PendingOperation { set, command, began, after } = pending;
                 let answer = answer.clone();
-                let mut seen =
-                    Seen { set, what, began, ended: at, write, answer, may_be_lost: false };
-                seen.may_be_lost =
-                    matches!(ending, Ending::DoneEarly(_)) && seen.entry(truth).is_none();
-                self.end(seen, after)
+                let mut completed = CompletedOperation {
+                    set,
+                    command,
+                    began,
+                    ended: at,
+                    write,
+                    answer,
+                    may_be_lost: false,
+                };
+                completed.may_be_lost = matches!(ending, OperationEnd::PrimaryAcked(_))
+                    && completed.entry(truth).is_none();
+                self.end(completed, after)
             }
             Fact::ReadUncommitted { key, answer } => {
                 self.uncommitted_reads.extend(UncommittedRead::of(key, answer));
@@ -134,37 +141,45 @@ impl Invariant for Linearizable {
     }
 }
 
-/// Covers only what later checks depend on. A model checker that calls `finish` after every
-/// operation may take two histories for one if they differ in nothing else.
+/// Covers only the state on which later checks depend. A model checker that calls `finish` after
+/// every operation may merge two histories that agree on this state.
 impl Hash for Linearizable {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        for (operation, begun) in &self.begun {
-            (operation, begun.after.map(|(place, _)| place)).hash(hasher);
+        for (operation, pending) in &self.pending {
+            (operation, pending.after.map(|(order_key, _)| order_key)).hash(hasher);
         }
         for (set, highest) in &self.highest {
-            (set, highest.last().map(|(_, place, _)| place)).hash(hasher);
+            (set, highest.last().map(|(_, order_key, _)| order_key)).hash(hasher);
         }
     }
 }
 
 impl Linearizable {
-    /// Checks that no operation stands before one that had ended before it began.
-    fn end(&mut self, seen: Seen, after: Option<(Place, usize)>) -> Result<(), String> {
-        let Some(place) = seen.place() else { return Ok(()) };
-        if let Some((_, earlier)) = after.filter(|(earlier, _)| place < *earlier) {
-            let earlier = self.seen.get(earlier).map(Seen::told).unwrap_or_default();
-            return Err(format!("{} stands before {earlier}, which had ended", seen.told()));
+    /// Checks that the operation is not ordered before one that completed before it began.
+    fn end(
+        &mut self,
+        completed: CompletedOperation,
+        after: Option<(OrderKey, usize)>,
+    ) -> Result<(), String> {
+        let Some(order_key) = completed.order_key() else { return Ok(()) };
+        if let Some((_, earlier)) = after.filter(|(earlier, _)| order_key < *earlier) {
+            let earlier =
+                self.completed.get(earlier).map(CompletedOperation::describe).unwrap_or_default();
+            return Err(format!(
+                "{} stands before {earlier}, which had ended",
+                completed.describe()
+            ));
         }
-        let highest = self.highest.entry(seen.set).or_default();
-        if !seen.may_be_lost && highest.last().is_none_or(|&(_, it, _)| it <= place) {
-            highest.push((seen.ended, place, self.seen.len()));
+        let highest = self.highest.entry(completed.set).or_default();
+        if !completed.may_be_lost && highest.last().is_none_or(|&(_, it, _)| it <= order_key) {
+            highest.push((completed.ended, order_key, self.completed.len()));
         }
-        self.seen.push(seen);
+        self.completed.push(completed);
         Ok(())
     }
 
-    /// The highest place of the operations that had ended `age` before `at`.
-    fn highest_at(&self, set: KeySet, at: Time, age: Span) -> Option<(Place, usize)> {
+    /// The highest order key of the operations that had completed `age` before `at`.
+    fn highest_at(&self, set: KeySet, at: Time, age: Span) -> Option<(OrderKey, usize)> {
         let highest = self.highest.get(&set)?;
         // The clock that measures the age may be slow.
         let age = age.scaled(1_000_000, 1_000_000 - DRIFT_PPM);
@@ -173,37 +188,43 @@ impl Linearizable {
             Span::ZERO => highest.len(),
             _ => highest.partition_point(|&(since, ..)| since < from),
         };
-        let &(_, place, operation) = highest.get(count.checked_sub(1)?)?;
-        Some((place, operation))
+        let &(_, order_key, operation) = highest.get(count.checked_sub(1)?)?;
+        Some((order_key, operation))
     }
 
-    /// Operations with a known end.
+    /// The number of operations that completed with a reply.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.seen.len()
+        self.completed.len()
     }
 
-    /// Checks the whole history.
+    /// Checks the entire history.
     ///
     /// # Errors
-    /// The first operation that fits no order.
-    pub fn finish(&self, truth: &Truth) -> Result<(), String> {
-        let mut sets: BTreeMap<KeySet, Vec<&Seen>> = BTreeMap::new();
-        for seen in &self.seen {
-            sets.entry(seen.set).or_default().push(seen);
+    /// Describes the first operation that contradicts the witness order.
+    pub fn finish(&self, truth: &GroundTruth) -> Result<(), String> {
+        let mut sets: BTreeMap<KeySet, Vec<&CompletedOperation>> = BTreeMap::new();
+        for completed in &self.completed {
+            sets.entry(completed.set).or_default().push(completed);
         }
-        for (set, mut seen) in sets {
-            self.replay(set, &mut seen, truth).map_err(|words| format!("{set}: {words}"))?;
+        for (set, mut completed) in sets {
+            self.replay(set, &mut completed, truth)
+                .map_err(|message| format!("{set}: {message}"))?;
         }
         Ok(())
     }
 
-    /// Checks that every answer is what the committed writes up to its position lead to.
-    fn replay(&self, set: KeySet, seen: &mut [&Seen], truth: &Truth) -> Result<(), String> {
-        seen.sort_by_key(|it| it.place());
+    /// Checks every reply against a replay of the committed writes up to its position.
+    fn replay(
+        &self,
+        set: KeySet,
+        completed: &mut [&CompletedOperation],
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
+        completed.sort_by_key(|it| it.order_key());
         let (mut state, mut at) = (State::new(), Revision::default());
-        for it in seen.iter() {
-            let Some((loss_epoch, op, is_read)) = it.place() else { continue };
+        for it in completed.iter() {
+            let Some((loss_epoch, op, is_read)) = it.order_key() else { continue };
             let op = if is_read { op } else { Op(op.0.saturating_sub(1)) };
             if loss_epoch != at.loss_epoch {
                 state = truth.state_at(set, Revision { loss_epoch, op });
@@ -214,50 +235,57 @@ impl Linearizable {
                 }
             }
             at = Revision { loss_epoch, op };
-            self.check(it, &state, truth)?;
+            self.check_reply(it, &state, truth)?;
         }
         Ok(())
     }
 
-    /// Checks one answer against the state just before it.
-    fn check(&self, seen: &Seen, state: &State, truth: &Truth) -> Result<(), String> {
-        let Seen { set, what, answer, .. } = seen;
+    /// Checks one reply against the state just before it.
+    fn check_reply(
+        &self,
+        completed: &CompletedOperation,
+        state: &State,
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
+        let CompletedOperation { set, command, answer, .. } = completed;
         let mut changes = &Changes::new();
         if let Reply::Written { position, .. } = *answer {
-            let early = truth.answered_early.get(&(*set, position));
-            match seen.entry(truth) {
+            let early = truth.primary_acked.get(&(*set, position));
+            match completed.entry(truth) {
                 Some(entry) => changes = &entry.changes,
-                None if seen.may_be_lost && early.is_some_and(|it| it.write == seen.write) => {
+                None if completed.may_be_lost
+                    && early.is_some_and(|it| it.write == completed.write) =>
+                {
                     return Ok(());
                 }
                 None => {
                     let there = truth.committed_at(*set, position.revision());
                     return Err(format!(
                         "{} is not the write at its position: {there:?}",
-                        seen.told()
+                        completed.describe()
                     ));
                 }
             }
         }
-        let is_uncommitted = || match what {
+        let is_uncommitted = || match command {
             Command::Get { key } => UncommittedRead::of(key, answer)
                 .is_some_and(|it| self.uncommitted_reads.contains(&it)),
             _ => false,
         };
-        if fits(what, answer, changes, state) || is_uncommitted() {
+        if fits(command, answer, changes, state) || is_uncommitted() {
             return Ok(());
         }
         Err(format!(
             "a wrong answer: {}, with {changes:?}, but the state is {state:?}",
-            seen.told()
+            completed.describe()
         ))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: histories that no order explains are rejected, good ones accepted.
-    //! Method: hand-made histories of one key, with the committed writes beside them.
+    //! Goal: linearizable histories are accepted, and others are rejected.
+    //! Method: handwritten histories of one key, with their committed writes.
 
     use std::rc::Rc;
 
@@ -267,7 +295,7 @@ mod tests {
     use super::super::tests::*;
     use super::*;
     use crate::Process;
-    use crate::truth::write_id;
+    use crate::oracle::write_id;
 
     const SET: KeySet = KeySet(0);
 
@@ -276,32 +304,32 @@ mod tests {
         Reply::Found { position: position(1, op), revision: revision(op), value }
     }
 
-    /// Commits `x` at op 1 and `y` at op 2 of key a; each operation begins and ends at the times
-    /// given, and names the write that it is.
-    fn judged(history: &[(u64, u64, Command, Option<u64>, Reply)]) -> Result<(), String> {
-        let mut truth = Truth::default();
+    /// Commits `x` at op 1 and `y` at op 2 of key `a`, then checks `history`. Each operation has
+    /// its start time, end time, command, request number and reply.
+    fn check_history(history: &[(u64, u64, Command, Option<u64>, Reply)]) -> Result<(), String> {
+        let mut truth = GroundTruth::default();
         let entries: [Rc<Entry>; 2] = [entry(1, 1, "a", "x"), entry(1, 2, "a", "y")];
         for entry in &entries {
             let revision = revision(entry.op.0);
             let process = Process(1);
-            truth.take(&Fact::Applied { process, set: SET, revision, entry, copying: false });
+            truth.add(&Fact::Applied { process, set: SET, revision, entry, copying: false });
         }
         let mut events = Vec::new();
-        for (index, (began, ended, what, number, answer)) in history.iter().enumerate() {
+        for (index, (began, ended, command, number, answer)) in history.iter().enumerate() {
             let operation = OperationId(index as u64);
             let write = number.map(|number| {
                 let origin = origin(1, number);
                 (origin.session, origin.number)
             });
             let (by, age_max) = (Process(1), Span::ZERO);
-            events.push((*began, Fact::Invoked { by, operation, set: SET, age_max, what }));
-            let ending = Ending::Done(answer);
+            events.push((*began, Fact::Invoked { by, operation, set: SET, age_max, command }));
+            let ending = OperationEnd::Done(answer);
             events.push((*ended, Fact::Ended { operation, write, ending }));
         }
         events.sort_by_key(|(at, _)| *at);
         let mut checker = Linearizable::default();
         for (at, fact) in &events {
-            checker.judge(Time(*at), fact, &truth)?;
+            checker.check(Time(*at), fact, &truth)?;
         }
         checker.finish(&truth)
     }
@@ -314,7 +342,7 @@ mod tests {
             (5, 6, get("a"), None, found(1, "x")),
             (10, 11, get("a"), None, found(2, "y")),
         ];
-        assert_eq!(judged(&history), Ok(()));
+        assert_eq!(check_history(&history), Ok(()));
     }
 
     #[test]
@@ -324,46 +352,47 @@ mod tests {
             (3, 4, put("a", "y"), Some(2), stored(1, 2)),
             (5, 6, get("a"), None, found(1, "x")),
         ];
-        assert!(judged(&history).is_err());
+        assert!(check_history(&history).is_err());
     }
 
     #[test]
     fn reads_that_go_back_are_rejected() {
         let history =
             [(1, 2, get("a"), None, found(2, "y")), (3, 4, get("a"), None, found(1, "x"))];
-        assert!(judged(&history).is_err());
+        assert!(check_history(&history).is_err());
     }
 
     #[test]
     fn a_value_from_nowhere_is_rejected() {
-        assert!(judged(&[(1, 2, get("a"), None, found(1, "z"))]).is_err());
-        assert!(judged(&[(1, 2, get("a"), None, absent(1, 2))]).is_err());
+        assert!(check_history(&[(1, 2, get("a"), None, found(1, "z"))]).is_err());
+        assert!(check_history(&[(1, 2, get("a"), None, absent(1, 2))]).is_err());
     }
 
     #[test]
     fn a_write_that_is_not_at_its_position_is_rejected() {
-        assert!(judged(&[(1, 2, put("a", "x"), Some(1), stored(1, 2))]).is_err());
+        assert!(check_history(&[(1, 2, put("a", "x"), Some(1), stored(1, 2))]).is_err());
     }
 
     #[test]
-    fn only_a_write_that_was_acknowledged_early_may_be_lost() {
-        let (lost, what, answer) = (entry(1, 1, "a", "x"), put("a", "x"), stored(1, 1));
+    fn only_a_primary_only_write_may_be_lost() {
+        let (lost, command, answer) = (entry(1, 1, "a", "x"), put("a", "x"), stored(1, 1));
         let (process, operation, age_max) = (Process(1), OperationId(1), Span::ZERO);
-        let history = |ending, is_early: bool| {
-            let (mut checker, mut truth) = (Linearizable::default(), Truth::default());
-            if is_early {
+        let history = |ending, is_primary_acked: bool| {
+            let (mut checker, mut truth) = (Linearizable::default(), GroundTruth::default());
+            if is_primary_acked {
                 let position = position(1, 1);
-                truth.take(&Fact::AnsweredEarly { process, set: SET, position, entry: &lost });
+                truth.add(&Fact::PrimaryAcked { process, set: SET, position, entry: &lost });
             }
-            let invoked = Fact::Invoked { by: process, operation, set: SET, age_max, what: &what };
+            let invoked =
+                Fact::Invoked { by: process, operation, set: SET, age_max, command: &command };
             let ended = Fact::Ended { operation, write: lost.origin.map(write_id), ending };
-            checker.judge(Time(1), &invoked, &truth)?;
-            checker.judge(Time(2), &ended, &truth)?;
+            checker.check(Time(1), &invoked, &truth)?;
+            checker.check(Time(2), &ended, &truth)?;
             checker.finish(&truth)
         };
-        assert_eq!(history(Ending::DoneEarly(&answer), true), Ok(()));
-        assert!(history(Ending::DoneEarly(&answer), false).is_err());
-        assert!(history(Ending::Done(&answer), true).is_err());
+        assert_eq!(history(OperationEnd::PrimaryAcked(&answer), true), Ok(()));
+        assert!(history(OperationEnd::PrimaryAcked(&answer), false).is_err());
+        assert!(history(OperationEnd::Done(&answer), true).is_err());
     }
 
     #[test]
@@ -374,10 +403,10 @@ mod tests {
             value: Some(Value::from_static(b"y")),
         };
         let value = |value: &'static str| Expect::Value(Value::from_static(value.as_bytes()));
-        assert_eq!(judged(&[(1, 2, cas(value("x")), Some(2), stored(1, 2))]), Ok(()));
-        assert!(judged(&[(1, 2, cas(Expect::Absent), Some(2), stored(1, 2))]).is_err());
+        assert_eq!(check_history(&[(1, 2, cas(value("x")), Some(2), stored(1, 2))]), Ok(()));
+        assert!(check_history(&[(1, 2, cas(Expect::Absent), Some(2), stored(1, 2))]).is_err());
         let mismatch = Reply::Mismatch { position: position(1, 1), found: Some(revision(1)) };
-        assert_eq!(judged(&[(1, 2, cas(value("y")), None, mismatch.clone())]), Ok(()));
-        assert!(judged(&[(1, 2, cas(value("x")), None, mismatch)]).is_err());
+        assert_eq!(check_history(&[(1, 2, cas(value("y")), None, mismatch.clone())]), Ok(()));
+        assert!(check_history(&[(1, 2, cas(value("x")), None, mismatch)]).is_err());
     }
 }

@@ -1,8 +1,8 @@
-//! Properties that every run must have, one a file.
+//! The invariants of every run, one per file.
 //!
-//! Each property checks every fact before the truth takes it in, and keeps what it needs of the
-//! past. If a fact breaks the property, the answer explains how. A few properties can only be
-//! checked when a run is over. Every file has a test that shows that its property can fail.
+//! An invariant checks each fact before the fact is added to the ground truth, and keeps the
+//! history that it needs. A few invariants can only be checked at the end of a run. Every file has
+//! a test that shows that its invariant can fail.
 
 pub mod absent_since;
 pub mod ack_everywhere;
@@ -34,35 +34,35 @@ use std::fmt;
 
 use tandem_protocol::time::Time;
 
-use super::truth::{Fact, Truth};
+use crate::oracle::{Fact, GroundTruth};
 
 /// A property of every run.
 pub trait Invariant {
     const NAME: &'static str;
 
-    /// Judges a fact.
+    /// Checks a fact.
     ///
     /// # Errors
-    /// How the fact breaks the property.
-    fn judge(&mut self, at: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String>;
+    /// Describes how the fact violates the invariant.
+    fn check(&mut self, at: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String>;
 }
 
-/// A broken property.
+/// A violated invariant.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Violation {
     pub at: Time,
     pub invariant: &'static str,
-    pub words: String,
+    pub message: String,
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Violation { at, invariant, words } = self;
-        write!(f, "{invariant}: {words} (at {} us)", at.0 / 1_000)
+        let Violation { at, invariant, message } = self;
+        write!(f, "{invariant}: {message} (at {} us)", at.0 / 1_000)
     }
 }
 
-/// All properties that are judged fact by fact.
+/// All invariants that are checked fact by fact.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Invariants {
     absent_since: absent_since::AbsentSince,
@@ -85,53 +85,58 @@ pub struct Invariants {
     true_causes: true_causes::TrueCauses,
     pub watches: watches::Watches,
     well_behaved: well_behaved::WellBehaved,
-    /// Collects operations during the run, and checks their whole history at its end.
+    /// Collects operations during the run, and checks their history at its end.
     pub linearizable: linearizable::Linearizable,
 }
 
 impl Invariants {
-    /// Judges a fact by every property.
+    /// Checks a fact against every invariant.
     ///
     /// # Errors
-    /// The first broken one.
-    pub fn judge(&mut self, at: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), Violation> {
-        judge(&mut self.absent_since, at, fact, truth)?;
-        judge(&mut self.ack_everywhere, at, fact, truth)?;
-        judge(&mut self.acknowledged_kept, at, fact, truth)?;
-        judge(&mut self.applied_once, at, fact, truth)?;
-        judge(&mut self.bounded_queues, at, fact, truth)?;
-        judge(&mut self.committed_prefix, at, fact, truth)?;
-        judge(&mut self.epochs_grow, at, fact, truth)?;
-        judge(&mut self.full_refuses, at, fact, truth)?;
-        judge(&mut self.incarnations_grow, at, fact, truth)?;
-        judge(&mut self.leases_disjoint, at, fact, truth)?;
-        judge(&mut self.monotonic, at, fact, truth)?;
-        judge(&mut self.one_primary, at, fact, truth)?;
-        judge(&mut self.read_exclusion, at, fact, truth)?;
-        judge(&mut self.refusals_hold, at, fact, truth)?;
-        judge(&mut self.revisions_unique, at, fact, truth)?;
-        judge(&mut self.states_agree, at, fact, truth)?;
-        judge(&mut self.true_alarms, at, fact, truth)?;
-        judge(&mut self.true_causes, at, fact, truth)?;
-        judge(&mut self.watches, at, fact, truth)?;
-        judge(&mut self.well_behaved, at, fact, truth)?;
-        judge(&mut self.linearizable, at, fact, truth)
+    /// The first violation.
+    pub fn check(
+        &mut self,
+        at: Time,
+        fact: &Fact<'_>,
+        truth: &GroundTruth,
+    ) -> Result<(), Violation> {
+        check(&mut self.absent_since, at, fact, truth)?;
+        check(&mut self.ack_everywhere, at, fact, truth)?;
+        check(&mut self.acknowledged_kept, at, fact, truth)?;
+        check(&mut self.applied_once, at, fact, truth)?;
+        check(&mut self.bounded_queues, at, fact, truth)?;
+        check(&mut self.committed_prefix, at, fact, truth)?;
+        check(&mut self.epochs_grow, at, fact, truth)?;
+        check(&mut self.full_refuses, at, fact, truth)?;
+        check(&mut self.incarnations_grow, at, fact, truth)?;
+        check(&mut self.leases_disjoint, at, fact, truth)?;
+        check(&mut self.monotonic, at, fact, truth)?;
+        check(&mut self.one_primary, at, fact, truth)?;
+        check(&mut self.read_exclusion, at, fact, truth)?;
+        check(&mut self.refusals_hold, at, fact, truth)?;
+        check(&mut self.revisions_unique, at, fact, truth)?;
+        check(&mut self.states_agree, at, fact, truth)?;
+        check(&mut self.true_alarms, at, fact, truth)?;
+        check(&mut self.true_causes, at, fact, truth)?;
+        check(&mut self.watches, at, fact, truth)?;
+        check(&mut self.well_behaved, at, fact, truth)?;
+        check(&mut self.linearizable, at, fact, truth)
     }
 }
 
-fn judge<I: Invariant>(
+fn check<I: Invariant>(
     invariant: &mut I,
     at: Time,
     fact: &Fact<'_>,
-    truth: &Truth,
+    truth: &GroundTruth,
 ) -> Result<(), Violation> {
-    let judged = invariant.judge(at, fact, truth);
-    judged.map_err(|words| Violation { at, invariant: I::NAME, words })
+    let checked = invariant.check(at, fact, truth);
+    checked.map_err(|message| Violation { at, invariant: I::NAME, message })
 }
 
 #[cfg(test)]
 pub(super) mod tests {
-    //! Builders of facts for the tests of the properties.
+    //! Builders of facts for the tests of the invariants.
 
     use std::rc::Rc;
 
@@ -204,12 +209,12 @@ pub(super) mod tests {
         Reply::Absent { position: position(epoch, op) }
     }
 
-    /// Hands facts to one property, and adds each to the truth after the property has checked it.
+    /// Passes facts to one invariant, and adds each fact to the ground truth after its check.
     pub fn run<I: Invariant + Default>(facts: &[Fact<'_>]) -> Result<(), String> {
-        let (mut invariant, mut truth) = (I::default(), Truth::default());
+        let (mut invariant, mut truth) = (I::default(), GroundTruth::default());
         for (index, fact) in facts.iter().enumerate() {
-            invariant.judge(Time(index as u64), fact, &truth)?;
-            truth.take(fact);
+            invariant.check(Time(index as u64), fact, &truth)?;
+            truth.add(fact);
         }
         Ok(())
     }

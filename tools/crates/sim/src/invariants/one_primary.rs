@@ -1,5 +1,5 @@
-//! One primary an epoch: only the member that the metaserver's disk names opens in it, and only
-//! that one answers reads in it.
+//! One primary per epoch: only the primary of the durable configuration opens in an epoch, and only
+//! that member serves linearizable reads in it.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,8 @@ use tandem_protocol::types::{Epoch, KeySet};
 
 use super::Invariant;
 use crate::Process;
-use crate::truth::{Fact, Truth};
+use crate::oracle::{Fact, GroundTruth};
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct OnePrimary {
     opened: BTreeMap<(KeySet, Epoch), Process>,
@@ -20,11 +19,11 @@ pub struct OnePrimary {
 impl Invariant for OnePrimary {
     const NAME: &'static str = "one-primary";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
         let (process, set, epoch) = match *fact {
             Fact::Opened { process, set, epoch } => (process, set, epoch),
-            Fact::AnsweredEarly { process, set, position, .. } => (process, set, position.epoch),
-            // Any copy may answer these.
+            Fact::PrimaryAcked { process, set, position, .. } => (process, set, position.epoch),
+            // Any replica may serve a follower read.
             Fact::Answered { request, .. } if request.consistency.is_follower() => return Ok(()),
             Fact::Answered { process, set, answer, .. } => match answer {
                 Reply::Found { position, .. }

@@ -10,9 +10,8 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::{Epoch, KeySet, LossEpoch};
 
 use super::Invariant;
-use crate::truth::{Fact, Truth};
+use crate::oracle::{Fact, GroundTruth};
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct ReadExclusion {
     answered: BTreeMap<KeySet, (LossEpoch, Epoch)>,
@@ -21,10 +20,10 @@ pub struct ReadExclusion {
 impl Invariant for ReadExclusion {
     const NAME: &'static str = "read-exclusion";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, _: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, _: &GroundTruth) -> Result<(), String> {
         let Fact::Answered { process, set, request, answer } = *fact else { return Ok(()) };
-        // A copy answers these with a state that was current after they came: `linearizable` judges
-        // that.
+        // A follower read returns a state that was current after the request arrived.
+        // `linearizable` checks that.
         if request.consistency.is_follower() {
             return Ok(());
         }

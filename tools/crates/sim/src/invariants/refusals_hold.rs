@@ -1,4 +1,5 @@
-//! A write that was reported to its client as surely not done is never done, before or after.
+//! A write that was reported to its client as failed with no effect is never applied, neither
+//! before nor after that report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,9 +7,8 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, Revision};
 
 use super::Invariant;
-use crate::truth::{Ending, Fact, Truth, WriteId, write_id};
+use crate::oracle::{Fact, GroundTruth, OperationEnd, WriteId, write_id};
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct RefusalsHold {
     refused: BTreeSet<WriteId>,
@@ -19,12 +19,12 @@ pub struct RefusalsHold {
 impl Invariant for RefusalsHold {
     const NAME: &'static str = "refusals-hold";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, _: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, _: &GroundTruth) -> Result<(), String> {
         match *fact {
-            Fact::Ended { write: Some(write), ending: Ending::NotDone, .. } => {
+            Fact::Ended { write: Some(write), ending: OperationEnd::NotDone, .. } => {
                 self.refused.insert(write);
                 match self.applied.get(&write) {
-                    Some(place) => Err(format!("{write:?} was called not done, and is {place:?}")),
+                    Some(slot) => Err(format!("{write:?} was called not done, and is {slot:?}")),
                     None => Ok(()),
                 }
             }
@@ -53,7 +53,7 @@ mod tests {
     use super::super::tests::*;
     use super::*;
     use crate::Process;
-    use crate::truth::OperationId;
+    use crate::oracle::OperationId;
 
     #[test]
     fn a_refused_write_that_is_done_is_found() {
@@ -67,8 +67,8 @@ mod tests {
             copying: false,
         };
         let ended = |ending| Fact::Ended { operation: OperationId(1), write, ending };
-        assert_eq!(run::<RefusalsHold>(&[ended(Ending::Unknown), applied]), Ok(()));
-        assert!(run::<RefusalsHold>(&[ended(Ending::NotDone), applied]).is_err());
-        assert!(run::<RefusalsHold>(&[applied, ended(Ending::NotDone)]).is_err());
+        assert_eq!(run::<RefusalsHold>(&[ended(OperationEnd::Unknown), applied]), Ok(()));
+        assert!(run::<RefusalsHold>(&[ended(OperationEnd::NotDone), applied]).is_err());
+        assert!(run::<RefusalsHold>(&[applied, ended(OperationEnd::NotDone)]).is_err());
     }
 }

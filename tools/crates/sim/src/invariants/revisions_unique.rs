@@ -11,12 +11,11 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, Revision, Value};
 
 use super::Invariant;
-use crate::truth::{Fact, Truth};
+use crate::oracle::{Fact, GroundTruth};
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct RevisionsUnique {
-    /// What clients were told and the committed history does not confirm; none means deleted.
+    /// Values that clients received and the committed history does not confirm; none means deleted.
     uncommitted: BTreeMap<(KeySet, Revision, Key), Option<Value>>,
 }
 
@@ -32,21 +31,19 @@ struct Claim<'a> {
 impl Invariant for RevisionsUnique {
     const NAME: &'static str = "revisions-unique";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
         match *fact {
             Fact::Applied { set, revision, entry, .. } if !self.uncommitted.is_empty() => {
                 entry.changes().try_for_each(|it| {
                     let claim = Claim { set, key: it.key, revision, value: it.value };
-                    let told = self.uncommitted.remove(&(set, revision, it.key.clone()));
-                    told.map_or(Ok(()), |told| claim.agrees_with(told.as_ref()))
+                    let reported = self.uncommitted.remove(&(set, revision, it.key.clone()));
+                    reported.map_or(Ok(()), |reported| claim.agrees_with(reported.as_ref()))
                 })
             }
-            Fact::AnsweredEarly { set, position, entry, .. } => {
-                entry.changes().try_for_each(|it| {
-                    let revision = position.revision();
-                    self.note(Claim { set, key: it.key, revision, value: it.value }, truth)
-                })
-            }
+            Fact::PrimaryAcked { set, position, entry, .. } => entry.changes().try_for_each(|it| {
+                let revision = position.revision();
+                self.note(Claim { set, key: it.key, revision, value: it.value }, truth)
+            }),
             Fact::Answered { set, request, answer, .. } => match (&request.command, answer) {
                 (Command::Get { key }, &Reply::Found { revision, ref value, .. }) => {
                     self.note(Claim { set, key, revision, value: Some(value) }, truth)
@@ -60,14 +57,15 @@ impl Invariant for RevisionsUnique {
 }
 
 impl RevisionsUnique {
-    fn note(&mut self, claim: Claim<'_>, truth: &Truth) -> Result<(), String> {
+    fn note(&mut self, claim: Claim<'_>, truth: &GroundTruth) -> Result<(), String> {
         let Claim { set, key, revision, value } = claim;
         if let Some(committed) = truth.committed_at(set, revision).and_then(|it| it.change_of(key))
         {
             return claim.agrees_with(committed);
         }
-        let told = self.uncommitted.entry((set, revision, key.clone())).or_insert(value.cloned());
-        claim.agrees_with(told.as_ref())
+        let reported =
+            self.uncommitted.entry((set, revision, key.clone())).or_insert(value.cloned());
+        claim.agrees_with(reported.as_ref())
     }
 }
 
@@ -94,7 +92,7 @@ mod tests {
     fn a_reused_revision_is_found() {
         let (process, set) = (Process(1), KeySet(0));
         let (lost, other) = (entry(1, 1, "a", "x"), entry(2, 1, "a", "y"));
-        let early = Fact::AnsweredEarly { process, set, position: position(1, 1), entry: &lost };
+        let early = Fact::PrimaryAcked { process, set, position: position(1, 1), entry: &lost };
         let applied =
             |entry| Fact::Applied { process, set, revision: revision(1), entry, copying: false };
         assert_eq!(run::<RevisionsUnique>(&[early, applied(&lost)]), Ok(()));

@@ -1,7 +1,7 @@
-//! Copies at the same position hold the same: one digest for each place in a key set's order.
+//! Replicas at the same position have the same data, as compared by digest.
 //!
-//! A digest counts only once the committed point covers everything that a copy run read. Until then
-//! some ranges of the copy are ahead of its position.
+//! A digest counts only once the commit point covers everything that a copy run has read. Until
+//! then, some ranges of the replica are ahead of its position.
 
 use std::collections::BTreeMap;
 
@@ -10,22 +10,21 @@ use tandem_protocol::types::{KeySet, LossEpoch, Op};
 
 use super::Invariant;
 use crate::Process;
-use crate::truth::{Fact, Truth};
+use crate::oracle::{Fact, GroundTruth};
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct StatesAgree {
-    /// The first digest of each place, and the process that it came from.
+    /// The first digest at each position, and the process that it came from.
     digests: BTreeMap<(KeySet, LossEpoch, Op), (u64, Process)>,
 }
 
 impl Invariant for StatesAgree {
     const NAME: &'static str = "states-agree";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, _: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, _: &GroundTruth) -> Result<(), String> {
         let Fact::Digested { process, set, at, digest } = *fact else { return Ok(()) };
-        let place = (set, at.loss_epoch, at.op);
-        let (known, first) = *self.digests.entry(place).or_insert((digest, process));
+        let slot = (set, at.loss_epoch, at.op);
+        let (known, first) = *self.digests.entry(slot).or_insert((digest, process));
         if known == digest {
             return Ok(());
         }

@@ -1,21 +1,22 @@
-//! The metaserver reports lost writes only if there are any. No run here loses any: a fault that
-//! does is beyond every budget, and `acknowledged-kept` finds the loss.
+//! The metaserver never reports lost writes falsely.
+//!
+//! No run loses an acknowledged write: such a fault exceeds every budget, and `acknowledged-kept`
+//! would detect the loss. So every such report is false.
 
 use tandem_protocol::time::Time;
 
 use super::Invariant;
-use crate::truth::{Fact, Truth};
+use crate::oracle::{Fact, GroundTruth};
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct TrueAlarms;
 
 impl Invariant for TrueAlarms {
     const NAME: &'static str = "true-alarms";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, _: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, _: &GroundTruth) -> Result<(), String> {
         match *fact {
-            Fact::LossTold { set } => {
+            Fact::LossReported { set } => {
                 Err(format!("the metaserver says that acknowledged writes of {set} are gone"))
             }
             _ => Ok(()),
@@ -25,8 +26,8 @@ impl Invariant for TrueAlarms {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: an alarm is found.
-    //! Method: one.
+    //! Goal: a report of lost writes is a violation.
+    //! Method: a single such fact.
 
     use tandem_protocol::types::KeySet;
 
@@ -35,6 +36,6 @@ mod tests {
 
     #[test]
     fn an_alarm_is_found() {
-        assert!(run::<TrueAlarms>(&[Fact::LossTold { set: KeySet(0) }]).is_err());
+        assert!(run::<TrueAlarms>(&[Fact::LossReported { set: KeySet(0) }]).is_err());
     }
 }

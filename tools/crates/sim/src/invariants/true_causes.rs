@@ -11,9 +11,8 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::Member;
 
 use super::Invariant;
-use crate::truth::{Fact, Truth};
+use crate::oracle::{Fact, GroundTruth};
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct TrueCauses {
     only_crashes: bool,
@@ -25,7 +24,7 @@ pub struct TrueCauses {
 impl Invariant for TrueCauses {
     const NAME: &'static str = "true-causes";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
         match *fact {
             Fact::OnlyCrashes => self.only_crashes = true,
             Fact::Finished { process } => self.finished.extend(truth.members.get(&process)),

@@ -15,9 +15,8 @@ use tandem_protocol::watch::Scope;
 
 use super::Invariant;
 use crate::ClientId;
-use crate::truth::{Fact, Truth, WatchStep};
+use crate::oracle::{Fact, GroundTruth, WatchStep};
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default)]
 pub struct Watches {
     current: BTreeMap<ClientId, Delivered>,
@@ -52,7 +51,7 @@ type Change<'a> = (Revision, &'a Key, Option<&'a Value>);
 impl Invariant for Watches {
     const NAME: &'static str = "watches";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, truth: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
         let Fact::Watched { client, step } = *fact else { return Ok(()) };
         let result = match (step, self.current.get_mut(&client)) {
             (WatchStep::Started { scope, start, lists }, _) => {
@@ -71,15 +70,15 @@ impl Invariant for Watches {
                 Ok(())
             }
         };
-        result.map_err(|words| format!("the watch of c{} {words}", client.0))
+        result.map_err(|message| format!("the watch of c{} {message}", client.0))
     }
 }
 
 impl Watches {
     /// What the watch of `client` has yet to deliver; none if it has caught up.
     #[must_use]
-    pub fn lag(&self, client: ClientId, truth: &Truth) -> Option<String> {
-        let words = match self.current.get(&client) {
+    pub fn lag(&self, client: ClientId, truth: &GroundTruth) -> Option<String> {
+        let message = match self.current.get(&client) {
             None => Some("has not started".to_owned()),
             Some(_) if self.has_lost_set(client, truth) => {
                 Some("has not restarted after the loss of a key set".to_owned())
@@ -89,12 +88,12 @@ impl Watches {
                 next.map(|change| format!("has not delivered {change:?}"))
             }),
         };
-        words.map(|words| format!("the watch of c{} {words}", client.0))
+        message.map(|message| format!("the watch of c{} {message}", client.0))
     }
 
     /// Whether a key set of this watch was reopened after a loss since the watch last started.
     #[must_use]
-    pub fn has_lost_set(&self, client: ClientId, truth: &Truth) -> bool {
+    pub fn has_lost_set(&self, client: ClientId, truth: &GroundTruth) -> bool {
         let watch = self.current.get(&client);
         watch.is_some_and(|it| it.cursors.keys().any(|&set| it.is_lost(set, truth)))
     }
@@ -105,7 +104,7 @@ impl Delivered {
         scope: &Scope,
         start: &BTreeMap<KeySet, Position>,
         lists: bool,
-        truth: &Truth,
+        truth: &GroundTruth,
     ) -> Delivered {
         let (mut cursors, mut unlisted) = (BTreeMap::new(), BTreeMap::new());
         for (&set, position) in start {
@@ -119,12 +118,12 @@ impl Delivered {
         Delivered { scope: scope.clone(), cursors, unlisted }
     }
 
-    fn is_lost(&self, set: KeySet, truth: &Truth) -> bool {
+    fn is_lost(&self, set: KeySet, truth: &GroundTruth) -> bool {
         let current = truth.configurations.get(&set);
         current.is_some_and(|it| it.loss_epoch != self.cursors[&set].revision.loss_epoch)
     }
 
-    fn on_listed(&mut self, record: &Record, truth: &Truth) -> Result<(), String> {
+    fn on_listed(&mut self, record: &Record, truth: &GroundTruth) -> Result<(), String> {
         let rest = self.unlisted.split_off(&record.key);
         let skipped = std::mem::replace(&mut self.unlisted, rest);
         self.check_skipped(skipped.values(), truth)?;
@@ -145,7 +144,7 @@ impl Delivered {
     fn check_skipped<'a>(
         &self,
         mut skipped: impl Iterator<Item = &'a (KeySet, Record)>,
-        truth: &Truth,
+        truth: &GroundTruth,
     ) -> Result<(), String> {
         let missing = skipped.find(|(set, record)| {
             let mut later = truth.writes_after(*set, self.cursors[set].revision);
@@ -154,7 +153,7 @@ impl Delivered {
         missing.map_or(Ok(()), |(_, record)| Err(format!("did not list {record:?}")))
     }
 
-    fn on_changed(&mut self, change: &ChangeEvent, truth: &Truth) -> Result<(), String> {
+    fn on_changed(&mut self, change: &ChangeEvent, truth: &GroundTruth) -> Result<(), String> {
         let skipped = std::mem::take(&mut self.unlisted);
         self.check_skipped(skipped.values(), truth)?;
         let ChangeEvent { key, value, revision, .. } = change;
@@ -170,7 +169,7 @@ impl Delivered {
     }
 
     /// The first committed change of `set` in the scope that was not delivered.
-    fn next_change<'a>(&self, set: KeySet, truth: &'a Truth) -> Option<Change<'a>> {
+    fn next_change<'a>(&self, set: KeySet, truth: &'a GroundTruth) -> Option<Change<'a>> {
         let cursor = &self.cursors[&set];
         let whole = Op(cursor.revision.op.0 - u64::from(cursor.key.is_some()));
         let mut writes = truth.writes_after(set, Revision { op: whole, ..cursor.revision });

@@ -1,18 +1,17 @@
-//! Honest processes never accuse each other of breaking the protocol.
+//! Correct processes never report each other for a protocol violation.
 
 use tandem_protocol::time::Time;
 
 use super::Invariant;
-use crate::truth::{Fact, Truth};
+use crate::oracle::{Fact, GroundTruth};
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct WellBehaved;
 
 impl Invariant for WellBehaved {
     const NAME: &'static str = "well-behaved";
 
-    fn judge(&mut self, _: Time, fact: &Fact<'_>, _: &Truth) -> Result<(), String> {
+    fn check(&mut self, _: Time, fact: &Fact<'_>, _: &GroundTruth) -> Result<(), String> {
         match *fact {
             Fact::Accused { process, reason } => {
                 Err(format!("{process:?} closed a link to an honest peer: {reason}"))
@@ -24,8 +23,8 @@ impl Invariant for WellBehaved {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: an accusation is found.
-    //! Method: one.
+    //! Goal: a reported protocol violation is detected.
+    //! Method: a single such fact.
 
     use super::super::tests::run;
     use super::*;

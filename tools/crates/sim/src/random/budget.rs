@@ -1,11 +1,15 @@
-//! The budget of faults: which memory may be lost now.
+//! The fault budget: which server may lose its data now.
 //!
-//! What the store promises ends when the last copy of a key set is lost. So a server may lose its
-//! memory only while every key set keeps another member that is safe. A safe member is alive, has
-//! no planned crash, and was not asked to stop. It is in the durable configuration, and in the one
-//! that the metaserver has decided on and may not have written down yet. The metaserver does not
-//! suspect it, does not ask its primary about it, and does not look for its successor. Cuts, pauses
-//! and lost messages are within every budget.
+//! The guarantees end when the last replica of a key set is lost. So a server may lose its data
+//! only while every key set keeps another safe member. A member is safe if:
+//!
+//! - it is alive, has no planned crash, and was not asked to stop;
+//! - it is in the durable configuration, and in the one that the metaserver has decided on but may
+//!   not have persisted;
+//! - the metaserver does not suspect it, is not asking its primary about it, and is not looking for
+//!   its successor.
+//!
+//! Partitions, pauses and message loss are always within the budget.
 
 use tandem_protocol::types::{Configuration, KeySet, Member, ServerId};
 use tandem_protocol::view::SetState;
@@ -15,7 +19,7 @@ use crate::faults::Fault;
 use crate::world::World;
 
 impl World {
-    /// Whether a fault may strike now.
+    /// Whether a fault may be injected now.
     #[must_use]
     pub fn is_within_budget(&self, fault: Fault) -> bool {
         match fault {
@@ -64,9 +68,11 @@ impl World {
     }
 
     /// Whether the victim has an image whose age shows that it is old, and every key set has
-    /// another member whose disk has everything that it ever acknowledged. The server of that
-    /// member may be down. To lose writes since the last age that the metaserver wrote down is
-    /// beyond every budget: nothing shows that they are missing.
+    /// another member whose disk has all writes that it acknowledged. That member's server may be
+    /// down.
+    ///
+    /// A rollback to after the last persisted age exceeds every budget, because it cannot be
+    /// detected.
     fn may_put_back(&self, victim: ServerId) -> bool {
         if !self.has_old_image(victim) {
             return false;
@@ -88,9 +94,9 @@ impl World {
                 .all(|row| row.configuration.as_ref().is_some_and(|it| it.members().any(keeps)))
     }
 
-    /// Whether `set` keeps the copy of `member`, whatever the metaserver decides at the moment.
+    /// Whether `set` keeps the replica of `member`, whatever the metaserver is deciding now.
     fn is_safe(&self, set: KeySet, member: Member) -> bool {
-        let doomed = self.running(member.server).is_none_or(|it| it.fate.fuse.is_some());
+        let doomed = self.running(member.server).is_none_or(|it| it.triggers.crash_after.is_some());
         if doomed || !self.truth.is_alive(member) || !self.is_staying(member.server) {
             return false;
         }
@@ -109,12 +115,14 @@ impl World {
     /// A server that runs and was asked to stop.
     fn is_leaving(&self, server: ServerId) -> bool {
         let process = self.alive_at(Node::Server(server));
-        process.zip(self.siege.as_ref()).is_some_and(|(it, siege)| siege.leaving.contains(&it))
+        process
+            .zip(self.fault_state.as_ref())
+            .is_some_and(|(it, fault_state)| fault_state.leaving.contains(&it))
     }
 
-    /// Whether the metaserver and the members agree that every key set has all its copies.
+    /// Whether the metaserver and the members agree that every key set has all its replicas.
     #[must_use]
-    pub fn is_whole(&self) -> bool {
+    pub fn is_fully_replicated(&self) -> bool {
         let Some(meta) = &self.meta.running else { return false };
         let mut sets = self.meta.disk.sets().peekable();
         let copies = usize::from(self.settings.copies);
@@ -128,20 +136,20 @@ impl World {
             })
     }
 
-    /// Whether redundancy is complete and no server is about to stop.
+    /// Whether replication is complete and no server is about to stop.
     pub(super) fn is_at_rest(&self) -> bool {
-        self.is_whole()
-            && self.twins.is_empty()
+        self.is_fully_replicated()
+            && self.clones.is_empty()
             && self.servers.keys().all(|&it| self.is_staying(it))
     }
 
-    /// From complete redundancy on, the loss of a key set is a violation again.
-    pub(super) fn end_disaster_if_whole(&mut self) {
-        if self.siege.as_ref().is_some_and(|it| it.may_lose_sets)
-            && self.is_whole()
-            && let Some(siege) = &mut self.siege
+    /// Once replication is complete, the loss of a key set is a violation again.
+    pub(super) fn end_disaster_if_replicated(&mut self) {
+        if self.fault_state.as_ref().is_some_and(|it| it.may_lose_sets)
+            && self.is_fully_replicated()
+            && let Some(fault_state) = &mut self.fault_state
         {
-            siege.may_lose_sets = false;
+            fault_state.may_lose_sets = false;
         }
     }
 
@@ -151,7 +159,7 @@ impl World {
         self.servers.keys().copied().filter(|&it| replica(it).is_some()).collect()
     }
 
-    /// Whether every member lives and acts in this configuration, its primary open.
+    /// Whether every member is alive and acts in this configuration, and the primary has opened.
     #[must_use]
     pub fn members_agree(&self, set: KeySet, configuration: &Configuration) -> bool {
         configuration.members().all(|member| {

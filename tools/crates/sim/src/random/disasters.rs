@@ -10,10 +10,10 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, Member, ServerId};
 use tandem_protocol::view::SetState;
 
-use super::driver::Driver;
+use super::driver::RandomDriver;
 use crate::Node;
 use crate::faults::Fault;
-use crate::features::{Feature, Features};
+use crate::random::features::{Feature, Features};
 use crate::rng::Rng;
 
 /// How long a replica is isolated at most before the other members are destroyed.
@@ -36,7 +36,7 @@ pub(super) struct Disasters {
     next: Option<Time>,
     isolation: Option<Isolation>,
     repairs: BTreeMap<KeySet, Repair>,
-    /// When the operator next looks for members whose disks will not return.
+    /// When the operator next checks for members whose disks will not return.
     next_fencing: Time,
 }
 
@@ -84,9 +84,9 @@ impl Disasters {
     }
 }
 
-impl Driver<'_> {
+impl RandomDriver<'_> {
     /// Starts or continues a disaster, if one is due.
-    pub(super) fn cause_disaster_in_time(&mut self) {
+    pub(super) fn cause_disaster_if_due(&mut self) {
         let now = self.world.now();
         let Some(disasters) = &mut self.disasters else { return };
         if let Some(isolation) = disasters.isolation {
@@ -120,7 +120,7 @@ impl Driver<'_> {
             _ => self
                 .members_of(set)
                 .into_iter()
-                .for_each(|it| self.world.strike(Fault::Destroy(it.server))),
+                .for_each(|it| self.world.inject(Fault::Destroy(it.server))),
         }
     }
 
@@ -134,12 +134,12 @@ impl Driver<'_> {
         let members = self.members_of(set);
         let Some(disasters) = &mut self.disasters else { return };
         let may_lose = disasters.reopens();
-        self.world.strike(Fault::LoseState { may_lose });
+        self.world.inject(Fault::LoseState { may_lose });
         if may_lose
             && disasters.rng.chance(400_000)
             && let Some(&Member { server, .. }) = disasters.rng.pick(&members)
         {
-            self.world.strike(Fault::Destroy(server));
+            self.world.inject(Fault::Destroy(server));
         }
     }
 
@@ -148,19 +148,19 @@ impl Driver<'_> {
         let (members, now) = (self.members_of(set), self.world.now());
         let Some(disasters) = &mut self.disasters else { return };
         if self.world.settings.durable && disasters.rng.chance(400_000) {
-            return members.into_iter().for_each(|it| self.world.strike(Fault::Fence(it)));
+            return members.into_iter().for_each(|it| self.world.inject(Fault::Fence(it)));
         }
         let Some(&Member { server: survivor, .. }) = disasters.rng.pick(&members) else { return };
         let until = now + disasters.rng.span(ISOLATION_MAX.scaled(1, 5), ISOLATION_MAX);
         disasters.isolation = Some(Isolation { set, survivor, until });
-        self.world.strike(Fault::Isolate(Node::Server(survivor)));
+        self.world.inject(Fault::Isolate(Node::Server(survivor)));
     }
 
     fn destroy_all_but(&mut self, Isolation { set, survivor, .. }: Isolation) {
         for server in self.members_of(set).iter().map(|it| it.server).filter(|it| *it != survivor) {
-            self.world.strike(Fault::Destroy(server));
+            self.world.inject(Fault::Destroy(server));
         }
-        self.world.strike(Fault::MendAll);
+        self.world.inject(Fault::MendAll);
     }
 
     /// A server with an old disk image waits while a key set may need its newest disk. After a
@@ -173,18 +173,18 @@ impl Driver<'_> {
         let configurations = rows.filter_map(|it| it.configuration.as_ref());
         let down = configurations.filter(|it| !it.members().any(|it| world.truth.is_alive(it)));
         let missing: Vec<Member> = down.flat_map(|it| it.members()).filter(is_waiting).collect();
-        missing.into_iter().for_each(|it| self.world.strike(Fault::Fence(it)));
+        missing.into_iter().for_each(|it| self.world.inject(Fault::Fence(it)));
     }
 
     /// Reopens lost key sets. The operator repeats each command until it has taken effect.
     pub(super) fn repair_losses(&mut self) {
         let Some(disasters) = &mut self.disasters else { return };
-        self.world.end_disaster_if_whole();
+        self.world.end_disaster_if_replicated();
         if self.script.is_some() {
             return;
         }
         let (now, grace) = (self.world.now(), self.world.settings.timing.grace);
-        if !self.world.siege.as_ref().is_some_and(|it| it.may_lose_sets) {
+        if !self.world.fault_state.as_ref().is_some_and(|it| it.may_lose_sets) {
             disasters.next_fencing = now + RECOVER_TIMEOUT;
         } else if now >= disasters.next_fencing {
             disasters.next_fencing = now + RECOVER_TIMEOUT;
@@ -208,9 +208,9 @@ impl Driver<'_> {
             }
             repair.next_command = now + rng.span(Span::ZERO, COMMAND_GAP_MAX);
             if now >= repair.revive_from {
-                self.world.strike(Fault::Revive(set));
+                self.world.inject(Fault::Revive(set));
             } else if let Some(&server) = rng.pick(&self.world.holders_of_old_replica(set)) {
-                self.world.strike(Fault::Recover(set, server));
+                self.world.inject(Fault::Recover(set, server));
             }
         }
     }

@@ -1,24 +1,25 @@
-//! The random driver: a whole world, its faults and its clients from one seed.
+//! Randomized runs: a seed determines the world, its clients and its faults.
 //!
 //! ```text
-//!   start -> trouble (memory lost as soon as redundancy is whole; faults by time; faults aimed
-//!                     at moments of the protocol)
-//!         -> healing (everything mended and started) -> whole again? -> history in order?
+//! start -> fault phase -> heal partitions and restart all nodes
+//!       -> fully replicated again? -> history linearizable?
 //! ```
 //!
-//! The same seed and options give the same run, input by input. The faults of a run can be replayed
-//! as a script, all of them or some, which makes a failing run smaller.
+//! The same seed and options give the same run, input by input. All or some faults of a run can be
+//! replayed as a script, which is how a failing run is shrunk.
 
 mod budget;
+mod clients;
 mod disasters;
-mod disks;
+mod disk_images;
+mod divergence;
 mod driver;
-mod forks;
+pub mod features;
 mod idle;
+pub(crate) mod maintenance;
 mod moves;
 mod old_state;
 mod options;
-mod people;
 mod power;
 mod raises;
 mod settings;
@@ -30,58 +31,58 @@ use std::fmt;
 use tandem_protocol::time::{Span, Time};
 
 use super::Node;
-use super::counts::Counts;
-use super::coverage::Coverage;
-use super::faults::{Fault, Siege};
-use super::features::{Feature, Features};
+use super::faults::{Fault, FaultState};
 use super::invariants::{Invariant, Violation, calm, healed, linearizable};
 use super::network::NetworkSettings;
 use super::rng::Rng;
 use super::trace::Trace;
 use super::world::World;
+use crate::random::features::{Feature, Features};
+use crate::stats::counts::Counts;
+use crate::stats::coverage::Coverage;
 use disasters::Disasters;
-use disks::Images;
-use driver::Driver;
+use disk_images::Images;
+use driver::RandomDriver;
 use idle::IdlePeriods;
-use moves::Moving;
-pub use options::Options;
+use moves::MoveFaults;
+pub use options::SimulationOptions;
 use options::{Swarm, draw_settings};
-use power::Power;
+use power::PowerCuts;
 use raises::Raises;
-use settings::Editor;
-use space::Filling;
+use settings::SettingsEditor;
+use space::SpaceFaults;
 use standbys::Standbys;
 
-/// How long a healed world is watched for changes without a reason.
-const CALM: Span = Span::from_millis(600);
+/// How long a healed world is observed for spurious configuration changes.
+const STABILITY_PERIOD: Span = Span::from_millis(600);
 
-/// A healed world has settled once nothing has changed for this long, after the time in which a
-/// metaserver that has just started balances nothing. With measured space that takes at least
-/// `SETTLING_SPACE`: the space that a server reports includes a copy only 5 s after the copy has
-/// come, and the metaserver may move more at its next sweep, a second later, both by a clock that
-/// may be 11 % slow. The driver waits up to `SETTLING_MAX` times.
+/// A healed world has settled once nothing has changed for `SETTLING`, plus the time for which a
+/// new metaserver does not rebalance. With measured space it takes at least `SETTLING_SPACE`: a
+/// server's reported usage includes a new replica only after 5 s, and the metaserver may move more
+/// at its next sweep, a second later. Both clocks may be 11 % slow. The driver waits up to
+/// `SETTLING_MAX` times.
 const SETTLING: Span = Span::from_millis(300);
 const SETTLING_SPACE: Span = Span::from_millis(7_000);
 const SETTLING_MAX: u32 = 40;
 
 /// The result of a run.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub struct SimulationReport {
     pub seed: u64,
     pub features: Features,
     pub violation: Option<Violation>,
-    /// Identifies the run, if that was asked for: equal seeds give equal hashes.
+    /// The hash of the trace, if requested. Equal seeds give equal hashes.
     pub hash: u64,
-    /// Inputs that machines were handed.
+    /// The number of inputs to state machines.
     pub steps: u64,
     pub power_cuts: u64,
     /// Promotions, and removals of members that were dead or did not answer.
     pub failovers: u64,
     /// Key sets whose histories were made to diverge.
-    pub parted: u64,
-    /// Clones that were admitted and took the places of their servers.
+    pub diverged: u64,
+    /// Clones that were admitted and replaced their servers.
     pub clones: u64,
-    /// Operations of clients whose end is known.
+    /// Client operations that completed with a reply.
     pub operations: u64,
     /// Virtual time.
     pub lasted: Span,
@@ -90,14 +91,14 @@ pub struct Report {
     pub counts: Counts,
     pub coverage: Coverage,
     /// All faults, and all ends of faults, by true time.
-    pub strikes: Vec<(Time, Fault)>,
+    pub injected: Vec<(Time, Fault)>,
     /// The last lines of the trace, if its text was asked for.
     pub text: String,
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for SimulationReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Report { seed, hash, steps, failovers, operations, .. } = self;
+        let SimulationReport { seed, hash, steps, failovers, operations, .. } = self;
         write!(
             f,
             "seed {seed}: {failovers} failovers, {operations} operations, {} faults, {} epochs, \
@@ -119,70 +120,70 @@ impl fmt::Display for Report {
 
 /// Runs the world of a seed.
 #[must_use]
-pub fn simulate(seed: u64, options: Options) -> Report {
+pub fn simulate(seed: u64, options: SimulationOptions) -> SimulationReport {
     simulate_with(seed, options, None, &mut |_| ())
 }
 
-/// Runs the world of a seed with the faults of `script` instead of drawn ones, if there is one;
-/// `observe` is shown the world after every event.
+/// Runs the world of a seed. A `script` replaces the random faults. `observe` is called after every
+/// event.
 pub fn simulate_with(
     seed: u64,
-    options: Options,
+    options: SimulationOptions,
     script: Option<Vec<(Time, Fault)>>,
     observe: &mut dyn FnMut(&mut World),
-) -> Report {
+) -> SimulationReport {
     let mut rng = Rng::new(seed);
     let features = Features::draw(&mut rng).without(options.without) | options.with;
     let has = |feature| features.has(feature);
     let mut settings = draw_settings(&mut rng, features);
     settings.durable |= options.power_cuts > 0;
     let mut world = World::new(settings, rng.next_u64(), Trace::new(options.hash, options.text));
-    world.siege = Some(Siege::default());
+    world.fault_state = Some(FaultState::default());
     if has(Feature::Settings) || has(Feature::Moves) {
         world.use_cluster_settings();
     }
     world.steps_max = options.steps_max;
     let swarm = Swarm::draw(&mut rng);
-    let mut driver = Driver {
+    let mut driver = RandomDriver {
         world,
         swarm,
         rng,
         options,
         features,
-        power: Power::new(seed, options.power_cuts),
-        filling: has(Feature::Space).then(|| Filling::new(seed)),
+        power: PowerCuts::new(seed, options.power_cuts),
+        space_faults: has(Feature::Space).then(|| SpaceFaults::new(seed)),
         images: has(Feature::Images).then(|| Images::new(seed)),
-        moving: has(Feature::Moves).then(|| Moving::new(seed)),
+        moves: has(Feature::Moves).then(|| MoveFaults::new(seed)),
         standbys: has(Feature::Standbys).then(|| Standbys::new(seed)),
         disasters: Disasters::new(seed, features),
         idle: has(Feature::Idle).then(|| IdlePeriods::new(seed)),
         raises: has(Feature::Raises).then(|| Raises::new(seed)),
-        editor: has(Feature::Settings).then(|| Editor::new(seed)),
+        editor: has(Feature::Settings).then(|| SettingsEditor::new(seed)),
         script: script.map(Vec::into_iter),
-        struck_last: Time(0),
+        last_injected_at: Time(0),
         observe,
         failovers: 0,
-        parted: 0,
-        paid: 0,
+        diverged: 0,
+        granted_for: 0,
         clients: Vec::new(),
         starts: Vec::new(),
         rolling: Vec::new(),
     };
     driver.begin();
     let state = has(Feature::Images).then(|| driver.world.meta.disk.clone());
-    driver.trouble();
+    driver.run_fault_phase();
     driver.heal();
     driver.check_sizes();
     if has(Feature::Images) {
-        driver.put_state_back(seed, state);
-        driver.part_histories(seed);
+        driver.restore_old_state(seed, state);
+        driver.diverge_histories(seed);
     }
     driver.report(seed)
 }
 
-/// A server that does not run, or was asked to stop and still runs.
-fn absent(world: &World) -> Option<String> {
-    let leaving = &world.siege.as_ref()?.leaving;
+/// Finds a server that is down, or that was asked to stop and still runs.
+fn missing_server(world: &World) -> Option<String> {
+    let leaving = &world.fault_state.as_ref()?.leaving;
     world.servers.values().find_map(|server| match &server.running {
         None => Some(format!("{} does not run", server.id)),
         Some(running) if leaving.contains(&running.number) => {
@@ -192,8 +193,8 @@ fn absent(world: &World) -> Option<String> {
     })
 }
 
-impl Driver<'_> {
-    /// Starts everything, and waits for the first full redundancy.
+impl RandomDriver<'_> {
+    /// Starts all nodes, waits for full replication, and adds the clients.
     fn begin(&mut self) {
         if self.world.settings.spawn {
             self.world.start(Node::Meta);
@@ -201,38 +202,39 @@ impl Driver<'_> {
             self.world.start_all();
         }
         self.wait(Span::from_millis(30_000), healed::obstacle);
-        self.invite();
+        self.add_clients();
     }
 
-    /// Ends all faults, and waits until everything is whole and clients are served.
+    /// Ends all faults, waits until the cluster has healed, and runs the final checks.
     fn heal(&mut self) {
         if self.world.violation.is_some() {
             return;
         }
         self.script = None;
-        self.world.make_peace();
+        self.world.end_faults();
         let quiet = NetworkSettings::quiet();
         let settings = &mut self.world.network.settings;
         (settings.drop_ppm, settings.tail_ppm) = (quiet.drop_ppm, quiet.tail_ppm);
-        self.take_moves_back();
+        self.revert_moves();
         self.settle();
-        self.stay_calm();
+        self.check_stability();
         self.await_settings();
-        self.ask_everywhere();
+        self.access_every_key();
         self.await_watches();
-        self.world.digest_copies();
+        self.world.digest_replicas();
         if self.world.violation.is_none() {
-            self.judge_history();
+            self.check_history();
         }
     }
 
-    /// Waits until everything is whole, and the metaserver has balanced the key sets. This has to
-    /// come to an end: if not, `stay_calm` finds changes.
+    /// Waits until the cluster has healed and rebalanced. If rebalancing never ends,
+    /// `check_stability` reports it.
     fn settle(&mut self) {
-        let obstacle = |world: &World| absent(world).or_else(|| healed::obstacle(world));
+        let obstacle = |world: &World| missing_server(world).or_else(|| healed::obstacle(world));
         let timing = self.world.settings.timing;
         let started = timing.grace + timing.reconnect + SETTLING;
-        let settling = if self.filling.is_some() { SETTLING_SPACE.max(started) } else { started };
+        let settling =
+            if self.space_faults.is_some() { SETTLING_SPACE.max(started) } else { started };
         for _ in 0..SETTLING_MAX {
             self.wait(self.options.heal_max, obstacle);
             let before = calm::epochs(&self.world.truth);
@@ -244,51 +246,52 @@ impl Driver<'_> {
         }
     }
 
-    /// Checks that nothing changes while nothing goes wrong.
-    fn stay_calm(&mut self) {
+    /// Checks that no configuration changes without a fault.
+    fn check_stability(&mut self) {
         let before = calm::epochs(&self.world.truth);
-        self.wait_for(CALM);
+        self.wait_for(STABILITY_PERIOD);
         let after = calm::epochs(&self.world.truth);
-        let siege = self.world.siege.as_ref();
-        let faults = siege.map_or(0, |siege| siege.coverage.faults() + siege.other_faults());
+        let fault_state = self.world.fault_state.as_ref();
+        let faults = fault_state
+            .map_or(0, |fault_state| fault_state.coverage.faults() + fault_state.other_faults());
         let configurations = calm::configurations(&self.world.truth);
-        let judged =
+        let checked =
             calm::unchanged(&before, &after).and_then(|()| calm::bounded(&configurations, faults));
-        if let Err(words) = judged {
-            self.blame("calm", words);
+        if let Err(message) = checked {
+            self.report_violation("calm", message);
         }
-        if let Some(words) = healed::obstacle(&self.world) {
-            self.blame("healed", words);
+        if let Some(message) = healed::obstacle(&self.world) {
+            self.report_violation("healed", message);
         }
     }
 
-    fn judge_history(&mut self) {
+    fn check_history(&mut self) {
         let world = &self.world;
-        if let Err(words) = world.invariants.linearizable.finish(&world.truth) {
-            self.blame(linearizable::Linearizable::NAME, words);
+        if let Err(message) = world.invariants.linearizable.finish(&world.truth) {
+            self.report_violation(linearizable::Linearizable::NAME, message);
         }
     }
 
-    fn report(self, seed: u64) -> Report {
+    fn report(self, seed: u64) -> SimulationReport {
         let mut world = self.world;
         world.count_lost_writes();
-        let siege = world.siege.unwrap_or_default();
+        let fault_state = world.fault_state.unwrap_or_default();
         let epochs = world.truth.history.len() as u64;
-        Report {
+        SimulationReport {
             seed,
             features: self.features,
             counts: world.counts,
             hash: world.trace.hash(),
             steps: world.trace.steps(),
-            power_cuts: siege.power_cuts(),
+            power_cuts: fault_state.power_cuts(),
             failovers: self.failovers,
-            parted: self.parted,
+            diverged: self.diverged,
             clones: world.clones_admitted,
             operations: world.invariants.linearizable.count() as u64,
-            lasted: Span(world.agenda.now().0),
+            lasted: Span(world.events.now().0),
             epochs,
-            coverage: siege.coverage,
-            strikes: siege.strikes,
+            coverage: fault_state.coverage,
+            injected: fault_state.injected,
             text: world.trace.text(),
             violation: world.violation,
         }

@@ -1,68 +1,68 @@
-//! An administrator who drains servers, scales, and changes the number of copies, among faults.
+//! An operator who drains servers, scales, and changes the number of replicas during faults.
 //!
-//! All draws come from a generator of their own, so that other runs do not depend on this file. In
-//! the end all servers have their share again, and there are as many copies as at the beginning.
+//! This file has its own random generator, so that other runs do not depend on it. At the end, the
+//! operator reverts all changes.
 
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::ServerId;
 
-use super::driver::Driver;
-use crate::counts::Count;
+use super::driver::RandomDriver;
 use crate::faults::Fault;
 use crate::rng::Rng;
+use crate::stats::counts::Count;
 
 /// How long a healed metaserver may take to answer.
 const ANSWER: Span = Span::from_millis(20);
 
-/// How often it is asked to take everything back.
+/// The most attempts of each request that reverts a change.
 const ASKED_MAX: u32 = 1_000;
 
 /// The administrator of a run.
 #[derive(Clone, Debug)]
-pub(super) struct Moving {
+pub(super) struct MoveFaults {
     rng: Rng,
     /// Longest pause between two requests.
     gap_max: Span,
     next: Time,
 }
 
-impl Moving {
-    pub fn new(seed: u64) -> Moving {
+impl MoveFaults {
+    pub fn new(seed: u64) -> MoveFaults {
         let mut rng = Rng::new(seed.rotate_left(17) ^ 0x6d6f_7665_2069_7421);
         let gap_max = Span::from_millis([50, 500, 3_000][rng.below(3) as usize]);
-        Moving { rng, gap_max, next: Time(0) }
+        MoveFaults { rng, gap_max, next: Time(0) }
     }
 }
 
-impl Driver<'_> {
-    /// Asks for a move, if one is due. The metaserver may be away, or refuse.
-    pub(super) fn move_in_time(&mut self) {
+impl RandomDriver<'_> {
+    /// Requests a move, if one is due. The metaserver may be down, or refuse.
+    pub(super) fn move_if_due(&mut self) {
         let now = self.world.now();
         let servers: Vec<ServerId> = self.world.servers.keys().copied().collect();
         let copies = self.world.settings.copies;
-        let Some(moving) = &mut self.moving else { return };
-        if now < moving.next {
+        let Some(moves) = &mut self.moves else { return };
+        if now < moves.next {
             return;
         }
-        moving.next = now + moving.rng.span(Span::ZERO, moving.gap_max);
-        let fault = match (moving.rng.below(6), moving.rng.pick(&servers)) {
+        moves.next = now + moves.rng.span(Span::ZERO, moves.gap_max);
+        let fault = match (moves.rng.below(6), moves.rng.pick(&servers)) {
             (0 | 1, Some(&server)) => Fault::Drain(server, true),
             (2 | 3, Some(&server)) => Fault::Drain(server, false),
-            (4, _) => Fault::Scale(Some(1 + moving.rng.below(servers.len() as u64) as u16)),
-            // Never fewer than at the beginning: `is_whole` demands that many.
-            _ => Fault::Copies(copies + moving.rng.below(2) as u16),
+            (4, _) => Fault::Scale(Some(1 + moves.rng.below(servers.len() as u64) as u16)),
+            // Never fewer than at the start, because `is_fully_replicated` requires that many.
+            _ => Fault::Copies(copies + moves.rng.below(2) as u16),
         };
         self.world.counts.add(Count::Moves, 1);
-        self.world.strike(fault);
+        self.world.inject(fault);
     }
 
-    /// Takes all moves back, and waits until the metaserver has written that down.
-    pub(super) fn take_moves_back(&mut self) {
+    /// Reverts all moves, and waits until the metaserver has persisted that.
+    pub(super) fn revert_moves(&mut self) {
         // A rebuild during a move makes the operator raise the number of replicas, too.
         let copies = self.world.settings.copies;
         let is_raised = self.world.meta.disk.cluster().is_some_and(|it| it.copies != copies);
-        if self.moving.is_none() && !is_raised {
+        if self.moves.is_none() && !is_raised {
             return;
         }
         for _ in 0..ASKED_MAX {

@@ -1,24 +1,24 @@
-//! A metaserver that starts with an old copy of its state, while servers run on or restart too: it
-//! brings its state up to date from what they know.
+//! A metaserver restarts from an old backup of its state, and must catch up from the servers, which
+//! keep running or restart too.
 //!
-//! This happens after a run has healed. By then every later decision is on the disks of the servers
-//! that it is about, and these servers are back before the metaserver acts on its old state.
+//! This happens after a run has healed. By then, every later decision is on the disks of the
+//! affected servers, and those servers are back before the metaserver acts on its old state.
 
 use tandem_protocol::time::Span;
 
-use super::driver::Driver;
-use super::{absent, healed};
+use super::driver::RandomDriver;
+use super::{healed, missing_server};
 use crate::Node;
-use crate::disk::MetaDisk;
 use crate::rng::Rng;
+use crate::storage::meta_disk::MetaDisk;
 use crate::world::World;
 
-/// Long enough for a metaserver to hear all servers twice, and for copies.
-const WHOLE: Span = Span::from_millis(20_000);
+/// Long enough for the metaserver to hear from all servers twice, and to copy replicas.
+const HEAL_TIMEOUT: Span = Span::from_millis(20_000);
 
-impl Driver<'_> {
-    /// Puts back `state`, and waits until all is whole again.
-    pub(super) fn put_state_back(&mut self, seed: u64, state: Option<MetaDisk>) {
+impl RandomDriver<'_> {
+    /// Restores `state`, and waits until the cluster has healed.
+    pub(super) fn restore_old_state(&mut self, seed: u64, state: Option<MetaDisk>) {
         let Some(state) = state.filter(|_| self.world.violation.is_none()) else { return };
         let mut rng = Rng::new(seed.rotate_left(17) ^ 0x6f6c_6420_7374_6174);
         self.world.kill(Node::Meta);
@@ -36,14 +36,14 @@ impl Driver<'_> {
             }
         }
         self.world.start(Node::Meta);
-        let obstacle = |world: &World| absent(world).or_else(|| healed::obstacle(world));
-        self.wait(WHOLE, obstacle);
+        let obstacle = |world: &World| missing_server(world).or_else(|| healed::obstacle(world));
+        self.wait(HEAL_TIMEOUT, obstacle);
         self.await_settings();
-        self.ask_everywhere();
+        self.access_every_key();
         self.await_watches();
-        self.world.digest_copies();
+        self.world.digest_replicas();
         if self.world.violation.is_none() {
-            self.judge_history();
+            self.check_history();
         }
     }
 }

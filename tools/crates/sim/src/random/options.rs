@@ -1,7 +1,8 @@
-//! What a seed determines: the settings of the world, and how likely each kind of fault is.
+//! The parameters that a seed determines: the world's settings, and the probability of each kind of
+//! fault.
 //!
 //! Every seed draws its own probabilities (swarm testing), so that runs differ in kind and not only
-//! in detail. One run has no message loss and many kills, the next one has pauses and slow disks.
+//! in detail. One run has no message loss and many kills; the next has pauses and slow disks.
 
 use tandem_protocol::limits::Limits;
 use tandem_protocol::message::{KeyRules, OnPending};
@@ -9,27 +10,27 @@ use tandem_protocol::time::Span;
 use tandem_protocol::timing::{DRIFT_PPM, Timing};
 use tandem_protocol::types::Key;
 
-use crate::clock::Rates;
-use crate::features::{Feature, Features};
 use crate::network::NetworkSettings;
+use crate::random::features::{Feature, Features};
 use crate::rng::Rng;
-use crate::{Settings, faults};
+use crate::world::clock::Rates;
+use crate::{WorldSettings, faults};
 
 /// How long a run is, and what is recorded of it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Options {
-    /// The trouble ends after this many failovers.
+pub struct SimulationOptions {
+    /// The fault phase ends after this many failovers.
     pub failovers: u64,
-    /// If this is not zero, the trouble ends after this many power cuts instead, and all servers
-    /// are durable.
+    /// If not zero, the fault phase ends after this many power cuts instead, and all servers are
+    /// durable.
     pub power_cuts: u64,
     /// Features that the world has whatever its seed draws.
     pub with: Features,
     /// Features that the seed may not draw. `with` takes precedence.
     pub without: Features,
-    /// The trouble ends after this much virtual time at the latest.
-    pub trouble: Span,
-    /// How long after the last fault everything must be whole again.
+    /// The longest fault phase, in virtual time.
+    pub fault_phase_max: Span,
+    /// The time after the last fault within which the cluster must heal.
     pub heal_max: Span,
     /// A run with more inputs than this counts as a livelock.
     pub steps_max: u64,
@@ -39,14 +40,14 @@ pub struct Options {
     pub text: bool,
 }
 
-impl Default for Options {
-    fn default() -> Options {
-        Options {
+impl Default for SimulationOptions {
+    fn default() -> SimulationOptions {
+        SimulationOptions {
             failovers: 200,
             power_cuts: 0,
             with: Features::NONE,
             without: Features::NONE,
-            trouble: Span::from_millis(200_000),
+            fault_phase_max: Span::from_millis(200_000),
             heal_max: Span::from_millis(60_000),
             steps_max: 3_000_000,
             hash: true,
@@ -55,8 +56,8 @@ impl Default for Options {
     }
 }
 
-/// The world of a seed.
-pub(super) fn draw_settings(rng: &mut Rng, features: Features) -> Settings {
+/// Draws the settings of a world.
+pub(super) fn draw_settings(rng: &mut Rng, features: Features) -> WorldSettings {
     let copies = rng.between(2, 3) as u16;
     let servers = copies + [1, 1, 2][rng.below(3) as usize];
     let key_sets = [1, 2, 3, 4, 6, 8][rng.below(6) as usize];
@@ -67,13 +68,13 @@ pub(super) fn draw_settings(rng: &mut Rng, features: Features) -> Settings {
         tail_ppm: [0, 1_000, 20_000][rng.below(3) as usize],
         tail_max: Span::from_millis(rng.between(5, 150)),
         drop_ppm: [0, 0, 10_000, 200_000][rng.below(4) as usize],
-        double_ppm: [0, 50_000][rng.below(2) as usize],
+        duplicate_ppm: [0, 50_000][rng.below(2) as usize],
         idle: Span::from_millis([300, 1_000, 3_000][rng.below(3) as usize]),
         reconnect_max: Span::from_millis([50, 200][rng.below(2) as usize]),
     };
     let timing = draw_timing(rng);
     let rules = draw_key_rules(rng, key_sets);
-    Settings {
+    WorldSettings {
         spawn: rng.chance(600_000) && !features.has(Feature::Standbys),
         durable: rng.chance(400_000) || features.has(Feature::Images),
         idle_after: features.has(Feature::Idle).then(|| timing.suspect.scaled(2, 1)),
@@ -88,12 +89,12 @@ pub(super) fn draw_settings(rng: &mut Rng, features: Features) -> Settings {
         rates: draw_rates(rng),
         tick_late: Span::from_micros([0, 1_000, 10_000][rng.below(3) as usize]),
         replace_after: Span::from_millis([300, 2_000][rng.below(2) as usize]),
-        ..Settings::quiet(servers, copies, key_sets)
+        ..WorldSettings::quiet(servers, copies, key_sets)
     }
 }
 
-/// The usual durations, or the shortest grace that is safe. With that one, every mistake shows in
-/// the allowed clock drift and in the time from which a member counts its promise.
+/// Draws the default timing, or one with the shortest safe grace period. The latter exposes any
+/// mistake in the drift margin, or in the time from which a member counts its promise.
 fn draw_timing(rng: &mut Rng) -> Timing {
     if rng.chance(400_000) {
         return Timing::default();
@@ -109,10 +110,15 @@ fn draw_limits(rng: &mut Rng, features: Features) -> Limits {
     // Every failover skips this many ops, so the default would take most of a run's time.
     let early_ops_max =
         if rng.chance(30_000) { usual.early_ops_max } else { one_of(rng, [1, 2, 4, 12]) };
-    let has_early_writes = features.has(Feature::PrimaryOnly) || features.has(Feature::KeyRules);
+    let has_primary_only_writes =
+        features.has(Feature::PrimaryOnly) || features.has(Feature::KeyRules);
     let history = usual.watch_history_bytes_max;
     Limits {
-        early_ops_max: if has_early_writes || rng.chance(200_000) { early_ops_max } else { 0 },
+        early_ops_max: if has_primary_only_writes || rng.chance(200_000) {
+            early_ops_max
+        } else {
+            0
+        },
         recent_deletes_max: one_of(rng, [usual.recent_deletes_max, 0, 4, 16]),
         watch_history_bytes_max: one_of(rng, [history, history, 1, 300, 2_000, 10_000]),
         window_ops_max: one_of(rng, [usual.window_ops_max, usual.window_ops_max, 2, 6]),
@@ -161,27 +167,27 @@ pub(super) struct Swarm {
     pub rest_max: Span,
     /// Longest pause between faults of other kinds by time.
     pub gap_max: Span,
-    /// This many moments in a million draw a fault.
+    /// The probability that a milestone triggers a fault, in parts per million.
     pub aim_ppm: u64,
-    /// This many in a million of the faults by time hit the metaserver.
+    /// The probability that an untargeted fault hits the metaserver, in parts per million.
     pub meta_ppm: u64,
     pub freeze_max: Span,
     pub cut_max: Span,
     pub down_max: Span,
-    /// Shares of the kinds, in the order of `faults::KINDS`.
-    pub shares: [u64; faults::KINDS.len()],
-    /// Operations that clients begin for every failover.
+    /// Shares of the kinds, in the order of `faults::CATEGORIES`.
+    pub shares: [u64; faults::CATEGORIES.len()],
+    /// The number of client operations per failover.
     pub operations: u64,
-    /// Keys of each key set: few, so that operations meet each other.
+    /// Keys per key set. There are few, so that operations conflict.
     pub keys: usize,
     pub think_max: Span,
-    pub patience: Span,
+    pub timeout: Span,
     pub reads_ppm: u64,
 }
 
 impl Swarm {
     pub(super) fn draw(rng: &mut Rng) -> Swarm {
-        let mut shares = [0; faults::KINDS.len()];
+        let mut shares = [0; faults::CATEGORIES.len()];
         for share in &mut shares {
             *share = [0, 1, 4][rng.below(3) as usize];
         }
@@ -198,7 +204,7 @@ impl Swarm {
             operations: 48,
             keys: one_of(rng, [2, 2, 4]),
             think_max: Span::from_millis([2, 10, 40][rng.below(3) as usize]),
-            patience: Span::from_millis(rng.between(200, 4_000)),
+            timeout: Span::from_millis(rng.between(200, 4_000)),
             reads_ppm: rng.between(200_000, 700_000),
         }
     }

@@ -5,7 +5,7 @@
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::LossEpoch;
 
-use super::driver::Driver;
+use super::driver::RandomDriver;
 use crate::faults::Fault;
 use crate::rng::Rng;
 
@@ -33,9 +33,9 @@ impl Raises {
     }
 }
 
-impl Driver<'_> {
+impl RandomDriver<'_> {
     /// Sends a request, if one is due. The metaserver may be down.
-    pub(super) fn raise_in_time(&mut self) {
+    pub(super) fn raise_if_due(&mut self) {
         let now = self.world.now();
         let Some(raises) = self.raises.as_mut().filter(|it| now >= it.next) else { return };
         let floor = raises.floor;
@@ -46,7 +46,7 @@ impl Driver<'_> {
         if is_done {
             raises.floor.0 += STEP;
         } else {
-            self.world.strike(Fault::Raise(floor));
+            self.world.inject(Fault::Raise(floor));
         }
     }
 }

@@ -2,18 +2,18 @@
 
 use tandem_protocol::time::{Span, Time};
 
-use super::driver::Driver;
+use super::driver::RandomDriver;
 use crate::faults::Fault;
 use crate::rng::Rng;
-use crate::settings::{FILES, SettingsEdit};
 use crate::world::World;
+use crate::world::cluster_settings::{FILES, SettingsEdit};
 
 /// How long a healed cluster may take to agree on its settings.
 const CONVERGENCE_MAX: Span = Span::from_millis(10_000);
 
 /// The operator of a run.
 #[derive(Clone, Debug)]
-pub(super) struct Editor {
+pub(super) struct SettingsEditor {
     rng: Rng,
     /// The longest pause between two changes.
     gap_max: Span,
@@ -21,17 +21,17 @@ pub(super) struct Editor {
     edits: u32,
 }
 
-impl Editor {
-    pub fn new(seed: u64) -> Editor {
+impl SettingsEditor {
+    pub fn new(seed: u64) -> SettingsEditor {
         let mut rng = Rng::new(seed.rotate_left(23) ^ 0x7365_7474_696e_6773);
         let gap_max = Span::from_millis([300, 2_000, 8_000][rng.below(3) as usize]);
-        Editor { rng, gap_max, next: Time(0), edits: 0 }
+        SettingsEditor { rng, gap_max, next: Time(0), edits: 0 }
     }
 }
 
-impl Driver<'_> {
+impl RandomDriver<'_> {
     /// Makes a change, if one is due. The metaserver may be down.
-    pub(super) fn edit_settings_in_time(&mut self) {
+    pub(super) fn edit_settings_if_due(&mut self) {
         let now = self.world.now();
         let Some(editor) = self.editor.as_mut().filter(|it| now >= it.next) else { return };
         editor.next = now + editor.rng.span(Span::ZERO, editor.gap_max);
@@ -44,7 +44,7 @@ impl Driver<'_> {
             8..10 => SettingsEdit::Remove,
             _ => SettingsEdit::Revoke { certificate: number },
         };
-        self.world.strike(Fault::Settings(edit));
+        self.world.inject(Fault::Settings(edit));
     }
 
     pub(super) fn await_settings(&mut self) {

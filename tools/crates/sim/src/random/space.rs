@@ -1,8 +1,8 @@
-//! Space: servers fill up and have room again, at times and to levels that are drawn.
+//! Disk space faults: servers reach random usage levels at random times.
 //!
-//! A server's level does not depend on what it holds. What matters is which servers are full, which
-//! ones know of it, and what the metaserver moves meanwhile. All draws come from a generator of
-//! their own, so that runs without measured space do not depend on this file.
+//! A server's level does not depend on its data. What matters is which servers are full, which
+//! servers know that, and what the metaserver moves meanwhile. This file has its own random
+//! generator, so that runs without measured space do not depend on it.
 //!
 //! After the run has healed, the metaserver must know the size of every key set, and must place
 //! replicas by those sizes (rule 36).
@@ -12,10 +12,10 @@ use tandem_protocol::space::Level;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::ServerId;
 
-use super::driver::Driver;
+use super::driver::RandomDriver;
 use crate::faults::Fault;
 use crate::rng::Rng;
-use crate::space::PERCENT;
+use crate::storage::space::PERCENT;
 use crate::world::World;
 
 /// Long enough for all servers to measure and report, even by a slow clock.
@@ -23,7 +23,7 @@ const REPORTED: Span = Span::from_millis(1_500);
 
 /// The levels of servers over a run.
 #[derive(Clone, Debug)]
-pub(super) struct Filling {
+pub(super) struct SpaceFaults {
     rng: Rng,
     /// Longest pause between two changes.
     gap_max: Span,
@@ -31,42 +31,42 @@ pub(super) struct Filling {
     begun: bool,
 }
 
-impl Filling {
-    pub fn new(seed: u64) -> Filling {
+impl SpaceFaults {
+    pub fn new(seed: u64) -> SpaceFaults {
         let mut rng = Rng::new(seed.rotate_left(29) ^ 0x6e6f_2072_6f6f_6d21);
         let gap_max = Span::from_millis([60, 400, 2_000][rng.below(3) as usize]);
-        Filling { rng, gap_max, next: Time(0), begun: false }
+        SpaceFaults { rng, gap_max, next: Time(0), begun: false }
     }
 }
 
-impl Driver<'_> {
-    /// Lets a server fill up or have room again, if that is due. The first call has all servers
-    /// measure their space.
-    pub(super) fn fill_in_time(&mut self) {
+impl RandomDriver<'_> {
+    /// Changes a server's usage level, if that is due. The first call makes all servers measure
+    /// their space.
+    pub(super) fn change_space_if_due(&mut self) {
         let now = self.world.now();
         let servers: Vec<_> = self.world.servers.keys().copied().collect();
-        let Some(filling) = &mut self.filling else { return };
-        if now < filling.next {
+        let Some(space_faults) = &mut self.space_faults else { return };
+        if now < space_faults.next {
             return;
         }
-        filling.next = now + filling.rng.span(Span::ZERO, filling.gap_max);
-        if !std::mem::replace(&mut filling.begun, true) {
+        space_faults.next = now + space_faults.rng.span(Span::ZERO, space_faults.gap_max);
+        if !std::mem::replace(&mut space_faults.begun, true) {
             for server in servers {
-                self.world.strike(Fault::Space(server, Level::Ok));
+                self.world.inject(Fault::Space(server, Level::Ok));
             }
             return;
         }
         let levels = [Level::Ok, Level::Soft, Level::High, Level::Hard];
-        let level = levels[filling.rng.weighted(&[5, 1, 4, 3])];
-        if let Some(&server) = filling.rng.pick(&servers) {
-            self.world.strike(Fault::Space(server, level));
+        let level = levels[space_faults.rng.weighted(&[5, 1, 4, 3])];
+        if let Some(&server) = space_faults.rng.pick(&servers) {
+            self.world.inject(Fault::Space(server, level));
         }
     }
 
-    /// Checks the reported sizes. Then drains a holder of the large key set: it must go to a server
-    /// with room for it although other files fill most of that disk, and not to one without room.
+    /// Checks the reported sizes. Then drains a holder of the large key set, which must move to the
+    /// only server with enough free space, although other files fill most of that disk.
     pub(super) fn check_sizes(&mut self) {
-        let is_measured = self.world.siege.as_ref().is_some_and(|it| !it.levels.is_empty());
+        let is_measured = self.world.fault_state.as_ref().is_some_and(|it| !it.levels.is_empty());
         if !is_measured || self.world.violation.is_some() {
             return;
         }
@@ -77,11 +77,11 @@ impl Driver<'_> {
         };
         let others = self.world.servers.keys().copied().filter(|it| !holders.contains(it));
         let mut others: Vec<ServerId> = others.collect();
-        // The last one has room. With 80 % of other files, the others have room for all key sets
-        // but the large one.
-        let (Some(&drained), Some(roomy)) = (holders.first(), others.pop()) else { return };
-        if let Some(siege) = &mut self.world.siege {
-            siege.other_files.extend(others.iter().map(|&it| (it, 80 * PERCENT)));
+        // The last server has enough space. With 80 % of other files, the others have space for all
+        // key sets but the large one.
+        let (Some(&drained), Some(spacious)) = (holders.first(), others.pop()) else { return };
+        if let Some(fault_state) = &mut self.world.fault_state {
+            fault_state.other_files.extend(others.iter().map(|&it| (it, 80 * PERCENT)));
         }
         self.wait_for(REPORTED);
         let is_unmoved = self.world.meta.disk.set(large).is_some_and(|row| row.target == holders);
@@ -91,27 +91,30 @@ impl Driver<'_> {
             (!world.meta.answers.contains_key(&asked)).then(|| "a drain is not answered".to_owned())
         });
         if !matches!(self.world.meta.answers.get(&asked), Some(ClusterAnswer::Moving { .. })) {
-            return self.blame("healed", format!("the drain of {drained} is refused"));
+            return self.report_violation("healed", format!("the drain of {drained} is refused"));
         }
         self.wait(self.options.heal_max, |world| {
             let mut configurations =
                 world.meta.disk.sets().filter_map(|it| it.configuration.as_ref());
             let holds = configurations.any(|it| it.members().any(|it| it.server == drained));
-            holds.then(|| format!("{drained} is not drained, although {roomy} has room"))
+            holds.then(|| format!("{drained} is not drained, although {spacious} has room"))
         });
         let target = self.world.meta.disk.set(large).map(|row| row.target.clone());
         if let Some(server) = target.iter().flatten().find(|it| is_unmoved && others.contains(it)) {
-            self.blame("fits", format!("{large} is placed on {server}, which has no room for it"));
+            self.report_violation(
+                "fits",
+                format!("{large} is placed on {server}, which has no room for it"),
+            );
         }
-        if let Some(siege) = &mut self.world.siege {
-            siege.other_files.clear();
+        if let Some(fault_state) = &mut self.world.fault_state {
+            fault_state.other_files.clear();
         }
-        self.world.strike(Fault::Drain(drained, false));
+        self.world.inject(Fault::Drain(drained, false));
         self.settle();
     }
 }
 
-/// A key set whose size the metaserver does not know as its primary measures it.
+/// Finds a key set whose size on the metaserver differs from its primary's measurement.
 fn wrong_size(world: &World) -> Option<String> {
     let meta = &world.meta.running.as_ref()?.machine;
     world.meta.disk.sets().find_map(|row| {

@@ -1,10 +1,10 @@
-//! Several metaservers: now and then the active one stands still, and another one takes over.
+//! Metaserver takeovers at random times: the active metaserver pauses, and a standby takes over.
 //!
-//! All draws come from a generator of their own, so that other runs do not depend on this file.
+//! This file has its own random generator, so that other runs do not depend on it.
 
 use tandem_protocol::time::{Span, Time};
 
-use super::driver::Driver;
+use super::driver::RandomDriver;
 use crate::faults::Fault;
 use crate::rng::Rng;
 
@@ -27,9 +27,9 @@ impl Standbys {
     }
 }
 
-impl Driver<'_> {
-    /// Lets another metaserver take over, if that is due.
-    pub(super) fn take_over_in_time(&mut self) {
+impl RandomDriver<'_> {
+    /// Injects a takeover, if one is due.
+    pub(super) fn take_over_if_due(&mut self) {
         let now = self.world.now();
         let Some(standbys) = &mut self.standbys else { return };
         if now < standbys.next {
@@ -40,6 +40,6 @@ impl Driver<'_> {
         standbys.next = now + standbys.rng.span(Span::ZERO, gap_max);
         let paused_max = Span::from_millis([1, 50, 2_000][standbys.rng.below(3) as usize]);
         let paused = standbys.rng.span(Span::ZERO, paused_max);
-        self.world.strike(Fault::TakeOver(paused));
+        self.world.inject(Fault::TakeOver(paused));
     }
 }

@@ -12,7 +12,7 @@ use anyhow::Result;
 use clap::Parser;
 use serde_json::{Map, Value, json};
 use tandem_protocol::time::{Span, Time};
-use tandem_sim::{Options, Report, World, simulate_with};
+use tandem_sim::{SimulationOptions, SimulationReport, World, simulate_with};
 use tandem_simulate::Output;
 use tandem_simulate::table::{Table, tables};
 use tandem_simulate::trace_file;
@@ -64,9 +64,9 @@ fn main() -> ExitCode {
 
 /// Shows the run; returns whether it equals the one in the trace.
 fn run(arguments: &Arguments) -> Result<bool> {
-    let recipe = trace_file::read(&arguments.trace)?;
-    let options = Options { hash: true, text: true, ..recipe.options };
-    let known = recipe.run();
+    let spec = trace_file::read(&arguments.trace)?;
+    let options = SimulationOptions { hash: true, text: true, ..spec.options };
+    let known = spec.run();
     let end = known.violation.as_ref().map_or(known.lasted.0, |it| it.at.0);
     let before = arguments.around_violation.map_or(BEFORE_VIOLATION, Span::from_millis);
     let ms = |ms: u64| Time(Span::from_millis(ms).0);
@@ -74,7 +74,7 @@ fn run(arguments: &Arguments) -> Result<bool> {
         (None, None) => Time(end) - before,
         (from, _) => ms(from.unwrap_or_default()),
     };
-    let mut show = Show {
+    let mut viewer = Viewer {
         json: arguments.output == Output::Json,
         stepping: arguments.output == Output::Text && std::io::stdin().is_terminal(),
         from,
@@ -85,15 +85,15 @@ fn run(arguments: &Arguments) -> Result<bool> {
         next_state: from,
         skip: 0,
     };
-    let script = recipe.script();
-    let report = simulate_with(recipe.seed, options, script, &mut |world| show.look(world));
-    let same = report.hash == recipe.hash;
-    show.finish(&report, same, &recipe.violation);
+    let script = spec.script();
+    let report = simulate_with(spec.seed, options, script, &mut |world| viewer.show_event(world));
+    let same = report.hash == spec.hash;
+    viewer.finish(&report, same, &spec.violation);
     Ok(same)
 }
 
 /// The selected output and its format.
-struct Show<'a> {
+struct Viewer<'a> {
     json: bool,
     stepping: bool,
     from: Time,
@@ -106,9 +106,9 @@ struct Show<'a> {
     skip: u64,
 }
 
-impl Show<'_> {
+impl Viewer<'_> {
     /// Shows the latest event.
-    fn look(&mut self, world: &mut World) {
+    fn show_event(&mut self, world: &mut World) {
         let now = world.now();
         let lines = world.trace.take_lines();
         let due = |at: &Time| *at <= now;
@@ -136,12 +136,12 @@ impl Show<'_> {
             }
         }
         if self.stepping && !shown.is_empty() {
-            self.ask(world);
+            self.prompt(world);
         }
     }
 
     /// Waits for a command from the terminal.
-    fn ask(&mut self, world: &World) {
+    fn prompt(&mut self, world: &World) {
         if self.skip > 0 {
             self.skip -= 1;
             return;
@@ -195,7 +195,7 @@ impl Show<'_> {
         }
     }
 
-    fn finish(&self, report: &Report, same: bool, expected: &str) {
+    fn finish(&self, report: &SimulationReport, same: bool, expected: &str) {
         let violation = report.violation.as_ref().map(ToString::to_string);
         if self.json {
             println!(
@@ -209,7 +209,7 @@ impl Show<'_> {
             return;
         }
         match violation {
-            Some(words) => println!("VIOLATION {words}"),
+            Some(message) => println!("VIOLATION {message}"),
             None => println!("no property was broken"),
         }
         if !same {

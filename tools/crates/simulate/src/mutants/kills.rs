@@ -19,7 +19,7 @@ const HEAD: &str = "\
 
 /// The run that found a bug.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Place {
+pub enum KillSite {
     /// The simulator's run of this seed, and how many seeds the search tried.
     Seed { seed: u64, tried: u64 },
     /// A case for this bug.
@@ -30,7 +30,7 @@ pub enum Place {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Kill {
     pub check: String,
-    pub place: Place,
+    pub site: KillSite,
 }
 
 /// The known kills, one for each mutant.
@@ -61,12 +61,12 @@ impl Kills {
 
     pub fn write(&self, path: &Path) -> Result<()> {
         let mut text = String::from(HEAD);
-        for (mutant, Kill { check, place }) in &self.by_mutant {
-            let place = match place {
-                Place::Seed { seed, tried } => format!("seed:{seed} tried:{tried}"),
-                Place::Case(name) => format!("case:{name}"),
+        for (mutant, Kill { check, site }) in &self.by_mutant {
+            let site = match site {
+                KillSite::Seed { seed, tried } => format!("seed:{seed} tried:{tried}"),
+                KillSite::Case(name) => format!("case:{name}"),
             };
-            writeln!(text, "{:<26} {check:<20} {place}", mutant.name())?;
+            writeln!(text, "{:<26} {check:<20} {site}", mutant.name())?;
         }
         fs::write(path, text).with_context(|| format!("writing {}", path.display()))
     }
@@ -81,20 +81,20 @@ impl Kills {
 }
 
 fn parse(line: &str) -> Result<(Mutant, Kill)> {
-    let words: Vec<&str> = line.split_whitespace().collect();
-    let [name, check, place, rest @ ..] = words.as_slice() else {
+    let fields: Vec<&str> = line.split_whitespace().collect();
+    let [name, check, site, rest @ ..] = fields.as_slice() else {
         bail!("a kill is a name, a check and a place: fix or delete this line");
     };
     let mutant = Mutant::ALL.iter().copied().find(|it| it.name() == *name);
     let mutant = mutant.with_context(|| format!("no mutant is called '{name}'"))?;
-    let place = match place.split_once(':') {
+    let site = match site.split_once(':') {
         Some(("seed", seed)) => {
             let tried = rest.first().and_then(|it| it.strip_prefix("tried:"));
             let tried = tried.context("how many seeds were tried is missing")?.parse()?;
-            Place::Seed { seed: seed.parse()?, tried }
+            KillSite::Seed { seed: seed.parse()?, tried }
         }
-        Some(("case", name)) => Place::Case((*name).to_owned()),
-        _ => bail!("'{place}' is neither seed:N nor case:NAME"),
+        Some(("case", name)) => KillSite::Case((*name).to_owned()),
+        _ => bail!("'{site}' is neither seed:N nor case:NAME"),
     };
-    Ok((mutant, Kill { check: (*check).to_owned(), place }))
+    Ok((mutant, Kill { check: (*check).to_owned(), site }))
 }

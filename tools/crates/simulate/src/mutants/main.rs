@@ -10,9 +10,9 @@
 //! A test suite that detects every planted bug is evidence; one that only passes is not.
 
 mod cases;
-mod hunt;
 mod kills;
 mod report;
+mod search;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -23,11 +23,11 @@ use anyhow::{Context, Result};
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
 use tandem_protocol::mutants::Mutant;
-
-use crate::hunt::{Hunt, replay, search};
-use crate::kills::Kills;
-use crate::report::Row;
 use tandem_simulate::Output;
+
+use crate::kills::Kills;
+use crate::report::MutantResult;
+use crate::search::{SearchLimits, replay, search};
 
 /// Plants protocol bugs in the production machines, one at a time, and demands that a check of
 /// the suite finds each.
@@ -92,12 +92,12 @@ fn main() -> ExitCode {
 fn run(arguments: &Arguments) -> Result<bool> {
     let mutants = chosen(&arguments.mutant)?;
     let known = Kills::read(&arguments.kills)?;
-    let rows = judge(arguments, &mutants, &known);
+    let rows = test_all(arguments, &mutants, &known);
     if arguments.write {
         write(&arguments.kills, known, &rows)?;
     }
     report::print(&rows, arguments.output == Output::Json);
-    Ok(rows.iter().all(Row::is_killed))
+    Ok(rows.iter().all(MutantResult::is_killed))
 }
 
 fn chosen(names: &[String]) -> Result<Vec<Mutant>> {
@@ -112,7 +112,7 @@ fn chosen(names: &[String]) -> Result<Vec<Mutant>> {
 }
 
 /// Tests all mutants, several at a time.
-fn judge(arguments: &Arguments, mutants: &[Mutant], known: &Kills) -> Vec<Row> {
+fn test_all(arguments: &Arguments, mutants: &[Mutant], known: &Kills) -> Vec<MutantResult> {
     let cores = thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let jobs = arguments.jobs.unwrap_or(cores).max(1);
     let bar = ProgressBar::new(mutants.len() as u64);
@@ -127,16 +127,18 @@ fn judge(arguments: &Arguments, mutants: &[Mutant], known: &Kills) -> Vec<Row> {
             scope.spawn(|| {
                 loop {
                     let next = waiting.lock().expect("no judge panics").next();
-                    let Some((place, mutant)) = next else { return };
+                    let Some((index, mutant)) = next else { return };
                     let Arguments { seed: first, seconds, power_cuts, .. } = *arguments;
-                    let hunt = Hunt { first, seconds, power_cuts };
+                    let limits = SearchLimits { first, seconds, power_cuts };
                     let row = if arguments.search {
-                        search(mutant, hunt)
+                        search(mutant, limits)
                     } else {
-                        replay(mutant, known.of(mutant))
-                            .unwrap_or_else(|| Row { moved: true, ..search(mutant, hunt) })
+                        replay(mutant, known.of(mutant)).unwrap_or_else(|| MutantResult {
+                            moved: true,
+                            ..search(mutant, limits)
+                        })
                     };
-                    rows.lock().expect("no judge panics").push((place, row));
+                    rows.lock().expect("no judge panics").push((index, row));
                     bar.inc(1);
                 }
             });
@@ -145,11 +147,11 @@ fn judge(arguments: &Arguments, mutants: &[Mutant], known: &Kills) -> Vec<Row> {
     let _ = std::panic::take_hook();
     bar.finish_and_clear();
     let mut rows = rows.into_inner().expect("no judge panicked");
-    rows.sort_by_key(|(place, _)| *place);
+    rows.sort_by_key(|(index, _)| *index);
     rows.into_iter().map(|(_, row)| row).collect()
 }
 
-fn write(path: &Path, mut known: Kills, rows: &[Row]) -> Result<()> {
+fn write(path: &Path, mut known: Kills, rows: &[MutantResult]) -> Result<()> {
     for row in rows {
         if let Some(kill) = &row.kill {
             known.put(row.mutant, kill.clone());

@@ -3,15 +3,15 @@
 use serde_json::json;
 use tandem_protocol::mutants::Mutant;
 
-use crate::kills::{Kill, Place};
+use crate::kills::{Kill, KillSite};
 
 /// The result for one mutant.
 #[derive(Clone, Debug)]
-pub struct Row {
+pub struct MutantResult {
     pub mutant: Mutant,
     pub kill: Option<Kill>,
     /// The message of the check.
-    pub words: String,
+    pub message: String,
     /// Seeds that were tried without success.
     pub tried: u64,
     /// The correct protocol broke a property in the same run, so the run proves nothing.
@@ -20,26 +20,33 @@ pub struct Row {
     pub moved: bool,
 }
 
-impl Row {
-    pub fn survivor(mutant: Mutant, tried: u64) -> Row {
-        Row { mutant, kill: None, words: String::new(), tried, alarm: None, moved: false }
+impl MutantResult {
+    pub fn survivor(mutant: Mutant, tried: u64) -> MutantResult {
+        MutantResult {
+            mutant,
+            kill: None,
+            message: String::new(),
+            tried,
+            alarm: None,
+            moved: false,
+        }
     }
 
     pub fn is_killed(&self) -> bool {
         self.kill.is_some() && self.alarm.is_none()
     }
 
-    fn place(&self) -> String {
-        match self.kill.as_ref().map(|it| &it.place) {
-            Some(Place::Seed { seed, tried }) => format!("seed {seed}, {tried} tried"),
-            Some(Place::Case(name)) => format!("case {name}"),
+    fn site(&self) -> String {
+        match self.kill.as_ref().map(|it| &it.site) {
+            Some(KillSite::Seed { seed, tried }) => format!("seed {seed}, {tried} tried"),
+            Some(KillSite::Case(name)) => format!("case {name}"),
             None => format!("{} seeds in vain", self.tried),
         }
     }
 }
 
 /// Prints the table, and if requested the JSON summary on the last line.
-pub fn print(rows: &[Row], json: bool) {
+pub fn print(rows: &[MutantResult], json: bool) {
     println!("{:<26} {:<20} {:<28} what it breaks", "mutant", "killed by", "where");
     for row in rows {
         let check = match (&row.alarm, &row.kill) {
@@ -48,7 +55,7 @@ pub fn print(rows: &[Row], json: bool) {
             (None, None) => "SURVIVES",
         };
         let (name, breaks) = (row.mutant.name(), row.mutant.breaks());
-        println!("{name:<26} {check:<20} {:<28} {breaks}", row.place());
+        println!("{name:<26} {check:<20} {:<28} {breaks}", row.site());
         if let Some(alarm) = &row.alarm {
             println!("    the sound protocol: {alarm}");
         }
@@ -69,8 +76,8 @@ pub fn print(rows: &[Row], json: bool) {
                     "breaks": row.mutant.breaks(),
                     "killed": row.is_killed(),
                     "check": row.kill.as_ref().map(|it| it.check.clone()),
-                    "where": row.place(),
-                    "words": row.words,
+                    "where": row.site(),
+                    "words": row.message,
                     "alarm": row.alarm,
                 })
             })

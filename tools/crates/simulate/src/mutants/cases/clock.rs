@@ -5,7 +5,7 @@ use tandem_protocol::message::{Disk, ToMeta, ToServer};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Expiry, Incarnation, ServerId};
 
-use super::demand;
+use super::ensure;
 
 fn report_clock(cluster: &mut Cluster) {
     cluster.say(1, ToMeta::Clock { now: Expiry(5_000_000), origin: Incarnation(1) });
@@ -23,7 +23,7 @@ fn has_clock_before_identity(cluster: &mut Cluster) -> Result<(), String> {
     let link = cluster.fake(2).link;
     let mut sent = cluster.sent.iter().filter(|it| it.0 == link).map(|it| &it.1);
     let first = sent.find(|it| matches!(it, ToServer::Clock { .. } | ToServer::Registered { .. }));
-    demand(matches!(first, Some(ToServer::Clock { .. })), "lets a server use its own wall clock")
+    ensure(matches!(first, Some(ToServer::Clock { .. })), "lets a server use its own wall clock")
 }
 
 /// The metaserver knows the clock when a server starts.

@@ -9,16 +9,16 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::{
     Age, Epoch, Incarnation, Key, LinkId, Member, Op, Place, ServerId, Value, WorkerId,
 };
+use tandem_sim::clients::workload::keys_for;
 use tandem_sim::faults::Fault;
-use tandem_sim::workload::keys_for;
-use tandem_sim::{Node, Settings, World};
+use tandem_sim::{Node, World, WorldSettings};
 
-use super::demand;
-use super::metaserver::{SET, born, named, node, quiet, until};
+use super::ensure;
+use super::metaserver::{SET, current_configuration, node, quiet, start_cluster, until};
 
-/// Two durable servers with one key set, which has both copies.
+/// Two durable servers with one key set of two replicas.
 fn pair() -> Result<World, String> {
-    born(Settings { durable: true, ..Settings::quiet(2, 2, 1) })
+    start_cluster(WorldSettings { durable: true, ..WorldSettings::quiet(2, 2, 1) })
 }
 
 fn put(world: &mut World, value: &str) -> Result<(), String> {
@@ -30,15 +30,15 @@ fn put(world: &mut World, value: &str) -> Result<(), String> {
 }
 
 fn verdict(world: &World) -> Result<(), String> {
-    world.violation.as_ref().map_or(Ok(()), |it| Err(it.words.clone()))
+    world.violation.as_ref().map_or(Ok(()), |it| Err(it.message.clone()))
 }
 
 /// Both servers were down, and the first one to return has last night's disk.
 pub fn old_disk_alone() -> Result<(), String> {
     let mut world = pair()?;
     put(&mut world, "old")?;
-    let first = named(&world)?.primary.server;
-    world.strike(Fault::TakeImage(first));
+    let first = current_configuration(&world)?.primary.server;
+    world.inject(Fault::TakeImage(first));
     // A disk's age grows once a second, and only while the disk is written to.
     for value in ["a", "b", "c"] {
         put(&mut world, value)?;
@@ -46,7 +46,7 @@ pub fn old_disk_alone() -> Result<(), String> {
     }
     // The metaserver persists ages within 5 s.
     world.run(Span::from_millis(5_000));
-    world.strike(Fault::Power);
+    world.inject(Fault::Power);
     world.put_back(first);
     world.start(Node::Meta);
     world.start(Node::Server(first));
@@ -60,7 +60,8 @@ fn enroll(
     world: &mut World,
     server: ServerId,
     inherits: Incarnation,
-    (place, op): (u8, u64),
+    place: u8,
+    op: u64,
 ) -> Result<(), String> {
     let link = LinkId(1 << 40 | u64::from(server.0) << 8 | u64::from(place));
     let now = world.meta.host.clock.read(world.now());
@@ -86,40 +87,40 @@ fn enroll(
 /// A server's machine was cloned, and both machines start.
 pub fn a_clone_registers() -> Result<(), String> {
     let mut world = pair()?;
-    let before = named(&world)?;
+    let before = current_configuration(&world)?;
     let Member { server, incarnation } = before.primary;
-    enroll(&mut world, server, incarnation, (9, 0))?;
+    enroll(&mut world, server, incarnation, 9, 0)?;
     let decided = world.meta.running.as_ref().and_then(|it| it.machine.decided(SET).cloned());
-    demand(decided == Some(before), "a copy of its disk took a living server's place")
+    ensure(decided == Some(before), "a copy of its disk took a living server's place")
 }
 
 /// Both servers return after a power cut; the former primary's disk lacks the last writes.
 pub fn the_shorter_log_was_primary() -> Result<(), String> {
     let mut world = pair()?;
-    let before = named(&world)?;
+    let before = current_configuration(&world)?;
     let (first, second) = (before.primary, before.secondaries[0]);
     world.kill(node(first));
     world.kill(node(second));
-    // Simulated servers are at place 0.
-    enroll(&mut world, first.server, first.incarnation, (0, 7))?;
-    enroll(&mut world, second.server, second.incarnation, (0, 9))?;
+    // Simulated servers have the directory identity 0.
+    enroll(&mut world, first.server, first.incarnation, 0, 7)?;
+    enroll(&mut world, second.server, second.incarnation, 0, 9)?;
     let decided = world.meta.running.as_ref().and_then(|it| it.machine.decided(SET).cloned());
     let leader = decided.map(|it| it.primary.server);
-    demand(leader == Some(second.server), "the primary lacks what its secondary has")
+    ensure(leader == Some(second.server), "the primary lacks what its secondary has")
 }
 
-/// The metaserver starts from a copy of its state that lacks the last changes. The server that
-/// could bring it up to date is away.
+/// The metaserver starts from a backup of its state that lacks the last changes. The server that
+/// could bring it up to date is down.
 pub fn old_state() -> Result<(), String> {
-    let mut settings = Settings { durable: true, ..quiet() };
+    let mut settings = WorldSettings { durable: true, ..quiet() };
     // Servers find a restarted metaserver before it decides anything.
     settings.network.idle = Span::from_millis(200);
     settings.network.reconnect_max = Span::from_millis(50);
-    let mut world = born(settings)?;
+    let mut world = start_cluster(settings)?;
     let copy = world.meta.disk.clone();
-    let secondary = named(&world)?.secondaries[0];
+    let secondary = current_configuration(&world)?.secondaries[0];
     world.kill(node(secondary));
-    let epoch = named(&world)?.epoch;
+    let epoch = current_configuration(&world)?.epoch;
     until(&mut world, "the removal", |world| {
         world.meta.disk.set(SET).and_then(|it| it.configuration.as_ref()).map(|it| it.epoch)
             > Some(epoch)
@@ -129,6 +130,6 @@ pub fn old_state() -> Result<(), String> {
     world.meta.disk = copy;
     world.start(Node::Meta);
     world.run(Span::from_millis(5_000));
-    let after = named(&world)?.epoch;
-    demand(after == epoch, "a metaserver changed what it had decided before")
+    let after = current_configuration(&world)?.epoch;
+    ensure(after == epoch, "a metaserver changed what it had decided before")
 }

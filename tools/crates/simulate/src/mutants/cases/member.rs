@@ -15,7 +15,7 @@ use tandem_replication::worker::stage::{
 };
 use tandem_replication::worker::{Worker, WorkerSettings};
 
-use super::demand;
+use super::ensure;
 
 /// Server 1 follows server 2, on its link 20, in epoch 1.
 fn follower_of_2(secondaries: &[u16]) -> Stage {
@@ -39,7 +39,7 @@ pub fn fast_clock() -> Result<(), String> {
     stage.now += Timing::grace_floor(Timing::default().lease);
     stage.now = stage.now - Span(1);
     stage.settle();
-    demand(!stage.is_open(), "opened while a slower clock still reads a lease")
+    ensure(!stage.is_open(), "opened while a slower clock still reads a lease")
 }
 
 /// The older of two primaries holds the longer promise.
@@ -67,7 +67,7 @@ pub fn two_earlier_primaries() -> Result<(), String> {
     stage.learn(configuration(3, 1, &[]), &[]);
     stage.now += Timing::default().grace + Span(1);
     stage.settle();
-    demand(!stage.is_open(), "opened while the first primary may still serve")
+    ensure(!stage.is_open(), "opened while the first primary may still serve")
 }
 
 /// A delayed resignation from epoch 1 arrives while the same server is primary again, in epoch 3.
@@ -80,7 +80,7 @@ pub fn stale_resignation() -> Result<(), String> {
     stage.peer(20, PeerMessage::Resigned { set: SET, epoch: Epoch(1), member: member(2) });
     stage.learn(configuration(4, 1, &[]), &[]);
     stage.settle();
-    demand(!stage.is_open(), "opened while the primary of a later epoch may still serve")
+    ensure(!stage.is_open(), "opened while the primary of a later epoch may still serve")
 }
 
 /// A secondary whose log is longer than its new primary's returns to that primary.
@@ -92,7 +92,7 @@ pub fn longer_than_its_primary() -> Result<(), String> {
     stage.accept(3, 30);
     let first = stage.new_epoch(configuration(2, 3, &[1]), 0, 1);
     stage.peer(30, first);
-    demand(prepared(&stage) == Op(1), "kept a write that its primary never had")
+    ensure(prepared(&stage) == Op(1), "kept a write that its primary never had")
 }
 
 /// The first message of an epoch arrives a second time, after writes of that epoch.
@@ -104,7 +104,7 @@ pub fn first_message_again() -> Result<(), String> {
     let first = stage.new_epoch(configuration(1, 2, &[1]), 0, 0);
     stage.peer(20, first);
     stage.settle();
-    demand(prepared(&stage) == Op(2), "dropped writes that it had acknowledged")
+    ensure(prepared(&stage) == Op(2), "dropped writes that it had acknowledged")
 }
 
 /// An old primary still writes to a member of a newer epoch.
@@ -117,7 +117,7 @@ pub fn writes_of_an_older_epoch() -> Result<(), String> {
     let write = stage.prepare(1, vec![entry(1, 1)], 0);
     stage.peer(20, write);
     stage.settle();
-    demand(prepared(&stage) == Op(0), "took a write of an older epoch")
+    ensure(prepared(&stage) == Op(0), "took a write of an older epoch")
 }
 
 /// A condition fails because of a write that is not committed, and may never be.
@@ -130,7 +130,7 @@ pub fn condition_on_the_window() -> Result<(), String> {
         value: Some(Bytes::from_static(b"new")),
     };
     let request = stage.request(cas);
-    demand(stage.answer(request).is_none(), "answered for a write that is not committed")
+    ensure(stage.answer(request).is_none(), "answered for a write that is not committed")
 }
 
 /// A copy was cancelled and another one started; a chunk of the first is still in flight.
@@ -155,7 +155,7 @@ pub fn chunk_of_another_run() -> Result<(), String> {
         .effects
         .iter()
         .any(|it| matches!(it, WorkerEffect::Store(StoreEffect::StoreChunk { .. })));
-    demand(!stored, "stored a chunk of a run that was given up")
+    ensure(!stored, "stored a chunk of a run that was given up")
 }
 
 /// A learner returns that was alone in another epoch, and has another write at op 1.
@@ -179,7 +179,7 @@ pub fn learner_of_another_history() -> Result<(), String> {
     stage.peer(30, ack);
     let differs =
         stage.effects.iter().any(|it| matches!(it, WorkerEffect::Read(StoreRead::Changes { .. })));
-    demand(!differs, "sends what changed since a write that it never had")
+    ensure(!differs, "sends what changed since a write that it never had")
 }
 
 /// A primary of an older epoch, in which this member's predecessor was a member, starts a copy to
@@ -202,7 +202,7 @@ pub fn copy_run_to_a_member() -> Result<(), String> {
         ask: stage.ask(),
     };
     stage.peer(20, start);
-    demand(prepared(&stage) == Op(2), "a member's copy was wiped by a copy run")
+    ensure(prepared(&stage) == Op(2), "a member's copy was wiped by a copy run")
 }
 
 /// A primary loses its role to another server and gets it back, but only learns of the second
@@ -224,11 +224,11 @@ pub fn acknowledgement_of_an_older_epoch() -> Result<(), String> {
     stage.peer(20, ack);
     stage.peer(30, late);
     stage.settle();
-    demand(stage.answer(request).is_none(), "acknowledged what a secondary had dropped")
+    ensure(stage.answer(request).is_none(), "acknowledged what a secondary had dropped")
 }
 
 /// A primary loses its role to another server and gets it back, but only learns of the second
-/// change. Its learner had given up its copy for the other primary.
+/// change. Its learner had discarded its data for the other primary.
 pub fn run_of_before_the_other_primary() -> Result<(), String> {
     let mut stage = open_primary(Limits::default());
     let (recovery, learner) = (RecoveryId(1), member(3));
@@ -261,7 +261,7 @@ pub fn run_of_before_the_other_primary() -> Result<(), String> {
         }
         _ => false,
     };
-    demand(!stage.effects.iter().any(proposes), "proposed a learner that holds nothing")
+    ensure(!stage.effects.iter().any(proposes), "proposed a learner that holds nothing")
 }
 
 /// A full secondary has reported its state; then a write of a new key arrives.
@@ -270,7 +270,7 @@ pub fn full_secondary() -> Result<(), String> {
     stage.peer(10, PeerMessage::Space { set: SET, level: Level::Hard });
     let request = stage.put("x");
     let refused = Reply::Refused(Refusal::Full { server: member(2).server });
-    demand(stage.answer(request) == Some(&refused), "a full secondary was sent what grows")
+    ensure(stage.answer(request) == Some(&refused), "a full secondary was sent what grows")
 }
 
 /// The lease ends while a page is being read.
@@ -293,7 +293,7 @@ pub fn lease_over_while_reading() -> Result<(), String> {
     stage.now += Timing::default().lease;
     let (records, through) = (Vec::new(), None);
     stage.input(WorkerInput::RangeDone { set: SET, token, records, through });
-    demand(stage.answer(request).is_none(), "answered a read after its lease had run out")
+    ensure(stage.answer(request).is_none(), "answered a read after its lease had run out")
 }
 
 /// A member restarts with its disk, and becomes primary at once.
@@ -305,8 +305,8 @@ pub fn promise_of_before_a_restart() -> Result<(), String> {
     stage.worker = Worker::new(recovered, stage.now);
     stage.learn(configuration(2, 1, &[]), &[]);
     stage.settle();
-    demand(!stage.is_open(), "opened while the primary of before may still serve")?;
+    ensure(!stage.is_open(), "opened while the primary of before may still serve")?;
     stage.now += Timing::default().grace + Span(1);
     stage.settle();
-    demand(stage.is_open(), "stays closed after its promise")
+    ensure(stage.is_open(), "stays closed after its promise")
 }

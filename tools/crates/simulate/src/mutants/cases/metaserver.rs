@@ -8,24 +8,24 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::{
     Configuration, Epoch, KeySet, LinkId, Member, Op, RecoveryId, ServerId, Value,
 };
-use tandem_sim::features::{Feature, Features};
+use tandem_sim::clients::workload::keys_for;
 use tandem_sim::network::Side;
+use tandem_sim::random::features::{Feature, Features};
 use tandem_sim::trace::Trace;
-use tandem_sim::workload::keys_for;
-use tandem_sim::{Node, Options, Settings, World, simulate};
+use tandem_sim::{Node, SimulationOptions, World, WorldSettings, simulate};
 
-use super::demand;
+use super::ensure;
 
 pub(super) const SET: KeySet = KeySet(0);
 
-/// Random worlds with several metaservers that are looked at.
+/// The number of random worlds with several metaservers to run.
 const SEEDS_OF_TWO: u64 = 3;
 
 /// A request number that no replica reaches in such a short run.
 const NUMBER: u64 = 1_000_000;
 
-/// Three servers, and one key set with both copies.
-pub(super) fn born(settings: Settings) -> Result<World, String> {
+/// Starts a world, and waits until its key set is created.
+pub(super) fn start_cluster(settings: WorldSettings) -> Result<World, String> {
     let mut world = World::new(settings, 1, Trace::default());
     world.start_all();
     until(&mut world, "the birth", |world| configuration(world).is_some())?;
@@ -33,8 +33,8 @@ pub(super) fn born(settings: Settings) -> Result<World, String> {
     Ok(world)
 }
 
-pub(super) fn quiet() -> Settings {
-    Settings::quiet(3, 2, 1)
+pub(super) fn quiet() -> WorldSettings {
+    WorldSettings::quiet(3, 2, 1)
 }
 
 pub(super) fn until(
@@ -50,7 +50,7 @@ pub(super) fn configuration(world: &World) -> Option<&Configuration> {
     world.meta.disk.set(SET)?.configuration.as_ref()
 }
 
-pub(super) fn named(world: &World) -> Result<Configuration, String> {
+pub(super) fn current_configuration(world: &World) -> Result<Configuration, String> {
     configuration(world).cloned().ok_or_else(|| "the set is not created".to_owned())
 }
 
@@ -69,7 +69,7 @@ fn control_link(world: &World, server: ServerId) -> Result<LinkId, String> {
 
 /// Asks the metaserver for a change as the primary does; returns the epoch that it decided on.
 fn ask(world: &mut World, number: u64, kind: ChangeKind) -> Result<Epoch, String> {
-    let Configuration { epoch, primary, .. } = named(world)?;
+    let Configuration { epoch, primary, .. } = current_configuration(world)?;
     let id = ChangeId { member: primary, number };
     say(world, primary, ToMeta::Change { id, set: SET, epoch, kind })
 }
@@ -84,83 +84,83 @@ fn say(world: &mut World, member: Member, message: ToMeta) -> Result<Epoch, Stri
     decided.ok_or_else(|| "the set is lost".to_owned())
 }
 
-/// A primary confirms that its secondary does not answer, but no question is open and the secondary
-/// is healthy.
+/// A primary confirms that its secondary does not respond, but the metaserver has not asked, and
+/// the secondary is healthy.
 pub fn late_confirmation() -> Result<(), String> {
-    let mut world = born(quiet())?;
-    let Configuration { epoch, primary, secondaries, .. } = named(&world)?;
+    let mut world = start_cluster(quiet())?;
+    let Configuration { epoch, primary, secondaries, .. } = current_configuration(&world)?;
     let sets = vec![(SET, epoch, Op(0))];
-    let word = ToMeta::RemovalConfirmed { nonce: 0, member: secondaries[0], sets };
-    let after = say(&mut world, primary, word)?;
-    demand(after == epoch, "a healthy secondary was removed on a late word")
+    let confirmation = ToMeta::RemovalConfirmed { nonce: 0, member: secondaries[0], sets };
+    let after = say(&mut world, primary, confirmation)?;
+    ensure(after == epoch, "a healthy secondary was removed on a late word")
 }
 
 /// A request was refused, and the same request arrives again when it could be granted.
 pub fn refused_and_asked_again() -> Result<(), String> {
-    let mut world = born(quiet())?;
-    let Configuration { epoch, secondaries, .. } = named(&world)?;
+    let mut world = start_cluster(quiet())?;
+    let Configuration { epoch, secondaries, .. } = current_configuration(&world)?;
     let to = secondaries[0];
     world.cut(node(to), Node::Meta);
     until(&mut world, "the suspicion", |world| {
-        world.moments.iter().any(|it| it.name == "suspected")
+        world.milestones.iter().any(|it| it.name == "suspected")
     })?;
     let kind = ChangeKind::HandOver { to };
     let first = ask(&mut world, NUMBER, kind)?;
-    demand(first == epoch, "a handover to a suspected server was granted")?;
+    ensure(first == epoch, "a handover to a suspected server was granted")?;
     world.mend(node(to), Node::Meta);
     world.run(Span::from_millis(300));
     let again = ask(&mut world, NUMBER, kind)?;
-    demand(again == epoch, "what was refused was granted later")
+    ensure(again == epoch, "what was refused was granted later")
 }
 
-/// A server returned with new memory, and an older request names its earlier incarnation.
+/// A server restarted empty, and an older request names its earlier incarnation.
 pub fn learner_with_a_successor() -> Result<(), String> {
-    let mut world = born(quiet())?;
-    let secondary = named(&world)?.secondaries[0];
+    let mut world = start_cluster(quiet())?;
+    let secondary = current_configuration(&world)?.secondaries[0];
     world.kill(node(secondary));
     until(&mut world, "the removal", |world| {
         configuration(world).is_some_and(|it| it.copies() == 1)
     })?;
     let recovery = world.meta.disk.recoveries().map(|it| it.id).max().unwrap_or_default();
-    world.cut(node(named(&world)?.primary), node(secondary));
+    world.cut(node(current_configuration(&world)?.primary), node(secondary));
     world.start(node(secondary));
     until(&mut world, "the return", |world| {
         world.truth.members.values().any(|it| it.server == secondary.server && *it != secondary)
     })?;
-    let epoch = named(&world)?.epoch;
+    let epoch = current_configuration(&world)?.epoch;
     let after = ask(&mut world, NUMBER, ChangeKind::Add { learner: secondary, recovery })?;
-    demand(after == epoch, "an incarnation with a successor was added")
+    ensure(after == epoch, "an incarnation with a successor was added")
 }
 
 /// A learner is proposed for a recovery that ended long ago.
 pub fn learner_of_another_recovery() -> Result<(), String> {
-    let mut world = born(quiet())?;
-    let members = named(&world)?;
+    let mut world = start_cluster(quiet())?;
+    let members = current_configuration(&world)?;
     let outside = (1..=3).map(ServerId).find(|&id| members.members().all(|it| it.server != id));
     let learner = world.truth.members.values().copied().find(|it| Some(it.server) == outside);
     let learner = learner.ok_or("every server is a member")?;
     let kind = ChangeKind::Add { learner, recovery: RecoveryId(0) };
     let after = ask(&mut world, NUMBER, kind)?;
-    demand(after == members.epoch, "a learner that nobody wanted was added")
+    ensure(after == members.epoch, "a learner that nobody wanted was added")
 }
 
 /// The only member dies in the middle of a copy.
 pub fn only_a_learner_is_left() -> Result<(), String> {
     let mut settings = quiet();
     settings.limits.chunk_items_max = 1;
-    let mut world = born(settings)?;
+    let mut world = start_cluster(settings)?;
     let client = world.add_client(None, None);
     for key in keys_for(1, 300) {
         let value = Value::from(world.next_operation().to_string().into_bytes());
         world.submit(client, Command::Put { key, value }, Span::from_millis(10_000));
     }
     until(&mut world, "the writes", |world| world.clients[&client].running.outcomes.len() == 300)?;
-    let Configuration { primary, secondaries, .. } = named(&world)?;
+    let Configuration { primary, secondaries, .. } = current_configuration(&world)?;
     world.kill(node(secondaries[0]));
-    world.moments.clear();
+    world.milestones.clear();
     world.start(node(secondaries[0]));
     until(&mut world, "the first chunk", |world| {
-        world.moments.iter().any(|it| it.name == "chunk stored")
+        world.milestones.iter().any(|it| it.name == "chunk stored")
     })?;
     // The metaserver knows the learner after this time.
     world.run(world.settings.timing.heartbeat.scaled(3, 2));
@@ -168,7 +168,7 @@ pub fn only_a_learner_is_left() -> Result<(), String> {
     world.start(node(primary));
     world.run(Span::from_millis(3_000));
     match &world.violation {
-        Some(violation) => Err(violation.words.clone()),
+        Some(violation) => Err(violation.message.clone()),
         None => Ok(()),
     }
 }
@@ -178,22 +178,26 @@ pub fn quiet_restart() -> Result<(), String> {
     let mut settings = quiet();
     settings.network.idle = Span::from_millis(200);
     settings.network.reconnect_max = Span::from_millis(50);
-    let mut world = born(settings)?;
-    let before = named(&world)?;
+    let mut world = start_cluster(settings)?;
+    let before = current_configuration(&world)?;
     world.kill(Node::Meta);
     world.run(Span::from_millis(100));
-    world.moments.clear();
+    world.milestones.clear();
     world.start(Node::Meta);
     world.run(Span::from_millis(2_000));
-    let suspected = world.moments.iter().any(|it| it.name == "suspected");
-    demand(!suspected && named(&world)? == before, "a healthy server was suspected at once")
+    let suspected = world.milestones.iter().any(|it| it.name == "suspected");
+    ensure(
+        !suspected && current_configuration(&world)? == before,
+        "a healthy server was suspected at once",
+    )
 }
 
 /// Metaservers take over from one another in random worlds.
 pub(super) fn two_metaservers() -> Result<(), String> {
     for seed in 1..=SEEDS_OF_TWO {
         let (with, without) = (Feature::Standbys.into(), Features::ALL);
-        let options = Options { with, without, hash: false, ..Options::default() };
+        let options =
+            SimulationOptions { with, without, hash: false, ..SimulationOptions::default() };
         let report = simulate(seed, options);
         if let Some(violation) = report.violation {
             return Err(format!("seed {seed}: {violation}"));

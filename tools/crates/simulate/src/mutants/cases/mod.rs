@@ -5,11 +5,11 @@
 
 mod causes;
 mod clock;
+mod consistency;
 mod disks;
 mod member;
 mod metaserver;
 mod moves;
-mod near;
 mod revisions;
 mod settings;
 
@@ -179,19 +179,19 @@ pub const ALL: &[Case] = &[
         name: "early-after-the-lease",
         against: Mutant::EarlyWithoutLease,
         check: "write",
-        run: near::early_after_the_lease,
+        run: consistency::primary_ack_after_the_lease,
     },
     Case {
         name: "confirmed-on-a-frozen-clock",
         against: Mutant::ConfirmedByLease,
         check: "read",
-        run: near::confirmed_on_a_frozen_clock,
+        run: consistency::confirmed_on_a_frozen_clock,
     },
     Case {
         name: "second-early-write",
         against: Mutant::PendingIgnored,
         check: "write",
-        run: near::second_early_write,
+        run: consistency::second_primary_only_write,
     },
     Case {
         name: "forbidden-server",
@@ -263,25 +263,25 @@ pub const ALL: &[Case] = &[
         name: "point-after-the-lease",
         against: Mutant::PointWithoutLease,
         check: "read",
-        run: near::point_after_the_lease,
+        run: consistency::read_index_after_the_lease,
     },
     Case {
         name: "point-not-reached",
         against: Mutant::PointNotReached,
         check: "read",
-        run: near::point_not_reached,
+        run: consistency::read_index_not_reached,
     },
     Case {
         name: "older-than-seen",
         against: Mutant::SeenForgotten,
         check: "monotonic",
-        run: near::older_than_seen,
+        run: consistency::older_than_seen,
     },
     Case {
         name: "half-a-transaction",
         against: Mutant::HalfTransaction,
         check: "write",
-        run: near::half_a_transaction,
+        run: consistency::half_a_transaction,
     },
     Case {
         name: "two-metaservers",
@@ -297,7 +297,7 @@ pub const ALL: &[Case] = &[
     },
 ];
 
-/// An error with `words`, unless `holds`.
-fn demand(holds: bool, words: &str) -> Result<(), String> {
-    if holds { Ok(()) } else { Err(words.to_owned()) }
+/// Fails with `message` unless `holds`.
+fn ensure(holds: bool, message: &str) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(message.to_owned()) }
 }

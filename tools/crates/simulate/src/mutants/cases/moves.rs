@@ -7,19 +7,19 @@ use tandem_protocol::settings::{Elastic, Scaling};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, ServerId};
 
-use super::demand;
+use super::ensure;
 
 const LONG: Span = Span::from_millis(5_000);
 
-/// Its certificate is valid.
+/// A forbidden server registers with a valid certificate.
 pub fn forbidden_server() -> Result<(), String> {
     let mut cluster = Cluster::born(settings(2, 6, 2));
     cluster.wish(7, Membership::Forbidden);
     cluster.start(ServerId(7));
-    demand(cluster.status().servers.len() == 2, "lets a forbidden server join")
+    ensure(cluster.status().servers.len() == 2, "lets a forbidden server join")
 }
 
-/// The load is gone before a copy could help.
+/// A load peak ends before an additional server could help.
 pub fn short_peak() -> Result<(), String> {
     let scaling = Some(Scaling { min: 2, max: 3, low: 10, high: 100 });
     let elastic = Elastic { scaling, ..Elastic::default() };
@@ -28,5 +28,5 @@ pub fn short_peak() -> Result<(), String> {
     let (before, primary) = (cluster.status().sets, cluster.configuration(0).primary.server);
     cluster.say(primary.0, ToMeta::Load(vec![(KeySet(0), Load { requests: 900, bytes: 0 })]));
     cluster.run(LONG);
-    demand(cluster.status().sets == before, "moves key sets for the load of one second")
+    ensure(cluster.status().sets == before, "moves key sets for the load of one second")
 }

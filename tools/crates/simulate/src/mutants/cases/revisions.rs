@@ -8,7 +8,7 @@ use tandem_protocol::types::{Epoch, LossEpoch, Op, Revision};
 use tandem_replication::effect::{WorkerEffect, WorkerInput};
 use tandem_replication::worker::stage::{SET, open_primary};
 
-use super::demand;
+use super::ensure;
 
 const SEAL: Seal = Seal { set: SET, epoch: Epoch(1), loss_epoch: LossEpoch(16) };
 
@@ -18,7 +18,7 @@ pub fn only_the_primary_is_sealed() -> Result<(), String> {
     cluster.ask(ClusterRequest::RaiseRevisions { floor: SEAL.loss_epoch });
     let before = cluster.configuration(0);
     cluster.say(before.primary.server.0, ToMeta::Sealed { seal: SEAL, committed: Op(1) });
-    demand(cluster.configuration(0) == before, "makes a secondary drop acknowledged writes")
+    ensure(cluster.configuration(0) == before, "makes a secondary drop acknowledged writes")
 }
 
 /// After a crash the replica would drop its data in the new loss epoch.
@@ -27,11 +27,11 @@ pub fn seal_on_a_slow_disk() -> Result<(), String> {
     stage.forgetful = true;
     stage.input(WorkerInput::FromMeta(ToServer::Seal { seal: SEAL, committed: None }));
     let is_report = |it| matches!(it, &WorkerEffect::SendMeta { message: ToMeta::Sealed { .. } });
-    demand(!stage.effects.iter().any(is_report), "reports a seal that is not durable")
+    ensure(!stage.effects.iter().any(is_report), "reports a seal that is not durable")
 }
 
 /// Each rebuild by a released version has raised the loss epoch by 1,000,001.
 pub fn fourth_rebuild() -> Result<(), String> {
     let token = |number| fencing_token(Revision { loss_epoch: LossEpoch(number), op: Op(1) });
-    demand(token(4_000_004) > token(3_000_003), "issues a lower fencing token than before")
+    ensure(token(4_000_004) > token(3_000_003), "issues a lower fencing token than before")
 }

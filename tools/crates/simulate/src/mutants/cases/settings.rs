@@ -5,7 +5,7 @@ use tandem_protocol::message::ToMeta;
 use tandem_protocol::settings::SettingsFile;
 use tandem_protocol::time::Span;
 
-use super::demand;
+use super::ensure;
 
 const LONG: Span = Span::from_millis(5_000);
 
@@ -18,10 +18,10 @@ fn with_client() -> (Cluster, SettingsFile) {
     (cluster, file)
 }
 
-fn demand_locked_out(mut cluster: Cluster) -> Result<(), String> {
+fn ensure_locked_out(mut cluster: Cluster) -> Result<(), String> {
     cluster.run(LONG);
     let current = cluster.meta.cluster_settings();
-    demand(current.is_some_and(|it| it.settings.identities.is_empty()), "restores a deleted client")
+    ensure(current.is_some_and(|it| it.settings.identities.is_empty()), "restores a deleted client")
 }
 
 /// The standby's file predates the deletion of a client.
@@ -31,7 +31,7 @@ pub fn stale_standby() -> Result<(), String> {
     cluster.restart_meta();
     stale.origin.metaserver += 1;
     cluster.read_file(stale);
-    demand_locked_out(cluster)
+    ensure_locked_out(cluster)
 }
 
 /// The metaserver's state and file predate the deletion of a client.
@@ -44,5 +44,5 @@ pub fn restored_state() -> Result<(), String> {
     cluster.restart_meta();
     cluster.read_file(stale);
     cluster.say(1, ToMeta::Settings(held));
-    demand_locked_out(cluster)
+    ensure_locked_out(cluster)
 }

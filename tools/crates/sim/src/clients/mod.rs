@@ -1,0 +1,252 @@
+//! Simulated clients: production sessions, pinned clients, repeaters and watchers.
+//!
+//! A pinned client sends every request to one server and ignores redirects, so it reaches stale
+//! primaries. It has the inputs and effects of a session, so one workload drives every kind of
+//! client.
+
+pub mod operations;
+pub mod repeater;
+pub mod watchers;
+pub mod workload;
+
+use std::collections::BTreeMap;
+
+use tandem_protocol::Machine;
+use tandem_protocol::message::{Consistency, Refusal, Reply, Request};
+use tandem_protocol::session::{
+    Ambiguity, AttemptId, CallId, Failure, Outcome, SessionEffect, SessionInput, SessionMachine,
+    Waiting,
+};
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{
+    Incarnation, LinkId, Member, Origin, RequestNumber, Revision, ServerId, SessionId, WorkerId,
+};
+
+use super::Process;
+use crate::clients::operations::InFlight;
+use crate::clients::repeater::Repeater;
+use crate::clients::workload::Workload;
+use crate::oracle::OperationId;
+use crate::world::node::{ScheduledTick, Wanted};
+
+/// A running client.
+#[derive(Clone, Debug)]
+pub struct ClientProcess {
+    pub number: Process,
+    pub machine: ClientMachine,
+    pub wanted: Wanted,
+    pub in_flight: BTreeMap<OperationId, InFlight>,
+    /// The generator of its operations; none if a test submits them.
+    pub workload: Option<Workload>,
+    /// The outcomes of completed operations; only filled without a workload.
+    pub outcomes: BTreeMap<OperationId, Outcome>,
+    pub next_tick: Option<ScheduledTick>,
+    /// A request for the view is in flight.
+    pub asking: bool,
+}
+
+/// The state machine of any kind of client.
+#[derive(Clone, Debug)]
+pub enum ClientMachine {
+    Session(Box<SessionMachine>),
+    Pinned(Pinned),
+    Repeater(Box<Repeater>),
+}
+
+impl Machine for ClientMachine {
+    type Input = SessionInput;
+    type Effect = SessionEffect;
+
+    fn handle(&mut self, now: Time, input: SessionInput, effects: &mut Vec<SessionEffect>) {
+        match self {
+            ClientMachine::Session(session) => session.handle(now, input, effects),
+            ClientMachine::Pinned(pinned) => pinned.handle(now, input, effects),
+            ClientMachine::Repeater(repeater) => repeater.handle(now, input, effects),
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        match self {
+            ClientMachine::Session(session) => session.deadline(),
+            ClientMachine::Pinned(pinned) => pinned.deadline(),
+            ClientMachine::Repeater(repeater) => repeater.deadline(),
+        }
+    }
+}
+
+/// One operation of a pinned client.
+#[derive(Clone, Debug)]
+struct PinnedCall {
+    id: CallId,
+    /// The request without its origin.
+    request: Request,
+    deadline: Time,
+    number: RequestNumber,
+    base: Revision,
+    /// The attempt in flight.
+    sent: Option<AttemptId>,
+}
+
+/// A client that sends each request to one fixed server, and never retries.
+#[derive(Clone, Debug)]
+pub struct Pinned {
+    server: ServerId,
+    session: SessionId,
+    link: Option<LinkId>,
+    calls: Vec<PinnedCall>,
+    number_last: RequestNumber,
+    attempt_last: AttemptId,
+}
+
+impl Pinned {
+    #[must_use]
+    pub fn new(server: ServerId, session: SessionId) -> Pinned {
+        Pinned {
+            server,
+            session,
+            link: None,
+            calls: Vec::new(),
+            number_last: RequestNumber(0),
+            attempt_last: AttemptId(0),
+        }
+    }
+
+    /// The server to which this client is pinned.
+    #[must_use]
+    pub fn server(&self) -> ServerId {
+        self.server
+    }
+
+    fn peer(&self) -> Member {
+        Member { server: self.server, incarnation: Incarnation(0) }
+    }
+
+    fn submit(
+        &mut self,
+        id: CallId,
+        request: Request,
+        deadline: Time,
+        effects: &mut Vec<SessionEffect>,
+    ) {
+        self.number_last.0 += 1;
+        let (number, base) = (self.number_last, Revision::default());
+        self.calls.push(PinnedCall { id, request, deadline, number, base, sent: None });
+        match self.link {
+            Some(_) => self.send(self.calls.len() - 1, effects),
+            None => effects.push(self.connect()),
+        }
+    }
+
+    fn connect(&self) -> SessionEffect {
+        let address = crate::world::processes::address(self.server);
+        SessionEffect::Connect { peer: self.peer(), worker: WorkerId(0), address }
+    }
+
+    fn send(&mut self, index: usize, effects: &mut Vec<SessionEffect>) {
+        let Some(link) = self.link else { return };
+        self.attempt_last.0 += 1;
+        let call = &mut self.calls[index];
+        call.sent = Some(self.attempt_last);
+        // This client never sends a write twice, so no server needs its older records.
+        let origin = call.request.command.is_write().then_some(Origin {
+            session: self.session,
+            number: call.number,
+            answered_below: call.number,
+            base: call.base,
+        });
+        let request = Request { origin, ..call.request.clone() };
+        effects.push(SessionEffect::Send { link, attempt: self.attempt_last, request });
+    }
+
+    fn finish(&mut self, index: usize, outcome: Outcome, effects: &mut Vec<SessionEffect>) {
+        let call = self.calls.remove(index);
+        effects.push(SessionEffect::Complete { call: call.id, outcome });
+    }
+
+    fn on_answer(&mut self, attempt: AttemptId, answer: Reply, effects: &mut Vec<SessionEffect>) {
+        let Some(index) = self.calls.iter().position(|it| it.sent == Some(attempt)) else {
+            return;
+        };
+        match answer {
+            Reply::Refused(Refusal::BaseNeeded { base }) => {
+                self.calls[index].base = base;
+                self.send(index, effects);
+            }
+            Reply::Refused(refusal) => {
+                self.finish(index, Outcome::NotDone(Failure::Refused(refusal)), effects);
+            }
+            Reply::Forgotten { .. } | Reply::Moved { .. } => {
+                self.finish(index, Outcome::Unknown(Ambiguity::Forgotten), effects);
+            }
+            Reply::Found { .. }
+            | Reply::Absent { .. }
+            | Reply::Written { .. }
+            | Reply::Mismatch { .. }
+            | Reply::Rejected { .. }
+            | Reply::FoundWithTtl { .. }
+            | Reply::Stat { .. }
+            | Reply::Unchanged { .. }
+            | Reply::Records { .. }
+            | Reply::Events { .. }
+            | Reply::Page { .. }
+            | Reply::Changes { .. } => self.finish(index, Outcome::Done(answer), effects),
+        }
+    }
+
+    /// Fails the calls that match `over`. The outcome is unknown if the request was sent; otherwise
+    /// the call had no effect.
+    fn give_up(&mut self, over: impl Fn(&PinnedCall) -> bool, effects: &mut Vec<SessionEffect>) {
+        while let Some(index) = self.calls.iter().position(&over) {
+            let call = &self.calls[index];
+            let waiting = Waiting::Answer;
+            let outcome = match call.sent {
+                Some(_) => Outcome::Unknown(Ambiguity::Deadline { waiting }),
+                None => Outcome::NotDone(Failure::Deadline { waiting, refusal: None }),
+            };
+            self.finish(index, outcome, effects);
+        }
+    }
+}
+
+impl Machine for Pinned {
+    type Input = SessionInput;
+    type Effect = SessionEffect;
+
+    fn handle(&mut self, now: Time, input: SessionInput, effects: &mut Vec<SessionEffect>) {
+        match input {
+            SessionInput::Tick => {}
+            SessionInput::Submit { call, mut request, deadline } => {
+                // This client tests the primary's leases, so it sends no follower reads.
+                if request.consistency.is_follower() {
+                    request.consistency = Consistency::Linearizable;
+                }
+                self.submit(call, request, deadline, effects);
+            }
+            SessionInput::LinkUp { link, .. } => {
+                self.link = Some(link);
+                for index in 0..self.calls.len() {
+                    self.send(index, effects);
+                }
+            }
+            SessionInput::ConnectFailed { .. } => {
+                if !self.calls.is_empty() {
+                    effects.push(self.connect());
+                }
+            }
+            SessionInput::LinkDown { .. } => {
+                self.link = None;
+                self.give_up(|call| call.sent.is_some(), effects);
+            }
+            SessionInput::Answer { attempt, answer, .. } => {
+                self.on_answer(attempt, answer, effects);
+            }
+            SessionInput::Revoked => self.give_up(|call| call.sent.is_none(), effects),
+            SessionInput::ViewLearned(_) => {}
+        }
+        self.give_up(|call| call.deadline <= now, effects);
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.calls.iter().map(|call| call.deadline).min()
+    }
+}

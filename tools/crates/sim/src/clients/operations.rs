@@ -1,0 +1,124 @@
+//! Submits client operations, and records their outcomes.
+
+use tandem_protocol::message::{AckLevel, Command, Consistency, Expect, Reply, Request};
+use tandem_protocol::session::{CallId, Outcome, SessionInput};
+use tandem_protocol::time::{Span, Time};
+
+use crate::oracle::{Fact, OperationEnd, OperationId, WriteId};
+use crate::stats::counts::Count;
+use crate::world::World;
+use crate::world::node::Input;
+use crate::{ClientId, Node};
+
+/// The consistency that a client asks for.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum OperationMode {
+    /// A linearizable read, or a write that every replica acknowledges.
+    Strict,
+    /// A follower read of a state that is at most this old.
+    Follower(Span),
+    Confirmed,
+    PrimaryOnly,
+}
+
+/// An operation in flight.
+#[derive(Clone, Debug)]
+pub struct InFlight {
+    pub operation: Command,
+    pub mode: OperationMode,
+    /// The id of its write, once an attempt was sent.
+    pub write: Option<WriteId>,
+}
+
+impl InFlight {
+    fn input(&self, call: CallId, deadline: Time) -> SessionInput {
+        let (consistency, ack_level) = match self.mode {
+            OperationMode::Strict => (Consistency::Linearizable, AckLevel::Every),
+            OperationMode::Follower(age_max) => (Consistency::follower(age_max), AckLevel::Every),
+            OperationMode::Confirmed => (Consistency::Confirmed, AckLevel::Every),
+            OperationMode::PrimaryOnly => (Consistency::Linearizable, AckLevel::Primary),
+        };
+        let request = Request::with_levels(self.operation.clone(), consistency, ack_level);
+        SessionInput::Submit { call, request, deadline }
+    }
+
+    /// The counter for this operation, if it ends with `answer`.
+    fn count(&self, answer: &Reply) -> Option<Count> {
+        match (&self.operation, answer) {
+            _ if self.mode == OperationMode::Confirmed => Some(Count::ConfirmedReads),
+            (Command::Cas { expect: Expect::Revision(_), .. }, Reply::Written { .. }) => {
+                Some(Count::RevisionSwaps)
+            }
+            (Command::Transaction { .. }, _) => Some(Count::Transactions),
+            (Command::Update(_), _) => Some(Count::Updates),
+            _ => None,
+        }
+    }
+}
+
+impl World {
+    /// Submits a strict operation. The timeout is measured by the client's clock.
+    pub fn submit(&mut self, client: ClientId, operation: Command, timeout: Span) -> OperationId {
+        self.submit_as(client, operation, OperationMode::Strict, timeout)
+    }
+
+    /// Like `submit`, with another consistency.
+    pub fn submit_as(
+        &mut self,
+        client: ClientId,
+        operation: Command,
+        mode: OperationMode,
+        timeout: Span,
+    ) -> OperationId {
+        self.operation_last += 1;
+        let id = OperationId(self.operation_last);
+        let set = operation.key_set(self.settings.key_sets);
+        let Some(by) = self.clients.get(&client).map(|it| it.running.number) else { return id };
+        let age_max =
+            if let OperationMode::Follower(age_max) = mode { age_max } else { Span::ZERO };
+        self.record(Fact::Invoked { by, operation: id, set, age_max, command: &operation });
+        let Some(node) = self.clients.get_mut(&client) else { return id };
+        let in_flight = InFlight { operation, mode, write: None };
+        let input =
+            in_flight.input(CallId(id.0), node.host.clock.read(self.events.now()) + timeout);
+        node.running.in_flight.insert(id, in_flight);
+        self.deliver_input(Node::Client(client), by, Input::Client(input));
+        id
+    }
+
+    /// The id of the next operation. Workloads use it to make values unique.
+    #[must_use]
+    pub fn next_operation(&self) -> u64 {
+        self.operation_last + 1
+    }
+
+    pub(crate) fn ended(&mut self, client: ClientId, operation: OperationId, outcome: &Outcome) {
+        let Some(running) = self.clients.get_mut(&client).map(|it| &mut it.running) else { return };
+        let Some(in_flight) = running.in_flight.remove(&operation) else { return };
+        match (&mut running.workload, outcome) {
+            (None, _) => drop(running.outcomes.insert(operation, outcome.clone())),
+            (Some(workload), Outcome::Done(answer)) => {
+                workload.remember(&in_flight.operation, answer);
+            }
+            (Some(_), _) => {}
+        }
+        let is_asked = in_flight.mode == OperationMode::PrimaryOnly;
+        let ending = match outcome {
+            Outcome::Done(answer @ Reply::Written { .. })
+                if self.allows_primary_ack(&in_flight.operation, is_asked) =>
+            {
+                OperationEnd::PrimaryAcked(answer)
+            }
+            Outcome::Done(answer) => OperationEnd::Done(answer),
+            Outcome::NotDone(_) => OperationEnd::NotDone,
+            Outcome::Unknown(_) => OperationEnd::Unknown,
+        };
+        if let Outcome::Done(answer) = outcome
+            && let Some(count) = in_flight.count(answer)
+        {
+            self.counts.add(count, 1);
+        }
+        self.record(Fact::Ended { operation, write: in_flight.write, ending });
+        self.schedule_next_operation(client);
+    }
+}

@@ -1,0 +1,266 @@
+//! Clients that watch: each drives the production `Watcher` through its own session (rule 24).
+//!
+//! The application behind it pauses between events, so that it falls behind the servers' history.
+//! Now and then it drops the watch and resumes from a position: the current one, even in the
+//! middle of a listing or a transaction, or an older one that it has saved.
+
+use std::collections::BTreeMap;
+
+use tandem_protocol::limits::Limits;
+use tandem_protocol::message::{Command, Reply, Request};
+use tandem_protocol::session::{CallId, Outcome, SessionInput};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{Key, KeySet, Record};
+use tandem_protocol::watch::{self, QueryId, Scope, Start, WatchPosition, Watcher};
+
+use crate::oracle::{Fact, OperationId, WatchStep};
+use crate::stats::counts::Count;
+use crate::world::node::Input;
+use crate::world::{Event, World};
+use crate::{ClientId, Node};
+
+/// The pause before a failed request is sent again.
+const RETRY: Span = Span::from_millis(50);
+
+/// How the application behind a watch behaves.
+#[derive(Clone, Copy, Debug)]
+pub struct Consumer {
+    /// The longest pause before it takes the next events.
+    pub pause_max: Span,
+    /// This many events in a million are followed by a resume.
+    pub resume_ppm: u64,
+    pub timeout: Span,
+}
+
+/// A watch and its host.
+#[derive(Clone, Debug)]
+pub struct WatchClient {
+    watcher: Watcher,
+    consumer: Consumer,
+    /// `WatchStep::Started` was reported.
+    has_started: bool,
+    saved: Option<WatchPosition>,
+    calls: BTreeMap<OperationId, WatchCall>,
+    scan: Option<Scan>,
+    is_scheduled: bool,
+}
+
+#[derive(Clone, Debug)]
+enum WatchCall {
+    Query(QueryId),
+    /// A page of the listing, after this key.
+    Page(KeySet, Option<Key>),
+}
+
+/// The host's scan for a listing.
+#[derive(Clone, Debug)]
+struct Scan {
+    unsent: Vec<(KeySet, Option<Key>)>,
+    sets_left: usize,
+    records: Vec<Record>,
+}
+
+impl WatchClient {
+    /// Handles the outcome of a call, and returns whether it succeeded.
+    fn on_outcome(&mut self, now: Time, call: WatchCall, outcome: Outcome) -> bool {
+        match (call, outcome, &mut self.scan) {
+            (WatchCall::Query(id), Outcome::Done(answer), _) => {
+                self.watcher
+                    .on_answer(now, id, answer)
+                    .expect("servers answer a watch with a page");
+                return true;
+            }
+            (WatchCall::Query(id), ..) => self.watcher.on_failure(id),
+            (
+                WatchCall::Page(set, _),
+                Outcome::Done(Reply::Page { records, more, .. }),
+                Some(scan),
+            ) => {
+                match records.last().filter(|_| more) {
+                    Some(last) => scan.unsent.push((set, Some(last.key.clone()))),
+                    None => scan.sets_left -= 1,
+                }
+                scan.records.extend(records);
+                return true;
+            }
+            (WatchCall::Page(set, after), _, Some(scan)) => scan.unsent.push((set, after)),
+            (WatchCall::Page(..), _, None) => {}
+        }
+        false
+    }
+
+    /// Starts the scan that the watcher asks for, or hands it a complete one.
+    fn advance_listing(&mut self, key_sets: u16) {
+        let Some(listing) = self.watcher.listing() else { return };
+        let scan = self.scan.get_or_insert_with(|| {
+            let sets = self.watcher.scope().key_sets(key_sets.into());
+            let unsent: Vec<_> = sets.into_iter().map(|it| (it, listing.after.clone())).collect();
+            Scan { sets_left: unsent.len(), unsent, records: Vec::new() }
+        });
+        if scan.sets_left == 0 {
+            let mut records = std::mem::take(&mut scan.records);
+            records.sort();
+            records.into_iter().for_each(|it| self.watcher.on_listed(Some(it)));
+            self.watcher.on_listed(None);
+            self.scan = None;
+        }
+    }
+}
+
+impl World {
+    /// Adds a client that watches `scope`. `start` is `Now` or `State`.
+    pub fn add_watcher(&mut self, scope: Scope, start: Start, consumer: Consumer) -> ClientId {
+        let client = self.add_client(None, None);
+        let mut watcher = Watcher::new(scope, start);
+        watcher.attach(self.cluster, self.settings.key_sets.into());
+        let watch = WatchClient {
+            watcher,
+            consumer,
+            has_started: false,
+            saved: None,
+            calls: BTreeMap::new(),
+            scan: None,
+            is_scheduled: false,
+        };
+        self.watchers.insert(client, watch);
+        self.schedule_watcher(client, Span::ZERO);
+        client
+    }
+
+    /// From now on the applications neither pause nor resume.
+    pub(crate) fn hurry_watchers(&mut self) {
+        for it in self.watchers.values_mut() {
+            (it.consumer.pause_max, it.consumer.resume_ppm) = (Span::ZERO, 0);
+        }
+    }
+
+    fn schedule_watcher(&mut self, client: ClientId, pause_min: Span) {
+        let Some(watch) = self.watchers.get_mut(&client).filter(|it| !it.is_scheduled) else {
+            return;
+        };
+        watch.is_scheduled = true;
+        let pause = pause_min + self.rng.span(Span::ZERO, watch.consumer.pause_max);
+        self.events.schedule(self.now() + pause, Event::Watch { client });
+    }
+
+    /// Hands the outcome of a watcher's operation to it.
+    pub(crate) fn watch_call_ended(&mut self, client: ClientId, id: OperationId, outcome: Outcome) {
+        let now = self.clients[&client].host.clock.read(self.now());
+        let Some(watch) = self.watchers.get_mut(&client) else { return };
+        let Some(call) = watch.calls.remove(&id) else { return };
+        let pause_min = if watch.on_outcome(now, call, outcome) { Span::ZERO } else { RETRY };
+        if !watch.has_started && watch.watcher.has_started() {
+            watch.has_started = true;
+            let watcher = watch.watcher.clone();
+            let (scope, start) = (watcher.scope(), watcher.position().key_sets());
+            let step = WatchStep::Started { scope, start, lists: watcher.listing().is_some() };
+            self.record(Fact::Watched { client, step });
+        }
+        self.schedule_watcher(client, pause_min);
+    }
+
+    /// The application takes the pending events, and the host sends what the watcher asks for.
+    pub(crate) fn run_watcher(&mut self, client: ClientId) {
+        let Some(mut watch) = self.watchers.remove(&client) else { return };
+        watch.is_scheduled = false;
+        watch.advance_listing(self.settings.key_sets);
+        while let Some(event) = watch.watcher.next_event() {
+            self.deliver(client, &watch.watcher, &event);
+            if self.rng.chance(watch.consumer.resume_ppm) {
+                self.save_or_resume(client, &mut watch);
+            }
+        }
+        watch.advance_listing(self.settings.key_sets);
+        self.watchers.insert(client, watch);
+        self.send_pages(client);
+        self.send_queries(client);
+    }
+
+    fn deliver(&mut self, client: ClientId, watcher: &Watcher, event: &watch::Event) {
+        let start = watcher.position().key_sets();
+        let (count, step) = match event {
+            watch::Event::Changed { change, .. } => {
+                (Count::WatchEvents, WatchStep::Changed(change))
+            }
+            watch::Event::Present(record) => (Count::WatchListedKeys, WatchStep::Listed(record)),
+            watch::Event::Restarted(_) => {
+                let is_ample = self.settings.limits.watch_history_bytes_max
+                    >= Limits::default().watch_history_bytes_max;
+                if self.is_checked
+                    && is_ample
+                    && !self.invariants.watches.has_lost_set(client, &self.truth)
+                {
+                    self.counts.add(Count::WatchRestartsWithAmpleHistory, 1);
+                }
+                let scope = watcher.scope();
+                (Count::WatchRestarts, WatchStep::Started { scope, start, lists: true })
+            }
+        };
+        self.trace.log(self.events.now(), || format!("    c{} {event:?}", client.0));
+        self.counts.add(count, u64::from(self.is_checked));
+        self.record(Fact::Watched { client, step });
+    }
+
+    fn save_or_resume(&mut self, client: ClientId, watch: &mut WatchClient) {
+        let current = watch.watcher.position().clone();
+        let position = match (self.rng.below(3), watch.saved.take()) {
+            (0, Some(saved)) => {
+                self.record(Fact::Watched { client, step: WatchStep::Rewound });
+                saved
+            }
+            (0, None) => {
+                watch.saved = Some(current);
+                return self.record(Fact::Watched { client, step: WatchStep::Saved });
+            }
+            (_, saved) => {
+                watch.saved = saved;
+                current
+            }
+        };
+        self.trace.log(self.events.now(), || format!("    c{} resumes {position:?}", client.0));
+        self.counts.add(Count::WatchResumes, 1);
+        watch.watcher = Watcher::new(watch.watcher.scope().clone(), Start::Resume(position));
+        watch.watcher.attach(self.cluster, self.settings.key_sets.into());
+        watch.calls.clear();
+        watch.scan = None;
+    }
+
+    /// The pages of a listing are ordinary scans, and checked as such.
+    fn send_pages(&mut self, client: ClientId) {
+        let Some(watch) = self.watchers.get_mut(&client) else { return };
+        let Some(scan) = &mut watch.scan else { return };
+        let (prefix, timeout) = (watch.watcher.scope().prefix().clone(), watch.consumer.timeout);
+        for (set, after) in std::mem::take(&mut scan.unsent) {
+            self.expect_call(client, WatchCall::Page(set, after.clone()));
+            let (prefix, items_max, bytes_max) = (prefix.clone(), u32::MAX, u32::MAX);
+            self.submit(
+                client,
+                Command::Scan { set, prefix, after, items_max, bytes_max, keys_only: false },
+                timeout,
+            );
+        }
+    }
+
+    fn send_queries(&mut self, client: ClientId) {
+        let node = &self.clients[&client];
+        let (now, process) = (node.host.clock.read(self.now()), node.running.number);
+        while let Some(watch) = self.watchers.get_mut(&client)
+            && let Some(watch::Query { id, command }) = watch.watcher.next_query(now)
+        {
+            let deadline = now + watch.consumer.timeout;
+            self.expect_call(client, WatchCall::Query(id));
+            self.operation_last += 1;
+            let (call, request) = (CallId(self.operation_last), Request::new(command));
+            let input = SessionInput::Submit { call, request, deadline };
+            self.deliver_input(Node::Client(client), process, Input::Client(input));
+        }
+    }
+
+    /// Notes what the next operation is for. It may complete while it is being submitted.
+    fn expect_call(&mut self, client: ClientId, call: WatchCall) {
+        let id = OperationId(self.next_operation());
+        if let Some(watch) = self.watchers.get_mut(&client) {
+            watch.calls.insert(id, call);
+        }
+    }
+}

@@ -1,0 +1,491 @@
+//! The test oracle: the facts of a run, and the ground truth that accumulates from them.
+//!
+//! Only the simulator has this global knowledge. Invariants check each new fact against the ground
+//! truth before the fact is added.
+
+mod lineage;
+pub mod primary_only;
+mod probes;
+pub mod semantics;
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use tandem_protocol::message::{ChangeEvent, Command, Reply, Request};
+use tandem_protocol::records::Outcome;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{
+    Configuration, Entry, Epoch, Key, KeySet, LossEpoch, Member, Op, Origin, Position, Record,
+    RequestNumber, Revision, ServerId, SessionId, Value, Written,
+};
+use tandem_protocol::watch::Scope;
+use tandem_replication::effect::StoreEffect;
+
+use super::trace::stable_hash;
+use super::{ClientId, Process};
+use crate::oracle::semantics::{Changes, State};
+
+/// Identifies an operation of a client over all its attempts.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash)]
+pub struct OperationId(pub u64);
+
+/// A write as replicas recognise it.
+pub type WriteId = (SessionId, RequestNumber);
+
+/// How an operation ended for its client.
+#[derive(Clone, Copy, Debug)]
+pub enum OperationEnd<'a> {
+    Done(&'a Reply),
+    /// The acknowledgement of a write that may have been answered before its commit.
+    PrimaryAcked(&'a Reply),
+    /// The operation had no effect, and never will.
+    NotDone,
+    Unknown,
+}
+
+/// What a watch does, as its application sees it.
+#[derive(Clone, Copy, Debug)]
+pub enum WatchStep<'a> {
+    /// It starts or restarts after these positions. With `lists`, the existing keys come first.
+    Started {
+        scope: &'a Scope,
+        start: &'a BTreeMap<KeySet, Position>,
+        lists: bool,
+    },
+    Listed(&'a Record),
+    Changed(&'a ChangeEvent),
+    /// The application saves the position.
+    Saved,
+    /// The application resumes from the saved position.
+    Rewound,
+}
+
+/// An observation that the simulator reports to the invariants.
+#[derive(Clone, Copy, Debug)]
+pub enum Fact<'a> {
+    /// The metaserver's disk holds this configuration.
+    Configured {
+        set: KeySet,
+        configuration: &'a Configuration,
+    },
+    Started {
+        process: Process,
+        server: ServerId,
+    },
+    /// The process starts with a replica that its predecessor left. The store has everything up to
+    /// `applied`, and chunks of a copy run up to `newest`; `log` has the entries above `applied`.
+    Inherited {
+        process: Process,
+        set: KeySet,
+        applied: Op,
+        newest: Op,
+        log: &'a [(Op, u64)],
+    },
+    /// The process learned which member it is.
+    Registered {
+        process: Process,
+        member: Member,
+    },
+    Died {
+        process: Process,
+    },
+    /// A server has completed its graceful stop.
+    Finished {
+        process: Process,
+    },
+    /// The metaserver's disk says why an incarnation is down.
+    Reported {
+        member: Member,
+        outcome: Outcome,
+    },
+    /// From now on nothing is lost or delayed: the only faults are crashes.
+    OnlyCrashes,
+    /// A process knows this configuration of `set`.
+    Viewed {
+        process: Process,
+        set: KeySet,
+        epoch: Epoch,
+    },
+    Appended {
+        process: Process,
+        set: KeySet,
+        entries: &'a [Rc<Entry>],
+    },
+    Cut {
+        process: Process,
+        set: KeySet,
+        through: Op,
+    },
+    Applied {
+        process: Process,
+        set: KeySet,
+        revision: Revision,
+        entry: &'a Entry,
+        copying: bool,
+    },
+    /// A chunk of a copy is stored; `first` and `last` mark the ends of its run.
+    Chunk {
+        process: Process,
+        set: KeySet,
+        read_at: Revision,
+        first: bool,
+        last: bool,
+    },
+    Cleared {
+        process: Process,
+        set: KeySet,
+    },
+    /// An incremental copy run starts from the existing records: the log begins after `at`.
+    Rebased {
+        process: Process,
+        set: KeySet,
+        at: Op,
+    },
+    /// A primary reports that it has opened.
+    Opened {
+        process: Process,
+        set: KeySet,
+        epoch: Epoch,
+    },
+    /// A replica would serve a read now, and for `left` more true time if its leases expire.
+    Serving {
+        process: Process,
+        set: KeySet,
+        epoch: Epoch,
+        left: Option<Span>,
+    },
+    /// The digest of a replica at its position.
+    Digested {
+        process: Process,
+        set: KeySet,
+        at: Revision,
+        digest: u64,
+    },
+    /// A server received a client's request.
+    Requested {
+        process: Process,
+    },
+    /// A server replied to a client's request.
+    Answered {
+        process: Process,
+        set: KeySet,
+        request: &'a Request,
+        answer: &'a Reply,
+    },
+    /// A primary acknowledged a primary-only write before its commit. No `Answered` follows.
+    PrimaryAcked {
+        process: Process,
+        set: KeySet,
+        position: Position,
+        entry: &'a Entry,
+    },
+    /// The next `Answered` returns a primary-only write that the same process has acknowledged.
+    ReadUncommitted {
+        key: &'a Key,
+        answer: &'a Reply,
+    },
+    /// A process keeps its old replica from the loss epoch `lost` as the start of `loss_epoch`.
+    KeptForRecovery {
+        process: Process,
+        set: KeySet,
+        lost: LossEpoch,
+        loss_epoch: LossEpoch,
+    },
+    /// A primary whose own server is full admitted a write of `key`. `before` is the length of the
+    /// old value.
+    Admitted {
+        process: Process,
+        set: KeySet,
+        entry: &'a Entry,
+        key: &'a Key,
+        before: Option<usize>,
+    },
+    /// A process dropped the requests of a disconnected client.
+    Abandoned {
+        process: Process,
+        requests: usize,
+    },
+    /// A client began an operation. It may read a state that was current `age_max` before.
+    Invoked {
+        by: Process,
+        operation: OperationId,
+        set: KeySet,
+        age_max: Span,
+        command: &'a Command,
+    },
+    /// A client's operation ended. `write` identifies it if one of its attempts was sent.
+    Ended {
+        operation: OperationId,
+        write: Option<WriteId>,
+        ending: OperationEnd<'a>,
+    },
+    Watched {
+        client: ClientId,
+        step: WatchStep<'a>,
+    },
+    /// A correct process reported another one for a protocol violation.
+    Accused {
+        process: Process,
+        reason: &'static str,
+    },
+    /// The metaserver reports that acknowledged writes are lost.
+    LossReported {
+        set: KeySet,
+    },
+}
+
+impl<'a> Fact<'a> {
+    /// The fact for a store effect, if the effect changes the tracked state of a replica.
+    #[must_use]
+    pub fn of_store(process: Process, effect: &'a StoreEffect) -> Option<Fact<'a>> {
+        Some(match effect {
+            StoreEffect::Append { set, entries } => Fact::Appended { process, set: *set, entries },
+            &StoreEffect::Cut { set, through } => Fact::Cut { process, set, through },
+            StoreEffect::Apply { set, revision, entry, keep_tombstone } => {
+                let (set, revision, copying) = (*set, *revision, *keep_tombstone);
+                Fact::Applied { process, set, revision, entry, copying }
+            }
+            StoreEffect::StoreChunk { set, after, through, read_at, .. } => {
+                let (first, last) = (after.is_none(), through.is_none());
+                Fact::Chunk { process, set: *set, read_at: *read_at, first, last }
+            }
+            StoreEffect::StoreChanges { set, through, read_at, .. } => {
+                let (first, last) = (false, through.is_none());
+                Fact::Chunk { process, set: *set, read_at: *read_at, first, last }
+            }
+            &StoreEffect::Clear { set, .. } => Fact::Cleared { process, set },
+            &StoreEffect::Rebase { set, at, .. } => Fact::Rebased { process, set, at },
+            StoreEffect::DropTombstones { .. }
+            | StoreEffect::Expire { .. }
+            | StoreEffect::Remember { .. }
+            | StoreEffect::Settle => return None,
+        })
+    }
+}
+
+/// A committed write.
+#[derive(Clone, Debug, Hash)]
+pub struct Committed {
+    pub fingerprint: u64,
+    pub changes: Changes,
+    pub written: Written,
+    pub write: Option<WriteId>,
+}
+
+impl Committed {
+    #[must_use]
+    pub fn of(entry: &Entry) -> Committed {
+        let changes = entry
+            .changes()
+            .filter(|_| !entry.is_no_op())
+            .map(|it| (it.key.clone(), it.value.cloned()))
+            .collect();
+        Committed {
+            fingerprint: fingerprint(entry),
+            changes,
+            written: entry.written,
+            write: entry.origin.map(write_id),
+        }
+    }
+
+    /// The new value of `key`, if this write changes it.
+    #[must_use]
+    pub fn change_of(&self, key: &Key) -> Option<Option<&Value>> {
+        self.changes.iter().find(|(it, _)| it == key).map(|(_, value)| value.as_ref())
+    }
+
+    pub fn apply_to(&self, state: &mut State, revision: Revision) {
+        for (key, value) in &self.changes {
+            match value {
+                Some(value) => state.insert(key.clone(), (value.clone(), revision)),
+                None => state.remove(key),
+            };
+        }
+    }
+}
+
+#[must_use]
+pub fn write_id(origin: Origin) -> WriteId {
+    (origin.session, origin.number)
+}
+
+/// Identifies an entry's write, regardless of the epoch that prepared it.
+#[must_use]
+pub fn fingerprint(entry: &Entry) -> u64 {
+    stable_hash(&(&entry.key, &entry.change, entry.written, entry.origin.map(write_id)))
+}
+
+/// The log and the progress of one process's replica of one key set.
+#[derive(Clone, Debug, Default, Hash)]
+pub struct ReplicaState {
+    /// Entries that are not applied yet.
+    pub log: BTreeMap<Op, u64>,
+    /// Everything up to here is in its store.
+    pub applied: Op,
+    /// Set during a copy run, which has read all its data at this op or later.
+    pub run: Option<Op>,
+    /// The latest op at which a chunk of a copy was read.
+    pub newest: Op,
+}
+
+impl ReplicaState {
+    #[must_use]
+    pub fn holds(&self, op: Op) -> bool {
+        (op <= self.applied && self.run.is_none()) || self.log.contains_key(&op)
+    }
+}
+
+/// The state that results from all facts so far.
+#[derive(Clone, Debug, Default, Hash)]
+pub struct GroundTruth {
+    pub configurations: BTreeMap<KeySet, Configuration>,
+    pub history: BTreeMap<(KeySet, Epoch), Configuration>,
+    pub servers: BTreeMap<Process, ServerId>,
+    pub members: BTreeMap<Process, Member>,
+    pub processes: BTreeMap<Member, Process>,
+    pub replicas: BTreeMap<(Process, KeySet), ReplicaState>,
+    pub committed: BTreeMap<KeySet, BTreeMap<(LossEpoch, Op), Committed>>,
+    /// Where each write was applied, in the latest loss epoch that has it.
+    pub writes: BTreeMap<(KeySet, WriteId), (LossEpoch, Op)>,
+    /// The state from which a recovered key set continues.
+    pub ancestors: BTreeMap<(KeySet, LossEpoch), Revision>,
+    pub primary_acked: BTreeMap<(KeySet, Position), Committed>,
+}
+
+impl GroundTruth {
+    /// The replica of a live member.
+    #[must_use]
+    pub fn replica_of(&self, member: Member, set: KeySet) -> Option<&ReplicaState> {
+        let process = self.processes.get(&member)?;
+        self.replicas.get(&(*process, set))
+    }
+
+    #[must_use]
+    pub fn is_alive(&self, member: Member) -> bool {
+        self.processes.contains_key(&member)
+    }
+
+    #[must_use]
+    pub fn committed_at(&self, set: KeySet, at: Revision) -> Option<&Committed> {
+        self.committed.get(&set)?.get(&(at.loss_epoch, at.op))
+    }
+
+    fn replica(&mut self, process: Process, set: KeySet) -> &mut ReplicaState {
+        self.replicas.entry((process, set)).or_default()
+    }
+
+    /// Adds a fact that was checked.
+    pub fn add(&mut self, fact: &Fact<'_>) {
+        match *fact {
+            Fact::Configured { set, configuration } => {
+                self.configurations.insert(set, configuration.clone());
+                self.history
+                    .entry((set, configuration.epoch))
+                    .or_insert_with(|| configuration.clone());
+            }
+            Fact::Started { process, server } => {
+                self.servers.insert(process, server);
+            }
+            Fact::Inherited { process, set, applied, newest, log } => {
+                let log = log.iter().copied().collect();
+                let replica = ReplicaState { log, applied, newest, ..ReplicaState::default() };
+                self.replicas.insert((process, set), replica);
+            }
+            Fact::Registered { process, member } => {
+                self.members.insert(process, member);
+                self.processes.insert(member, process);
+            }
+            Fact::Died { process } => self.forget(process),
+            Fact::Appended { process, set, entries } => {
+                let replica = self.replica(process, set);
+                if let Some(first) = entries.first() {
+                    replica.log.split_off(&first.op);
+                }
+                replica.log.extend(entries.iter().map(|entry| (entry.op, fingerprint(entry))));
+            }
+            Fact::Cut { process, set, through } => {
+                self.replica(process, set).log.split_off(&through.next());
+            }
+            Fact::Applied { process, set, revision, entry, .. } => {
+                self.apply(process, set, revision, entry);
+            }
+            Fact::Chunk { process, set, read_at, first, last } => {
+                self.chunk(process, set, read_at, first, last);
+            }
+            Fact::Cleared { process, set } => {
+                self.replicas.remove(&(process, set));
+            }
+            Fact::Rebased { process, set, at } => {
+                let replica = self.replica(process, set);
+                replica.log.clear();
+                // The changes bring what was missing up to `at`. The feed has the rest.
+                replica.run = Some(at);
+                replica.newest = replica.newest.max(at);
+            }
+            Fact::PrimaryAcked { set, position, entry, .. } => {
+                self.primary_acked.insert((set, position), Committed::of(entry));
+            }
+            Fact::KeptForRecovery { process, set, lost, loss_epoch } => {
+                let ancestor =
+                    Revision { loss_epoch: lost, op: self.replica(process, set).applied };
+                self.ancestors.insert((set, loss_epoch), ancestor);
+            }
+            Fact::Viewed { .. }
+            | Fact::ReadUncommitted { .. }
+            | Fact::Finished { .. }
+            | Fact::Reported { .. }
+            | Fact::OnlyCrashes
+            | Fact::Watched { .. }
+            | Fact::Opened { .. }
+            | Fact::Serving { .. }
+            | Fact::Digested { .. }
+            | Fact::Requested { .. }
+            | Fact::Answered { .. }
+            | Fact::Admitted { .. }
+            | Fact::Abandoned { .. }
+            | Fact::Invoked { .. }
+            | Fact::Ended { .. }
+            | Fact::Accused { .. }
+            | Fact::LossReported { .. } => {}
+        }
+    }
+
+    fn apply(&mut self, process: Process, set: KeySet, revision: Revision, entry: &Entry) {
+        let replica = self.replica(process, set);
+        replica.applied = replica.applied.max(revision.op);
+        replica.log = replica.log.split_off(&revision.op.next());
+        let position = (revision.loss_epoch, revision.op);
+        self.committed
+            .entry(set)
+            .or_default()
+            .entry(position)
+            .or_insert_with(|| Committed::of(entry));
+        if let Some(origin) = entry.origin {
+            let known = self.writes.entry((set, write_id(origin))).or_insert(position);
+            *known = position.max(*known);
+        }
+    }
+
+    fn chunk(&mut self, process: Process, set: KeySet, read_at: Revision, first: bool, last: bool) {
+        let replica = self.replica(process, set);
+        let oldest = match replica.run {
+            Some(oldest) if !first => oldest.min(read_at.op),
+            _ => read_at.op,
+        };
+        replica.newest = replica.newest.max(read_at.op);
+        replica.run = (!last).then_some(oldest);
+        if last {
+            replica.applied = replica.applied.max(oldest);
+        }
+    }
+
+    fn forget(&mut self, process: Process) {
+        self.servers.remove(&process);
+        if let Some(member) = self.members.remove(&process)
+            && self.processes.get(&member) == Some(&process)
+        {
+            self.processes.remove(&member);
+        }
+        self.replicas.retain(|&(owner, _), _| owner != process);
+    }
+}

@@ -1,0 +1,122 @@
+//! Probes that inspect running state machines: their leases, admitted writes and data.
+//!
+//! Only a primary of a stale epoch can serve a wrong read. So all servers are probed when a primary
+//! opens, and a worker with a stale primary is probed after every input. The writes that a full
+//! server admits are probed after every input too. Replicas are digested when the driver requests
+//! it.
+
+use std::rc::Rc;
+
+use tandem_protocol::space::Level;
+use tandem_protocol::types::{Entry, Epoch, KeySet, Op, Revision, ServerId};
+use tandem_replication::effect::PageSize;
+use tandem_replication::replica::log::Log;
+
+use crate::oracle::Fact;
+use crate::trace::stable_hash;
+use crate::world::World;
+
+/// A key set, its primary's prepared point, and the writes in its window.
+type Window = (KeySet, Op, Vec<Rc<Entry>>);
+
+impl World {
+    /// A primary opened: finds every other replica that would still answer reads of `set`.
+    pub(crate) fn probe_rival_primaries(&mut self, set: KeySet, epoch: Epoch) {
+        let latest = self.opened.entry(set).or_default();
+        *latest = epoch.max(*latest);
+        let servers: Vec<_> = self.servers.keys().copied().collect();
+        for server in servers {
+            self.probe_lease(server, set);
+        }
+    }
+
+    /// Probes a worker that has just handled an input, if it has a primary of a stale epoch.
+    pub(crate) fn probe_stale_primaries(&mut self, server: ServerId) {
+        let Some(running) = self.running(server) else { return };
+        let stale = |set: KeySet, epoch| self.opened.get(&set).is_some_and(|it| epoch < *it);
+        let mut replicas = running.worker.replicas().iter();
+        let found = replicas.find(|it| it.is_primary() && stale(it.set(), it.epoch()));
+        if let Some(set) = found.map(|it| it.set()) {
+            self.probe_lease(server, set);
+        }
+    }
+
+    fn probe_lease(&mut self, server: ServerId, set: KeySet) {
+        let (now, timing) = (self.events.now(), self.settings.timing);
+        let Some(node) = self.servers.get(&server) else { return };
+        let Some(running) = &node.running else { return };
+        let Some(replica) = running.worker.replica(set) else { return };
+        let reading = node.host.clock.read(now);
+        if replica.serves_reads(reading, &timing) {
+            let (process, epoch) = (running.number, replica.epoch());
+            let until = replica.leased_until(timing.lease);
+            let left = until.map(|until| node.host.clock.when(until).since(now));
+            self.record(Fact::Serving { process, set, epoch, left });
+        }
+    }
+
+    /// The windows of a full server's primaries, before it handles an input.
+    pub(crate) fn windows_of_full(&self, server: ServerId) -> Vec<Window> {
+        let running = self.running(server);
+        let full = running.filter(|it| it.worker.level() >= Some(Level::Hard));
+        let replicas = full.into_iter().flat_map(|it| it.worker.replicas());
+        let window = |log: &Log| log.window().cloned().collect();
+        replicas
+            .filter(|it| it.is_primary())
+            .map(|it| (it.set(), it.log().prepared(), window(it.log())))
+            .collect()
+    }
+
+    /// Inspects the writes that a full server has admitted since `before`.
+    pub(crate) fn probe_admitted_writes(&mut self, server: ServerId, before: Vec<Window>) {
+        let mut found = Vec::new();
+        for (set, prepared, mut window) in before {
+            let Some(running) = self.running(server) else { return };
+            let Some(replica) = running.worker.replica(set).filter(|it| it.is_primary()) else {
+                continue;
+            };
+            for entry in replica.log().window().filter(|it| it.op > prepared) {
+                for key in entry.changes().map(|it| it.key) {
+                    let length = match window.iter().rev().find_map(|it| it.change_of(key)) {
+                        Some(last) => last.value.map(|it| it.len()),
+                        None => running.engine.get(set, key).map(|(value, _)| value.len()),
+                    };
+                    found.push((running.number, set, entry.clone(), key.clone(), length));
+                }
+                window.push(entry.clone());
+            }
+        }
+        for (process, set, entry, key, before) in found {
+            self.record(Fact::Admitted { process, set, entry: &entry, key: &key, before });
+        }
+    }
+
+    /// Records the digest of every replica whose data corresponds exactly to its position.
+    pub fn digest_replicas(&mut self) {
+        for digested in self.digests() {
+            self.record(digested);
+        }
+    }
+
+    /// The digests of those replicas, as facts.
+    pub(crate) fn digests(&self) -> Vec<Fact<'static>> {
+        let mut found = Vec::new();
+        for node in self.servers.values() {
+            let Some(running) = &node.running else { continue };
+            for replica in running.worker.replicas() {
+                let (process, set) = (running.number, replica.set());
+                let tracked = self.truth.replicas.get(&(process, set));
+                let settled = tracked
+                    .filter(|tracked| tracked.run.is_none() && tracked.newest <= tracked.applied);
+                let member = replica.is_primary() || replica.is_secondary();
+                let (Some(tracked), true) = (settled, member) else { continue };
+                let loss_epoch = replica.position().loss_epoch;
+                let at = Revision { loss_epoch, op: tracked.applied };
+                let page = running.engine.range(set, &[], None, PageSize::ALL);
+                let digest = stable_hash(&page.records);
+                found.push(Fact::Digested { process, set, at, digest });
+            }
+        }
+        found
+    }
+}

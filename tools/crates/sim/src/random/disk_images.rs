@@ -1,0 +1,74 @@
+//! Disk rollbacks: a server or its clone starts from an earlier image of the server's disk.
+//!
+//! Images are taken at any time, like a hypervisor's snapshots. A disk is rolled back only if every
+//! key set has another member with a complete disk, running or not. This file has its own random
+//! generator, so that runs without images do not depend on it.
+
+use tandem_protocol::time::{Span, Time};
+
+use super::driver::RandomDriver;
+use crate::Node;
+use crate::faults::Fault;
+use crate::rng::Rng;
+
+/// The images of a run.
+#[derive(Clone, Debug)]
+pub(super) struct Images {
+    rng: Rng,
+    /// Longest pause between two images or restorations.
+    gap_max: Span,
+    next: Time,
+    /// A disk was rolled back, and replication has not been complete since.
+    open: bool,
+}
+
+impl Images {
+    pub fn new(seed: u64) -> Images {
+        let mut rng = Rng::new(seed.rotate_left(41) ^ 0x6f6c_6420_6469_736b);
+        let gap_max = Span::from_millis([100, 800, 3_000][rng.below(3) as usize]);
+        Images { rng, gap_max, next: Time(0), open: false }
+    }
+}
+
+impl RandomDriver<'_> {
+    /// Whether a disk was rolled back and has not been replaced yet. Only the metaserver's state
+    /// and the other replicas reveal a rollback, so losing them now is beyond the guarantees.
+    pub(super) fn is_rollback_pending(&self) -> bool {
+        self.images.as_ref().is_some_and(|it| it.open) && !self.world.is_fully_replicated()
+    }
+
+    /// Takes or restores an image, if that is due.
+    pub(super) fn restore_image_if_due(&mut self) {
+        let now = self.world.now();
+        let servers: Vec<_> = self.world.servers.keys().copied().collect();
+        let is_disaster_due = self.disasters.as_ref().is_some_and(|it| it.is_isolating());
+        let Some(images) = &mut self.images else { return };
+        if now < images.next {
+            return;
+        }
+        images.next = now + images.rng.span(Span::ZERO, images.gap_max);
+        let Some(&server) = images.rng.pick(&servers) else { return };
+        if images.rng.chance(500_000) {
+            return self.world.inject(Fault::TakeImage(server));
+        }
+        // See `is_rollback_pending`.
+        if self.world.lost_state.is_some() || is_disaster_due {
+            images.open = true;
+            return;
+        }
+        if images.rng.chance(300_000) {
+            return self.world.inject(Fault::Clone(server));
+        }
+        images.open &= !self.world.is_fully_replicated();
+        if !images.open && self.world.is_within_budget(Fault::PutBack(server)) {
+            images.open = true;
+            self.world.inject(Fault::PutBack(server));
+            if self.world.alive_at(Node::Server(server)).is_none() {
+                // Other servers may be back before this one, or after it.
+                let away = images.rng.span(Span::from_millis(2), Span::from_millis(900));
+                self.starts.retain(|(node, _)| *node != Node::Server(server));
+                self.starts.push((Node::Server(server), now + away));
+            }
+        }
+    }
+}

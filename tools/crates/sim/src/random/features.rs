@@ -1,0 +1,193 @@
+//! The optional features of a random world. Each seed draws its own subset (swarm testing).
+//!
+//! A feature that is always on can hide a bug that needs its absence, so the share of enabled
+//! features is drawn too: some worlds have almost none, and some have almost all.
+
+use std::fmt;
+use std::ops::BitOr;
+use std::str::FromStr;
+
+use crate::rng::Rng;
+
+/// Something that a random world may contain in addition to reads, writes and the basic faults.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
+pub enum Feature {
+    /// Clients watch prefixes and keys, and resume from saved positions.
+    Watches,
+    /// Clients append, set bits, change TTLs and store conditionally.
+    Updates,
+    /// Clients change several keys atomically.
+    Transactions,
+    /// Clients ask for primary-only acknowledgement.
+    PrimaryOnly,
+    /// `[[keys]]` rules ask for primary-only acknowledgement.
+    KeyRules,
+    ConfirmedReads,
+    /// Faults and requests pause until workers become idle.
+    Idle,
+    /// An operator drains servers, scales, and changes the number of replicas.
+    Moves,
+    /// Standby metaservers take over. No metaserver spawns servers then.
+    Standbys,
+    /// Other files fill the servers' disks, and key sets differ in size.
+    Space,
+    /// Servers and clones start from old disk images, and at the end the metaserver starts from an
+    /// old state. All servers are durable then.
+    Images,
+    /// The metaserver's state is lost, and an operator rebuilds it.
+    Rebuild,
+    /// All members of a key set are lost, and an operator reopens it from an old replica.
+    Recover,
+    /// All members of a key set are lost, and an operator reopens it empty.
+    Revive,
+    /// An operator raises all revisions, as before a restore.
+    Raises,
+    /// An operator edits the files of all metaservers, applies settings and revokes certificates.
+    Settings,
+}
+
+impl Feature {
+    pub const ALL: [Feature; 16] = [
+        Feature::Watches,
+        Feature::Updates,
+        Feature::Transactions,
+        Feature::PrimaryOnly,
+        Feature::KeyRules,
+        Feature::ConfirmedReads,
+        Feature::Idle,
+        Feature::Moves,
+        Feature::Standbys,
+        Feature::Space,
+        Feature::Images,
+        Feature::Rebuild,
+        Feature::Recover,
+        Feature::Revive,
+        Feature::Raises,
+        Feature::Settings,
+    ];
+
+    /// The name on the command line and in trace files.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Feature::Watches => "watches",
+            Feature::Updates => "updates",
+            Feature::Transactions => "transactions",
+            Feature::PrimaryOnly => "primary-only",
+            Feature::KeyRules => "key-rules",
+            Feature::ConfirmedReads => "confirmed-reads",
+            Feature::Idle => "idle",
+            Feature::Moves => "moves",
+            Feature::Standbys => "standbys",
+            Feature::Space => "space",
+            Feature::Images => "images",
+            Feature::Rebuild => "rebuild",
+            Feature::Recover => "recover",
+            Feature::Revive => "revive",
+            Feature::Raises => "raises",
+            Feature::Settings => "settings",
+        }
+    }
+}
+
+/// A set of features. Its text is a comma-separated list of names, `all` or `none`.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct Features(u32);
+
+impl Features {
+    pub const NONE: Features = Features(0);
+    pub const ALL: Features = Features((1 << Feature::ALL.len()) - 1);
+
+    #[must_use]
+    pub fn has(self, feature: Feature) -> bool {
+        self.0 & Features::from(feature).0 != 0
+    }
+
+    pub fn iter(self) -> impl Iterator<Item = Feature> {
+        Feature::ALL.into_iter().filter(move |it| self.has(*it))
+    }
+
+    #[must_use]
+    pub fn without(self, other: Features) -> Features {
+        Features(self.0 & !other.0)
+    }
+
+    pub(crate) fn draw(rng: &mut Rng) -> Features {
+        let share = [100_000, 500_000, 500_000, 900_000][rng.below(4) as usize];
+        // Images force durable servers, and worlds with the in-memory engine need their share.
+        let share_of = |feature| if feature == Feature::Images { share / 2 } else { share };
+        Feature::ALL.into_iter().filter(|it| rng.chance(share_of(*it))).collect()
+    }
+}
+
+impl From<Feature> for Features {
+    fn from(feature: Feature) -> Features {
+        Features(1 << feature as u32)
+    }
+}
+
+impl BitOr for Features {
+    type Output = Features;
+
+    fn bitor(self, other: Features) -> Features {
+        Features(self.0 | other.0)
+    }
+}
+
+impl FromIterator<Feature> for Features {
+    fn from_iter<I: IntoIterator<Item = Feature>>(features: I) -> Features {
+        features.into_iter().fold(Features::NONE, |all, it| all | it.into())
+    }
+}
+
+impl fmt::Display for Features {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Features::NONE => f.write_str("none"),
+            Features::ALL => f.write_str("all"),
+            some => f.write_str(&some.iter().map(Feature::name).collect::<Vec<_>>().join(",")),
+        }
+    }
+}
+
+impl FromStr for Features {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Features, String> {
+        let by_name = |name: &str| {
+            Feature::ALL.into_iter().find(|it| it.name() == name.trim()).ok_or_else(|| {
+                let names = Feature::ALL.map(Feature::name).join(", ");
+                format!("unknown feature '{name}': use all, none, or a list of {names}")
+            })
+        };
+        match text {
+            "all" => Ok(Features::ALL),
+            "none" => Ok(Features::NONE),
+            names => names.split(',').map(by_name).collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: every pair of features occurs together and apart, and a set survives its text form.
+    //! Method: the sets of a few hundred draws.
+
+    use super::*;
+
+    #[test]
+    fn every_pair_is_drawn_together_and_apart() {
+        let mut rng = Rng::new(1);
+        let drawn: Vec<Features> = (0..200).map(|_| Features::draw(&mut rng)).collect();
+        for one in Feature::ALL {
+            for other in Feature::ALL.into_iter().filter(|it| *it != one) {
+                assert!(drawn.iter().any(|it| it.has(one) && it.has(other)));
+                assert!(drawn.iter().any(|it| it.has(one) && !it.has(other)));
+            }
+        }
+        for features in drawn.into_iter().chain([Features::ALL, Features::NONE]) {
+            assert_eq!(features.to_string().parse(), Ok(features));
+        }
+        assert!("moves,typo".parse::<Features>().is_err_and(|it| it.contains("'typo'")));
+    }
+}

@@ -1,0 +1,135 @@
+//! Derives milestones from messages. A milestone is a step of the protocol at which a fault is most
+//! likely to expose a bug.
+
+use tandem_protocol::message::{ChangeKind, PeerMessage, Reply, ToMeta, ToServer};
+
+use super::coverage::Milestone;
+use crate::Node;
+use crate::network::Payload;
+use crate::world::World;
+
+impl World {
+    /// Records the milestone of a message that is being sent, if it has one.
+    pub(crate) fn record_milestone(&mut self, from: Node, to: Node, payload: &Payload) {
+        if self.fault_state.is_none() {
+            return;
+        }
+        let marked = match payload {
+            Payload::ToMeta(message) => of_message_to_meta(from, message),
+            Payload::ToServer(message) => of_message_to_server(to, message),
+            Payload::Peer(message) => of_replication(from, to, message),
+            Payload::Reply { answer: Reply::Written { .. }, .. } => {
+                Some(Milestone::at("acknowledged", &[from]))
+            }
+            Payload::Request { .. } | Payload::Reply { .. } => None,
+        };
+        self.milestones.extend(marked);
+    }
+}
+
+fn of_message_to_meta(from: Node, message: &ToMeta) -> Option<Milestone> {
+    let at = |name, other| Some(Milestone::at(name, &[from, other]));
+    match message {
+        ToMeta::Register(_) | ToMeta::Enroll { .. } | ToMeta::EnrollWith { .. } => {
+            at("registering", Node::Meta)
+        }
+        ToMeta::ProbeAnswer { .. } => at("probe answered", Node::Meta),
+        ToMeta::RemovalConfirmed { member, .. } => {
+            at("removal confirmed", Node::Server(member.server))
+        }
+        ToMeta::Change { kind, .. } => match kind {
+            ChangeKind::Add { learner, .. } => at("proposed", Node::Server(learner.server)),
+            ChangeKind::HandOver { to } => at("handover drained", Node::Server(to.server)),
+            ChangeKind::Reaffirm => at("withdrawn", Node::Meta),
+        },
+        ToMeta::Left => at("left", Node::Meta),
+        ToMeta::RequestRemoval { .. } => at("departing", Node::Meta),
+        ToMeta::Heartbeat { .. }
+        | ToMeta::Complaint { .. }
+        | ToMeta::Resigned { .. }
+        | ToMeta::Leaving
+        | ToMeta::Space(_)
+        | ToMeta::Aged { .. }
+        | ToMeta::OldCopies { .. }
+        | ToMeta::Kept { .. }
+        | ToMeta::StateReport(_)
+        | ToMeta::Quiet
+        | ToMeta::Halted
+        | ToMeta::Credentials(_)
+        | ToMeta::Stored(_)
+        | ToMeta::Load(_)
+        | ToMeta::SetSizes(_)
+        | ToMeta::LostWrite { .. }
+        | ToMeta::Clock { .. }
+        | ToMeta::Sealed { .. }
+        | ToMeta::OldCopyKept(_)
+        | ToMeta::Settings(_)
+        | ToMeta::Idle { .. }
+        | ToMeta::Takes { .. } => None,
+    }
+}
+
+fn of_message_to_server(to: Node, message: &ToServer) -> Option<Milestone> {
+    let at = |name, other| Some(Milestone::at(name, &[to, other]));
+    match message {
+        ToServer::ConfirmRemoval { member, .. } => at("removal asked", Node::Server(member.server)),
+        ToServer::ConfirmLeave { member, .. } => at("leave asked", Node::Server(member.server)),
+        ToServer::Released => at("released", Node::Meta),
+        ToServer::NotInTarget { .. } => at("unplaced", Node::Meta),
+        ToServer::HandOver { to, .. } => at("handover ordered", Node::Server(to.server)),
+        ToServer::Resign { .. } => at("resign ordered", Node::Meta),
+        ToServer::Changed { .. } => at("change answered", Node::Meta),
+        ToServer::Registered { .. }
+        | ToServer::RegistrationRefused(_)
+        | ToServer::Update(_)
+        | ToServer::HeartbeatEcho { .. }
+        | ToServer::Probe { .. }
+        | ToServer::Copy { .. }
+        | ToServer::CancelCopy { .. }
+        | ToServer::ReportState { .. }
+        | ToServer::Quiesce
+        | ToServer::Delayed(_)
+        | ToServer::TakeBack { .. }
+        | ToServer::Accept(_)
+        | ToServer::Access(_)
+        | ToServer::OverQuota(_)
+        | ToServer::Keys(_)
+        | ToServer::Settings(_)
+        | ToServer::Clock { .. }
+        | ToServer::Seal { .. }
+        | ToServer::StartOver
+        | ToServer::Halt => None,
+    }
+}
+
+fn of_replication(from: Node, to: Node, message: &PeerMessage) -> Option<Milestone> {
+    let at = |name| Some(Milestone::at(name, &[from, to]));
+    match message {
+        PeerMessage::NewEpoch { .. } => at("greeted"),
+        PeerMessage::Fenced { .. } => at("fenced"),
+        PeerMessage::CopyChunk { through: None, .. } => at("last chunk sent"),
+        PeerMessage::CopyChanges { through: None, .. } => at("last change sent"),
+        PeerMessage::RunLost { .. } => at("run lost"),
+        PeerMessage::Point { .. } => at("point told"),
+        PeerMessage::CopyChunk { .. }
+        | PeerMessage::CopyChanges { .. }
+        | PeerMessage::RunBase { .. }
+        | PeerMessage::RunExpiries { .. }
+        | PeerMessage::Prepare { .. }
+        | PeerMessage::Ack { .. }
+        | PeerMessage::Resigned { .. }
+        | PeerMessage::RunStart { .. }
+        | PeerMessage::ChunkStored { .. }
+        | PeerMessage::Beacon { .. }
+        | PeerMessage::Grant { .. }
+        | PeerMessage::Space { .. }
+        | PeerMessage::Behind { .. }
+        | PeerMessage::RunHolds { .. }
+        | PeerMessage::Clock { .. }
+        | PeerMessage::History { .. }
+        | PeerMessage::Watched { .. }
+        | PeerMessage::LegacyBackfill { .. }
+        | PeerMessage::Backfill { .. }
+        | PeerMessage::AskPoint { .. } => None,
+    }
+}

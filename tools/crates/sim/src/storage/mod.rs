@@ -1,0 +1,5 @@
+//! Simulated storage: the disks of the metaserver and of servers, and their measured usage.
+
+pub mod meta_disk;
+pub mod server_disk;
+pub(crate) mod space;

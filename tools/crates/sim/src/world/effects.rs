@@ -1,0 +1,490 @@
+//! The simulated driver: passes inputs to state machines, and performs their effects in order.
+//!
+//! A store completes either synchronously, or later and in order, depending on the settings. A
+//! process with a planned crash dies between two effects.
+
+use tandem_metaserver::effect::{MetaEffect, MetaInput, MetaNote};
+use tandem_protocol::Machine;
+use tandem_protocol::message::{PeerMessage, Refusal, Reply, ToMeta};
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::session::{SessionEffect, SessionInput};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::Ticket;
+use tandem_protocol::types::{KeySet, LinkId, ServerId};
+use tandem_protocol::view::View;
+use tandem_replication::effect::{Lane, Note, StoreEffect, WorkerEffect, WorkerInput};
+use tandem_replication::replica::Replica;
+
+use super::node::Target;
+use crate::invariants::Violation;
+use crate::network::{Channel, Payload};
+use crate::oracle::{Fact, OperationId, write_id};
+use crate::stats::counts::Count;
+use crate::stats::coverage::Milestone;
+use crate::storage::server_disk::ServerDisk;
+use crate::world::{Event, World};
+use crate::{ClientId, Node, Process};
+
+impl World {
+    pub(crate) fn handle_worker(&mut self, server: ServerId, input: WorkerInput) {
+        let node = Node::Server(server);
+        let Some(process) = self.alive_at(node) else { return };
+        let mut next = Some(input);
+        while let Some(mut input) = next {
+            self.take_request(server, process, &mut input);
+            self.trace.step(self.events.now(), node, &input);
+            let now = self.events.now();
+            let windows = self.windows_of_full(server);
+            let Some(it) = self.servers.get_mut(&server) else { return };
+            let reading = it.host.clock.read(now);
+            let Some(running) = it.running.as_mut() else { return };
+            let mut effects = Vec::new();
+            running.worker.handle(reading, input, &mut effects);
+            self.probe_admitted_writes(server, windows);
+            for effect in effects {
+                if self.reaches_crash_point(node, process) {
+                    return self.kill(node);
+                }
+                self.trace.log(now, || format!("    {node} {effect:?}"));
+                self.perform_worker(server, process, effect);
+                if self.alive_at(node) != Some(process) {
+                    return;
+                }
+            }
+            self.probe_stale_primaries(server);
+            next = self.running_mut(server).and_then(|it| it.completions.pop_front());
+        }
+    }
+
+    /// Counts down to a planned crash; true when the process dies.
+    fn reaches_crash_point(&mut self, node: Node, process: Process) -> bool {
+        let Some(triggers) = self.triggers_mut(node, process) else { return false };
+        match &mut triggers.crash_after {
+            None => false,
+            Some(0) => self.crashes(node),
+            Some(left) => {
+                *left -= 1;
+                false
+            }
+        }
+    }
+
+    /// Tracks a request until it is answered or its client disconnects.
+    fn take_request(&mut self, server: ServerId, process: Process, input: &mut WorkerInput) {
+        let sent = if let WorkerInput::Request { request, .. } = input {
+            Some(request.clone())
+        } else {
+            None
+        };
+        self.apply_key_rules(server, input);
+        let Some(running) = self.running_mut(server) else { return };
+        match input {
+            WorkerInput::Request { ticket, .. } => {
+                running.unanswered.extend(sent.map(|request| (*ticket, request)));
+                self.record(Fact::Requested { process });
+            }
+            WorkerInput::ClientGone { link } => {
+                let gone = running.unanswered.extract_if(.., |ticket, _| ticket.link == *link);
+                let gone: Vec<_> = gone.collect();
+                let requests = gone.len();
+                running.abandoned.extend(gone.into_iter().filter(|it| it.1.command.is_write()));
+                self.record(Fact::Abandoned { process, requests });
+            }
+            _ => {}
+        }
+    }
+
+    fn perform_worker(&mut self, server: ServerId, process: Process, effect: WorkerEffect) {
+        let node = Node::Server(server);
+        match effect {
+            WorkerEffect::Connect { peer, .. } => self.want(node, Target::Peer(peer)),
+            WorkerEffect::Disconnect { peer } => self.unwant(node, Target::Peer(peer)),
+            WorkerEffect::CloseLink { link, reason } => {
+                self.record(Fact::Accused { process, reason });
+                self.close(link, node);
+            }
+            WorkerEffect::SendPeer { link, lane, message } => {
+                self.send_peer(node, link, lane, message);
+            }
+            WorkerEffect::SendMeta { message } => {
+                if let ToMeta::Kept { set, loss_epoch } = message {
+                    self.kept_for_recovery(process, set, loss_epoch);
+                }
+                if let ToMeta::Left = message {
+                    self.record(Fact::Finished { process });
+                }
+                if let ToMeta::Sealed { seal, .. } | ToMeta::OldCopyKept(seal) = message {
+                    self.note_seal(seal);
+                }
+                if let Some(link) = self.meta_link(server) {
+                    self.send(link, node, Channel::Control, Payload::ToMeta(message));
+                }
+            }
+            WorkerEffect::SendMetaDatagram { message } => {
+                if let Some(link) = self.meta_link(server) {
+                    self.send_datagram(link, node, Payload::ToMeta(message));
+                }
+            }
+            WorkerEffect::Reply { ticket, answer } => self.reply(server, process, ticket, answer),
+            WorkerEffect::Registered { member, cluster, view, .. } => {
+                if let Some(it) = self.servers.get_mut(&server) {
+                    it.directory.cluster = Some(cluster);
+                    if let Some(server_disk) = &mut it.server_disk {
+                        server_disk.incarnation = Some(member.incarnation);
+                    }
+                }
+                if let Some(running) = self.running_mut(server) {
+                    running.member = Some(member);
+                }
+                self.record(Fact::Registered { process, member });
+                self.view_changed(server, process, view);
+            }
+            WorkerEffect::ViewChanged { view } => self.view_changed(server, process, view),
+            WorkerEffect::Deposed { .. } => {
+                self.milestones.push(Milestone::at("deposed", &[node]));
+                self.kill(node);
+                if !self.settings.spawn {
+                    let at = self.now() + self.settings.restart_after;
+                    self.events.schedule(at, Event::Start { node });
+                }
+            }
+            WorkerEffect::MayExit => self.kill(node),
+            // No simulated administrator stops the whole cluster.
+            WorkerEffect::HeldUp { .. } => {}
+            WorkerEffect::GrowOlder { .. } => self.advance_age(server),
+            WorkerEffect::Note { note } => self.worker_noted(server, process, note),
+            WorkerEffect::Read(read) => {
+                let done = self.running(server).map(|it| it.engine.read(read));
+                done.into_iter().for_each(|done| self.complete(server, done));
+            }
+            WorkerEffect::Store(effect) => self.perform_store(server, process, effect),
+        }
+    }
+
+    fn send_peer(&mut self, node: Node, link: LinkId, lane: Lane, message: PeerMessage) {
+        let payload = Payload::Peer(message);
+        match lane {
+            Lane::Set(set) => self.send(link, node, Channel::Set(set), payload),
+            Lane::Bulk(set) => self.send(link, node, Channel::Bulk(set), payload),
+            Lane::Datagram => self.send_datagram(link, node, payload),
+        }
+    }
+
+    pub(crate) fn meta_link(&self, server: ServerId) -> Option<LinkId> {
+        self.running(server)?.wanted.get(&Target::Meta).copied().flatten()
+    }
+
+    fn reply(&mut self, server: ServerId, process: Process, ticket: Ticket, answer: Reply) {
+        let request = self.running_mut(server).and_then(|it| it.unanswered.remove(&ticket));
+        let Some(request) = request else {
+            return self.record_abandoned_reply(server, process, ticket, &answer);
+        };
+        let set = request.command.key_set(self.settings.key_sets);
+        let is_follower_read = request.consistency.is_follower() && answer.position().is_some();
+        if is_follower_read && self.is_secondary(server, set) {
+            self.milestones.push(Milestone::at("read at a secondary", &[Node::Server(server)]));
+        }
+        if let Reply::Refused(Refusal::Full { .. }) = answer {
+            self.counts.add(Count::WritesRefusedForSpace, 1);
+        }
+        self.record_reply(server, process, &request, &answer);
+        let payload = Payload::Reply { number: ticket.request, answer };
+        self.send(ticket.link, Node::Server(server), Channel::Control, payload);
+    }
+
+    fn is_secondary(&self, server: ServerId, set: KeySet) -> bool {
+        let worker = self.running(server).map(|it| &it.worker);
+        worker.and_then(|it| it.replica(set)).is_some_and(Replica::is_secondary)
+    }
+
+    fn view_changed(&mut self, server: ServerId, process: Process, view: View) {
+        for entry in &view.sets {
+            if let Some(configuration) = &entry.configuration {
+                let (set, epoch) = (entry.set, configuration.epoch);
+                self.record(Fact::Viewed { process, set, epoch });
+                if let Some(it) = self.servers.get_mut(&server) {
+                    it.directory.highest_epoch = it.directory.highest_epoch.max(epoch);
+                }
+            }
+        }
+        if let Some(running) = self.running_mut(server) {
+            running.view = view;
+        }
+    }
+
+    fn worker_noted(&mut self, server: ServerId, process: Process, note: Note) {
+        let node = Node::Server(server);
+        let milestone = match note {
+            Note::Opened { set, epoch } => {
+                self.record(Fact::Opened { process, set, epoch });
+                self.probe_rival_primaries(set, epoch);
+                Milestone::at("opened", &[node])
+            }
+            Note::Paused { .. } => Milestone::at("paused", &[node]),
+            Note::Resigned { .. } => Milestone::at("resigned", &[node]),
+            Note::Adopted { .. } => Milestone::at("adopted", &[node]),
+            Note::RunStarted { learner, .. } => {
+                Milestone::at("run started", &[node, Node::Server(learner.server)])
+            }
+            Note::RunEnded { learner, .. } => {
+                Milestone::at("run ended", &[node, Node::Server(learner.server)])
+            }
+            Note::Unheeded { .. } | Note::Delayed { .. } => return,
+            Note::Disowned { .. } => Milestone::at("disowned", &[node]),
+            Note::Kept { .. } => Milestone::at("kept", &[node]),
+            Note::Misbehaved { reason, .. } => {
+                self.record(Fact::Accused { process, reason });
+                return;
+            }
+        };
+        self.milestones.push(milestone);
+    }
+
+    fn perform_store(&mut self, server: ServerId, process: Process, effect: StoreEffect) {
+        let disk = self.servers.get_mut(&server).and_then(|it| it.server_disk.as_mut());
+        if let Some(disk) = disk {
+            disk.write(&effect);
+        }
+        if let Some(fact) = Fact::of_store(process, &effect) {
+            self.record(fact);
+        }
+        if let StoreEffect::StoreChunk { .. } = effect {
+            self.milestones.push(Milestone::at("chunk stored", &[Node::Server(server)]));
+        }
+        let done = self.running_mut(server).and_then(|it| {
+            it.uncommitted.follow(&effect);
+            it.engine.perform(effect)
+        });
+        done.into_iter().for_each(|done| self.complete(server, done));
+    }
+
+    /// Syncs the disk, and then increments its age.
+    fn advance_age(&mut self, server: ServerId) {
+        let Some(server_disk) =
+            self.servers.get_mut(&server).and_then(|it| it.server_disk.as_mut())
+        else {
+            return;
+        };
+        server_disk.sync_all();
+        server_disk.age.0 += 1;
+        let age = server_disk.age;
+        self.complete(server, WorkerInput::Aged { age, asked: true });
+    }
+
+    /// Delivers the completion of a store effect to the worker, immediately or after a delay.
+    fn complete(&mut self, server: ServerId, input: WorkerInput) {
+        let longest = self.settings.store_max;
+        let now = self.events.now();
+        let at = now + self.rng.span(Span::ZERO, longest);
+        let Some(node) = self.servers.get_mut(&server) else { return };
+        let Some(running) = node.running.as_mut() else { return };
+        if longest == Span::ZERO && running.completed_last < now {
+            running.completions.push_back(input);
+            if let Some(server_disk) = &mut node.server_disk {
+                server_disk.sync_all();
+            }
+            return;
+        }
+        running.syncs.push_back(node.server_disk.as_ref().map_or(0, ServerDisk::written));
+        let at = at.max(running.completed_last);
+        running.completed_last = at;
+        let process = running.number;
+        self.events.schedule(at, Event::Completed { server, process, input });
+    }
+
+    /// Handles a delayed completion: all writes up to its effect become durable.
+    pub(crate) fn synced(&mut self, server: ServerId, process: Process) {
+        let Some(node) = self.servers.get_mut(&server) else { return };
+        let Some(running) = node.running.as_mut().filter(|it| it.number == process) else { return };
+        if let (Some(through), Some(server_disk)) =
+            (running.syncs.pop_front(), &mut node.server_disk)
+        {
+            server_disk.sync(through);
+        }
+    }
+
+    /// Passes an input to the active or the deposed metaserver.
+    pub(crate) fn handle_meta(&mut self, node: Node, input: MetaInput) {
+        let Some(process) = self.alive_at(node) else { return };
+        let now = self.events.now();
+        self.trace.step(now, node, &input);
+        let Some(metaserver) = self.metaserver_mut(node) else { return };
+        let reading = metaserver.host.clock.read(now);
+        let Some(running) = metaserver.running.as_mut() else { return };
+        let mut effects = Vec::new();
+        if let Err(message) = running.handle(reading, input, &mut effects) {
+            self.violation.get_or_insert(Violation {
+                at: now,
+                invariant: "ages-persisted",
+                message,
+            });
+        }
+        for effect in effects {
+            if self.reaches_crash_point(node, process) {
+                return self.kill(node);
+            }
+            self.trace.log(now, || format!("    {node} {effect:?}"));
+            if node == Node::Deposed
+                && let MetaEffect::Persist { number, records } = effect
+            {
+                if !planted(Mutant::OldTermWrites) {
+                    // The store rejects the transaction, and the process exits.
+                    return self.kill(node);
+                }
+                self.overwrite(records);
+                let at = self.now() + self.settings.disk_min;
+                self.events.schedule(at, Event::Overwritten { process, number });
+                continue;
+            }
+            self.perform_meta(node, process, effect);
+        }
+    }
+
+    fn perform_meta(&mut self, node: Node, process: Process, effect: MetaEffect) {
+        match effect {
+            MetaEffect::Persist { number, records } => {
+                self.meta.disk.begin(number, records);
+                let (least, most) = (self.settings.disk_min, self.settings.disk_max);
+                let at = self.now() + self.rng.span(least, most);
+                let Some(running) = self.meta.running.as_mut() else { return };
+                let at = at.max(running.persisted_last);
+                running.persisted_last = at;
+                self.events.schedule(at, Event::Persisted { process });
+                self.milestones.push(Milestone::at("persisting", &[node]));
+            }
+            MetaEffect::Send { link, message } => {
+                if !self.is_for_clone(link, &message) {
+                    self.send(link, node, Channel::Control, Payload::ToServer(message));
+                }
+            }
+            MetaEffect::SendDatagram { link, message } => {
+                self.send_datagram(link, node, Payload::ToServer(message));
+            }
+            MetaEffect::CloseLink { link, .. } => self.close(link, node),
+            MetaEffect::Reply { ticket, answer } => {
+                self.meta.answers.insert(ticket.request, answer);
+            }
+            MetaEffect::Spawn { server } => {
+                let at = self.now() + Span::from_millis(20);
+                self.events.schedule(at, Event::Start { node: Node::Server(server) });
+            }
+            MetaEffect::ViewChanged { view } => {
+                let metaserver = self.metaserver_mut(node);
+                if let Some(running) = metaserver.and_then(|it| it.running.as_mut()) {
+                    running.view = view;
+                }
+            }
+            // The servers get the settings by message.
+            MetaEffect::SettingsChanged { .. } => {}
+            // No simulated administrator stops the whole cluster.
+            MetaEffect::MayExit { .. } => {}
+            // A deposed metaserver's decisions are never persisted, so they have no effect.
+            MetaEffect::Note { .. } if node == Node::Deposed => {}
+            MetaEffect::Note { note } => self.meta_noted(process, note),
+        }
+    }
+
+    fn meta_noted(&mut self, process: Process, note: MetaNote) {
+        let server = Node::Server;
+        let milestone = match note {
+            MetaNote::Registered { member } => {
+                Milestone::at("registered", &[server(member.server)])
+            }
+            MetaNote::Suspected { member } => Milestone::at("suspected", &[server(member.server)]),
+            MetaNote::Heard { .. }
+            | MetaNote::Decided { .. }
+            | MetaNote::SettingsChanged { .. }
+            | MetaNote::SettingsRejected { .. }
+            | MetaNote::SettingsFileIgnored { .. }
+            | MetaNote::LostWrite { .. }
+            | MetaNote::Failed { .. }
+            | MetaNote::Born { .. }
+            | MetaNote::Unfit { .. }
+            | MetaNote::NeverIssued { .. }
+            | MetaNote::Delayed { .. }
+            | MetaNote::WentBack { .. }
+            | MetaNote::TakenBack { .. }
+            | MetaNote::Raised { .. }
+            | MetaNote::Outdated { .. }
+            | MetaNote::StaysOutdated { .. }
+            | MetaNote::CaughtUp { .. }
+            | MetaNote::StopEntered { .. } => return,
+            MetaNote::Dead { member } | MetaNote::Stopped { member } => {
+                Milestone::at("dead", &[server(member.server)])
+            }
+            MetaNote::Promoted { primary, .. } => {
+                Milestone::at("promoted", &[server(primary.server)])
+            }
+            MetaNote::Removed { member, .. } => Milestone::at("removed", &[server(member.server)]),
+            MetaNote::LetGo { member, .. } => Milestone::at("let go", &[server(member.server)]),
+            MetaNote::Added { member, .. } => Milestone::at("added", &[server(member.server)]),
+            MetaNote::HandedOver { to, .. } => Milestone::at("handed over", &[server(to.server)]),
+            MetaNote::Moving { from, to, .. } => {
+                Milestone::at("moving", &[server(from), server(to)])
+            }
+            MetaNote::Replaced { server: gone, .. } | MetaNote::Vacated { server: gone, .. } => {
+                Milestone::at("replaced", &[server(gone)])
+            }
+            MetaNote::Lost { .. } => Milestone::at("lost", &[]),
+            MetaNote::RecoveryStarted { .. } | MetaNote::PlannedStarted { .. } => {
+                Milestone::at("recovery started", &[Node::Meta])
+            }
+            MetaNote::RecoveryStep { .. } => Milestone::at("recovery step", &[Node::Meta]),
+            MetaNote::RecoveryDone { .. } => Milestone::at("recovery done", &[Node::Meta]),
+            MetaNote::Misbehaved { reason, .. } => {
+                self.record(Fact::Accused { process, reason });
+                return;
+            }
+            MetaNote::Gone { set, .. } => {
+                self.record(Fact::LossReported { set });
+                return;
+            }
+        };
+        self.milestones.push(milestone);
+    }
+
+    pub(crate) fn handle_client(&mut self, client: ClientId, input: SessionInput) {
+        let now = self.events.now();
+        self.trace.step(now, Node::Client(client), &input);
+        let Some(node) = self.clients.get_mut(&client) else { return };
+        let reading = node.host.clock.read(now);
+        let mut effects = Vec::new();
+        node.running.machine.handle(reading, input, &mut effects);
+        for effect in effects {
+            self.trace.log(now, || format!("    c{} {effect:?}", client.0));
+            self.perform_client(client, effect);
+        }
+    }
+
+    fn perform_client(&mut self, client: ClientId, effect: SessionEffect) {
+        let node = Node::Client(client);
+        let Some(it) = self.clients.get_mut(&client) else { return };
+        let running = &mut it.running;
+        match effect {
+            SessionEffect::Connect { peer, .. } => self.want(node, Target::Server(peer)),
+            SessionEffect::Send { link, attempt, request } => {
+                if let Some(origin) = request.origin {
+                    let fits = running.in_flight.values_mut().find(|it| {
+                        it.operation == request.command
+                            && it.write.is_none_or(|write| write == write_id(origin))
+                    });
+                    if let Some(in_flight) = fits {
+                        in_flight.write = Some(write_id(origin));
+                    }
+                }
+                let payload = Payload::Request { number: attempt.0, request };
+                self.send(link, node, Channel::Control, payload);
+            }
+            SessionEffect::FetchView => {
+                if !std::mem::replace(&mut running.asking, true) {
+                    self.ask_view(client, Span::ZERO);
+                }
+            }
+            SessionEffect::Complete { call, outcome } => {
+                let operation = OperationId(call.0);
+                self.ended(client, operation, &outcome);
+                self.watch_call_ended(client, operation, outcome);
+            }
+        }
+    }
+}

@@ -1,0 +1,570 @@
+//! The world: all nodes, links and disks, and the event loop that drives their state machines.
+//!
+//! `step` runs the next event. The effects of an input are performed in order before the next
+//! event, unless a planned crash kills the process between two effects.
+
+pub mod clock;
+pub(crate) mod cluster_settings;
+mod effects;
+pub mod event_queue;
+pub mod node;
+pub(crate) mod processes;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tandem_metaserver::effect::MetaInput;
+use tandem_protocol::Machine;
+use tandem_protocol::message::ToServer;
+use tandem_protocol::session::{SessionInput, SessionMachine, SessionSettings};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{
+    ClusterId, Epoch, KeySet, LinkId, LossEpoch, Member, ServerId, SessionId,
+};
+use tandem_protocol::view::View;
+use tandem_replication::effect::WorkerInput;
+
+use super::clients::{ClientMachine, ClientProcess, Pinned};
+use super::faults::{Fault, FaultState};
+use super::invariants::{Invariants, Violation};
+use super::network::{Channel, Network, Payload, Side};
+use super::rng::Rng;
+use super::trace::Trace;
+use super::{ClientId, Node, Process, WorldSettings};
+use crate::clients::repeater::Repeater;
+use crate::clients::watchers::WatchClient;
+use crate::clients::workload::Workload;
+use crate::faults::clones::ClonedServer;
+use crate::faults::rebuild::LostState;
+use crate::oracle::{Fact, GroundTruth};
+use crate::stats::counts::Counts;
+use crate::stats::coverage::Milestone;
+use crate::storage::meta_disk::{MetaDisk, StateDirectory};
+use crate::world::clock::NodeClock;
+use crate::world::cluster_settings::SettingsWorld;
+use crate::world::event_queue::{EventId, EventQueue};
+use crate::world::node::{
+    ClientNode, Host, Input, MetaNode, ProcessTriggers, ScheduledTick, ServerNode, Target,
+};
+
+/// An event in the queue.
+#[derive(Clone, Debug)]
+pub enum Event {
+    Tick {
+        node: Node,
+        process: Process,
+    },
+    /// The head of a lane is due at the side `to`.
+    Lane {
+        link: LinkId,
+        to: Side,
+        channel: Channel,
+    },
+    Datagram {
+        link: LinkId,
+        to: Side,
+        payload: Payload,
+    },
+    Dial {
+        node: Node,
+        process: Process,
+        target: Target,
+    },
+    /// A client learns that its connection attempt failed.
+    DialFailed {
+        client: ClientId,
+        process: Process,
+        peer: Member,
+    },
+    /// A connection attempt reaches the other side.
+    Accept {
+        link: LinkId,
+    },
+    /// The acceptance reaches the dialler.
+    Up {
+        link: LinkId,
+    },
+    /// An end notices that its connection has closed.
+    Down {
+        link: LinkId,
+        side: Side,
+    },
+    /// Checks whether a connection has reached its idle timeout.
+    IdleCheck {
+        link: LinkId,
+    },
+    /// A store effect is done.
+    Completed {
+        server: ServerId,
+        process: Process,
+        input: WorkerInput,
+    },
+    /// A server measures its disk and its replicas.
+    Measure {
+        server: ServerId,
+        process: Process,
+    },
+    /// The oldest transaction of the metaserver is durable.
+    Persisted {
+        process: Process,
+    },
+    ViewAsked {
+        client: ClientId,
+        node: Node,
+    },
+    ViewGiven {
+        client: ClientId,
+        view: View,
+    },
+    /// A client starts its next operation.
+    NextOperation {
+        client: ClientId,
+    },
+    /// The application behind a watch takes its next events.
+    Watch {
+        client: ClientId,
+    },
+    Thaw {
+        node: Node,
+    },
+    Start {
+        node: Node,
+    },
+    /// A process learns that a clone has superseded it.
+    Superseded {
+        link: LinkId,
+    },
+    /// The kernel reports the exit of a process to the metaserver that spawned it.
+    ExitSeen {
+        server: ServerId,
+        process: Process,
+    },
+    /// A metaserver learns that another one has taken over.
+    TermOver,
+    /// A planted bug: the store took a transaction of a metaserver whose term is over.
+    Overwritten {
+        process: Process,
+        number: u64,
+    },
+    Fault(Fault),
+}
+
+/// All nodes, the network, and the checkers that observe them.
+#[derive(Clone, Debug)]
+pub struct World {
+    pub settings: WorldSettings,
+    pub meta: MetaNode,
+    /// The previous metaserver, if it still runs.
+    pub deposed: Option<MetaNode>,
+    pub servers: BTreeMap<ServerId, ServerNode>,
+    pub clients: BTreeMap<ClientId, ClientNode>,
+    /// The watches of some of these clients.
+    pub(super) watchers: BTreeMap<ClientId, WatchClient>,
+    pub network: Network,
+    pub truth: GroundTruth,
+    pub invariants: Invariants,
+    pub trace: Trace,
+    /// The milestones since the random driver last took them.
+    pub milestones: Vec<Milestone>,
+    pub violation: Option<Violation>,
+    /// Whether invariants check facts. False once a run has left the guarantees on purpose.
+    pub is_checked: bool,
+    /// The metaserver was started from an old backup of its state.
+    pub(super) has_old_state: bool,
+    /// Clones that ask to be registered, by link.
+    pub(super) clones: BTreeMap<LinkId, ClonedServer>,
+    pub clones_admitted: u64,
+    /// Set from the loss of the metaserver's state until it is rebuilt.
+    pub(super) lost_state: Option<LostState>,
+    /// The loss epochs in which each key set was open.
+    pub(super) loss_epochs: BTreeSet<(KeySet, LossEpoch)>,
+    pub counts: Counts,
+    /// The files and caches of the cluster settings; none in a world without them.
+    pub(super) cluster_settings: Option<SettingsWorld>,
+    /// The latest epoch that opened, by key set.
+    pub(super) opened: BTreeMap<KeySet, Epoch>,
+    /// Set if a random driver causes the faults, which are then counted and limited by a budget.
+    pub fault_state: Option<FaultState>,
+    /// A run with more inputs than this counts as a livelock.
+    pub steps_max: u64,
+    pub(super) events: EventQueue<Event>,
+    pub(super) rng: Rng,
+    pub(super) cluster: ClusterId,
+    process_last: u32,
+    pub(super) operation_last: u64,
+    /// The number of the last request to the metaserver.
+    pub(super) asked_last: u64,
+}
+
+impl World {
+    /// A world in which nothing runs yet.
+    #[must_use]
+    pub fn new(settings: WorldSettings, seed: u64, trace: Trace) -> World {
+        let mut rng = Rng::new(seed);
+        let mut cluster = [0; 16];
+        cluster[..8].copy_from_slice(&rng.next_u64().to_le_bytes());
+        let servers = (1..=settings.servers).map(ServerId).map(|id| {
+            let host = Host::new(World::draw_clock(&settings, &mut rng));
+            let directory = StateDirectory::default();
+            (id, ServerNode { id, host, directory, server_disk: None, image: None, running: None })
+        });
+        let servers = servers.collect();
+        let meta = MetaNode {
+            host: Host::new(World::draw_clock(&settings, &mut rng)),
+            disk: MetaDisk::default(),
+            running: None,
+            answers: BTreeMap::new(),
+        };
+        World {
+            network: Network::new(settings.network),
+            meta,
+            deposed: None,
+            servers,
+            clients: BTreeMap::new(),
+            watchers: BTreeMap::new(),
+            truth: GroundTruth::default(),
+            invariants: Invariants::default(),
+            trace,
+            milestones: Vec::new(),
+            violation: None,
+            is_checked: true,
+            has_old_state: false,
+            clones: BTreeMap::new(),
+            clones_admitted: 0,
+            lost_state: None,
+            loss_epochs: BTreeSet::new(),
+            counts: Counts::default(),
+            cluster_settings: None,
+            opened: BTreeMap::new(),
+            fault_state: None,
+            steps_max: u64::MAX,
+            events: EventQueue::default(),
+            rng,
+            cluster: ClusterId(cluster),
+            process_last: 0,
+            operation_last: 0,
+            asked_last: 0,
+            settings,
+        }
+    }
+
+    fn draw_clock(settings: &WorldSettings, rng: &mut Rng) -> NodeClock {
+        let offset = Time(rng.between(1_000_000_000, 1_000_000_000_000));
+        NodeClock::new(offset, settings.rates.draw(rng))
+    }
+
+    /// Starts the metaserver and all servers.
+    pub fn start_all(&mut self) {
+        self.start(Node::Meta);
+        let servers: Vec<_> = self.servers.keys().copied().collect();
+        for server in servers {
+            self.start(Node::Server(server));
+        }
+    }
+
+    /// Adds a client that follows the view, or one that is pinned to a server.
+    pub fn add_client(&mut self, pinned: Option<ServerId>, workload: Option<Workload>) -> ClientId {
+        let session = self.draw_session();
+        let machine = match pinned {
+            Some(server) => ClientMachine::Pinned(Pinned::new(server, session)),
+            None => {
+                let settings = SessionSettings::new(session, self.rng.next_u64());
+                ClientMachine::Session(Box::new(SessionMachine::new(settings)))
+            }
+        };
+        self.insert_client(machine, workload)
+    }
+
+    /// Adds a client that repeats its writes.
+    pub fn add_repeater(&mut self, workload: Option<Workload>) -> ClientId {
+        let session = self.draw_session();
+        let servers = self.servers.keys().copied().collect();
+        let rng = Rng::new(self.rng.next_u64());
+        let repeater = Repeater::new(servers, session, rng);
+        self.insert_client(ClientMachine::Repeater(Box::new(repeater)), workload)
+    }
+
+    fn draw_session(&mut self) -> SessionId {
+        SessionId(u128::from(self.rng.next_u64()) << 16 | self.clients.len() as u128)
+    }
+
+    fn insert_client(&mut self, machine: ClientMachine, workload: Option<Workload>) -> ClientId {
+        let id = ClientId(self.clients.len() as u16);
+        let host = Host::new(World::draw_clock(&self.settings, &mut self.rng));
+        let running = ClientProcess {
+            number: self.next_process(),
+            machine,
+            wanted: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
+            workload,
+            outcomes: BTreeMap::new(),
+            next_tick: None,
+            asking: false,
+        };
+        self.clients.insert(id, ClientNode { host, running });
+        if has_workload(&self.clients[&id]) {
+            self.events.schedule(self.now(), Event::NextOperation { client: id });
+        }
+        id
+    }
+
+    pub(super) fn next_process(&mut self) -> Process {
+        self.process_last += 1;
+        Process(self.process_last)
+    }
+
+    /// True time.
+    #[must_use]
+    pub fn now(&self) -> Time {
+        self.events.now()
+    }
+
+    /// The true time of the next event.
+    #[must_use]
+    pub fn next_time(&self) -> Option<Time> {
+        self.events.next_time()
+    }
+
+    /// Advances true time to `at`, unless an event is due earlier.
+    pub fn pass_to(&mut self, at: Time) {
+        self.events.advance(at);
+    }
+
+    /// Checks a fact against the invariants, and adds it to the ground truth.
+    pub(super) fn record(&mut self, fact: Fact<'_>) {
+        let at = self.events.now();
+        if self.violation.is_none() && self.is_checked {
+            self.violation = self.invariants.check(at, &fact, &self.truth).err();
+        }
+        self.truth.add(&fact);
+    }
+
+    /// All pending events, by time.
+    #[must_use]
+    pub fn enabled(&self) -> Vec<EventId> {
+        self.events.iter().map(|(event_id, _)| event_id).collect()
+    }
+
+    /// Runs one of the pending events.
+    pub fn step_to(&mut self, event_id: EventId) {
+        if let Some(event) = self.events.take(event_id) {
+            self.dispatch(event);
+        }
+    }
+
+    /// Runs the next event; false if there is none.
+    pub fn step(&mut self) -> bool {
+        let Some(event) = self.events.pop() else { return false };
+        self.dispatch(event);
+        if self.trace.steps() > self.steps_max && self.violation.is_none() {
+            let message = format!("{} inputs, and no end", self.trace.steps());
+            self.violation = Some(Violation { at: self.now(), invariant: "livelock", message });
+        }
+        true
+    }
+
+    /// Runs all events in the next `span`, or until an invariant is violated.
+    pub fn run(&mut self, span: Span) {
+        let end = self.now() + span;
+        while self.violation.is_none() && self.events.next_time().is_some_and(|at| at <= end) {
+            self.step();
+        }
+        self.events.advance(end);
+    }
+
+    /// Runs until `done`, for at most `span`; returns whether `done` came true.
+    pub fn run_until(&mut self, span: Span, mut done: impl FnMut(&World) -> bool) -> bool {
+        let end = self.now() + span;
+        while !done(self) {
+            let due = self.events.next_time().is_some_and(|at| at <= end);
+            if !due || self.violation.is_some() {
+                return false;
+            }
+            self.step();
+        }
+        true
+    }
+
+    fn dispatch(&mut self, event: Event) {
+        match event {
+            Event::Tick { node, process } => self.tick(node, process),
+            Event::Lane { link, to, channel } => self.lane_due(link, to, channel),
+            Event::Datagram { link, to, payload } => self.datagram_due(link, to, payload),
+            Event::Dial { node, process, target } => self.dial(node, process, target),
+            Event::DialFailed { client, process, peer } => {
+                self.client_dial_failed(client, process, peer);
+            }
+            Event::Accept { link } => self.accept(link),
+            Event::Up { link } => self.up(link),
+            Event::Down { link, side } => self.down(link, side),
+            Event::IdleCheck { link } => self.idle_check(link),
+            Event::Completed { server, process, input } => {
+                self.synced(server, process);
+                self.deliver_input(Node::Server(server), process, Input::Worker(input));
+            }
+            Event::Measure { server, process } => self.measure_periodically(server, process),
+            Event::Persisted { process } => self.persisted(process),
+            Event::ViewAsked { client, node } => self.view_asked(client, node),
+            Event::ViewGiven { client, view } => self.view_given(client, view),
+            Event::NextOperation { client } => self.start_next_operation(client),
+            Event::Watch { client } => self.run_watcher(client),
+            Event::Thaw { node } => self.thaw(node),
+            Event::Start { node } => self.start(node),
+            Event::Superseded { link } => self.supersede(link),
+            Event::ExitSeen { server, process } => {
+                let input = MetaInput::ProcessExited { server, process: process.0 };
+                self.deliver_to_meta(input);
+            }
+            Event::TermOver => self.kill(Node::Deposed),
+            Event::Overwritten { process, number } => {
+                let input = Input::Meta(MetaInput::Persisted { number });
+                self.deliver_input(Node::Deposed, process, input);
+            }
+            Event::Fault(fault) => self.inject(fault),
+        }
+    }
+
+    fn tick(&mut self, node: Node, process: Process) {
+        if let Some(triggers) = self.triggers_mut(node, process) {
+            triggers.next_tick = None;
+        }
+        let input = match node {
+            Node::Meta | Node::Deposed => Input::Meta(MetaInput::Tick),
+            Node::Server(_) => Input::Worker(WorkerInput::Tick),
+            Node::Client(client) => {
+                if let Some(node) = self.clients.get_mut(&client) {
+                    node.running.next_tick = None;
+                }
+                Input::Client(SessionInput::Tick)
+            }
+        };
+        self.deliver_input(node, process, input);
+    }
+
+    /// Delivers an input to a process if it still runs: immediately, or after its node's pause.
+    pub(super) fn deliver_input(&mut self, node: Node, process: Process, input: Input) {
+        if self.alive_at(node) != Some(process) {
+            return;
+        }
+        let Some(host) = self.host_mut(node) else { return };
+        if host.frozen_until.is_some() {
+            host.deferred.push_back((process, input));
+            return;
+        }
+        match (node, input) {
+            (Node::Meta, Input::Meta(input)) if self.lost_state.is_some() => {
+                self.trace.step(self.events.now(), node, &input);
+                self.handle_rebuild(input);
+            }
+            (Node::Meta | Node::Deposed, Input::Meta(input)) => self.handle_meta(node, input),
+            (
+                Node::Server(server),
+                Input::Worker(WorkerInput::FromMeta(ToServer::Settings(it))),
+            ) => {
+                self.offer_settings(server, &it);
+            }
+            (Node::Server(server), Input::Worker(WorkerInput::MetaUp)) => {
+                self.report_settings(server);
+                self.handle_worker(server, WorkerInput::MetaUp);
+            }
+            (Node::Server(server), Input::Worker(input)) => self.handle_worker(server, input),
+            (Node::Client(client), Input::Client(input)) => self.handle_client(client, input),
+            (node, input) => unreachable!("{node} has no use for {input:?}"),
+        }
+        self.set_timer(node);
+    }
+
+    pub(super) fn deliver_to_meta(&mut self, input: MetaInput) {
+        if let Some(process) = self.alive_at(Node::Meta) {
+            self.deliver_input(Node::Meta, process, Input::Meta(input));
+        }
+    }
+
+    /// Schedules the state machine's next tick, and cancels the previous one.
+    pub(super) fn set_timer(&mut self, node: Node) {
+        let Some(process) = self.alive_at(node) else { return };
+        let deadline = match node {
+            Node::Meta | Node::Deposed => {
+                let running = self.metaserver(node).and_then(|it| it.running.as_ref());
+                running.and_then(|it| it.machine.deadline())
+            }
+            Node::Server(server) => self.running(server).and_then(|it| it.worker.deadline()),
+            Node::Client(client) => {
+                self.clients.get(&client).and_then(|it| it.running.machine.deadline())
+            }
+        };
+        let Some(clock) = self.host_mut(node).map(|host| host.clock) else { return };
+        let known = self.next_tick_of(node);
+        if known.map(|next_tick| next_tick.deadline) == deadline {
+            return;
+        }
+        if let Some(known) = known {
+            self.events.cancel(known.event_id);
+        }
+        let now = self.now();
+        let late = self.lateness();
+        let next_tick = deadline.map(|deadline| {
+            // A tick that is already due needs no timer of the system, so it is not late.
+            let due = clock.when(deadline);
+            let at = if due <= now { now + Span::from_micros(1) } else { due + late };
+            ScheduledTick {
+                deadline,
+                event_id: self.events.schedule(at, Event::Tick { node, process }),
+            }
+        });
+        self.set_next_tick(node, next_tick);
+    }
+
+    fn lateness(&mut self) -> Span {
+        let late = self.settings.tick_late;
+        if late == Span::ZERO { late } else { self.rng.span(Span::ZERO, late) }
+    }
+
+    fn next_tick_of(&self, node: Node) -> Option<ScheduledTick> {
+        match node {
+            Node::Meta | Node::Deposed => {
+                self.metaserver(node)?.running.as_ref()?.triggers.next_tick
+            }
+            Node::Server(server) => self.running(server)?.triggers.next_tick,
+            Node::Client(client) => self.clients.get(&client)?.running.next_tick,
+        }
+    }
+
+    fn set_next_tick(&mut self, node: Node, next_tick: Option<ScheduledTick>) {
+        match node {
+            Node::Client(client) => {
+                if let Some(node) = self.clients.get_mut(&client) {
+                    node.running.next_tick = next_tick;
+                }
+            }
+            Node::Meta | Node::Deposed | Node::Server(_) => {
+                let Some(process) = self.alive_at(node) else { return };
+                if let Some(triggers) = self.triggers_mut(node, process) {
+                    triggers.next_tick = next_tick;
+                }
+            }
+        }
+    }
+
+    /// The timer and the planned crash of a process that runs the metaserver or a server.
+    pub(super) fn triggers_mut(
+        &mut self,
+        node: Node,
+        process: Process,
+    ) -> Option<&mut ProcessTriggers> {
+        match node {
+            Node::Meta | Node::Deposed => {
+                let running = self.metaserver_mut(node)?.running.as_mut()?;
+                (running.number == process).then_some(&mut running.triggers)
+            }
+            Node::Server(server) => {
+                let running = self.servers.get_mut(&server)?.running.as_mut()?;
+                (running.number == process).then_some(&mut running.triggers)
+            }
+            Node::Client(_) => None,
+        }
+    }
+}
+
+fn has_workload(client: &ClientNode) -> bool {
+    client.running.workload.is_some()
+}

@@ -1,0 +1,407 @@
+//! The lifecycle of processes: start, crash, pause, and the state that survives a crash.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::{Ipv4Addr, SocketAddr};
+
+use tandem_metaserver::effect::MetaInput;
+use tandem_metaserver::{MetaServer, MetaSettings};
+use tandem_protocol::limits::Limits;
+use tandem_protocol::message::{Disk, Registration, ToServer};
+use tandem_protocol::records::MetaRecord;
+use tandem_protocol::settings::Elastic;
+use tandem_protocol::space::Thresholds;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{Epoch, KeySet, ServerId, WorkerId};
+use tandem_protocol::view::{SetState, View};
+use tandem_replication::effect::WorkerInput;
+use tandem_replication::recovered_replica::RecoveredReplica;
+use tandem_replication::worker::{Start, Worker, WorkerSettings};
+use tandem_store::MemoryEngine;
+
+use super::node::{Input, MetaProcess, ProcessTriggers, ServerProcess, Target};
+use crate::network::Side;
+use crate::oracle::Fact;
+use crate::oracle::primary_only::Uncommitted;
+use crate::stats::counts::Count;
+use crate::storage::server_disk::{DurableReplica, ServerDisk};
+use crate::world::{Event, World};
+use crate::{Node, Process, TRAIL_BYTES_MAX};
+
+/// How far wall clocks are ahead of the simulated monotonic clocks.
+pub(crate) const WALL_AHEAD_MS: u64 = 1_795_000_000_000;
+
+/// The address of a server. The simulator connects nodes by their ids, so it only has to look like
+/// one.
+#[must_use]
+pub fn address(server: ServerId) -> SocketAddr {
+    SocketAddr::from((Ipv4Addr::LOCALHOST, 7_000 + server.0))
+}
+
+impl World {
+    /// Starts a process at a node that runs none.
+    pub fn start(&mut self, node: Node) {
+        match node {
+            Node::Meta if self.alive_at(node).is_some() => {}
+            Node::Meta if self.lost_state.is_some() => self.start_rebuild(),
+            Node::Meta => self.start_meta(),
+            Node::Server(server) => {
+                if self.running(server).is_none() {
+                    self.start_server(server);
+                }
+                if self.settings.spawn
+                    && let Some(process) = self.alive_at(node)
+                {
+                    let process = process.0;
+                    self.deliver_to_meta(MetaInput::ProcessStarted { server, process });
+                }
+            }
+            Node::Deposed | Node::Client(_) => {}
+        }
+    }
+
+    fn start_server(&mut self, server: ServerId) {
+        let number = self.next_process();
+        let limits = self.limits();
+        let timing = self.settings.timing;
+        let (key_sets, durable) = (self.settings.key_sets, self.settings.durable);
+        let at = self.events.now();
+        let Some(node) = self.servers.get_mut(&server) else { return };
+        if durable {
+            node.server_disk.get_or_insert_with(|| ServerDisk::new(key_sets, &limits));
+        }
+        let place = node.directory.place;
+        let disk = node.server_disk.as_ref().map(|it| Disk { place, age: it.age });
+        let server_disk = node.server_disk.as_ref().filter(|it| it.incarnation.is_some());
+        let registration = Registration {
+            server,
+            workers: vec![address(server)],
+            cluster: node.directory.cluster,
+            highest_epoch: node.directory.highest_epoch,
+            inherits: server_disk.and_then(|it| it.incarnation),
+            process: number.0,
+        };
+        let start = Start::Register(registration);
+        let recovered_replica = server_disk.map(ServerDisk::recovered_replica).unwrap_or_default();
+        let engine = server_disk.map(ServerDisk::store);
+        let replicas: Vec<_> = server_disk.iter().flat_map(|it| it.replicas()).collect();
+        let worker = WorkerId(0);
+        let stored = recovered_replica.iter().map(RecoveredReplica::stored).collect();
+        let settings = WorkerSettings {
+            worker,
+            workers: 1,
+            timing,
+            limits,
+            start,
+            recovered_replica,
+            disk,
+            stored,
+            written: None,
+        };
+        node.running = Some(ServerProcess {
+            number,
+            worker: Worker::new(settings, node.host.clock.read(at)),
+            engine: engine
+                .unwrap_or_else(|| MemoryEngine::with_change_log(key_sets, TRAIL_BYTES_MAX)),
+            member: None,
+            view: View::default(),
+            wanted: BTreeMap::new(),
+            unanswered: BTreeMap::new(),
+            abandoned: BTreeMap::new(),
+            uncommitted: Uncommitted::default(),
+            completions: VecDeque::new(),
+            completed_last: Time(0),
+            space: None,
+            syncs: VecDeque::new(),
+            triggers: ProcessTriggers::default(),
+        });
+        self.record(Fact::Started { process: number, server });
+        for DurableReplica { set, applied, newest, log } in replicas {
+            self.record(Fact::Inherited { process: number, set, applied, newest, log: &log });
+        }
+        self.want(Node::Server(server), Target::Meta);
+        // Wall clocks differ. Only the time of an expiry depends on them.
+        let ahead_ms = WALL_AHEAD_MS + 40 * u64::from(server.0);
+        let input = Input::Worker(WorkerInput::WallClock { ahead_ms });
+        self.deliver_input(Node::Server(server), number, input);
+        if let Some(after) = self.settings.idle_after {
+            self.deliver_input(
+                Node::Server(server),
+                number,
+                Input::Worker(WorkerInput::MayIdle { after }),
+            );
+        }
+        if !self.settings.key_rules.0.is_empty() {
+            let rules = WorkerInput::FromMeta(ToServer::Keys(self.settings.key_rules.clone()));
+            self.deliver_input(Node::Server(server), number, Input::Worker(rules));
+        }
+        self.measure(server);
+        self.set_timer(Node::Server(server));
+    }
+
+    /// The limits of servers.
+    #[must_use]
+    pub fn limits(&self) -> Limits {
+        Limits { min_write_copies: self.settings.min_write_copies, ..self.settings.limits }
+    }
+
+    fn start_meta(&mut self) {
+        let number = self.next_process();
+        let servers = self.servers.keys().map(|&server| (server, self.settings.spawn)).collect();
+        let settings = MetaSettings {
+            timing: self.settings.timing,
+            servers,
+            zones: BTreeMap::new(),
+            everywhere: false,
+            elastic: Elastic::default(),
+            key_sets: self.settings.key_sets,
+            copies: self.settings.copies,
+            min_write_copies: self.settings.min_write_copies,
+            copies_max: self.settings.limits.copies_max(),
+            durable: self.settings.durable,
+            thresholds: Thresholds::default(),
+            replace_after: self.settings.replace_after,
+            new_cluster: self.cluster,
+            wall_ahead_ms: WALL_AHEAD_MS,
+        };
+        let now = self.meta.host.clock.read(self.events.now());
+        let records = self.meta.disk.records();
+        let known = records.clone();
+        self.meta.running = Some(MetaProcess {
+            number,
+            machine: MetaServer::new(settings, records, now),
+            unsaved_ages: Default::default(),
+            view: View::default(),
+            persisted_last: Time(0),
+            triggers: ProcessTriggers::default(),
+        });
+        self.read_settings_file();
+        if self.settings.spawn {
+            self.adopt(&known);
+        }
+        self.deliver_to_meta(MetaInput::Tick);
+    }
+
+    /// Notifies a starting metaserver of the running processes, and of the exited ones in its
+    /// records.
+    fn adopt(&mut self, records: &[MetaRecord]) {
+        let servers: Vec<_> = self.servers.keys().copied().collect();
+        for server in servers {
+            if let Some(process) = self.alive_at(Node::Server(server)) {
+                self.deliver_to_meta(MetaInput::ProcessStarted { server, process: process.0 });
+            }
+        }
+        for record in records {
+            if let MetaRecord::Server(row) = record
+                && self.alive_at(Node::Server(row.entry.id)) != Some(Process(row.process))
+            {
+                let (server, process) = (row.entry.id, row.process);
+                self.deliver_to_meta(MetaInput::ProcessExited { server, process });
+            }
+        }
+    }
+
+    /// Kills the process at a node. Its volatile state and its ends of all links are lost.
+    pub fn kill(&mut self, node: Node) {
+        let Some(process) = self.alive_at(node) else { return };
+        match node {
+            Node::Meta => {
+                self.meta.running = None;
+                if let Some(lost) = &mut self.lost_state {
+                    lost.running = None;
+                }
+                self.end_clones();
+                while self.meta.disk.pending() > 0 && self.rng.chance(500_000) {
+                    self.finish_transaction();
+                }
+                self.meta.disk.crash();
+            }
+            Node::Server(server) => {
+                if let Some(it) = self.servers.get_mut(&server) {
+                    it.running = None;
+                    if let Some(server_disk) = &mut it.server_disk {
+                        server_disk.crash(&mut self.rng);
+                    }
+                }
+                self.record(Fact::Died { process });
+                if self.settings.spawn {
+                    let later = self.rng.span(Span::from_millis(1), Span::from_millis(20));
+                    let at = self.now() + later;
+                    self.events.schedule(at, Event::ExitSeen { server, process });
+                }
+            }
+            Node::Deposed => self.deposed = None,
+            Node::Client(_) => return,
+        }
+        self.drop_host(node);
+        let idle = self.network.settings.idle;
+        for link in self.network.links_of(node) {
+            let Some(side) = self.network.links.get(&link).and_then(|it| it.side_of(node)) else {
+                continue;
+            };
+            self.network.take_down(link, side);
+            let noticed = self.now() + self.rng.span(idle.scaled(1, 4), idle);
+            self.events.schedule(noticed, Event::Down { link, side: side.other() });
+        }
+    }
+
+    /// Kills a server's process, and erases its disk.
+    pub fn wipe(&mut self, server: ServerId) {
+        self.kill(Node::Server(server));
+        if let Some(it) = self.servers.get_mut(&server) {
+            it.server_disk = None;
+        }
+        self.wipe_settings(server);
+    }
+
+    /// Kills a server's process, and rolls its disk back to the last image.
+    pub fn put_back(&mut self, server: ServerId) {
+        self.kill(Node::Server(server));
+        let Some(it) = self.servers.get_mut(&server) else { return };
+        if let Some(mut image) = it.image.clone() {
+            image.crash(&mut self.rng);
+            it.server_disk = Some(image);
+            self.counts.add(Count::DisksPutBack, 1);
+            // The disk is in another directory now, or the machine was restarted.
+            it.directory.place.0[0] = it.directory.place.0[0].wrapping_add(1);
+        }
+    }
+
+    /// Clears the pause of a node whose process has exited.
+    pub(crate) fn drop_host(&mut self, node: Node) {
+        self.network.thaw(node);
+        if let Some(host) = self.host_mut(node) {
+            host.frozen_until = None;
+            host.deferred.clear();
+        }
+    }
+
+    /// Makes the metaserver's oldest transaction durable; returns its number.
+    pub(crate) fn finish_transaction(&mut self) -> Option<u64> {
+        let (number, records) = self.meta.disk.finish()?;
+        self.written(&records);
+        Some(number)
+    }
+
+    /// Stores rows immediately: those of a rebuild or, with a planted bug, of a deposed metaserver.
+    pub(crate) fn overwrite(&mut self, records: Vec<MetaRecord>) {
+        self.written(&records);
+        self.meta.disk.overwrite(records);
+    }
+
+    fn written(&mut self, records: &[MetaRecord]) {
+        for record in records {
+            if let MetaRecord::Settings(row) = record {
+                self.settings_written(&row.current);
+            }
+            if let MetaRecord::Causes(row) = record {
+                for (&member, &outcome) in &row.outcomes {
+                    self.record(Fact::Reported { member, outcome });
+                }
+            }
+            if let MetaRecord::Set(row) = record
+                && let Some(configuration) = &row.configuration
+                && !self.is_outdated(row.set, configuration.epoch)
+            {
+                if row.state != SetState::Lost {
+                    self.note_loss_epoch(row.set, configuration.loss_epoch);
+                }
+                self.record(Fact::Configured { set: row.set, configuration });
+            }
+        }
+    }
+
+    /// Whether a metaserver with an old state is persisting a stale configuration. Servers ignore
+    /// such a configuration.
+    fn is_outdated(&self, set: KeySet, epoch: Epoch) -> bool {
+        let newest = self.truth.configurations.get(&set);
+        self.has_old_state && newest.is_some_and(|newest| newest.epoch >= epoch)
+    }
+
+    pub(crate) fn persisted(&mut self, process: Process) {
+        if self.alive_at(Node::Meta) != Some(process) {
+            return;
+        }
+        if let Some(number) = self.finish_transaction() {
+            self.deliver_to_meta(MetaInput::Persisted { number });
+        }
+    }
+
+    /// Pauses a node for `span`. Its clock keeps running.
+    pub fn freeze(&mut self, node: Node, span: Span) {
+        let now = self.now();
+        let Some(host) = self.host_mut(node) else { return };
+        if host.frozen_until.is_some() {
+            return;
+        }
+        host.frozen_until = Some(now + span);
+        self.network.freeze(node, now);
+        self.events.schedule(now + span, Event::Thaw { node });
+        self.check_idle_later(node);
+    }
+
+    pub(crate) fn thaw(&mut self, node: Node) {
+        let now = self.now();
+        let Some(host) = self.host_mut(node) else { return };
+        if host.frozen_until.is_none_or(|until| until > now) {
+            return;
+        }
+        host.frozen_until = None;
+        let deferred = std::mem::take(&mut host.deferred);
+        self.network.thaw(node);
+        for (process, input) in deferred {
+            self.deliver_input(node, process, input);
+        }
+    }
+
+    /// Cuts one direction between two nodes.
+    pub fn cut(&mut self, from: Node, to: Node) {
+        self.network.cut(from, to, self.events.now());
+        self.check_idle_later(from);
+    }
+
+    fn check_idle_later(&mut self, node: Node) {
+        let at = self.now() + self.network.settings.idle;
+        for link in self.network.links_of(node) {
+            self.events.schedule(at, Event::IdleCheck { link });
+        }
+    }
+
+    /// Heals one directed cut.
+    pub fn mend(&mut self, from: Node, to: Node) {
+        self.network.mend(from, to);
+        for link in self.network.links_between(from, to) {
+            self.resume_link(link, Span::from_millis(20));
+        }
+    }
+
+    /// Heals all cuts.
+    pub fn mend_all(&mut self) {
+        self.network.mend_all();
+        self.resume_lanes();
+    }
+
+    /// Resumes the lanes that a cut has stalled, unless their connection has closed.
+    fn resume_lanes(&mut self) {
+        let links: Vec<_> = self.network.links.keys().copied().collect();
+        for link in links {
+            self.resume_link(link, Span::from_millis(20));
+        }
+    }
+
+    /// Requests a graceful stop of a server.
+    pub fn ask_to_stop(&mut self, server: ServerId) {
+        if let Some(process) = self.alive_at(Node::Server(server)) {
+            let input = super::node::Input::Worker(WorkerInput::Stop);
+            self.deliver_input(Node::Server(server), process, input);
+        }
+    }
+
+    /// Whether two nodes have a live connection.
+    #[must_use]
+    pub fn connected(&self, one: Node, other: Node) -> bool {
+        self.network.links.values().any(|link| {
+            let ends = (link.end(Side::Dialler).node, link.end(Side::Acceptor).node);
+            ends == (one, other) || ends == (other, one)
+        })
+    }
+}
