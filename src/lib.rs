@@ -44,55 +44,23 @@
 #[doc(inline)]
 pub use {tandem_client as client, tandem_config as config};
 
-/// The released paths of the types in the signatures of `client` and `config`.
+mod released;
+
 #[doc(hidden)]
-pub mod protocol {
-    pub use tandem_protocol::*;
-    pub use tandem_replication::{replica, worker};
-
-    pub mod message {
-        pub use tandem_protocol::message::*;
-        pub use tandem_protocol::wire::compat::released::{
-            Answer, MetaAnswer, MetaRefusal, MetaRequest, Operation, ReadLevel, Refusal, Request,
-        };
-        pub use tandem_protocol::wire::compat::{EARLY_BY_RULE, KEYS_ALONE};
-    }
-
-    pub mod session {
-        #[cfg(feature = "net")]
-        pub use tandem_client::{NotDone, Unknown};
-        pub use tandem_protocol::session::*;
-    }
-
-    pub mod meta {
-        pub use tandem_metaserver::*;
-        pub use tandem_protocol::records as durable;
-        pub use tandem_protocol::settings::{Elastic, Scaling};
-        pub use tandem_protocol::status::{ServerState, ServerStatus, SetStatus, Status};
-    }
-}
+pub use released::{identity, protocol, wire};
 
 // The top-level modules of the released versions. They are not a stable API.
 #[cfg(feature = "clock")]
 #[doc(hidden)]
 pub use tandem_os::{clock, persist};
 #[doc(hidden)]
-pub use tandem_protocol::{identity, mutants, text};
+pub use tandem_protocol::{mutants, text};
 #[cfg(feature = "net")]
 #[doc(hidden)]
 pub use {
     tandem_cli as cli, tandem_net as net, tandem_redis as redis, tandem_server as roles,
     tandem_server::{driver, etcd, metrics, process},
 };
-
-#[doc(hidden)]
-pub mod wire {
-    pub use tandem_protocol::wire::compat::{
-        answer_pieces, decode_answer, decode_request, encode_answer, encode_request,
-        is_large_answer, is_large_request, request_pieces,
-    };
-    pub use tandem_protocol::wire::*;
-}
 
 #[doc(hidden)]
 pub mod store {

@@ -111,3 +111,17 @@ mod old_names {
         });
     };
 }
+
+// Every path, variant, field, method signature and trait implementation that is reachable from
+// `tandem::client` or `tandem::config` in a released version. The one exception is the list of
+// frame kinds (`wire::Kind`), which follows the wire protocol and differs between all versions.
+
+#[expect(unused, clippy::all, reason = "generated code that is only compiled")]
+mod version_0_1_0 {
+    include!("kept/api/0.1.0.txt");
+}
+
+#[expect(unused, clippy::all, reason = "generated code that is only compiled")]
+mod version_0_1_1 {
+    include!("kept/api/0.1.1.txt");
+}

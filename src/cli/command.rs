@@ -9,13 +9,13 @@ use std::time::Duration;
 use clap::ArgMatches;
 use tandem_server::Exit;
 
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::parser::globals::{Globals, Role};
 use crate::parser::usage_error;
 
 /// The arguments of a command. The doc comments of the struct and its fields are the help text.
-pub trait Command: clap::Args {
+pub trait CliCommand: clap::Args {
     const SYNTAX: Syntax = Syntax::DEFAULT;
 
     /// Checks the constraints that clap cannot express, and decodes keys and values.
@@ -91,21 +91,21 @@ impl Task {
 
 /// A task that sends requests to the cluster.
 pub trait ClientTask: Debug {
-    fn profile(&self) -> Profile {
-        Profile::CLIENT
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::CLIENT
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure>;
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError>;
 }
 
 /// A task for which the runner neither loads `cluster.toml` nor connects.
 pub trait LocalTask: Debug {
-    fn run(&self, globals: &Globals) -> Result<Exit, Failure>;
+    fn run(&self, globals: &Globals) -> Result<Exit, CommandError>;
 }
 
 /// How the runner sets up the process and the client for a [`ClientTask`].
 #[derive(Clone, Copy, Debug)]
-pub struct Profile {
+pub struct TaskProfile {
     /// Without `--as`, the task runs as the first admin instead of the first client.
     pub needs_admin: bool,
     pub workload: Workload,
@@ -118,8 +118,8 @@ pub struct Profile {
     pub supervise: Option<fn() -> Option<Exit>>,
 }
 
-impl Profile {
-    pub const CLIENT: Profile = Profile {
+impl TaskProfile {
+    pub const CLIENT: TaskProfile = TaskProfile {
         needs_admin: false,
         workload: Workload::Brief,
         default_timeout: None,
@@ -127,9 +127,10 @@ impl Profile {
         supervise: None,
     };
 
-    pub const ADMIN: Profile = Profile { needs_admin: true, ..Profile::CLIENT };
+    pub const ADMIN: TaskProfile = TaskProfile { needs_admin: true, ..TaskProfile::CLIENT };
 
-    pub const SUSTAINED: Profile = Profile { workload: Workload::Sustained, ..Profile::CLIENT };
+    pub const SUSTAINED: TaskProfile =
+        TaskProfile { workload: Workload::Sustained, ..TaskProfile::CLIENT };
 }
 
 /// The amount of work that a task does.
@@ -147,12 +148,12 @@ pub enum Workload {
 
 /// A line in a list of commands.
 #[derive(Clone, Copy)]
-pub struct Entry {
+pub struct CommandEntry {
     pub name: &'static str,
     pub syntax: Syntax,
     /// None in a list that is short enough for `--help` to print without headings.
     pub listing: Option<Listing>,
-    pub subcommands: &'static [Entry],
+    pub subcommands: &'static [CommandEntry],
     augment: fn(clap::Command) -> clap::Command,
     /// None for a group of subcommands.
     validate: Option<Validate>,
@@ -174,29 +175,36 @@ pub struct Listing {
     pub position: u8,
 }
 
-impl Entry {
-    pub const fn command<C: Command>(name: &'static str) -> Entry {
+impl CommandEntry {
+    pub const fn command<C: CliCommand>(name: &'static str) -> CommandEntry {
         let validate: Validate =
             |matches, globals| C::from_arg_matches(matches)?.validate(globals).map_err(usage_error);
-        Entry { syntax: C::SYNTAX, validate: Some(validate), ..Entry::group::<C>(name, &[]) }
+        CommandEntry {
+            syntax: C::SYNTAX,
+            validate: Some(validate),
+            ..CommandEntry::group::<C>(name, &[])
+        }
     }
 
     /// A command such as `admin`, whose `Args` has only the help text.
-    pub const fn group<A: clap::Args>(name: &'static str, subcommands: &'static [Entry]) -> Entry {
+    pub const fn group<A: clap::Args>(
+        name: &'static str,
+        subcommands: &'static [CommandEntry],
+    ) -> CommandEntry {
         let (syntax, augment) = (Syntax::DEFAULT, A::augment_args);
-        Entry { name, syntax, listing: None, subcommands, augment, validate: None }
+        CommandEntry { name, syntax, listing: None, subcommands, augment, validate: None }
     }
 
     /// Lists the command at `position` within `section`.
-    pub const fn listed(self, section: Section, position: u8) -> Entry {
-        Entry { listing: Some(Listing { section, position }), ..self }
+    pub const fn listed(self, section: Section, position: u8) -> CommandEntry {
+        CommandEntry { listing: Some(Listing { section, position }), ..self }
     }
 
     /// The clap definition of the command and its subcommands.
     pub fn definition(&self) -> clap::Command {
         let is_group = self.validate.is_none();
         (self.augment)(clap::Command::new(self.name))
-            .subcommands(self.subcommands.iter().map(Entry::definition))
+            .subcommands(self.subcommands.iter().map(CommandEntry::definition))
             .subcommand_required(is_group)
             .arg_required_else_help(is_group)
     }
@@ -207,20 +215,20 @@ impl Entry {
             return validate(matches, globals);
         }
         let (entry, matches) =
-            Entry::selected(self.subcommands, matches).expect("clap requires a subcommand");
+            CommandEntry::selected(self.subcommands, matches).expect("clap requires a subcommand");
         entry.validate(matches, globals)
     }
 
-    pub fn find(entries: &'static [Entry], name: &str) -> Option<&'static Entry> {
+    pub fn find(entries: &'static [CommandEntry], name: &str) -> Option<&'static CommandEntry> {
         entries.iter().find(|entry| entry.name == name)
     }
 
     /// The entry that `matches` selects as its subcommand, and the matches of that subcommand.
     pub fn selected<'a>(
-        entries: &'static [Entry],
+        entries: &'static [CommandEntry],
         matches: &'a ArgMatches,
-    ) -> Option<(&'static Entry, &'a ArgMatches)> {
+    ) -> Option<(&'static CommandEntry, &'a ArgMatches)> {
         let (name, matches) = matches.subcommand()?;
-        Some((Entry::find(entries, name)?, matches))
+        Some((CommandEntry::find(entries, name)?, matches))
     }
 }

@@ -6,21 +6,21 @@ use std::time::Duration;
 use serde_json::Value;
 use tandem_client::{Client, Session};
 use tandem_config::ClusterConfig;
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 
-use crate::output::{self, Format};
+use crate::output::{self, OutputFormat};
 
-pub struct Context {
+pub struct CommandContext {
     pub client: Client,
     pub config: ClusterConfig,
     /// The name of the client or admin that runs the command.
     pub identity: String,
-    pub limits: Limits,
+    pub limits: ServerLimits,
     pub timeout: Duration,
-    pub format: Format,
+    pub format: OutputFormat,
 }
 
-impl Context {
+impl CommandContext {
     /// Opens a new session with the command's timeout.
     pub fn session(&self) -> Session {
         self.client.session().with_timeout(self.timeout)
@@ -29,8 +29,8 @@ impl Context {
     /// Prints a result as JSON or as a line of text, depending on `--output`.
     pub fn print(&self, json: impl FnOnce() -> Value, text: &str) -> io::Result<()> {
         match self.format {
-            Format::Json => output::json(&json()),
-            Format::Table => writeln!(io::stdout(), "{text}"),
+            OutputFormat::Json => output::json(&json()),
+            OutputFormat::Table => writeln!(io::stdout(), "{text}"),
         }
     }
 }

@@ -4,14 +4,14 @@ use tandem_protocol::types::ServerId;
 use tandem_server::{Exit, startup};
 
 use crate::command::{LocalTask, Task};
-use crate::failure::Failure;
+use crate::failure::CommandError;
 use crate::parser::globals::Globals;
 
 #[derive(Debug)]
 pub struct Metaserver;
 
 impl LocalTask for Metaserver {
-    fn run(&self, globals: &Globals) -> Result<Exit, Failure> {
+    fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
         Ok(startup::metaserver(&globals.config, globals.id, &globals.overrides))
     }
 }
@@ -33,7 +33,7 @@ impl Server {
 }
 
 impl LocalTask for Server {
-    fn run(&self, globals: &Globals) -> Result<Exit, Failure> {
+    fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
         Ok(startup::server(&globals.config, self.id, &globals.overrides))
     }
 }

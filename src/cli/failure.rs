@@ -5,51 +5,51 @@ use std::io;
 use std::path::Path;
 
 use tandem_client::{Error, NotDone};
-use tandem_server::{Exit, say};
+use tandem_server::{Exit, print_stderr};
 
 /// The exit code of a failed command, and its error message.
 #[derive(Debug)]
-pub struct Failure {
+pub struct CommandError {
     pub exit: Exit,
     /// Empty if there is nothing to print.
     pub message: String,
 }
 
-impl Failure {
-    pub fn usage(message: String) -> Failure {
-        Failure { exit: Exit::Usage, message }
+impl CommandError {
+    pub fn usage(message: String) -> CommandError {
+        CommandError { exit: Exit::Usage, message }
     }
 
-    pub fn unreadable(name: impl Display, error: &io::Error) -> Failure {
-        Failure::usage(format!("cannot read {name}: {error}"))
+    pub fn unreadable(name: impl Display, error: &io::Error) -> CommandError {
+        CommandError::usage(format!("cannot read {name}: {error}"))
     }
 
-    pub fn unwritable(path: &Path, error: &io::Error) -> Failure {
-        Failure::usage(format!("cannot write {}: {error}", path.display()))
+    pub fn unwritable(path: &Path, error: &io::Error) -> CommandError {
+        CommandError::usage(format!("cannot write {}: {error}", path.display()))
     }
 
     /// Prints the message to standard error, and returns the exit code.
     pub fn report(self) -> Exit {
         if !self.message.is_empty() {
-            say(format_args!("tandem: {}", self.message));
+            print_stderr(format_args!("tandem: {}", self.message));
         }
         self.exit
     }
 }
 
-impl From<Error> for Failure {
-    fn from(error: Error) -> Failure {
-        Failure { exit: exit_of(&error), message: error.to_string() }
+impl From<Error> for CommandError {
+    fn from(error: Error) -> CommandError {
+        CommandError { exit: exit_of(&error), message: error.to_string() }
     }
 }
 
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Failure {
+impl From<io::Error> for CommandError {
+    fn from(error: io::Error) -> CommandError {
         // The reader, such as `head`, closed the pipe on purpose.
         if error.kind() == io::ErrorKind::BrokenPipe {
-            return Failure { exit: Exit::Done, message: String::new() };
+            return CommandError { exit: Exit::Success, message: String::new() };
         }
-        Failure { exit: Exit::Usage, message: format!("cannot write the result: {error}") }
+        CommandError { exit: Exit::Usage, message: format!("cannot write the result: {error}") }
     }
 }
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use tandem_server::Exit;
 
-use crate::failure::Failure;
+use crate::failure::CommandError;
 use crate::parser::values;
 
 /// The largest value that any cluster can be configured to accept.
@@ -29,25 +29,28 @@ impl Input {
         values::bytes("VALUE", value).map(Input::Literal)
     }
 
-    pub fn read(&self) -> Result<Bytes, Failure> {
+    pub fn read(&self) -> Result<Bytes, CommandError> {
         let (name, from): (_, Box<dyn Read>) = match self {
             Input::Literal(value) => return Ok(value.clone()),
             Input::Stdin => ("standard input".to_owned(), Box::new(io::stdin())),
             Input::File(path) => {
                 let name = path.display().to_string();
                 let file = std::fs::File::open(path);
-                (name.clone(), Box::new(file.map_err(|error| Failure::unreadable(&name, &error))?))
+                (
+                    name.clone(),
+                    Box::new(file.map_err(|error| CommandError::unreadable(&name, &error))?),
+                )
             }
         };
         let mut value = Vec::new();
         let read = from.take(INPUT_BYTES_MAX + 1).read_to_end(&mut value);
-        read.map_err(|error| Failure::unreadable(&name, &error))?;
+        read.map_err(|error| CommandError::unreadable(&name, &error))?;
         if value.len() as u64 > INPUT_BYTES_MAX {
             let message = format!(
                 "the value in {name} is too large: the limit is at most {} MiB",
                 INPUT_BYTES_MAX >> 20
             );
-            return Err(Failure { exit: Exit::Refused, message });
+            return Err(CommandError { exit: Exit::Refused, message });
         }
         Ok(value.into())
     }

@@ -43,9 +43,9 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 
 use tandem_server::process::inherited;
-use tandem_server::{finish_logs, log_panics, say};
+use tandem_server::{finish_logs, log_panics, print_stderr};
 
-use crate::failure::Failure;
+use crate::failure::CommandError;
 
 pub use import::{Layout, records};
 
@@ -68,14 +68,15 @@ pub fn run_with_version(version: &'static str) -> ExitCode {
 #[must_use]
 pub fn run() -> ExitCode {
     log_panics();
-    if let Err(error) = inherited::set_right() {
-        say(format_args!(
+    if let Err(error) = inherited::reset_signals_and_umask() {
+        print_stderr(format_args!(
             "tandem: cannot reset the signal handling inherited from the parent process: {error}"
         ));
     }
     // clap prints a usage error itself, and exits with code 2.
     let invocation = parser::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
-    let exit = runner::run(&invocation.task, &invocation.globals).unwrap_or_else(Failure::report);
+    let exit =
+        runner::run(&invocation.task, &invocation.globals).unwrap_or_else(CommandError::report);
     finish_logs();
     exit.into()
 }

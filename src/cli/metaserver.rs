@@ -13,8 +13,8 @@ use tandem_protocol::time::Span;
 use tandem_server::Exit;
 use tandem_server::safety::ETCD_REMEDY;
 
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::output::counted;
 
 /// The interval between two requests of a command that polls the metaserver.
@@ -22,14 +22,14 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Sends `request`, and blocks until the reply arrives or `timeout` expires.
 pub fn request(
-    context: &Context,
+    context: &CommandContext,
     request: ClusterRequest,
     timeout: Duration,
-) -> Result<ClusterAnswer, Failure> {
+) -> Result<ClusterAnswer, CommandError> {
     check_reply(block_on(context.client.request(request, timeout)))
 }
 
-pub fn status(context: &Context, timeout: Duration) -> Result<Status, Failure> {
+pub fn status(context: &CommandContext, timeout: Duration) -> Result<Status, CommandError> {
     match request(context, ClusterRequest::Status, timeout)? {
         ClusterAnswer::Status(status) => Ok(*status),
         _ => unexpected_response(),
@@ -37,7 +37,10 @@ pub fn status(context: &Context, timeout: Duration) -> Result<Status, Failure> {
 }
 
 /// Sends a settings request, and retries while a new metaserver collects the servers' versions.
-pub fn settings(context: &Context, request: SettingsRequest) -> Result<SettingsReport, Failure> {
+pub fn settings(
+    context: &CommandContext,
+    request: SettingsRequest,
+) -> Result<SettingsReport, CommandError> {
     let request = ClusterRequest::Settings(request);
     let deadline = clock::now() + Span::from(context.timeout);
     loop {
@@ -55,13 +58,13 @@ pub fn settings(context: &Context, request: SettingsRequest) -> Result<SettingsR
 }
 
 /// Converts a refusal or a missing reply into a failure.
-pub fn check_reply(answer: Result<ClusterAnswer, AskError>) -> Result<ClusterAnswer, Failure> {
+pub fn check_reply(answer: Result<ClusterAnswer, AskError>) -> Result<ClusterAnswer, CommandError> {
     let answer = answer.map_err(|error| {
         let exit = match error {
             AskError::Unanswered { .. } => Exit::Unavailable,
             AskError::Unknown { .. } => Exit::Unknown,
         };
-        Failure { exit, message: error.to_string() }
+        CommandError { exit, message: error.to_string() }
     })?;
     match answer {
         ClusterAnswer::Refused(refused) => Err(refusal(refused)),
@@ -69,14 +72,14 @@ pub fn check_reply(answer: Result<ClusterAnswer, AskError>) -> Result<ClusterAns
     }
 }
 
-pub fn unexpected_response<T>() -> Result<T, Failure> {
+pub fn unexpected_response<T>() -> Result<T, CommandError> {
     let message = "unexpected response from the metaserver".to_owned();
-    Err(Failure { exit: Exit::Unknown, message })
+    Err(CommandError { exit: Exit::Unknown, message })
 }
 
-pub fn refusal(refusal: ClusterRefusal) -> Failure {
+pub fn refusal(refusal: ClusterRefusal) -> CommandError {
     let message = format!("the metaserver refused the request: {}", explain(refusal));
-    Failure { exit: Exit::Refused, message }
+    CommandError { exit: Exit::Refused, message }
 }
 
 fn explain(refusal: ClusterRefusal) -> String {

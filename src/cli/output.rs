@@ -16,7 +16,7 @@ use crate::import::detect::is_ambiguous;
 
 /// The value of `--output`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
-pub enum Format {
+pub enum OutputFormat {
     Table,
     Json,
 }
@@ -47,22 +47,22 @@ pub fn json(value: &Value) -> io::Result<()> {
 /// Writes a key, and its value if there is one, as a line that `import` can read.
 pub fn record(
     out: &mut impl io::Write,
-    format: Format,
+    format: OutputFormat,
     key: &[u8],
     value: Option<&Bytes>,
     of: Revision,
 ) -> io::Result<()> {
     match (format, value) {
-        (Format::Json, value) => {
+        (OutputFormat::Json, value) => {
             let mut object = bytes_field("key", key);
             object.extend(value.into_iter().flat_map(|value| bytes_field("value", value)));
             object.insert("revision".to_owned(), revision(of).into());
             writeln!(out, "{}", Value::from(object))
         }
-        (Format::Table, None) => writeln!(out, "{}", text::shown(key)),
-        (Format::Table, Some(value)) => {
-            let key = if is_ambiguous(key, value) { text::quoted(key) } else { text::shown(key) };
-            writeln!(out, "{key}\t{}", text::shown(value))
+        (OutputFormat::Table, None) => writeln!(out, "{}", text::escaped(key)),
+        (OutputFormat::Table, Some(value)) => {
+            let key = if is_ambiguous(key, value) { text::quoted(key) } else { text::escaped(key) };
+            writeln!(out, "{key}\t{}", text::escaped(value))
         }
     }
 }

@@ -5,11 +5,11 @@ use std::time::Duration;
 use tandem_client::{Client, ConnectError, block_on};
 use tandem_config::ClusterConfig;
 use tandem_server::process::{inherited, memory, open_files};
-use tandem_server::{Exit, say, start_wanted_logs};
+use tandem_server::{Exit, print_stderr, start_logs_if_requested};
 
-use crate::command::{ClientTask, Profile, Task, Workload};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{ClientTask, Task, TaskProfile, Workload};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::output;
 use crate::parser::globals::Globals;
 use crate::unreachable::UnreachableWarning;
@@ -18,12 +18,12 @@ use crate::unreachable::UnreachableWarning;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the task of this process's command line.
-pub fn run(task: &Task, globals: &Globals) -> Result<Exit, Failure> {
+pub fn run(task: &Task, globals: &Globals) -> Result<Exit, CommandError> {
     match task {
-        Task::Print(text) => Ok(output::flushed(text.as_bytes()).map(|()| Exit::Done)?),
+        Task::Print(text) => Ok(output::flushed(text.as_bytes()).map(|()| Exit::Success)?),
         Task::Process(task) => task.run(globals),
         Task::Local(task) => {
-            start_wanted_logs();
+            start_logs_if_requested();
             task.run(globals)
         }
         Task::Client(task) => {
@@ -31,7 +31,7 @@ pub fn run(task: &Task, globals: &Globals) -> Result<Exit, Failure> {
             if let Some(exit) = profile.supervise.and_then(|supervise| supervise()) {
                 return Ok(exit);
             }
-            start_wanted_logs();
+            start_logs_if_requested();
             let config = globals.load_config()?;
             let connect = |identity: &str| connect(&config, identity, globals, profile.workload);
             let close = |client: Client| {
@@ -57,17 +57,18 @@ pub fn run_client(
     let client = match connect(&identity) {
         Ok(client) => client,
         Err(error) => {
-            say(format_args!("tandem: {error}"));
+            print_stderr(format_args!("tandem: {error}"));
             suggest_identities(config, &identity);
             return Exit::Usage;
         }
     };
-    let limits = config.machine_limits();
+    let limits = config.server_limits();
     let timeout = globals.timeout.or(profile.default_timeout);
-    let timeout = timeout.unwrap_or(DEFAULT_TIMEOUT + Duration::from(limits.standstill()));
+    let timeout =
+        timeout.unwrap_or(DEFAULT_TIMEOUT + Duration::from(limits.large_write_allowance()));
     let warning = profile.warns_if_unreachable.then(|| UnreachableWarning::start(config, &client));
     let (config, format) = (config.clone(), globals.format);
-    let context = Context { client, config, identity, limits, timeout, format };
+    let context = CommandContext { client, config, identity, limits, timeout, format };
     let result = task.run(&context);
     drop(warning);
     let exit = result.unwrap_or_else(|failure| report_failure(&context.client, failure));
@@ -78,15 +79,15 @@ pub fn run_client(
 fn prepare_process(workload: Workload) {
     open_files::raise();
     if workload == Workload::Bulk {
-        inherited::let_others_first();
+        inherited::lower_priority();
     }
     if matches!(workload, Workload::Bulk | Workload::TimelyBulk) {
-        memory::stay_small();
+        memory::disable_huge_pages();
     }
 }
 
 /// The identity from `--as`, or else the first suitable identity in `cluster.toml`.
-pub fn identity(config: &ClusterConfig, globals: &Globals, profile: &Profile) -> String {
+pub fn identity(config: &ClusterConfig, globals: &Globals, profile: &TaskProfile) -> String {
     let (role, names) = match profile.needs_admin {
         true => ("admin", config.admins()),
         false => ("client", config.clients()),
@@ -106,33 +107,34 @@ pub fn connect(
         builder = builder.timeout(timeout);
     }
     if workload == Workload::Brief {
-        memory::stay_small();
+        memory::disable_huge_pages();
         builder = builder.short_lived();
     }
     builder.connect()
 }
 
 /// Prints `failure`, with its root cause if the client knows one.
-fn report_failure(client: &Client, failure: Failure) -> Exit {
+fn report_failure(client: &Client, failure: CommandError) -> Exit {
     // If the client stopped by itself, the failed operation was only the first to notice.
     if client.has_stopped() {
         let reason = block_on(client.stopped());
-        return Failure { message: format!("{reason}; {}", failure.message), ..failure }.report();
+        return CommandError { message: format!("{reason}; {}", failure.message), ..failure }
+            .report();
     }
     if let Some(reason) = client.revocation() {
         let message = format!("access denied: {reason}");
         let failure = match failure.exit {
             Exit::Unknown => {
-                Failure { message: format!("{message}; {}", failure.message), ..failure }
+                CommandError { message: format!("{message}; {}", failure.message), ..failure }
             }
-            _ => Failure { exit: Exit::Refused, message },
+            _ => CommandError { exit: Exit::Refused, message },
         };
         return failure.report();
     }
     let exit = failure.report();
     let is_unanswered = matches!(exit, Exit::Unavailable | Exit::Unknown);
     if let Some(reason) = client.last_failure().filter(|_| is_unanswered) {
-        say(format_args!("tandem: last connection error: {reason}"));
+        print_stderr(format_args!("tandem: last connection error: {reason}"));
     }
     exit
 }
@@ -146,7 +148,7 @@ fn suggest_identities(config: &ClusterConfig, name: &str) {
     let all = config.clients().iter().chain(config.admins()).map(String::as_str);
     let present: Vec<&str> = all.filter(|it| is_present(it) == Some(true)).take(10).collect();
     if is_present(name) == Some(false) && !present.is_empty() {
-        say(format_args!(
+        print_stderr(format_args!(
             "tandem: the command ran as \"{name}\"; this machine has certificates for: {}. Select \
              an identity with --as NAME",
             present.join(", ")

@@ -7,14 +7,14 @@ use anyhow::{Context as _, bail};
 use tandem_client::Client;
 use tandem_config::ClusterConfig;
 use tandem_net as net;
-use tandem_redis::{Listen, Options, Port, Socket};
+use tandem_redis::{Listen, Options, RespServer, Socket};
 use tandem_server::process::{inherited, notify, open_files};
 use tandem_server::{Exit, startup};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_local;
 
 use crate::command::LocalTask;
-use crate::failure::Failure;
+use crate::failure::CommandError;
 use crate::parser::globals::Globals;
 
 const HEADING: &str = "Redis sidecar options";
@@ -110,8 +110,8 @@ pub struct Sidecar {
 }
 
 impl LocalTask for Sidecar {
-    fn run(&self, globals: &Globals) -> Result<Exit, Failure> {
-        let serve = |config: &ClusterConfig| self.serve(config, globals).map(|()| Exit::Done);
+    fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
+        let serve = |config: &ClusterConfig| self.serve(config, globals).map(|()| Exit::Success);
         Ok(startup::run_stateful(&globals.config, serve))
     }
 }
@@ -132,7 +132,7 @@ impl Sidecar {
         let serving = Options {
             password,
             may_flush: self.may_flush,
-            may_split: self.may_split,
+            allow_split: self.may_split,
             is_unordered: self.is_unordered,
             reply_bytes_max: self.reply_bytes_max,
             key_bytes_max: config.limits().key_bytes_max as usize,
@@ -141,7 +141,7 @@ impl Sidecar {
             value_bytes_max: config.limits().value_bytes_max as usize,
         };
         let listen = self.listen.clone();
-        inherited::leave_signals_to_role();
+        inherited::disable_default_termination();
         net::run_on_thread(async move {
             let (client, running) = builder.connect_local()?;
             spawn_local(running);
@@ -149,9 +149,9 @@ impl Sidecar {
             let socket = Socket::open(&listen)
                 .await
                 .with_context(|| format!("cannot listen on {}", describe(&listen)))?;
-            tracing::info!(at = socket.place(), "listening for Redis clients");
+            tracing::info!(at = socket.address_text(), "listening for Redis clients");
             notify::ready();
-            let port = Port::new(client.clone(), serving);
+            let port = RespServer::new(client.clone(), serving);
             let [terminate, interrupt] = &mut signals;
             let failure = tokio::select! {
                 () = port.accept(socket) => None,

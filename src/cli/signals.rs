@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use tandem_server::process::inherited;
 use tokio::signal::unix::{self, SignalKind};
 
-use crate::failure::Failure;
+use crate::failure::CommandError;
 
 /// A single-threaded runtime for a command that waits for signals and timers.
 pub fn runtime() -> io::Result<tokio::runtime::Runtime> {
@@ -18,8 +18,8 @@ pub fn runtime() -> io::Result<tokio::runtime::Runtime> {
 
 /// Runs `work` until it completes, or until SIGINT or SIGTERM arrives, which counts as success.
 pub async fn until_interrupted(
-    work: impl Future<Output = Result<(), Failure>>,
-) -> Result<(), Failure> {
+    work: impl Future<Output = Result<(), CommandError>>,
+) -> Result<(), CommandError> {
     let mut signals = Signals::listen_to(vec![Signal::INT, Signal::TERM])?;
     tokio::select! {
         biased;
@@ -59,7 +59,7 @@ impl Signals {
     fn listen_to(signals: Vec<Signal>) -> io::Result<Signals> {
         let listen = |it: Signal| Ok((it, unix::signal(SignalKind::from_raw(it.as_raw()))?));
         let streams = signals.into_iter().map(listen).collect::<io::Result<_>>()?;
-        inherited::leave_signals_to_role();
+        inherited::disable_default_termination();
         Ok(Signals(streams))
     }
 

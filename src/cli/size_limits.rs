@@ -8,11 +8,11 @@ use std::rc::Rc;
 use bytes::{Bytes, BytesMut};
 use tandem_client as client;
 use tandem_config::{ClusterConfig, loopback_example};
-use tandem_protocol::limits::{COPIES_MAX, KEY_BYTES_MAX, LARGE_BYTES, Limits};
-use tandem_protocol::message::{Command, Expect, LeaseAsk, PeerMessage, Reply, Request};
+use tandem_protocol::limits::{CONCURRENT_COPIES_MAX, KEY_BYTES_MAX, LARGE_BYTES, ServerLimits};
+use tandem_protocol::message::{Command, Expect, LeaseRequest, PeerMessage, Reply, Request};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
-    Change, Entry, Epoch, Key, KeySet, Op, Position, Record, Revision, RunId, Value, Written,
+    Change, CopyRunId, Entry, Epoch, Key, KeySet, Op, Position, Record, Revision, Value, Written,
 };
 use tandem_protocol::wire::{self, Kind};
 use tandem_server::data::ANSWERS_BYTES_MAX;
@@ -23,15 +23,15 @@ use crate::backup::file::BLOCK_BYTES_MAX;
 /// An upper bound on the bytes of a message other than keys and values.
 const OVERHEAD: usize = 1 << 10;
 
-fn limits(engine: &str, key: &str, value: &str) -> Option<Limits> {
+fn limits(engine: &str, key: &str, value: &str) -> Option<ServerLimits> {
     let text = loopback_example("demo", 2, 4700)
         .replace("engine = \"durable\"", &format!("engine = {engine:?}"))
         .replace("key_bytes_max = \"1KiB\"", &format!("key_bytes_max = {key}"))
         .replace("value_bytes_max = \"1MiB\"", &format!("value_bytes_max = {value}"));
-    ClusterConfig::parse(&text, "cluster.toml").ok().map(|config| config.machine_limits())
+    ClusterConfig::parse(&text, "cluster.toml").ok().map(|config| config.server_limits())
 }
 
-fn all() -> [Limits; 5] {
+fn all() -> [ServerLimits; 5] {
     let mebibytes = |count: u32| (count << 20).to_string();
     let durable = KEY_BYTES_MAX.to_string();
     let known = [
@@ -84,7 +84,8 @@ fn every_limit_fits_the_others() {
         at_least("requests of a key set", limits.queue_bytes_max, LARGE_BYTES);
         at_least("a learner's lag", limits.learner_lag_bytes(), 2 * write);
         // Replica transfers, scans and backups.
-        let copied = limits.copies_max() * limits.chunks_in_flight_max as usize * (chunk + write);
+        let copied =
+            limits.concurrent_copies_max() * limits.chunks_in_flight_max as usize * (chunk + write);
         at_least("copies in progress", 512 << 20, copied);
         at_least("a scan's pages", client::HELD_BYTES_MAX, 2 * write);
         at_least("a backup block", BLOCK_BYTES_MAX as usize, chunk + write + OVERHEAD);
@@ -98,16 +99,22 @@ fn every_limit_fits_the_others() {
 fn only_large_values_raise_timeouts_and_reduce_concurrent_copies() {
     let [least, usual, larger, largest, _] = all();
     for limits in [least, usual] {
-        assert_eq!((limits.standstill(), limits.copies_max()), (Span::ZERO, COPIES_MAX));
+        assert_eq!(
+            (limits.large_write_allowance(), limits.concurrent_copies_max()),
+            (Span::ZERO, CONCURRENT_COPIES_MAX)
+        );
         assert_eq!(limits.learner_lag_bytes(), limits.learner_lag_bytes_max);
     }
-    assert!(larger.standstill() < largest.standstill());
-    assert!(largest.standstill() < Span::from_millis(20_000), "a stuck copy is noticed late");
-    assert!(largest.copies_max() < larger.copies_max());
+    assert!(larger.large_write_allowance() < largest.large_write_allowance());
+    assert!(
+        largest.large_write_allowance() < Span::from_millis(20_000),
+        "a stuck copy is noticed late"
+    );
+    assert!(largest.concurrent_copies_max() < larger.concurrent_copies_max());
 }
 
-fn wire_limits(limits: &Limits) -> wire::Limits {
-    let Limits { key_bytes_max, value_bytes_max, .. } = *limits;
+fn wire_limits(limits: &ServerLimits) -> wire::Limits {
+    let ServerLimits { key_bytes_max, value_bytes_max, .. } = *limits;
     wire::Limits { key_bytes_max, value_bytes_max }
 }
 
@@ -127,14 +134,15 @@ fn the_largest_messages_are_sent() {
 
     let small = entry(&Key::from("k"), &Bytes::from(vec![0; limits.prepare_bytes_max - 1]));
     let entries = vec![Rc::new(small), Rc::new(entry(&key, &value))];
-    let ask = LeaseAsk { sent: Time(0), lease: Span(1) };
-    let message = PeerMessage::Prepare { set, epoch: Epoch(1), entries, commit: Op(0), ask };
+    let ask = LeaseRequest { sent: Time(0), lease: Span(1) };
+    let message =
+        PeerMessage::Prepare { set, epoch: Epoch(1), entries, commit: Op(0), lease_request: ask };
     wire::encode_peer(&mut buffer, &wire, &message).expect("writes");
     buffer.clear();
 
     let revision = Revision::default();
     let records = vec![Record { key: key.clone(), value, revision }];
-    let (run, through, read_at) = (RunId(1), Some(key), Op(0));
+    let (run, through, read_at) = (CopyRunId(1), Some(key), Op(0));
     let after = through.clone();
     let message =
         PeerMessage::CopyChunk { set, run, after, through, read_at, records: records.clone() };
@@ -148,7 +156,7 @@ fn the_largest_messages_are_sent() {
 fn entry(key: &Key, value: &Value) -> Entry {
     Entry {
         epoch: Epoch(1),
-        born: Epoch(1),
+        first_epoch: Epoch(1),
         op: Op(1),
         origin: None,
         key: key.clone(),

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tandem_client::{Client, block_on};
 use tandem_config::ClusterConfig;
-use tandem_server::say;
+use tandem_server::print_stderr;
 
 /// A running cluster returns its view within this time.
 const DELAY: Duration = Duration::from_millis(700);
@@ -34,7 +34,7 @@ impl UnreachableWarning {
                 && client.revocation().is_none()
             {
                 let targets = targets.join(", ");
-                say(format_args!(
+                print_stderr(format_args!(
                     "tandem: no response yet from {targets}; retrying until --timeout expires. \
                      Check that the cluster is running and reachable over UDP"
                 ));

@@ -66,7 +66,7 @@ pub use connect::transport::{Endpoint, Event, Events, Transport};
 pub use runtime::cluster_requests::AskError;
 
 #[doc(inline)]
-pub use tandem_protocol::identity::{Identity, PartyRole};
+pub use tandem_protocol::identity::{Identity, IdentityRole};
 #[doc(inline)]
 pub use tandem_protocol::message::{
     AckLevel, Action, CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, Expect, Only,
@@ -96,17 +96,17 @@ pub use {
 pub mod cluster {
     #[doc(inline)]
     pub use tandem_protocol::message::{
-        Choice, CredentialFacts, CredentialsReport, Decision, ElasticReport, ElasticRequest,
-        Ending, Lifetimes, LostWrites, Membership, Move, MoveCommand, Next, OldCopy, Overview,
-        OwnSpace, Pressure, SetLoss, SettingsReport, SettingsRequest, Shortage, StopPhase,
-        StopReport, StopState,
+        CertificateValidity, CredentialsReport, ElasticAction, ElasticDecision, ElasticReport,
+        ElasticRequest, KeyTtls, LostWrites, Membership, MetaserverSpace, Move, MoveCommand,
+        Overview, ProcessExit, ReplicaShortage, ScalingReason, SetLoss, SettingsReport,
+        SettingsRequest, ShortageAction, StaleReplica, StopPhase, StopReport, StopState,
     };
     #[doc(inline)]
     pub use tandem_protocol::{
-        placement::Spread,
-        records::Gone,
+        placement::Partitioner,
+        records::LostOps,
         settings::SettingsError,
-        space::{Level, Resource, Space},
+        space::{Resource, SpaceLevel, SpaceUsage},
         status::{ServerState, ServerStatus, SetStatus, Status},
         time::Span,
         view::{ServerEntry, SetEntry, SetState},

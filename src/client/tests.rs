@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_protocol::identity::{Identity, META_ID, PartyRole};
+use tandem_protocol::identity::{Identity, IdentityRole, META_ID};
 use tandem_protocol::message::Rejection;
 use tandem_protocol::types::{
     Configuration, Epoch, Incarnation, KeySet, LinkId, LossEpoch, Member, Op, Origin, Position,
@@ -32,7 +32,7 @@ const LOSS: LossEpoch = LossEpoch(0);
 struct State {
     records: BTreeMap<Bytes, (Bytes, Revision)>,
     op: u64,
-    dials: Vec<PartyRole>,
+    dials: Vec<IdentityRole>,
     /// The number of requests that were sent.
     requests: usize,
     /// Which link carried each write, by session.
@@ -72,7 +72,7 @@ impl MockCluster {
 
 fn options() -> ClientOptions {
     let party = |role, id: &str| Identity { cluster: "tiny".to_owned(), role, id: id.to_owned() };
-    let metaserver = Endpoint { identity: party(PartyRole::Meta, META_ID), address: address(9) };
+    let metaserver = Endpoint { identity: party(IdentityRole::Meta, META_ID), address: address(9) };
     ClientOptions {
         cluster: "tiny".to_owned(),
         endpoints: vec![Endpoint::server("tiny", ServerId(1), address(1)), metaserver.clone()],
@@ -172,7 +172,7 @@ impl State {
 impl Transport for MockTransport {
     fn dial(&mut self, link: LinkId, endpoint: &Endpoint, _: Option<Member>) {
         self.cluster.state().dials.push(endpoint.identity.role);
-        let is_server = endpoint.identity.role == PartyRole::Server;
+        let is_server = endpoint.identity.role == IdentityRole::Server;
         let peer = is_server.then_some(S1);
         let bases = vec![(KeySet(0), Revision { loss_epoch: LOSS, op: Op(0) })];
         self.events.push(Event::Up { link, peer, bases });
@@ -293,7 +293,7 @@ fn sessions_share_one_link_and_have_ids_of_their_own() {
 
 impl State {
     fn server_dials(&self) -> usize {
-        self.dials.iter().filter(|it| **it == PartyRole::Server).count()
+        self.dials.iter().filter(|it| **it == IdentityRole::Server).count()
     }
 }
 

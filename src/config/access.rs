@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::identity;
-use tandem_protocol::message::{Access, Grant, OTHERS};
+use tandem_protocol::message::{Access, DEFAULT_CLIENT, Grant};
 use tandem_protocol::types::Key;
 use toml::Spanned;
 
@@ -37,12 +37,13 @@ pub(super) fn access(
         let wrong = |problem: &str, remedy: String| {
             root.source.error(&name.span(), &format!("access.{client}"), problem, remedy)
         };
-        if client != OTHERS && identity::check_name(client).is_err() {
-            let remedy =
-                format!("use the name of a [[client]], or \"{OTHERS}\" for all other clients");
+        if client != DEFAULT_CLIENT && identity::check_name(client).is_err() {
+            let remedy = format!(
+                "use the name of a [[client]], or \"{DEFAULT_CLIENT}\" for all other clients"
+            );
             return Err(wrong("invalid client name", remedy));
         }
-        if client != OTHERS && clients.iter().all(|it| *it.get_ref() != client) {
+        if client != DEFAULT_CLIENT && clients.iter().all(|it| *it.get_ref() != client) {
             let remedy = "correct the name, or add a [[client]] section".to_owned();
             warnings.push(wrong("no [[client]] has this name", remedy).to_string());
         }

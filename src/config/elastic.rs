@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tandem_protocol::settings::{Elastic, Scaling};
+use tandem_protocol::settings::{ElasticSettings, Scaling};
 use toml::Spanned;
 
 use super::error::ConfigError;
@@ -14,8 +14,11 @@ const LOAD_MAX: u64 = 1_000_000_000;
 const HOLD_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// Parses the section, or returns the defaults if it is absent.
-pub(super) fn elastic(root: &TomlSection<'_>, is_everywhere: bool) -> Result<Elastic, ConfigError> {
-    let default = Elastic::default();
+pub(super) fn elastic(
+    root: &TomlSection<'_>,
+    is_everywhere: bool,
+) -> Result<ElasticSettings, ConfigError> {
+    let default = ElasticSettings::default();
     let Some((table, span)) = root.table("elastic")? else { return Ok(default) };
     let section = TomlSection::new(root.source, "elastic", ELASTIC, table, span)?;
     let is_automatic = section.choice("balance", [("auto", true), ("manual", false)])?;
@@ -26,7 +29,7 @@ pub(super) fn elastic(root: &TomlSection<'_>, is_everywhere: bool) -> Result<Ela
         let remedy = "set `replicas` to a number, or remove the scaling settings";
         return Err(section.error("high", &section.span_of("high"), problem, remedy));
     }
-    Ok(Elastic {
+    Ok(ElasticSettings {
         is_automatic: is_automatic.unwrap_or(default.is_automatic),
         scaling,
         hold: section.duration_within("hold", HOLD_MAX)?.map_or(default.hold, Spanned::into_inner),
@@ -63,7 +66,7 @@ mod tests {
     use super::*;
     use crate::ClusterConfig;
 
-    fn parse(lines: &str) -> Result<Elastic, String> {
+    fn parse(lines: &str) -> Result<ElasticSettings, String> {
         let text = format!("{}\n[elastic]\n{lines}", include_str!("../../cluster.toml"));
         let config = ClusterConfig::parse(&text, "cluster.toml");
         config.map(|it| it.elastic()).map_err(|error| error.to_string())
@@ -71,7 +74,7 @@ mod tests {
 
     #[test]
     fn setting_high_enables_scaling() {
-        assert_eq!(parse("balance = \"Auto\""), Ok(Elastic::default()));
+        assert_eq!(parse("balance = \"Auto\""), Ok(ElasticSettings::default()));
         let scaling = Scaling { min: 1, max: u16::MAX, low: 300, high: 900 };
         assert_eq!(parse("high = 900").map(|it| it.scaling), Ok(Some(scaling)));
     }

@@ -70,10 +70,10 @@ mod tests {
             "prefix = 'abc'\nack = 'primary'\non_pending = 'refuse'",
         ]);
         let rules = rules.expect("the file is valid");
-        let of = |key: &'static str| rules.early(&Command::Delete { key: key.into() });
+        let of = |key: &'static str| rules.primary_only_rule(&Command::Delete { key: key.into() });
         let expected = [None, Some(OnPending::Wait), None, Some(OnPending::Refuse)];
         assert_eq!(["b", "ax", "abx", "abcx"].map(of), expected);
-        assert_eq!(rules.early(&Command::Get { key: "a".into() }), None);
+        assert_eq!(rules.primary_only_rule(&Command::Get { key: "a".into() }), None);
     }
 
     #[test]

@@ -35,13 +35,13 @@ pub use example::loopback_example;
 #[doc(hidden)]
 pub use section::bytes_of;
 
-use tandem_protocol::identity::{Identity, META_ID, PartyRole};
+use tandem_protocol::identity::{Identity, IdentityRole, META_ID};
 use tandem_protocol::limits;
 pub use tandem_protocol::limits::KEY_SETS_MAX;
 use tandem_protocol::message::{Access, KeyRules, Revocations};
 use tandem_protocol::settings::ClusterSettings;
-use tandem_protocol::settings::Elastic;
-use tandem_protocol::space::Thresholds;
+use tandem_protocol::settings::ElasticSettings;
+use tandem_protocol::space::SpaceThresholds;
 use tandem_protocol::text;
 use tandem_protocol::time::Span;
 use tandem_protocol::timing::Timing;
@@ -86,7 +86,7 @@ pub struct ClusterConfig {
     replace_after: Span,
     idle_after: Span,
     limits: Limits,
-    thresholds: Thresholds,
+    thresholds: SpaceThresholds,
     meta: MetaConfig,
     metaservers: etcd::Metaservers,
     servers: Vec<ServerConfig>,
@@ -100,7 +100,7 @@ pub struct ClusterConfig {
     admins: Vec<String>,
     access: Access,
     key_rules: KeyRules,
-    elastic: Elastic,
+    elastic: ElasticSettings,
     warnings: Vec<String>,
 }
 
@@ -209,7 +209,7 @@ impl ClusterConfig {
             let message = format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20);
             return Err(unreadable(io::Error::other(message)));
         }
-        let text = text::of_file(bytes).map_err(|line| ConfigError::Wrong {
+        let text = text::decode_file(bytes).map_err(|line| ConfigError::Wrong {
             path: path.to_path_buf(),
             line,
             column: 1,
@@ -323,7 +323,7 @@ impl ClusterConfig {
     #[must_use]
     pub fn timing(&self) -> Timing {
         // A server that handles a large value sends no heartbeats.
-        let suspect = self.timing.suspect + self.machine_limits().silence();
+        let suspect = self.timing.suspect + self.server_limits().large_read_allowance();
         Timing { suspect, ..self.timing }
     }
 
@@ -348,11 +348,11 @@ impl ClusterConfig {
 
     /// The limits of the servers' state machines, derived from this configuration.
     #[must_use]
-    pub fn machine_limits(&self) -> limits::Limits {
-        let default = limits::Limits::default();
+    pub fn server_limits(&self) -> limits::ServerLimits {
+        let default = limits::ServerLimits::default();
         // By default the history holds at least two values of the largest size.
         let history = default.watch_history_bytes_max.max(3 * self.limits.value_bytes_max as usize);
-        limits::Limits {
+        limits::ServerLimits {
             watch_history_bytes_max: self.watch_history.map_or(history, |it| it as usize),
             key_bytes_max: self.limits.key_bytes_max,
             value_bytes_max: self.limits.value_bytes_max,
@@ -361,9 +361,16 @@ impl ClusterConfig {
         }
     }
 
+    /// The released form of `server_limits`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn machine_limits(&self) -> tandem_protocol::wire::compat::released_api::Limits {
+        self.server_limits().into()
+    }
+
     /// The storage usage thresholds: `space_soft`, `space_high` and `space_hard`.
     #[must_use]
-    pub fn thresholds(&self) -> Thresholds {
+    pub fn thresholds(&self) -> SpaceThresholds {
         self.thresholds
     }
 
@@ -442,7 +449,7 @@ impl ClusterConfig {
 
     /// The `[elastic]` settings for automatic rebalancing and scaling.
     #[must_use]
-    pub fn elastic(&self) -> Elastic {
+    pub fn elastic(&self) -> ElasticSettings {
         self.elastic
     }
 
@@ -486,9 +493,9 @@ impl ClusterConfig {
     #[must_use]
     pub fn client_or_admin(&self, name: &str) -> Option<Identity> {
         let role = if self.clients.iter().any(|client| client == name) {
-            PartyRole::Client
+            IdentityRole::Client
         } else if self.admins.iter().any(|admin| admin == name) {
-            PartyRole::Admin
+            IdentityRole::Admin
         } else {
             return None;
         };
@@ -498,21 +505,21 @@ impl ClusterConfig {
     /// The metaserver's identity.
     #[must_use]
     pub fn meta_identity(&self) -> Identity {
-        self.identity_of(PartyRole::Meta, META_ID)
+        self.identity_of(IdentityRole::Meta, META_ID)
     }
 
     /// The identity of server `id`, even if the file does not list that server.
     #[must_use]
     pub fn server_identity(&self, id: ServerId) -> Identity {
-        self.identity_of(PartyRole::Server, &id.0.to_string())
+        self.identity_of(IdentityRole::Server, &id.0.to_string())
     }
 
     /// All identities that need a certificate: the metaserver, servers, clients and admins.
     #[must_use]
     pub fn identities(&self) -> Vec<Identity> {
         let servers = self.servers.iter().map(|server| self.server_identity(server.id));
-        let clients = self.clients.iter().map(|name| self.identity_of(PartyRole::Client, name));
-        let admins = self.admins.iter().map(|name| self.identity_of(PartyRole::Admin, name));
+        let clients = self.clients.iter().map(|name| self.identity_of(IdentityRole::Client, name));
+        let admins = self.admins.iter().map(|name| self.identity_of(IdentityRole::Admin, name));
         std::iter::once(self.meta_identity()).chain(servers).chain(clients).chain(admins).collect()
     }
 
@@ -545,7 +552,7 @@ impl ClusterConfig {
     }
 
     /// An identity in this cluster. `id` was validated when the file was parsed.
-    fn identity_of(&self, role: PartyRole, id: &str) -> Identity {
+    fn identity_of(&self, role: IdentityRole, id: &str) -> Identity {
         Identity { cluster: self.name.clone(), role, id: id.to_owned() }
     }
 }

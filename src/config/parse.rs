@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tandem_protocol::limits::KEY_BYTES_MAX;
-use tandem_protocol::space::Thresholds;
+use tandem_protocol::space::SpaceThresholds;
 use tandem_protocol::time::Span;
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::ServerId;
@@ -234,8 +234,8 @@ fn engine(cluster: &TomlSection<'_>) -> Result<Engine, ConfigError> {
 }
 
 /// Parses `space_soft`, `space_high` and `space_hard`, in percent of the capacity.
-fn thresholds(cluster: &TomlSection<'_>) -> Result<Thresholds, ConfigError> {
-    let default = Thresholds::default();
+fn thresholds(cluster: &TomlSection<'_>) -> Result<SpaceThresholds, ConfigError> {
+    let default = SpaceThresholds::default();
     let read = |key, default: u8| -> Result<Spanned<u8>, ConfigError> {
         let given = cluster.number(key, 1, 100)?;
         let given = given.unwrap_or_else(|| Spanned::new(cluster.span(), u64::from(default)));
@@ -258,7 +258,7 @@ fn thresholds(cluster: &TomlSection<'_>) -> Result<Thresholds, ConfigError> {
             ));
         }
     }
-    Ok(Thresholds { soft: *soft.get_ref(), high: *high.get_ref(), hard: *hard.get_ref() })
+    Ok(SpaceThresholds { soft: *soft.get_ref(), high: *high.get_ref(), hard: *hard.get_ref() })
 }
 
 /// Parses the durations. A grace period that barely covers the lease is accepted, and shortens the

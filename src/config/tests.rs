@@ -3,7 +3,7 @@
 //! Method: parse the example. Replace one piece of a small valid file at a time and compare the
 //! entire message, which checks location, key, problem and remedy.
 
-use tandem_protocol::space::Thresholds;
+use tandem_protocol::space::SpaceThresholds;
 use tandem_protocol::time::Span;
 
 use super::*;
@@ -102,7 +102,7 @@ fn a_valid_file_is_read_in_full() {
         ]
     );
     let ops = config.client_or_admin("ops").expect("an admin");
-    assert_eq!(ops.role, PartyRole::Admin);
+    assert_eq!(ops.role, IdentityRole::Admin);
     assert_eq!(config.client_or_admin("nobody"), None);
 }
 
@@ -427,11 +427,11 @@ fn space_thresholds_ascend_and_tiny_capacities_are_refused() {
         text.replacen("id = 1\n", &format!("id = 1\n{server}\n"), 1)
     };
     let config = parse(VALID).expect("a valid file");
-    assert_eq!(config.thresholds(), Thresholds { soft: 85, high: 90, hard: 95 });
+    assert_eq!(config.thresholds(), SpaceThresholds { soft: 85, high: 90, hard: 95 });
     assert_eq!(config.servers()[0].disk_capacity, None);
     let given = "disk_capacity = \"20GiB\"\nmemory_capacity = 2097152";
     let config = parse(&with("space_soft = 50\nspace_hard = 92\n", given)).expect("a valid file");
-    assert_eq!(config.thresholds(), Thresholds { soft: 50, high: 90, hard: 92 });
+    assert_eq!(config.thresholds(), SpaceThresholds { soft: 50, high: 90, hard: 92 });
     assert_eq!(config.servers()[0].disk_capacity, Some(20 << 30));
     assert_eq!(config.servers()[0].memory_capacity, Some(2 << 20));
     let error = parse(&with("space_hard = 80\n", "")).expect_err("out of order").to_string();

@@ -20,12 +20,11 @@ use redb::{
     Builder, Database, Durability, MultimapTableDefinition, ReadableDatabase,
     ReadableMultimapTable, ReadableTable, TableDefinition, TableError, TableHandle as _,
 };
-
-use self::backend::PreallocatedFile;
-pub use self::backend::release_reserve;
 use tandem_os::persist;
 use tandem_protocol::records::MetaRecord;
 
+use self::backend::PreallocatedFile;
+pub use self::backend::release_reserve;
 use crate::durable::log::is_full;
 use crate::rows::{FORMAT, MetaStore, RowError, decode, encode, is_extension, row};
 
@@ -148,7 +147,7 @@ impl Journal {
 
     /// Whether the journal in `dir` was migrated to etcd.
     #[must_use]
-    pub fn is_aside(dir: &Path) -> bool {
+    pub fn is_migrated(dir: &Path) -> bool {
         dir.join(FILE_MIGRATED).exists()
     }
 
@@ -156,7 +155,7 @@ impl Journal {
     ///
     /// # Errors
     /// An I/O error.
-    pub fn forget_aside(&self) -> Result<(), JournalError> {
+    pub fn remove_migrated(&self) -> Result<(), JournalError> {
         match fs::remove_file(self.dir.join(FILE_MIGRATED)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(io_error(&self.path, &error))
@@ -169,10 +168,10 @@ impl Journal {
     ///
     /// # Errors
     /// An I/O error.
-    pub fn put_aside(self) -> Result<(), JournalError> {
+    pub fn mark_migrated(self) -> Result<(), JournalError> {
         let moved = self.dir.join(FILE_MIGRATED);
         fs::rename(&self.path, moved)
-            .and_then(|()| persist::sync_folder(&self.dir))
+            .and_then(|()| persist::sync_directory(&self.dir))
             .map_err(|error| io_error(&self.path, &error))
     }
 
@@ -249,7 +248,7 @@ impl Drop for Journal {
 }
 
 fn lock(dir: &Path, path: &Path) -> Result<File, JournalError> {
-    let file = persist::make_folder(dir)
+    let file = persist::create_directory(dir)
         .and_then(|()| File::options().create(true).append(true).open(dir.join(LOCK)))
         .map_err(|error| io_error(path, &error))?;
     match file.try_lock() {
@@ -275,7 +274,7 @@ fn create(dir: &Path, path: &Path) -> Result<(), JournalError> {
     write(&database, &[]).map_err(|error| from_redb(path, error))?;
     database.close().map_err(|error| from_redb(path, error))?;
     fs::rename(&new, path)
-        .and_then(|()| persist::sync_folder(dir))
+        .and_then(|()| persist::sync_directory(dir))
         .map_err(|error| io_error(path, &error))
 }
 
@@ -288,7 +287,7 @@ fn open_file(path: &Path) -> Result<Database, JournalError> {
     }
     let file = PreallocatedFile::open(path).and_then(|file| {
         // An interrupted start may have left the file's name unsynced.
-        persist::sync_folder(persist::parent(path))?;
+        persist::sync_directory(persist::parent(path))?;
         Ok(file)
     });
     let file = file.map_err(io_error)?;

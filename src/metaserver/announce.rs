@@ -1,17 +1,22 @@
 //! Broadcasts the view changes of one handler, ahead of the handler's other messages.
 
 use tandem_protocol::message::ToServer;
-use tandem_protocol::view::Update;
+use tandem_protocol::view::ViewUpdate;
 
 use crate::clock::ClockRelay;
-use crate::context::Context;
+use crate::context::MetaContext;
 use crate::effect::MetaEffect;
 use crate::repair::Repair;
 use crate::state::{Greeting, Ledger};
 
 /// Sends the view delta to every routed link, and the full view to new links. With `to_clients`,
 /// also publishes the view to clients if it has changed.
-pub(crate) fn announce(cx: &mut Context, clock: &ClockRelay, repair: &Repair, to_clients: bool) {
+pub(crate) fn announce(
+    cx: &mut MetaContext,
+    clock: &ClockRelay,
+    repair: &Repair,
+    to_clients: bool,
+) {
     let delta = std::mem::take(cx.outbox.view_delta());
     let mut effects = Vec::new();
     let is_changed = !(delta.servers.is_empty() && delta.sets.is_empty() && delta.dead.is_empty());
@@ -30,7 +35,7 @@ pub(crate) fn announce(cx: &mut Context, clock: &ClockRelay, repair: &Repair, to
         }
     }
     if is_changed || !delta.resigned.is_empty() {
-        let update = Update {
+        let update = ViewUpdate {
             version: cx.ledger.cluster().version,
             servers: delta.servers,
             sets: delta.sets.into_iter().map(|set| cx.ledger.set_entry(set)).collect(),
@@ -50,7 +55,7 @@ fn full_view(ledger: &Ledger, repair: &Repair, greeting: Greeting) -> ToServer {
         Greeting::Registered(member) => {
             ToServer::Registered { member, cluster: view.cluster, view }
         }
-        Greeting::Update => ToServer::Update(Update {
+        Greeting::Update => ToServer::Update(ViewUpdate {
             resigned: repair.resignations().collect(),
             ..view.as_update()
         }),

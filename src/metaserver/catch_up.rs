@@ -23,9 +23,9 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Epoch, Incarnation, KeySet, LinkId, Member};
 
-use crate::context::Context;
-use crate::effect::MetaNote;
-use crate::rebuild::{Gap, Newcomer, Rebuild, RebuildSettings, Rebuilt};
+use crate::context::MetaContext;
+use crate::effect::MetaEvent;
+use crate::rebuild::{Rebuild, RebuildBlocker, RebuildSettings, RebuiltState, RestartedServer};
 use crate::registry::{ControlLink, PendingRegistration, Registry};
 use crate::state::{Ledger, Outbox};
 
@@ -40,21 +40,21 @@ pub(crate) struct CatchUp {
     previous: Option<Rebuild>,
     round_ends: Time,
     /// The gaps that were last logged.
-    logged_gaps: Vec<Gap>,
+    logged_gaps: Vec<RebuildBlocker>,
 }
 
 impl CatchUp {
     /// Starts the first round.
-    pub(crate) fn start(cx: &mut Context) -> CatchUp {
+    pub(crate) fn start(cx: &mut MetaContext) -> CatchUp {
         let live = cx.ledger.live_servers().map(|row| row.entry.id);
         let servers: BTreeSet<_> = cx.registry.listed().chain(live).collect();
         let current = Rebuild::new(RebuildSettings {
             servers: servers.into_iter().collect(),
             key_sets: cx.ledger.cluster().sets,
-            copies: cx.ledger.cluster().copies,
+            copies: cx.ledger.cluster().replicas,
             min_write_copies: cx.options.min_write_copies,
             without: Vec::new(),
-            calendar_ms: cx.options.unix_ms(cx.now),
+            unix_ms: cx.options.unix_ms(cx.now),
         });
         let mut catch_up = CatchUp {
             current,
@@ -76,7 +76,7 @@ impl CatchUp {
         }
     }
 
-    fn request_all_reports(&self, cx: &mut Context) {
+    fn request_all_reports(&self, cx: &mut MetaContext) {
         cx.registry.links().for_each(|(link, peer)| self.request_report(cx.outbox, link, peer));
     }
 
@@ -88,8 +88,8 @@ impl CatchUp {
         it: &PendingRegistration,
     ) {
         let memory = Some((it.disk, it.sets.clone()));
-        let newcomer = Newcomer { registration: it.registration.clone(), memory };
-        if let Err(reason) = self.current.on_newcomer(newcomer) {
+        let newcomer = RestartedServer { registration: it.registration.clone(), memory };
+        if let Err(reason) = self.current.on_restarted_server(newcomer) {
             outbox.protocol_violation(link, reason);
         }
     }
@@ -97,7 +97,7 @@ impl CatchUp {
     /// Records the report of a running worker. Returns whether the link is still open.
     pub(crate) fn on_state_report(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         link: LinkId,
         report: StateReport,
     ) -> bool {
@@ -111,19 +111,19 @@ impl CatchUp {
     /// Discards the report of a worker that has no link left.
     pub(crate) fn on_link_down(&mut self, registry: &Registry, peer: ControlLink) {
         if registry.links().all(|(_, other)| other != peer) {
-            self.current.on_gone(peer.member, peer.worker);
+            self.current.on_disconnected(peer.member, peer.worker);
         }
     }
 
     /// At the end of a round, returns the new state if the reports are sufficient. Otherwise starts
     /// the next round.
-    pub(crate) fn advance(&mut self, cx: &mut Context) -> Option<Rebuilt> {
+    pub(crate) fn advance(&mut self, cx: &mut MetaContext) -> Option<RebuiltState> {
         if cx.now < self.round_ends {
             return None;
         }
         self.round_ends = cx.now + ROUND;
         let is_stable = self.previous.as_ref().is_some_and(|it| self.current.repeats(it));
-        let gaps = match self.current.judge() {
+        let gaps = match self.current.evaluate() {
             Ok(rebuilt) if is_stable && rebuilt.cluster == cx.ledger.cluster().cluster => {
                 return Some(rebuilt);
             }
@@ -133,7 +133,7 @@ impl CatchUp {
         // Servers need time to find a metaserver that has just started.
         if !cx.state().in_grace_period() && !gaps.is_empty() && self.logged_gaps != gaps {
             self.logged_gaps.clone_from(&gaps);
-            cx.outbox.log(MetaNote::StaysOutdated { gaps });
+            cx.outbox.log(MetaEvent::StaysOutdated { gaps });
         }
         // A server that has not reported yet receives the request when it connects.
         if self.current.silent().is_empty() {
@@ -150,20 +150,23 @@ pub(crate) fn evidence_in_epochs(
     ledger: &Ledger,
     member: Member,
     mut epochs: impl Iterator<Item = (KeySet, Epoch)>,
-) -> Option<MetaNote> {
+) -> Option<MetaEvent> {
     let (set, epoch) = epochs.find(|&(set, epoch)| {
         let known = ledger.set(set).and_then(|row| row.configuration.as_ref());
         known.is_some_and(|known| known.epoch < epoch) && !planted(Mutant::OldStateDecides)
     })?;
-    Some(MetaNote::Outdated { member, set, epoch })
+    Some(MetaEvent::Outdated { member, set, epoch })
 }
 
 /// Evidence that the ledger is outdated: an unknown epoch or incarnation on a server's disk.
-pub(crate) fn evidence_on_disk(ledger: &Ledger, pending: &PendingRegistration) -> Option<MetaNote> {
+pub(crate) fn evidence_on_disk(
+    ledger: &Ledger,
+    pending: &PendingRegistration,
+) -> Option<MetaEvent> {
     let Registration { server, inherits, .. } = pending.registration;
     let member = Member { server, incarnation: inherits.unwrap_or_default() };
     let epochs =
         pending.sets.iter().filter_map(|it| Some((it.set, it.configuration.as_ref()?.epoch)));
     evidence_in_epochs(ledger, member, epochs)
-        .or_else(|| ledger.never_issued(member).then_some(MetaNote::NeverIssued { member }))
+        .or_else(|| ledger.never_issued(member).then_some(MetaEvent::NeverIssued { member }))
 }

@@ -10,7 +10,7 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::ttl_clock::TtlClock;
 use tandem_protocol::types::{Expiry, Incarnation, LinkId, Member};
 
-use crate::context::{ClusterState, Context};
+use crate::context::{ClusterState, MetaContext};
 use crate::effect::MetaEffect;
 use crate::state::Ledger;
 
@@ -43,7 +43,7 @@ impl ClockRelay {
     /// Handles a worker's reading, and replies with the relay's own.
     pub(crate) fn on_reading(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         link: LinkId,
         time: Expiry,
         origin: Incarnation,
@@ -71,7 +71,7 @@ impl ClockRelay {
     }
 
     /// Sends the current reading to a registered worker, ahead of all messages in the outbox.
-    pub(crate) fn send_reading(&self, cx: &mut Context, link: LinkId) {
+    pub(crate) fn send_reading(&self, cx: &mut MetaContext, link: LinkId) {
         let Some(FollowedClock { clock, origin, source }) = self.followed else { return };
         if cx.registry.sender(cx.ledger, link).is_none() || planted(Mutant::ClockNotRelayed) {
             return;

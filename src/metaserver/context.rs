@@ -5,30 +5,30 @@
 //! are responsive). [`Context`] adds write access to the ledger and the outbox, and to nothing
 //! else: only a component's own methods can change its state.
 
-use tandem_protocol::message::{Activity, SetReport};
+use tandem_protocol::message::{ReplicaActivity, SetReport};
 use tandem_protocol::records::SetRow;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, LinkId, Member, ServerId};
 use tandem_protocol::view::SetState;
 
-use crate::MetaSettings;
+use crate::MetaOptions;
 use crate::detector::FailureDetector;
 use crate::registry::Registry;
 use crate::state::{Ledger, Outbox};
 
 /// Write access to the ledger and the outbox, for the duration of one call.
-pub(crate) struct Context<'a> {
+pub(crate) struct MetaContext<'a> {
     pub(crate) now: Time,
-    pub(crate) options: &'a MetaSettings,
+    pub(crate) options: &'a MetaOptions,
     pub(crate) ledger: &'a mut Ledger,
     pub(crate) outbox: &'a mut Outbox,
     pub(crate) registry: &'a Registry,
     pub(crate) detector: &'a FailureDetector,
 }
 
-impl Context<'_> {
+impl MetaContext<'_> {
     pub(crate) fn state(&self) -> ClusterState<'_> {
-        let Context { now, options, registry, detector, .. } = *self;
+        let MetaContext { now, options, registry, detector, .. } = *self;
         ClusterState { now, options, ledger: self.ledger, registry, detector }
     }
 }
@@ -37,7 +37,7 @@ impl Context<'_> {
 #[derive(Clone, Copy)]
 pub(crate) struct ClusterState<'a> {
     pub(crate) now: Time,
-    pub(crate) options: &'a MetaSettings,
+    pub(crate) options: &'a MetaOptions,
     pub(crate) ledger: &'a Ledger,
     pub(crate) registry: &'a Registry,
     pub(crate) detector: &'a FailureDetector,
@@ -113,7 +113,7 @@ impl ClusterState<'_> {
     }
 
     /// The activity that the primary of `set` reports for the current epoch.
-    fn primary_activity(&self, set: KeySet) -> Option<Activity> {
+    fn primary_activity(&self, set: KeySet) -> Option<ReplicaActivity> {
         let configuration = self.ledger.configuration(set)?;
         let report = self.report(configuration.primary, set)?;
         (report.epoch == configuration.epoch).then_some(report.activity)
@@ -122,21 +122,24 @@ impl ClusterState<'_> {
     /// Whether the primary of `set` reports that it acts as the primary.
     pub(crate) fn is_serving(&self, set: KeySet) -> bool {
         self.primary_activity(set).is_some_and(|activity| match activity {
-            Activity::Open | Activity::Paused | Activity::Reconciling => true,
-            Activity::Resigned | Activity::Secondary | Activity::Learner { .. } => false,
+            ReplicaActivity::Open | ReplicaActivity::Paused | ReplicaActivity::Reconciling => true,
+            ReplicaActivity::Resigned
+            | ReplicaActivity::Secondary
+            | ReplicaActivity::Learner { .. } => false,
         })
     }
 
     /// Whether the primary of `set` reports that it accepts requests.
     pub(crate) fn is_open(&self, set: KeySet) -> bool {
-        self.primary_activity(set) == Some(Activity::Open)
+        self.primary_activity(set) == Some(ReplicaActivity::Open)
     }
 
     /// Whether the target of `set` is complete, and each of its servers is a member.
     pub(crate) fn is_fully_replicated(&self, set: KeySet) -> bool {
         let Some(configuration) = self.ledger.configuration(set) else { return false };
         let target = self.ledger.target(set);
-        let replicas = usize::from(self.ledger.cluster().copies).min(self.registry.listed().len());
+        let replicas =
+            usize::from(self.ledger.cluster().replicas).min(self.registry.listed().len());
         target.len() >= replicas
             && target.iter().all(|&server| configuration.members().any(|it| it.server == server))
     }

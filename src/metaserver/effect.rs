@@ -1,12 +1,12 @@
 //! The metaserver's inputs and effects: the contract between the state machine and its drivers.
 
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRequest, Decision, Delay, LogEnd, RegistrationRefusal, StopPhase, ToMeta,
-    ToServer,
+    ClusterAnswer, ClusterRequest, ElasticDecision, LogEnd, RegistrationDelay, RegistrationRefusal,
+    StopPhase, ToMeta, ToServer,
 };
-use tandem_protocol::records::{Cause, MetaRecord};
-use tandem_protocol::settings::{Difference, SettingsFile, VersionedSettings};
-use tandem_protocol::types::Ticket;
+use tandem_protocol::records::{MetaRecord, PlannedCause};
+use tandem_protocol::settings::{SettingsDiff, SettingsFile, VersionedSettings};
+use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{KeySet, LinkId, Member, Op, ServerId, WorkerId};
 use tandem_protocol::view::View;
 
@@ -30,7 +30,7 @@ pub enum MetaInput {
     },
     /// A request of a client. `admin` is whether its certificate is an administrator's.
     Request {
-        ticket: Ticket,
+        ticket: RequestHandle,
         request: ClusterRequest,
         admin: bool,
     },
@@ -43,7 +43,7 @@ pub enum MetaInput {
         durable: Vec<MetaRecord>,
     },
     /// The disk has space again.
-    DiskRoomy,
+    DiskWritable,
     /// The content of `cluster.toml`, or why it is unusable: before the first `Tick`, and after
     /// every change.
     SettingsFile(Result<Box<SettingsFile>, String>),
@@ -86,7 +86,7 @@ pub enum MetaEffect {
         reason: &'static str,
     },
     Reply {
-        ticket: Ticket,
+        ticket: RequestHandle,
         answer: ClusterAnswer,
     },
     /// Start a process for `server`, which has `spawn = true`.
@@ -103,7 +103,7 @@ pub enum MetaEffect {
         left: Vec<ServerId>,
     },
     Note {
-        note: MetaNote,
+        note: MetaEvent,
     },
     /// These cluster settings are durable.
     SettingsChanged {
@@ -114,7 +114,7 @@ pub enum MetaEffect {
 /// An event for the log. The driver formats the message.
 ///
 /// - `Unfit`: the metaserver refuses a server whose state is newer than its own.
-/// - `WentBack`: a server's disk and process were rolled back together.
+/// - `RolledBack`: a server's disk and process were rolled back together.
 /// - `Outdated`: a server knows a configuration that this metaserver never installed.
 /// - `NeverIssued`: a server has an incarnation that this metaserver never issued.
 /// - `StaysOutdated`: the gaps that prevent an outdated metaserver from catching up.
@@ -124,14 +124,14 @@ pub enum MetaEffect {
 /// - `Gone`: a key set is served without some of its acknowledged writes.
 /// - `Replaced`: the number of key sets in which other servers replace `server`.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub enum MetaNote {
+pub enum MetaEvent {
     LostWrite {
         set: KeySet,
         epoch: tandem_protocol::types::Epoch,
         op: Op,
     },
     Decided {
-        decision: Decision,
+        decision: ElasticDecision,
     },
     Registered {
         member: Member,
@@ -139,7 +139,7 @@ pub enum MetaNote {
     Suspected {
         member: Member,
     },
-    Heard {
+    SuspicionCleared {
         member: Member,
     },
     Dead {
@@ -159,7 +159,7 @@ pub enum MetaNote {
         epoch: tandem_protocol::types::Epoch,
         member: Member,
     },
-    LetGo {
+    SurplusRemoved {
         set: KeySet,
         epoch: tandem_protocol::types::Epoch,
         member: Member,
@@ -201,12 +201,12 @@ pub enum MetaNote {
         copy: LogEnd,
         committed: Op,
     },
-    Gone {
+    WritesLost {
         set: KeySet,
         primary: Member,
-        gone: tandem_protocol::records::Gone,
+        gone: tandem_protocol::records::LostOps,
     },
-    Born {
+    Initialized {
         sets: u16,
     },
     RecoveryStarted {
@@ -221,16 +221,16 @@ pub enum MetaNote {
     PlannedStarted {
         recovery: tandem_protocol::types::RecoveryId,
         server: ServerId,
-        cause: Cause,
+        cause: PlannedCause,
     },
     RecoveryStep {
         recovery: tandem_protocol::types::RecoveryId,
-        step: tandem_protocol::records::Step,
+        step: tandem_protocol::records::RecoveryStep,
     },
     RecoveryDone {
         recovery: tandem_protocol::types::RecoveryId,
     },
-    Misbehaved {
+    ProtocolViolation {
         link: LinkId,
         reason: &'static str,
     },
@@ -246,9 +246,9 @@ pub enum MetaNote {
     },
     Delayed {
         server: ServerId,
-        delay: Delay,
+        delay: RegistrationDelay,
     },
-    WentBack {
+    RolledBack {
         member: Member,
     },
     Outdated {
@@ -257,7 +257,7 @@ pub enum MetaNote {
         epoch: tandem_protocol::types::Epoch,
     },
     StaysOutdated {
-        gaps: Vec<crate::rebuild::Gap>,
+        gaps: Vec<crate::rebuild::RebuildBlocker>,
     },
     CaughtUp {
         servers: Vec<Member>,
@@ -265,11 +265,11 @@ pub enum MetaNote {
     SettingsChanged {
         version: u64,
         cause: SettingsCause,
-        changes: Difference,
+        changes: SettingsDiff,
     },
     /// `cluster.toml` differs from the settings by `changes`, which are not an edit.
     SettingsFileIgnored {
-        changes: Difference,
+        changes: SettingsDiff,
     },
     /// `cluster.toml` cannot be applied.
     SettingsRejected {

@@ -40,6 +40,8 @@ mod context;
 mod coordinator;
 mod detector;
 pub mod effect;
+#[cfg(any(test, feature = "harness"))]
+pub mod harness;
 mod options;
 mod placement;
 mod raise;
@@ -50,8 +52,6 @@ mod retry;
 mod scheduler;
 mod settings;
 mod spawner;
-#[cfg(any(test, feature = "stages"))]
-pub mod stage;
 mod state;
 mod status;
 mod stop;
@@ -60,4 +60,4 @@ mod stop;
 mod tests;
 
 pub use coordinator::MetaServer;
-pub use options::MetaSettings;
+pub use options::MetaOptions;

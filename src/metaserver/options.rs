@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::settings::Elastic;
-use tandem_protocol::space::Thresholds;
+use tandem_protocol::settings::ElasticSettings;
+use tandem_protocol::space::SpaceThresholds;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{ClusterId, ServerId};
 
 /// The startup options of a metaserver. They do not change while it runs.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub struct MetaSettings {
+pub struct MetaOptions {
     pub timing: Timing,
     /// The servers in `cluster.toml`, each with whether the metaserver spawns it. Stored cluster
     /// settings override this list, `zones` and `elastic`.
@@ -19,7 +19,7 @@ pub struct MetaSettings {
     pub zones: BTreeMap<ServerId, u16>,
     /// Every server holds a replica of every key set, regardless of the number of servers.
     pub everywhere: bool,
-    pub elastic: Elastic,
+    pub elastic: ElasticSettings,
     /// The number of key sets of a new cluster. An existing cluster uses its durable state.
     pub key_sets: u16,
     /// The replication factor of a new cluster. An existing cluster uses its durable state.
@@ -31,7 +31,7 @@ pub struct MetaSettings {
     /// Servers persist their data, so a dead server may return with its replicas.
     pub durable: bool,
     /// The servers' space thresholds, used to predict the effect of a move.
-    pub thresholds: Thresholds,
+    pub thresholds: SpaceThresholds,
     /// How long a server may be down before its replicas are reassigned.
     pub replace_after: Span,
     /// The cluster ID to use if the durable state is empty. The caller generates it.
@@ -40,7 +40,7 @@ pub struct MetaSettings {
     pub wall_ahead_ms: u64,
 }
 
-impl MetaSettings {
+impl MetaOptions {
     /// The Unix time at `now`, in milliseconds.
     pub(crate) fn unix_ms(&self, now: Time) -> u64 {
         self.wall_ahead_ms + now.0 / 1_000_000

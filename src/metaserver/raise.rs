@@ -19,7 +19,7 @@ use tandem_protocol::records::{LossRow, SetRow};
 use tandem_protocol::token::fencing_token;
 use tandem_protocol::types::{KeySet, LossEpoch, Member, Op, Revision, ServerId};
 
-use crate::context::{Context, saturating_u16};
+use crate::context::{MetaContext, saturating_u16};
 use crate::retry::Throttle;
 use crate::state::Ledger;
 
@@ -29,11 +29,11 @@ const ATTEMPTS_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct RevisionRaise {
-    attempts: BTreeMap<KeySet, Attempt>,
+    attempts: BTreeMap<KeySet, RaiseAttempt>,
 }
 
 #[derive(Clone, Debug, Hash)]
-struct Attempt {
+struct RaiseAttempt {
     seal: Seal,
     /// The primary's commit point, once the primary is sealed.
     committed: Option<Op>,
@@ -43,8 +43,8 @@ struct Attempt {
 
 impl RevisionRaise {
     /// Advances all key sets toward `floor`, and replies with the number that are still below it.
-    pub(crate) fn on_request(&mut self, cx: &mut Context, floor: LossEpoch) -> ClusterAnswer {
-        if !cx.ledger.cluster().born {
+    pub(crate) fn on_request(&mut self, cx: &mut MetaContext, floor: LossEpoch) -> ClusterAnswer {
+        if !cx.ledger.cluster().initialized {
             return ClusterAnswer::Refused(ClusterRefusal::Unborn);
         }
         if fencing_token(Revision { loss_epoch: floor, op: Op(0) }).is_none() {
@@ -66,7 +66,7 @@ impl RevisionRaise {
     /// A member's seal is durable. Once all members are sealed, returns the loss epoch to install.
     pub(crate) fn on_sealed(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         member: Member,
         seal: Seal,
         committed: Op,
@@ -100,7 +100,7 @@ impl RevisionRaise {
     }
 
     /// Starts an attempt, if the key set is healthy and has none.
-    fn start(&mut self, cx: &mut Context, set: KeySet, loss_epoch: LossEpoch) {
+    fn start(&mut self, cx: &mut MetaContext, set: KeySet, loss_epoch: LossEpoch) {
         let state = cx.state();
         let Some(configuration) = state.ledger.configuration(set) else { return };
         let is_reachable = |it: Member| state.is_available(it) && state.link_to(it, set).is_some();
@@ -119,17 +119,17 @@ impl RevisionRaise {
             cx.ledger.put_loss(LossRow { offered: Some((ServerId(0), loss_epoch)), ..loss });
         }
         let (sealed, resend) = (BTreeSet::new(), Throttle::default());
-        self.attempts.insert(set, Attempt { seal, committed: None, sealed, resend });
+        self.attempts.insert(set, RaiseAttempt { seal, committed: None, sealed, resend });
     }
 
     /// Sends `Seal` to the members that are next, at most once per heartbeat interval.
-    fn send_seals(&mut self, cx: &mut Context, set: KeySet) {
+    fn send_seals(&mut self, cx: &mut MetaContext, set: KeySet) {
         let Some(configuration) = cx.ledger.configuration(set) else { return };
         let Some(attempt) = self.attempts.get_mut(&set) else { return };
         if !attempt.resend.allow(cx.now, cx.options.timing.heartbeat) {
             return;
         }
-        let Attempt { seal, committed, .. } = *attempt;
+        let RaiseAttempt { seal, committed, .. } = *attempt;
         let is_next = |member: &Member| match committed {
             None => *member == configuration.primary,
             Some(_) => !attempt.sealed.contains(member),

@@ -23,12 +23,12 @@ use tandem_protocol::message::{
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{Baseline, SettingsRow};
 use tandem_protocol::settings::{
-    ClusterSettings, Difference, Elastic, SettingsError, SettingsFile, VersionedSettings,
+    ClusterSettings, ElasticSettings, SettingsDiff, SettingsError, SettingsFile, VersionedSettings,
 };
 use tandem_protocol::types::{LinkId, Member, ServerId};
 
-use crate::context::{ClusterState, Context};
-use crate::effect::{MetaEffect, MetaNote, SettingsCause};
+use crate::context::{ClusterState, MetaContext};
+use crate::effect::{MetaEffect, MetaEvent, SettingsCause};
 use crate::state::Ledger;
 
 /// How many earlier settings are remembered by their hash.
@@ -57,13 +57,17 @@ pub(crate) struct Topology {
     /// Each server, with whether the metaserver spawns it.
     pub(crate) servers: Vec<(ServerId, bool)>,
     pub(crate) zones: BTreeMap<ServerId, u16>,
-    pub(crate) elastic: Elastic,
+    pub(crate) elastic: ElasticSettings,
 }
 
 /// Inputs.
 impl SettingsSync {
     /// The driver has read `cluster.toml`.
-    pub(crate) fn on_file(&mut self, cx: &mut Context, file: Result<Box<SettingsFile>, String>) {
+    pub(crate) fn on_file(
+        &mut self,
+        cx: &mut MetaContext,
+        file: Result<Box<SettingsFile>, String>,
+    ) {
         let file = match file {
             Ok(file) => file,
             Err(error) => return self.reject_file(cx, error),
@@ -99,7 +103,7 @@ impl SettingsSync {
     /// A server reports the settings that it has stored, and subscribes to later versions.
     pub(crate) fn on_report(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         link: LinkId,
         held: Option<VersionedSettings>,
     ) {
@@ -121,7 +125,7 @@ impl SettingsSync {
 
     pub(crate) fn on_request(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         request: SettingsRequest,
     ) -> ClusterAnswer {
         self.apply_file_edit(cx);
@@ -154,7 +158,7 @@ impl SettingsSync {
     }
 
     /// Confirms the version as soon as possible, and from then on applies the file's pending edit.
-    pub(crate) fn apply_file_edit(&mut self, cx: &mut Context) {
+    pub(crate) fn apply_file_edit(&mut self, cx: &mut MetaContext) {
         let Some(current) = cx.ledger.current_settings() else { return };
         if !self.is_confirmed {
             if self.awaits_reports(cx.state()) {
@@ -266,7 +270,7 @@ impl SettingsSync {
 /// Changes to the row.
 impl SettingsSync {
     /// Takes the first settings from the file. Unless the cluster is new, they are provisional.
-    fn import(&mut self, cx: &mut Context, settings: ClusterSettings) {
+    fn import(&mut self, cx: &mut MetaContext, settings: ClusterSettings) {
         self.is_confirmed = cx.ledger.started_empty();
         let (cluster, version) = (cx.ledger.cluster().cluster, u64::from(self.is_confirmed));
         let revocations = Revocations::default();
@@ -274,29 +278,29 @@ impl SettingsSync {
         self.publish(cx);
     }
 
-    fn reject_file(&mut self, cx: &mut Context, error: String) {
+    fn reject_file(&mut self, cx: &mut MetaContext, error: String) {
         // Even without a valid file, this metaserver must discard its predecessor's baseline.
         if let Some(current) = cx.ledger.current_settings().filter(|_| self.file.is_none()).cloned()
         {
             self.store(cx.ledger, current);
         }
-        cx.outbox.log(MetaNote::SettingsRejected { error: error.clone() });
+        cx.outbox.log(MetaEvent::SettingsRejected { error: error.clone() });
         self.file_error = Some(error);
     }
 
     /// Warns that the file is not in effect, because an operator may be waiting for an edit in it.
-    fn log_ignored_file(&self, cx: &mut Context) {
+    fn log_ignored_file(&self, cx: &mut MetaContext) {
         let (Some(file), Some(current)) = (&self.file, cx.ledger.current_settings()) else {
             return;
         };
         let changes = current.settings.difference(&file.settings);
         if !changes.is_empty() {
-            cx.outbox.log(MetaNote::SettingsFileIgnored { changes });
+            cx.outbox.log(MetaEvent::SettingsFileIgnored { changes });
         }
     }
 
     /// Keeps the higher of two versions, and the revoked certificates of both.
-    fn reconcile(&mut self, cx: &mut Context, server: ServerId, held: VersionedSettings) {
+    fn reconcile(&mut self, cx: &mut MetaContext, server: ServerId, held: VersionedSettings) {
         let Some(current) = cx.ledger.current_settings().cloned() else { return };
         let cause = SettingsCause::Server(server);
         if held.version > current.version && !planted(Mutant::SettingsNotRecovered) {
@@ -318,7 +322,7 @@ impl SettingsSync {
     }
 
     /// Makes `next` the next version, and keeps the baseline.
-    fn commit(&mut self, cx: &mut Context, mut next: VersionedSettings, cause: SettingsCause) {
+    fn commit(&mut self, cx: &mut MetaContext, mut next: VersionedSettings, cause: SettingsCause) {
         let Some(row) = cx.ledger.settings().cloned() else { return };
         next.version = row.current.version.saturating_add(1);
         let baseline = row.baseline.as_ref().map(|it| it.origin).zip(row.baseline_settings());
@@ -336,26 +340,26 @@ impl SettingsSync {
     /// Logs the change from `before`, and puts it into effect.
     fn announce_change(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         before: &VersionedSettings,
         cause: SettingsCause,
     ) {
         let Some(current) = cx.ledger.current_settings() else { return };
-        let Difference { removed, mut added } = before.settings.difference(&current.settings);
+        let SettingsDiff { removed, mut added } = before.settings.difference(&current.settings);
         for (id, details) in &current.revocations.certificates {
             if !before.revocations.certificates.contains_key(id) {
                 let holder = details.holder.as_deref().unwrap_or("unknown holder");
                 added.push(format!("revoked certificate {id} ({})", holder.escape_debug()));
             }
         }
-        let (version, changes) = (current.version, Difference { removed, added });
-        cx.outbox.log(MetaNote::SettingsChanged { version, cause, changes });
+        let (version, changes) = (current.version, SettingsDiff { removed, added });
+        cx.outbox.log(MetaEvent::SettingsChanged { version, cause, changes });
         self.publish(cx);
         self.mark_changed(cx.ledger);
     }
 
     /// Sends the settings to the servers and to the driver, once they are durable.
-    fn publish(&self, cx: &mut Context) {
+    fn publish(&self, cx: &mut MetaContext) {
         let Some(current) = cx.ledger.current_settings().cloned().map(Box::new) else { return };
         for &link in self.subscribers.keys() {
             cx.outbox.send(link, ToServer::Settings(current.clone()));

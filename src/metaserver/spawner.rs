@@ -11,7 +11,7 @@ use tandem_protocol::message::Registration;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::ServerId;
 
-use crate::context::{ClusterState, Context};
+use crate::context::{ClusterState, MetaContext};
 use crate::effect::MetaEffect;
 use crate::state::Ledger;
 
@@ -23,14 +23,14 @@ const BACKOFF_MIN: Span = Span::from_millis(1_000);
 const BACKOFF_MAX: Span = Span::from_millis(30_000);
 
 #[derive(Clone, Debug, Default, Hash)]
-pub(crate) struct Spawner {
-    servers: BTreeMap<ServerId, Supervised>,
+pub(crate) struct SpawnScheduler {
+    servers: BTreeMap<ServerId, SupervisedServer>,
 }
 
 /// The process of one spawned server.
 #[derive(Clone, Debug, Default, Hash)]
-struct Supervised {
-    phase: Phase,
+struct SupervisedServer {
+    phase: SpawnPhase,
     /// The last process that exited. Its delayed messages are ignored.
     last_exited: Option<u32>,
     /// The number of consecutive crashes at startup.
@@ -38,19 +38,19 @@ struct Supervised {
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
-enum Phase {
+enum SpawnPhase {
     Stopped { backoff_until: Time },
     Starting { since: Time },
     Running { process: u32, since: Time },
 }
 
-impl Default for Phase {
-    fn default() -> Phase {
-        Phase::Stopped { backoff_until: Time(0) }
+impl Default for SpawnPhase {
+    fn default() -> SpawnPhase {
+        SpawnPhase::Stopped { backoff_until: Time(0) }
     }
 }
 
-impl Supervised {
+impl SupervisedServer {
     fn back_off(&mut self, now: Time, started: Time) {
         let is_startup_crash = now.since(started) < STARTUP_TIME;
         self.startup_crashes =
@@ -59,11 +59,11 @@ impl Supervised {
             0 | 1 => Span::ZERO,
             count => BACKOFF_MIN.scaled(1 << (count - 2), 1).min(BACKOFF_MAX),
         };
-        self.phase = Phase::Stopped { backoff_until: now + backoff };
+        self.phase = SpawnPhase::Stopped { backoff_until: now + backoff };
     }
 }
 
-impl Spawner {
+impl SpawnScheduler {
     /// Supervises `servers` too. A server that is later unlisted keeps its process, and serves
     /// until its replicas have moved, but is not restarted.
     pub(crate) fn supervise(&mut self, servers: impl Iterator<Item = ServerId>) {
@@ -73,14 +73,14 @@ impl Spawner {
     }
 
     /// Spawns a process for each server that needs one and is not backing off.
-    pub(crate) fn spawn_missing(&mut self, cx: &mut Context) {
+    pub(crate) fn spawn_missing(&mut self, cx: &mut MetaContext) {
         if !cx.ledger.started_empty() && cx.state().in_grace_period() {
             return;
         }
         for (&server, supervised) in &mut self.servers {
-            let Phase::Stopped { backoff_until } = supervised.phase else { continue };
+            let SpawnPhase::Stopped { backoff_until } = supervised.phase else { continue };
             if cx.now >= backoff_until && needs_process(cx.state(), server) {
-                supervised.phase = Phase::Starting { since: cx.now };
+                supervised.phase = SpawnPhase::Starting { since: cx.now };
                 cx.outbox.push(MetaEffect::Spawn { server });
             }
         }
@@ -89,7 +89,7 @@ impl Spawner {
     /// A process was just spawned, or was found running when the metaserver started.
     pub(crate) fn on_started(&mut self, now: Time, server: ServerId, process: u32) {
         if let Some(supervised) = self.servers.get_mut(&server) {
-            supervised.phase = Phase::Running { process, since: now };
+            supervised.phase = SpawnPhase::Running { process, since: now };
         }
     }
 
@@ -98,11 +98,11 @@ impl Spawner {
         let Some(supervised) = self.servers.get_mut(&server) else { return false };
         supervised.last_exited = Some(process);
         match supervised.phase {
-            Phase::Running { process: running, since } if running == process => {
+            SpawnPhase::Running { process: running, since } if running == process => {
                 supervised.back_off(now, since);
             }
-            Phase::Starting { since } => supervised.back_off(now, since),
-            Phase::Stopped { .. } | Phase::Running { .. } => {}
+            SpawnPhase::Starting { since } => supervised.back_off(now, since),
+            SpawnPhase::Stopped { .. } | SpawnPhase::Running { .. } => {}
         }
         true
     }
@@ -110,22 +110,22 @@ impl Spawner {
     /// Whether a process is starting, or is waiting to be spawned.
     pub(crate) fn is_busy(&self, state: ClusterState) -> bool {
         self.servers.iter().any(|(&server, supervised)| match supervised.phase {
-            Phase::Stopped { .. } => needs_process(state, server),
-            Phase::Starting { .. } => true,
-            Phase::Running { .. } => false,
+            SpawnPhase::Stopped { .. } => needs_process(state, server),
+            SpawnPhase::Starting { .. } => true,
+            SpawnPhase::Running { .. } => false,
         })
     }
 
     /// Whether a process of `server` is starting or running.
     pub(crate) fn has_process(&self, server: ServerId) -> bool {
         let phase = self.servers.get(&server).map(|it| it.phase);
-        matches!(phase, Some(Phase::Starting { .. } | Phase::Running { .. }))
+        matches!(phase, Some(SpawnPhase::Starting { .. } | SpawnPhase::Running { .. }))
     }
 
     pub(crate) fn running_process(&self, server: ServerId) -> Option<u32> {
         match self.servers.get(&server)?.phase {
-            Phase::Running { process, .. } => Some(process),
-            Phase::Stopped { .. } | Phase::Starting { .. } => None,
+            SpawnPhase::Running { process, .. } => Some(process),
+            SpawnPhase::Stopped { .. } | SpawnPhase::Starting { .. } => None,
         }
     }
 

@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::{
-    Activity, ClusterAnswer, ClusterRequest, Next, Overview, SetReport, Shortage,
+    ClusterAnswer, ClusterRequest, Overview, ReplicaActivity, ReplicaShortage, SetReport,
+    ShortageAction,
 };
 use tandem_protocol::records::SetRow;
 use tandem_protocol::status::{ServerState, ServerStatus, SetStatus, Status};
@@ -21,14 +22,14 @@ use crate::repair::Repair;
 use crate::settings::SettingsSync;
 
 /// Read-only access to everything that a status reply shows.
-pub(crate) struct Reporter<'a> {
+pub(crate) struct StatusReporter<'a> {
     pub(crate) state: ClusterState<'a>,
     pub(crate) placement: &'a Placement,
     pub(crate) repair: &'a Repair,
     pub(crate) settings: &'a SettingsSync,
 }
 
-impl Reporter<'_> {
+impl StatusReporter<'_> {
     /// The reply to `request`, if it is a query that every client may send.
     pub(crate) fn answer(&self, request: &ClusterRequest) -> Option<ClusterAnswer> {
         let state = self.state;
@@ -47,7 +48,7 @@ impl Reporter<'_> {
 
     /// The sections that the state machine knows. The process that drives it adds the others.
     pub(crate) fn overview(&self) -> Overview {
-        let Reporter { state, placement, repair, settings } = *self;
+        let StatusReporter { state, placement, repair, settings } = *self;
         Overview {
             status: self.status(),
             losses: repair.losses(state),
@@ -55,7 +56,7 @@ impl Reporter<'_> {
             shortages: self.shortages(),
             spaces: placement.usage().spaces(),
             sizes: placement.usage().known_sizes(state.ledger),
-            patience: state.detector.timeouts(state.now),
+            failure_timeouts: state.detector.timeouts(state.now),
             elastic: placement.elastic_report(state),
             causes: Some(crate::repair::causes_report(state)),
             settings: settings.confirmed_status(state),
@@ -76,7 +77,7 @@ impl Reporter<'_> {
     }
 
     /// The target replicas that are missing or down, grouped by server and by what happens next.
-    fn shortages(&self) -> Vec<Shortage> {
+    fn shortages(&self) -> Vec<ReplicaShortage> {
         let mut found: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let is_served =
             |row: &&SetRow| matches!(row.state, SetState::Available | SetState::Unavailable);
@@ -88,21 +89,24 @@ impl Reporter<'_> {
                 }
             }
         }
-        found.into_iter().map(|((server, next), sets)| Shortage { server, sets, next }).collect()
+        found
+            .into_iter()
+            .map(|((server, next), sets)| ReplicaShortage { server, sets, next })
+            .collect()
     }
 
-    fn next_action(&self, row: &SetRow, server: ServerId) -> Next {
+    fn next_action(&self, row: &SetRow, server: ServerId) -> ShortageAction {
         let state = self.state;
         if !state.has_member_up(row) {
-            Next::Waited
+            ShortageAction::Waited
         } else if state.available(server).is_some() {
-            Next::Copied
+            ShortageAction::Copied
         } else if self.placement.is_vacating(state, server) {
-            Next::NoRoom
+            ShortageAction::NoRoom
         } else {
             let within =
                 Span(state.options.replace_after.0.saturating_sub(state.downtime(server).0));
-            Next::Replaced { within }
+            ShortageAction::Replaced { within }
         }
     }
 }
@@ -134,7 +138,7 @@ fn server_status(state: ClusterState, id: ServerId) -> ServerStatus {
         status.primary_of += u16::from(configuration.primary == member);
         status.secondary_of += u16::from(configuration.secondaries.contains(&member));
     }
-    let is_learner = |it: &SetReport| matches!(it.activity, Activity::Learner { .. });
+    let is_learner = |it: &SetReport| matches!(it.activity, ReplicaActivity::Learner { .. });
     status.learner_of = saturating_u16(state.detector.last_reports(id).filter(is_learner).count());
     status
 }

@@ -20,10 +20,10 @@ use tandem_protocol::message::{StopPhase, StopReport, StopState, ToServer};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{LinkId, Member, ServerId, WorkerId};
 
-use crate::context::{ClusterState, Context, saturating_u16};
-use crate::effect::{MetaEffect, MetaNote};
+use crate::context::{ClusterState, MetaContext, saturating_u16};
+use crate::effect::{MetaEffect, MetaEvent};
 use crate::registry::ControlLink;
-use crate::spawner::Spawner;
+use crate::spawner::SpawnScheduler;
 use crate::state::{Ledger, Outbox};
 
 /// How long requests in flight may take to finish.
@@ -61,7 +61,7 @@ pub(crate) struct ExitedServer {
 }
 
 impl ClusterStop {
-    pub(crate) fn start(cx: &mut Context) -> ClusterStop {
+    pub(crate) fn start(cx: &mut MetaContext) -> ClusterStop {
         let mut stop = ClusterStop {
             phase: StopPhase::Quiescing,
             phase_started: cx.now,
@@ -98,7 +98,11 @@ impl ClusterStop {
 
     /// Enters the next phase if it is due. On entering the last phase, returns the servers that the
     /// caller has to record as dead.
-    pub(crate) fn advance(&mut self, cx: &mut Context, spawner: &Spawner) -> Vec<ExitedServer> {
+    pub(crate) fn advance(
+        &mut self,
+        cx: &mut MetaContext,
+        spawner: &SpawnScheduler,
+    ) -> Vec<ExitedServer> {
         let elapsed = cx.now.since(self.phase_started);
         let servers = self.report(cx.state(), spawner).servers;
         let any_is = |wanted| servers.iter().any(|&(.., state)| state == wanted);
@@ -112,7 +116,7 @@ impl ClusterStop {
                     || any_is(StopState::Quiet)
                     || (any_is(StopState::Unreached) && self.awaits_reconnect(cx.state()));
                 if !any_runs || elapsed >= EXIT_TIMEOUT {
-                    cx.ledger.release_ages();
+                    cx.ledger.release_generations();
                     self.enter(cx, StopPhase::Over);
                     let ended = servers.iter().filter(|it| it.2 == StopState::Ended);
                     let exited = |member: Member| ExitedServer {
@@ -138,7 +142,7 @@ impl ClusterStop {
         Vec::new()
     }
 
-    pub(crate) fn report(&self, state: ClusterState, spawner: &Spawner) -> StopReport {
+    pub(crate) fn report(&self, state: ClusterState, spawner: &SpawnScheduler) -> StopReport {
         let server = |id: ServerId| {
             let registered = state.ledger.server(id).map_or(0, |row| row.process);
             let process = spawner.running_process(id).unwrap_or(registered);
@@ -148,12 +152,12 @@ impl ClusterStop {
         StopReport { phase: self.phase, servers }
     }
 
-    fn enter(&mut self, cx: &mut Context, phase: StopPhase) {
+    fn enter(&mut self, cx: &mut MetaContext, phase: StopPhase) {
         (self.phase, self.phase_started) = (phase, cx.now);
-        cx.outbox.push_urgent(MetaEffect::Note { note: MetaNote::StopEntered { phase } });
+        cx.outbox.push_urgent(MetaEffect::Note { note: MetaEvent::StopEntered { phase } });
     }
 
-    fn send_command_to_all(&self, cx: &mut Context) {
+    fn send_command_to_all(&self, cx: &mut MetaContext) {
         cx.registry.links().for_each(|(link, _)| self.send_command(cx.outbox, link));
     }
 
@@ -172,7 +176,12 @@ impl ClusterStop {
         })
     }
 
-    fn server_state(&self, state: ClusterState, spawner: &Spawner, server: ServerId) -> StopState {
+    fn server_state(
+        &self,
+        state: ClusterState,
+        spawner: &SpawnScheduler,
+        server: ServerId,
+    ) -> StopState {
         let mut links = state.registry.links().filter(|it| it.1.member.server == server).peekable();
         if links.peek().is_some() {
             let is_quiet = links.all(|(link, _)| self.quiet.contains(&link));

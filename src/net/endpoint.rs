@@ -14,8 +14,8 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{Incoming, ValidationTokenConfig};
-use tandem_protocol::identity::{Identity, NODE_NAME, PartyRole};
-use tandem_protocol::message::{Hello, HelloAck, Purpose};
+use tandem_protocol::identity::{Identity, IdentityRole, NODE_NAME};
+use tandem_protocol::message::{Hello, HelloAck, LinkPurpose};
 use tandem_protocol::wire::{HelloRefusal, Limits};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
@@ -63,9 +63,9 @@ pub struct EndpointOptions {
     pub connections_max: usize,
     /// The timeout from the first response to `HelloAck`. It is long, because a retry makes a busy
     /// machine busier.
-    pub handshake_time_max: Duration,
+    pub handshake_timeout: Duration,
     /// The idle timeout.
-    pub silence_max: Duration,
+    pub idle_timeout: Duration,
     /// The persistent secret for stateless resets, by which peers detect a restart immediately.
     /// Each endpoint derives its own key from this secret and its address. `None` uses a random
     /// key.
@@ -82,8 +82,8 @@ impl Default for EndpointOptions {
             lanes_max: 256,
             handshakes_max: 256,
             connections_max: 16_384,
-            handshake_time_max: Duration::from_secs(10),
-            silence_max: quic_config::SILENCE_MAX,
+            handshake_timeout: Duration::from_secs(10),
+            idle_timeout: quic_config::IDLE_TIMEOUT,
             reset_seed: None,
         }
     }
@@ -91,11 +91,12 @@ impl Default for EndpointOptions {
 
 /// Authorizes incoming connections, and takes ownership of them.
 pub trait Acceptor: 'static {
-    /// Checks a `Hello` that is consistent with the dialler's certificate; see `wire::Local::admit`.
+    /// Checks a `Hello` that is consistent with the dialler's certificate; see
+    /// `wire::Local::admit`.
     ///
     /// # Errors
     /// The reason for the refusal, which is sent to the dialler.
-    fn judge(&self, party: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal>;
+    fn authorize(&self, party: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal>;
 
     /// Takes an established connection. The acceptor must spawn its `run` to receive frames.
     fn on_connection(&self, connection: Connection);
@@ -106,14 +107,14 @@ pub trait Acceptor: 'static {
     }
 
     /// Whether the address belongs to a cluster member, whose handshakes have priority.
-    fn knows(&self, _remote: SocketAddr) -> bool {
+    fn is_member(&self, _remote: SocketAddr) -> bool {
         false
     }
 
     /// Whether a client may dial from this address. If so, the connection gets the transport
     /// parameters for clients.
     fn may_be_client(&self, remote: SocketAddr) -> bool {
-        !self.knows(remote)
+        !self.is_member(remote)
     }
 
     /// Reports a failed handshake, which has already been logged.
@@ -161,7 +162,7 @@ impl Endpoint {
     ) -> Result<Endpoint, BindError> {
         let failed = |cause| BindError { address, cause };
         let credentials = credentials.into();
-        let initial = credentials.now();
+        let initial = credentials.current();
         let socket = udp::bind(address, options.packet_bytes_max).map_err(failed)?;
         let accepted = server_config(&initial, &options).map_err(failed)?;
         let bound = socket.socket.local_addr().map_err(failed)?;
@@ -209,7 +210,7 @@ impl Endpoint {
         hello: Hello,
         mode: DialMode,
     ) -> Result<Connection, HandshakeError> {
-        let credentials = self.credentials.now();
+        let credentials = self.credentials.current();
         let rejections = RejectionRecorder::new(expected.to_string());
         let not_started = |message: String| HandshakeError::NotStarted(message);
         let own = self.address().map_err(|error| not_started(error.to_string()))?;
@@ -224,9 +225,9 @@ impl Endpoint {
             .map_err(|error| not_started(error.to_string()))?;
         let tls = QuicClientConfig::try_from(tls).map_err(|e| not_started(e.to_string()))?;
         let mut config = quinn::ClientConfig::new(Arc::new(tls));
-        let client = hello.purpose == Purpose::Client;
+        let client = hello.purpose == LinkPurpose::Client;
         // A client rarely contacts the metaserver, so that connection may expire when idle.
-        let keep_alive = !(client && expected.role == PartyRole::Meta);
+        let keep_alive = !(client && expected.role == IdentityRole::Meta);
         let path = ConnectionProfile { remote: address, client, mode, streams: 0, keep_alive };
         config.transport_config(path.settings(&self.options));
         mode.announce(&mut config);
@@ -260,7 +261,7 @@ impl Endpoint {
             };
             let more = std::iter::from_fn(|| self.quinn.accept().now_or_never().flatten());
             for incoming in first.into_iter().chain(more).take(TURN_DIALS_MAX) {
-                let is_member = acceptor.knows(remote_of(&incoming));
+                let is_member = acceptor.is_member(remote_of(&incoming));
                 if !queue.offer(incoming, is_member, self.quinn.open_connections()) {
                     log.on_rejected(1);
                 }
@@ -285,7 +286,7 @@ impl Endpoint {
         log: Rc<HandshakeFailureLog>,
     ) {
         let (remote, mode) = (remote_of(&incoming), DialMode::of(&incoming));
-        let credentials = self.credentials.now();
+        let credentials = self.credentials.current();
         let cluster = &credentials.identity().cluster;
         let rejections = RejectionRecorder::new(format!(
             "an identity in cluster {cluster} (tandem://{cluster}/...)"
@@ -312,9 +313,9 @@ impl Endpoint {
         tokio::task::spawn_local(async move {
             let handshake =
                 Handshake { live: &live, credentials: &credentials, options: &options, rejections };
-            let judge = |party: &Identity, hello: &Hello| acceptor.judge(party, hello);
+            let judge = |party: &Identity, hello: &Hello| acceptor.authorize(party, hello);
             let accepted =
-                timeout(options.handshake_time_max, handshake.accept(connecting, judge)).await;
+                timeout(options.handshake_timeout, handshake.accept(connecting, judge)).await;
             drop(permit);
             match accepted.unwrap_or(Err(HandshakeError::TimedOut)) {
                 Ok(connection) => acceptor.on_connection(connection),

@@ -30,14 +30,14 @@ mod tls;
 pub use admission::dial_mode::DialMode;
 pub use connection::error::{CloseReason, HandshakeError};
 pub use connection::handle::{Connection, FrameHandler, Lane, SendError};
-pub use connection::quic_config::SILENCE_MAX;
+pub use connection::quic_config::IDLE_TIMEOUT;
 pub use endpoint::{Acceptor, BindError, Endpoint, EndpointOptions};
 pub use resolve::dial_names;
 pub use resolve::look_up;
 #[cfg(feature = "hooks")]
 pub use socket::memory;
 pub use thread::run_on_thread;
-pub use tls::certificate::{CertificateRefusal, Fault, PeerCertificate};
+pub use tls::certificate::{CertificateFault, CertificateRefusal, PeerCertificate};
 pub use tls::credentials::{ALPN, Credentials, provider as crypto_provider};
 pub use tls::pem_files::CredentialsError;
-pub use tls::reload::{LiveCredentials, read_credentials_again};
+pub use tls::reload::{LiveCredentials, reload_credentials};

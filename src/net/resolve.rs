@@ -78,7 +78,7 @@ async fn race<T>(
     }
 }
 
-/// Ranks errors: a reply is more informative than a timeout. `TurnedAway` ranks highest, because
+/// Ranks errors: a reply is more informative than a timeout. `Rejected` ranks highest, because
 /// the caller retries it.
 fn relevance(error: &HandshakeError) -> u8 {
     match error {
@@ -89,7 +89,7 @@ fn relevance(error: &HandshakeError) -> u8 {
         | HandshakeError::Refused(_)
         | HandshakeError::Wire(_)
         | HandshakeError::Ended(_) => 2,
-        HandshakeError::TurnedAway => 3,
+        HandshakeError::Rejected => 3,
     }
 }
 
@@ -147,8 +147,8 @@ mod tests {
     #[tokio::test]
     async fn a_reply_is_reported_rather_than_a_timeout() {
         let dial = async |to: SocketAddr| -> Result<(), _> {
-            Err(if to.port() == 2 { HandshakeError::TurnedAway } else { HandshakeError::TimedOut })
+            Err(if to.port() == 2 { HandshakeError::Rejected } else { HandshakeError::TimedOut })
         };
-        assert!(matches!(race(&addresses(3), dial).await, Err(HandshakeError::TurnedAway)));
+        assert!(matches!(race(&addresses(3), dial).await, Err(HandshakeError::Rejected)));
     }
 }

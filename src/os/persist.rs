@@ -24,7 +24,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// The users that may read a file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Access {
+pub enum FileAccess {
     /// The users that the process's umask allows.
     All,
     /// Only the user of this process, because the file contains a secret.
@@ -33,10 +33,10 @@ pub enum Access {
 
 /// Whether the content must survive a power failure.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Lasting {
+pub enum SyncPolicy {
     Durable,
     /// The content is meaningless after a reboot, and is not synced.
-    Fleeting,
+    Unsynced,
 }
 
 /// Allocates the unwritten range `from..to` of a file, by writing zeros if the file system lacks
@@ -123,7 +123,7 @@ pub fn written(bytes: &[u8]) -> usize {
 ///
 /// # Errors
 /// An I/O error, or `path` is a directory. The old file is unchanged.
-pub fn replace(path: &Path, text: &str, access: Access, lasting: Lasting) -> io::Result<()> {
+pub fn replace(path: &Path, text: &str, access: FileAccess, lasting: SyncPolicy) -> io::Result<()> {
     // Unlike a rename, an exchange would move a directory out of the way.
     if path.is_dir() {
         return Err(io::ErrorKind::IsADirectory.into());
@@ -139,8 +139,8 @@ pub fn replace(path: &Path, text: &str, access: Access, lasting: Lasting) -> io:
         }
         Err(error) => return Err(error.into()),
     };
-    if lasting == Lasting::Durable {
-        sync_folder(parent(path))?;
+    if lasting == SyncPolicy::Durable {
+        sync_directory(parent(path))?;
     }
     if !is_kept {
         // If this fails, the next replacement needs new space.
@@ -164,19 +164,19 @@ fn spare(path: &Path) -> PathBuf {
 }
 
 /// Overwrites a file without truncating it first, so that its space is reused.
-fn write(path: &Path, text: &str, access: Access, lasting: Lasting) -> io::Result<()> {
+fn write(path: &Path, text: &str, access: FileAccess, lasting: SyncPolicy) -> io::Result<()> {
     let mode = match access {
-        Access::All => 0o666,
-        Access::Owner => 0o600,
+        FileAccess::All => 0o666,
+        FileAccess::Owner => 0o600,
     };
     let file = File::options().write(true).create(true).truncate(false).mode(mode).open(path)?;
-    if access == Access::Owner {
+    if access == FileAccess::Owner {
         // A file that a crash left behind may have another mode.
         file.set_permissions(Permissions::from_mode(mode))?;
     }
     file.write_all_at(text.as_bytes(), 0)?;
     file.set_len(text.len() as u64)?;
-    if lasting == Lasting::Durable { file.sync_all() } else { Ok(()) }
+    if lasting == SyncPolicy::Durable { file.sync_all() } else { Ok(()) }
 }
 
 /// Creates a directory and its missing parents, and makes them durable, even if an earlier process
@@ -184,21 +184,21 @@ fn write(path: &Path, text: &str, access: Access, lasting: Lasting) -> io::Resul
 ///
 /// # Errors
 /// An I/O error.
-pub fn make_folder(path: &Path) -> io::Result<()> {
+pub fn create_directory(path: &Path) -> io::Result<()> {
     let above = parent(path);
     if !path.is_dir() {
         if !above.is_dir() {
-            make_folder(above)?;
+            create_directory(above)?;
         }
         match fs::create_dir(path) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
             Ok(()) | Err(_) => {}
         }
-        return sync_folder(above);
+        return sync_directory(above);
     }
     // The parent may belong to another user, or to a file system that cannot sync directories.
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem, Unsupported};
-    match sync_folder(above).map_err(|error| (error.kind(), error)) {
+    match sync_directory(above).map_err(|error| (error.kind(), error)) {
         Err((InvalidInput | PermissionDenied | ReadOnlyFilesystem | Unsupported, _)) => Ok(()),
         synced => synced.map_err(|(_, error)| error),
     }
@@ -208,7 +208,7 @@ pub fn make_folder(path: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// An I/O error.
-pub fn sync_folder(path: &Path) -> io::Result<()> {
+pub fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 

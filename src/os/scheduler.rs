@@ -23,7 +23,7 @@ thread_local! {
 }
 
 /// Yields the CPU to waiting threads, if this thread has budget left.
-pub fn give_way() {
+pub fn yield_cpu() {
     yield_with(clock::now, std::thread::yield_now);
 }
 

@@ -26,7 +26,7 @@ const SCHEME: &str = "tandem://";
 
 /// The role in an identity.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
-pub enum PartyRole {
+pub enum IdentityRole {
     /// The metaserver.
     Meta,
     /// Holds replicas of key sets.
@@ -37,34 +37,34 @@ pub enum PartyRole {
     Admin,
 }
 
-impl PartyRole {
+impl IdentityRole {
     /// All roles, in display order.
-    pub const ALL: [PartyRole; 4] =
-        [PartyRole::Meta, PartyRole::Server, PartyRole::Client, PartyRole::Admin];
+    pub const ALL: [IdentityRole; 4] =
+        [IdentityRole::Meta, IdentityRole::Server, IdentityRole::Client, IdentityRole::Admin];
 
     /// The role as identities and file names spell it.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            PartyRole::Meta => "meta",
-            PartyRole::Server => "server",
-            PartyRole::Client => "client",
-            PartyRole::Admin => "admin",
+            IdentityRole::Meta => "meta",
+            IdentityRole::Server => "server",
+            IdentityRole::Client => "client",
+            IdentityRole::Admin => "admin",
         }
     }
 }
 
-impl fmt::Display for PartyRole {
+impl fmt::Display for IdentityRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
 }
 
-impl FromStr for PartyRole {
+impl FromStr for IdentityRole {
     type Err = IdentityError;
 
-    fn from_str(text: &str) -> Result<PartyRole, IdentityError> {
-        PartyRole::ALL
+    fn from_str(text: &str) -> Result<IdentityRole, IdentityError> {
+        IdentityRole::ALL
             .into_iter()
             .find(|role| role.name() == text)
             .ok_or_else(|| IdentityError::Role { found: text.to_owned() })
@@ -76,7 +76,7 @@ impl FromStr for PartyRole {
 pub struct Identity {
     /// The cluster's name in `cluster.toml`.
     pub cluster: String,
-    pub role: PartyRole,
+    pub role: IdentityRole,
     /// `META_ID`, a server's number, or the name of a client or an admin.
     pub id: String,
 }
@@ -86,17 +86,17 @@ impl Identity {
     ///
     /// # Errors
     /// A name contains invalid characters, or the ID is not valid for the role.
-    pub fn new(cluster: &str, role: PartyRole, id: &str) -> Result<Identity, IdentityError> {
+    pub fn new(cluster: &str, role: IdentityRole, id: &str) -> Result<Identity, IdentityError> {
         check_name(cluster)?;
         match role {
-            PartyRole::Meta if id != META_ID => {
+            IdentityRole::Meta if id != META_ID => {
                 return Err(IdentityError::MetaId { found: id.to_owned() });
             }
-            PartyRole::Server if server_number(id).is_none() => {
+            IdentityRole::Server if server_number(id).is_none() => {
                 return Err(IdentityError::ServerId { found: id.to_owned() });
             }
-            PartyRole::Client | PartyRole::Admin => check_name(id)?,
-            PartyRole::Meta | PartyRole::Server => {}
+            IdentityRole::Client | IdentityRole::Admin => check_name(id)?,
+            IdentityRole::Meta | IdentityRole::Server => {}
         }
         Ok(Identity { cluster: cluster.to_owned(), role, id: id.to_owned() })
     }
@@ -105,8 +105,8 @@ impl Identity {
     #[must_use]
     pub fn server_id(&self) -> Option<ServerId> {
         match self.role {
-            PartyRole::Server => server_number(&self.id),
-            PartyRole::Meta | PartyRole::Client | PartyRole::Admin => None,
+            IdentityRole::Server => server_number(&self.id),
+            IdentityRole::Meta | IdentityRole::Client | IdentityRole::Admin => None,
         }
     }
 
@@ -121,8 +121,8 @@ impl Identity {
     #[must_use]
     pub fn file_stem(&self) -> String {
         match self.role {
-            PartyRole::Meta => self.role.name().to_owned(),
-            PartyRole::Server | PartyRole::Client | PartyRole::Admin => {
+            IdentityRole::Meta => self.role.name().to_owned(),
+            IdentityRole::Server | IdentityRole::Client | IdentityRole::Admin => {
                 format!("{}-{}", self.role, self.id)
             }
         }
@@ -229,10 +229,10 @@ mod tests {
     #[test]
     fn each_role_survives_a_round_trip() {
         for (role, id) in [
-            (PartyRole::Meta, "1"),
-            (PartyRole::Server, "65535"),
-            (PartyRole::Client, "app-1.eu_x"),
-            (PartyRole::Admin, "ops"),
+            (IdentityRole::Meta, "1"),
+            (IdentityRole::Server, "65535"),
+            (IdentityRole::Client, "app-1.eu_x"),
+            (IdentityRole::Admin, "ops"),
         ] {
             let identity = Identity::new("demo", role, id).expect("a good identity");
             assert_eq!(identity.to_string().parse(), Ok(identity));
@@ -244,7 +244,7 @@ mod tests {
         let identity: Identity = "tandem://demo/server/7".parse().expect("a good identity");
         assert_eq!(identity.server_id(), Some(ServerId(7)));
         assert_eq!(identity.file_stem(), "server-7");
-        let meta = Identity::new("demo", PartyRole::Meta, META_ID).expect("a good identity");
+        let meta = Identity::new("demo", IdentityRole::Meta, META_ID).expect("a good identity");
         assert_eq!((meta.server_id(), meta.file_stem().as_str()), (None, "meta"));
     }
 
@@ -280,7 +280,7 @@ mod tests {
 
     #[test]
     fn a_refusal_says_what_to_write_instead() {
-        let error = Identity::new("demo", PartyRole::Server, "x").expect_err("no number");
+        let error = Identity::new("demo", IdentityRole::Server, "x").expect_err("no number");
         assert_eq!(error.to_string(), "invalid server ID \"x\"; use a number from 1 to 65535");
     }
 }

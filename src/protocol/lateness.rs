@@ -38,25 +38,25 @@ impl DecayingMax {
 
 /// The lag estimate of one peer.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
-pub struct Lateness(DecayingMax);
+pub struct LagEstimator(DecayingMax);
 
-impl Lateness {
+impl LagEstimator {
     /// Records that a message arrived `late` later than it would on an idle machine.
-    pub fn note(&mut self, now: Time, late: Span) {
+    pub fn record(&mut self, now: Time, late: Span) {
         self.0.record(now, late, HALF_LIFE);
     }
 
     /// The largest lag, halved for every half-life since it was recorded.
     #[must_use]
-    pub fn worst(&self, now: Time) -> Span {
+    pub fn peak(&self, now: Time) -> Span {
         self.0.get(now, HALF_LIFE)
     }
 
     /// The peer's failure timeout: the base timeout `usual` plus `times` the lag estimate, capped
     /// by `TIMEOUT_FACTOR_MAX`.
     #[must_use]
-    pub fn patience(&self, now: Time, usual: Span, times: u64) -> Span {
-        (usual + self.worst(now).scaled(times, 1)).min(usual.scaled(TIMEOUT_FACTOR_MAX, 1))
+    pub fn failure_timeout(&self, now: Time, usual: Span, times: u64) -> Span {
+        (usual + self.peak(now).scaled(times, 1)).min(usual.scaled(TIMEOUT_FACTOR_MAX, 1))
     }
 }
 
@@ -75,21 +75,21 @@ mod tests {
 
     #[test]
     fn lag_extends_the_timeout_and_decays() {
-        let mut late = Lateness::default();
-        assert_eq!(late.patience(at(1), USUAL, 2), USUAL);
-        late.note(at(1), Span::from_millis(300));
-        late.note(at(2), Span::from_millis(10));
-        assert_eq!(late.patience(at(3), USUAL, 2), Span::from_millis(850));
-        assert_eq!(late.patience(at(700), USUAL, 2), Span::from_millis(550));
-        assert_eq!(late.patience(at(1_000_000), USUAL, 2), USUAL);
-        late.note(at(700), Span::from_millis(160));
-        assert_eq!(late.patience(at(700), USUAL, 2), Span::from_millis(570));
+        let mut late = LagEstimator::default();
+        assert_eq!(late.failure_timeout(at(1), USUAL, 2), USUAL);
+        late.record(at(1), Span::from_millis(300));
+        late.record(at(2), Span::from_millis(10));
+        assert_eq!(late.failure_timeout(at(3), USUAL, 2), Span::from_millis(850));
+        assert_eq!(late.failure_timeout(at(700), USUAL, 2), Span::from_millis(550));
+        assert_eq!(late.failure_timeout(at(1_000_000), USUAL, 2), USUAL);
+        late.record(at(700), Span::from_millis(160));
+        assert_eq!(late.failure_timeout(at(700), USUAL, 2), Span::from_millis(570));
     }
 
     #[test]
     fn the_timeout_is_capped() {
-        let mut late = Lateness::default();
-        late.note(at(1), Span::from_millis(3_600_000));
-        assert_eq!(late.patience(at(1), USUAL, 2), Span::from_millis(2_000));
+        let mut late = LagEstimator::default();
+        late.record(at(1), Span::from_millis(3_600_000));
+        assert_eq!(late.failure_timeout(at(1), USUAL, 2), Span::from_millis(2_000));
     }
 }

@@ -17,7 +17,7 @@ pub const KEY_SETS_MAX: u16 = 4_096;
 
 /// With up to this many key sets, every change triggers a pass over all key sets. With more, one
 /// pass covers the changes of several milliseconds.
-pub const SETS_FEW: u64 = 256;
+pub const UNBATCHED_SETS_MAX: u64 = 256;
 
 /// A write is *large* if its key and value exceed this many bytes.
 pub const LARGE_BYTES: usize = 4 << 20;
@@ -31,14 +31,14 @@ const BYTES_PER_SECOND_MIN: u64 = 4 << 20;
 const BYTES_READ_PER_SECOND_MIN: u64 = 16 << 20;
 
 /// The maximum number of key sets that are copied to one learner concurrently.
-pub const COPIES_MAX: usize = 32;
+pub const CONCURRENT_COPIES_MAX: usize = 32;
 
 /// The maximum bytes of copy chunks in flight to one learner, which matters for large values.
 const COPYING_BYTES_MAX: usize = 256 << 20;
 
 /// The limits of one server. Limits on data must be the same on all servers of a cluster.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
-pub struct Limits {
+pub struct ServerLimits {
     /// Maximum key length, in bytes.
     pub key_bytes_max: u32,
     /// Maximum value length, in bytes.
@@ -84,7 +84,7 @@ pub struct Limits {
     pub page_bytes_max: u32,
     /// Maximum number of uncommitted primary-only writes per key set. A new primary skips this many
     /// ops, so the limit must be the same on all servers (rule 20).
-    pub early_ops_max: usize,
+    pub primary_only_ops_max: usize,
     /// Maximum bytes in the watch histories of all key sets of a worker.
     pub watch_history_bytes_max: usize,
     /// Maximum number of recent deletes that replicas remember, divided equally among the key sets
@@ -96,7 +96,7 @@ pub struct Limits {
     pub min_write_copies: u16,
 }
 
-impl Limits {
+impl ServerLimits {
     /// Maximum size of a learner's expiry index, in bytes. A primary checks only committed keys
     /// against `expiries_bytes_max`, so a full window can exceed it, and a short key counts for up
     /// to eight times its length. A learner has one such index from the copy and one from the log.
@@ -107,9 +107,9 @@ impl Limits {
     }
 }
 
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits {
+impl Default for ServerLimits {
+    fn default() -> ServerLimits {
+        ServerLimits {
             key_bytes_max: 1 << 10,
             value_bytes_max: 1 << 20,
             window_ops_max: 4_096,
@@ -130,7 +130,7 @@ impl Default for Limits {
             prepare_bytes_max: 256 << 10,
             page_items_max: 4_096,
             page_bytes_max: 256 << 10,
-            early_ops_max: 128,
+            primary_only_ops_max: 128,
             watch_history_bytes_max: 64 << 20,
             recent_deletes_max: 65_536,
             datagram_sets_max: 64,
@@ -139,7 +139,7 @@ impl Default for Limits {
     }
 }
 
-impl Limits {
+impl ServerLimits {
     /// The size of the largest write's key and value, in bytes.
     #[must_use]
     pub fn write_bytes_max(&self) -> usize {
@@ -149,7 +149,7 @@ impl Limits {
     /// The maximum key and value lengths.
     #[must_use]
     pub fn sizes(&self) -> SizeLimits {
-        let Limits { key_bytes_max, value_bytes_max, .. } = *self;
+        let ServerLimits { key_bytes_max, value_bytes_max, .. } = *self;
         SizeLimits { key_bytes_max, value_bytes_max }
     }
 
@@ -162,14 +162,14 @@ impl Limits {
     /// The extra time that a follower may spend on one write before it counts as stalled. The
     /// largest write, of any key set, blocks all later writes until it is received and synced.
     #[must_use]
-    pub fn standstill(&self) -> Span {
+    pub fn large_write_allowance(&self) -> Span {
         self.largest_write_time(BYTES_PER_SECOND_MIN)
     }
 
     /// The extra time that a server may be silent before it is suspected. Reading the largest value
     /// blocks a worker.
     #[must_use]
-    pub fn silence(&self) -> Span {
+    pub fn large_read_allowance(&self) -> Span {
         self.largest_write_time(BYTES_READ_PER_SECOND_MIN)
     }
 
@@ -193,9 +193,9 @@ impl Limits {
 
     /// The number of key sets that are copied to one learner concurrently. Larger chunks reduce it.
     #[must_use]
-    pub fn copies_max(&self) -> usize {
+    pub fn concurrent_copies_max(&self) -> usize {
         let chunks = self.chunks_in_flight_max as usize;
         let chunk = self.chunk_bytes_max as usize + self.write_bytes_max();
-        (COPYING_BYTES_MAX / (chunks * chunk)).clamp(1, COPIES_MAX)
+        (COPYING_BYTES_MAX / (chunks * chunk)).clamp(1, CONCURRENT_COPIES_MAX)
     }
 }

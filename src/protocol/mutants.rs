@@ -40,7 +40,7 @@ mutants! {
         "a watch is answered from a history that has lost some of its changes";
     RevisionReused "revision-reused"
         "a new primary reuses the ops of primary-only writes that were lost";
-    TransactionAnsweredEarly "transaction-answered-early"
+    PrimaryOnlyTransaction "transaction-answered-early"
         "a rule for primary-only writes also applies to transactions and conditional writes";
     LeaseRelation "lease-relation"
         "a promise ends long before the lease that it covers";
@@ -90,7 +90,7 @@ mutants! {
         "a member takes the writes of a primary from an older epoch";
     AcksOfAnyEpoch "acks-of-any-epoch"
         "a primary counts acknowledgements and leases of an older epoch of its own";
-    MissedEpochGoesOn "missed-epoch-goes-on"
+    MissedEpochIgnored "missed-epoch-goes-on"
         "a primary that missed an epoch of another goes on as if there had been none";
     RemovesByItself "removes-by-itself"
         "a primary goes on without a silent secondary, unasked";
@@ -102,7 +102,7 @@ mutants! {
         "a learner with a registered successor is added";
     StaleRecoveryCounts "stale-recovery-counts"
         "a learner of an older recovery counts for the one that is under way";
-    SaidBeforeDurable "said-before-durable"
+    AnnouncedBeforeDurable "said-before-durable"
         "the metaserver announces what its disk does not hold yet";
     SuspectsAtOnce "suspects-at-once"
         "a restarted metaserver suspects whoever has not found it yet";
@@ -128,11 +128,11 @@ mutants! {
         "a failed condition is answered before what it saw has committed";
     AnyResignation "any-resignation"
         "the resignation of an older epoch frees members of the newer one";
-    EarlyWithoutLease "early-without-lease"
+    PrimaryOnlyWithoutLease "early-without-lease"
         "a primary that may be deposed answers writes that only it has";
-    PointWithoutLease "point-without-lease"
+    ReadIndexWithoutLease "point-without-lease"
         "a primary without leases tells secondaries how far its set is committed";
-    PointNotReached "point-not-reached"
+    ReadIndexNotReached "point-not-reached"
         "a secondary answers reads before it has committed as much as its primary";
     SeenForgotten "seen-forgotten"
         "a secondary answers with an older state than the client has seen";
@@ -184,7 +184,7 @@ mutants! {
         "a metaserver with an old state ignores the newer settings that servers have stored";
     ScalesAtOnce "scales-at-once"
         "a load that does not last changes the number of servers";
-    AgesStayInMemory "ages-stay-in-memory"
+    DiskGenerationNotPersisted "ages-stay-in-memory"
         "the ages of disks are persisted only together with other changes";
     SizeFromDiskUsage "size-from-disk-usage"
         "other files on the disks count as the size of key sets";

@@ -80,7 +80,8 @@ pub struct OverloadPolicy {
 pub struct AdmissionPolicy {
     /// The number of concurrent client handshakes. Without it, a storm takes 42% longer.
     pub window: usize,
-    /// A handshake occupies the window for at most this long, so that dead diallers cannot block it.
+    /// A handshake occupies the window for at most this long, so that dead diallers cannot block
+    /// it.
     pub window_time: Span,
     /// The capacity of the queue for quick dials: about as many as a server admits in
     /// `quick_wait_max`. Without it, a storm takes 36% longer.

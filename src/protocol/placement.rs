@@ -21,7 +21,7 @@ pub fn key_set(key: &[u8], count: u16) -> KeySet {
 
 /// How a cluster maps keys to key sets. This is fixed when the cluster is created.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
-pub struct Spread {
+pub struct Partitioner {
     /// The number of key sets.
     pub count: u16,
     /// Enables hash tags: if the first pair of braces in a key is not empty, as in
@@ -29,13 +29,13 @@ pub struct Spread {
     pub by_tag: bool,
 }
 
-impl From<u16> for Spread {
-    fn from(count: u16) -> Spread {
-        Spread { count, by_tag: false }
+impl From<u16> for Partitioner {
+    fn from(count: u16) -> Partitioner {
+        Partitioner { count, by_tag: false }
     }
 }
 
-impl Spread {
+impl Partitioner {
     /// The key set of a key.
     ///
     /// # Panics
@@ -91,7 +91,7 @@ pub fn target(set: KeySet, servers: &[ServerId], copies: usize) -> Vec<ServerId>
 /// Like `target`, but zone-aware: two replicas share a zone only if no server in another zone
 /// remains. `zones` contains the servers that have a zone.
 #[must_use]
-pub fn target_apart(
+pub fn target_across_zones(
     set: KeySet,
     servers: &[ServerId],
     copies: usize,
@@ -135,11 +135,14 @@ mod tests {
 
     #[test]
     fn keys_with_the_same_tag_share_a_key_set() {
-        let by_tag = Spread { count: 4_096, by_tag: true };
+        let by_tag = Partitioner { count: 4_096, by_tag: true };
         let tagged = key_set(b"42", 4_096);
         for key in ["{42}", "user:{42}:name", "{42}{43}", "a{42}b}"] {
             assert_eq!(by_tag.key_set(key.as_bytes()), tagged, "{key}");
-            assert_eq!(Spread::from(4_096).key_set(key.as_bytes()), key_set(key.as_bytes(), 4_096));
+            assert_eq!(
+                Partitioner::from(4_096).key_set(key.as_bytes()),
+                key_set(key.as_bytes(), 4_096)
+            );
         }
         for key in ["42", "{}42", "{42", "42}", "{"] {
             assert_eq!(by_tag.key_set(key.as_bytes()), key_set(key.as_bytes(), 4_096), "{key}");
@@ -171,13 +174,20 @@ mod tests {
         let zones: BTreeMap<_, _> = servers.iter().map(|&it| (it, (it.0 - 1) / 2)).collect();
         let mut held: BTreeMap<ServerId, usize> = BTreeMap::new();
         for set in (0..240).map(KeySet) {
-            assert_eq!(target_apart(set, &servers, 3, &BTreeMap::new()), target(set, &servers, 3));
-            let chosen = target_apart(set, &servers, 3, &zones);
+            assert_eq!(
+                target_across_zones(set, &servers, 3, &BTreeMap::new()),
+                target(set, &servers, 3)
+            );
+            let chosen = target_across_zones(set, &servers, 3, &zones);
             let mut found: Vec<_> = chosen.iter().map(|it| zones[it]).collect();
             found.sort_unstable();
             assert_eq!(found, [0, 1, 2]);
             chosen.into_iter().for_each(|it| *held.entry(it).or_default() += 1);
-            assert_eq!(target_apart(set, &servers, 4, &zones).len(), 4, "a zone has two replicas");
+            assert_eq!(
+                target_across_zones(set, &servers, 4, &zones).len(),
+                4,
+                "a zone has two replicas"
+            );
         }
         assert!(held.values().all(|held| (90..=150).contains(held)), "{held:?}");
     }

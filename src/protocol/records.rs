@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::message::Membership;
 use crate::settings::{ClusterSettings, FileOrigin, VersionedSettings};
 use crate::types::{
-    Age, ClusterId, Configuration, Incarnation, KeySet, LossEpoch, Member, Op, Place, RecoveryId,
-    ServerId, ViewVersion,
+    ClusterId, Configuration, DirectoryId, DiskGeneration, Incarnation, KeySet, LossEpoch, Member,
+    Op, RecoveryId, ServerId, ViewVersion,
 };
 use crate::view::{ServerEntry, SetState};
 
@@ -122,12 +122,12 @@ pub struct ClusterRow {
     /// The number of key sets, fixed at creation.
     pub sets: u16,
     /// The replication factor.
-    pub copies: u16,
+    pub replicas: u16,
     /// The last incarnation that was issued, over all servers.
     pub incarnation_last: Incarnation,
     pub recovery_last: RecoveryId,
     /// Whether the cluster is initialized, that is, epoch 1 was installed.
-    pub born: bool,
+    pub initialized: bool,
     /// The version of the view that these rows define. It never decreases.
     pub version: ViewVersion,
 }
@@ -157,9 +157,9 @@ pub struct ServerRow {
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct DiskRow {
     pub server: ServerId,
-    pub place: Place,
+    pub directory_id: DirectoryId,
     /// The newest disk generation that the server has reported.
-    pub age: Age,
+    pub generation: DiskGeneration,
 }
 
 /// The data loss of a key set.
@@ -174,12 +174,12 @@ pub struct LossRow {
     /// The last op of a lost key set that was reported as committed, or 0.
     pub committed: Op,
     /// Lost writes that no administrator has acknowledged yet.
-    pub gone: Option<Gone>,
+    pub lost_ops: Option<LostOps>,
 }
 
 /// Acknowledged writes that are lost: those above `after`, at least up to `through`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub struct Gone {
+pub struct LostOps {
     pub after: Op,
     pub through: Op,
 }
@@ -202,7 +202,7 @@ pub struct SetRow {
 
 /// The four steps of a recovery, in order.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
-pub enum Step {
+pub enum RecoveryStep {
     Invalidate,
     CopyPrimary,
     CopySecondary,
@@ -221,7 +221,7 @@ pub struct Recovery {
     pub primary_of: Vec<KeySet>,
     /// The key sets of which it was a secondary, in ascending order.
     pub secondary_of: Vec<KeySet>,
-    pub step: Step,
+    pub step: RecoveryStep,
     /// When each step was finished, in milliseconds since the recovery's start by the metaserver's
     /// clock: invalidate, copy-primary, copy-secondary, resume. After a restart of the metaserver
     /// the time counts from the restart.
@@ -237,16 +237,16 @@ pub struct CausesRow {
     pub recovery_last: RecoveryId,
     pub failures: u64,
     /// How many planned recoveries were opened.
-    pub planned_totals: BTreeMap<Cause, u64>,
+    pub planned_totals: BTreeMap<PlannedCause, u64>,
     /// The planned recoveries in the history, each with its `Recovery::failed`.
-    pub planned: BTreeMap<RecoveryId, (Member, Cause)>,
+    pub planned: BTreeMap<RecoveryId, (Member, PlannedCause)>,
     /// Incarnations that are down, or still recovering, and have been accounted for.
-    pub outcomes: BTreeMap<Member, Outcome>,
+    pub outcomes: BTreeMap<Member, ExitKind>,
 }
 
 impl CausesRow {
     /// `None` for a failure.
-    pub fn cause_of(&self, recovery: RecoveryId) -> Option<Cause> {
+    pub fn cause_of(&self, recovery: RecoveryId) -> Option<PlannedCause> {
         self.planned.get(&recovery).map(|&(_, cause)| cause)
     }
 
@@ -258,9 +258,9 @@ impl CausesRow {
             .retain(|id, (member, _)| recoveries.get(id).is_some_and(|it| it.failed == *member));
         for it in recoveries.values() {
             if it.failed.incarnation == Incarnation(0) {
-                self.planned.entry(it.id).or_insert((it.failed, Cause::Rebalance));
+                self.planned.entry(it.id).or_insert((it.failed, PlannedCause::Rebalance));
             } else if it.id > self.recovery_last {
-                self.outcomes.entry(it.failed).or_insert(Outcome::Failed);
+                self.outcomes.entry(it.failed).or_insert(ExitKind::Failed);
                 self.failures += 1;
             }
         }
@@ -275,7 +275,7 @@ impl CausesRow {
 
 /// The reason for planned work.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
-pub enum Cause {
+pub enum PlannedCause {
     /// A server stops or restarts gracefully.
     Stop,
     /// Replicas leave a server that is drained or no longer listed.
@@ -286,24 +286,29 @@ pub enum Cause {
     Rebalance,
 }
 
-impl Cause {
-    pub const ALL: [Cause; 4] = [Cause::Stop, Cause::Drain, Cause::AddReplicas, Cause::Rebalance];
+impl PlannedCause {
+    pub const ALL: [PlannedCause; 4] = [
+        PlannedCause::Stop,
+        PlannedCause::Drain,
+        PlannedCause::AddReplicas,
+        PlannedCause::Rebalance,
+    ];
 
     /// Its name in `status`, logs and metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Cause::Stop => "stop",
-            Cause::Drain => "drain",
-            Cause::AddReplicas => "add-replicas",
-            Cause::Rebalance => "rebalance",
+            PlannedCause::Stop => "stop",
+            PlannedCause::Drain => "drain",
+            PlannedCause::AddReplicas => "add-replicas",
+            PlannedCause::Rebalance => "rebalance",
         }
     }
 }
 
 /// Why an incarnation is down.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum ExitKind {
     Stopped,
     Failed,
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 #[derive(
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
-pub enum Level {
+pub enum SpaceLevel {
     #[default]
     Ok,
     /// Operators are warned.
@@ -37,36 +37,36 @@ pub enum Resource {
 
 /// The usage at which each level starts, in percent of the capacity.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
-pub struct Thresholds {
+pub struct SpaceThresholds {
     pub soft: u8,
     pub high: u8,
     pub hard: u8,
 }
 
-impl Default for Thresholds {
-    fn default() -> Thresholds {
-        Thresholds { soft: 85, high: 90, hard: 95 }
+impl Default for SpaceThresholds {
+    fn default() -> SpaceThresholds {
+        SpaceThresholds { soft: 85, high: 90, hard: 95 }
     }
 }
 
 /// Hysteresis: a level ends only when usage falls this many percentage points below its threshold.
 const HYSTERESIS: u8 = 1;
 
-impl Thresholds {
+impl SpaceThresholds {
     /// Returns the level of a server that uses `used` of `capacity` bytes. `before` is its previous
     /// level.
     #[must_use]
-    pub fn level(self, used: u64, capacity: u64, before: Level) -> Level {
+    pub fn level(self, used: u64, capacity: u64, before: SpaceLevel) -> SpaceLevel {
         let reaches =
             |percent: u8| u128::from(used) * 100 >= u128::from(capacity) * u128::from(percent);
-        let begins = |percent: u8, level: Level| {
+        let begins = |percent: u8, level: SpaceLevel| {
             let percent =
                 if before >= level { percent.saturating_sub(HYSTERESIS) } else { percent };
             reaches(percent).then_some(level)
         };
-        begins(self.hard, Level::Hard)
-            .or_else(|| begins(self.high, Level::High))
-            .or_else(|| begins(self.soft, Level::Soft))
+        begins(self.hard, SpaceLevel::Hard)
+            .or_else(|| begins(self.high, SpaceLevel::High))
+            .or_else(|| begins(self.soft, SpaceLevel::Soft))
             .unwrap_or_default()
     }
 }
@@ -75,15 +75,15 @@ impl Thresholds {
 #[derive(
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
-pub struct Space {
-    pub level: Level,
+pub struct SpaceUsage {
+    pub level: SpaceLevel,
     pub of: Resource,
     /// Bytes.
     pub used: u64,
     pub capacity: u64,
 }
 
-impl Space {
+impl SpaceUsage {
     /// The usage in thousandths of the capacity.
     #[must_use]
     pub fn per_mille(&self) -> u64 {
@@ -129,16 +129,16 @@ mod tests {
 
     #[test]
     fn a_level_begins_at_its_threshold() {
-        let level = |used| Thresholds::default().level(used, 1_000, Level::Ok);
+        let level = |used| SpaceThresholds::default().level(used, 1_000, SpaceLevel::Ok);
         let expected = [
-            (0, Level::Ok),
-            (849, Level::Ok),
-            (850, Level::Soft),
-            (899, Level::Soft),
-            (900, Level::High),
-            (949, Level::High),
-            (950, Level::Hard),
-            (2_000, Level::Hard),
+            (0, SpaceLevel::Ok),
+            (849, SpaceLevel::Ok),
+            (850, SpaceLevel::Soft),
+            (899, SpaceLevel::Soft),
+            (900, SpaceLevel::High),
+            (949, SpaceLevel::High),
+            (950, SpaceLevel::Hard),
+            (2_000, SpaceLevel::Hard),
         ];
         for (used, expected) in expected {
             assert_eq!(level(used), expected, "{used} of 1000");
@@ -147,20 +147,21 @@ mod tests {
 
     #[test]
     fn a_level_ends_one_percent_below_its_threshold() {
-        let level = |used, before| Thresholds::default().level(used, 1_000, before);
-        assert_eq!(level(940, Level::Hard), Level::Hard);
-        assert_eq!(level(939, Level::Hard), Level::High);
-        assert_eq!(level(890, Level::High), Level::High);
-        assert_eq!(level(889, Level::High), Level::Soft);
-        assert_eq!(level(840, Level::Soft), Level::Soft);
-        assert_eq!(level(839, Level::Hard), Level::Ok);
+        let level = |used, before| SpaceThresholds::default().level(used, 1_000, before);
+        assert_eq!(level(940, SpaceLevel::Hard), SpaceLevel::Hard);
+        assert_eq!(level(939, SpaceLevel::Hard), SpaceLevel::High);
+        assert_eq!(level(890, SpaceLevel::High), SpaceLevel::High);
+        assert_eq!(level(889, SpaceLevel::High), SpaceLevel::Soft);
+        assert_eq!(level(840, SpaceLevel::Soft), SpaceLevel::Soft);
+        assert_eq!(level(839, SpaceLevel::Hard), SpaceLevel::Ok);
     }
 
     #[test]
     fn extreme_sizes_do_not_overflow() {
-        let level = |used, capacity| Thresholds::default().level(used, capacity, Level::Ok);
-        assert_eq!(level(u64::MAX, u64::MAX), Level::Hard);
-        assert_eq!(level(0, 0), Level::Hard, "nothing fits into nothing");
-        assert_eq!(Space { used: u64::MAX, ..Space::default() }.per_mille(), u64::MAX);
+        let level =
+            |used, capacity| SpaceThresholds::default().level(used, capacity, SpaceLevel::Ok);
+        assert_eq!(level(u64::MAX, u64::MAX), SpaceLevel::Hard);
+        assert_eq!(level(0, 0), SpaceLevel::Hard, "nothing fits into nothing");
+        assert_eq!(SpaceUsage { used: u64::MAX, ..SpaceUsage::default() }.per_mille(), u64::MAX);
     }
 }

@@ -15,31 +15,31 @@ const BOM: char = '\u{feff}';
 
 /// Displays bytes in escaped form; see the module documentation.
 #[derive(Clone, Copy, Debug)]
-pub struct Shown<'a> {
+pub struct Escaped<'a> {
     bytes: &'a [u8],
     always_quoted: bool,
 }
 
 /// Formats `bytes` as text that `read` converts back to the same bytes.
 #[must_use]
-pub fn shown(bytes: &[u8]) -> Shown<'_> {
-    Shown { bytes, always_quoted: false }
+pub fn escaped(bytes: &[u8]) -> Escaped<'_> {
+    Escaped { bytes, always_quoted: false }
 }
 
 /// Like `shown`, but always quotes.
 #[must_use]
-pub fn quoted(bytes: &[u8]) -> Shown<'_> {
-    Shown { bytes, always_quoted: true }
+pub fn quoted(bytes: &[u8]) -> Escaped<'_> {
+    Escaped { bytes, always_quoted: true }
 }
 
 /// Formats `bytes` for use in a sentence: in double quotes, or in `$'...'` if it needs escaping.
 #[must_use]
-pub fn named(bytes: &[u8]) -> String {
-    let shown = shown(bytes).to_string();
+pub fn in_quotes(bytes: &[u8]) -> String {
+    let shown = escaped(bytes).to_string();
     if is_quoted(shown.as_bytes()) { shown } else { format!("\"{shown}\"") }
 }
 
-impl Display for Shown<'_> {
+impl Display for Escaped<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match std::str::from_utf8(self.bytes) {
             Ok(text) if !self.always_quoted && is_plain(text) => f.write_str(text),
@@ -51,14 +51,14 @@ impl Display for Shown<'_> {
 /// Whether `text` is unambiguous without quoting.
 fn is_plain(text: &str) -> bool {
     let is_padded = text.starts_with(char::is_whitespace) || text.ends_with(char::is_whitespace);
-    let is_taken = text.as_bytes().starts_with(OPEN) || is_cell(text);
+    let is_taken = text.as_bytes().starts_with(OPEN) || is_csv_quoted(text);
     !is_padded && !is_taken && !text.contains(is_hidden)
 }
 
 /// Whether `text` looks like a quoted CSV field: inner quotes are doubled, and the closing quote
 /// may be on a later line.
 #[must_use]
-pub fn is_cell(text: &str) -> bool {
+pub fn is_csv_quoted(text: &str) -> bool {
     let quotes = text.matches('"').count();
     let Some(within) = text.strip_prefix('"') else { return false };
     match within.strip_suffix('"') {
@@ -107,7 +107,7 @@ pub fn is_quoted(word: &[u8]) -> bool {
 ///
 /// # Errors
 /// The quoted text is malformed. The message does not include the text.
-pub fn read(word: &[u8]) -> Result<Cow<'_, [u8]>, String> {
+pub fn unescaped(word: &[u8]) -> Result<Cow<'_, [u8]>, String> {
     if !is_quoted(word) {
         return Ok(Cow::Borrowed(word));
     }
@@ -147,7 +147,7 @@ fn unescape(rest: &mut impl Iterator<Item = u8>) -> Result<u8, String> {
 ///
 /// # Errors
 /// The number of the first line that does not decode, counted from 1.
-pub fn of_file(bytes: Vec<u8>) -> Result<String, usize> {
+pub fn decode_file(bytes: Vec<u8>) -> Result<String, usize> {
     let text = decoded(bytes)?;
     // Old editors end lines with a carriage return alone.
     let is_old = text.contains('\r') && !text.contains('\n');
@@ -209,11 +209,11 @@ mod tests {
 
     /// Checks that `bytes` round-trip, and returns their display form.
     fn round_trip(bytes: &[u8]) -> String {
-        for text in [quoted(bytes).to_string(), shown(bytes).to_string()] {
-            assert_eq!(read(text.as_bytes()).as_deref(), Ok(bytes), "{text}");
+        for text in [quoted(bytes).to_string(), escaped(bytes).to_string()] {
+            assert_eq!(unescaped(text.as_bytes()).as_deref(), Ok(bytes), "{text}");
             assert!(!text.contains(is_hidden), "{text}");
         }
-        shown(bytes).to_string()
+        escaped(bytes).to_string()
     }
 
     #[test]
@@ -280,11 +280,11 @@ mod tests {
     fn invalid_quoting_is_reported() {
         let wrong = [r"$'\q'", r"$'\x4'", r"$'\xg0'", "$'a'b'", r"$'\'", "$'''"];
         for word in wrong {
-            let message = read(word.as_bytes()).expect_err("the quoting is invalid");
+            let message = unescaped(word.as_bytes()).expect_err("the quoting is invalid");
             assert!(message.contains("$'...'"), "{message}");
         }
         for word in ["$'", "$'a", "$"] {
-            assert_eq!(read(word.as_bytes()).as_deref(), Ok(word.as_bytes()));
+            assert_eq!(unescaped(word.as_bytes()).as_deref(), Ok(word.as_bytes()));
         }
     }
 
@@ -300,9 +300,9 @@ mod tests {
             wide(u16::to_le_bytes),
             wide(u16::to_be_bytes),
         ];
-        saved.into_iter().for_each(|bytes| assert_eq!(of_file(bytes).as_deref(), Ok(text)));
-        assert_eq!(of_file(b"a\rb\r".to_vec()).as_deref(), Ok("a\nb\n"));
-        assert_eq!(of_file(b"a\nb = \"\xe9\"".to_vec()), Err(2));
-        assert_eq!(of_file(vec![0xff, 0xfe, 0x61]), Err(1));
+        saved.into_iter().for_each(|bytes| assert_eq!(decode_file(bytes).as_deref(), Ok(text)));
+        assert_eq!(decode_file(b"a\rb\r".to_vec()).as_deref(), Ok("a\nb\n"));
+        assert_eq!(decode_file(b"a\nb = \"\xe9\"".to_vec()), Err(2));
+        assert_eq!(decode_file(vec![0xff, 0xfe, 0x61]), Err(1));
     }
 }

@@ -49,7 +49,7 @@ number!(
     RecoveryId(u64), "r");
 number!(
     /// One attempt of a primary to copy a key set to one learner; unique per primary incarnation.
-    RunId(u64), "run");
+    CopyRunId(u64), "run");
 number!(
     /// The sequence number of a write in its client session, starting at 1.
     RequestNumber(u64), "#");
@@ -63,7 +63,7 @@ number!(
 number!(
     /// A disk generation: a counter that a server persists and increases while it writes, so that a
     /// rollback of the disk is detected.
-    Age(u64), "a");
+    DiskGeneration(u64), "a");
 number!(
     /// Version of the metaserver's view; grows with every durable change.
     ViewVersion(u64), "v");
@@ -131,7 +131,7 @@ impl fmt::Debug for ClusterId {
 #[derive(
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
-pub struct Place(pub [u8; 16]);
+pub struct DirectoryId(pub [u8; 16]);
 
 /// A client session: drawn at random by the client, unique in the cluster's life. Aligned like the
 /// other numbers, so that a struct that contains one has no padding.
@@ -260,12 +260,12 @@ pub enum Change {
     /// A value with an expiry time. The primary deletes it once its clock passes that time.
     Expiring(Value, Expiry),
     /// An atomic change of several keys (rule 22). The entry's own key is the first of them.
-    Several(Vec<Part>),
+    Several(Vec<TransactionChange>),
 }
 
 /// The effect of a transaction on one of its keys.
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
-pub struct Part {
+pub struct TransactionChange {
     pub key: Key,
     /// `None` for a delete.
     pub value: Option<Value>,
@@ -318,7 +318,7 @@ pub struct Entry {
     /// The epoch in which it was last prepared.
     pub epoch: Epoch,
     /// The epoch in which it was first prepared, which is part of the reply's position.
-    pub born: Epoch,
+    pub first_epoch: Epoch,
     pub op: Op,
     pub origin: Option<Origin>,
     pub key: Key,
@@ -332,7 +332,7 @@ impl Entry {
     #[must_use]
     pub fn no_op(epoch: Epoch, op: Op) -> Entry {
         let (key, change, written) = (Key::new(), Change::Delete, Written::Deleted);
-        Entry { epoch, born: epoch, op, origin: None, key, change, written }
+        Entry { epoch, first_epoch: epoch, op, origin: None, key, change, written }
     }
 
     #[must_use]
@@ -354,7 +354,7 @@ impl Entry {
             Change::Delete => (&self.key, None, None),
             Change::Expiring(value, expiry) => (&self.key, Some(value), Some(*expiry)),
             Change::Several(parts) => {
-                let Part { key, value, expiry } = &parts[index];
+                let TransactionChange { key, value, expiry } = &parts[index];
                 (key, value.as_ref(), *expiry)
             }
         };
@@ -372,7 +372,7 @@ impl Entry {
 
     #[must_use]
     pub fn id(&self) -> LogId {
-        LogId { epoch: self.born, op: self.op }
+        LogId { epoch: self.first_epoch, op: self.op }
     }
 }
 
@@ -395,7 +395,7 @@ pub struct Record {
 
 /// Identifies a client's request within a server: its link, and its request ID on that link.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
-pub struct Ticket {
+pub struct RequestHandle {
     pub link: LinkId,
     pub request: u64,
 }

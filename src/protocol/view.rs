@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::placement::Spread;
+use super::placement::Partitioner;
 use super::types::{
     ClusterId, Configuration, Epoch, Incarnation, KeySet, Member, ServerId, ViewVersion, WorkerId,
 };
@@ -73,7 +73,7 @@ pub struct Resignation {
 
 /// A partial or complete update of the view.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub struct Update {
+pub struct ViewUpdate {
     pub version: ViewVersion,
     pub servers: Vec<ServerEntry>,
     pub sets: Vec<SetEntry>,
@@ -98,9 +98,9 @@ pub struct View {
 impl View {
     /// The mapping of keys to key sets. Its count is 0 in an empty view.
     #[must_use]
-    pub fn spread(&self) -> Spread {
+    pub fn spread(&self) -> Partitioner {
         let count = u16::try_from(self.sets.len()).unwrap_or(u16::MAX);
-        Spread { count, by_tag: self.cluster.has_tags() }
+        Partitioner { count, by_tag: self.cluster.has_tags() }
     }
 
     /// Returns a view of `count` uninitialized key sets.
@@ -136,7 +136,7 @@ impl View {
     }
 
     /// Merges the newer parts of `update`. Key sets outside the view are ignored.
-    pub fn merge(&mut self, update: &Update) {
+    pub fn merge(&mut self, update: &ViewUpdate) {
         for entry in &update.servers {
             self.merge_server(entry);
         }
@@ -201,8 +201,8 @@ impl View {
 
     /// Converts the entire view into an update that any other view can merge.
     #[must_use]
-    pub fn as_update(&self) -> Update {
-        Update {
+    pub fn as_update(&self) -> ViewUpdate {
+        ViewUpdate {
             version: self.version,
             servers: self.servers.clone(),
             sets: self.sets.clone(),

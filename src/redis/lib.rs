@@ -23,7 +23,5 @@ mod resp;
 mod script;
 mod server;
 
-/// The released name of [`RespServer`].
-pub use server::RespServer as Port;
 pub use server::listener::{Listen, Socket};
 pub use server::{Options, RespServer};

@@ -41,7 +41,7 @@ struct SessionRecords {
 
 /// The deduplication table of one key set.
 #[derive(Clone, Debug, Default)]
-pub struct Dedup {
+pub struct DedupTable {
     horizon: Op,
     sessions: HashTable<SessionRecords>,
     records: usize,
@@ -59,7 +59,7 @@ struct Oldest {
 
 /// The result of looking up a write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Known {
+pub enum DedupLookup {
     /// The write has certainly not been executed.
     New,
     /// The write was executed, with this reply.
@@ -133,7 +133,7 @@ fn hash(session: SessionId) -> u64 {
     xxh3_64(&session.0.to_le_bytes())
 }
 
-impl Dedup {
+impl DedupTable {
     fn session(&self, id: SessionId) -> Option<&SessionRecords> {
         self.sessions.find(hash(id), |it| it.id == id)
     }
@@ -148,31 +148,31 @@ impl Dedup {
 
     /// Looks up a write that is not in the window.
     #[must_use]
-    pub fn look_up(&self, origin: &Origin, loss_epoch: LossEpoch) -> Known {
+    pub fn look_up(&self, origin: &Origin, loss_epoch: LossEpoch) -> DedupLookup {
         if planted(Mutant::RetryTwice) {
-            return Known::New;
+            return DedupLookup::New;
         }
         if let Some(session) = self.session(origin.session) {
             if let Some(record) = session.record(origin.number) {
-                return Known::Done(record.position, record.written);
+                return DedupLookup::Done(record.position, record.written);
             }
             if origin.number < session.answered_below {
-                return Known::Forgotten;
+                return DedupLookup::Forgotten;
             }
         }
         if origin.base.loss_epoch == loss_epoch && origin.base.op >= self.horizon {
-            Known::New
+            DedupLookup::New
         } else if origin.base.op == Op(0) {
-            Known::NoBase
+            DedupLookup::NoBase
         } else {
-            Known::Forgotten
+            DedupLookup::Forgotten
         }
     }
 
     /// Records a committed entry.
     pub fn record(&mut self, entry: &Entry, loss_epoch: LossEpoch, records_max: usize) {
         let Some(origin) = entry.origin else { return };
-        let position = Position { loss_epoch, epoch: entry.born, op: entry.op };
+        let position = Position { loss_epoch, epoch: entry.first_epoch, op: entry.op };
         let record = Record { number: origin.number, position, written: entry.written };
         self.insert(origin.session, origin.answered_below, origin.number, record);
         while self.records > records_max {
@@ -301,8 +301,8 @@ impl Dedup {
 
     /// The table that a snapshot describes.
     #[must_use]
-    pub fn from_snapshot(snapshot: DedupSnapshot) -> Dedup {
-        let mut dedup = Dedup { horizon: snapshot.horizon, ..Dedup::default() };
+    pub fn from_snapshot(snapshot: DedupSnapshot) -> DedupTable {
+        let mut dedup = DedupTable { horizon: snapshot.horizon, ..DedupTable::default() };
         for DedupRecord { session, number, answered_below, position, written } in snapshot.records {
             let record = Record { number, position, written };
             dedup.insert(session, answered_below, RequestNumber::default(), record);
@@ -323,17 +323,17 @@ impl Dedup {
 }
 
 /// Equality and hash cover the records, whatever their order in memory.
-impl PartialEq for Dedup {
-    fn eq(&self, other: &Dedup) -> bool {
+impl PartialEq for DedupTable {
+    fn eq(&self, other: &DedupTable) -> bool {
         self.horizon == other.horizon
             && self.sessions.len() == other.sessions.len()
             && self.sessions.iter().all(|it| other.session(it.id) == Some(it))
     }
 }
 
-impl Eq for Dedup {}
+impl Eq for DedupTable {}
 
-impl Hash for Dedup {
+impl Hash for DedupTable {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.horizon.hash(state);
         self.sorted().hash(state);
@@ -362,7 +362,7 @@ mod tests {
     fn entry(op: u64, origin: Origin) -> Entry {
         Entry {
             epoch: Epoch(1),
-            born: Epoch(1),
+            first_epoch: Epoch(1),
             op: Op(op),
             origin: Some(origin),
             key: Bytes::from_static(b"k"),
@@ -373,39 +373,39 @@ mod tests {
 
     #[test]
     fn a_retry_is_answered_from_its_record() {
-        let mut dedup = Dedup::default();
-        assert_eq!(dedup.look_up(&origin(1, 1, 1, 0), LossEpoch(0)), Known::New);
+        let mut dedup = DedupTable::default();
+        assert_eq!(dedup.look_up(&origin(1, 1, 1, 0), LossEpoch(0)), DedupLookup::New);
         dedup.record(&entry(1, origin(1, 1, 1, 0)), LossEpoch(0), 10);
-        assert!(matches!(dedup.look_up(&origin(1, 1, 1, 0), LossEpoch(0)), Known::Done(..)));
-        assert_eq!(dedup.look_up(&origin(2, 1, 1, 0), LossEpoch(0)), Known::New);
+        assert!(matches!(dedup.look_up(&origin(1, 1, 1, 0), LossEpoch(0)), DedupLookup::Done(..)));
+        assert_eq!(dedup.look_up(&origin(2, 1, 1, 0), LossEpoch(0)), DedupLookup::New);
     }
 
     #[test]
     fn a_duplicate_of_an_answered_write_is_forgotten_not_new() {
-        let mut dedup = Dedup::default();
+        let mut dedup = DedupTable::default();
         dedup.record(&entry(1, origin(1, 1, 1, 0)), LossEpoch(0), 10);
         dedup.record(&entry(2, origin(1, 2, 2, 0)), LossEpoch(0), 10);
         assert_eq!(dedup.len(), 1);
-        assert_eq!(dedup.look_up(&origin(1, 1, 1, 0), LossEpoch(0)), Known::Forgotten);
+        assert_eq!(dedup.look_up(&origin(1, 1, 1, 0), LossEpoch(0)), DedupLookup::Forgotten);
     }
 
     #[test]
     fn a_full_table_raises_the_horizon() {
-        let mut dedup = Dedup::default();
+        let mut dedup = DedupTable::default();
         for op in 1..=5 {
             dedup.record(&entry(op, origin(u128::from(op), 1, 1, 0)), LossEpoch(0), 3);
         }
         assert_eq!(dedup.len(), 3);
-        assert_eq!(dedup.look_up(&origin(1, 1, 1, 1), LossEpoch(0)), Known::Forgotten);
-        assert_eq!(dedup.look_up(&origin(9, 1, 1, 0), LossEpoch(0)), Known::NoBase);
-        assert_eq!(dedup.look_up(&origin(9, 1, 1, 2), LossEpoch(0)), Known::New);
-        assert_eq!(dedup.look_up(&origin(9, 1, 1, 4), LossEpoch(1)), Known::Forgotten);
+        assert_eq!(dedup.look_up(&origin(1, 1, 1, 1), LossEpoch(0)), DedupLookup::Forgotten);
+        assert_eq!(dedup.look_up(&origin(9, 1, 1, 0), LossEpoch(0)), DedupLookup::NoBase);
+        assert_eq!(dedup.look_up(&origin(9, 1, 1, 2), LossEpoch(0)), DedupLookup::New);
+        assert_eq!(dedup.look_up(&origin(9, 1, 1, 4), LossEpoch(1)), DedupLookup::Forgotten);
     }
 
     #[test]
     fn the_oldest_records_are_evicted_first() {
         // `listed` is the model: the expected records, by op.
-        let (mut dedup, mut listed) = (Dedup::default(), Vec::new());
+        let (mut dedup, mut listed) = (DedupTable::default(), Vec::new());
         let mut random = 1_u64;
         let mut below = |limit: u64| {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -424,7 +424,7 @@ mod tests {
             }
             assert_eq!(dedup.len(), listed.len());
             if below(10) == 0 {
-                dedup = Dedup::from_snapshot(dedup.snapshot());
+                dedup = DedupTable::from_snapshot(dedup.snapshot());
             }
         }
         let mut left: Vec<_> = dedup
@@ -440,26 +440,26 @@ mod tests {
     #[test]
     fn late_writes_keep_their_records_in_a_snapshot() {
         // Both remaining records are below `answered_below`, because number 5 arrived before 4.
-        let mut dedup = Dedup::default();
+        let mut dedup = DedupTable::default();
         for (op, number, answered_below) in [(1, 3, 1), (2, 5, 9), (3, 4, 9)] {
             dedup.record(&entry(op, origin(1, number, answered_below, 0)), LossEpoch(0), 10);
         }
         assert_eq!(dedup.len(), 2);
-        assert_eq!(Dedup::from_snapshot(dedup.snapshot()), dedup);
+        assert_eq!(DedupTable::from_snapshot(dedup.snapshot()), dedup);
     }
 
     #[test]
     fn a_snapshot_round_trips() {
-        let mut dedup = Dedup::default();
+        let mut dedup = DedupTable::default();
         for op in 1..=5 {
             dedup.record(&entry(op, origin(u128::from(op % 2), op, 2, 0)), LossEpoch(0), 3);
         }
-        assert_eq!(Dedup::from_snapshot(dedup.snapshot()), dedup);
+        assert_eq!(DedupTable::from_snapshot(dedup.snapshot()), dedup);
     }
 
     #[test]
     fn memory_follows_the_number_of_records() {
-        let mut dedup = Dedup::default();
+        let mut dedup = DedupTable::default();
         let mut op = 0;
         for session in 0..60_000 {
             // Some sessions send a large batch before their last write.

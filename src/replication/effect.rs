@@ -7,16 +7,17 @@
 use std::rc::Rc;
 
 use tandem_protocol::message::{
-    DedupSnapshot, Delay, PeerMessage, RegistrationRefusal, Reply, Request, ToMeta, ToServer,
+    DedupSnapshot, PeerMessage, RegistrationDelay, RegistrationRefusal, Reply, Request, ToMeta,
+    ToServer,
 };
-use tandem_protocol::space::{DataSize, Space};
+use tandem_protocol::space::{DataSize, SpaceUsage};
 use tandem_protocol::time::Span;
 use tandem_protocol::ttl_clock::TtlClock;
 use tandem_protocol::types::{
-    Age, Changes, ClusterId, Entry, Expiry, Key, KeySet, LinkId, Member, Op, Record, Revision,
-    RunId, Value, WorkerId,
+    Changes, ClusterId, CopyRunId, DiskGeneration, Entry, Expiry, Key, KeySet, LinkId, Member, Op,
+    Record, Revision, Value, WorkerId,
 };
-use tandem_protocol::types::{Epoch, Ticket};
+use tandem_protocol::types::{Epoch, RequestHandle};
 use tandem_protocol::view::View;
 
 use super::recovered_replica::PersistentState;
@@ -32,7 +33,7 @@ pub struct PageSize {
     /// Bytes of keys and values.
     pub bytes_max: u32,
     /// Values are omitted, and do not count towards `bytes_max`.
-    pub keys_alone: bool,
+    pub keys_only: bool,
 }
 
 impl PageSize {
@@ -41,18 +42,18 @@ impl PageSize {
 
     #[must_use]
     pub const fn new(items_max: u32, bytes_max: u32) -> PageSize {
-        PageSize { items_max, bytes_max, keys_alone: false }
+        PageSize { items_max, bytes_max, keys_only: false }
     }
 
     /// The size of a record for the purposes of `bytes_max`.
     #[must_use]
     pub fn bytes_of(&self, key: &[u8], value_bytes: usize) -> usize {
-        key.len() + if self.keys_alone { 0 } else { value_bytes }
+        key.len() + if self.keys_only { 0 } else { value_bytes }
     }
 
     /// Whether a page of `items` records is full, if the next record would make it `bytes` long.
     #[must_use]
-    pub fn is_passed(&self, items: usize, bytes: usize) -> bool {
+    pub fn is_exceeded(&self, items: usize, bytes: usize) -> bool {
         items >= self.items_max as usize || bytes > self.bytes_max as usize
     }
 }
@@ -67,7 +68,7 @@ pub enum WorkerInput {
     MetaDown,
     FromMeta(ToServer),
     /// The peer supports multi-key entries. This input precedes `PeerUp`.
-    PeerVersed {
+    PeerSupportsTransactions {
         peer: Member,
     },
     /// A link that was requested by `Connect` is up. The driver sends no second `PeerUp` for a link
@@ -94,12 +95,12 @@ pub enum WorkerInput {
         link: LinkId,
     },
     Request {
-        ticket: Ticket,
+        ticket: RequestHandle,
         request: Request,
     },
     /// The client has disconnected. Its queued requests are dropped, and its admitted writes still
     /// commit.
-    ClientGone {
+    ClientDisconnected {
         link: LinkId,
     },
     /// A point read has completed, with the committed record of `key` if there is one.
@@ -132,11 +133,11 @@ pub enum WorkerInput {
     /// The chunk that ended at `through` is stored.
     ChunkStored {
         set: KeySet,
-        run: RunId,
+        run: CopyRunId,
         through: Option<Key>,
     },
     /// The `Remember` with this number is durable.
-    Remembered {
+    Persisted {
         set: KeySet,
         number: u64,
     },
@@ -153,7 +154,7 @@ pub enum WorkerInput {
     },
     /// This server's space usage, if that is measured.
     Space {
-        space: Space,
+        space: SpaceUsage,
     },
     /// The sizes of this worker's replicas, where the engine knows them.
     Sizes {
@@ -164,8 +165,8 @@ pub enum WorkerInput {
     /// All store effects before `Settle` are durable.
     Settled,
     /// The disk has this age, which covers everything that was durable before.
-    Aged {
-        age: Age,
+    DiskGenerationSynced {
+        age: DiskGeneration,
         /// This worker requested the age, as opposed to another worker of the server.
         asked: bool,
     },
@@ -213,13 +214,13 @@ pub enum WorkerEffect {
         message: ToMeta,
     },
     Reply {
-        ticket: Ticket,
-        answer: Reply,
+        ticket: RequestHandle,
+        reply: Reply,
     },
     Read(StoreRead),
     Store(StoreEffect),
-    /// Advance the age of this server's disk. Completes as `Aged`.
-    GrowOlder {
+    /// Advance the age of this server's disk. Completes as `DiskGenerationSynced`.
+    AdvanceDiskGeneration {
         /// The worker ends after this age. Worker 0 gets its final age after all other workers have
         /// ended, because the age that it reports must cover their writes.
         last: bool,
@@ -242,12 +243,12 @@ pub enum WorkerEffect {
     /// This worker has stopped serving, so the process may exit.
     MayExit,
     /// These key sets have delayed a `Stop` for longer than `timing.stop`.
-    HeldUp {
+    StopDelayed {
         sets: Vec<KeySet>,
     },
     /// An event for the log.
     Note {
-        note: Note,
+        note: WorkerEvent,
     },
 }
 
@@ -282,7 +283,7 @@ pub enum StoreEffect {
     /// tombstone is newer than `read_at`. `None` is an open end. Completes as `ChunkStored`.
     StoreChunk {
         set: KeySet,
-        run: RunId,
+        run: CopyRunId,
         after: Option<Key>,
         through: Option<Key>,
         read_at: Revision,
@@ -292,7 +293,7 @@ pub enum StoreEffect {
     /// than `read_at`. Completes as `ChunkStored`.
     StoreChanges {
         set: KeySet,
-        run: RunId,
+        run: CopyRunId,
         through: Option<Key>,
         read_at: Revision,
         records: Vec<Record>,
@@ -306,9 +307,9 @@ pub enum StoreEffect {
     Rebase { set: KeySet, at: Op, dedup: DedupSnapshot },
     /// Add these keys to the TTL table during a resync.
     Expire { set: KeySet, keys: Vec<(Key, Expiry)> },
-    /// Store the replica's persistent state. Completes as `Remembered`, after all earlier store
+    /// Store the replica's persistent state. Completes as `Persisted`, after all earlier store
     /// effects.
-    Remember { set: KeySet, number: u64, persistent_state: PersistentState },
+    Persist { set: KeySet, number: u64, persistent_state: PersistentState },
     /// Make all earlier store effects durable. Completes as `Settled`.
     Settle,
 }
@@ -327,7 +328,7 @@ impl From<StoreEffect> for WorkerEffect {
 
 /// The amount of data that a resync has sent. A learner reports zero.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
-pub struct Copied {
+pub struct ResyncStats {
     /// Records and deleted keys.
     pub keys: u64,
     /// The total size of the keys and values.
@@ -338,9 +339,10 @@ pub struct Copied {
 
 /// An event for the log. The driver formats the message.
 ///
-/// `Unheeded` means that the server ignores a metaserver whose state is older than its own.
+/// `MetaserverIgnored` means that the server ignores a metaserver whose state is older than its
+/// own.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub enum Note {
+pub enum WorkerEvent {
     Opened {
         set: KeySet,
         epoch: Epoch,
@@ -358,27 +360,27 @@ pub enum Note {
         epoch: Epoch,
         role: &'static str,
     },
-    RunStarted {
+    ResyncStarted {
         set: KeySet,
         learner: Member,
     },
-    RunEnded {
+    ResyncEnded {
         set: KeySet,
         learner: Member,
         complete: bool,
-        copied: Copied,
+        copied: ResyncStats,
     },
-    Misbehaved {
+    ProtocolViolation {
         peer: Member,
         reason: &'static str,
     },
-    Unheeded {
+    MetaserverIgnored {
         reason: RegistrationRefusal,
     },
     Delayed {
-        delay: Delay,
+        delay: RegistrationDelay,
     },
-    Disowned {
+    DataInvalidated {
         set: KeySet,
     },
     /// No server took these key sets over from a stopping server, which exits and keeps them on its

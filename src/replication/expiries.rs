@@ -97,7 +97,7 @@ mod tests {
         let (epoch, op) = (Epoch(1), Op(1));
         let key = Key::from_static(key.as_bytes());
         let written = Written::Stored;
-        Entry { epoch, born: epoch, op, origin: None, key, change, written }
+        Entry { epoch, first_epoch: epoch, op, origin: None, key, change, written }
     }
 
     fn until(key: &'static str, expiry: u64) -> Entry {

@@ -19,19 +19,19 @@ const EPOCHS_MAX: usize = 64;
 
 /// Maps committed ops to the epoch in which they were first prepared.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub struct History {
+pub struct EpochHistory {
     /// The first known write of each epoch, ascending.
     starts: VecDeque<LogId>,
 }
 
-impl History {
+impl EpochHistory {
     /// The history of a resync that starts after `at`. At most the write at `at` is known, from the
     /// deduplication table.
     #[must_use]
-    pub fn starting_at(at: Op, dedup: &DedupSnapshot) -> History {
+    pub fn starting_at(at: Op, dedup: &DedupSnapshot) -> EpochHistory {
         let last = dedup.records.iter().find(|record| record.position.op == at);
         let start = last.map(|record| LogId { epoch: record.position.epoch, op: at });
-        History { starts: start.into_iter().collect() }
+        EpochHistory { starts: start.into_iter().collect() }
     }
 
     /// Records the next committed write.
@@ -51,7 +51,7 @@ impl History {
     }
 
     /// Extends the history backwards, from a replica whose log is equal up to `committed`.
-    pub fn reach_back(&mut self, committed: Op, others: &[LogId]) {
+    pub fn extend_backwards(&mut self, committed: Op, others: &[LogId]) {
         let own = self.starts.front().copied();
         let is_older = |it: &&LogId| it.op <= committed && own.is_none_or(|own| it.op < own.op);
         let mut older: VecDeque<LogId> = others.iter().filter(is_older).copied().collect();
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn each_op_maps_to_its_original_epoch() {
-        let mut history = History::default();
+        let mut history = EpochHistory::default();
         let epoch = |op: u64| Epoch(1 + op / 3);
         for op in 1..=1_000 {
             history.record(LogId { epoch: epoch(op), op: Op(op) });
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn ops_before_a_resync_have_no_known_epoch() {
-        let mut history = History::starting_at(Op(9), &DedupSnapshot::default());
+        let mut history = EpochHistory::starting_at(Op(9), &DedupSnapshot::default());
         assert_eq!(history.epoch_of(Op(9)), None);
         history.record(LogId { epoch: Epoch(4), op: Op(10) });
         assert_eq!((history.epoch_of(Op(9)), history.epoch_of(Op(10))), (None, Some(Epoch(4))));
@@ -112,19 +112,19 @@ mod tests {
     #[test]
     fn a_resynced_replica_learns_the_older_epochs() {
         let write = |epoch, op| LogId { epoch: Epoch(epoch), op: Op(op) };
-        let mut primary = History::default();
+        let mut primary = EpochHistory::default();
         [(1, 1), (2, 5), (4, 9), (4, 10), (6, 12)]
             .into_iter()
             .for_each(|(epoch, op)| primary.record(write(epoch, op)));
         let known: Vec<LogId> = primary.starts().collect();
         // One replica knows the write at which its resync started, and the other knows nothing.
         for own in [vec![write(4, 10)], Vec::new()] {
-            let mut copy = History { starts: own.into() };
-            copy.reach_back(Op(10), &known);
+            let mut copy = EpochHistory { starts: own.into() };
+            copy.extend_backwards(Op(10), &known);
             let found = [1, 4, 5, 9, 10].map(|op| copy.epoch_of(Op(op)));
             assert_eq!(found, [1, 1, 2, 4, 4].map(|epoch| Some(Epoch(epoch))));
             assert_eq!(copy.epoch_of(Op(12)), Some(Epoch(4)), "not committed here");
-            copy.reach_back(Op(10), &known);
+            copy.extend_backwards(Op(10), &known);
             assert_eq!(copy.starts.len(), 3, "nothing is known twice");
         }
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tandem_protocol::message::{DedupSnapshot, LogEnd, StoredSet};
 use tandem_protocol::types::{Configuration, Entry, Epoch, Expiry, Key, KeySet, Op};
 
-use super::history::History;
+use super::history::EpochHistory;
 use super::lease::PersistedPromise;
 
 /// The replica's durable metadata, which is stored next to its log and records.
@@ -17,7 +17,7 @@ pub struct PersistentState {
     /// Every primary that the replica may have acknowledged.
     pub persisted: Vec<PersistedPromise>,
     /// The replica is a complete copy once its log reaches this op. `None` during a resync.
-    pub whole_from: Option<Op>,
+    pub complete_at: Option<Op>,
 }
 
 /// One key set, as a durable engine recovers it.
@@ -38,7 +38,7 @@ pub struct RecoveredReplica {
     pub expiries: Vec<(Key, Expiry)>,
     /// The epoch history up to the commit point. It is encoded after the expiries.
     #[serde(skip)]
-    pub history: History,
+    pub history: EpochHistory,
 }
 
 impl RecoveredReplica {
@@ -47,7 +47,7 @@ impl RecoveredReplica {
     pub fn log_end(&self) -> Option<LogEnd> {
         let last = self.window.last().map(|entry| (entry.epoch, entry.op));
         let (epoch, op) = last.unwrap_or((self.committed_epoch, self.committed));
-        let is_complete = self.persistent_state.whole_from.is_some_and(|from| from <= op);
+        let is_complete = self.persistent_state.complete_at.is_some_and(|from| from <= op);
         is_complete.then_some(LogEnd { set: self.set, epoch, op })
     }
 
@@ -68,17 +68,17 @@ impl RecoveredReplica {
 /// A snapshot of all replicas of a worker, for a checkpoint. Only a worker can create one, and only
 /// after its replicas have taken over the recovered state.
 #[derive(Debug)]
-pub struct Holdings(Vec<RecoveredReplica>);
+pub struct ReplicaSnapshots(Vec<RecoveredReplica>);
 
-impl Holdings {
-    pub(crate) fn of_all(replicas: impl Iterator<Item = RecoveredReplica>) -> Holdings {
-        Holdings(replicas.collect())
+impl ReplicaSnapshots {
+    pub(crate) fn of_all(replicas: impl Iterator<Item = RecoveredReplica>) -> ReplicaSnapshots {
+        ReplicaSnapshots(replicas.collect())
     }
 
     /// A snapshot for tests that have no worker.
-    #[cfg(any(test, feature = "stages"))]
-    pub fn of_model(sets: impl Iterator<Item = RecoveredReplica>) -> Holdings {
-        Holdings(sets.collect())
+    #[cfg(any(test, feature = "harness"))]
+    pub fn of_model(sets: impl Iterator<Item = RecoveredReplica>) -> ReplicaSnapshots {
+        ReplicaSnapshots(sets.collect())
     }
 
     /// The replicas, ordered by key set.

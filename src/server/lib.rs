@@ -28,14 +28,14 @@ pub mod startup;
 pub mod status;
 pub mod summary;
 
-pub use logs::{finish_logs, log_panics, say, start_logs, start_wanted_logs};
+pub use logs::{finish_logs, log_panics, print_stderr, start_logs, start_logs_if_requested};
 
 pub use crate::process::inherited;
 
 /// The exit status of a command.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub enum Exit {
-    Done,
+    Success,
     /// The key does not exist, or a `cas` condition failed.
     NotFound,
     Usage,
@@ -46,9 +46,9 @@ pub enum Exit {
     /// The cluster refused the operation.
     Refused,
     /// Every key set is served, but replicas are missing.
-    Incomplete,
+    UnderReplicated,
     /// Some key sets are unavailable.
-    Unserved,
+    KeySetsUnavailable,
     /// The exit code of a command that ran under a lock, or 128 plus the number of a handled
     /// signal.
     Command(u8),
@@ -59,14 +59,14 @@ impl Exit {
     #[must_use]
     pub fn code(self) -> u8 {
         match self {
-            Exit::Done => 0,
+            Exit::Success => 0,
             Exit::NotFound => 1,
             Exit::Usage => 2,
             Exit::Unavailable => 3,
             Exit::Unknown => 4,
             Exit::Refused => 5,
-            Exit::Incomplete => 6,
-            Exit::Unserved => 7,
+            Exit::UnderReplicated => 6,
+            Exit::KeySetsUnavailable => 7,
             Exit::Command(code) => code,
         }
     }

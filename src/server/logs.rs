@@ -72,7 +72,7 @@ const LEVELS: &[(&str, LevelFilter)] = &[
 ];
 
 /// Starts logging only if `TANDEM_LOG` is set. For CLI commands, which have their own output.
-pub fn start_wanted_logs() {
+pub fn start_logs_if_requested() {
     if std::env::var_os(VARIABLE).is_some_and(|spec| !spec.is_empty()) {
         start_logs();
     }
@@ -85,9 +85,9 @@ pub fn start_logs() {
     match format.trim().to_ascii_lowercase().as_str() {
         "" | "text" => {}
         "json" => IS_JSON.store(true, Ordering::Relaxed),
-        _ => say(format_args!(
+        _ => print_stderr(format_args!(
             "tandem: ignoring {FORMAT}={}: expected text or json; using text",
-            text::named(format.as_bytes())
+            text::in_quotes(format.as_bytes())
         )),
     }
     let spec = std::env::var_os(VARIABLE).unwrap_or_default();
@@ -96,10 +96,10 @@ pub fn start_logs() {
         .ok_or("not valid UTF-8")
         .and_then(|spec| parse_filter(spec).ok_or("not a valid log filter"));
     let filter = read.unwrap_or_else(|wrong| {
-        say(format_args!(
+        print_stderr(format_args!(
             "tandem: {VARIABLE}={} is {wrong}; using the default. The levels are error, warn, \
              info, debug and trace",
-            text::named(spec.as_encoded_bytes())
+            text::in_quotes(spec.as_encoded_bytes())
         ));
         EnvFilter::new(DEFAULT_FILTER)
     });
@@ -142,7 +142,7 @@ fn parse_filter(spec: &str) -> Option<EnvFilter> {
 
 /// Prints a message for the user to standard error, after the queued log lines. A message that
 /// cannot be written is dropped.
-pub fn say(message: impl Display) {
+pub fn print_stderr(message: impl Display) {
     summary::flush();
     let line = if IS_JSON.load(Ordering::Relaxed) {
         let timestamp = wall_clock().format(&Rfc3339).unwrap_or_default();
@@ -176,11 +176,11 @@ pub fn log_panics() {
 /// Prints a panic as the standard library does, but without waiting for standard error.
 fn on_panic(panic: &PanicHookInfo<'_>) {
     let thread = std::thread::current();
-    say(format_args!("\nthread '{}' {panic}", thread.name().unwrap_or("<unnamed>")));
+    print_stderr(format_args!("\nthread '{}' {panic}", thread.name().unwrap_or("<unnamed>")));
     let trace = Backtrace::capture();
     match trace.status() {
-        BacktraceStatus::Captured => say(format_args!("stack backtrace:\n{trace}")),
-        _ => say("note: run with `RUST_BACKTRACE=1` to see a backtrace"),
+        BacktraceStatus::Captured => print_stderr(format_args!("stack backtrace:\n{trace}")),
+        _ => print_stderr("note: run with `RUST_BACKTRACE=1` to see a backtrace"),
     }
     // The process may be aborted right after this.
     finish_logs();

@@ -60,7 +60,7 @@ mod tests {
 
     use tandem_protocol::status::ServerStatus;
     use tandem_protocol::types::KeySet;
-    use tandem_replication::worker::stage::configuration;
+    use tandem_replication::worker::harness::configuration;
 
     use super::*;
 

@@ -11,7 +11,7 @@ use tandem_net::Credentials;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::types::ServerId;
 
-use super::{Exit, inherited, meta, say, start_logs};
+use super::{Exit, inherited, meta, print_stderr, start_logs};
 use crate::data as server;
 use crate::process::{self, notify};
 use crate::process_config;
@@ -23,7 +23,8 @@ const RETRY: Duration = Duration::from_millis(500);
 #[must_use]
 pub fn metaserver(path: &Path, id: Option<u16>, overrides: &process_config::Overrides) -> Exit {
     let run = |config: &ClusterConfig| {
-        meta::run(&process_config::for_metaserver(config, id, overrides)?, id).map(|()| Exit::Done)
+        meta::run(&process_config::for_metaserver(config, id, overrides)?, id)
+            .map(|()| Exit::Success)
     };
     let (file, overrides) = (path.to_owned(), overrides.clone());
     let load = move || {
@@ -41,7 +42,7 @@ pub fn metaserver(path: &Path, id: Option<u16>, overrides: &process_config::Over
     match until_valid(load) {
         Ok(config) => run_logged(&config, run),
         Err(error) => {
-            say(format_args!("tandem: {error:#}"));
+            print_stderr(format_args!("tandem: {error:#}"));
             Exit::Unavailable
         }
     }
@@ -51,7 +52,7 @@ pub fn metaserver(path: &Path, id: Option<u16>, overrides: &process_config::Over
 #[must_use]
 pub fn server(path: &Path, id: ServerId, overrides: &process_config::Overrides) -> Exit {
     let run = |config: &ClusterConfig| {
-        server::run(&process_config::for_server(config, id, overrides)?, id).map(|()| Exit::Done)
+        server::run(&process_config::for_server(config, id, overrides)?, id).map(|()| Exit::Success)
     };
     let (file, overrides) = (path.to_owned(), overrides.clone());
     check_before_restart(move || {
@@ -68,7 +69,7 @@ pub fn with_config(path: &Path, then: impl FnOnce(&ClusterConfig) -> Exit) -> Ex
     match ClusterConfig::load(path) {
         Ok(config) => then(&config),
         Err(error) => {
-            say(format_args!("tandem: {error}"));
+            print_stderr(format_args!("tandem: {error}"));
             Exit::Usage
         }
     }
@@ -91,7 +92,7 @@ fn run_logged(
     config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     let prepared = inherited::prepare_for_storage().map_err(anyhow::Error::msg);
     prepared.and_then(|()| role(config)).unwrap_or_else(|error| {
-        say(format_args!("tandem: {error:#}"));
+        print_stderr(format_args!("tandem: {error:#}"));
         Exit::Unavailable
     })
 }

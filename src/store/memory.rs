@@ -211,7 +211,7 @@ impl MemoryEngine {
     }
 
     /// Prefetches the records of these keys, so that their cache misses overlap.
-    pub fn look_over(&self, keys: &[(KeySet, &[u8])]) {
+    pub fn prefetch_keys(&self, keys: &[(KeySet, &[u8])]) {
         // The first entry with the right hash is nearly always the right one.
         let locate = |&(set, key): &(KeySet, &[u8])| {
             let contents = self.sets.get(usize::from(set.0))?;
@@ -284,8 +284,8 @@ impl MemoryEngine {
             StoreEffect::Expire { .. } => {}
             // Nothing is persisted, so there is nothing to wait for.
             StoreEffect::Settle => return Some(WorkerInput::Settled),
-            StoreEffect::Remember { set, number, .. } => {
-                return Some(WorkerInput::Remembered { set, number });
+            StoreEffect::Persist { set, number, .. } => {
+                return Some(WorkerInput::Persisted { set, number });
             }
         }
         None
@@ -312,7 +312,7 @@ impl MemoryEngine {
         let found = self.contents(set).from(from);
         for stored in found.take_while(|stored| stored.key().starts_with(prefix)) {
             bytes += size.bytes_of(stored.key(), stored.value_bytes().len());
-            if size.is_passed(page.records.len(), bytes)
+            if size.is_exceeded(page.records.len(), bytes)
                 && let Some(last) = page.records.last()
             {
                 page.through = Some(last.key.clone());
@@ -320,7 +320,7 @@ impl MemoryEngine {
             }
             page.records.push(Record {
                 key: Bytes::copy_from_slice(stored.key()),
-                value: if size.keys_alone { Value::new() } else { stored.value() },
+                value: if size.keys_only { Value::new() } else { stored.value() },
                 revision: stored.revision(),
             });
         }

@@ -3,7 +3,7 @@
 //! The simulator uses it as a server's disk, and the durable engine's crash tests use it as their
 //! oracle, so both check against the same definition of each effect.
 
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::types::KeySet;
 use tandem_replication::effect::StoreEffect;
 use tandem_replication::recovered_replica::RecoveredReplica;
@@ -23,7 +23,11 @@ impl ReferenceStore {
     /// An empty store for the key sets `0..key_sets`, each with a change log of at most
     /// `change_log_bytes_max` bytes.
     #[must_use]
-    pub fn new(key_sets: u16, limits: &Limits, change_log_bytes_max: usize) -> ReferenceStore {
+    pub fn new(
+        key_sets: u16,
+        limits: &ServerLimits,
+        change_log_bytes_max: usize,
+    ) -> ReferenceStore {
         ReferenceStore {
             replicas: vec![StoredReplica::default(); usize::from(key_sets)],
             records: MemoryEngine::with_change_log(key_sets, change_log_bytes_max),
@@ -45,7 +49,7 @@ impl ReferenceStore {
                 replicas[index(set)].restart(*at, dedup.clone());
             }
             StoreEffect::Expire { set, keys } => replicas[index(set)].expire(keys),
-            StoreEffect::Remember { set, persistent_state, .. } => {
+            StoreEffect::Persist { set, persistent_state, .. } => {
                 replicas[index(set)].remember(persistent_state.clone());
             }
             StoreEffect::StoreChunk { .. }

@@ -9,9 +9,9 @@ use std::rc::Rc;
 
 use tandem_protocol::message::DedupSnapshot;
 use tandem_protocol::types::{Entry, Epoch, Expiry, Key, KeySet, Op, Revision};
-use tandem_replication::dedup::Dedup;
+use tandem_replication::dedup::DedupTable;
 use tandem_replication::expiries::Expiries;
-use tandem_replication::history::History;
+use tandem_replication::history::EpochHistory;
 use tandem_replication::recovered_replica::{PersistentState, RecoveredReplica};
 
 /// The stored state of one key set's replica.
@@ -20,9 +20,9 @@ pub struct StoredReplica {
     persistent_state: PersistentState,
     committed: Op,
     committed_epoch: Epoch,
-    dedup: Dedup,
+    dedup: DedupTable,
     expiries: Expiries,
-    history: History,
+    history: EpochHistory,
     /// Entries above the commit point.
     log: BTreeMap<Op, Rc<Entry>>,
 }
@@ -38,7 +38,7 @@ impl StoredReplica {
             persistent_state: recovered_replica.persistent_state,
             committed: recovered_replica.committed,
             committed_epoch: recovered_replica.committed_epoch,
-            dedup: Dedup::from_snapshot(recovered_replica.dedup),
+            dedup: DedupTable::from_snapshot(recovered_replica.dedup),
             log: recovered_replica.window.into_iter().map(|entry| (entry.op, entry)).collect(),
         }
     }
@@ -70,8 +70,8 @@ impl StoredReplica {
     /// state is kept.
     pub fn restart(&mut self, at: Op, dedup: DedupSnapshot) {
         let persistent_state = std::mem::take(&mut self.persistent_state);
-        let history = History::starting_at(at, &dedup);
-        let dedup = Dedup::from_snapshot(dedup);
+        let history = EpochHistory::starting_at(at, &dedup);
+        let dedup = DedupTable::from_snapshot(dedup);
         *self = StoredReplica {
             persistent_state,
             committed: at,

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use tandem_client::cluster::{ServerEntry, SetEntry, Spread, Status};
+use tandem_client::cluster::{Partitioner, ServerEntry, SetEntry, Status};
 use tandem_client::*;
 
 /// Checks the types of a struct's fields.
@@ -19,14 +19,16 @@ macro_rules! fields {
 fields! {
     ClientOptions { metaserver: Endpoint, limits: Limits }
     Endpoint { identity: Identity }
-    Identity { role: PartyRole }
+    Identity { role: IdentityRole }
     Record { key: Bytes, value: Value, revision: Revision }
     Position { loss_epoch: LossEpoch, epoch: Epoch, op: Op }
-    Request { operation: Operation, origin: Option<Origin>, read_level: ReadLevel, ack_level: AckLevel }
+    Request { operation: Operation, origin: Option<Origin> }
+    Request { read_level: ReadLevel, ack_level: AckLevel }
     Origin { session: SessionId, number: RequestNumber }
     Configuration { primary: Member }
     Member { server: ServerId, incarnation: Incarnation }
-    View { cluster: ClusterId, version: ViewVersion, sets: Vec<SetEntry>, servers: Vec<ServerEntry> }
+    View { cluster: ClusterId, version: ViewVersion }
+    View { sets: Vec<SetEntry>, servers: Vec<ServerEntry> }
     Update { only: Only, action: Action }
 }
 
@@ -34,7 +36,7 @@ const _: fn(&ClusterConfig, &str) -> std::result::Result<ClientBuilder, ConnectE
     Client::builder;
 const _: fn(&ClusterConfig) -> &[config::ServerConfig] = ClusterConfig::servers;
 const _: fn(&Client) -> Option<CertificateId> = Client::metaserver_certificate;
-const _: fn(&View) -> Spread = View::spread;
+const _: fn(&View) -> Partitioner = View::spread;
 const _: fn(&Events, LinkId, u64, ClusterAnswer) = Events::answer;
 const _: fn(&Session, KeySet) -> Snapshot = Session::snapshot;
 const _: fn(&Watch) -> (&WatchPosition, Option<RestartReason>) =

@@ -25,7 +25,7 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use tandem_protocol::message::{Command, Expect, Reply};
-use tandem_protocol::records::Step;
+use tandem_protocol::records::RecoveryStep;
 use tandem_protocol::session::{Failure, Outcome};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, Key, KeySet, ServerId, Value, Written};
@@ -141,14 +141,18 @@ impl Script {
             }
             ["end", name, "->", expected @ ..] => {
                 let pending = self.pending.remove(*name).ok_or(format!("{name} never began"))?;
-                self.end(pending, &expected.join(" "))
+                self.end(pending.0, pending.1, &expected.join(" "))
             }
             ["status"] => Ok(self.status()),
             ["put" | "get" | "delete" | "incr" | "cas", ..] => {
                 let arrow = words.iter().position(|word| *word == "->").unwrap_or(words.len());
                 let pending = self.begin(&words[..arrow])?;
                 let expected = words.get(arrow + 1..).unwrap_or_default().join(" ");
-                self.end(pending, if expected.is_empty() { "stored" } else { &expected })
+                self.end(
+                    pending.0,
+                    pending.1,
+                    if expected.is_empty() { "stored" } else { &expected },
+                )
             }
             _ => self.fault(words),
         };
@@ -209,11 +213,11 @@ impl Script {
             ["redundant"] => Ok(healed::obstacle(world)),
             ["step", name] => {
                 let wanted = match *name {
-                    "invalidate" => Step::Invalidate,
-                    "copy-primary" => Step::CopyPrimary,
-                    "copy-secondary" => Step::CopySecondary,
-                    "resume" => Step::Resume,
-                    "done" => Step::Done,
+                    "invalidate" => RecoveryStep::Invalidate,
+                    "copy-primary" => RecoveryStep::CopyPrimary,
+                    "copy-secondary" => RecoveryStep::CopySecondary,
+                    "resume" => RecoveryStep::Resume,
+                    "done" => RecoveryStep::Done,
                     other => return Err(format!("{other} is not a recovery step")),
                 };
                 let last = world.meta.disk.recoveries().last().map(|it| it.step);
@@ -296,7 +300,7 @@ impl Script {
         Ok((client, world.submit(client, operation, timeout)))
     }
 
-    fn end(&mut self, (client, operation): (ClientId, OperationId), expected: &str) -> Output {
+    fn end(&mut self, client: ClientId, operation: OperationId, expected: &str) -> Output {
         let known = |world: &World| {
             world.clients.get(&client).and_then(|it| it.running.outcomes.get(&operation).cloned())
         };

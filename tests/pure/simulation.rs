@@ -5,7 +5,7 @@
 //! `TANDEM_SEED` names the first seed, `TANDEM_SEEDS` the number of seeds; `TANDEM_TRACE=1` prints
 //! the events of a failing run.
 
-use tandem_protocol::records::Cause;
+use tandem_protocol::records::PlannedCause;
 use tandem_sim::faults::Fault;
 use tandem_sim::random::features::{Feature, Features};
 use tandem_sim::stats::counts::{Count, Counts};
@@ -121,7 +121,7 @@ fn maintenance_counts_each_crash_and_nothing_else() {
     let run = |seed| simulate_maintenance(seed).unwrap_or_else(|it| panic!("seed {seed}: {it}"));
     let reports: Vec<_> = (first..first + number("TANDEM_SEEDS", 8)).map(run).collect();
     assert!(reports.iter().any(|it| it.failures > 0), "no server crashed");
-    for cause in Cause::ALL {
+    for cause in PlannedCause::ALL {
         assert!(reports.iter().any(|it| it.planned_totals.contains_key(&cause)), "no {cause:?}");
     }
 }

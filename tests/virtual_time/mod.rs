@@ -33,8 +33,8 @@ const RECOVERY_TIMEOUT: Span = Span::from_millis(60_000);
 /// Waits until every key set is available with all its replicas.
 async fn until_healthy(client: &Client) -> Status {
     wait::until("all replicas of all key sets", RECOVERY_TIMEOUT, async || {
-        let status = status::ask(client).await.map_err(|error| format!("{error:#}"))?;
-        if status::is_whole(&status) { Ok(status) } else { Err(format!("{:?}", status.sets)) }
+        let status = status::fetch(client).await.map_err(|error| format!("{error:#}"))?;
+        if status::is_healthy(&status) { Ok(status) } else { Err(format!("{:?}", status.sets)) }
     })
     .await
 }

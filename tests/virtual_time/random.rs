@@ -169,9 +169,9 @@ fn random_world(seed: u64) -> (RunResult, Vec<Fault>, RequestTally) {
         let struck = inject_faults(&world, &load).await;
         wait::until("a healthy cluster after all faults", super::RECOVERY_TIMEOUT, async || {
             restart_the_dead(&world);
-            let request = tandem_local::status::ask(&clients[0]).await;
+            let request = tandem_local::status::fetch(&clients[0]).await;
             let status = request.map_err(|error| format!("{error:#}"))?;
-            let healthy = tandem_local::status::is_whole(&status);
+            let healthy = tandem_local::status::is_healthy(&status);
             if healthy { Ok(()) } else { Err(format!("{:?}", status.sets)) }
         })
         .await;

@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use tandem::client::{Client, ClientOptions};
 use tandem::config::ClusterConfig;
-use tandem_local::{CLIENT, Cluster, Hosts, Plan};
+use tandem_local::{CLIENT, Cluster, ClusterSpec, Hosts};
 use tandem_net::memory::NetworkGuard;
 use tandem_os::clock::{self, VirtualTime};
 use tandem_protocol::records::MetaRecord;
@@ -316,10 +316,10 @@ impl Drop for WorldDirectory {
     }
 }
 
-fn plan(workers: u16) -> Plan {
+fn plan(workers: u16) -> ClusterSpec {
     let nodes =
         std::iter::once(Node::Meta).chain((1..=SERVERS).map(|id| Node::Server(ServerId(id))));
-    Plan {
+    ClusterSpec {
         durable: false,
         name: "virtual".to_owned(),
         servers: SERVERS,
@@ -328,6 +328,6 @@ fn plan(workers: u16) -> Plan {
         key_sets: 6,
         spawn: false,
         hosts: Hosts::Each(nodes.map(host).collect()),
-        ..Plan::default()
+        ..ClusterSpec::default()
     }
 }

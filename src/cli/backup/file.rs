@@ -14,12 +14,12 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use tandem_os::scheduler::give_way;
+use tandem_os::scheduler::yield_cpu;
 use tandem_protocol::types::{Key, KeySet, Record, Revision};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::damaged;
-use crate::failure::Failure;
+use crate::failure::CommandError;
 
 const MAGIC: &[u8; 8] = b"TANDEMBK";
 /// A file without TTLs is written in format 1, which version 0.1.0 can read.
@@ -34,7 +34,7 @@ const STEP_BYTES: usize = 128 << 10;
 
 /// A block of a key set's file. The variants are encoded by position, so the enum is append-only.
 #[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub enum Block {
+pub enum BackupBlock {
     Records(Vec<Record>),
     Changes {
         records: Vec<Record>,
@@ -48,17 +48,17 @@ pub enum Block {
 }
 
 /// Writes one key set's file.
-pub struct Writer {
+pub struct BackupFileWriter {
     out: BufWriter<File>,
     set: KeySet,
     blocks: u32,
     bytes: u64,
 }
 
-impl Writer {
-    pub fn create(path: &Path, set: KeySet) -> io::Result<Writer> {
+impl BackupFileWriter {
+    pub fn create(path: &Path, set: KeySet) -> io::Result<BackupFileWriter> {
         let out = BufWriter::new(File::options().write(true).create_new(true).open(path)?);
-        let mut writer = Writer { out, set, blocks: 0, bytes: 0 };
+        let mut writer = BackupFileWriter { out, set, blocks: 0, bytes: 0 };
         writer.header()?;
         Ok(writer)
     }
@@ -72,7 +72,7 @@ impl Writer {
         Ok(())
     }
 
-    pub fn write(&mut self, block: &Block) -> io::Result<()> {
+    pub fn write(&mut self, block: &BackupBlock) -> io::Result<()> {
         let payload = postcard::to_stdvec(block).map_err(io::Error::other)?;
         // A reader would treat a larger block as corruption.
         let length = u32::try_from(payload.len()).ok().filter(|&it| it <= BLOCK_BYTES_MAX);
@@ -82,11 +82,11 @@ impl Writer {
                 "a block of {bytes} bytes exceeds the limit of {BLOCK_BYTES_MAX} bytes"
             ))
         })?;
-        give_way();
+        yield_cpu();
         self.out.write_all(&length.to_le_bytes())?;
         self.out.write_all(&checksum(&payload, self.set, self.blocks).to_le_bytes())?;
         for step in payload.chunks(STEP_BYTES) {
-            give_way();
+            yield_cpu();
             self.out.write_all(step)?;
         }
         self.blocks += 1;
@@ -105,9 +105,9 @@ impl Writer {
     pub fn end(mut self, revision: Revision, ttls: Vec<(Key, u64)>) -> io::Result<u64> {
         let has_ttls = !ttls.is_empty();
         if has_ttls {
-            self.write(&Block::Ttls(ttls))?;
+            self.write(&BackupBlock::Ttls(ttls))?;
         }
-        self.write(&Block::End { revision })?;
+        self.write(&BackupBlock::End { revision })?;
         self.out.flush()?;
         if has_ttls {
             self.out.get_ref().write_all_at(&FORMAT_WITH_TTLS.to_le_bytes(), MAGIC.len() as u64)?;
@@ -123,18 +123,18 @@ fn checksum(payload: &[u8], set: KeySet, block: u32) -> u64 {
 }
 
 /// Reads one key set's file.
-pub struct Reader {
+pub struct BackupFileReader {
     input: BufReader<File>,
     path: PathBuf,
     set: KeySet,
     blocks: u32,
 }
 
-impl Reader {
-    pub fn open(path: PathBuf, set: KeySet) -> Result<Reader, Failure> {
+impl BackupFileReader {
+    pub fn open(path: PathBuf, set: KeySet) -> Result<BackupFileReader, CommandError> {
         let unreadable = |error| damaged(format!("cannot read {}: {error}", path.display()));
         let file = File::open(&path).map_err(unreadable)?;
-        let mut reader = Reader { input: BufReader::new(file), path, set, blocks: 0 };
+        let mut reader = BackupFileReader { input: BufReader::new(file), path, set, blocks: 0 };
         let header: [u8; HEADER_BYTES] = reader.take()?;
         let [format, number] = [&header[8..12], &header[12..16]].map(|bytes| {
             bytes.iter().rev().fold(0_u32, |number, &byte| number << 8 | u32::from(byte))
@@ -156,23 +156,23 @@ impl Reader {
         Ok(reader)
     }
 
-    fn is_damaged(&self, message: &str) -> Failure {
+    fn is_damaged(&self, message: &str) -> CommandError {
         damaged(format!("the backup is damaged: {} {message}", self.path.display()))
     }
 
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], Failure> {
+    fn take<const N: usize>(&mut self) -> Result<[u8; N], CommandError> {
         let mut bytes = [0; N];
         self.fill(&mut bytes)?;
         Ok(bytes)
     }
 
-    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), Failure> {
+    fn fill(&mut self, bytes: &mut [u8]) -> Result<(), CommandError> {
         let read = self.input.read_exact(bytes);
         read.map_err(|error| self.is_damaged(&format!("is truncated ({error})")))
     }
 
     /// The next block and its length in the file.
-    pub fn next(&mut self) -> Result<(Block, u64), Failure> {
+    pub fn next(&mut self) -> Result<(BackupBlock, u64), CommandError> {
         let length = u32::from_le_bytes(self.take()?);
         let sum = u64::from_le_bytes(self.take()?);
         if length > BLOCK_BYTES_MAX {
@@ -180,7 +180,7 @@ impl Reader {
         }
         let mut payload = vec![0; length as usize];
         for step in payload.chunks_mut(STEP_BYTES) {
-            give_way();
+            yield_cpu();
             self.fill(step)?;
         }
         if checksum(&payload, self.set, self.blocks) != sum {
@@ -188,15 +188,15 @@ impl Reader {
             return Err(self.is_damaged(&format!("has a checksum mismatch in block {block}")));
         }
         self.blocks += 1;
-        give_way();
+        yield_cpu();
         let block = postcard::from_bytes(&payload)
             .map_err(|error| self.is_damaged(&format!("cannot be decoded: {error}")))?;
-        give_way();
+        yield_cpu();
         Ok((block, 12 + u64::from(length)))
     }
 
     /// Checks that no data follows the last block.
-    pub fn end(mut self) -> Result<(), Failure> {
+    pub fn end(mut self) -> Result<(), CommandError> {
         let mut byte = [0];
         match self.input.read(&mut byte) {
             Ok(0) => Ok(()),
@@ -217,12 +217,12 @@ mod tests {
 
     const SET: KeySet = KeySet(7);
 
-    fn read(path: &Path) -> Result<Vec<Block>, Failure> {
-        let mut reader = Reader::open(path.to_owned(), SET)?;
+    fn read(path: &Path) -> Result<Vec<BackupBlock>, CommandError> {
+        let mut reader = BackupFileReader::open(path.to_owned(), SET)?;
         let mut blocks = Vec::new();
         loop {
             let (block, _) = reader.next()?;
-            let ends = matches!(block, Block::End { .. });
+            let ends = matches!(block, BackupBlock::End { .. });
             blocks.push(block);
             if ends {
                 reader.end()?;
@@ -238,17 +238,18 @@ mod tests {
         let revision = Revision { loss_epoch: LossEpoch(1), op: Op(9) };
         let (key, value) = (Bytes::from("key"), Bytes::from(vec![3; 40]));
         let records = vec![Record { key: key.clone(), value, revision }];
-        let mut writer = Writer::create(&path, SET).expect("the temporary directory is writable");
-        writer.write(&Block::Records(Vec::new())).expect("the file is writable");
+        let mut writer =
+            BackupFileWriter::create(&path, SET).expect("the temporary directory is writable");
+        writer.write(&BackupBlock::Records(Vec::new())).expect("the file is writable");
         writer.restart().expect("the file is writable");
-        writer.write(&Block::Records(records)).expect("the file is writable");
-        let changes = Block::Changes { records: Vec::new(), deleted: vec![key.clone()] };
+        writer.write(&BackupBlock::Records(records)).expect("the file is writable");
+        let changes = BackupBlock::Changes { records: Vec::new(), deleted: vec![key.clone()] };
         writer.write(&changes).expect("the file is writable");
         let ttls = vec![(key, 30)];
         let length = writer.end(revision, ttls.clone()).expect("the file is writable");
         let blocks = read(&path).expect("the file is intact");
         assert_eq!((blocks.len(), &blocks[1]), (4, &changes));
-        assert_eq!(blocks[2], Block::Ttls(ttls));
+        assert_eq!(blocks[2], BackupBlock::Ttls(ttls));
         let intact = std::fs::read(&path).expect("the file exists");
         assert_eq!(intact.len() as u64, length);
         for bit in 0..intact.len() * 8 {

@@ -6,12 +6,12 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use tandem_protocol::placement::Spread;
+use tandem_protocol::placement::Partitioner;
 use tandem_protocol::types::{KeySet, LossEpoch, Op, Revision};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::damaged;
-use crate::failure::Failure;
+use crate::failure::CommandError;
 
 pub const NAME: &str = "manifest.json";
 const TEMPORARY: &str = "manifest.unfinished";
@@ -68,7 +68,7 @@ pub struct Manifest {
 
 /// A manifest with its checksum.
 #[derive(Deserialize, Serialize)]
-struct Sealed {
+struct ChecksummedManifest {
     manifest: Manifest,
     xxh3: String,
 }
@@ -82,9 +82,9 @@ impl Manifest {
     }
 
     /// The source cluster's mapping of keys to key sets. See `ClusterId::has_tags`.
-    pub fn spread(&self) -> Spread {
+    pub fn spread(&self) -> Partitioner {
         let version = self.cluster.split('-').nth(2);
-        Spread { count: self.key_sets, by_tag: version.is_some_and(|it| it.starts_with('8')) }
+        Partitioner { count: self.key_sets, by_tag: version.is_some_and(|it| it.starts_with('8')) }
     }
 
     pub fn bytes(&self) -> u64 {
@@ -99,7 +99,8 @@ impl Manifest {
     /// backup.
     pub fn store(&self, directory: &Path) -> io::Result<()> {
         let xxh3 = self.seal()?;
-        let text = serde_json::to_vec_pretty(&Sealed { manifest: self.clone(), xxh3 })?;
+        let text =
+            serde_json::to_vec_pretty(&ChecksummedManifest { manifest: self.clone(), xxh3 })?;
         let unfinished = directory.join(TEMPORARY);
         let mut file = File::create(&unfinished)?;
         file.write_all(&text)?;
@@ -111,7 +112,7 @@ impl Manifest {
         above.parent().map_or(Ok(()), |above| File::open(above)?.sync_all())
     }
 
-    pub fn load(directory: &Path) -> Result<Manifest, Failure> {
+    pub fn load(directory: &Path) -> Result<Manifest, CommandError> {
         let path = directory.join(NAME);
         let text = std::fs::read(&path).map_err(|error| {
             let directory = directory.display();
@@ -121,9 +122,9 @@ impl Manifest {
         })?;
         let corrupt =
             |why: String| damaged(format!("the backup is damaged: {} {why}", path.display()));
-        let sealed: Sealed = serde_json::from_slice(&text)
+        let sealed: ChecksummedManifest = serde_json::from_slice(&text)
             .map_err(|error| corrupt(format!("cannot be parsed: {error}")))?;
-        let Sealed { manifest, xxh3 } = sealed;
+        let ChecksummedManifest { manifest, xxh3 } = sealed;
         if manifest.format != FORMAT {
             let format = manifest.format;
             return Err(corrupt(format!(

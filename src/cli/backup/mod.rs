@@ -25,11 +25,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use indicatif::{ProgressBar, ProgressStyle};
 use tandem_client::Client;
 use tandem_os::clock;
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::ClusterRequest;
 use tandem_server::Exit;
 
-use crate::failure::Failure;
+use crate::failure::CommandError;
 
 /// The maximum number of key sets that are read or written concurrently.
 const THREADS_MAX: usize = 8;
@@ -41,13 +41,13 @@ const BYTES_MAX: usize = 160 << 20;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The number of key sets to read or write concurrently.
-pub fn threads(limits: &Limits) -> usize {
+pub fn threads(limits: &ServerLimits) -> usize {
     (BYTES_MAX / limits.write_bytes_max().max(1)).clamp(1, THREADS_MAX)
 }
 
 /// Like `threads`, for a cluster that has other clients. Those clients may run on this machine, so
 /// the number of cores is a further limit.
-pub fn threads_under_load(limits: &Limits) -> usize {
+pub fn threads_under_load(limits: &ServerLimits) -> usize {
     threads(limits).min(cores().max(2))
 }
 
@@ -88,8 +88,8 @@ pub async fn report_to_metaserver(client: Client, at_ms: u64) {
 }
 
 /// The failure for a backup or an archive that is corrupt or incomplete.
-pub fn damaged(message: String) -> Failure {
-    Failure { exit: Exit::Refused, message }
+pub fn damaged(message: String) -> CommandError {
+    CommandError { exit: Exit::Refused, message }
 }
 
 pub fn progress_bar(template: &str, total: u64) -> ProgressBar {

@@ -9,16 +9,16 @@ use std::path::{Path, PathBuf};
 
 use tandem_client::WatchPosition;
 use tandem_protocol::types::{Key, KeySet, Record, Revision};
-use tandem_server::say;
+use tandem_server::print_stderr;
 
 use super::archive::directory;
-use super::archive::log::{self, Change, LogRecord};
+use super::archive::log::{self, ArchiveRecord, ArchivedChange};
 use super::archive::segment::Segment;
-use super::archive::survey::{self, Survey};
-use super::file::{Block, Reader};
+use super::archive::survey::{self, SegmentScan};
+use super::file::{BackupBlock, BackupFileReader};
 use super::manifest::{Manifest, SetFile};
 use super::{damaged, format_time};
-use crate::failure::Failure;
+use crate::failure::CommandError;
 
 /// The state to restore.
 pub struct RecoveryPoint {
@@ -60,9 +60,9 @@ impl Prefix {
 
 impl RecoveryPoint {
     /// Opens a backup, or an archive at the time `at`, by default the latest. Prints warnings.
-    pub fn new(directory: &Path, at: Option<u64>) -> Result<RecoveryPoint, Failure> {
+    pub fn new(directory: &Path, at: Option<u64>) -> Result<RecoveryPoint, CommandError> {
         RecoveryPoint::with_warnings(directory, at, &mut |warning| {
-            say(format_args!("tandem: {warning}"))
+            print_stderr(format_args!("tandem: {warning}"))
         })
     }
 
@@ -70,7 +70,7 @@ impl RecoveryPoint {
         directory: &Path,
         at: Option<u64>,
         warn: &mut dyn FnMut(String),
-    ) -> Result<RecoveryPoint, Failure> {
+    ) -> Result<RecoveryPoint, CommandError> {
         let Some(segments) = directory::segments(directory)? else {
             let manifest = Manifest::load(directory)?;
             if at.is_some() {
@@ -79,7 +79,7 @@ impl RecoveryPoint {
                     "{directory} is a backup, not an archive; --at (point-in-time recovery) needs \
                      an archive"
                 );
-                return Err(Failure::usage(message));
+                return Err(CommandError::usage(message));
             }
             return Ok(RecoveryPoint::of(directory.to_owned(), manifest, None));
         };
@@ -140,16 +140,16 @@ impl RecoveryPoint {
     }
 
     /// The content of a key set.
-    pub fn source(&self, file: &SetFile) -> Result<BlockStream<'_>, Failure> {
+    pub fn source(&self, file: &SetFile) -> Result<BlockStream<'_>, CommandError> {
         let set = KeySet(file.set);
-        let base = Reader::open(file.path(&self.directory), set)?;
+        let base = BackupFileReader::open(file.path(&self.directory), set)?;
         let cursor = match &self.replay {
             None => None,
             Some(replay) => {
                 let prefix = replay.sets.get(&set);
                 Some(ReplayCursor {
                     replay,
-                    log: log::Reader::open(&replay.log).map_err(damaged)?,
+                    log: log::ArchiveLogReader::open(&replay.log).map_err(damaged)?,
                     offsets: prefix.map(|it| it.offsets.as_slice()).unwrap_or_default().iter(),
                     base: file.revision(),
                     end: prefix.and_then(|it| it.end),
@@ -170,12 +170,12 @@ impl Replay {
         manifest: &Manifest,
         is_last: impl Fn(u64, u64) -> bool,
     ) -> Result<(), String> {
-        let mut reader = log::Reader::open(&self.log)?;
-        let mut latest: Option<(KeySet, Change)> = None;
+        let mut reader = log::ArchiveLogReader::open(&self.log)?;
+        let mut latest: Option<(KeySet, ArchivedChange)> = None;
         loop {
             let offset = reader.offset();
             match reader.read_at(offset)? {
-                LogRecord::Changes { set, mut changes } => {
+                ArchiveRecord::Changes { set, mut changes } => {
                     let Some(base) = manifest.sets.get(usize::from(set.0)) else {
                         let path = self.log.display();
                         return Err(format!(
@@ -192,14 +192,14 @@ impl Replay {
                     }
                     latest = changes.pop().map(|it| (set, it));
                 }
-                LogRecord::Complete { at, .. } if is_last(at, reader.offset()) => {
+                ArchiveRecord::Complete { at, .. } if is_last(at, reader.offset()) => {
                     // Format 1 has checkpoints inside transactions that are not before their time.
                     if let Some((set, change)) = latest.filter(|(_, it)| it.at >= at) {
                         self.sets.entry(set).or_default().end_before(change.revision);
                     }
                     return Ok(());
                 }
-                LogRecord::Complete { .. } => {}
+                ArchiveRecord::Complete { .. } => {}
             }
         }
     }
@@ -212,36 +212,36 @@ impl Replay {
 
 /// The blocks of a key set, up to `Block::End`. An expired key appears as a delete.
 pub struct BlockStream<'a> {
-    base: Option<Reader>,
+    base: Option<BackupFileReader>,
     cursor: Option<ReplayCursor<'a>>,
     end: Revision,
 }
 
 impl BlockStream<'_> {
     /// The next block, and its length in the backup's file.
-    pub fn next(&mut self) -> Result<(Block, u64), Failure> {
+    pub fn next(&mut self) -> Result<(BackupBlock, u64), CommandError> {
         if let Some(cursor) = self.cursor.as_mut().filter(|it| !it.ttls.is_empty()) {
-            return Ok((Block::Ttls(std::mem::take(&mut cursor.ttls)), 0));
+            return Ok((BackupBlock::Ttls(std::mem::take(&mut cursor.ttls)), 0));
         }
         if let Some(base) = &mut self.base {
             let (block, bytes) = base.next()?;
             match (block, &mut self.cursor) {
-                (Block::End { .. }, Some(_)) => self.base = None,
-                (Block::Ttls(ttls), Some(cursor)) => return Ok((cursor.age(ttls), bytes)),
+                (BackupBlock::End { .. }, Some(_)) => self.base = None,
+                (BackupBlock::Ttls(ttls), Some(cursor)) => return Ok((cursor.age(ttls), bytes)),
                 (block, _) => return Ok((block, bytes)),
             }
         }
         let Some(cursor) = &mut self.cursor else {
-            return Ok((Block::End { revision: self.end }, 0));
+            return Ok((BackupBlock::End { revision: self.end }, 0));
         };
-        Ok((cursor.next()?.unwrap_or(Block::End { revision: cursor.last }), 0))
+        Ok((cursor.next()?.unwrap_or(BackupBlock::End { revision: cursor.last }), 0))
     }
 }
 
 /// The changes of a key set after its base backup.
 struct ReplayCursor<'a> {
     replay: &'a Replay,
-    log: log::Reader,
+    log: log::ArchiveLogReader,
     offsets: std::slice::Iter<'a, u64>,
     /// The base backup has all changes up to this revision.
     base: Revision,
@@ -255,7 +255,7 @@ struct ReplayCursor<'a> {
 
 impl ReplayCursor<'_> {
     /// Takes the TTLs of the base backup, and returns the deletes of the keys that have expired.
-    fn age(&mut self, ttls: Vec<(Key, u64)>) -> Block {
+    fn age(&mut self, ttls: Vec<(Key, u64)>) -> BackupBlock {
         let mut deleted = Vec::new();
         for (key, ttl_ms) in ttls {
             match self.replay.remaining(ttl_ms, self.replay.taken_ms) {
@@ -263,25 +263,26 @@ impl ReplayCursor<'_> {
                 None => deleted.push(key),
             }
         }
-        Block::Changes { records: Vec::new(), deleted }
+        BackupBlock::Changes { records: Vec::new(), deleted }
     }
 
-    fn next(&mut self) -> Result<Option<Block>, Failure> {
+    fn next(&mut self) -> Result<Option<BackupBlock>, CommandError> {
         let Some(&offset) = self.offsets.next() else { return Ok(None) };
-        let LogRecord::Changes { changes, .. } = self.log.read_at(offset).map_err(damaged)? else {
+        let ArchiveRecord::Changes { changes, .. } = self.log.read_at(offset).map_err(damaged)?
+        else {
             return Err(damaged(format!(
                 "{} changed while it was read",
                 self.replay.log.display()
             )));
         };
         // A block contains each key at most once.
-        let newest: BTreeMap<Key, Change> = changes
+        let newest: BTreeMap<Key, ArchivedChange> = changes
             .into_iter()
             .filter(|it| is_after(it, self.base) && self.end.is_none_or(|end| it.revision < end))
             .map(|it| (it.key.clone(), it))
             .collect();
         let (mut records, mut deleted) = (Vec::new(), Vec::new());
-        for Change { key, value, revision, at, lifetime_ms } in newest.into_values() {
+        for ArchivedChange { key, value, revision, at, lifetime_ms } in newest.into_values() {
             self.last = self.last.max(revision);
             match (value, lifetime_ms.map(|ttl_ms| self.replay.remaining(ttl_ms, at))) {
                 (None, _) | (_, Some(None)) => deleted.push(key),
@@ -291,18 +292,18 @@ impl ReplayCursor<'_> {
                 }
             }
         }
-        Ok(Some(Block::Changes { records, deleted }))
+        Ok(Some(BackupBlock::Changes { records, deleted }))
     }
 }
 
 /// Whether a logged change is a write after the revision `base`. During a rolling upgrade, an
 /// earlier archiver may have logged the no-op entries of any key set, whose key is empty.
-fn is_after(change: &Change, base: Revision) -> bool {
+fn is_after(change: &ArchivedChange, base: Revision) -> bool {
     change.revision > base && !change.key.is_empty()
 }
 
 /// The newest segment. If it is damaged, the user has to choose an earlier recovery point.
-fn newest(segments: &[Segment]) -> Result<Survey<'_>, Failure> {
+fn newest(segments: &[Segment]) -> Result<SegmentScan<'_>, CommandError> {
     let mut surveys = survey::all(segments).rev();
     let newest = surveys.next().ok_or_else(no_recovery_point)?;
     let Some(problem) = newest.problem().filter(|_| newest.is_damaged()) else { return Ok(newest) };
@@ -314,10 +315,10 @@ fn newest(segments: &[Segment]) -> Result<Survey<'_>, Failure> {
 }
 
 /// The newest segment that can restore `at`.
-fn containing(segments: &[Segment], at: u64) -> Result<Survey<'_>, Failure> {
+fn containing(segments: &[Segment], at: u64) -> Result<SegmentScan<'_>, CommandError> {
     let candidates = segments.iter().rev().filter(|it| it.taken_ms.is_some_and(|from| from <= at));
-    let contains = |it: &Survey<'_>| it.range.is_some_and(|it| at <= it.to);
-    if let Some(found) = candidates.map(Survey::of).find(contains) {
+    let contains = |it: &SegmentScan<'_>| it.range.is_some_and(|it| at <= it.to);
+    if let Some(found) = candidates.map(SegmentScan::of).find(contains) {
         return Ok(found);
     }
     let (mut ranges, mut damage) = (Vec::new(), String::new());
@@ -333,9 +334,9 @@ fn containing(segments: &[Segment], at: u64) -> Result<Survey<'_>, Failure> {
         if ranges.is_empty() { "no recovery points".to_owned() } else { ranges.join(", ") };
     let message =
         format!("the archive does not cover {}; it has {ranges}{damage}", format_time(at));
-    Err(if damage.is_empty() { Failure::usage(message) } else { damaged(message) })
+    Err(if damage.is_empty() { CommandError::usage(message) } else { damaged(message) })
 }
 
-pub fn no_recovery_point() -> Failure {
+pub fn no_recovery_point() -> CommandError {
     damaged("the archive has no recovery point: its first base backup is incomplete".to_owned())
 }

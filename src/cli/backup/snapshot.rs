@@ -6,30 +6,31 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use tandem_client::{Error, Piece, Session, block_on};
-use tandem_protocol::message::Lifetimes;
+use tandem_protocol::message::KeyTtls;
 use tandem_protocol::types::KeySet;
 use tandem_server::Exit;
 use tandem_server::process::inherited;
 
-use super::file::{Block, Writer};
+use super::file::{BackupBlock, BackupFileWriter};
 use super::manifest::{Manifest, SetFile, path_of};
 use super::{in_parallel, progress_bar, threads_under_load, ttls};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 
 const BAR: &str = "{bar:40} {pos}/{len} key sets, {msg}, {eta} left";
 
 /// Takes a backup into `directory`. Setting `cancel` makes the backup fail.
 pub fn take_backup(
-    context: &Context,
+    context: &CommandContext,
     directory: &Path,
     cancel: &AtomicBool,
-) -> Result<Manifest, Failure> {
+) -> Result<Manifest, CommandError> {
     let session = context.session();
     let count = block_on(session.key_sets())?;
     let view = block_on(context.client.view(context.timeout));
-    let cluster = view.map_err(|message| Failure { exit: Exit::Unavailable, message })?.cluster;
-    inherited::keep_private();
+    let cluster =
+        view.map_err(|message| CommandError { exit: Exit::Unavailable, message })?.cluster;
+    inherited::restrict_umask();
     create_empty_directory(directory)?;
     let job = BackupJob { context, session, directory, cancel };
     let progress = progress_bar(BAR, u64::from(count));
@@ -42,57 +43,58 @@ pub fn take_backup(
         progress.inc(1);
         let bytes: u64 = files.iter().map(|it| it.bytes).sum();
         progress.set_message(format!("{} MiB", bytes >> 20));
-        Ok::<(), Failure>(())
+        Ok::<(), CommandError>(())
     });
     progress.finish_and_clear();
     result?;
     let files = files.into_inner().unwrap_or_else(PoisonError::into_inner);
     let manifest = Manifest::new(cluster.to_string(), files);
-    manifest.store(directory).map_err(|error| Failure::unwritable(directory, &error))?;
+    manifest.store(directory).map_err(|error| CommandError::unwritable(directory, &error))?;
     Ok(manifest)
 }
 
 /// Creates `directory`, or checks that it is empty.
-fn create_empty_directory(directory: &Path) -> Result<(), Failure> {
-    std::fs::create_dir_all(directory).map_err(|error| Failure::unwritable(directory, &error))?;
-    let mut entries =
-        std::fs::read_dir(directory).map_err(|error| Failure::unwritable(directory, &error))?;
+fn create_empty_directory(directory: &Path) -> Result<(), CommandError> {
+    std::fs::create_dir_all(directory)
+        .map_err(|error| CommandError::unwritable(directory, &error))?;
+    let mut entries = std::fs::read_dir(directory)
+        .map_err(|error| CommandError::unwritable(directory, &error))?;
     // The root directory of a file system always contains lost+found.
     if !entries.all(|entry| entry.is_ok_and(|it| it.file_name() == "lost+found")) {
         let directory = directory.display();
         let message =
             format!("{directory} is not empty; specify a new or empty directory for the backup");
-        return Err(Failure::usage(message));
+        return Err(CommandError::usage(message));
     }
     Ok(())
 }
 
 /// The state that the threads of a backup share.
 struct BackupJob<'a> {
-    context: &'a Context,
+    context: &'a CommandContext,
     session: Session,
     directory: &'a Path,
     cancel: &'a AtomicBool,
 }
 
 impl BackupJob<'_> {
-    fn write_key_set(&self, set: KeySet) -> Result<SetFile, Failure> {
+    fn write_key_set(&self, set: KeySet) -> Result<SetFile, CommandError> {
         let BackupJob { context, session, directory, cancel } = self;
         let path = path_of(directory, set);
-        let failed = |error: io::Error| Failure::unwritable(&path, &error);
-        let mut writer = Writer::create(&path, set).map_err(failed)?;
+        let failed = |error: io::Error| CommandError::unwritable(&path, &error);
+        let mut writer = BackupFileWriter::create(&path, set).map_err(failed)?;
         let mut snapshot = session.snapshot(set);
-        let mut ttls: Option<Lifetimes> = None;
+        let mut ttls: Option<KeyTtls> = None;
         loop {
             if cancel.load(Ordering::Relaxed) {
                 let message = "it was interrupted".to_owned();
-                return Err(Failure { exit: Exit::Unavailable, message });
+                return Err(CommandError { exit: Exit::Unavailable, message });
             }
             let written =
                 match block_on(snapshot.next()).map_err(|error| read_failure(set, error))? {
-                    Piece::Records(records) => writer.write(&Block::Records(records)),
+                    Piece::Records(records) => writer.write(&BackupBlock::Records(records)),
                     Piece::Changes { records, deleted } => {
-                        writer.write(&Block::Changes { records, deleted })
+                        writer.write(&BackupBlock::Changes { records, deleted })
                     }
                     Piece::Again => writer.restart(),
                     Piece::End(revision) => {
@@ -114,9 +116,9 @@ impl BackupJob<'_> {
     }
 }
 
-fn read_failure(set: KeySet, error: Error) -> Failure {
+fn read_failure(set: KeySet, error: Error) -> CommandError {
     let is_behind = matches!(error, Error::Rejected { .. });
-    let Failure { exit, message } = error.into();
+    let CommandError { exit, message } = error.into();
     let cause = match is_behind {
         true => {
             "the key set changes faster than this machine can read it; retry under less load, or \
@@ -124,5 +126,5 @@ fn read_failure(set: KeySet, error: Error) -> Failure {
         }
         false => &message,
     };
-    Failure { exit, message: format!("cannot back up key set {set}: {cause}") }
+    CommandError { exit, message: format!("cannot back up key set {set}: {cause}") }
 }

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use tandem_client::{AskError, Client, block_on};
 use tandem_os::clock;
-use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, Lifetimes};
+use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, KeyTtls};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, Revision};
-use tandem_server::{Exit, say};
+use tandem_server::{Exit, print_stderr};
 
-use crate::failure::Failure;
+use crate::failure::CommandError;
 
 /// The delay between requests while the key set has no primary.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -27,25 +27,27 @@ pub fn list(
     set: KeySet,
     oldest: Revision,
     timeout: Duration,
-) -> Result<Lifetimes, Failure> {
+) -> Result<KeyTtls, CommandError> {
     let deadline = clock::now() + Span::from(timeout);
     loop {
         let left = Duration::from(deadline.since(clock::now()));
-        let reason = match block_on(client.lifetimes(set, left)) {
+        let reason = match block_on(client.ttls(set, left)) {
             Ok(ClusterAnswer::Lifetimes(listed)) if listed.as_of >= oldest => return Ok(listed),
             Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => {
                 WARNED.call_once(|| {
-                    say("tandem: a server is too old to list TTLs, so its keys will not expire \
-                         when this backup is restored; upgrade it, and take another backup");
+                    print_stderr(
+                        "tandem: a server is too old to list TTLs, so its keys will not expire \
+                         when this backup is restored; upgrade it, and take another backup",
+                    );
                 });
-                return Ok(Lifetimes { as_of: oldest, keys: Vec::new() });
+                return Ok(KeyTtls { as_of: oldest, keys: Vec::new() });
             }
             Ok(_) => "its primary has just changed".to_owned(),
             Err(AskError::Unanswered { reason } | AskError::Unknown { reason }) => reason,
         };
         if left <= RETRY_DELAY {
             let message = format!("cannot list the TTLs of key set {set}: {reason}");
-            return Err(Failure { exit: Exit::Unavailable, message });
+            return Err(CommandError { exit: Exit::Unavailable, message });
         }
         std::thread::sleep(RETRY_DELAY);
     }

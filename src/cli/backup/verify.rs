@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
-use tandem_protocol::placement::Spread;
+use tandem_protocol::placement::Partitioner;
 use tandem_protocol::types::{Key, KeySet, Record};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::file::{Block, Reader};
+use super::file::{BackupBlock, BackupFileReader};
 use super::manifest::{Manifest, SetFile};
 use super::{damaged, in_parallel, progress_bar};
-use crate::failure::Failure;
+use crate::failure::CommandError;
 
 const BAR: &str = "{bar:40} {bytes}/{total_bytes} read, {bytes_per_sec}, {eta} left";
 
@@ -26,7 +26,7 @@ pub struct Content {
 }
 
 /// Checks every file of the backup in `directory`.
-pub fn verify_backup(directory: &Path, manifest: &Manifest) -> Result<Content, Failure> {
+pub fn verify_backup(directory: &Path, manifest: &Manifest) -> Result<Content, CommandError> {
     let progress = progress_bar(BAR, manifest.bytes());
     let total = Mutex::new(Content::default());
     let result = in_parallel(super::cores(), &manifest.sets, |file| {
@@ -44,10 +44,14 @@ pub fn verify_backup(directory: &Path, manifest: &Manifest) -> Result<Content, F
 }
 
 /// Checks the checksum of every block, and that every key belongs to this key set.
-fn check_set(directory: &Path, spread: Spread, file: &SetFile) -> Result<Content, Failure> {
+fn check_set(
+    directory: &Path,
+    spread: Partitioner,
+    file: &SetFile,
+) -> Result<Content, CommandError> {
     let (path, set) = (file.path(directory), KeySet(file.set));
     let corrupt = |why: &str| damaged(format!("the backup is damaged: {} {why}", path.display()));
-    let mut reader = Reader::open(path.clone(), set)?;
+    let mut reader = BackupFileReader::open(path.clone(), set)?;
     let mut keys: BTreeMap<Key, (u64, u128)> = BTreeMap::new();
     let put = |keys: &mut BTreeMap<Key, (u64, u128)>, records: Vec<Record>| {
         for record in records {
@@ -62,19 +66,19 @@ fn check_set(directory: &Path, spread: Spread, file: &SetFile) -> Result<Content
     };
     loop {
         match reader.next()?.0 {
-            Block::Records(records) => put(&mut keys, records)?,
-            Block::Changes { records, deleted } => {
+            BackupBlock::Records(records) => put(&mut keys, records)?,
+            BackupBlock::Changes { records, deleted } => {
                 put(&mut keys, records)?;
                 for key in deleted {
                     keys.remove(&key);
                 }
             }
-            Block::Ttls(ttls) => {
+            BackupBlock::Ttls(ttls) => {
                 if ttls.iter().any(|(key, _)| spread.key_set(key) != set) {
                     return Err(corrupt("contains a TTL for a key from another key set"));
                 }
             }
-            Block::End { revision } => {
+            BackupBlock::End { revision } => {
                 if revision != file.revision() {
                     return Err(corrupt("does not have the revision recorded in the manifest"));
                 }

@@ -9,9 +9,9 @@ use tandem_protocol::message::Expect;
 use tandem_protocol::types::{Key, LossEpoch, Op, Revision};
 use tandem_server::Exit;
 
-use crate::command::{ClientTask, Command, KeyCompletion, Syntax, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::input::Input;
 use crate::output;
 use crate::parser::globals::Globals;
@@ -69,7 +69,7 @@ struct NewValue {
     delete: bool,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     const SYNTAX: Syntax =
         Syntax { takes_values: true, key_completion: KeyCompletion::First, ..Syntax::DEFAULT };
 
@@ -109,7 +109,7 @@ pub(super) struct Cas {
 }
 
 impl ClientTask for Cas {
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let (key, expect) = (self.key.clone(), self.expect.clone());
         let value = self.value.as_ref().map(Input::read).transpose()?;
         let session = context.session().with_writes(self.to);
@@ -128,7 +128,7 @@ impl ClientTask for Cas {
                     })
                 };
                 context.print(json, &format!("swapped, revision {revision}"))?;
-                Ok(Exit::Done)
+                Ok(Exit::Success)
             }
             CasAnswer::Mismatch { position, found } => {
                 let found = found.map(output::revision);

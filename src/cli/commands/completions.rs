@@ -2,8 +2,8 @@
 
 use tandem_server::Exit;
 
-use crate::command::{Command, LocalTask, Syntax, Task};
-use crate::failure::Failure;
+use crate::command::{CliCommand, LocalTask, Syntax, Task};
+use crate::failure::CommandError;
 use crate::parser::globals::Globals;
 use crate::{output, parser};
 
@@ -19,7 +19,7 @@ const EXAMPLES: &str = "\
 Examples:
   tandem completions bash > tandem.bash";
 
-impl Command for Args {
+impl CliCommand for Args {
     const SYNTAX: Syntax = Syntax { is_in_repl: false, ..Syntax::DEFAULT };
 
     fn validate(self, _: &Globals) -> Result<Task, String> {
@@ -28,10 +28,10 @@ impl Command for Args {
 }
 
 impl LocalTask for Args {
-    fn run(&self, _: &Globals) -> Result<Exit, Failure> {
+    fn run(&self, _: &Globals) -> Result<Exit, CommandError> {
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut parser::definition(), "tandem", &mut script);
         output::flushed(&script)?;
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

@@ -5,9 +5,9 @@ use serde_json::json;
 use tandem_client::{ScanOptions, block_on};
 use tandem_server::Exit;
 
-use crate::command::{ClientTask, Command, KeyCompletion, Profile, Syntax, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::parser::globals::Globals;
 use crate::parser::options::Prefix;
 
@@ -18,7 +18,7 @@ pub struct Args {
     prefix: Prefix,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     const SYNTAX: Syntax =
         Syntax { has_prefix_switch: true, key_completion: KeyCompletion::First, ..Syntax::DEFAULT };
 
@@ -33,11 +33,11 @@ struct Count {
 }
 
 impl ClientTask for Count {
-    fn profile(&self) -> Profile {
-        Profile::SUSTAINED
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::SUSTAINED
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let options = ScanOptions { page_items_max: 4_096, ..ScanOptions::default() };
         let mut scan = context.session().scan_keys(self.prefix.clone(), options);
         let mut keys = 0_u64;
@@ -45,6 +45,6 @@ impl ClientTask for Count {
             keys += 1;
         }
         context.print(|| json!({ "keys": keys }), &keys.to_string())?;
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

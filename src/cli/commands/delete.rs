@@ -9,10 +9,10 @@ use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
 
-use crate::command::{ClientTask, Command, KeyCompletion, Profile, Syntax, Task};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{self, Format, counted};
+use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::Globals;
 use crate::parser::options::Acks;
 use crate::parser::values;
@@ -47,7 +47,7 @@ Examples:
 /// An unset shell variable must not delete every key.
 const EMPTY_PREFIX: &str = "the prefix is empty; to delete every key, write `delete --prefix ''`";
 
-impl Command for Args {
+impl CliCommand for Args {
     const SYNTAX: Syntax = Syntax {
         has_prefix_switch: true,
         empty_prefix_error: Some(EMPTY_PREFIX),
@@ -72,13 +72,13 @@ pub(super) struct Delete {
 }
 
 impl ClientTask for Delete {
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let session = context.session().with_writes(self.to);
         let deleted = block_on(session.delete(self.key.clone()))?;
         let position = output::position(deleted.position);
         let json = || json!({ "position": position, "existed": deleted.existed });
         context.print(json, if deleted.existed { "deleted" } else { "key not found" })?;
-        Ok(if deleted.existed { Exit::Done } else { Exit::NotFound })
+        Ok(if deleted.existed { Exit::Success } else { Exit::NotFound })
     }
 }
 
@@ -95,15 +95,15 @@ pub(super) struct DeleteMany {
 }
 
 impl ClientTask for DeleteMany {
-    fn profile(&self) -> Profile {
-        Profile::SUSTAINED
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::SUSTAINED
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let (mut keys, prefix) = (self.keys.clone(), self.prefix.clone());
         let session = context.session().with_writes(self.to);
         let mut scan = prefix.map(|prefix| session.scan_keys(prefix, ScanOptions::default()));
-        let (mut deleted, mut exit) = (0_u64, Exit::Done);
+        let (mut deleted, mut exit) = (0_u64, Exit::Success);
         loop {
             while let Some(more) = &mut scan
                 && keys.len() < BATCH_KEYS_MAX
@@ -120,8 +120,10 @@ impl ClientTask for DeleteMany {
             if self.dry_run {
                 for key in &batch {
                     match context.format {
-                        Format::Json => output::json(&output::bytes_field("key", key).into())?,
-                        Format::Table => output::line(text::shown(key))?,
+                        OutputFormat::Json => {
+                            output::json(&output::bytes_field("key", key).into())?
+                        }
+                        OutputFormat::Table => output::line(text::escaped(key))?,
                     }
                 }
                 continue;

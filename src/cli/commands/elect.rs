@@ -9,11 +9,11 @@ use serde_json::json;
 use tandem_client::{WatchEvent, WatchFrom};
 use tandem_protocol::text;
 use tandem_protocol::types::Key;
-use tandem_server::{Exit, say};
+use tandem_server::{Exit, print_stderr};
 
-use crate::command::{ClientTask, Command, Profile, Syntax, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, Syntax, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::lock::LockRequest;
 use crate::lock::acquire::{acquire, is_timeout};
 use crate::lock::schedule::{Schedule, release, renew_when_due, sleep_until};
@@ -51,7 +51,7 @@ Examples:
   tandem elect scheduler node-1       # runs until Ctrl-C
   tandem elect scheduler --listen     # runs until Ctrl-C";
 
-impl Command for Args {
+impl CliCommand for Args {
     const SYNTAX: Syntax = Syntax { is_in_repl: false, ..Syntax::DEFAULT };
 
     fn validate(self, _: &Globals) -> Result<Task, String> {
@@ -68,18 +68,18 @@ struct Elect {
 }
 
 impl ClientTask for Elect {
-    fn profile(&self) -> Profile {
-        Profile::SUSTAINED
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::SUSTAINED
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         signals::runtime()?.block_on(async {
             let mut signals = Signals::listen()?;
             match &self.value {
                 Some(value) => campaign(context, &self.lock, value, &mut signals).await,
                 None => tokio::select! {
                     biased;
-                    _ = signals.next() => Ok(Exit::Done),
+                    _ = signals.next() => Ok(Exit::Success),
                     Err(failure) = observe(context, &self.lock.name) => Err(failure),
                 },
             }
@@ -89,13 +89,13 @@ impl ClientTask for Elect {
 
 /// Waits to be elected, and stays leader until a signal arrives or the lock is lost.
 async fn campaign(
-    context: &Context,
+    context: &CommandContext,
     request: &LockRequest,
     value: &Bytes,
     signals: &mut Signals,
-) -> Result<Exit, Failure> {
+) -> Result<Exit, CommandError> {
     let mut lock = acquire(context, request, value, signals).await?;
-    let shown = text::shown(value).to_string();
+    let shown = text::escaped(value).to_string();
     if let Err(error) = context.print(|| json!({ "elected": shown, "token": lock.token() }), &shown)
     {
         release(lock).await;
@@ -107,7 +107,7 @@ async fn campaign(
             biased;
             _ = signals.next() => {
                 lock.release().await?;
-                return Ok(Exit::Done);
+                return Ok(Exit::Success);
             }
             is_held = renew_when_due(&mut lock) => if !is_held {
                 break "its key has expired, or was deleted or overwritten";
@@ -115,12 +115,12 @@ async fn campaign(
             () = sleep_until(deadline) => break "it could not be renewed in time",
         }
     };
-    let message = format!("lost the leadership of {}: {reason}", text::named(&request.name));
-    Err(Failure { exit: Exit::Refused, message })
+    let message = format!("lost the leadership of {}: {reason}", text::in_quotes(&request.name));
+    Err(CommandError { exit: Exit::Refused, message })
 }
 
 /// Prints the leader, and then each change of leader and each vacancy.
-async fn observe(context: &Context, name: &Key) -> Result<Infallible, Failure> {
+async fn observe(context: &CommandContext, name: &Key) -> Result<Infallible, CommandError> {
     let session = context.session();
     let mut printer = Printer { context, leader: None };
     let mut is_first = true;
@@ -134,7 +134,7 @@ async fn observe(context: &Context, name: &Key) -> Result<Infallible, Failure> {
         };
         if std::mem::take(&mut is_first) && read.item.is_none() {
             // Standard output begins with a leader, for scripts that wait for its first line.
-            say(format_args!("tandem: {} has no leader yet", text::named(name)));
+            print_stderr(format_args!("tandem: {} has no leader yet", text::in_quotes(name)));
         }
         printer.update(read.item.map(|it| it.value))?;
         while let WatchEvent::Changed { value, revision, .. } = watch.next().await? {
@@ -147,7 +147,7 @@ async fn observe(context: &Context, name: &Key) -> Result<Infallible, Failure> {
 
 /// Prints a line whenever the leader differs from the last one.
 struct Printer<'a> {
-    context: &'a Context,
+    context: &'a CommandContext,
     leader: Option<Bytes>,
 }
 
@@ -157,7 +157,7 @@ impl Printer<'_> {
             return Ok(());
         }
         self.leader = leader;
-        let shown = self.leader.as_ref().map(|it| text::shown(it).to_string());
+        let shown = self.leader.as_ref().map(|it| text::escaped(it).to_string());
         let line = match shown.as_deref() {
             None => "",
             // An empty line means a vacancy.

@@ -2,7 +2,7 @@
 
 use tandem_config::loopback_example;
 
-use crate::command::{Command, Task};
+use crate::command::{CliCommand, Task};
 use crate::parser::globals::Globals;
 
 /// Print a cluster.toml for a single-machine cluster.
@@ -20,7 +20,7 @@ pub struct Args {
     port: u16,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         let Args { name, servers, port } = self;
         if u32::from(port) + u32::from(servers) + 1 > u32::from(u16::MAX) {

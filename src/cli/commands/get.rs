@@ -9,13 +9,13 @@ use tandem_client::{Answer, Measure, Operation, ReadFrom, block_on};
 use tandem_os::clock;
 use tandem_protocol::text;
 use tandem_protocol::types::Key;
-use tandem_server::{Exit, say};
+use tandem_server::{Exit, print_stderr};
 
 use super::scan::Scan;
-use crate::command::{ClientTask, Command, KeyCompletion, Profile, Syntax, Task};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{self, Format};
+use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat};
 use crate::parser::globals::Globals;
 use crate::parser::values;
 
@@ -85,7 +85,7 @@ impl ReadOptions {
     }
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     const SYNTAX: Syntax =
         Syntax { has_prefix_switch: true, key_completion: KeyCompletion::All, ..Syntax::DEFAULT };
 
@@ -114,13 +114,13 @@ pub(super) struct Get {
 }
 
 impl ClientTask for Get {
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let Get { ref key, from } = *self;
         let started = clock::now();
         let read = block_on(context.session().with_reads(from).get(key.clone()))?;
-        let exit = if read.item.is_some() { Exit::Done } else { Exit::NotFound };
+        let exit = if read.item.is_some() { Exit::Success } else { Exit::NotFound };
         match (context.format, read.item) {
-            (Format::Json, item) => {
+            (OutputFormat::Json, item) => {
                 let mut object = output::bytes_field("key", key);
                 object.insert("position".to_owned(), output::position(read.position));
                 object.insert("found".to_owned(), item.is_some().into());
@@ -141,7 +141,7 @@ impl ClientTask for Get {
                 }
                 output::json(&object.into())?;
             }
-            (Format::Table, Some(item)) => {
+            (OutputFormat::Table, Some(item)) => {
                 let mut out = io::stdout().lock();
                 out.write_all(&item.value)?;
                 // Pipes and files get the exact bytes. A terminal's prompt needs a newline.
@@ -150,8 +150,8 @@ impl ClientTask for Get {
                 }
                 out.flush()?;
             }
-            (Format::Table, None) => {
-                say(format_args!("tandem: key {} not found", text::named(key)))
+            (OutputFormat::Table, None) => {
+                print_stderr(format_args!("tandem: key {} not found", text::in_quotes(key)))
             }
         }
         Ok(exit)
@@ -169,14 +169,14 @@ pub(super) struct GetMany {
 }
 
 impl ClientTask for GetMany {
-    fn profile(&self) -> Profile {
-        Profile::SUSTAINED
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::SUSTAINED
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let session = context.session().with_reads(self.from);
         let mut out = BufWriter::new(io::stdout().lock());
-        let mut exit = Exit::Done;
+        let mut exit = Exit::Success;
         for keys in self.keys.chunks(BATCH_KEYS_MAX) {
             let reads = keys.iter().map(|key| Operation::Get { key: key.clone() }).collect();
             for (key, answer) in keys.iter().zip(block_on(session.batch(reads))) {
@@ -184,7 +184,7 @@ impl ClientTask for GetMany {
                     output::record(&mut out, context.format, key, Some(&value), revision)?;
                 } else {
                     exit = Exit::NotFound;
-                    say(format_args!("tandem: key {} not found", text::named(key)));
+                    print_stderr(format_args!("tandem: key {} not found", text::in_quotes(key)));
                 }
             }
         }

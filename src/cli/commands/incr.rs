@@ -7,9 +7,9 @@ use tandem_client::{WriteTo, block_on};
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
 
-use crate::command::{ClientTask, Command, KeyCompletion, Syntax, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::output;
 use crate::parser::globals::Globals;
 use crate::parser::options::Acks;
@@ -36,7 +36,7 @@ Examples:
   tandem incr visits
   tandem incr visits -5";
 
-impl Command for Args {
+impl CliCommand for Args {
     const SYNTAX: Syntax =
         Syntax { takes_values: true, key_completion: KeyCompletion::First, ..Syntax::DEFAULT };
 
@@ -57,11 +57,11 @@ pub(super) struct Incr {
 }
 
 impl ClientTask for Incr {
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let session = context.session().with_writes(self.to);
         let count = block_on(session.incr(self.key.clone(), self.by))?;
         let json = || json!({ "position": output::position(count.position), "value": count.value });
         context.print(json, &count.value.to_string())?;
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

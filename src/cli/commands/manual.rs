@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use clap_mangen::Man;
 use tandem_server::Exit;
 
-use crate::command::{Command, Entry, LocalTask, Syntax, Task};
-use crate::failure::Failure;
+use crate::command::{CliCommand, CommandEntry, LocalTask, Syntax, Task};
+use crate::failure::CommandError;
 use crate::parser::globals::Globals;
 use crate::parser::{self, help};
 
@@ -23,7 +23,7 @@ pub struct Args {
     directory: PathBuf,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     const SYNTAX: Syntax = Syntax { is_in_repl: false, ..Syntax::DEFAULT };
 
     fn validate(self, _: &Globals) -> Result<Task, String> {
@@ -32,9 +32,9 @@ impl Command for Args {
 }
 
 impl LocalTask for Args {
-    fn run(&self, _: &Globals) -> Result<Exit, Failure> {
-        write(&self.directory).map(|()| Exit::Done).map_err(|error| {
-            Failure::usage(format!("cannot write to {}: {error}", self.directory.display()))
+    fn run(&self, _: &Globals) -> Result<Exit, CommandError> {
+        write(&self.directory).map(|()| Exit::Success).map_err(|error| {
+            CommandError::usage(format!("cannot write to {}: {error}", self.directory.display()))
         })
     }
 }
@@ -49,7 +49,7 @@ fn write(directory: &Path) -> io::Result<()> {
 
 fn write_tree(
     command: &clap::Command,
-    entries: &'static [Entry],
+    entries: &'static [CommandEntry],
     directory: &Path,
 ) -> io::Result<()> {
     let man = Man::new(command.clone())
@@ -69,12 +69,16 @@ fn write_tree(
     }
     fs::write(directory.join(man.get_filename()), page)?;
     command.get_subcommands().try_for_each(|it| {
-        let entry = Entry::find(entries, it.get_name());
+        let entry = CommandEntry::find(entries, it.get_name());
         write_tree(it, entry.map_or(&[], |it| it.subcommands), directory)
     })
 }
 
-fn subcommands(command: &clap::Command, entries: &[Entry], page: &mut Vec<u8>) -> io::Result<()> {
+fn subcommands(
+    command: &clap::Command,
+    entries: &[CommandEntry],
+    page: &mut Vec<u8>,
+) -> io::Result<()> {
     let entry = |page: &mut Vec<u8>, listed: &clap::Command| {
         let name = escaped(listed.get_display_name().unwrap_or(listed.get_name()));
         let aliases: String = listed.get_visible_aliases().map(|it| format!(", {it}")).collect();

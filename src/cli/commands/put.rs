@@ -11,9 +11,9 @@ use tandem_protocol::types::Key;
 use tandem_server::Exit;
 
 use super::lease;
-use crate::command::{ClientTask, Command, KeyCompletion, Syntax, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::input::Input;
 use crate::output;
 use crate::parser::globals::Globals;
@@ -56,7 +56,7 @@ struct Source {
     file: Option<PathBuf>,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     const SYNTAX: Syntax = Syntax {
         takes_values: true,
         extra_argument_hint: "; for a TTL, use --ttl",
@@ -88,7 +88,7 @@ pub(super) struct Put {
 }
 
 impl ClientTask for Put {
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let (key, value) = (self.key.clone(), self.value.read()?);
         let session = context.session().with_writes(self.to);
         let written = match self.ttl {
@@ -99,7 +99,7 @@ impl ClientTask for Put {
         let json =
             || json!({ "position": output::position(written.position), "revision": revision });
         context.print(json, &format!("stored, revision {revision}"))?;
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }
 
@@ -112,14 +112,14 @@ pub(super) struct PutWithLease {
 }
 
 impl ClientTask for PutWithLease {
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let (key, value, name) = (self.key.clone(), self.value.read()?, &self.lease);
         let Some(mut lease) = lease::find(context, name)? else { return Ok(Exit::NotFound) };
         if !block_on(lease.put(key, value))? {
-            let message = format!("lease {} has expired or was revoked", text::named(name));
-            return Err(Failure { exit: Exit::NotFound, message });
+            let message = format!("lease {} has expired or was revoked", text::in_quotes(name));
+            return Err(CommandError { exit: Exit::NotFound, message });
         }
         context.print(|| json!({ "stored": true }), "stored")?;
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

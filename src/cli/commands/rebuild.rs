@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tandem_config::ClusterConfig;
-use tandem_metaserver::rebuild::{Gap, Rebuilt, sets_in_words};
+use tandem_metaserver::rebuild::{RebuildBlocker, RebuiltState, format_key_sets};
 use tandem_protocol::types::{KeySet, Member, ServerId};
 use tandem_server::meta::{self, REBUILD_WAIT};
-use tandem_server::{Exit, process_config, say, startup};
+use tandem_server::{Exit, print_stderr, process_config, startup};
 
-use crate::command::{Command, LocalTask, Syntax, Task};
-use crate::failure::Failure;
-use crate::output::Format;
+use crate::command::{CliCommand, LocalTask, Syntax, Task};
+use crate::failure::CommandError;
+use crate::output::OutputFormat;
 use crate::parser::globals::{Globals, Role};
 use crate::parser::values;
 
@@ -61,7 +61,7 @@ Exit codes:
   3  a server did not respond; nothing was written
   5  the rebuild was refused; nothing was written";
 
-impl Command for Args {
+impl CliCommand for Args {
     const SYNTAX: Syntax =
         Syntax { roles: &[Role::Client, Role::Meta], is_in_repl: false, ..Syntax::DEFAULT };
 
@@ -77,7 +77,7 @@ impl Command for Args {
 }
 
 impl LocalTask for Args {
-    fn run(&self, globals: &Globals) -> Result<Exit, Failure> {
+    fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
         let mut overrides = globals.overrides.clone();
         overrides.state = self.state.clone().or(overrides.state);
         let wait = self.wait.unwrap_or(REBUILD_WAIT);
@@ -91,24 +91,26 @@ impl LocalTask for Args {
 /// Prints the rebuilt state, or the gaps that prevented the rebuild.
 fn print(
     config: &ClusterConfig,
-    format: Format,
-    outcome: &Result<Rebuilt, Vec<Gap>>,
+    format: OutputFormat,
+    outcome: &Result<RebuiltState, Vec<RebuildBlocker>>,
 ) -> anyhow::Result<Exit> {
     let mut out = io::stdout().lock();
     let exit = match outcome {
-        Ok(_) => Exit::Done,
-        Err(gaps) if gaps.iter().all(Gap::may_pass) => Exit::Unavailable,
+        Ok(_) => Exit::Success,
+        Err(gaps) if gaps.iter().all(RebuildBlocker::is_transient) => Exit::Unavailable,
         Err(_) => Exit::Refused,
     };
     match (format, outcome) {
-        (Format::Json, Ok(rebuilt)) => writeln!(out, "{}", rebuilt_json(rebuilt))?,
-        (Format::Json, Err(gaps)) => writeln!(out, "{}", gaps_json(gaps))?,
-        (Format::Table, Ok(rebuilt)) => write_rebuilt(&mut out, config, rebuilt)?,
-        (Format::Table, Err(gaps)) => {
+        (OutputFormat::Json, Ok(rebuilt)) => writeln!(out, "{}", rebuilt_json(rebuilt))?,
+        (OutputFormat::Json, Err(gaps)) => writeln!(out, "{}", gaps_json(gaps))?,
+        (OutputFormat::Table, Ok(rebuilt)) => write_rebuilt(&mut out, config, rebuilt)?,
+        (OutputFormat::Table, Err(gaps)) => {
             for gap in gaps {
-                say(format_args!("tandem: {gap}"));
+                print_stderr(format_args!("tandem: {gap}"));
             }
-            say(format_args!("tandem: nothing was written, and the servers are unaffected"));
+            print_stderr(format_args!(
+                "tandem: nothing was written, and the servers are unaffected"
+            ));
         }
     }
     Ok(exit)
@@ -117,7 +119,7 @@ fn print(
 fn write_rebuilt(
     out: &mut impl Write,
     config: &ClusterConfig,
-    rebuilt: &Rebuilt,
+    rebuilt: &RebuiltState,
 ) -> io::Result<()> {
     let servers: Vec<String> = rebuilt.servers.iter().map(Member::to_string).collect();
     writeln!(
@@ -133,13 +135,17 @@ fn write_rebuilt(
             out,
             "{} had too few replicas to accept writes: until re-replication completes, the data \
              exists only on the current members",
-            sets_in_words(&rebuilt.below_floor)
+            format_key_sets(&rebuilt.below_floor)
         )?;
     }
     let lost_before: Vec<KeySet> =
         rebuilt.lost.iter().filter(|it| !rebuilt.given_up.contains(it)).copied().collect();
     if !lost_before.is_empty() {
-        writeln!(out, "{}: LOST before the rebuild, and still LOST", sets_in_words(&lost_before))?;
+        writeln!(
+            out,
+            "{}: LOST before the rebuild, and still LOST",
+            format_key_sets(&lost_before)
+        )?;
     }
     if !rebuilt.given_up.is_empty() {
         writeln!(
@@ -147,7 +153,7 @@ fn write_rebuilt(
             "{}: LOST, because a server with a replica is missing. Once the metaserver is running, \
              `tandem status` lists the servers with stale replicas, and `tandem admin recover \
              --all --from N --accept-loss` recovers from the replicas on server N",
-            sets_in_words(&rebuilt.given_up)
+            format_key_sets(&rebuilt.given_up)
         )?;
     }
     writeln!(
@@ -162,7 +168,7 @@ fn numbers(sets: &[KeySet]) -> Vec<u16> {
     sets.iter().map(|it| it.0).collect()
 }
 
-fn rebuilt_json(rebuilt: &Rebuilt) -> Value {
+fn rebuilt_json(rebuilt: &RebuiltState) -> Value {
     let member = |it: &Member| json!({ "server": it.server.0, "incarnation": it.incarnation.0 });
     json!({
         "rebuilt": true,
@@ -176,8 +182,8 @@ fn rebuilt_json(rebuilt: &Rebuilt) -> Value {
     })
 }
 
-fn gaps_json(gaps: &[Gap]) -> Value {
-    let gap = |it: &Gap| {
+fn gaps_json(gaps: &[RebuildBlocker]) -> Value {
+    let gap = |it: &RebuildBlocker| {
         json!({
             "reason": it.name(),
             "server": it.server().map(|it| it.0),
@@ -206,7 +212,7 @@ mod tests {
         let (wait, without) = (Some(Duration::from_secs(5)), vec![ServerId(2), ServerId(5)]);
         let expected = Task::process(Args { wait, without, state: None });
         assert_eq!(format!("{task:?}"), format!("{expected:?}"));
-        assert_eq!((globals.config, globals.format), ("c.toml".into(), Format::Json));
+        assert_eq!((globals.config, globals.format), ("c.toml".into(), OutputFormat::Json));
         assert_eq!(globals.overrides, Overrides::default());
         assert!(error("rebuild").contains("--role meta rebuild"));
         assert!(parse_line("--role server --id 1 rebuild").is_err());

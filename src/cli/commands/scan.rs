@@ -7,9 +7,9 @@ use indicatif::ProgressBar;
 use tandem_client::{ScanOptions, block_on};
 use tandem_server::Exit;
 
-use crate::command::{ClientTask, Command, KeyCompletion, Profile, Syntax, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::output;
 use crate::parser::globals::Globals;
 use crate::parser::options::Prefix;
@@ -36,7 +36,7 @@ Examples:
   tandem scan user/ --limit 10
   tandem scan --prefix user/ --keys-only";
 
-impl Command for Args {
+impl CliCommand for Args {
     const SYNTAX: Syntax =
         Syntax { has_prefix_switch: true, key_completion: KeyCompletion::First, ..Syntax::DEFAULT };
 
@@ -54,18 +54,22 @@ pub(super) struct Scan {
 }
 
 impl ClientTask for Scan {
-    fn profile(&self) -> Profile {
-        Profile::SUSTAINED
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::SUSTAINED
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         self.print(context, &ProgressBar::hidden())
     }
 }
 
 impl Scan {
     /// Prints a line for each key, and counts the keys in `progress`.
-    pub(super) fn print(&self, context: &Context, progress: &ProgressBar) -> Result<Exit, Failure> {
+    pub(super) fn print(
+        &self,
+        context: &CommandContext,
+        progress: &ProgressBar,
+    ) -> Result<Exit, CommandError> {
         let Scan { ref prefix, limit, keys_only } = *self;
         let mut left = limit.unwrap_or(u64::MAX);
         let page_items_max = ScanOptions::default().page_items_max;
@@ -87,6 +91,6 @@ impl Scan {
             progress.inc(1);
         }
         out.flush()?;
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

@@ -14,10 +14,10 @@ use tandem_server::Exit;
 use tandem_server::status::timestamp;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::command::{ClientTask, Command, Profile, Task, Workload};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{self, Format};
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile, Workload};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat};
 use crate::parser::globals::Globals;
 use crate::parser::options::Health;
 use crate::parser::values;
@@ -70,32 +70,32 @@ fn watch_interval(text: &str) -> Result<Duration, String> {
     Ok(every)
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
-        Profile {
+    fn profile(&self) -> TaskProfile {
+        TaskProfile {
             workload: if self.watch.is_some() { Workload::Sustained } else { Workload::Brief },
             warns_if_unreachable: false,
-            ..Profile::CLIENT
+            ..TaskProfile::CLIENT
         }
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         if let Some(every) = self.watch {
             let terminal = io::stdout().is_terminal();
             let screen = Screen { format: context.format, sets: self.sets, every, terminal };
             signals::runtime()?.block_on(signals::until_interrupted(screen.refresh(context)))?;
-            return Ok(Exit::Done);
+            return Ok(Exit::Success);
         }
         let overview = block_on(status::fetch(context, context.timeout))?;
         match context.format {
-            Format::Json => output::json(&status::json(&overview))?,
-            Format::Table => output::text(&status::table(&overview, self.sets))?,
+            OutputFormat::Json => output::json(&status::json(&overview))?,
+            OutputFormat::Table => output::text(&status::table(&overview, self.sets))?,
         }
         Ok(status::exit(&overview, self.health.exit_code))
     }
@@ -104,7 +104,7 @@ impl ClientTask for Args {
 /// The display of `--watch`.
 #[derive(Clone, Copy, Debug)]
 struct Screen {
-    format: Format,
+    format: OutputFormat,
     sets: bool,
     every: Duration,
     terminal: bool,
@@ -112,14 +112,16 @@ struct Screen {
 
 impl Screen {
     /// Prints a frame at each interval, until the reader closes the pipe.
-    async fn refresh(&self, context: &Context) -> Result<(), Failure> {
+    async fn refresh(&self, context: &CommandContext) -> Result<(), CommandError> {
         let mut ticks = interval(self.every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
             let overview = match status::fetch(context, FRAME_TIMEOUT.min(context.timeout)).await {
                 Ok(overview) => Ok(overview),
-                Err(Failure { exit: Exit::Unavailable | Exit::Refused, message }) => Err(message),
+                Err(CommandError { exit: Exit::Unavailable | Exit::Refused, message }) => {
+                    Err(message)
+                }
                 Err(failure) => return Err(failure),
             };
             let frame = self.frame(&overview, &timestamp(clock::wall_clock()));
@@ -133,7 +135,7 @@ impl Screen {
     /// Renders an overview, or the error that prevented fetching it.
     fn frame(&self, fetched: &Result<Overview, String>, at: &str) -> String {
         match self.format {
-            Format::Json => {
+            OutputFormat::Json => {
                 let mut object = match fetched {
                     Ok(overview) => status::json(overview),
                     Err(message) => json!({ "ready": false, "error": message }),
@@ -141,7 +143,7 @@ impl Screen {
                 object["at"] = Value::from(at);
                 format!("{object}\n")
             }
-            Format::Table => {
+            OutputFormat::Table => {
                 let every = humantime::format_duration(self.every);
                 let body = match fetched {
                     Ok(overview) => status::table(overview, self.sets),
@@ -166,7 +168,7 @@ mod tests {
     use super::*;
     use crate::parser::testing::{client, error, task};
 
-    fn frame(format: Format, terminal: bool, fetched: &Result<Overview, String>) -> String {
+    fn frame(format: OutputFormat, terminal: bool, fetched: &Result<Overview, String>) -> String {
         let every = Duration::from_millis(500);
         Screen { format, sets: false, every, terminal }.frame(fetched, "12:00:00")
     }
@@ -186,7 +188,7 @@ mod tests {
     fn a_json_frame_is_one_line() {
         let failed = Err("it is\naway".to_owned());
         for (fetched, ready) in [(Ok(Overview::default()), false), (failed, false)] {
-            let text = frame(Format::Json, true, &fetched);
+            let text = frame(OutputFormat::Json, true, &fetched);
             assert_eq!(text.matches('\n').count(), 1, "{text}");
             let object: Value = serde_json::from_str(&text).expect("JSON");
             assert_eq!(object["ready"], ready);
@@ -198,12 +200,12 @@ mod tests {
     #[test]
     fn a_terminal_frame_overwrites_the_previous_frame() {
         let failed = Err("the metaserver does not answer".to_owned());
-        let plain = frame(Format::Table, false, &failed);
+        let plain = frame(OutputFormat::Table, false, &failed);
         assert_eq!(
             plain,
             "12:00:00, every 500ms; Ctrl-C to exit\n\nthe metaserver does not answer\n\n"
         );
-        let drawn = frame(Format::Table, true, &failed);
+        let drawn = frame(OutputFormat::Table, true, &failed);
         assert!(drawn.starts_with("\x1b[H12:00:00") && drawn.ends_with("\x1b[J"), "{drawn:?}");
         assert!(!drawn.replace("\x1b[K\n", "").contains('\n'), "every line is cleared: {drawn:?}");
     }

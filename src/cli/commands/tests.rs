@@ -23,7 +23,7 @@ use crate::command::Task;
 use crate::daemon;
 use crate::import::{Layout, Leased};
 use crate::input::Input;
-use crate::output::Format;
+use crate::output::OutputFormat;
 use crate::parser::globals::{Globals, Role};
 use crate::parser::testing::{client, error, parse_line, parse_words, task};
 use crate::parser::{self, Invocation};
@@ -106,7 +106,7 @@ fn global_options_may_follow_the_command() {
         config: "x.toml".into(),
         identity: Some("app".to_owned()),
         timeout: Some(Duration::from_secs(2)),
-        format: Format::Json,
+        format: OutputFormat::Json,
         role: Role::Client,
         id: None,
         overrides: Overrides::default(),

@@ -7,11 +7,11 @@ use serde_json::json;
 use tandem_client::block_on;
 use tandem_protocol::text;
 use tandem_protocol::types::Key;
-use tandem_server::{Exit, say};
+use tandem_server::{Exit, print_stderr};
 
-use crate::command::{ClientTask, Command, KeyCompletion, Syntax, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::parser::globals::Globals;
 use crate::parser::values;
 
@@ -24,7 +24,7 @@ pub struct Args {
     key: OsString,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     const SYNTAX: Syntax = Syntax { key_completion: KeyCompletion::First, ..Syntax::DEFAULT };
 
     fn validate(self, _: &Globals) -> Result<Task, String> {
@@ -38,16 +38,16 @@ struct PrintTtl {
 }
 
 impl ClientTask for PrintTtl {
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let measure = block_on(context.session().measure(self.key.clone()))?;
         if measure.length.is_none() {
-            say(format_args!("tandem: key {} not found", text::named(&self.key)));
+            print_stderr(format_args!("tandem: key {} not found", text::in_quotes(&self.key)));
             return Ok(Exit::NotFound);
         }
         let ttl = measure.expires_in;
         let json = || json!({ "expires_in_ms": ttl.map(|it| it.as_millis() as u64) });
         let message = ttl.map_or("no TTL".to_owned(), |it| format_duration(it).to_string());
         context.print(json, &message)?;
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

@@ -12,10 +12,10 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
 
-use crate::command::{ClientTask, Command, Task};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{self, Format};
+use crate::command::{CliCommand, ClientTask, Task};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat};
 use crate::parser::globals::Globals;
 
 /// Run an atomic transaction on keys of one key set.
@@ -42,20 +42,20 @@ Transactions on several keys:
 
   tandem txn 'expect {7}state open' 'put {7}state paid' 'incr {7}version'";
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
-        let steps = self.steps.iter().map(|it| Step::parse(it.as_bytes()));
+        let steps = self.steps.iter().map(|it| TxnStep::parse(it.as_bytes()));
         Ok(Task::client(Txn { steps: steps.collect::<Result<_, _>>()? }))
     }
 }
 
 #[derive(Debug)]
 struct Txn {
-    steps: Vec<Step>,
+    steps: Vec<TxnStep>,
 }
 
 impl ClientTask for Txn {
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let steps = &self.steps;
         // A conflict with another client restarts the transaction, until the timeout expires.
         let deadline = clock::now() + Span::from(context.timeout);
@@ -75,7 +75,7 @@ impl ClientTask for Txn {
                     Ok(Commit::Conflict) => {
                         let message = "the transaction timed out after repeated conflicts with \
                                        other clients; it had no effect and is safe to retry";
-                        return Err(Failure {
+                        return Err(CommandError {
                             exit: Exit::Unavailable,
                             message: message.to_owned(),
                         });
@@ -86,7 +86,7 @@ impl ClientTask for Txn {
                             "{cross_shard}; give them the same hash tag, as in {{tag}}a and \
                              {{tag}}b, which requires `hash_tags` in cluster.toml"
                         );
-                        return Err(Failure { exit: Exit::Refused, message });
+                        return Err(CommandError { exit: Exit::Refused, message });
                     }
                 }
             }
@@ -96,7 +96,7 @@ impl ClientTask for Txn {
 
 /// An operation or a condition, such as `put KEY VALUE`.
 #[derive(Clone, Debug, Eq, PartialEq)]
-enum Step {
+enum TxnStep {
     Get(Key),
     Put(Key, Bytes),
     Delete(Key),
@@ -112,9 +112,9 @@ enum StepResult {
     Done,
 }
 
-impl Step {
+impl TxnStep {
     /// Parses a step. An error does not quote the step, which may contain a secret.
-    fn parse(line: &[u8]) -> Result<Step, String> {
+    fn parse(line: &[u8]) -> Result<TxnStep, String> {
         let words = split(line)?;
         let name = words.first().map(|it| it.to_ascii_lowercase()).unwrap_or_default();
         let key = |at: usize| match words.get(at) {
@@ -122,19 +122,19 @@ impl Step {
             Some(_) | None => Err("the step needs a key, as in `get greeting`".to_owned()),
         };
         match (&name[..], words.len()) {
-            (b"get", 2) => Ok(Step::Get(key(1)?)),
-            (b"put" | b"set", 3) => Ok(Step::Put(key(1)?, words[2].clone())),
-            (b"delete" | b"del", 2) => Ok(Step::Delete(key(1)?)),
-            (b"incr", 2) => Ok(Step::Incr(key(1)?, 1)),
+            (b"get", 2) => Ok(TxnStep::Get(key(1)?)),
+            (b"put" | b"set", 3) => Ok(TxnStep::Put(key(1)?, words[2].clone())),
+            (b"delete" | b"del", 2) => Ok(TxnStep::Delete(key(1)?)),
+            (b"incr", 2) => Ok(TxnStep::Incr(key(1)?, 1)),
             (b"incr", 3) => {
                 let by = std::str::from_utf8(&words[2]).ok().and_then(|it| it.parse().ok());
                 by.map_or_else(
                     || Err("the increment of `incr` must be a 64-bit integer".to_owned()),
-                    |by| Ok(Step::Incr(key(1)?, by)),
+                    |by| Ok(TxnStep::Incr(key(1)?, by)),
                 )
             }
-            (b"expect", 3) => Ok(Step::Expect(key(1)?, Some(words[2].clone()))),
-            (b"absent", 2) => Ok(Step::Expect(key(1)?, None)),
+            (b"expect", 3) => Ok(TxnStep::Expect(key(1)?, Some(words[2].clone()))),
+            (b"absent", 2) => Ok(TxnStep::Expect(key(1)?, None)),
             _ => {
                 Err("expected `get KEY`, `put KEY VALUE`, `delete KEY`, `incr KEY [BY]`, `expect \
                      KEY VALUE` or `absent KEY`; quote each step, and use inner quotes for a \
@@ -145,35 +145,38 @@ impl Step {
     }
 
     /// Applies the step to `transaction`. Returns none if the step is a condition that fails.
-    async fn apply(&self, transaction: &mut Transaction) -> Result<Option<StepResult>, Failure> {
+    async fn apply(
+        &self,
+        transaction: &mut Transaction,
+    ) -> Result<Option<StepResult>, CommandError> {
         Ok(Some(match self {
-            Step::Get(key) => StepResult::Value(transaction.get(key.clone()).await?),
-            Step::Put(key, value) => {
+            TxnStep::Get(key) => StepResult::Value(transaction.get(key.clone()).await?),
+            TxnStep::Put(key, value) => {
                 transaction.put(key.clone(), value.clone(), Lifetime::Endless).await?;
                 StepResult::Done
             }
-            Step::Delete(key) => {
+            TxnStep::Delete(key) => {
                 transaction.delete(key.clone()).await?;
                 StepResult::Done
             }
-            Step::Incr(key, by) => {
+            TxnStep::Incr(key, by) => {
                 let value = transaction.get(key.clone()).await?.unwrap_or(Bytes::from_static(b"0"));
                 let number = std::str::from_utf8(&value).ok().and_then(|it| it.parse::<i64>().ok());
                 let Some(sum) = number.and_then(|it| it.checked_add(*by)) else {
-                    let name = text::named(key);
+                    let name = text::in_quotes(key);
                     let message = format!(
                         "the value of {name} is not a 64-bit integer, or the increment would \
                          overflow"
                     );
-                    return Err(Failure { exit: Exit::Refused, message });
+                    return Err(CommandError { exit: Exit::Refused, message });
                 };
                 transaction.put(key.clone(), sum.to_string(), Lifetime::Unchanged).await?;
                 StepResult::Number(sum)
             }
-            Step::Expect(key, value) if transaction.get(key.clone()).await? == *value => {
+            TxnStep::Expect(key, value) if transaction.get(key.clone()).await? == *value => {
                 StepResult::Done
             }
-            Step::Expect(..) => return Ok(None),
+            TxnStep::Expect(..) => return Ok(None),
         }))
     }
 }
@@ -201,21 +204,21 @@ fn split(line: &[u8]) -> Result<Vec<Bytes>, String> {
         words.push(match open {
             0 => Bytes::copy_from_slice(word),
             1 => Bytes::copy_from_slice(&word[1..word.len() - 1]),
-            _ => text::read(word)?.into_owned().into(),
+            _ => text::unescaped(word)?.into_owned().into(),
         });
         rest = after.trim_ascii_start();
     }
     Ok(words)
 }
 
-fn print_failed_condition(context: &Context, step: usize) -> Result<Exit, Failure> {
+fn print_failed_condition(context: &CommandContext, step: usize) -> Result<Exit, CommandError> {
     let json = || json!({ "done": false, "unmet": step });
     context.print(json, &format!("not committed: the condition in step {step} failed"))?;
     Ok(Exit::NotFound)
 }
 
-fn print_results(context: &Context, results: &[StepResult]) -> Result<Exit, Failure> {
-    if context.format == Format::Json {
+fn print_results(context: &CommandContext, results: &[StepResult]) -> Result<Exit, CommandError> {
+    if context.format == OutputFormat::Json {
         let object = |it: &StepResult| match it {
             StepResult::Value(Some(value)) => output::bytes_field("value", value).into(),
             StepResult::Value(None) => json!({ "value": null }),
@@ -224,18 +227,18 @@ fn print_results(context: &Context, results: &[StepResult]) -> Result<Exit, Fail
         };
         let objects: Vec<Value> = results.iter().map(object).collect();
         output::json(&json!({ "done": true, "results": objects }))?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     for it in results {
         match it {
-            StepResult::Value(Some(value)) => output::line(text::shown(value))?,
+            StepResult::Value(Some(value)) => output::line(text::escaped(value))?,
             StepResult::Value(None) => output::line("(no such key)")?,
             StepResult::Number(number) => output::line(number)?,
             StepResult::Done => {}
         }
     }
     output::line("committed")?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 #[cfg(test)]
@@ -248,7 +251,7 @@ mod tests {
 
     #[test]
     fn each_argument_is_one_step() {
-        let steps = vec![Step::Get("a b".into()), Step::Put("c".into(), "--text".into())];
+        let steps = vec![TxnStep::Get("a b".into()), TxnStep::Put("c".into(), "--text".into())];
         let parsed = parse_words(["txn", "get 'a b'", "put c --text"].map(OsString::from));
         assert_eq!(format!("{:?}", parsed.expect("valid steps").task), client(Txn { steps }));
         assert!(parse_line("txn").is_err());
@@ -259,20 +262,20 @@ mod tests {
     fn steps_are_parsed_with_their_quoting() {
         let bytes = |text: &'static str| Bytes::from_static(text.as_bytes());
         for (line, step) in [
-            ("get a", Step::Get(bytes("a"))),
-            (" PUT a  'b c' ", Step::Put(bytes("a"), bytes("b c"))),
-            ("put a \"it's\"", Step::Put(bytes("a"), bytes("it's"))),
-            (r"put a $'x\n\'y'", Step::Put(bytes("a"), bytes("x\n'y"))),
-            ("put a ''", Step::Put(bytes("a"), bytes(""))),
-            ("incr n", Step::Incr(bytes("n"), 1)),
-            ("incr n -5", Step::Incr(bytes("n"), -5)),
-            ("expect a 1", Step::Expect(bytes("a"), Some(bytes("1")))),
-            ("absent a", Step::Expect(bytes("a"), None)),
+            ("get a", TxnStep::Get(bytes("a"))),
+            (" PUT a  'b c' ", TxnStep::Put(bytes("a"), bytes("b c"))),
+            ("put a \"it's\"", TxnStep::Put(bytes("a"), bytes("it's"))),
+            (r"put a $'x\n\'y'", TxnStep::Put(bytes("a"), bytes("x\n'y"))),
+            ("put a ''", TxnStep::Put(bytes("a"), bytes(""))),
+            ("incr n", TxnStep::Incr(bytes("n"), 1)),
+            ("incr n -5", TxnStep::Incr(bytes("n"), -5)),
+            ("expect a 1", TxnStep::Expect(bytes("a"), Some(bytes("1")))),
+            ("absent a", TxnStep::Expect(bytes("a"), None)),
         ] {
-            assert_eq!(Step::parse(line.as_bytes()), Ok(step), "{line}");
+            assert_eq!(TxnStep::parse(line.as_bytes()), Ok(step), "{line}");
         }
         for invalid in ["", "get", "get ''", "put a", "put a 'b", "incr n much", "store a b"] {
-            assert!(Step::parse(invalid.as_bytes()).is_err(), "{invalid}");
+            assert!(TxnStep::parse(invalid.as_bytes()).is_err(), "{invalid}");
         }
     }
 }

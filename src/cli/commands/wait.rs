@@ -8,13 +8,13 @@ use tandem_client::block_on;
 use tandem_os::clock;
 use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
 use tandem_protocol::time::Span;
-use tandem_server::{Exit, say};
+use tandem_server::{Exit, print_stderr};
 
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::metaserver;
-use crate::output::{self, Format};
+use crate::output::{self, OutputFormat};
 use crate::parser::globals::Globals;
 use crate::parser::options::Health;
 use crate::status::{self, shortages};
@@ -41,22 +41,22 @@ const EXAMPLES: &str = "\
 Examples:
   tandem wait --ready --timeout 1m";
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
-        Profile {
+    fn profile(&self) -> TaskProfile {
+        TaskProfile {
             default_timeout: Some(DEFAULT_TIMEOUT),
             warns_if_unreachable: false,
-            ..Profile::CLIENT
+            ..TaskProfile::CLIENT
         }
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let deadline = clock::now() + Span::from(context.timeout);
         let (mut last, mut has_responded) = (None, false);
         let mut exit = Exit::Unavailable;
@@ -68,17 +68,17 @@ impl ClientTask for Args {
             match metaserver::status(context, left.into()) {
                 Ok(status) if status::is_ready(&status) => {
                     warn_about_losses(context);
-                    if context.format == Format::Json {
+                    if context.format == OutputFormat::Json {
                         output::json(&json!({ "ready": true }))?;
                     }
-                    return Ok(Exit::Done);
+                    return Ok(Exit::Success);
                 }
                 Ok(status) => {
                     (last, has_responded) = (Some(status::summary(&status)), true);
                     exit = if self.health.exit_code { status::health(&status) } else { exit };
                 }
                 Err(failure) if context.client.revocation().is_some() => return Err(failure),
-                Err(Failure { exit: Exit::Unavailable | Exit::Refused, message }) => {
+                Err(CommandError { exit: Exit::Unavailable | Exit::Refused, message }) => {
                     (last, has_responded) = (Some(message), false);
                     exit = Exit::Unavailable;
                 }
@@ -93,21 +93,21 @@ impl ClientTask for Args {
         if has_responded {
             message.push_str(&shortages::explain(context, EXPLANATION_TIMEOUT));
         }
-        Err(Failure { exit, message })
+        Err(CommandError { exit, message })
     }
 }
 
 /// A ready cluster may still have lost acknowledged writes, which deserves a warning.
-fn warn_about_losses(context: &Context) {
+fn warn_about_losses(context: &CommandContext) {
     let reason = match block_on(context.client.request(ClusterRequest::Losses, context.timeout)) {
         Ok(ClusterAnswer::Losses(losses)) if losses.is_empty() => return,
         Ok(ClusterAnswer::Losses(losses)) => {
-            return say(format_args!("tandem: {}", status::losses::table(&losses).trim()));
+            return print_stderr(format_args!("tandem: {}", status::losses::table(&losses).trim()));
         }
         Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => return,
         Ok(ClusterAnswer::Refused(refused)) => metaserver::refusal(refused).message,
         Ok(_) => "unexpected response from the metaserver".to_owned(),
         Err(error) => error.to_string(),
     };
-    say(format_args!("tandem: could not check for lost writes: {reason}"));
+    print_stderr(format_args!("tandem: could not check for lost writes: {reason}"));
 }

@@ -9,12 +9,12 @@ use serde_json::{Value as Json, json};
 use tandem_client::{Error, ErrorKind, RestartReason, Watch, WatchEvent, WatchFrom, WatchPosition};
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision, Value};
-use tandem_server::{Exit, say};
+use tandem_server::{Exit, print_stderr};
 
-use crate::command::{ClientTask, Command, KeyCompletion, Profile, Syntax, Task};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{self, Format};
+use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat};
 use crate::parser::globals::Globals;
 use crate::parser::values;
 use crate::signals;
@@ -60,7 +60,7 @@ Output:
   A restart event means that changes were missed; the reason is printed on
   standard error. Discard the earlier events: all existing keys follow.";
 
-impl Command for Args {
+impl CliCommand for Args {
     const SYNTAX: Syntax =
         Syntax { has_prefix_switch: true, key_completion: KeyCompletion::First, ..Syntax::DEFAULT };
 
@@ -92,11 +92,11 @@ struct PrintChanges {
 }
 
 impl ClientTask for PrintChanges {
-    fn profile(&self) -> Profile {
-        Profile::SUSTAINED
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::SUSTAINED
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let (session, from) = (context.session(), self.from.clone());
         let mut watch = match &self.scope {
             Scope::Key(key) => session.watch_key(key.clone(), from),
@@ -108,14 +108,16 @@ impl ClientTask for PrintChanges {
         let result = runtime.block_on(signals::until_interrupted(printing));
         let position = unprinted.as_ref().unwrap_or(watch.position());
         match context.format {
-            Format::Json if unprinted.is_none() => {
+            OutputFormat::Json if unprinted.is_none() => {
                 output::json(&json!({ "position": position.to_string() }))?
             }
             // A watch that never started has no position to resume from.
-            Format::Json | Format::Table if position.key_sets().is_empty() => {}
-            Format::Json | Format::Table => say(format_args!("to resume: --from {position}")),
+            OutputFormat::Json | OutputFormat::Table if position.key_sets().is_empty() => {}
+            OutputFormat::Json | OutputFormat::Table => {
+                print_stderr(format_args!("to resume: --from {position}"))
+            }
         }
-        result.map(|()| Exit::Done)
+        result.map(|()| Exit::Success)
     }
 }
 
@@ -127,7 +129,7 @@ async fn next(watch: &mut Watch) -> Result<WatchEvent, Error> {
         match watch.next().await {
             Err(error) if error.kind() == ErrorKind::DataLost => {
                 if !std::mem::replace(&mut is_reported, true) {
-                    say(format_args!("tandem: {error}; retrying"));
+                    print_stderr(format_args!("tandem: {error}; retrying"));
                 }
                 tokio::time::sleep(LOST_RETRY_DELAY).await;
             }
@@ -150,11 +152,11 @@ fn explain(reason: RestartReason) -> &'static str {
 /// Prints `limit` events, and the rest of the last one's transaction. If an event cannot be
 /// printed, `unprinted` is set to the position before it.
 async fn print(
-    context: &Context,
+    context: &CommandContext,
     watch: &mut Watch,
     mut limit: u64,
     unprinted: &mut Option<WatchPosition>,
-) -> Result<(), Failure> {
+) -> Result<(), CommandError> {
     if limit == 0 {
         watch.ready().await?;
     }
@@ -163,14 +165,14 @@ async fn print(
         let before = watch.position().clone();
         let event = next(watch).await?;
         if let Some(reason) = watch.restart_reason().filter(|_| event == WatchEvent::Restarted) {
-            say(format_args!("tandem: restarting the watch: {}", explain(reason)));
+            print_stderr(format_args!("tandem: restarting the watch: {}", explain(reason)));
         }
         write(context.format, &event).inspect_err(|_| *unprinted = Some(before))?;
     }
     Ok(())
 }
 
-fn write(format: Format, event: &WatchEvent) -> io::Result<()> {
+fn write(format: OutputFormat, event: &WatchEvent) -> io::Result<()> {
     let mut out = io::stdout().lock();
     let (kind, key, value, revision) = match event {
         WatchEvent::Changed { key, value: Some(value), revision, .. } => {
@@ -186,10 +188,10 @@ fn write(format: Format, event: &WatchEvent) -> io::Result<()> {
         _ => return Ok(()),
     };
     match format {
-        Format::Json => writeln!(out, "{}", object(kind, key, value, revision))?,
-        Format::Table => {
+        OutputFormat::Json => writeln!(out, "{}", object(kind, key, value, revision))?,
+        OutputFormat::Table => {
             let parts = [key, value].into_iter().flatten();
-            let parts = parts.map(|it| format!("\t{}", text::shown(it)));
+            let parts = parts.map(|it| format!("\t{}", text::escaped(it)));
             writeln!(out, "{kind}{}", parts.collect::<String>())?;
         }
     }

@@ -32,7 +32,7 @@ pub fn with_redis_warning(items: Items<'_>) -> Items<'_> {
         let note = match &item {
             Ok(Item::Record(Record { key, value, .. })) if !has_warned && is_redis(value) => {
                 has_warned = true;
-                let key = tandem_protocol::text::named(key);
+                let key = tandem_protocol::text::in_quotes(key);
                 let message =
                     format!("{key} is stored as one value; it is a Redis file, {REDIS_ADVICE}");
                 Some(Ok(Item::Note(message)))

@@ -184,7 +184,7 @@ impl<'a> Table<'a> {
         out: &mut Output,
     ) -> Result<(), String> {
         match self.dialect {
-            Dialect::Tabs if text::is_cell(key) || text::is_cell(value) => {
+            Dialect::Tabs if text::is_csv_quoted(key) || text::is_csv_quoted(value) => {
                 return Err(QUOTED.to_owned());
             }
             Dialect::Tabs if is_in_quotes(key.as_bytes()) || is_in_quotes(value.as_bytes()) => {
@@ -225,8 +225,8 @@ fn has_row(cell: &str, separator: u8) -> bool {
 }
 
 fn unescaped(cell: &str) -> Result<Bytes, String> {
-    let bytes =
-        text::read(cell.as_bytes()).map_err(|message| format!("has invalid quoting: {message}"))?;
+    let bytes = text::unescaped(cell.as_bytes())
+        .map_err(|message| format!("has invalid quoting: {message}"))?;
     Ok(bytes.into_owned().into())
 }
 

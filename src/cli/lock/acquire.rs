@@ -8,13 +8,13 @@ use tandem_client::{Error, Lock, Measure, NotDone, Session, Watch, WatchFrom, va
 use tandem_os::clock;
 use tandem_protocol::text;
 use tandem_protocol::time::{Span, Time};
-use tandem_server::{Exit, say};
+use tandem_server::{Exit, print_stderr};
 use tokio::time::timeout;
 
 use super::LockRequest;
 use super::schedule::{Schedule, release, sleep_until};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::signals::Signals;
 
 /// A shorter wait for another holder is not reported.
@@ -41,12 +41,12 @@ enum Attempt {
 /// Acquires the lock with most of its validity ahead. `--wait` limits only the time between
 /// attempts: there is always a first attempt, and a last one when the time is over.
 pub async fn acquire(
-    context: &Context,
+    context: &CommandContext,
     request: &LockRequest,
     value: &Bytes,
     signals: &mut Signals,
-) -> Result<Lock, Failure> {
-    let interrupted = || Failure { exit: Exit::Unavailable, message: String::new() };
+) -> Result<Lock, CommandError> {
+    let interrupted = || CommandError { exit: Exit::Unavailable, message: String::new() };
     let session = context.session();
     let started = clock::now();
     let give_up = request.wait.map_or(Time(u64::MAX), |wait| started + Span::from(wait));
@@ -70,10 +70,10 @@ pub async fn acquire(
             Ok(Attempt::Taken { expires }) => expires,
             Ok(Attempt::Retry) => continue,
             Ok(Attempt::TooSlow) if is_over => {
-                return Err(Failure { exit: Exit::Unavailable, message: TOO_SLOW.to_owned() });
+                return Err(CommandError { exit: Exit::Unavailable, message: TOO_SLOW.to_owned() });
             }
             Ok(Attempt::TooSlow) => {
-                say(format_args!("tandem: {TOO_SLOW}; retrying"));
+                print_stderr(format_args!("tandem: {TOO_SLOW}; retrying"));
                 continue;
             }
             // A contender that is already waiting outlasts an outage.
@@ -153,7 +153,7 @@ impl Waiter<'_> {
                     result = vacancy(watch) => return result,
                 }
             }
-            say(format_args!("tandem: waiting: {}", obstacle(self.request, expires)));
+            print_stderr(format_args!("tandem: waiting: {}", obstacle(self.request, expires)));
             self.report_at = None;
         }
         vacancy(watch).await
@@ -162,7 +162,7 @@ impl Waiter<'_> {
 
 /// Why the lock cannot be acquired. The key's value may be a secret, and is not shown.
 fn obstacle(request: &LockRequest, expires: bool) -> String {
-    let name = text::named(&request.name);
+    let name = text::in_quotes(&request.name);
     if expires {
         format!("{name} is taken (`tandem get` shows its holder)")
     } else {
@@ -173,8 +173,8 @@ fn obstacle(request: &LockRequest, expires: bool) -> String {
     }
 }
 
-fn still_taken(request: &LockRequest, expires: bool) -> Failure {
-    Failure {
+fn still_taken(request: &LockRequest, expires: bool) -> CommandError {
+    CommandError {
         exit: Exit::NotFound,
         message: format!("not acquired within --wait: {}", obstacle(request, expires)),
     }

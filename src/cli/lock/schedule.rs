@@ -13,7 +13,7 @@ use std::time::Duration;
 use tandem_client::Lock;
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
-use tandem_server::say;
+use tandem_server::print_stderr;
 use tokio::time::{sleep, timeout};
 
 /// Timers do not count the time during which the machine is suspended, so none is set for longer.
@@ -56,7 +56,7 @@ pub async fn renew_when_due(lock: &mut Lock) -> bool {
         match lock.renew().await {
             Ok(is_held) => return is_held,
             Err(_) if is_reported => {}
-            Err(error) => say(format_args!("tandem: the lock was not renewed: {error}")),
+            Err(error) => print_stderr(format_args!("tandem: the lock was not renewed: {error}")),
         }
         is_reported = true;
         sleep(Duration::from(lock.validity()) / 20).await;
@@ -70,5 +70,7 @@ pub async fn release(lock: Lock) {
         Ok(Err(error)) => error.to_string(),
         Err(_) => "the cluster does not answer".to_owned(),
     };
-    say(format_args!("tandem: the lock was not released, and expires after its TTL: {reason}"));
+    print_stderr(format_args!(
+        "tandem: the lock was not released, and expires after its TTL: {reason}"
+    ));
 }

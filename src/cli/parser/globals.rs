@@ -9,8 +9,8 @@ use tandem_config::ClusterConfig;
 use tandem_server::process_config::Overrides;
 
 use super::values::{self, MaybeEmpty};
-use crate::failure::Failure;
-use crate::output::Format;
+use crate::failure::CommandError;
+use crate::output::OutputFormat;
 
 const DEFAULT_CONFIG: &str = "cluster.toml";
 
@@ -39,7 +39,7 @@ pub struct Args {
     /// Output format.
     #[arg(short, long, global = true, value_enum, value_name = "FORMAT", default_value = "table")]
     #[arg(help_heading = GLOBAL)]
-    output: Format,
+    output: OutputFormat,
 
     /// Run as a metaserver, a server or a client.
     #[arg(long, value_enum, default_value = "client", help_heading = DAEMON)]
@@ -76,7 +76,7 @@ pub struct Globals {
     /// The value of `--as`.
     pub identity: Option<String>,
     pub timeout: Option<Duration>,
-    pub format: Format,
+    pub format: OutputFormat,
     pub role: Role,
     pub id: Option<u16>,
     /// The values of `--advertise` and `--state`, which override `cluster.toml`.
@@ -103,10 +103,10 @@ impl From<Args> for Globals {
 }
 
 impl Globals {
-    pub fn load_config(&self) -> Result<ClusterConfig, Failure> {
+    pub fn load_config(&self) -> Result<ClusterConfig, CommandError> {
         if let Some(config) = &self.loaded_config {
             return Ok(config.clone());
         }
-        ClusterConfig::load(&self.config).map_err(|error| Failure::usage(error.to_string()))
+        ClusterConfig::load(&self.config).map_err(|error| CommandError::usage(error.to_string()))
     }
 }

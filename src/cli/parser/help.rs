@@ -13,11 +13,11 @@
 use clap::Command;
 use clap::builder::{StyledStr, Styles};
 
-use crate::command::Entry;
+use crate::command::CommandEntry;
 use crate::commands;
 
 /// The headings of `entries`, each with its commands. Empty if the entries have no sections.
-pub fn sections(entries: &[Entry]) -> Vec<(&'static str, Vec<&'static str>)> {
+pub fn sections(entries: &[CommandEntry]) -> Vec<(&'static str, Vec<&'static str>)> {
     let mut listed: Vec<_> = entries.iter().filter_map(|it| Some((it.listing?, it.name))).collect();
     listed.sort_unstable();
     let sections = listed.chunk_by(|a, b| a.0.section == b.0.section);
@@ -29,7 +29,7 @@ pub fn parser() -> Command {
     lay_out(super::definition().mut_args(|it| it.hide_env_values(true)), commands::COMMANDS)
 }
 
-fn lay_out(command: Command, entries: &'static [Entry]) -> Command {
+fn lay_out(command: Command, entries: &'static [CommandEntry]) -> Command {
     let list = list(&command, entries, &Styles::styled());
     let is_grouped = !list.is_empty();
     // With a long description, clap would spread every option over several lines.
@@ -42,13 +42,13 @@ fn lay_out(command: Command, entries: &'static [Entry]) -> Command {
             "{{before-help}}{{usage-heading}} {{usage}}\n\n{list}{{all-args}}{{after-help}}"
         ))
         .mut_subcommands(|it| {
-            let entry = Entry::find(entries, it.get_name());
+            let entry = CommandEntry::find(entries, it.get_name());
             lay_out(it, entry.map_or(&[], |it| it.subcommands)).hide(is_grouped)
         })
 }
 
 /// The `entries` of `command` under their headings, each section followed by a blank line.
-fn list(command: &Command, entries: &[Entry], styles: &Styles) -> String {
+fn list(command: &Command, entries: &[CommandEntry], styles: &Styles) -> String {
     let (header, literal) = (styles.get_header(), styles.get_literal());
     let mut text = String::new();
     for (heading, names) in sections(entries) {

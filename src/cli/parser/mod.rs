@@ -21,7 +21,7 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser};
 
 use self::globals::{Globals, Role};
-use crate::command::{Entry, Syntax, Task};
+use crate::command::{CommandEntry, Syntax, Task};
 use crate::repl::Repl;
 use crate::{commands, daemon, sidecar};
 
@@ -84,7 +84,7 @@ pub struct Invocation {
 
 /// The clap definition of the binary and all of its commands.
 pub fn definition() -> clap::Command {
-    Args::command().subcommands(commands::COMMANDS.iter().map(Entry::definition))
+    Args::command().subcommands(commands::COMMANDS.iter().map(CommandEntry::definition))
 }
 
 /// Parses `arguments`, which start with the name of the binary.
@@ -96,7 +96,7 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, cl
     let args = Args::from_arg_matches(&matches)?;
     let sidecar = args.sidecar.validate().map_err(usage_error)?;
     let globals = Globals::from(args.globals);
-    let selected = Entry::selected(commands::COMMANDS, &matches);
+    let selected = CommandEntry::selected(commands::COMMANDS, &matches);
     let rejected = |message: &str| Err(usage_error(message.to_owned()));
     let task = match (selected, sidecar) {
         (None, None) => task_of_role(&globals).map_err(usage_error),

@@ -18,7 +18,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use clap::{Arg, Command};
 use tandem_protocol::text;
 
-use crate::command::{Entry, Syntax};
+use crate::command::{CommandEntry, Syntax};
 use crate::commands;
 
 /// The classification of a single word, without its neighbours.
@@ -65,7 +65,7 @@ pub fn normalize(
                     Some(chosen) => {
                         command = chosen;
                         // clap's `help` command has no entry; it repeats its siblings.
-                        if let Some(entry) = Entry::find(entries, chosen.get_name()) {
+                        if let Some(entry) = CommandEntry::find(entries, chosen.get_name()) {
                             (entries, syntax) = (entry.subcommands, entry.syntax);
                         }
                         normalized.push(name.into());

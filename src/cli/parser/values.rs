@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, ServerId};
-use tandem_server::say;
+use tandem_server::print_stderr;
 
 /// The value of an option or its environment variable; none if that value is the empty string.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +30,7 @@ pub fn bytes(name: &str, word: OsString) -> Result<Bytes, String> {
     if !text::is_quoted(word.as_bytes()) {
         return Ok(word.into_vec().into());
     }
-    let read = text::read(word.as_bytes());
+    let read = text::unescaped(word.as_bytes());
     read.map(|it| it.into_owned().into()).map_err(|error| format!("{name}: {error}"))
 }
 
@@ -47,7 +47,7 @@ pub fn keys(words: Vec<OsString>) -> Result<Vec<Key>, String> {
 pub fn duration(text: &str) -> Result<Duration, String> {
     let duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     if means_months(text) {
-        say(format_args!(
+        print_stderr(format_args!(
             "tandem: warning: M in {text} means months; write m for minutes, or months to avoid \
              this warning"
         ));

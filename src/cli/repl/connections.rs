@@ -58,8 +58,8 @@ impl<'a> Connections<'a> {
         let Some(client) = self.reader() else { return Some("no client".to_owned()) };
         match block_on(client.request(ClusterRequest::Status, INTERACTIVE_TIMEOUT)) {
             Ok(ClusterAnswer::Status(it)) => match status::health(&it) {
-                Exit::Done => None,
-                Exit::Incomplete => Some("under-replicated".to_owned()),
+                Exit::Success => None,
+                Exit::UnderReplicated => Some("under-replicated".to_owned()),
                 _ => Some("key sets unavailable".to_owned()),
             },
             _ => Some("no metaserver".to_owned()),

@@ -8,7 +8,7 @@ use rustyline::{Context, Helper};
 
 use super::connections::Connections;
 use super::lexer::{self, split};
-use crate::command::{Entry, KeyCompletion};
+use crate::command::{CommandEntry, KeyCompletion};
 use crate::{commands, parser};
 
 pub struct EditorHelper<'a, 'b> {
@@ -56,14 +56,14 @@ fn completions(input: &str, keys: impl Fn(&[u8]) -> Vec<Vec<u8>>) -> (usize, Vec
 }
 
 fn is_in_repl(name: &str) -> bool {
-    Entry::find(commands::COMMANDS, name).is_none_or(|entry| entry.syntax.is_in_repl)
+    CommandEntry::find(commands::COMMANDS, name).is_none_or(|entry| entry.syntax.is_in_repl)
 }
 
 /// Whether the word after `command` and its `arguments` is a key or a prefix.
 fn expects_key(root: &clap::Command, command: &str, arguments: &[&str]) -> bool {
     // clap resolves aliases.
     let name = root.find_subcommand(command).map_or(command, clap::Command::get_name);
-    match Entry::find(commands::COMMANDS, name).map(|entry| entry.syntax.key_completion) {
+    match CommandEntry::find(commands::COMMANDS, name).map(|entry| entry.syntax.key_completion) {
         Some(KeyCompletion::All) => true,
         Some(KeyCompletion::First) => matches!(arguments, [] | ["--prefix"]),
         Some(KeyCompletion::None) | None => false,

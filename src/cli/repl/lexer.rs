@@ -46,7 +46,7 @@ pub fn split(input: &str) -> Script<'_> {
 
 /// Quotes `key` as one word, if it needs quotes.
 pub fn quote(key: &[u8]) -> String {
-    let shown = text::shown(key).to_string();
+    let shown = text::escaped(key).to_string();
     let is_special = |it: char| it.is_whitespace() || matches!(it, '"' | '\\');
     if shown.as_bytes() != key || shown.starts_with('-') || shown.contains('\'') {
         text::quoted(key).to_string()
@@ -162,7 +162,7 @@ impl<'a> Lexer<'a> {
             }
         }
         quoted.push(b'\'');
-        text::read(&quoted).map(|bytes| bytes.into_owned())
+        text::unescaped(&quoted).map(|bytes| bytes.into_owned())
     }
 }
 
@@ -245,7 +245,7 @@ mod tests {
                 let line = format!("get {} next", quote(key));
                 let arguments = split(&line).statements[0].arguments().expect(&line);
                 assert_eq!(arguments.len(), 3, "{line}");
-                assert_eq!(text::read(arguments[1].as_bytes()).as_deref(), Ok(key), "{line}");
+                assert_eq!(text::unescaped(arguments[1].as_bytes()).as_deref(), Ok(key), "{line}");
             }
         }
     }

@@ -16,12 +16,12 @@ use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use tandem_config::ClusterConfig;
 use tandem_os::clock;
-use tandem_server::{Exit, finish_logs, say};
+use tandem_server::{Exit, finish_logs, print_stderr};
 
 use self::connections::Connections;
 use self::editor::EditorHelper;
 use crate::command::{LocalTask, Task};
-use crate::failure::Failure;
+use crate::failure::CommandError;
 use crate::parser::globals::Globals;
 use crate::parser::{self, Invocation, help};
 
@@ -35,7 +35,7 @@ const DISCARDING: &str = "(press Enter to continue) ";
 pub struct Repl;
 
 impl LocalTask for Repl {
-    fn run(&self, globals: &Globals) -> Result<Exit, Failure> {
+    fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
         let config = globals.load_config()?;
         let defaults = Globals { loaded_config: Some(config.clone()), ..globals.clone() };
         Ok(read_eval_print(&config, &defaults))
@@ -50,7 +50,7 @@ fn read_eval_print(config: &ClusterConfig, defaults: &Globals) -> Exit {
     let mut editor = match editor {
         Ok(editor) => editor,
         Err(error) => {
-            say(format_args!("tandem: cannot start the shell on this terminal: {error}"));
+            print_stderr(format_args!("tandem: cannot start the shell on this terminal: {error}"));
             return Exit::Usage;
         }
     };
@@ -71,28 +71,30 @@ fn read_eval_print(config: &ClusterConfig, defaults: &Globals) -> Exit {
                 is_discarding = false;
                 continue;
             }
-            Err(ReadlineError::Eof) => break Exit::Done,
+            Err(ReadlineError::Eof) => break Exit::Success,
             Err(ReadlineError::Io(error)) if error.kind() == ErrorKind::InvalidData => {
-                say(r"tandem: line discarded: not valid UTF-8; enter raw bytes as $'\xe9'");
+                print_stderr(
+                    r"tandem: line discarded: not valid UTF-8; enter raw bytes as $'\xe9'",
+                );
                 // The message must precede the prompt.
                 finish_logs();
                 is_discarding = true;
                 continue;
             }
             Err(error) => {
-                say(format_args!("tandem: cannot read from the terminal: {error}"));
+                print_stderr(format_args!("tandem: cannot read from the terminal: {error}"));
                 break Exit::Usage;
             }
         };
         let script = lexer::split(&input);
         if !script.is_complete {
-            say("tandem: unclosed quote; no command was run");
+            print_stderr("tandem: unclosed quote; no command was run");
             continue;
         }
         for statement in script.statements.iter().filter(|it| !it.words.is_empty()) {
             let arguments = statement.arguments();
             if arguments.as_ref().is_ok_and(|it| it[0] == "exit" || it[0] == "quit") {
-                break 'input Exit::Done;
+                break 'input Exit::Success;
             }
             // As in bash, a leading space keeps a secret out of the history.
             if !statement.text.starts_with(' ') {
@@ -104,7 +106,7 @@ fn read_eval_print(config: &ClusterConfig, defaults: &Globals) -> Exit {
             }
             match arguments {
                 Ok(arguments) => evaluate(&connections, defaults, arguments),
-                Err(error) => say(format_args!("tandem: {error}")),
+                Err(error) => print_stderr(format_args!("tandem: {error}")),
             }
         }
     };
@@ -134,25 +136,27 @@ fn evaluate(connections: &Connections<'_>, defaults: &Globals, words: Vec<OsStri
     let started = clock::now();
     let exit = match task {
         Task::Print(text) => return print!("{text}"),
-        Task::Process(_) => return say("tandem: this command is not available in the shell"),
+        Task::Process(_) => {
+            return print_stderr("tandem: this command is not available in the shell");
+        }
         _ if globals.config != defaults.config => {
-            return say(
+            return print_stderr(
                 "tandem: the shell is connected to one cluster; start a new shell to use --config",
             );
         }
         _ if !syntax.is_in_repl => {
-            say("tandem: `lock` and `elect` are not available in the interactive shell");
+            print_stderr("tandem: `lock` and `elect` are not available in the interactive shell");
             Exit::Usage
         }
         Task::Client(task) => connections.run(task.as_ref(), &globals),
-        Task::Local(task) => task.run(&globals).unwrap_or_else(Failure::report),
+        Task::Local(task) => task.run(&globals).unwrap_or_else(CommandError::report),
     };
     let elapsed_ms = clock::now().since(started).0 as f64 / 1e6;
     let code = match exit {
-        Exit::Done => String::new(),
+        Exit::Success => String::new(),
         _ => format!(", exit code {}", exit.code()),
     };
-    say(format_args!("({elapsed_ms:.1} ms{code})"));
+    print_stderr(format_args!("({elapsed_ms:.1} ms{code})"));
 }
 
 /// The name of the cluster, and its problem if it is not healthy.

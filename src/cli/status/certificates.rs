@@ -45,7 +45,7 @@ mod tests {
     //! Method: reports with distant and with imminent expiry dates.
 
     use serde_json::Value;
-    use tandem_protocol::message::CredentialFacts;
+    use tandem_protocol::message::CertificateValidity;
     use tandem_protocol::types::ServerId;
 
     use super::*;
@@ -54,7 +54,7 @@ mod tests {
 
     fn certificates(days: i64, authority: Option<i64>) -> CertificateExpiry {
         let now = 1_800_000_000;
-        let facts = |days: i64, authority: Option<i64>| CredentialFacts {
+        let facts = |days: i64, authority: Option<i64>| CertificateValidity {
             ends: now + days * DAY,
             authority_ends: authority.map(|it| now + it * DAY),
             authorities: 1,

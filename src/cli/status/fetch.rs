@@ -7,22 +7,22 @@ use std::time::Duration;
 
 use tandem_client::AskError;
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, Overview, UnknownPart,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, Overview, UnknownSection,
 };
 use tandem_protocol::status::Status;
 
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::metaserver;
 
 /// Fetches all sections of the status. `timeout` applies to each request.
-pub async fn fetch(context: &Context, timeout: Duration) -> Result<Overview, Failure> {
+pub async fn fetch(context: &CommandContext, timeout: Duration) -> Result<Overview, CommandError> {
     overview(async |it| context.client.request(it, timeout).await).await
 }
 
 async fn overview(
     mut send: impl AsyncFnMut(ClusterRequest) -> Result<ClusterAnswer, AskError>,
-) -> Result<Overview, Failure> {
+) -> Result<Overview, CommandError> {
     let answer = match send(ClusterRequest::Overview).await {
         Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => send(ClusterRequest::Status).await,
         answer => answer,
@@ -72,7 +72,7 @@ async fn part_by_part(
             },
             Err(error) => (unanswered.insert(error).to_string(), true),
         };
-        overview.unknown.push(UnknownPart { name, reason, is_error });
+        overview.unknown.push(UnknownSection { name, reason, is_error });
     }
     overview
 }
@@ -83,9 +83,11 @@ fn store(overview: &mut Overview, request: &ClusterRequest, answer: ClusterAnswe
         (ClusterRequest::Losses, ClusterAnswer::Losses(it)) => overview.losses = it,
         (ClusterRequest::Shortages, ClusterAnswer::Shortages(it)) => overview.shortages = it,
         (ClusterRequest::Space, ClusterAnswer::Space(it)) => overview.spaces = it,
-        (ClusterRequest::OwnSpace, ClusterAnswer::OwnSpace(it)) => overview.own = Some(it),
-        (ClusterRequest::Endings, ClusterAnswer::Endings(it)) => overview.endings = it,
-        (ClusterRequest::Patience, ClusterAnswer::Patience(it)) => overview.patience = it,
+        (ClusterRequest::OwnSpace, ClusterAnswer::OwnSpace(it)) => {
+            overview.metaserver_space = Some(it)
+        }
+        (ClusterRequest::Endings, ClusterAnswer::Endings(it)) => overview.process_exits = it,
+        (ClusterRequest::Patience, ClusterAnswer::Patience(it)) => overview.failure_timeouts = it,
         (ClusterRequest::Elastic(ElasticRequest::Report), ClusterAnswer::Elastic(it)) => {
             overview.elastic = it
         }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use tandem_metaserver::rebuild::sets_in_words;
+use tandem_metaserver::rebuild::format_key_sets;
 use tandem_protocol::message::SetLoss;
 use tandem_protocol::types::{KeySet, ServerId};
 
@@ -34,7 +34,7 @@ pub fn table(losses: &[SetLoss]) -> String {
             "server {} has a stale replica of lost {}; to see its age, run `tandem admin recover \
              --all --from {}`",
             server.0,
-            sets_in_words(&held),
+            format_key_sets(&held),
             server.0
         );
     }
@@ -44,7 +44,7 @@ pub fn table(losses: &[SetLoss]) -> String {
             text,
             "no running server has a replica of lost {}; start a server that has one on disk, or \
              discard the data with `tandem admin revive`",
-            sets_in_words(&without_replica)
+            format_key_sets(&without_replica)
         );
     }
     if text.is_empty() { text } else { format!("\n{text}") }

@@ -30,9 +30,9 @@ pub use self::table::{summary, table};
 pub fn health(status: &Status) -> Exit {
     let is_served = |it: &SetStatus| it.state == SetState::Available && it.open;
     match status.sets.iter().all(is_served) {
-        _ if is_ready(status) => Exit::Done,
-        true if !status.sets.is_empty() => Exit::Incomplete,
-        _ => Exit::Unserved,
+        _ if is_ready(status) => Exit::Success,
+        true if !status.sets.is_empty() => Exit::UnderReplicated,
+        _ => Exit::KeySetsUnavailable,
     }
 }
 
@@ -40,8 +40,8 @@ pub fn health(status: &Status) -> Exit {
 /// section.
 pub fn exit(overview: &Overview, checks_health: bool) -> Exit {
     match health(&overview.status) {
-        bad @ (Exit::Incomplete | Exit::Unserved) if checks_health => bad,
+        bad @ (Exit::UnderReplicated | Exit::KeySetsUnavailable) if checks_health => bad,
         _ if overview.unknown.iter().any(|it| it.is_error) => Exit::Unavailable,
-        _ => Exit::Done,
+        _ => Exit::Success,
     }
 }

@@ -4,27 +4,32 @@ use std::fmt::Write;
 use std::time::Duration;
 
 use tandem_client::block_on;
-use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, Next, Shortage};
+use tandem_protocol::message::{
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ReplicaShortage, ShortageAction,
+};
 use tandem_server::Exit;
 
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::metaserver;
 use crate::output::counted;
 
 /// The missing replicas; none if the metaserver is too old to report them.
-pub fn fetch(context: &Context, within: Duration) -> Result<Vec<Shortage>, Failure> {
+pub fn fetch(
+    context: &CommandContext,
+    within: Duration,
+) -> Result<Vec<ReplicaShortage>, CommandError> {
     match block_on(context.client.request(ClusterRequest::Shortages, within)) {
         Ok(ClusterAnswer::Shortages(shortages)) => Ok(shortages),
         Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => Ok(Vec::new()),
         Ok(ClusterAnswer::Refused(refused)) => Err(metaserver::refusal(refused)),
         Ok(_) => metaserver::unexpected_response(),
-        Err(error) => Err(Failure { exit: Exit::Unavailable, message: error.to_string() }),
+        Err(error) => Err(CommandError { exit: Exit::Unavailable, message: error.to_string() }),
     }
 }
 
 /// Lines to append to a message that replicas are missing.
-pub fn explain(context: &Context, within: Duration) -> String {
+pub fn explain(context: &CommandContext, within: Duration) -> String {
     match fetch(context, within) {
         Ok(shortages) => table(&shortages).trim_end().to_owned(),
         Err(failure) => format!("\nthe cause is unknown: {}", failure.message),
@@ -32,18 +37,18 @@ pub fn explain(context: &Context, within: Duration) -> String {
 }
 
 /// A line for each server whose replicas are missing, with the next step of the repair.
-pub fn table(shortages: &[Shortage]) -> String {
+pub fn table(shortages: &[ReplicaShortage]) -> String {
     let mut text = String::new();
-    for Shortage { server, sets, next } in shortages {
+    for ReplicaShortage { server, sets, next } in shortages {
         let (server, count) = (server.0, sets.len());
         // Writing to a string does not fail.
         let _ = match next {
-            Next::Copied => writeln!(
+            ShortageAction::Copied => writeln!(
                 text,
                 "server {server}: rebuilding {replicas}",
                 replicas = counted(count, "replica")
             ),
-            Next::Replaced { within } => {
+            ShortageAction::Replaced { within } => {
                 let left = Duration::from_secs(within.as_millis().div_ceil(1_000));
                 writeln!(
                     text,
@@ -54,14 +59,14 @@ pub fn table(shortages: &[Shortage]) -> String {
                     replicas = counted(count, "replica")
                 )
             }
-            Next::NoRoom => writeln!(
+            ShortageAction::NoRoom => writeln!(
                 text,
                 "server {server}: {replicas} missing, and no other running server can take over \
                  (each is full or already a replica); start server {server}, add a server, or \
                  free space",
                 replicas = counted(count, "replica")
             ),
-            Next::Waited => writeln!(
+            ShortageAction::Waited => writeln!(
                 text,
                 "server {server}: {key_sets} unavailable until this server or another replica \
                  returns",

@@ -3,9 +3,9 @@
 use std::fmt::Write;
 use std::time::Duration;
 
-use tandem_protocol::message::{ElasticReport, Ending, Overview, OwnSpace};
+use tandem_protocol::message::{ElasticReport, MetaserverSpace, Overview, ProcessExit};
 use tandem_protocol::records::Recovery;
-use tandem_protocol::space::{Level, Space};
+use tandem_protocol::space::{SpaceLevel, SpaceUsage};
 use tandem_protocol::status::{SetStatus, Status};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
@@ -41,7 +41,7 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
         );
     }
     text.push_str(&metaservers::table(&overview.metaservers));
-    if let Some(own) = &overview.own {
+    if let Some(own) = &overview.metaserver_space {
         text.push_str(&metaserver_space_line(own, is_in_etcd(overview)));
     }
     if let Some(certificates) = CertificateExpiry::of(overview) {
@@ -54,7 +54,7 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
         let _ = writeln!(text, "UNKNOWN: {}: {}", names.join(", "), parts[0].reason);
     }
     text.extend(overview.settings.as_ref().map(settings::table));
-    timeout_lines(&mut text, &overview.patience);
+    timeout_lines(&mut text, &overview.failure_timeouts);
     elastic_lines(&mut text, &overview.elastic);
     let lost: u64 = overview.lost_writes.iter().map(|it| it.count).sum();
     if lost > 0 {
@@ -66,7 +66,7 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
             failovers = counted(failovers, "failover")
         );
     }
-    overview.endings.iter().for_each(|it| exit_line(&mut text, it));
+    overview.process_exits.iter().for_each(|it| exit_line(&mut text, it));
     text.push_str(&shortages::table(&overview.shortages));
     text.push_str(&losses::table(&overview.losses));
     text.extend(overview.causes.as_ref().map(planned::table));
@@ -135,8 +135,8 @@ fn timeout_lines(text: &mut String, timeouts: &[(ServerId, Span)]) {
 }
 
 /// Why a server that the metaserver spawns is not running.
-fn exit_line(text: &mut String, it: &Ending) {
-    let Ending { server, status, words: last_line, log, .. } = it;
+fn exit_line(text: &mut String, it: &ProcessExit) {
+    let ProcessExit { server, status, words: last_line, log, .. } = it;
     // Writing to a string does not fail.
     let _ =
         write!(text, "\nserver {}: its last process exited ({status}); its log {log}", server.0);
@@ -147,7 +147,7 @@ fn exit_line(text: &mut String, it: &Ending) {
 }
 
 /// A warning about the space for the metaserver's state, if there is one.
-pub fn metaserver_space_line(own: &OwnSpace, is_in_etcd: bool) -> String {
+pub fn metaserver_space_line(own: &MetaserverSpace, is_in_etcd: bool) -> String {
     let (share, directory) = (own.space.per_mille() / 10, &own.directory);
     match own.space.level {
         _ if own.waits && is_in_etcd => {
@@ -159,22 +159,22 @@ pub fn metaserver_space_line(own: &OwnSpace, is_in_etcd: bool) -> String {
         ),
         // The state is in etcd, so the local disk does not limit the metaserver.
         _ if is_in_etcd => String::new(),
-        Level::Ok => String::new(),
-        Level::Soft | Level::High | Level::Hard => {
+        SpaceLevel::Ok => String::new(),
+        SpaceLevel::Soft | SpaceLevel::High | SpaceLevel::Hard => {
             format!("\nmetaserver: disk is {share}% full; free space in {directory}\n")
         }
     }
 }
 
 /// The disk or memory usage of a server.
-fn space(it: &Space) -> String {
+fn space(it: &SpaceUsage) -> String {
     let (of, share) = (resource(it.of), it.per_mille() / 10);
     let amount = format!("{share}% of {} {of}", bytes(it.capacity));
     match it.level {
-        Level::Ok => amount,
-        Level::Soft => format!("{amount}, filling up"),
-        Level::High => format!("{amount}, NEARLY FULL: accepts no new replicas"),
-        Level::Hard => format!("{amount}, FULL: rejects writes that add data"),
+        SpaceLevel::Ok => amount,
+        SpaceLevel::Soft => format!("{amount}, filling up"),
+        SpaceLevel::High => format!("{amount}, NEARLY FULL: accepts no new replicas"),
+        SpaceLevel::Hard => format!("{amount}, FULL: rejects writes that add data"),
     }
 }
 

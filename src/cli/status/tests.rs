@@ -2,10 +2,11 @@
 //! Method: a small status, healthy and with one defect at a time.
 
 use tandem_protocol::message::{
-    ElasticReport, Ending, Next, Overview, OwnSpace, SetLoss, Shortage, UnknownPart,
+    ElasticReport, MetaserverSpace, Overview, ProcessExit, ReplicaShortage, SetLoss,
+    ShortageAction, UnknownSection,
 };
-use tandem_protocol::records::{Gone, Recovery, Step};
-use tandem_protocol::space::{Level, Resource, Space};
+use tandem_protocol::records::{LostOps, Recovery, RecoveryStep};
+use tandem_protocol::space::{Resource, SpaceLevel, SpaceUsage};
 use tandem_protocol::status::{ServerState, ServerStatus, SetStatus, Status};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Incarnation, KeySet, Member, Op, RecoveryId, ServerId};
@@ -40,8 +41,8 @@ fn ready_means_every_key_set_is_open_and_fully_replicated() {
 
 #[test]
 fn a_full_local_disk_is_no_warning_when_the_state_is_in_etcd() {
-    let space = Space { level: Level::Hard, of: Resource::Disk, used: 96, capacity: 100 };
-    let own = OwnSpace { space, directory: "/state/meta".to_owned(), waits: false };
+    let space = SpaceUsage { level: SpaceLevel::Hard, of: Resource::Disk, used: 96, capacity: 100 };
+    let own = MetaserverSpace { space, directory: "/state/meta".to_owned(), waits: false };
     assert!(metaserver_space_line(&own, false).contains("free space in /state/meta"));
     assert_eq!(metaserver_space_line(&own, true), "");
 }
@@ -52,7 +53,7 @@ fn an_incomplete_status_fails() {
     let codes = |it: &Overview| [false, true].map(|checks_health| exit(it, checks_health).code());
     assert_eq!(codes(&overview), [0, 0]);
     let reason = "timeout".to_owned();
-    overview.unknown.push(UnknownPart { name: "losses", reason, is_error: true });
+    overview.unknown.push(UnknownSection { name: "losses", reason, is_error: true });
     assert_eq!(codes(&overview), [3, 3]);
     overview.status.sets[0].open = false;
     assert_eq!(codes(&overview), [3, 7]);
@@ -76,23 +77,29 @@ fn the_table_shows_servers_losses_and_the_time_of_each_step() {
         failed: Member { server: ServerId(2), incarnation: Incarnation(2) },
         primary_of: vec![KeySet(0)],
         secondary_of: vec![KeySet(1)],
-        step: Step::CopySecondary,
+        step: RecoveryStep::CopySecondary,
         took_ms: [Some(251), Some(300), None, None],
         dropped: 0,
     });
-    let full = Space { level: Level::Hard, of: Resource::Disk, used: 96, capacity: 100 };
+    let full = SpaceUsage { level: SpaceLevel::Hard, of: Resource::Disk, used: 96, capacity: 100 };
     let directory = "/state/meta".to_owned();
-    let own = Some(OwnSpace { space: full, directory, waits: true });
+    let own = Some(MetaserverSpace { space: full, directory, waits: true });
     let spaces = vec![(ServerId(3), full)];
-    let gone = Some(Gone { after: Op(70), through: Op(90) });
+    let gone = Some(LostOps { after: Op(70), through: Op(90) });
     let (set, lost, committed) = (KeySet(1), false, Op(0));
     let losses = vec![SetLoss { set, lost, committed, copies: Vec::new(), gone }];
-    let away = |next| Shortage { server: ServerId(2), sets: vec![KeySet(0), KeySet(1)], next };
+    let away =
+        |next| ReplicaShortage { server: ServerId(2), sets: vec![KeySet(0), KeySet(1)], next };
     let within = Span::from_millis(47_100);
-    let shortages = [Next::Copied, Next::Replaced { within }, Next::NoRoom, Next::Waited];
+    let shortages = [
+        ShortageAction::Copied,
+        ShortageAction::Replaced { within },
+        ShortageAction::NoRoom,
+        ShortageAction::Waited,
+    ];
     let shortages = shortages.map(away).to_vec();
     let certificates = None;
-    let endings = vec![Ending {
+    let endings = vec![ProcessExit {
         server: ServerId(3),
         process: 77,
         status: "exit status: 3".to_owned(),
@@ -104,12 +111,12 @@ fn the_table_shows_servers_losses_and_the_time_of_each_step() {
     let overview = Overview {
         status,
         spaces,
-        own,
+        metaserver_space: own,
         certificates,
         losses,
         shortages,
-        endings,
-        patience,
+        process_exits: endings,
+        failure_timeouts: patience,
         elastic: ElasticReport::default(),
         ..Overview::default()
     };

@@ -89,7 +89,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Trades throughput for cheaper connections, for a process that sends a few requests and exits.
+    /// Trades throughput for cheaper connections, for a process that sends a few requests and
+    /// exits.
     #[doc(hidden)]
     pub fn short_lived(mut self) -> ClientBuilder {
         self.quic.is_brief = true;

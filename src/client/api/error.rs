@@ -86,7 +86,7 @@ impl ErrorKind {
             | Refusal::Busy
             | Refusal::BaseNeeded { .. }
             | Refusal::BelowWriteFloor { .. }
-            | Refusal::Unborn => ErrorKind::Unavailable,
+            | Refusal::Uninitialized => ErrorKind::Unavailable,
             Refusal::PermissionDenied | Refusal::CertificateRevoked => ErrorKind::PermissionDenied,
             Refusal::QuotaExceeded => ErrorKind::QuotaExceeded,
             Refusal::Full { .. } => ErrorKind::StorageFull,
@@ -96,7 +96,7 @@ impl ErrorKind {
             Refusal::ValueTooLarge { .. } | Refusal::TransactionTooLarge { .. } => {
                 ErrorKind::ValueTooLarge
             }
-            Refusal::TooManyExpire { .. } => ErrorKind::TooManyTtls,
+            Refusal::TooManyTtls { .. } => ErrorKind::TooManyTtls,
             Refusal::Lost => ErrorKind::DataLost,
             Refusal::Malformed | Refusal::UnknownSet => ErrorKind::InvalidRequest,
             Refusal::Unsupported => ErrorKind::Unsupported,
@@ -303,7 +303,7 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
             write!(f, "the value is too large (the limit is {bytes_max} bytes)")
         }
         Refusal::EmptyKey => f.write_str("the key is empty; keys must be at least 1 byte long"),
-        Refusal::TooManyExpire { bytes_max } => write!(
+        Refusal::TooManyTtls { bytes_max } => write!(
             f,
             "the key set has too many keys with a TTL (their index is limited to {bytes_max} \
              bytes); delete some of them, or use a cluster with more key sets"
@@ -318,7 +318,7 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
              outdated replica with `tandem admin recover`, or reopen it empty with `tandem admin \
              revive`",
         ),
-        Refusal::Unborn => f.write_str(
+        Refusal::Uninitialized => f.write_str(
             "the cluster is not initialized yet; it is waiting for its servers to register",
         ),
         Refusal::UnknownSet => f.write_str("the key set does not exist"),
@@ -339,10 +339,10 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
 pub(crate) fn describe(verb: &str, key: &[u8]) -> String {
     const SHOWN_BYTES_MAX: usize = 64;
     if key.len() <= SHOWN_BYTES_MAX {
-        return format!("{verb} {}", text::named(key));
+        return format!("{verb} {}", text::in_quotes(key));
     }
     // Truncate at a UTF-8 character boundary.
     let is_start = |&end: &usize| key[end] & 0xc0 != 0x80;
     let end = (SHOWN_BYTES_MAX - 3..=SHOWN_BYTES_MAX).rev().find(is_start);
-    format!("{verb} {}...", text::named(&key[..end.unwrap_or(SHOWN_BYTES_MAX)]))
+    format!("{verb} {}...", text::in_quotes(&key[..end.unwrap_or(SHOWN_BYTES_MAX)]))
 }

@@ -13,9 +13,9 @@ use tandem_os::clock;
 use tandem_protocol::limits::KEY_SETS_MAX;
 use tandem_protocol::message::{
     CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, Command, Expect, Refusal, Reply,
-    Target, WriteStatus,
+    RequestTarget, WriteStatus,
 };
-use tandem_protocol::placement::Spread;
+use tandem_protocol::placement::Partitioner;
 use tandem_protocol::session::{Failure, Outcome, SessionSettings};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet, Position, SessionId, Value};
@@ -119,7 +119,7 @@ impl Client {
         request: ClusterRequest,
         timeout: Duration,
     ) -> std::result::Result<ClusterAnswer, AskError> {
-        let set = if let Target::Primary(set) = request.target() { Some(set) } else { None };
+        let set = if let RequestTarget::Primary(set) = request.target() { Some(set) } else { None };
         let (reply, answer) = oneshot::channel();
         self.shared.mailbox.post(mailbox::ClientMessage::ClusterRequest {
             request,
@@ -133,7 +133,7 @@ impl Client {
 
     /// Returns the remaining TTLs of a key set's keys.
     #[doc(hidden)]
-    pub async fn lifetimes(
+    pub async fn ttls(
         &self,
         set: KeySet,
         timeout: Duration,
@@ -546,7 +546,7 @@ impl Session {
 
     /// Returns the cluster's mapping of keys to key sets.
     #[doc(hidden)]
-    pub async fn spread(&self) -> Result<Spread> {
+    pub async fn spread(&self) -> Result<Partitioner> {
         Ok(self.view("scan").await?.spread())
     }
 

@@ -20,8 +20,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(5);
 /// Addresses, credentials and limits for a [`Client`](crate::Client).
 ///
 /// New applications should use [`Client::builder`](crate::Client::builder), because this struct
-/// cannot gain fields. Create the options with [`ClientOptions::from_config`], then change fields as
-/// needed.
+/// cannot gain fields. Create the options with [`ClientOptions::from_config`], then change fields
+/// as needed.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
     /// The cluster name. It must match the name in the certificates.

@@ -119,7 +119,8 @@ pub(crate) struct CompletionQueue {
     completions: Mutex<Completions>,
     /// The pipeline was dropped, and collects no more results.
     is_dropped: AtomicBool,
-    /// The pipeline's last index in `ActivePipelines`, which may be stale. Only the event loop uses it.
+    /// The pipeline's last index in `ActivePipelines`, which may be stale. Only the event loop uses
+    /// it.
     index: AtomicUsize,
 }
 

@@ -14,7 +14,8 @@ use std::fmt;
 use futures_util::future::join_all;
 use tandem_os::clock;
 use tandem_protocol::message::{
-    Action, Command, KeyUpdate, Only, Present, Reply, TRANSACTION_KEYS_MAX, Ttl, Update, Updated,
+    Action, Command, CurrentValue, KeyUpdate, Only, Reply, TRANSACTION_KEYS_MAX, Ttl, Update,
+    UpdateOutcome,
 };
 use tandem_protocol::session::{Ambiguity, Failure, Outcome};
 use tandem_protocol::text;
@@ -82,8 +83,8 @@ impl fmt::Display for CommitError {
             CommitError::Apart { one, other } => write!(
                 f,
                 "the transaction failed with no effect: {} and {} are in different key sets",
-                text::named(one),
-                text::named(other)
+                text::in_quotes(one),
+                text::in_quotes(other)
             ),
             CommitError::Failed(error) => error.fmt(f),
         }
@@ -252,7 +253,7 @@ impl Transaction {
     pub async fn delete(&mut self, key: impl Into<Key>) -> Result<bool> {
         let update = Update { only: Only::Present, action: Action::Delete };
         let updated = self.update(&key.into(), &update, &Value::new()).await?;
-        Ok(matches!(updated, Updated::Changed(..)))
+        Ok(matches!(updated, UpdateOutcome::Changed(..)))
     }
 
     /// Stores a value without reading the key, so concurrent writes to the key do not conflict.
@@ -274,16 +275,21 @@ impl Transaction {
     /// Applies an update to the buffered state. An update that would exceed the size limit has no
     /// effect.
     #[doc(hidden)]
-    pub async fn update(&mut self, key: &Key, update: &Update, operand: &Value) -> Result<Updated> {
+    pub async fn update(
+        &mut self,
+        key: &Key,
+        update: &Update,
+        operand: &Value,
+    ) -> Result<UpdateOutcome> {
         let bytes_max = self.session.value_bytes_max();
         let draft = self.draft(key).await?;
-        let present = draft.is.as_ref().map(|&(ref value, revision, expiry)| Present {
+        let present = draft.is.as_ref().map(|&(ref value, revision, expiry)| CurrentValue {
             value,
             revision,
             expiry,
         });
-        let updated = update.apply(present, operand, now(), bytes_max);
-        if let Updated::Changed(change, _) = &updated {
+        let updated = update.evaluate(present, operand, now(), bytes_max);
+        if let UpdateOutcome::Changed(change, _) = &updated {
             let revision = draft.revision().unwrap_or_default();
             draft.is = match change {
                 Change::Put(value) => Some((value.clone(), revision, None)),
@@ -298,7 +304,7 @@ impl Transaction {
     /// Returns a key's value and remaining TTL in milliseconds, including the transaction's own
     /// writes.
     #[doc(hidden)]
-    pub async fn look(&mut self, key: &Key) -> Result<Option<(Value, Option<u64>)>> {
+    pub async fn get_with_ttl(&mut self, key: &Key) -> Result<Option<(Value, Option<u64>)>> {
         let draft = self.draft(key).await?;
         let left = |expiry: Expiry| expiry.0.saturating_sub(now().0).max(1);
         Ok(draft.is.as_ref().map(|(value, _, expiry)| (value.clone(), expiry.map(left))))

@@ -59,7 +59,8 @@ impl Session {
     /// ```
     ///
     /// # Errors
-    /// See [`Error`](crate::Error). An unmet condition returns [`UpdateAnswer::Unmet`], not an error.
+    /// See [`Error`](crate::Error). An unmet condition returns [`UpdateAnswer::Unmet`], not an
+    /// error.
     pub async fn update(
         &self,
         key: impl Into<Key>,

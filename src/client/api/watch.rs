@@ -10,7 +10,7 @@ use tandem_os::clock;
 use tandem_protocol::message::{ChangeEvent, Command, Reply};
 use tandem_protocol::types::{Key, Record, Revision, Value};
 use tandem_protocol::watch::{
-    Event, Query, QueryId, RestartReason, Scope, Start, WatchPosition, Watcher,
+    Query, QueryId, RestartReason, Scope, WatchPosition, WatchStart, Watcher, WatcherEvent,
 };
 
 use super::error::{Error, Result, describe};
@@ -116,7 +116,7 @@ impl Session {
     /// # Errors
     /// See [`Watch::next`].
     pub async fn watch_position(&self) -> Result<WatchPosition> {
-        let watcher = Watcher::new(Scope::Prefix(Key::new()), Start::Now);
+        let watcher = Watcher::new(Scope::Prefix(Key::new()), WatchStart::Now);
         let queries = self.with_timeout(TIMEOUT).command_pipeline().with_times();
         let mut watch = Watch::with(watcher, self, queries, POSITION_QUERIES_MAX);
         watch.ready().await?;
@@ -132,9 +132,9 @@ impl Session {
 impl Watch {
     fn new(session: &Session, scope: Scope, from: WatchFrom) -> Watch {
         let start = match from {
-            WatchFrom::Now => Start::Now,
-            WatchFrom::State => Start::State,
-            WatchFrom::Position(position) => Start::Resume(position),
+            WatchFrom::Now => WatchStart::Now,
+            WatchFrom::State => WatchStart::State,
+            WatchFrom::Position(position) => WatchStart::Resume(position),
         };
         Watch::with(Watcher::new(scope, start), session, session.watch_queries(), usize::MAX)
     }
@@ -207,9 +207,9 @@ impl Watch {
         self.restart_reason
     }
 
-    fn convert(&mut self, event: Event) -> WatchEvent {
+    fn convert(&mut self, event: WatcherEvent) -> WatchEvent {
         match event {
-            Event::Changed { change, served_at } => {
+            WatcherEvent::Changed { change, served_at } => {
                 let ChangeEvent { key, value, revision, age_ms, ttl_ms } = change;
                 let age = Duration::from_millis(age_ms.into());
                 let since_served = Duration::from(clock::now().since(served_at));
@@ -217,11 +217,11 @@ impl Watch {
                 let lifetime = ttl_ms.map(|left| Duration::from_millis(left) + age);
                 WatchEvent::Changed { key, value, revision, at, lifetime }
             }
-            Event::Restarted(reason) => {
+            WatcherEvent::Restarted(reason) => {
                 self.restart_reason = Some(reason);
                 WatchEvent::Restarted
             }
-            Event::Present(Record { key, value, revision }) => {
+            WatcherEvent::Present(Record { key, value, revision }) => {
                 WatchEvent::Present { key, value, revision }
             }
         }
@@ -283,7 +283,7 @@ impl Watch {
                     continue;
                 }
             };
-            if self.watcher.on_answer(received_at, QueryId(tag), answer).is_err() {
+            if self.watcher.on_reply(received_at, QueryId(tag), answer).is_err() {
                 first_error = first_error.or(Some(self.malformed()));
             }
         }

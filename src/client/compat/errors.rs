@@ -6,7 +6,8 @@ use tandem_protocol::wire::compat::{downgrade_refusal, downgrade_reply, upgrade_
 
 use super::{Answer, Refusal};
 
-/// The reason that an operation failed with no effect. See also [`Error::kind`](crate::Error::kind).
+/// The reason that an operation failed with no effect. See also
+/// [`Error::kind`](crate::Error::kind).
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum NotDone {
     /// The server refused the request, and the client does not retry this kind of refusal.

@@ -7,7 +7,7 @@
 //!
 //! | File | Content |
 //! |---|---|
-//! | `operations.rs` | `Pipeline`, `Session::batch` and `Session::begin`, on `Operation` and `Answer` |
+//! | `operations.rs` | the calls that take an `Operation` or return an `Answer` |
 //! | `errors.rs` | the causes inside `Error` |
 //! | `transport.rs` | requests and answers of a custom `Transport`, or of an old server |
 //! | `options.rs` | `ClientOptions::from_config` and `Client::connect` |

@@ -142,7 +142,8 @@ impl Client {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: options from a configuration keep its host names and respect the application's changes.
+    //! Goal: options from a configuration keep its host names and respect the application's
+    //! changes.
     //! Method: one configuration under its default file name and under another.
 
     use super::*;

@@ -1,8 +1,8 @@
 //! Maps an endpoint to the addresses to dial.
 //!
-//! An `Endpoint` has one socket address, but its entry in `cluster.toml` may be a host name, may have
-//! standbys, and may change while the client runs. Each client has its own `Resolver`, which knows
-//! the entry behind each of its initial endpoints.
+//! An `Endpoint` has one socket address, but its entry in `cluster.toml` may be a host name, may
+//! have standbys, and may change while the client runs. Each client has its own `Resolver`, which
+//! knows the entry behind each of its initial endpoints.
 
 use std::sync::Arc;
 

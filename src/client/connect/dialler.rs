@@ -69,12 +69,12 @@ impl Dialler {
             let now = clock::now();
             let outcome = match &result {
                 Ok(_) => DialOutcome::Connected { took: now.since(attempted) },
-                Err(HandshakeError::TurnedAway) => DialOutcome::Rejected,
+                Err(HandshakeError::Rejected) => DialOutcome::Rejected,
                 Err(_) => DialOutcome::Failed,
             };
             self.overload.borrow_mut().on_dial_finished(now, mode, outcome);
             match result {
-                Err(error @ HandshakeError::TurnedAway) if now < started + POLICY.retry_time => {
+                Err(error @ HandshakeError::Rejected) if now < started + POLICY.retry_time => {
                     on_rejected(&error);
 
                     if any_server && mode == DialMode::Quick && self.in_progress.get() > 1 {

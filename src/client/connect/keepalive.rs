@@ -1,8 +1,8 @@
 //! Pings a link while responses are outstanding, to detect a dead peer.
 //!
-//! QUIC's keepalive of 20 s is too slow for a watch, whose response may take long, and for a request
-//! during a partition, which QUIC retransmits with exponential backoff. A ping is new data, so it
-//! is sent immediately, and its acknowledgement triggers the retransmission of the request.
+//! QUIC's keepalive of 20 s is too slow for a watch, whose response may take long, and for a
+//! request during a partition, which QUIC retransmits with exponential backoff. A ping is new data,
+//! so it is sent immediately, and its acknowledgement triggers the retransmission of the request.
 
 use std::cell::Cell;
 use std::mem::replace;

@@ -15,7 +15,7 @@ use tandem_net::{
     SendError,
 };
 use tandem_os::clock;
-use tandem_protocol::identity::PartyRole;
+use tandem_protocol::identity::IdentityRole;
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_COMMANDS, Hello, HelloAck, Refusal,
     Reply, Request,
@@ -166,7 +166,7 @@ impl Transport for QuicTransport {
                     ))
                 }
                 Ok(connection) => {
-                    if identity.role == PartyRole::Meta {
+                    if identity.role == IdentityRole::Meta {
                         events.metaserver_certificate.set(connection.certificate().map(|it| it.id));
                     }
                     let ack = connection.ack();
@@ -195,7 +195,9 @@ impl Transport for QuicTransport {
                         () = until_unanswered(link, &unanswered), if names.len() > 1 => {
                             CloseReason::TimedOut
                         }
-                        () = keepalive.until_dead(&connection, &on_silence) => CloseReason::TimedOut,
+                        () = keepalive.until_dead(&connection, &on_silence) => {
+                            CloseReason::TimedOut
+                        }
                     };
                     connection.close(CloseReason::Done);
                     reason.to_string()
@@ -225,7 +227,7 @@ impl Transport for QuicTransport {
         let Some(OpenLink { connection, keepalive }) = find(&links, link) else { return Ok(()) };
         let refused = |refusal| Report::Reply { link, id, reply: Reply::Refused(refusal) };
         tracing::debug!(request = connection.request_name(id),
-            operation = request.command.name(), to = %connection.party(), "sent");
+            operation = request.command.name(), to = %connection.identity(), "sent");
         if connection.queued_bytes() > QUEUE_BYTES_MAX {
             self.events.report(refused(Refusal::Busy));
             return Ok(());
@@ -384,7 +386,7 @@ impl FrameHandler for ResponseHandler {
             | Kind::Request
             | Kind::Command
             | Kind::ClusterRequest => {
-                return Err(CloseReason::Misbehaved(
+                return Err(CloseReason::ProtocolViolation(
                     "the server sent a message that is not a response",
                 ));
             }
@@ -393,7 +395,7 @@ impl FrameHandler for ResponseHandler {
     }
 
     fn on_datagram(&mut self, _: Frame<'_>) -> Result<(), CloseReason> {
-        Err(CloseReason::Misbehaved("the server sent an unexpected datagram"))
+        Err(CloseReason::ProtocolViolation("the server sent an unexpected datagram"))
     }
 
     fn on_batch_end(&mut self) {

@@ -39,7 +39,7 @@ impl Sockets {
 
     /// The ID of the certificate that the next dial will present.
     pub(crate) fn certificate(&self) -> CertificateId {
-        self.credentials.now().certificate().id
+        self.credentials.current().certificate().id
     }
 
     /// The sockets that have been bound.

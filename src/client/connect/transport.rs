@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use tandem_protocol::identity::{Identity, PartyRole};
+use tandem_protocol::identity::{Identity, IdentityRole};
 use tandem_protocol::message::{self, CertificateId, ClusterAnswer, ClusterRequest, Reply};
 use tandem_protocol::types::{ClusterId, KeySet, LinkId, Member, Revision, ServerId};
 use tokio::sync::Notify;
@@ -30,7 +30,7 @@ impl Endpoint {
     #[must_use]
     pub fn server(cluster: &str, id: ServerId, address: SocketAddr) -> Endpoint {
         let id = id.0.to_string();
-        let identity = Identity { cluster: cluster.to_owned(), role: PartyRole::Server, id };
+        let identity = Identity { cluster: cluster.to_owned(), role: IdentityRole::Server, id };
         Endpoint { identity, address }
     }
 }

@@ -23,7 +23,7 @@
 use tandem_net::DialMode;
 use tandem_protocol::lateness::DecayingMax;
 use tandem_protocol::overload::{DetectionPolicy, OVERLOAD};
-use tandem_protocol::session::Waits;
+use tandem_protocol::session::OverloadTimeouts;
 use tandem_protocol::time::{Span, Time};
 
 const POLICY: DetectionPolicy = OVERLOAD.detection;
@@ -46,17 +46,20 @@ impl OverloadState {
 
     /// How long a connection and a response may take before a failure is suspected. Zero leaves
     /// the sessions' normal timeouts in effect.
-    pub(crate) fn timeouts(self) -> Waits {
+    pub(crate) fn timeouts(self) -> OverloadTimeouts {
         let (lag, minimum) = match self {
-            OverloadState::Normal => return Waits::default(),
-            OverloadState::Lagging { lag } => (lag, Waits::default()),
+            OverloadState::Normal => return OverloadTimeouts::default(),
+            OverloadState::Lagging { lag } => (lag, OverloadTimeouts::default()),
             OverloadState::Storm { lag } => (
                 lag,
-                Waits { link: POLICY.storm_link_timeout, answer: POLICY.storm_response_timeout },
+                OverloadTimeouts {
+                    link: POLICY.storm_link_timeout,
+                    answer: POLICY.storm_response_timeout,
+                },
             ),
         };
         let scale = |steps| lag.scaled(steps, 1).min(POLICY.storm_link_timeout);
-        Waits {
+        OverloadTimeouts {
             link: scale(POLICY.link_lags).max(minimum.link),
             answer: scale(POLICY.response_lags).max(minimum.answer),
         }
@@ -163,7 +166,7 @@ mod tests {
         detector.on_dial_finished(at(100), DialMode::Quick, DialOutcome::Rejected);
         let storm = detector.state(at(8_099));
         assert_eq!(storm, OverloadState::Storm { lag: Span::ZERO });
-        assert_eq!(storm.timeouts(), Waits { link: ms(4_000), answer: ms(1_000) });
+        assert_eq!(storm.timeouts(), OverloadTimeouts { link: ms(4_000), answer: ms(1_000) });
         assert_eq!(detector.state(at(8_100)), OverloadState::Normal);
     }
 
@@ -207,7 +210,7 @@ mod tests {
     fn a_short_lag_is_ignored() {
         let mut detector = OverloadDetector::default();
         detector.on_timer(at(0), ms(29));
-        assert_eq!(detector.state(at(0)).timeouts(), Waits::default());
+        assert_eq!(detector.state(at(0)).timeouts(), OverloadTimeouts::default());
     }
 
     #[test]
@@ -224,7 +227,7 @@ mod tests {
         let mut detector = OverloadDetector::default();
         (0..2).for_each(|_| detector.on_timer(at(1_000), ms(400)));
         let timeouts = detector.state(at(1_000)).timeouts();
-        assert_eq!(timeouts, Waits { link: ms(4_000), answer: ms(3_200) });
+        assert_eq!(timeouts, OverloadTimeouts { link: ms(4_000), answer: ms(3_200) });
         assert_eq!(detector.state(at(9_000)), OverloadState::Normal);
     }
 }

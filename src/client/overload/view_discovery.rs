@@ -283,7 +283,8 @@ fn is_waiting_for_admission(overload: OverloadState, pool: &Pool) -> bool {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: an overloaded client dials no further endpoint for a view, unless its links are useless.
+    //! Goal: an overloaded client dials no further endpoint for a view, unless its links are
+    //! useless.
     //! Method: searches at fixed times, with a transport that only counts dials.
 
     use tandem_protocol::types::ServerId;

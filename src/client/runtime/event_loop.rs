@@ -125,8 +125,8 @@ impl<T: Transport> EventLoop<T> {
         }
     }
 
-    /// Runs until `ClientMessage::Stop`. `now` is the clock, which is read once per turn. Responses that
-    /// have arrived are handled before timeouts.
+    /// Runs until `ClientMessage::Stop`. `now` is the clock, which is read once per turn. Responses
+    /// that have arrived are handled before timeouts.
     pub(crate) async fn run(mut self, mailbox: &Mailbox, events: &Events, now: fn() -> Time) {
         let (mut posted, mut reported) = (Vec::new(), Vec::new());
         let mut commands = VecDeque::new();
@@ -159,11 +159,7 @@ impl<T: Transport> EventLoop<T> {
                 match report {
                     Report::Reply { link, id, reply } => {
                         let (slot, attempt) = split_id(id);
-                        self.feed(
-                            turn,
-                            slot,
-                            SessionInput::Answer { link, attempt, answer: reply },
-                        );
+                        self.feed(turn, slot, SessionInput::Reply { link, attempt, answer: reply });
                     }
                     Report::Event(event) => {
                         self.note_failure(mailbox, &event);
@@ -405,7 +401,7 @@ impl<T: Transport> EventLoop<T> {
                 let entry = self.sessions.get_mut(slot.0 as usize).and_then(Option::as_mut);
                 let Some(entry) = entry else { return };
                 let (attempt, answer) = upgrade(&mut entry.machine, attempt, answer);
-                self.feed(now, slot, SessionInput::Answer { link, attempt, answer });
+                self.feed(now, slot, SessionInput::Reply { link, attempt, answer });
             }
             Event::MetaAnswer { link, id, answer } => self.on_answer(now, link, id, answer.into()),
         }
@@ -548,7 +544,7 @@ impl<T: Transport> EventLoop<T> {
             pending_replies,
             follow_ups: &mut self.follow_ups,
         };
-        machine.expect(self.overload_state.timeouts());
+        machine.set_overload_timeouts(self.overload_state.timeouts());
         machine.feed(now, input, &mut host);
         while let Some(input) = host.follow_ups.pop() {
             machine.feed(now, input, &mut host);
@@ -607,7 +603,7 @@ impl<T: Transport> SessionHost for SessionEffects<'_, T> {
         assert!(attempt.0 < ATTEMPTS_MAX, "the attempt number fits the request ID");
         let id = u64::from(self.slot.0) << ATTEMPT_BITS | attempt.0;
         if let Err(refusal) = self.transport.send_command(link, id, request) {
-            self.follow_ups.push(SessionInput::Answer {
+            self.follow_ups.push(SessionInput::Reply {
                 link,
                 attempt,
                 answer: Reply::Refused(refusal),

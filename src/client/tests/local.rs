@@ -1,5 +1,5 @@
-//! Goal: a client on its caller's thread behaves like any other client, and never blocks that thread
-//! for long.
+//! Goal: a client on its caller's thread behaves like any other client, and never blocks that
+//! thread for long.
 //! Method: the mock cluster, the event loop and the test share one `LocalSet`.
 
 use std::sync::mpsc;

@@ -10,8 +10,8 @@
 
 use std::sync::Arc;
 
-use tandem_replication::history::History;
-use tandem_replication::recovered_replica::{Holdings, RecoveredReplica};
+use tandem_replication::history::EpochHistory;
+use tandem_replication::recovered_replica::{RecoveredReplica, ReplicaSnapshots};
 
 use super::base::{BaseError, BaseStore, CheckpointMeta};
 use super::layers::Tombstones;
@@ -40,12 +40,12 @@ pub struct PendingDeletes {
 
 impl DurableEngine {
     /// Sets whether the disk is nearly full.
-    pub fn set_tight(&mut self, is_tight: bool) {
+    pub fn set_low_on_space(&mut self, is_tight: bool) {
         self.is_tight = is_tight;
     }
 
     /// Sets how many bytes the log may grow beyond the size at which a checkpoint is due.
-    pub fn allow_lag(&mut self, bytes: u64) {
+    pub fn set_lag_limit(&mut self, bytes: u64) {
         self.lag_bytes = bytes;
     }
 
@@ -86,7 +86,7 @@ impl DurableEngine {
     /// # Panics
     /// If `holdings` lacks a key set that had recovered state, because the log that contains that
     /// state would be removed.
-    pub fn begin_checkpoint(&mut self, holdings: Holdings) -> (Batch, Checkpoint) {
+    pub fn begin_checkpoint(&mut self, holdings: ReplicaSnapshots) -> (Batch, Checkpoint) {
         let sets = holdings.into_sets();
         for found in std::mem::take(&mut self.found) {
             let held = sets.binary_search_by_key(&found, |it| it.set).is_ok();
@@ -160,7 +160,7 @@ pub fn decode_row(row: &[u8]) -> Result<(RecoveredReplica, Tombstones), String> 
     let ((mut recovered_replica, tombstones), rest): ((RecoveredReplica, Tombstones), &[u8]) =
         postcard::take_from_bytes(row).map_err(unknown)?;
     recovered_replica.history =
-        History::starting_at(recovered_replica.committed, &recovered_replica.dedup);
+        EpochHistory::starting_at(recovered_replica.committed, &recovered_replica.dedup);
     if rest.is_empty() {
         return Ok((recovered_replica, tombstones));
     }

@@ -105,7 +105,7 @@ pub struct Directory(Box<Path>);
 impl Directory {
     /// Opens the directory at `path`, creating it if necessary.
     pub fn open(path: &Path) -> io::Result<Directory> {
-        persist::make_folder(path)?;
+        persist::create_directory(path)?;
         Ok(Directory(path.into()))
     }
 }
@@ -162,6 +162,6 @@ impl LogDirectory for Directory {
     }
 
     fn sync(&self) -> io::Result<()> {
-        persist::sync_folder(&self.0)
+        persist::sync_directory(&self.0)
     }
 }

@@ -151,14 +151,14 @@ impl Layers {
             match item {
                 ScanItem::Record(mut record) => {
                     bytes += size.bytes_of(&record.key, record.value.len());
-                    if size.is_passed(page.records.len(), bytes)
+                    if size.is_exceeded(page.records.len(), bytes)
                         && let Some(last) = page.records.last()
                     {
                         page.through = Some(last.key.clone());
                         break;
                     }
                     scanned += record.key.len() + record.value.len();
-                    if size.keys_alone {
+                    if size.keys_only {
                         record.value = Value::new();
                     }
                     page.records.push(record);

@@ -49,9 +49,9 @@ pub use self::sizes::{CountedPage, PageToCount};
 pub use self::store::compaction::RUNS_MAX;
 pub use self::store::manifest::runs_on_disk;
 pub use self::store::tables::StoreResources;
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::types::{Incarnation, KeySet};
-use tandem_protocol::wire::Pieces;
+use tandem_protocol::wire::VectoredBuffer;
 use tandem_replication::effect::{PageSize, StoreEffect, StoreRead, WorkerInput};
 use tandem_replication::recovered_replica::RecoveredReplica;
 use tandem_store::stored_replica::StoredReplica;
@@ -135,7 +135,7 @@ pub struct RecoveredEngine {
 pub struct Batch {
     /// Batches are numbered from 1.
     pub number: u64,
-    pub payload: Pieces,
+    pub payload: VectoredBuffer,
 }
 
 /// The durable engine of one worker.
@@ -145,7 +145,7 @@ pub struct DurableEngine {
     reads: Option<AsyncReads>,
     identity: Option<Incarnation>,
     /// The encoded records of the next batch.
-    batch: Pieces,
+    batch: VectoredBuffer,
     /// Whether a completion is waiting for `batch`, so that it must be written soon.
     urgent: bool,
     batches: u64,
@@ -175,7 +175,7 @@ impl DurableEngine {
         directory: Box<dyn LogDirectory>,
         base: Arc<dyn BaseStore>,
         key_sets: u16,
-        limits: &Limits,
+        limits: &ServerLimits,
         file_bytes: u64,
     ) -> Result<RecoveredEngine, DurableError> {
         let meta = base.meta()?;
@@ -245,7 +245,7 @@ impl DurableEngine {
             layers,
             reads,
             identity,
-            batch: Pieces::default(),
+            batch: VectoredBuffer::default(),
             urgent: false,
             batches: 0,
             waiting: VecDeque::new(),
@@ -275,7 +275,7 @@ impl DurableEngine {
     }
 
     /// Records that all later state belongs to `incarnation`.
-    pub fn become_incarnation(&mut self, incarnation: Incarnation) {
+    pub fn set_incarnation(&mut self, incarnation: Incarnation) {
         self.identity = Some(incarnation);
         self.urgent = true;
         LogRecord::Identity(incarnation).encode(&mut self.batch);
@@ -347,8 +347,8 @@ impl DurableEngine {
             StoreEffect::Rebase { set, at, .. } => layers.rebase(set, at),
             // The replica tracks expiries itself, and passes them to each checkpoint.
             StoreEffect::Expire { .. } => {}
-            StoreEffect::Remember { set, number, .. } => {
-                self.wait(WorkerInput::Remembered { set, number });
+            StoreEffect::Persist { set, number, .. } => {
+                self.wait(WorkerInput::Persisted { set, number });
             }
             StoreEffect::Settle => self.wait(WorkerInput::Settled),
         }

@@ -11,7 +11,7 @@ use tandem_protocol::message::DedupSnapshot;
 use tandem_protocol::types::{
     Entry, Epoch, Expiry, Incarnation, Key, KeySet, Op, Record, Revision,
 };
-use tandem_protocol::wire::{Pieces, find};
+use tandem_protocol::wire::{VectoredBuffer, find};
 use tandem_replication::effect::StoreEffect;
 use tandem_replication::recovered_replica::PersistentState;
 
@@ -116,7 +116,7 @@ impl LogRecord {
             StoreEffect::Expire { set, keys } => {
                 LogRecord::Expire { set: *set, keys: keys.clone() }
             }
-            StoreEffect::Remember { set, persistent_state, number: _ } => {
+            StoreEffect::Persist { set, persistent_state, number: _ } => {
                 LogRecord::Remember { set: *set, persistent_state: persistent_state.clone() }
             }
             StoreEffect::Settle => return None,
@@ -142,7 +142,7 @@ impl LogRecord {
     }
 
     /// Appends the encoded record to `batch`. Large values are shared, not copied.
-    pub fn encode(&self, batch: &mut Pieces) {
+    pub fn encode(&self, batch: &mut VectoredBuffer) {
         let (entries, records) = match self {
             LogRecord::Append { entries, .. } => (&entries[..], &[][..]),
             LogRecord::Chunk { records, .. } | LogRecord::Changes { records, .. } => {

@@ -6,7 +6,7 @@
 
 use std::cell::{Cell, RefCell};
 
-use tandem_protocol::records::{ClusterRow, Recovery, ServerRow, SetRow, Step};
+use tandem_protocol::records::{ClusterRow, Recovery, RecoveryStep, ServerRow, SetRow};
 use tandem_protocol::types::{
     ClusterId, Configuration, Epoch, Incarnation, KeySet, LossEpoch, Member, Op, RecoveryId,
     ServerId, ViewVersion,
@@ -42,11 +42,11 @@ fn cluster(incarnation_last: u64) -> MetaRecord {
     MetaRecord::Cluster(ClusterRow {
         cluster: ClusterId([7; 16]),
         sets: 256,
-        copies: 2,
+        replicas: 2,
         incarnation_last: Incarnation(incarnation_last),
         recovery_last: RecoveryId(3),
         version: ViewVersion(5),
-        born: true,
+        initialized: true,
     })
 }
 
@@ -74,7 +74,7 @@ fn set(number: u16, epoch: u64) -> MetaRecord {
     })
 }
 
-fn recovery(id: u64, step: Step) -> MetaRecord {
+fn recovery(id: u64, step: RecoveryStep) -> MetaRecord {
     MetaRecord::Recovery(Recovery {
         id: RecoveryId(id),
         failed: member(3, 6),
@@ -104,9 +104,11 @@ fn reopening_returns_the_latest_value_of_each_row() {
     let (mut journal, _) = Journal::open(scratch.path()).expect("opens");
     let first = [set(258, 1), set(2, 1), server(2, 10), server(1, 11), cluster(4)];
     journal.commit(&first).expect("commits");
-    journal.commit(&[recovery(1, Step::Done), recovery(2, Step::Invalidate)]).expect("commits");
+    journal
+        .commit(&[recovery(1, RecoveryStep::Done), recovery(2, RecoveryStep::Invalidate)])
+        .expect("commits");
     let forgotten = MetaRecord::RecoveryForgotten(RecoveryId(1));
-    let both = [set(2, 5), set(2, 6), forgotten.clone(), recovery(2, Step::Resume)];
+    let both = [set(2, 5), set(2, 6), forgotten.clone(), recovery(2, RecoveryStep::Resume)];
     journal.commit(&both).expect("commits");
     journal.commit(&[forgotten]).expect("forgetting twice is harmless");
     drop(journal);
@@ -116,7 +118,7 @@ fn reopening_returns_the_latest_value_of_each_row() {
         server(2, 10),
         set(2, 6),
         set(258, 1),
-        recovery(2, Step::Resume),
+        recovery(2, RecoveryStep::Resume),
     ];
     assert_eq!(records(scratch.path()), expected);
 }

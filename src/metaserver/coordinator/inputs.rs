@@ -44,7 +44,7 @@ impl MetaServer {
                 self.ledger.on_disk_full(&self.options, durable);
                 false
             }
-            MetaInput::DiskRoomy => {
+            MetaInput::DiskWritable => {
                 self.ledger.on_disk_writable();
                 true
             }
@@ -73,10 +73,10 @@ impl MetaServer {
     fn on_message(&mut self, now: Time, link: LinkId, message: ToMeta) -> bool {
         match message {
             ToMeta::Register(registration) => self.on_register(now, link, registration),
-            ToMeta::Enroll { registration, disk, logs } => {
+            ToMeta::RegisterWithDisk { registration, disk, logs } => {
                 self.on_enroll(now, link, PendingRegistration::from_logs(registration, disk, logs))
             }
-            ToMeta::EnrollWith { registration, disk, sets } => {
+            ToMeta::RegisterWithSets { registration, disk, sets } => {
                 self.on_enroll(now, link, PendingRegistration::new(registration, disk, sets))
             }
             // Without a catch-up in progress, the report is late.
@@ -125,7 +125,7 @@ impl MetaServer {
             }
 
             // The registry.
-            ToMeta::Aged { age } => {
+            ToMeta::DiskGeneration { age } => {
                 registry::check_disk_age(cx.ledger, cx.outbox, link, member, age);
                 false
             }
@@ -156,7 +156,7 @@ impl MetaServer {
             ToMeta::Resigned { set, epoch, member } => {
                 self.repair.on_resigned(cx, agenda, Resignation { set, epoch, member })
             }
-            ToMeta::Complaint { member: secondary, sets } => {
+            ToMeta::FollowerUnresponsive { member: secondary, sets } => {
                 self.repair.on_complaint(cx.state(), agenda, member, secondary, &sets)
             }
             ToMeta::RequestRemoval { sets } => {
@@ -182,17 +182,19 @@ impl MetaServer {
                 }
                 is_granted
             }
-            ToMeta::OldCopies { copies } => {
+            ToMeta::StaleReplicas { copies } => {
                 self.repair.on_stale_replicas(member.server, copies);
                 false
             }
-            ToMeta::Kept { set, loss_epoch } => self.repair.on_kept(cx, member, set, loss_epoch),
+            ToMeta::StaleReplicaKept { set, loss_epoch } => {
+                self.repair.on_kept(cx, member, set, loss_epoch)
+            }
             ToMeta::LostWrite { set, write } => {
                 self.repair.on_lost_write(cx, set, write);
                 false
             }
             // Only a rebuild asks for this report.
-            ToMeta::OldCopyKept(_) => false,
+            ToMeta::StaleReplicaLossEpoch(_) => false,
             ToMeta::Sealed { seal, committed } => {
                 let Some(loss_epoch) = self.raise.on_sealed(cx, member, seal, committed) else {
                     return false;
@@ -203,15 +205,15 @@ impl MetaServer {
 
             // `on_message` handles these.
             ToMeta::Register(_)
-            | ToMeta::Enroll { .. }
-            | ToMeta::EnrollWith { .. }
+            | ToMeta::RegisterWithDisk { .. }
+            | ToMeta::RegisterWithSets { .. }
             | ToMeta::Clock { .. }
             | ToMeta::Settings(_)
             | ToMeta::StateReport(_) => false,
             // These belong to a stop that an earlier metaserver process started.
-            ToMeta::Quiet | ToMeta::Halted => false,
+            ToMeta::Quiesced | ToMeta::Halted => false,
             // The driver handles these.
-            ToMeta::Credentials(_) | ToMeta::Stored(_) | ToMeta::Takes { .. } => false,
+            ToMeta::Credentials(_) | ToMeta::QuotaUsage(_) | ToMeta::SizeLimits { .. } => false,
         }
     }
 
@@ -219,9 +221,11 @@ impl MetaServer {
     fn on_message_while_stopping(&mut self, link: LinkId, message: &ToMeta) {
         let Some((stop, peer)) = self.stop.as_mut().zip(self.registry.peer(link)) else { return };
         match *message {
-            ToMeta::Quiet => stop.on_quiet(link),
+            ToMeta::Quiesced => stop.on_quiet(link),
             ToMeta::Halted => stop.on_halted(peer),
-            ToMeta::Aged { age } if self.ledger.is_live(peer.member) && self.catch_up.is_none() => {
+            ToMeta::DiskGeneration { age }
+                if self.ledger.is_live(peer.member) && self.catch_up.is_none() =>
+            {
                 self.ledger.raise_age(peer.member.server, age);
             }
             _ => {}

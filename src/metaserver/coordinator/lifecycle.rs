@@ -8,8 +8,8 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::{LinkId, Member, ServerId};
 
 use super::MetaServer;
-use crate::detector::Transition;
-use crate::effect::MetaNote;
+use crate::detector::HealthTransition;
+use crate::effect::MetaEvent;
 use crate::registry::{Admission, ControlLink, PendingRegistration};
 use crate::state::Greeting;
 use crate::{catch_up, registry, repair};
@@ -43,7 +43,7 @@ impl MetaServer {
             catch_up.on_link_down(&self.registry, peer);
         }
         // The server may be down, and then cannot repeat its disk's age to the next metaserver.
-        self.ledger.release_ages();
+        self.ledger.release_generations();
     }
 
     /// A process that is not a live incarnation has sent a message. If this metaserver never issued
@@ -52,7 +52,7 @@ impl MetaServer {
     pub(super) fn on_unknown_sender(&mut self, now: Time, link: LinkId, member: Member) {
         self.registry.close_if_unregistered(&mut self.outbox, link);
         if self.catch_up.is_none() && self.ledger.never_issued(member) {
-            self.start_catch_up(now, MetaNote::NeverIssued { member });
+            self.start_catch_up(now, MetaEvent::NeverIssued { member });
             let refusal = RegistrationRefusal::MetaserverOutdated;
             registry::refuse(&mut self.outbox, link, member.server, refusal);
         }
@@ -86,7 +86,7 @@ impl MetaServer {
     ) -> bool {
         // The disk may prove that the ledger is outdated, and then helps to rebuild it.
         let (cluster, registration) = (self.ledger.cluster(), &pending.registration);
-        let is_ours = cluster.born && registration.cluster == Some(cluster.cluster);
+        let is_ours = cluster.initialized && registration.cluster == Some(cluster.cluster);
         if is_ours
             && pending.has_configurations()
             && self.registry.is_well_formed(link, registration)
@@ -135,7 +135,7 @@ impl MetaServer {
         {
             self.start_catch_up(
                 now,
-                MetaNote::NeverIssued { member: Member { server, incarnation } },
+                MetaEvent::NeverIssued { member: Member { server, incarnation } },
             );
         }
         registry::refuse(&mut self.outbox, link, server, refusal);
@@ -201,7 +201,7 @@ impl MetaServer {
         } else {
             cx.outbox.view_delta().dead.push(predecessor);
             if !cx.ledger.has_stopped(predecessor) {
-                cx.outbox.log(MetaNote::Dead { member: predecessor });
+                cx.outbox.log(MetaEvent::Dead { member: predecessor });
             }
         }
         // A death without an outcome was recorded by an earlier version, and may have been
@@ -220,12 +220,12 @@ impl MetaServer {
         for transition in self.detector.check_timeouts(now, &self.ledger) {
             self.scheduler.wake_for_sweep();
             match transition {
-                Transition::Suspected(member) => {
-                    self.outbox.log(MetaNote::Suspected { member });
+                HealthTransition::Suspected(member) => {
+                    self.outbox.log(MetaEvent::Suspected { member });
                     repair::record_failure(&mut context!(self, now), member);
                 }
-                Transition::Responsive(member) => {
-                    self.outbox.log(MetaNote::Heard { member });
+                HealthTransition::Responsive(member) => {
+                    self.outbox.log(MetaEvent::SuspicionCleared { member });
                     self.on_reconnected(member.server);
                 }
             }

@@ -18,7 +18,7 @@
 /// Borrows a `Context` from a `MetaServer`. Unlike a method, it leaves the other fields borrowable.
 macro_rules! context {
     ($meta:ident, $now:expr) => {
-        crate::context::Context {
+        crate::context::MetaContext {
             now: $now,
             options: &$meta.options,
             ledger: &mut $meta.ledger,
@@ -35,7 +35,7 @@ mod queries;
 mod requests;
 
 use tandem_protocol::Machine;
-use tandem_protocol::limits::SETS_FEW;
+use tandem_protocol::limits::UNBATCHED_SETS_MAX;
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::time::Time;
 
@@ -44,18 +44,18 @@ use crate::catch_up::CatchUp;
 use crate::clock::ClockRelay;
 use crate::context::ClusterState;
 use crate::detector::FailureDetector;
-use crate::effect::{MetaEffect, MetaInput, MetaNote};
+use crate::effect::{MetaEffect, MetaEvent, MetaInput};
 use crate::placement::Placement;
 use crate::raise::RevisionRaise;
-use crate::rebuild::Rebuilt;
+use crate::rebuild::RebuiltState;
 use crate::registry::Registry;
 use crate::repair::Repair;
 use crate::scheduler::{InputClass, Scheduler};
 use crate::settings::{SettingsSync, Topology};
-use crate::spawner::Spawner;
+use crate::spawner::SpawnScheduler;
 use crate::state::{Ledger, Outbox};
 use crate::stop::ClusterStop;
-use crate::{MetaSettings, repair};
+use crate::{MetaOptions, repair};
 
 /// The metaserver's state machine.
 ///
@@ -65,7 +65,7 @@ use crate::{MetaSettings, repair};
 /// `Spawn` with `ProcessStarted`, or with `ProcessExited` for process 0 if the spawn failed.
 #[derive(Clone, Debug, Hash)]
 pub struct MetaServer {
-    options: MetaSettings,
+    options: MetaOptions,
     ledger: Ledger,
     outbox: Outbox,
     scheduler: Scheduler,
@@ -73,7 +73,7 @@ pub struct MetaServer {
     detector: FailureDetector,
     placement: Placement,
     repair: Repair,
-    spawner: Spawner,
+    spawner: SpawnScheduler,
     settings: SettingsSync,
     clock: ClockRelay,
     raise: RevisionRaise,
@@ -90,7 +90,7 @@ impl MetaServer {
     /// # Panics
     /// If the options have no servers, no key sets or no replicas.
     #[must_use]
-    pub fn new(options: MetaSettings, records: Vec<MetaRecord>, now: Time) -> MetaServer {
+    pub fn new(options: MetaOptions, records: Vec<MetaRecord>, now: Time) -> MetaServer {
         assert!(!options.servers.is_empty(), "a cluster has at least one server");
         assert!(options.key_sets > 0 && options.copies > 0, "a cluster has sets and copies");
         let ledger = Ledger::load(&options, records);
@@ -101,7 +101,7 @@ impl MetaServer {
             detector: FailureDetector::new(now, options.timing, &ledger),
             placement: Placement::new(&options),
             repair: Repair::new(&options, &ledger),
-            spawner: Spawner::default(),
+            spawner: SpawnScheduler::default(),
             settings: SettingsSync::default(),
             clock: ClockRelay::new(&ledger),
             raise: RevisionRaise::default(),
@@ -110,7 +110,7 @@ impl MetaServer {
             ledger,
             options,
         };
-        let MetaSettings { servers, zones, elastic, .. } = meta.options.clone();
+        let MetaOptions { servers, zones, elastic, .. } = meta.options.clone();
         meta.spawner.supervise(servers.iter().filter(|it| it.1).map(|it| it.0));
         let stored = meta.settings.topology(&meta.ledger, &servers);
         meta.apply_topology(stored.unwrap_or(Topology { servers, zones, elastic }));
@@ -137,7 +137,7 @@ impl MetaServer {
         self.settings.apply_file_edit(&mut context!(self, now));
         self.apply_changed_settings();
         self.reconcile_servers(now);
-        if !self.ledger.cluster().born {
+        if !self.ledger.cluster().initialized {
             return;
         }
         if self.scheduler.stays_idle(now) {
@@ -214,7 +214,7 @@ impl MetaServer {
     }
 
     /// Starts to catch up, because `evidence` shows that the ledger is outdated.
-    fn start_catch_up(&mut self, now: Time, evidence: MetaNote) {
+    fn start_catch_up(&mut self, now: Time, evidence: MetaEvent) {
         if self.catch_up.is_none() {
             self.outbox.log(evidence);
             self.registry.refuse_pending_without_configurations(&mut self.outbox);
@@ -233,18 +233,18 @@ impl MetaServer {
     }
 
     /// Restarts in place from a rebuilt state. The servers keep their links and processes.
-    fn restart_from(&mut self, now: Time, rebuilt: Rebuilt) {
+    fn restart_from(&mut self, now: Time, rebuilt: RebuiltState) {
         let mut records = self.ledger.rows_to_carry_over();
         records.extend(rebuilt.records);
         let servers = self.registry.configured().to_vec();
-        let options = MetaSettings { servers, ..self.options.clone() };
+        let options = MetaOptions { servers, ..self.options.clone() };
         let old = std::mem::replace(self, MetaServer::new(options, records, now));
         self.ledger.overwrite(&old.ledger);
         (self.outbox, self.spawner, self.settings) = (old.outbox, old.spawner, old.settings);
         self.repair.take_over(old.repair);
         self.clock.take_over(old.clock);
         let links = self.registry.take_over(old.registry);
-        self.outbox.log(MetaNote::CaughtUp { servers: rebuilt.servers });
+        self.outbox.log(MetaEvent::CaughtUp { servers: rebuilt.servers });
         let view = self.outbox.refresh_client_view(&self.ledger);
         self.outbox.push(view);
         for (link, peer) in links {
@@ -267,9 +267,10 @@ impl Machine for MetaServer {
         }
         self.scheduler.agenda_mut().add_changed(&self.ledger);
         // Publishing a large view is expensive, so it happens once per tick.
-        let to_clients = class.is_tick || u64::from(self.ledger.cluster().sets) <= SETS_FEW;
+        let to_clients =
+            class.is_tick || u64::from(self.ledger.cluster().sets) <= UNBATCHED_SETS_MAX;
         announce(&mut context!(self, now), &self.clock, &self.repair, to_clients);
-        self.ledger.release_ages_if_due(now);
+        self.ledger.release_generations_if_due(now);
         self.outbox.flush(&mut self.ledger, effects);
     }
 

@@ -8,7 +8,7 @@ use tandem_protocol::message::{Overview, SettingsStatus};
 use tandem_protocol::settings::VersionedSettings;
 use tandem_protocol::space::DataSize;
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{Age, ClusterId, Configuration, KeySet, Member, ServerId};
+use tandem_protocol::types::{ClusterId, Configuration, DiskGeneration, KeySet, Member, ServerId};
 use tandem_protocol::view::View;
 
 use super::MetaServer;
@@ -52,8 +52,8 @@ impl MetaServer {
     }
 
     /// The latest age of each server's disk.
-    pub fn disk_ages(&self) -> impl Iterator<Item = (ServerId, Age)> {
-        self.ledger.disks().map(|row| (row.server, row.age))
+    pub fn disk_generations(&self) -> impl Iterator<Item = (ServerId, DiskGeneration)> {
+        self.ledger.disks().map(|row| (row.server, row.generation))
     }
 
     /// The latest incarnation of `server` and the process that registered it, unless it is dead.

@@ -8,12 +8,12 @@ use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, Membership, SettingsRequest,
 };
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{Incarnation, Member, ServerId, Ticket};
+use tandem_protocol::types::{Incarnation, Member, RequestHandle, ServerId};
 
 use super::MetaServer;
 use crate::context::ClusterState;
 use crate::effect::MetaEffect;
-use crate::status::Reporter;
+use crate::status::StatusReporter;
 use crate::stop::ClusterStop;
 use crate::{placement, repair};
 
@@ -22,7 +22,7 @@ impl MetaServer {
     pub(super) fn on_request(
         &mut self,
         now: Time,
-        ticket: Ticket,
+        ticket: RequestHandle,
         request: ClusterRequest,
         is_admin: bool,
     ) -> bool {
@@ -48,7 +48,7 @@ impl MetaServer {
     fn reply_if_degraded(
         &self,
         now: Time,
-        ticket: Ticket,
+        ticket: RequestHandle,
         request: &ClusterRequest,
         is_admin: bool,
     ) -> Option<MetaEffect> {
@@ -71,8 +71,8 @@ impl MetaServer {
         Some(MetaEffect::Reply { ticket, answer })
     }
 
-    /// Executes a request that the `Reporter` does not answer. Returns the reply, and whether the
-    /// request needs a pass.
+    /// Executes a request that the `StatusReporter` does not answer. Returns the reply, and whether
+    /// the request needs a pass.
     fn execute(
         &mut self,
         now: Time,
@@ -210,8 +210,8 @@ impl MetaServer {
         ClusterAnswer::Stopping(stop.report(cx.state(), &self.spawner))
     }
 
-    pub(super) fn reporter<'a>(&'a self, state: ClusterState<'a>) -> Reporter<'a> {
-        Reporter {
+    pub(super) fn reporter<'a>(&'a self, state: ClusterState<'a>) -> StatusReporter<'a> {
+        StatusReporter {
             state,
             placement: &self.placement,
             repair: &self.repair,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::lateness::Lateness;
+use tandem_protocol::lateness::LagEstimator;
 use tandem_protocol::message::SetReport;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
@@ -36,7 +36,7 @@ pub(super) struct ServerHealth {
     workers: BTreeMap<WorkerId, LastHeartbeat>,
     /// The workers that have shut down gracefully.
     left: BTreeSet<WorkerId>,
-    lateness: Lateness,
+    lateness: LagEstimator,
     /// The latest report on each replica, indexed by key set.
     reports: Vec<Option<ReceivedReport>>,
     suspected_since: Option<Time>,
@@ -69,7 +69,7 @@ impl ServerHealth {
             tracked_since: now,
             workers: BTreeMap::new(),
             left: BTreeSet::new(),
-            lateness: Lateness::default(),
+            lateness: LagEstimator::default(),
             reports: Vec::new(),
             suspected_since: None,
             is_refused: false,
@@ -95,7 +95,7 @@ impl ServerHealth {
         if let Some(previous) = previous.filter(is_consecutive) {
             let delay = Span(now.since(previous.at).0.saturating_sub(interval.0));
             if delay >= DELAY_MIN {
-                self.lateness.note(now, delay);
+                self.lateness.record(now, delay);
             }
         }
     }
@@ -134,7 +134,7 @@ impl ServerHealth {
 
     /// The heartbeat timeout: the configured one, extended for a server that has been late before.
     pub(super) fn timeout(&self, now: Time, timing: &Timing) -> Span {
-        self.lateness.patience(now, timing.suspect, DELAY_FACTOR)
+        self.lateness.failure_timeout(now, timing.suspect, DELAY_FACTOR)
     }
 
     /// The time after which the first of the server's `workers` times out.
@@ -227,7 +227,7 @@ impl ServerHealth {
             return None;
         }
         let previous = slot.replace(ReceivedReport { at: now, link, sequence, report });
-        Some(previous.is_none_or(|it| !it.report.is_as_before(&report)))
+        Some(previous.is_none_or(|it| !it.report.has_same_state(&report)))
     }
 
     /// Renews the reports from `link` that were at most `age_max` old at the time `valid_at`. An

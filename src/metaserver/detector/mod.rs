@@ -51,7 +51,7 @@ pub(crate) struct FailureDetector {
 
 /// A change in the detector's opinion of a server.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Transition {
+pub(crate) enum HealthTransition {
     Suspected(Member),
     Responsive(Member),
 }
@@ -218,7 +218,7 @@ impl FailureDetector {
     }
 
     /// Suspects the servers that have timed out, and clears the suspicion of those that respond.
-    pub(crate) fn check_timeouts(&mut self, now: Time, ledger: &Ledger) -> Vec<Transition> {
+    pub(crate) fn check_timeouts(&mut self, now: Time, ledger: &Ledger) -> Vec<HealthTransition> {
         let mut transitions = Vec::new();
         if now < self.grace_ends() {
             return transitions;
@@ -230,10 +230,10 @@ impl FailureDetector {
                 || now > health.deadline(now, row.entry.workers.len(), &self.timing);
             if has_timed_out && health.suspected_since().is_none() {
                 health.suspect(now);
-                transitions.push(Transition::Suspected(member));
+                transitions.push(HealthTransition::Suspected(member));
             } else if !has_timed_out && health.suspected_since().is_some() {
                 health.clear_suspicion();
-                transitions.push(Transition::Responsive(member));
+                transitions.push(HealthTransition::Responsive(member));
             }
         }
         transitions

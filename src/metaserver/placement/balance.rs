@@ -9,14 +9,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use tandem_protocol::message::{Choice, Decision};
-use tandem_protocol::settings::Elastic;
+use tandem_protocol::message::{ElasticAction, ElasticDecision};
+use tandem_protocol::settings::ElasticSettings;
 use tandem_protocol::types::{KeySet, ServerId};
 
 use super::load::HoldTimer;
 use super::shares::{Share, Shares};
 use super::targets::without;
-use super::{Pass, Placement};
+use super::{Placement, PlacementPass};
 use crate::state::Ledger;
 
 /// A move for load must reduce the hot server's load by at least this percentage.
@@ -52,8 +52,8 @@ impl Balancer {
 
 impl Placement {
     /// Starts the next moves.
-    pub(super) fn balance(&mut self, pass: &mut Pass) {
-        let Elastic { is_automatic, is_dry, hold, .. } = self.elastic;
+    pub(super) fn balance(&mut self, pass: &mut PlacementPass) {
+        let ElasticSettings { is_automatic, is_dry, hold, .. } = self.elastic;
         let is_enabled = is_automatic || self.balancer.requested.is_some();
         if !is_enabled || !pass.may_start_moves() || !pass.are_targets_available() {
             return;
@@ -69,7 +69,7 @@ impl Placement {
             && is_dry
             && let Some(choice) = self.best_relief(ledger, &movable, &shares)
         {
-            self.record_decision(&mut pass.cx, Decision { choice, is_dry });
+            self.record_decision(&mut pass.cx, ElasticDecision { choice, is_dry });
         }
         let goal = match self.balancer.requested {
             _ if stays_hot && !is_dry => BalanceGoal::CountsAndLoad,
@@ -85,7 +85,7 @@ impl Placement {
     /// changed.
     pub(super) fn even_out(
         &mut self,
-        pass: &mut Pass,
+        pass: &mut PlacementPass,
         mut movable: Vec<KeySet>,
         shares: &mut Shares,
         limit: usize,
@@ -117,7 +117,7 @@ impl Placement {
     /// space.
     fn even_replicas(
         &self,
-        pass: &mut Pass,
+        pass: &mut PlacementPass,
         movable: &[KeySet],
         shares: &mut Shares,
     ) -> Option<KeySet> {
@@ -214,13 +214,13 @@ impl Placement {
     /// Gives one key set of the hot server another preferred primary.
     fn even_load(
         &mut self,
-        pass: &mut Pass,
+        pass: &mut PlacementPass,
         movable: &[KeySet],
         shares: &mut Shares,
     ) -> Option<KeySet> {
         let choice = self.best_relief(pass.cx.ledger, movable, shares)?;
-        let Choice::Relieve { set, from, to, .. } = choice else { return None };
-        self.record_decision(&mut pass.cx, Decision { choice, is_dry: false });
+        let ElasticAction::Relieve { set, from, to, .. } = choice else { return None };
+        self.record_decision(&mut pass.cx, ElasticDecision { choice, is_dry: false });
         shares.move_primary(from, to);
         let row = pass.cx.ledger.set_mut(set)?;
         match row.target.iter().position(|&it| it == to) {
@@ -234,7 +234,12 @@ impl Placement {
     }
 
     /// The move that relieves the hot server most. A role swap is preferred to a copy.
-    fn best_relief(&self, ledger: &Ledger, movable: &[KeySet], shares: &Shares) -> Option<Choice> {
+    fn best_relief(
+        &self,
+        ledger: &Ledger,
+        movable: &[KeySet],
+        shares: &Shares,
+    ) -> Option<ElasticAction> {
         let loads = self.loads.by_server(ledger);
         let from = loads.hot_server(shares.all().len())?;
         let mut moves = Vec::new();
@@ -253,6 +258,6 @@ impl Placement {
             }
         }
         let (.., set, to, load) = moves.into_iter().min()?;
-        Some(Choice::Relieve { set, load, from, to })
+        Some(ElasticAction::Relieve { set, load, from, to })
     }
 }

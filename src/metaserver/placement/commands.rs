@@ -9,12 +9,12 @@ use tandem_protocol::types::{KeySet, ServerId};
 
 use super::Placement;
 use super::balance::BalanceGoal;
-use crate::context::{ClusterState, Context, saturating_u16};
+use crate::context::{ClusterState, MetaContext, saturating_u16};
 use crate::repair::Repair;
 use crate::state::Ledger;
 
 /// Sets the replication factor.
-pub(crate) fn set_replicas(cx: &mut Context, replicas: u16) -> ClusterAnswer {
+pub(crate) fn set_replicas(cx: &mut MetaContext, replicas: u16) -> ClusterAnswer {
     let eligible = cx.registry.listed().filter(|&id| cx.state().is_eligible(id));
     let (servers, floor) = (saturating_u16(eligible.count()), cx.options.min_write_copies.max(1));
     if cx.options.everywhere {
@@ -26,8 +26,8 @@ pub(crate) fn set_replicas(cx: &mut Context, replicas: u16) -> ClusterAnswer {
     if replicas < floor {
         return ClusterAnswer::Refused(ClusterRefusal::BelowFloor { floor });
     }
-    if cx.ledger.cluster().copies != replicas {
-        cx.ledger.cluster_mut().copies = replicas;
+    if cx.ledger.cluster().replicas != replicas {
+        cx.ledger.cluster_mut().replicas = replicas;
     }
     let differs = |row: &&SetRow| {
         let members = row.configuration.as_ref().map(|it| it.copies());
@@ -37,7 +37,7 @@ pub(crate) fn set_replicas(cx: &mut Context, replicas: u16) -> ClusterAnswer {
 }
 
 /// Moves all replicas off `server`, or allows it to hold replicas again.
-pub(crate) fn drain(cx: &mut Context, server: ServerId, is_drained: bool) -> ClusterAnswer {
+pub(crate) fn drain(cx: &mut MetaContext, server: ServerId, is_drained: bool) -> ClusterAnswer {
     if !cx.registry.is_listed(server) {
         return ClusterAnswer::Refused(ClusterRefusal::UnknownServer(server));
     }

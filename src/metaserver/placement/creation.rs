@@ -9,8 +9,8 @@ use tandem_protocol::types::{Configuration, Epoch, LossEpoch, ServerId};
 use tandem_protocol::view::SetState;
 
 use super::Placement;
-use crate::context::{ClusterState, Context};
-use crate::effect::MetaNote;
+use crate::context::{ClusterState, MetaContext};
+use crate::effect::MetaEvent;
 
 /// How long after the first registration the metaserver waits for all servers. After that, as many
 /// servers as the replication factor are enough.
@@ -19,8 +19,8 @@ pub(crate) const CREATION_WAIT: Span = Span::from_millis(5_000);
 impl Placement {
     /// Creates the key sets of a new cluster once enough servers have registered. Returns whether
     /// it did.
-    pub(crate) fn create_key_sets(&mut self, cx: &mut Context) -> bool {
-        let ClusterRow { born, sets, copies, .. } = *cx.ledger.cluster();
+    pub(crate) fn create_key_sets(&mut self, cx: &mut MetaContext) -> bool {
+        let ClusterRow { initialized: born, sets, replicas: copies, .. } = *cx.ledger.cluster();
         if born {
             return false;
         }
@@ -40,9 +40,9 @@ impl Placement {
             });
             cx.outbox.view_delta().sets.insert(set);
         }
-        cx.ledger.cluster_mut().born = true;
+        cx.ledger.cluster_mut().initialized = true;
         self.update_spares(cx.ledger, cx.registry);
-        cx.outbox.log(MetaNote::Born { sets });
+        cx.outbox.log(MetaEvent::Initialized { sets });
         true
     }
 
@@ -53,7 +53,7 @@ impl Placement {
         let available: Vec<_> = available.collect();
         let first = state.registry.first_registration();
         let required = match first.is_some_and(|at| state.now.since(at) >= CREATION_WAIT) {
-            true => listed.min(state.ledger.cluster().copies.into()),
+            true => listed.min(state.ledger.cluster().replicas.into()),
             false => listed,
         };
         if available.len() < required {

@@ -4,8 +4,8 @@
 use tandem_protocol::message::{ClusterAnswer, Move, MoveCommand};
 
 use super::balance::BalanceGoal;
-use super::{Pass, Placement, commands};
-use crate::context::{ClusterState, Context};
+use super::{Placement, PlacementPass, commands};
+use crate::context::{ClusterState, MetaContext};
 use crate::repair::Repair;
 use crate::scheduler::Agenda;
 use crate::state::Outbox;
@@ -27,8 +27,14 @@ impl Placement {
             }
             placement.update_spares(ledger, registry);
         }
-        let mut cx =
-            Context { now, options, ledger, outbox: &mut Outbox::default(), registry, detector };
+        let mut cx = MetaContext {
+            now,
+            options,
+            ledger,
+            outbox: &mut Outbox::default(),
+            registry,
+            detector,
+        };
         let answer = match command {
             MoveCommand::Rebalance | MoveCommand::Membership(..) => ClusterAnswer::Noted,
             MoveCommand::Drain { server, drained } => commands::drain(&mut cx, server, drained),
@@ -44,7 +50,7 @@ impl Placement {
             MoveCommand::Rebalance => Some(BalanceGoal::CountsAndLoad),
             _ => self.elastic.is_automatic.then_some(BalanceGoal::Counts),
         };
-        placement.converge(&mut Pass { cx, agenda: &mut Agenda::default(), repair }, goal);
+        placement.converge(&mut PlacementPass { cx, agenda: &mut Agenda::default(), repair }, goal);
         let changed =
             state.ledger.sets().zip(ledger.sets()).filter(|(old, new)| old.target != new.target);
         let moves = changed.map(|(old, new)| Move {
@@ -56,7 +62,7 @@ impl Placement {
     }
 
     /// Makes all target changes at once that real passes would make over time.
-    fn converge(&mut self, pass: &mut Pass, goal: Option<BalanceGoal>) {
+    fn converge(&mut self, pass: &mut PlacementPass, goal: Option<BalanceGoal>) {
         pass.sweep();
         // Each call activates at most one spare.
         let spares = self.scaler.spares().len();
@@ -67,7 +73,7 @@ impl Placement {
         let Some(goal) = goal.filter(|_| pass.are_targets_available()) else { return };
         let sets: Vec<_> = pass.agenda.sets().collect();
         // A key set may move once for each replica, and once more for its primary.
-        for _ in 0..=pass.cx.ledger.cluster().copies {
+        for _ in 0..=pass.cx.ledger.cluster().replicas {
             let mut shares = self.shares(pass.state());
             if self.even_out(pass, sets.clone(), &mut shares, sets.len(), goal) == 0 {
                 break;

@@ -32,23 +32,23 @@ mod zones;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use tandem_protocol::message::{Decision, ElasticReport, Load};
+use tandem_protocol::message::{ElasticDecision, ElasticReport, Load};
 use tandem_protocol::records::SetRow;
-use tandem_protocol::settings::Elastic;
-use tandem_protocol::space::Level;
+use tandem_protocol::settings::ElasticSettings;
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Configuration, KeySet, Member, ServerId};
 
-use crate::MetaSettings;
-use crate::context::{ClusterState, Context};
-use crate::effect::MetaNote;
+use crate::MetaOptions;
+use crate::context::{ClusterState, MetaContext};
+use crate::effect::MetaEvent;
 use crate::repair::Repair;
 use crate::scheduler::Agenda;
 use balance::Balancer;
 use load::SetLoads;
 use scaling::Scaler;
 use shares::Shares;
-use usage::Usage;
+use usage::ClusterUsage;
 use zones::Zones;
 
 pub(crate) use commands::{drain, set_replicas};
@@ -66,30 +66,30 @@ const DECISIONS_MAX: usize = 16;
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Placement {
     /// The `[elastic]` settings.
-    elastic: Elastic,
+    elastic: ElasticSettings,
     zones: Zones,
-    usage: Usage,
+    usage: ClusterUsage,
     loads: SetLoads,
     scaler: Scaler,
     balancer: Balancer,
     /// The latest decisions of scaling and balancing, oldest first.
-    decisions: VecDeque<(Time, Decision)>,
+    decisions: VecDeque<(Time, ElasticDecision)>,
 }
 
 /// What one placement pass works on.
-struct Pass<'a> {
-    cx: Context<'a>,
+struct PlacementPass<'a> {
+    cx: MetaContext<'a>,
     /// A changed target puts its key set on the agenda, and some changes cause a sweep.
     agenda: &'a mut Agenda,
     repair: &'a Repair,
 }
 
 impl Placement {
-    pub(crate) fn new(options: &MetaSettings) -> Placement {
+    pub(crate) fn new(options: &MetaOptions) -> Placement {
         Placement {
             elastic: options.elastic,
             zones: Zones::new(options.zones.clone()),
-            usage: Usage::default(),
+            usage: ClusterUsage::default(),
             loads: SetLoads::default(),
             scaler: Scaler::default(),
             balancer: Balancer::default(),
@@ -97,17 +97,17 @@ impl Placement {
         }
     }
 
-    pub(crate) fn configure(&mut self, zones: BTreeMap<ServerId, u16>, elastic: Elastic) {
+    pub(crate) fn configure(&mut self, zones: BTreeMap<ServerId, u16>, elastic: ElasticSettings) {
         (self.zones, self.elastic) = (Zones::new(zones), elastic);
     }
 
     /// Updates the targets of the key sets on the agenda, and starts further moves if few are
     /// running.
-    pub(crate) fn run_pass(&mut self, cx: Context, agenda: &mut Agenda, repair: &Repair) {
+    pub(crate) fn run_pass(&mut self, cx: MetaContext, agenda: &mut Agenda, repair: &Repair) {
         if cx.state().in_grace_period() || cx.state().is_mass_failure() {
             return;
         }
-        let pass = &mut Pass { cx, agenda, repair };
+        let pass = &mut PlacementPass { cx, agenda, repair };
         self.loads.expire(pass.cx.now);
         self.scale(pass);
         self.make_required_changes(pass);
@@ -118,7 +118,7 @@ impl Placement {
     }
 
     /// The target changes that do not wait for other moves to finish.
-    fn make_required_changes(&self, pass: &mut Pass) {
+    fn make_required_changes(&self, pass: &mut PlacementPass) {
         if pass.cx.options.everywhere {
             self.match_replicas_to_servers(pass);
         }
@@ -130,12 +130,12 @@ impl Placement {
     }
 
     /// The servers' reports on space and on the sizes of key sets.
-    pub(crate) fn usage(&self) -> &Usage {
+    pub(crate) fn usage(&self) -> &ClusterUsage {
         &self.usage
     }
 
     /// Where the coordinator delivers those reports.
-    pub(crate) fn usage_mut(&mut self) -> &mut Usage {
+    pub(crate) fn usage_mut(&mut self) -> &mut ClusterUsage {
         &mut self.usage
     }
 
@@ -186,8 +186,9 @@ impl Placement {
 
     /// The available, active servers that have space for new replicas.
     fn receivers(&self, state: ClusterState) -> impl Iterator<Item = Member> {
-        let accepts =
-            move |&id: &ServerId| self.is_active(state, id) && self.usage.level(id) < Level::High;
+        let accepts = move |&id: &ServerId| {
+            self.is_active(state, id) && self.usage.level(id) < SpaceLevel::High
+        };
         state.ledger.server_ids().filter(accepts).filter_map(move |id| state.available(id))
     }
 
@@ -196,7 +197,7 @@ impl Placement {
     }
 
     /// Logs a decision, and keeps it for `status`. A repeated dry-run decision is skipped.
-    fn record_decision(&mut self, cx: &mut Context, decision: Decision) {
+    fn record_decision(&mut self, cx: &mut MetaContext, decision: ElasticDecision) {
         if decision.is_dry && self.decisions.back().is_some_and(|it| it.1 == decision) {
             return;
         }
@@ -204,11 +205,11 @@ impl Placement {
             self.decisions.pop_front();
         }
         self.decisions.push_back((cx.now, decision));
-        cx.outbox.log(MetaNote::Decided { decision });
+        cx.outbox.log(MetaEvent::Decided { decision });
     }
 }
 
-impl Pass<'_> {
+impl PlacementPass<'_> {
     fn state(&self) -> ClusterState<'_> {
         self.cx.state()
     }
@@ -252,6 +253,6 @@ impl Pass<'_> {
     fn move_replica(&mut self, set: KeySet, from: ServerId, to: ServerId) {
         let Some(row) = self.cx.ledger.set_mut(set) else { return };
         row.target.iter_mut().filter(|it| **it == from).for_each(|it| *it = to);
-        self.cx.outbox.log(MetaNote::Moving { set, from, to });
+        self.cx.outbox.log(MetaEvent::Moving { set, from, to });
     }
 }

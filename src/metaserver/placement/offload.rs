@@ -9,17 +9,17 @@
 use std::cmp::Reverse;
 
 use tandem_protocol::records::SetRow;
-use tandem_protocol::space::Level;
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::{KeySet, ServerId};
 
 use super::shares::Share;
 use super::targets::without;
 use super::usage::saturating_sum;
-use super::{MOVES_MAX, Pass, Placement};
+use super::{MOVES_MAX, Placement, PlacementPass};
 
 impl Placement {
-    pub(super) fn offload_full_servers(&self, pass: &mut Pass) {
-        let is_full = |&id: &ServerId| self.usage.level(id) >= Level::High;
+    pub(super) fn offload_full_servers(&self, pass: &mut PlacementPass) {
+        let is_full = |&id: &ServerId| self.usage.level(id) >= SpaceLevel::High;
         let full: Vec<_> = pass.cx.ledger.server_ids().filter(is_full).collect();
         for server in full {
             for _ in 0..MOVES_MAX {
@@ -30,7 +30,7 @@ impl Placement {
     }
 
     /// The next key set that `from` should give up, and its receiver.
-    fn next_offload(&self, pass: &Pass, from: ServerId) -> Option<(KeySet, ServerId)> {
+    fn next_offload(&self, pass: &PlacementPass, from: ServerId) -> Option<(KeySet, ServerId)> {
         let (state, ledger) = (pass.state(), &*pass.cx.ledger);
         let (member, space) = (state.available(from)?, self.usage.space(from)?);
         let is_held =
@@ -44,8 +44,8 @@ impl Placement {
         leaving.extend(self.usage.unfreed_releases(state.now, from));
         let remaining =
             space.used.saturating_sub(saturating_sum(leaving.iter().copied().map(footprint)));
-        let level = state.options.thresholds.level(remaining, space.capacity, Level::High);
-        if leaving.len() >= MOVES_MAX || level < Level::High {
+        let level = state.options.thresholds.level(remaining, space.capacity, SpaceLevel::High);
+        if leaving.len() >= MOVES_MAX || level < SpaceLevel::High {
             return None;
         }
         let is_primary = |set| ledger.configuration(set).is_some_and(|it| it.primary == member);
@@ -53,7 +53,7 @@ impl Placement {
         staying.sort_by_key(|&set| (Reverse(footprint(set).checked_ilog2()), is_primary(set), set));
         let mut receivers: Vec<&Share> = shares.all().iter().collect();
         receivers.sort_by_cached_key(|it| (ledger.replica_count(it.server), it.server));
-        [Level::Soft, Level::High].into_iter().find_map(|below| {
+        [SpaceLevel::Soft, SpaceLevel::High].into_iter().find_map(|below| {
             staying.iter().find_map(|&set| {
                 let others = without(ledger.target(set), from);
                 let fitting = receivers.iter().filter(|it| shares.fits(it, set, below));
@@ -67,10 +67,10 @@ impl Placement {
 
     /// Cancels the moves whose receiver has become full or stays down. The target returns to a
     /// member that still holds the key set.
-    pub(super) fn cancel_stuck_moves(&self, pass: &mut Pass) {
+    pub(super) fn cancel_stuck_moves(&self, pass: &mut PlacementPass) {
         let state = pass.state();
         let is_stuck = |server: ServerId| {
-            self.usage.level(server) >= Level::Hard
+            self.usage.level(server) >= SpaceLevel::Hard
                 || state.downtime(server) >= state.options.replace_after
         };
         let cancellation = |row: &SetRow| {

@@ -7,9 +7,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use tandem_protocol::message::{Choice, Decision, Pressure};
+use tandem_protocol::message::{ElasticAction, ElasticDecision, ScalingReason};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::space::Level;
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, ServerId};
 
@@ -17,7 +17,7 @@ use super::balance::BalanceGoal;
 use super::load::HoldTimer;
 use super::shares::Share;
 use super::usage::saturating_sum;
-use super::{Pass, Placement};
+use super::{Placement, PlacementPass};
 use crate::context::{ClusterState, saturating_u16};
 use crate::registry::Registry;
 use crate::state::Ledger;
@@ -48,13 +48,13 @@ impl Scaler {
 impl Placement {
     /// The minimum number of active servers. `None` without autoscaling.
     pub(super) fn active_servers_min(&self, ledger: &Ledger) -> Option<usize> {
-        Some(self.elastic.scaling?.min.max(ledger.cluster().copies).into())
+        Some(self.elastic.scaling?.min.max(ledger.cluster().replicas).into())
     }
 
     /// Derives the spares from the targets: with autoscaling, every eligible server that is in no
     /// target is a spare. Call this whenever the server list changes.
     pub(crate) fn update_spares(&mut self, ledger: &Ledger, registry: &Registry) {
-        let has_spares = self.elastic.scaling.is_some() && ledger.cluster().born;
+        let has_spares = self.elastic.scaling.is_some() && ledger.cluster().initialized;
         let placed: BTreeSet<_> = ledger.sets().flat_map(|row| &row.target).collect();
         let is_spare =
             |id: &ServerId| has_spares && !placed.contains(id) && !ledger.is_drained(*id);
@@ -62,16 +62,18 @@ impl Placement {
     }
 
     /// Activates or retires one server, if that is due.
-    pub(super) fn scale(&mut self, pass: &mut Pass) {
+    pub(super) fn scale(&mut self, pass: &mut PlacementPass) {
         let Some(choice) = self.next_scaling_step(pass) else { return };
         // Replicas may be missing for lack of this server, so dry-run mode does not hold it back.
-        let is_required = matches!(choice, Choice::Activate(_, Pressure::Count(_)));
+        let is_required = matches!(choice, ElasticAction::Activate(_, ScalingReason::Count(_)));
         let is_dry = self.elastic.is_dry && !is_required;
-        self.record_decision(&mut pass.cx, Decision { choice, is_dry });
+        self.record_decision(&mut pass.cx, ElasticDecision { choice, is_dry });
         match choice {
-            Choice::Activate(server, _) if !is_dry => self.scaler.spares.remove(&server),
-            Choice::Retire(server, _) if !is_dry => self.scaler.spares.insert(server),
-            Choice::Activate(..) | Choice::Retire(..) | Choice::Relieve { .. } => return,
+            ElasticAction::Activate(server, _) if !is_dry => self.scaler.spares.remove(&server),
+            ElasticAction::Retire(server, _) if !is_dry => self.scaler.spares.insert(server),
+            ElasticAction::Activate(..)
+            | ElasticAction::Retire(..)
+            | ElasticAction::Relieve { .. } => return,
         };
         let goal =
             if self.elastic.is_dry { BalanceGoal::Counts } else { BalanceGoal::CountsAndLoad };
@@ -79,23 +81,26 @@ impl Placement {
         pass.sweep();
     }
 
-    fn next_scaling_step(&mut self, pass: &Pass) -> Option<Choice> {
+    fn next_scaling_step(&mut self, pass: &PlacementPass) -> Option<ElasticAction> {
         let (state, now) = (pass.state(), pass.cx.now);
         let (scaling, min) = (self.elastic.scaling?, self.active_servers_min(state.ledger)?);
         let max = usize::from(scaling.max).max(min);
         let active: Vec<_> =
             state.registry.listed().filter(|&id| !self.is_vacating(state, id)).collect();
-        let count = Pressure::Count(saturating_u16(active.len()));
+        let count = ScalingReason::Count(saturating_u16(active.len()));
         if active.len() < min {
-            return Some(Choice::Activate(self.best_spare(state, &active)?, count));
+            return Some(ElasticAction::Activate(self.best_spare(state, &active)?, count));
         }
         let lacks_space = active.len() < max && self.has_unassigned_replicas(pass);
         if self.scaler.no_space_timer.update(now, lacks_space, NO_SPACE_HOLD) {
-            return Some(Choice::Activate(self.best_spare(state, &active)?, Pressure::Space));
+            return Some(ElasticAction::Activate(
+                self.best_spare(state, &active)?,
+                ScalingReason::Space,
+            ));
         }
         let is_settled = pass.unsettled().next().is_none();
         if active.len() > max && is_settled {
-            return Some(Choice::Retire(self.server_to_retire(state, &active)?, count));
+            return Some(ElasticAction::Retire(self.server_to_retire(state, &active)?, count));
         }
         let load = self.loads.by_server(state.ledger).mean(active.len());
         let is_high = load > scaling.high || self.exceeds_soft_limit(state, &active, None);
@@ -104,17 +109,21 @@ impl Placement {
         let scales_in =
             self.scaler.low_load_timer.update(now, is_settled && load < scaling.low, hold);
         if scales_out && active.len() < max {
-            let pressure = if load > scaling.high { Pressure::Load(load) } else { Pressure::Space };
-            Some(Choice::Activate(self.best_spare(state, &active)?, pressure))
+            let pressure =
+                if load > scaling.high { ScalingReason::Load(load) } else { ScalingReason::Space };
+            Some(ElasticAction::Activate(self.best_spare(state, &active)?, pressure))
         } else if scales_in && active.len() > min {
-            Some(Choice::Retire(self.server_to_retire(state, &active)?, Pressure::Load(load)))
+            Some(ElasticAction::Retire(
+                self.server_to_retire(state, &active)?,
+                ScalingReason::Load(load),
+            ))
         } else {
             None
         }
     }
 
     /// Whether a key set that could be copied still has a vacating server in its target.
-    fn has_unassigned_replicas(&self, pass: &Pass) -> bool {
+    fn has_unassigned_replicas(&self, pass: &PlacementPass) -> bool {
         let state = pass.state();
         let is_vacating = |&id: &ServerId| self.is_vacating(state, id);
         pass.rows().any(|row| row.target.iter().any(is_vacating) && state.has_member_up(row))
@@ -125,7 +134,7 @@ impl Placement {
         let is_usable = |&id: &ServerId| {
             state.available(id).is_some()
                 && state.is_eligible(id)
-                && self.usage.level(id) == Level::Ok
+                && self.usage.level(id) == SpaceLevel::Ok
         };
         self.scaler
             .spares()
@@ -151,7 +160,7 @@ impl Placement {
         sets.sort_by_key(|&set| Reverse(shares.footprints().of(set)));
         sets.into_iter().all(|set| {
             let is_new = |it: &Share| !state.ledger.target(set).contains(&it.server);
-            let to = shares.receiver(set, Level::High, is_new, |_| false);
+            let to = shares.receiver(set, SpaceLevel::High, is_new, |_| false);
             to.inspect(|&to| shares.move_replica(set, server, to, true)).is_some()
         })
     }
@@ -180,7 +189,7 @@ impl Placement {
         let remaining = spaces().filter(|it| Some(it.0) != retired);
         let capacity = saturating_sum(remaining.map(|it| it.1.capacity));
         // Levels have hysteresis. Its margin keeps a retired server from being activated again.
-        let previous = if retired.is_some() { Level::Soft } else { Level::Ok };
-        capacity > 0 && state.options.thresholds.level(used, capacity, previous) > Level::Ok
+        let previous = if retired.is_some() { SpaceLevel::Soft } else { SpaceLevel::Ok };
+        capacity > 0 && state.options.thresholds.level(used, capacity, previous) > SpaceLevel::Ok
     }
 }

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::space::{Level, Space, Thresholds};
+use tandem_protocol::space::{SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::types::{KeySet, ServerId};
 
-use super::usage::{Footprints, Usage, saturating_sum};
+use super::usage::{ClusterUsage, Footprints, saturating_sum};
 use super::zones::Zones;
 use crate::context::ClusterState;
 use crate::state::{ByServer, Ledger};
@@ -26,7 +26,7 @@ pub(super) struct Share {
     was_recently_full: bool,
     /// A replica is in transit to the server, or is too new to be in its reported space.
     is_receiving: bool,
-    space: Option<Space>,
+    space: Option<SpaceUsage>,
 }
 
 /// The shares of the servers that can receive replicas.
@@ -35,7 +35,7 @@ pub(super) struct Shares {
     /// Sorted by server.
     servers: Vec<Share>,
     footprints: Footprints,
-    thresholds: Thresholds,
+    thresholds: SpaceThresholds,
 }
 
 /// One server's totals over all targets.
@@ -51,7 +51,7 @@ impl Shares {
     /// Projects the shares of `servers`, which must be in ascending order.
     pub(super) fn new(
         state: ClusterState,
-        usage: &Usage,
+        usage: &ClusterUsage,
         servers: impl Iterator<Item = ServerId>,
     ) -> Shares {
         let footprints = usage.footprints(state.ledger);
@@ -68,7 +68,7 @@ impl Shares {
                 primaries,
                 was_recently_full: usage.was_recently_full(state.now, server),
                 is_receiving: !incoming.is_empty(),
-                space: usage.space(server).map(|space| Space {
+                space: usage.space(server).map(|space| SpaceUsage {
                     used: space.used.saturating_add(saturating_sum(incoming.into_iter())),
                     ..space
                 }),
@@ -91,21 +91,22 @@ impl Shares {
     }
 
     /// Whether a server stays below a level with a replica of `set`.
-    pub(super) fn fits(&self, share: &Share, set: KeySet, below: Level) -> bool {
+    pub(super) fn fits(&self, share: &Share, set: KeySet, below: SpaceLevel) -> bool {
         self.has_space(share, self.footprints.of(set), below)
     }
 
     /// Whether a server has space for an optional move of `set`.
     pub(super) fn accepts(&self, share: &Share, set: KeySet) -> bool {
-        !share.was_recently_full && self.fits(share, set, Level::Soft)
+        !share.was_recently_full && self.fits(share, set, SpaceLevel::Soft)
     }
 
     /// Whether `accepts` holds for every key set.
     pub(super) fn accepts_any(&self, share: &Share) -> bool {
-        !share.was_recently_full && self.has_space(share, self.footprints.largest(), Level::Soft)
+        !share.was_recently_full
+            && self.has_space(share, self.footprints.largest(), SpaceLevel::Soft)
     }
 
-    fn has_space(&self, share: &Share, bytes: u64, below: Level) -> bool {
+    fn has_space(&self, share: &Share, bytes: u64, below: SpaceLevel) -> bool {
         share.space.is_none_or(|space| {
             let used = space.used.saturating_add(bytes);
             self.thresholds.level(used, space.capacity, below) < below
@@ -117,7 +118,7 @@ impl Shares {
     pub(super) fn receiver(
         &self,
         set: KeySet,
-        below: Level,
+        below: SpaceLevel,
         is_candidate: impl Fn(&Share) -> bool,
         is_member: impl Fn(&Share) -> bool,
     ) -> Option<ServerId> {
@@ -133,8 +134,9 @@ impl Shares {
     /// replica at a time, and its measured space decides about the next.
     pub(super) fn may_repair(&self, share: &Share, set: KeySet) -> bool {
         let is_estimate = self.footprints.known(set).is_none();
-        let is_free = !share.is_receiving && share.space.is_none_or(|it| it.level == Level::Ok);
-        self.fits(share, set, Level::High) || (is_estimate && is_free)
+        let is_free =
+            !share.is_receiving && share.space.is_none_or(|it| it.level == SpaceLevel::Ok);
+        self.fits(share, set, SpaceLevel::High) || (is_estimate && is_free)
     }
 
     /// The candidate with the most free space that `may_repair` allows.
@@ -194,7 +196,7 @@ impl Shares {
         let servers: Vec<_> = self.servers.iter().map(|it| it.server).collect();
         let mut counts: BTreeMap<ServerId, usize> = servers.iter().map(|&it| (it, 0)).collect();
         for set in ledger.key_sets() {
-            for server in zones.initial_target(set, &servers, ledger.cluster().copies.into()) {
+            for server in zones.initial_target(set, &servers, ledger.cluster().replicas.into()) {
                 *counts.entry(server).or_default() += 1;
             }
         }

@@ -9,30 +9,30 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::records::SetRow;
-use tandem_protocol::space::Level;
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::{KeySet, ServerId};
 
 use super::shares::{Share, Shares};
-use super::{Pass, Placement};
-use crate::context::{Context, saturating_u16};
-use crate::effect::MetaNote;
+use super::{Placement, PlacementPass};
+use crate::context::{MetaContext, saturating_u16};
+use crate::effect::MetaEvent;
 
 impl Placement {
     /// With `everywhere`, sets the replication factor to the number of servers that hold replicas.
-    pub(super) fn match_replicas_to_servers(&self, pass: &mut Pass) {
+    pub(super) fn match_replicas_to_servers(&self, pass: &mut PlacementPass) {
         let state = pass.state();
         let known = state.registry.listed().filter(|&id| state.ledger.server(id).is_some());
         let servers = known.filter(|&id| !self.is_vacating(state, id)).count();
         let replicas = saturating_u16(servers).max(state.options.min_write_copies.max(1));
-        if state.ledger.cluster().copies != replicas {
-            pass.cx.ledger.cluster_mut().copies = replicas;
+        if state.ledger.cluster().replicas != replicas {
+            pass.cx.ledger.cluster_mut().replicas = replicas;
             pass.sweep();
         }
     }
 
     /// Extends short targets with the servers that have the fewest replicas and enough space.
-    pub(super) fn grow_targets(&self, pass: &mut Pass) {
-        let replicas = usize::from(pass.cx.ledger.cluster().copies);
+    pub(super) fn grow_targets(&self, pass: &mut PlacementPass) {
+        let replicas = usize::from(pass.cx.ledger.cluster().replicas);
         let short = pass.rows().filter(|row| row.target.len() < replicas);
         let mut short: Vec<_> = short.map(|row| row.set).collect();
         let mut shares = if short.is_empty() { return } else { self.shares(pass.state()) };
@@ -57,8 +57,8 @@ impl Placement {
 
     /// Shortens the long targets of settled key sets. It drops a server whose zone has another
     /// replica, or else the one with the most replicas.
-    pub(super) fn shrink_targets(&self, pass: &mut Pass) {
-        let replicas = usize::from(pass.cx.ledger.cluster().copies);
+    pub(super) fn shrink_targets(&self, pass: &mut PlacementPass) {
+        let replicas = usize::from(pass.cx.ledger.cluster().replicas);
         let long = pass.rows().filter(|row| row.target.len() > replicas).map(|row| row.set);
         let long: Vec<_> = long.filter(|&set| pass.is_settled(set)).collect();
         if long.is_empty() {
@@ -85,7 +85,7 @@ impl Placement {
     }
 
     /// Reassigns the replicas of the servers that are being vacated.
-    pub(super) fn reassign_replicas(&self, pass: &mut Pass) {
+    pub(super) fn reassign_replicas(&self, pass: &mut PlacementPass) {
         let state = pass.state();
         let vacating: BTreeSet<_> =
             state.ledger.server_ids().filter(|&id| self.is_vacating(state, id)).collect();
@@ -106,8 +106,8 @@ impl Placement {
         }
         for (server, sets) in reassigned {
             let note = match self.is_active(pass.state(), server) {
-                true => MetaNote::Replaced { server, sets },
-                false => MetaNote::Vacated { server, sets },
+                true => MetaEvent::Replaced { server, sets },
+                false => MetaEvent::Vacated { server, sets },
             };
             pass.cx.outbox.log(note);
         }
@@ -116,7 +116,7 @@ impl Placement {
     /// Replaces the `vacating` servers in the target of `set`. Returns those that it could replace.
     fn reassign_in(
         &self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         set: KeySet,
         vacating: &BTreeSet<ServerId>,
         shares: &mut Shares,
@@ -140,8 +140,8 @@ impl Placement {
             let is_apart = |it: &Share| is_new(it) && !self.zones.conflicts(it.server, &others);
             let is_member = |it: &Share| members.contains(&it.server);
             let to = shares
-                .receiver(set, Level::High, is_apart, is_member)
-                .or_else(|| shares.receiver(set, Level::High, is_new, is_member))
+                .receiver(set, SpaceLevel::High, is_apart, is_member)
+                .or_else(|| shares.receiver(set, SpaceLevel::High, is_new, is_member))
                 .or_else(|| shares.last_resort(set, is_apart))
                 .or_else(|| shares.last_resort(set, is_new));
             let Some(to) = to else { continue };

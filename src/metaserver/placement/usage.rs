@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::SetRow;
-use tandem_protocol::space::{DataSize, Level, Space};
+use tandem_protocol::space::{DataSize, SpaceLevel, SpaceUsage};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Configuration, KeySet, LossEpoch, Member, ServerId};
 
@@ -25,7 +25,7 @@ const ARRIVAL_DELAY: Span = Span::from_millis(5_000);
 const FULL_COOLDOWN: Span = Span::from_millis(600_000);
 
 #[derive(Clone, Debug, Default, Hash)]
-pub(crate) struct Usage {
+pub(crate) struct ClusterUsage {
     /// The servers whose latest incarnation has reported its space.
     servers: BTreeMap<ServerId, ServerUsage>,
     sizes: BTreeMap<KeySet, ReportedSize>,
@@ -33,7 +33,7 @@ pub(crate) struct Usage {
 
 #[derive(Clone, Debug, Hash)]
 struct ServerUsage {
-    space: Space,
+    space: SpaceUsage,
     /// When the server last reported that it is nearly full.
     last_full: Option<Time>,
     /// The surplus replicas that were recently removed.
@@ -84,20 +84,20 @@ impl Footprints {
 }
 
 /// Inputs.
-impl Usage {
+impl ClusterUsage {
     /// Forgets the reports of the previous incarnation of `server` on its space.
     pub(crate) fn on_registered(&mut self, server: ServerId) {
         self.servers.remove(&server);
     }
 
     /// Records a server's report on its space. Returns whether its level has changed.
-    pub(crate) fn on_space(&mut self, now: Time, server: ServerId, space: Space) -> bool {
+    pub(crate) fn on_space(&mut self, now: Time, server: ServerId, space: SpaceUsage) -> bool {
         let previous = self.space(server);
         let (releases, arrivals) = (Vec::new(), Vec::new());
         let new = ServerUsage { space, last_full: None, releases, arrivals };
         let usage = self.servers.entry(server).or_insert(new);
         usage.space = space;
-        if space.level >= Level::High {
+        if space.level >= SpaceLevel::High {
             usage.last_full = Some(now);
         }
         previous.map(|it| it.level) != Some(space.level)
@@ -131,18 +131,18 @@ impl Usage {
 }
 
 /// Queries.
-impl Usage {
-    pub(super) fn space(&self, server: ServerId) -> Option<Space> {
+impl ClusterUsage {
+    pub(super) fn space(&self, server: ServerId) -> Option<SpaceUsage> {
         self.servers.get(&server).map(|it| it.space)
     }
 
     /// How full a server is. A server that has not reported counts as empty.
-    pub(crate) fn level(&self, server: ServerId) -> Level {
-        self.space(server).map_or(Level::Ok, |space| space.level)
+    pub(crate) fn level(&self, server: ServerId) -> SpaceLevel {
+        self.space(server).map_or(SpaceLevel::Ok, |space| space.level)
     }
 
     /// The space of every server that has reported it.
-    pub(crate) fn spaces(&self) -> Vec<(ServerId, Space)> {
+    pub(crate) fn spaces(&self) -> Vec<(ServerId, SpaceUsage)> {
         self.servers.iter().map(|(&server, usage)| (server, usage.space)).collect()
     }
 
@@ -218,7 +218,8 @@ impl Usage {
     pub(super) fn is_too_large(&self, state: ClusterState, set: KeySet, server: ServerId) -> bool {
         self.size_of(state.ledger, set).zip(self.space(server)).is_some_and(|(size, space)| {
             let used = space.used.saturating_add(size.footprint());
-            state.options.thresholds.level(used, space.capacity, Level::High) >= Level::High
+            state.options.thresholds.level(used, space.capacity, SpaceLevel::High)
+                >= SpaceLevel::High
         })
     }
 }

@@ -5,14 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::placement::target_apart;
+use tandem_protocol::placement::target_across_zones;
 use tandem_protocol::records::SetRow;
-use tandem_protocol::space::Level;
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::{KeySet, ServerId};
 
 use super::shares::Share;
 use super::targets::without;
-use super::{Pass, Placement};
+use super::{Placement, PlacementPass};
 
 /// The zone of each server that has one.
 #[derive(Clone, Debug, Hash)]
@@ -41,13 +41,13 @@ impl Zones {
         servers: &[ServerId],
         replicas: usize,
     ) -> Vec<ServerId> {
-        target_apart(set, servers, replicas, &self.0)
+        target_across_zones(set, servers, replicas, &self.0)
     }
 }
 
 impl Placement {
     /// Where two replicas share a zone, moves one to an unused zone with space, a few at a time.
-    pub(super) fn separate_zones(&self, pass: &mut Pass) {
+    pub(super) fn separate_zones(&self, pass: &mut PlacementPass) {
         let zones = &self.zones;
         if zones.0.is_empty() || !pass.may_start_moves() {
             return;
@@ -69,7 +69,9 @@ impl Placement {
             let others = without(target, from);
             let is_apart =
                 |it: &Share| !target.contains(&it.server) && !zones.conflicts(it.server, &others);
-            let Some(to) = shares.receiver(set, Level::Soft, is_apart, |_| false) else { continue };
+            let Some(to) = shares.receiver(set, SpaceLevel::Soft, is_apart, |_| false) else {
+                continue;
+            };
             shares.move_replica(set, from, to, true);
             if target.first() == Some(&from) {
                 shares.move_primary(from, to);

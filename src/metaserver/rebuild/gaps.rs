@@ -6,28 +6,28 @@ use tandem_protocol::types::{ClusterId, KeySet, Member, ServerId};
 
 /// One reason why the rebuild is unsafe. `sets` are the affected key sets.
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
-pub enum Gap {
+pub enum RebuildBlocker {
     /// No server that responded knows a configuration. Servers that have restarted since may have
     /// everything on their disks.
-    Nothing { silent: Vec<ServerId>, anew: Vec<ServerId> },
+    Nothing { silent: Vec<ServerId>, restarted_empty: Vec<ServerId> },
     /// The servers belong to different clusters.
     Clusters { clusters: Vec<(ClusterId, Vec<ServerId>)> },
     /// The servers disagree on the number of key sets.
     KeySets { counts: Vec<(usize, Vec<ServerId>)> },
     /// `cluster.toml` and the servers' disks disagree on the number of key sets.
-    KeySetsSaid { said: usize, found: usize },
+    KeySetsConfigured { said: usize, found: usize },
     /// The replication factor in `cluster.toml` is lower than that of every key set.
     Copies { said: u16, fewest: usize },
     /// The server, or one of its workers, did not respond.
     Silent { server: ServerId, sets: Vec<KeySet> },
     /// The member's process has exited, and the new process has no data.
-    StartedAnew { member: Member, sets: Vec<KeySet> },
+    RestartedEmpty { member: Member, sets: Vec<KeySet> },
     /// The member's process has exited, and the new process has the data of another incarnation.
-    OtherMemory { member: Member, found: Member, sets: Vec<KeySet> },
+    OtherData { member: Member, found: Member, sets: Vec<KeySet> },
     /// Another incarnation of the member's server responded.
     Replaced { member: Member, by: Member, sets: Vec<KeySet> },
     /// The member responded, but other servers know that it was declared dead or superseded.
-    CalledDead { member: Member, sets: Vec<KeySet> },
+    DeclaredDead { member: Member, sets: Vec<KeySet> },
     /// The member does not hold a complete replica.
     NoCopy { member: Member, sets: Vec<KeySet> },
     /// No server knows a configuration of these key sets.
@@ -36,24 +36,24 @@ pub enum Gap {
     Unsettled,
 }
 
-impl Gap {
+impl RebuildBlocker {
     /// A stable name for machine-readable output.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
-            Gap::Nothing { .. } => "nothing",
-            Gap::Clusters { .. } => "clusters",
-            Gap::KeySets { .. } => "key-sets",
-            Gap::KeySetsSaid { .. } => "key-sets-said",
-            Gap::Copies { .. } => "copies",
-            Gap::Silent { .. } => "silent",
-            Gap::StartedAnew { .. } => "started-anew",
-            Gap::OtherMemory { .. } => "other-memory",
-            Gap::Replaced { .. } => "replaced",
-            Gap::CalledDead { .. } => "called-dead",
-            Gap::NoCopy { .. } => "no-copy",
-            Gap::Unknown { .. } => "unknown",
-            Gap::Unsettled => "unsettled",
+            RebuildBlocker::Nothing { .. } => "nothing",
+            RebuildBlocker::Clusters { .. } => "clusters",
+            RebuildBlocker::KeySets { .. } => "key-sets",
+            RebuildBlocker::KeySetsConfigured { .. } => "key-sets-said",
+            RebuildBlocker::Copies { .. } => "copies",
+            RebuildBlocker::Silent { .. } => "silent",
+            RebuildBlocker::RestartedEmpty { .. } => "started-anew",
+            RebuildBlocker::OtherData { .. } => "other-memory",
+            RebuildBlocker::Replaced { .. } => "replaced",
+            RebuildBlocker::DeclaredDead { .. } => "called-dead",
+            RebuildBlocker::NoCopy { .. } => "no-copy",
+            RebuildBlocker::Unknown { .. } => "unknown",
+            RebuildBlocker::Unsettled => "unsettled",
         }
     }
 
@@ -61,19 +61,19 @@ impl Gap {
     #[must_use]
     pub fn server(&self) -> Option<ServerId> {
         match self {
-            Gap::Silent { server, .. } => Some(*server),
-            Gap::StartedAnew { member, .. }
-            | Gap::OtherMemory { member, .. }
-            | Gap::Replaced { member, .. }
-            | Gap::CalledDead { member, .. }
-            | Gap::NoCopy { member, .. } => Some(member.server),
-            Gap::Nothing { .. }
-            | Gap::Clusters { .. }
-            | Gap::KeySets { .. }
-            | Gap::KeySetsSaid { .. }
-            | Gap::Copies { .. }
-            | Gap::Unknown { .. }
-            | Gap::Unsettled => None,
+            RebuildBlocker::Silent { server, .. } => Some(*server),
+            RebuildBlocker::RestartedEmpty { member, .. }
+            | RebuildBlocker::OtherData { member, .. }
+            | RebuildBlocker::Replaced { member, .. }
+            | RebuildBlocker::DeclaredDead { member, .. }
+            | RebuildBlocker::NoCopy { member, .. } => Some(member.server),
+            RebuildBlocker::Nothing { .. }
+            | RebuildBlocker::Clusters { .. }
+            | RebuildBlocker::KeySets { .. }
+            | RebuildBlocker::KeySetsConfigured { .. }
+            | RebuildBlocker::Copies { .. }
+            | RebuildBlocker::Unknown { .. }
+            | RebuildBlocker::Unsettled => None,
         }
     }
 
@@ -81,62 +81,62 @@ impl Gap {
     #[must_use]
     pub fn sets(&self) -> &[KeySet] {
         match self {
-            Gap::Silent { sets, .. }
-            | Gap::StartedAnew { sets, .. }
-            | Gap::OtherMemory { sets, .. }
-            | Gap::Replaced { sets, .. }
-            | Gap::CalledDead { sets, .. }
-            | Gap::NoCopy { sets, .. }
-            | Gap::Unknown { sets } => sets,
-            Gap::Nothing { .. }
-            | Gap::Clusters { .. }
-            | Gap::KeySets { .. }
-            | Gap::KeySetsSaid { .. }
-            | Gap::Copies { .. }
-            | Gap::Unsettled => &[],
+            RebuildBlocker::Silent { sets, .. }
+            | RebuildBlocker::RestartedEmpty { sets, .. }
+            | RebuildBlocker::OtherData { sets, .. }
+            | RebuildBlocker::Replaced { sets, .. }
+            | RebuildBlocker::DeclaredDead { sets, .. }
+            | RebuildBlocker::NoCopy { sets, .. }
+            | RebuildBlocker::Unknown { sets } => sets,
+            RebuildBlocker::Nothing { .. }
+            | RebuildBlocker::Clusters { .. }
+            | RebuildBlocker::KeySets { .. }
+            | RebuildBlocker::KeySetsConfigured { .. }
+            | RebuildBlocker::Copies { .. }
+            | RebuildBlocker::Unsettled => &[],
         }
     }
 
     /// Whether a retry may succeed without intervention.
     #[must_use]
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
-            Gap::Silent { .. } | Gap::Unsettled => true,
-            Gap::Nothing { silent, .. } => !silent.is_empty(),
-            Gap::Clusters { .. }
-            | Gap::KeySets { .. }
-            | Gap::KeySetsSaid { .. }
-            | Gap::Copies { .. }
-            | Gap::StartedAnew { .. }
-            | Gap::OtherMemory { .. }
-            | Gap::Replaced { .. }
-            | Gap::CalledDead { .. }
-            | Gap::NoCopy { .. }
-            | Gap::Unknown { .. } => false,
+            RebuildBlocker::Silent { .. } | RebuildBlocker::Unsettled => true,
+            RebuildBlocker::Nothing { silent, .. } => !silent.is_empty(),
+            RebuildBlocker::Clusters { .. }
+            | RebuildBlocker::KeySets { .. }
+            | RebuildBlocker::KeySetsConfigured { .. }
+            | RebuildBlocker::Copies { .. }
+            | RebuildBlocker::RestartedEmpty { .. }
+            | RebuildBlocker::OtherData { .. }
+            | RebuildBlocker::Replaced { .. }
+            | RebuildBlocker::DeclaredDead { .. }
+            | RebuildBlocker::NoCopy { .. }
+            | RebuildBlocker::Unknown { .. } => false,
         }
     }
 
     fn sets_mut(&mut self) -> Option<&mut Vec<KeySet>> {
         match self {
-            Gap::Silent { sets, .. }
-            | Gap::StartedAnew { sets, .. }
-            | Gap::OtherMemory { sets, .. }
-            | Gap::Replaced { sets, .. }
-            | Gap::CalledDead { sets, .. }
-            | Gap::NoCopy { sets, .. }
-            | Gap::Unknown { sets } => Some(sets),
-            Gap::Nothing { .. }
-            | Gap::Clusters { .. }
-            | Gap::KeySets { .. }
-            | Gap::KeySetsSaid { .. }
-            | Gap::Copies { .. }
-            | Gap::Unsettled => None,
+            RebuildBlocker::Silent { sets, .. }
+            | RebuildBlocker::RestartedEmpty { sets, .. }
+            | RebuildBlocker::OtherData { sets, .. }
+            | RebuildBlocker::Replaced { sets, .. }
+            | RebuildBlocker::DeclaredDead { sets, .. }
+            | RebuildBlocker::NoCopy { sets, .. }
+            | RebuildBlocker::Unknown { sets } => Some(sets),
+            RebuildBlocker::Nothing { .. }
+            | RebuildBlocker::Clusters { .. }
+            | RebuildBlocker::KeySets { .. }
+            | RebuildBlocker::KeySetsConfigured { .. }
+            | RebuildBlocker::Copies { .. }
+            | RebuildBlocker::Unsettled => None,
         }
     }
 
     /// Whether both are the same reason, possibly for different key sets.
-    fn is_same_reason(&self, other: &Gap) -> bool {
-        let bare = |it: &Gap| {
+    fn is_same_reason(&self, other: &RebuildBlocker) -> bool {
+        let bare = |it: &RebuildBlocker| {
             let mut it = it.clone();
             it.sets_mut().into_iter().for_each(Vec::clear);
             it
@@ -155,74 +155,76 @@ fn remedy(server: ServerId) -> String {
     )
 }
 
-impl fmt::Display for Gap {
+impl fmt::Display for RebuildBlocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let affected = sets_in_words(self.sets());
+        let affected = format_key_sets(self.sets());
         match self {
-            Gap::Nothing { silent, anew } => write_nothing(f, silent, anew),
-            Gap::Clusters { clusters } => {
+            RebuildBlocker::Nothing { silent, restarted_empty: anew } => {
+                write_nothing(f, silent, anew)
+            }
+            RebuildBlocker::Clusters { clusters } => {
                 f.write_str("the servers belong to different clusters:")?;
                 for (cluster, ids) in clusters {
                     write!(f, " {} to {cluster};", servers(ids))?;
                 }
                 f.write_str(" stop the servers that do not belong to this cluster, then retry")
             }
-            Gap::KeySets { counts } => {
+            RebuildBlocker::KeySets { counts } => {
                 f.write_str("the servers disagree on the number of key sets:")?;
                 for (count, ids) in counts {
                     write!(f, " {count} on {};", servers(ids))?;
                 }
                 f.write_str(" stop the servers that do not belong to this cluster, then retry")
             }
-            Gap::KeySetsSaid { said, found } => write!(
+            RebuildBlocker::KeySetsConfigured { said, found } => write!(
                 f,
                 "cluster.toml has key_sets = {said}, but the servers report {found}: set the value \
                  that the cluster was created with"
             ),
-            Gap::Copies { said, fewest } => write!(
+            RebuildBlocker::Copies { said, fewest } => write!(
                 f,
                 "cluster.toml has replicas = {said}, but every key set has at least {fewest} \
                  replicas: set the value that the cluster was created with"
             ),
-            Gap::Silent { server, sets } => write_silent(f, *server, sets),
-            Gap::StartedAnew { member, .. } => write!(
+            RebuildBlocker::Silent { server, sets } => write_silent(f, *server, sets),
+            RebuildBlocker::RestartedEmpty { member, .. } => write!(
                 f,
                 "server {} was started without the data of {member}, which is needed for \
                  {affected}: {}",
                 member.server.0,
                 remedy(member.server)
             ),
-            Gap::OtherMemory { member, found, .. } => write!(
+            RebuildBlocker::OtherData { member, found, .. } => write!(
                 f,
                 "server {} was started with the data of {found}, but the data of {member} is \
                  needed for {affected}: {}",
                 member.server.0,
                 remedy(member.server)
             ),
-            Gap::Replaced { member, by, .. } => write!(
+            RebuildBlocker::Replaced { member, by, .. } => write!(
                 f,
                 "the data of {member} is needed for {affected}, but server {} has since restarted \
                  as {by}: {}",
                 member.server.0,
                 remedy(member.server)
             ),
-            Gap::CalledDead { member, .. } => write!(
+            RebuildBlocker::DeclaredDead { member, .. } => write!(
                 f,
                 "{member} is needed for {affected} and is responding, but was declared dead: \
                  restart server {}, then retry",
                 member.server.0
             ),
-            Gap::NoCopy { member, .. } => write!(
+            RebuildBlocker::NoCopy { member, .. } => write!(
                 f,
                 "{member} is needed for {affected}, but has no complete replica: {}",
                 remedy(member.server)
             ),
-            Gap::Unknown { .. } => write!(
+            RebuildBlocker::Unknown { .. } => write!(
                 f,
                 "no server reported the replicas of {affected}: start all servers with their most \
                  recent state directories, then retry"
             ),
-            Gap::Unsettled => {
+            RebuildBlocker::Unsettled => {
                 f.write_str("the cluster membership kept changing during the rebuild: retry")
             }
         }
@@ -272,7 +274,7 @@ fn write_silent(f: &mut fmt::Formatter<'_>, server: ServerId, sets: &[KeySet]) -
         f,
         "but is needed for {}: if it is running, make sure that it can reach the metaserver's \
          address; otherwise, {}",
-        sets_in_words(sets),
+        format_key_sets(sets),
         remedy(server)
     )
 }
@@ -287,7 +289,7 @@ fn servers(ids: &[ServerId]) -> String {
 
 /// Formats key sets for a message, with consecutive ones as a range.
 #[must_use]
-pub fn sets_in_words(sets: &[KeySet]) -> String {
+pub fn format_key_sets(sets: &[KeySet]) -> String {
     let mut runs: Vec<(u16, u16)> = Vec::new();
     for set in sets {
         match runs.last_mut() {
@@ -309,26 +311,26 @@ pub fn sets_in_words(sets: &[KeySet]) -> String {
 
 /// Collects gaps, and merges those that differ only in their key sets.
 #[derive(Debug, Default)]
-pub(super) struct Gaps(Vec<Gap>);
+pub(super) struct RebuildBlockers(Vec<RebuildBlocker>);
 
-impl Gaps {
-    pub(super) fn add(&mut self, gap: Gap) {
+impl RebuildBlockers {
+    pub(super) fn add(&mut self, gap: RebuildBlocker) {
         if !self.0.iter().any(|it| it.is_same_reason(&gap)) {
             self.0.push(gap);
         }
     }
 
     /// Adds a gap that affects `set`.
-    pub(super) fn at(&mut self, gap: Gap, set: KeySet) {
+    pub(super) fn at(&mut self, gap: RebuildBlocker, set: KeySet) {
         self.add(gap.clone());
         let known = self.0.iter_mut().find(|it| it.is_same_reason(&gap));
-        let sets = known.and_then(Gap::sets_mut);
+        let sets = known.and_then(RebuildBlocker::sets_mut);
         if let Some(sets) = sets.filter(|sets| sets.last() != Some(&set)) {
             sets.push(set);
         }
     }
 
-    pub(super) fn into_result(self) -> Result<(), Vec<Gap>> {
+    pub(super) fn into_result(self) -> Result<(), Vec<RebuildBlocker>> {
         if self.0.is_empty() { Ok(()) } else { Err(self.0) }
     }
 }

@@ -75,8 +75,8 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-pub use gaps::{Gap, sets_in_words};
-pub use newcomers::Newcomer;
+pub use gaps::{RebuildBlocker, format_key_sets};
+pub use newcomers::RestartedServer;
 use tandem_protocol::message::{ReplicaStateReport, Seal, StateReport};
 use tandem_protocol::placement;
 use tandem_protocol::records::MetaRecord;
@@ -100,13 +100,13 @@ pub struct RebuildSettings {
     /// The servers that may be missing. Data that only they hold is given up.
     pub without: Vec<ServerId>,
     /// The Unix time in milliseconds.
-    pub calendar_ms: u64,
+    pub unix_ms: u64,
 }
 
 impl RebuildSettings {
     /// A counter value that was never used. `known` is the highest that any server reported.
     fn unused(&self, known: u64) -> u64 {
-        if known < self.calendar_ms { self.calendar_ms } else { known.saturating_add(JUMP) }
+        if known < self.unix_ms { self.unix_ms } else { known.saturating_add(JUMP) }
     }
 }
 
@@ -116,7 +116,7 @@ pub struct Rebuild {
     settings: RebuildSettings,
     round: u64,
     running: BTreeMap<ServerId, RunningServer>,
-    newcomers: BTreeMap<ServerId, Newcomer>,
+    newcomers: BTreeMap<ServerId, RestartedServer>,
     /// The highest loss epoch for which a running replica of each key set is sealed.
     seals: BTreeMap<KeySet, LossEpoch>,
     /// The newest cluster settings that servers have stored, with the revocations of all versions.
@@ -132,7 +132,7 @@ struct RunningServer {
 
 /// A rebuilt state from which a metaserver can safely start.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Rebuilt {
+pub struct RebuiltState {
     pub cluster: ClusterId,
     /// All rows, to be written in one transaction.
     pub records: Vec<MetaRecord>,
@@ -238,7 +238,7 @@ impl Rebuild {
     }
 
     /// Discards the report of a worker whose link has closed.
-    pub fn on_gone(&mut self, member: Member, worker: WorkerId) {
+    pub fn on_disconnected(&mut self, member: Member, worker: WorkerId) {
         if member.incarnation == Incarnation(0) {
             self.newcomers.remove(&member.server);
             return;
@@ -257,7 +257,7 @@ impl Rebuild {
     ///
     /// # Errors
     /// The report is invalid, which is a protocol violation.
-    pub fn on_newcomer(&mut self, newcomer: Newcomer) -> Result<(), &'static str> {
+    pub fn on_restarted_server(&mut self, newcomer: RestartedServer) -> Result<(), &'static str> {
         newcomer.check()?;
         self.newcomers.insert(newcomer.registration.server, newcomer);
         Ok(())
@@ -297,8 +297,8 @@ impl Rebuild {
     }
 
     /// The restarted processes of servers that have no running incarnation.
-    fn restarted(&self) -> impl Iterator<Item = &Newcomer> {
-        let alone = |it: &&Newcomer| !self.running.contains_key(&it.registration.server);
+    fn restarted(&self) -> impl Iterator<Item = &RestartedServer> {
+        let alone = |it: &&RestartedServer| !self.running.contains_key(&it.registration.server);
         self.newcomers.values().filter(alone)
     }
 
@@ -363,18 +363,20 @@ impl Rebuild {
     ///
     /// # Errors
     /// Every reason why it is not safe, without duplicates.
-    pub fn judge(&self) -> Result<Rebuilt, Vec<Gap>> {
+    pub fn evaluate(&self) -> Result<RebuiltState, Vec<RebuildBlocker>> {
         let disagreements = self.disagreements();
         if !disagreements.is_empty() {
             return Err(disagreements);
         }
-        let mut gaps = gaps::Gaps::default();
+        let mut gaps = gaps::RebuildBlockers::default();
         for server in self.silent() {
-            gaps.add(Gap::Silent { server, sets: Vec::new() });
+            gaps.add(RebuildBlocker::Silent { server, sets: Vec::new() });
         }
         for (set, entry) in self.key_sets().zip(self.newest()) {
             match entry.map(|it| (it.state, it.configuration)) {
-                None | Some((_, None)) => gaps.at(Gap::Unknown { sets: Vec::new() }, set),
+                None | Some((_, None)) => {
+                    gaps.at(RebuildBlocker::Unknown { sets: Vec::new() }, set)
+                }
                 Some((SetState::Lost, Some(_))) => {}
                 Some((_, Some(configuration))) => self.check_set(set, &configuration, &mut gaps),
             }
@@ -383,7 +385,12 @@ impl Rebuild {
     }
 
     /// Adds everything that is missing for `set` to `gaps`.
-    fn check_set(&self, set: KeySet, configuration: &Configuration, gaps: &mut gaps::Gaps) {
+    fn check_set(
+        &self,
+        set: KeySet,
+        configuration: &Configuration,
+        gaps: &mut gaps::RebuildBlockers,
+    ) {
         for (member, gap) in self.missing(set, configuration) {
             if !self.settings.without.contains(&member.server) {
                 gaps.at(gap, set);
@@ -392,11 +399,12 @@ impl Rebuild {
     }
 
     /// The required members of `set` whose data is not accounted for, each with the reason.
-    fn missing(&self, set: KeySet, configuration: &Configuration) -> Vec<(Member, Gap)> {
+    fn missing(&self, set: KeySet, configuration: &Configuration) -> Vec<(Member, RebuildBlocker)> {
         let needed: Vec<Member> =
             configuration.members().chain(self.proposed(set, configuration)).collect();
         let gap_for = |&member: &Member| Some((member, self.gap_for(set, member)?));
-        let mut missing: Vec<(Member, Gap)> = needed.iter().filter_map(gap_for).collect();
+        let mut missing: Vec<(Member, RebuildBlocker)> =
+            needed.iter().filter_map(gap_for).collect();
         missing.retain(|(member, gap)| {
             !self.has_equivalent_replica(set, *member, gap, |found| found > *member)
         });
@@ -413,10 +421,10 @@ impl Rebuild {
         &self,
         set: KeySet,
         member: Member,
-        gap: &Gap,
+        gap: &RebuildBlocker,
         may_substitute: impl Fn(Member) -> bool,
     ) -> bool {
-        let Gap::OtherMemory { found, .. } = *gap else { return false };
+        let RebuildBlocker::OtherData { found, .. } = *gap else { return false };
         let stored = self.newcomers.get(&member.server).and_then(|it| it.stored(set));
         let whole = stored.is_some_and(|it| it.end.is_some());
         whole && may_substitute(found) && !self.is_superseded(found.max(member))
@@ -431,29 +439,29 @@ impl Rebuild {
     }
 
     /// Why the data of `member` for `set` is not accounted for, if it is not.
-    fn gap_for(&self, set: KeySet, member: Member) -> Option<Gap> {
+    fn gap_for(&self, set: KeySet, member: Member) -> Option<RebuildBlocker> {
         let (server, sets) = (member.server, Vec::new());
         let Some(running) = self.running.get(&server) else {
             return match self.newcomers.get(&server) {
                 Some(newcomer) => newcomer.gap_for(set, member, self.is_superseded(member)),
-                None => Some(Gap::Silent { server, sets }),
+                None => Some(RebuildBlocker::Silent { server, sets }),
             };
         };
         if !running.is_complete() {
-            return Some(Gap::Silent { server, sets });
+            return Some(RebuildBlocker::Silent { server, sets });
         }
         if running.member != member {
-            return Some(Gap::Replaced { member, by: running.member, sets });
+            return Some(RebuildBlocker::Replaced { member, by: running.member, sets });
         }
         if self.is_known_dead(member) {
-            return Some(Gap::CalledDead { member, sets });
+            return Some(RebuildBlocker::DeclaredDead { member, sets });
         }
-        let whole = running.replica(set).is_some_and(|it| it.whole);
-        (!whole).then_some(Gap::NoCopy { member, sets })
+        let whole = running.replica(set).is_some_and(|it| it.is_complete);
+        (!whole).then_some(RebuildBlocker::NoCopy { member, sets })
     }
 
     /// The contradictions among the servers' reports and `cluster.toml`.
-    fn disagreements(&self) -> Vec<Gap> {
+    fn disagreements(&self) -> Vec<RebuildBlocker> {
         let mut clusters: BTreeMap<ClusterId, Vec<ServerId>> = BTreeMap::new();
         let mut counts: BTreeMap<usize, Vec<ServerId>> = BTreeMap::new();
         let reported = self.running.iter().flat_map(|(&server, it)| {
@@ -463,7 +471,7 @@ impl Rebuild {
             clusters.entry(cluster).or_default().push(server);
             counts.entry(count).or_default().push(server);
         }
-        for Newcomer { registration, .. } in self.restarted() {
+        for RestartedServer { registration, .. } in self.restarted() {
             let cluster = registration.cluster.unwrap_or_default();
             clusters.entry(cluster).or_default().push(registration.server);
         }
@@ -473,17 +481,17 @@ impl Rebuild {
         }
         let mut found = Vec::new();
         if clusters.len() > 1 {
-            found.push(Gap::Clusters { clusters: clusters.into_iter().collect() });
+            found.push(RebuildBlocker::Clusters { clusters: clusters.into_iter().collect() });
         }
         // The disk of a server that has ever registered knows every key set.
-        let key_sets_min = self.restarted().map(Newcomer::key_sets_min).max().unwrap_or(0);
+        let key_sets_min = self.restarted().map(RestartedServer::key_sets_min).max().unwrap_or(0);
         let said = self.key_sets().count();
         if counts.len() > 1 {
-            found.push(Gap::KeySets { counts: counts.into_iter().collect() });
+            found.push(RebuildBlocker::KeySets { counts: counts.into_iter().collect() });
         } else if key_sets_min > said
             || counts.is_empty() && key_sets_min > 0 && key_sets_min < said
         {
-            found.push(Gap::KeySetsSaid { said, found: key_sets_min });
+            found.push(RebuildBlocker::KeySetsConfigured { said, found: key_sets_min });
         }
         let configurations: Vec<Configuration> =
             self.newest().into_iter().flatten().filter_map(|it| it.configuration).collect();
@@ -494,10 +502,11 @@ impl Rebuild {
                     it.cluster.is_some() || it.inherits.is_some() || it.highest_epoch > Epoch(0)
                 });
                 let anew = with_state.map(|it| it.server).collect();
-                found.push(Gap::Nothing { silent: self.silent(), anew });
+                found
+                    .push(RebuildBlocker::Nothing { silent: self.silent(), restarted_empty: anew });
             }
             Some(fewest) if fewest > usize::from(self.settings.copies) => {
-                found.push(Gap::Copies { said: self.settings.copies, fewest });
+                found.push(RebuildBlocker::Copies { said: self.settings.copies, fewest });
             }
             Some(_) => {}
         }
@@ -515,7 +524,7 @@ impl Rebuild {
             servers.chain(dead).chain(members)
         });
         let own = self.running.values().map(|it| it.member.incarnation);
-        let stored = self.newcomers.values().flat_map(Newcomer::incarnations);
+        let stored = self.newcomers.values().flat_map(RestartedServer::incarnations);
         reported.chain(own).chain(stored).max().unwrap_or_default()
     }
 }

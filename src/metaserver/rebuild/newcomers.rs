@@ -1,19 +1,19 @@
 //! Restarted servers, and the contents of their disks.
 
-use tandem_protocol::message::{Disk, Registration, StoredSet};
+use tandem_protocol::message::{DiskIdentity, Registration, StoredSet};
 use tandem_protocol::types::{Configuration, Incarnation, KeySet, Member};
 
-use super::Gap;
+use super::RebuildBlocker;
 
 /// A restarted process that is waiting to register.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub struct Newcomer {
+pub struct RestartedServer {
     pub registration: Registration,
     /// `None` if the server persists nothing, or runs an older version that does not report it.
-    pub memory: Option<(Disk, Vec<StoredSet>)>,
+    pub memory: Option<(DiskIdentity, Vec<StoredSet>)>,
 }
 
-impl Newcomer {
+impl RestartedServer {
     /// # Errors
     /// The report is invalid, which is a protocol violation.
     pub fn check(&self) -> Result<(), &'static str> {
@@ -62,16 +62,21 @@ impl Newcomer {
     }
 
     /// Why the process cannot stand in for `member` in `set`, if it cannot.
-    pub(super) fn gap_for(&self, set: KeySet, member: Member, superseded: bool) -> Option<Gap> {
+    pub(super) fn gap_for(
+        &self,
+        set: KeySet,
+        member: Member,
+        superseded: bool,
+    ) -> Option<RebuildBlocker> {
         let sets = Vec::new();
         match self.member() {
-            None => Some(Gap::StartedAnew { member, sets }),
+            None => Some(RebuildBlocker::RestartedEmpty { member, sets }),
             Some(found) if found != member || superseded => {
-                Some(Gap::OtherMemory { member, found, sets })
+                Some(RebuildBlocker::OtherData { member, found, sets })
             }
             Some(_) => {
                 let whole = self.stored(set).is_some_and(|it| it.end.is_some());
-                (!whole).then_some(Gap::NoCopy { member, sets })
+                (!whole).then_some(RebuildBlocker::NoCopy { member, sets })
             }
         }
     }

@@ -12,7 +12,7 @@ use tandem_protocol::types::{
 };
 use tandem_protocol::view::{ServerEntry, SetEntry, SetState};
 
-use super::{JUMP, Newcomer, Rebuild, Rebuilt};
+use super::{JUMP, Rebuild, RebuiltState, RestartedServer};
 
 /// A key set that needs the data of a missing server, and the member that had the data.
 type GivenUp = (KeySet, Member);
@@ -33,7 +33,7 @@ impl Rebuild {
     }
 
     /// All rows, with counters far above the reported ones.
-    pub(super) fn rows(&self) -> Rebuilt {
+    pub(super) fn rows(&self) -> RebuiltState {
         let given_up = self.given_up();
         let sets = self.set_rows(&given_up);
         let incarnation_last = Incarnation(self.settings.unused(self.incarnation_last().0));
@@ -48,10 +48,10 @@ impl Rebuild {
         let mut records = vec![MetaRecord::Cluster(ClusterRow {
             cluster: self.cluster(),
             sets: count,
-            copies,
+            replicas: copies,
             incarnation_last,
             recovery_last: RecoveryId(JUMP),
-            born: true,
+            initialized: true,
             version: self.version(incarnation_last),
         })];
         records.extend(self.server_rows().map(MetaRecord::Server));
@@ -67,7 +67,7 @@ impl Rebuild {
         servers.sort_unstable();
         let cluster = self.cluster();
         let given_up = given_up.into_iter().map(|(set, _)| set).collect();
-        Rebuilt { cluster, records, servers, sets: count, copies, below_floor, lost, given_up }
+        RebuiltState { cluster, records, servers, sets: count, copies, below_floor, lost, given_up }
     }
 
     fn cluster(&self) -> ClusterId {
@@ -95,7 +95,7 @@ impl Rebuild {
     }
 
     /// The servers that restarted with their data, each with its latest incarnation.
-    fn recovered(&self, given_up: &[GivenUp]) -> impl Iterator<Item = (Member, &Newcomer)> {
+    fn recovered(&self, given_up: &[GivenUp]) -> impl Iterator<Item = (Member, &RestartedServer)> {
         let mut latest: BTreeMap<ServerId, Member> = BTreeMap::new();
         let served = self.newest().into_iter().flatten().filter(|it| it.state != SetState::Lost);
         for configuration in served.filter_map(|it| it.configuration) {
@@ -127,7 +127,11 @@ impl Rebuild {
     fn disk_rows(&self, given_up: &[GivenUp]) -> impl Iterator<Item = DiskRow> {
         self.recovered(given_up).filter_map(|(member, it)| {
             let (disk, _) = it.memory.as_ref()?;
-            Some(DiskRow { server: member.server, place: disk.place, age: disk.age })
+            Some(DiskRow {
+                server: member.server,
+                directory_id: disk.directory_id,
+                generation: disk.generation,
+            })
         })
     }
 

@@ -2,9 +2,9 @@
 //! proposed learner, report their replicas; everything that is missing is listed once.
 //! Method: handwritten reports of two to four servers, with one change per test.
 
-use tandem_protocol::message::{Activity, Disk, LogEnd, Registration, StoredSet};
+use tandem_protocol::message::{DiskIdentity, LogEnd, Registration, ReplicaActivity, StoredSet};
 use tandem_protocol::records::SetRow;
-use tandem_protocol::types::{Age, LossEpoch, Op, Place, ViewVersion};
+use tandem_protocol::types::{DirectoryId, DiskGeneration, LossEpoch, Op, ViewVersion};
 use tandem_protocol::view::ServerEntry;
 
 use super::*;
@@ -39,8 +39,8 @@ fn set_entry(configuration: Option<Configuration>) -> SetEntry {
 fn state_report(server: u16, known: Configuration) -> StateReport {
     let replica = ReplicaStateReport {
         set: SET,
-        activity: Some(Activity::Secondary),
-        whole: true,
+        activity: Some(ReplicaActivity::Secondary),
+        is_complete: true,
         proposed: None,
     };
     StateReport {
@@ -60,7 +60,8 @@ fn healthy_reports() -> BTreeMap<u16, StateReport> {
     let known = || configuration(5, 1, &[2]);
     let mut reports: BTreeMap<_, _> = (1..=3).map(|it| (it, state_report(it, known()))).collect();
     let spare = reports.get_mut(&3).expect("it is there");
-    spare.replicas[0] = ReplicaStateReport { activity: None, whole: false, ..spare.replicas[0] };
+    spare.replicas[0] =
+        ReplicaStateReport { activity: None, is_complete: false, ..spare.replicas[0] };
     reports
 }
 
@@ -71,7 +72,7 @@ fn with_reports(reports: BTreeMap<u16, StateReport>) -> Rebuild {
         copies: 2,
         min_write_copies: 1,
         without: Vec::new(),
-        calendar_ms: 0,
+        unix_ms: 0,
     });
     for (server, state_report) in reports {
         rebuild
@@ -81,11 +82,11 @@ fn with_reports(reports: BTreeMap<u16, StateReport>) -> Rebuild {
     rebuild
 }
 
-fn judge(reports: BTreeMap<u16, StateReport>) -> Result<Rebuilt, Vec<Gap>> {
-    with_reports(reports).judge()
+fn evaluate(reports: BTreeMap<u16, StateReport>) -> Result<RebuiltState, Vec<RebuildBlocker>> {
+    with_reports(reports).evaluate()
 }
 
-fn set_row(rebuilt: &Rebuilt) -> &SetRow {
+fn set_row(rebuilt: &RebuiltState) -> &SetRow {
     let mut rows = rebuilt.records.iter().filter_map(|record| match record {
         MetaRecord::Set(row) => Some(row),
         _ => None,
@@ -94,7 +95,7 @@ fn set_row(rebuilt: &Rebuilt) -> &SetRow {
 }
 
 /// A restarted process that reports no disk.
-fn newcomer(server: u16) -> Newcomer {
+fn newcomer(server: u16) -> RestartedServer {
     let registration = Registration {
         server: ServerId(server),
         workers: entry(server).workers,
@@ -103,32 +104,35 @@ fn newcomer(server: u16) -> Newcomer {
         inherits: Some(member(server).incarnation),
         process: 77,
     };
-    Newcomer { registration, memory: None }
+    RestartedServer { registration, memory: None }
 }
 
 /// A restarted process that recovered a replica of the only key set, in this configuration.
-fn recovered(server: u16, known: Configuration) -> Newcomer {
+fn recovered(server: u16, known: Configuration) -> RestartedServer {
     let end = Some(LogEnd { set: SET, epoch: Epoch(3), op: Op(9) });
-    let disk = Disk { place: Place([server as u8; 16]), age: Age(70) };
+    let disk = DiskIdentity {
+        directory_id: DirectoryId([server as u8; 16]),
+        generation: DiskGeneration(70),
+    };
     let sets = vec![StoredSet { set: SET, configuration: Some(known), end }];
-    Newcomer { memory: Some((disk, sets)), ..newcomer(server) }
+    RestartedServer { memory: Some((disk, sets)), ..newcomer(server) }
 }
 
 /// A rebuild to which only these restarted processes have reported.
-fn started(newcomers: Vec<Newcomer>) -> Rebuild {
+fn started(newcomers: Vec<RestartedServer>) -> Rebuild {
     let mut rebuild = with_reports(BTreeMap::new());
     for newcomer in newcomers {
-        rebuild.on_newcomer(newcomer).expect("the report is valid");
+        rebuild.on_restarted_server(newcomer).expect("the report is valid");
     }
     rebuild
 }
 
 #[test]
 fn rebuilt_counters_are_far_above_the_reported_ones() {
-    let rebuilt = judge(healthy_reports()).expect("all is well");
+    let rebuilt = evaluate(healthy_reports()).expect("all is well");
     let MetaRecord::Cluster(cluster) = &rebuilt.records[0] else { panic!("{rebuilt:?}") };
-    assert_eq!((cluster.cluster, cluster.sets, cluster.copies), (CLUSTER, 1, 2));
-    assert!(cluster.born);
+    assert_eq!((cluster.cluster, cluster.sets, cluster.replicas), (CLUSTER, 1, 2));
+    assert!(cluster.initialized);
     assert_eq!(cluster.incarnation_last, Incarnation(14 + JUMP), "server 4 is heard of");
     assert_eq!(cluster.version, ViewVersion(43 + JUMP));
     let MetaRecord::Server(server) = &rebuilt.records[1] else { panic!("{rebuilt:?}") };
@@ -144,7 +148,7 @@ fn a_sealed_loss_epoch_is_reserved() {
     let mut rebuild = with_reports(healthy_reports());
     rebuild.on_sealed(Seal { set: SET, epoch: Epoch(5), loss_epoch: LossEpoch(1_000) });
     let reserved = rebuild
-        .judge()
+        .evaluate()
         .expect("all members answer")
         .records
         .into_iter()
@@ -156,8 +160,8 @@ fn a_sealed_loss_epoch_is_reserved() {
 fn counters_continue_from_the_unix_time() {
     let calendar_ms = 1_795_000_000_000;
     let mut rebuild = with_reports(healthy_reports());
-    rebuild.settings.calendar_ms = calendar_ms;
-    let rebuilt = rebuild.judge().expect("all is well");
+    rebuild.settings.unix_ms = calendar_ms;
+    let rebuilt = rebuild.evaluate().expect("all is well");
     let MetaRecord::Cluster(cluster) = &rebuilt.records[0] else { panic!("{rebuilt:?}") };
     assert_eq!(cluster.incarnation_last, Incarnation(calendar_ms));
     assert_eq!(cluster.version, ViewVersion(calendar_ms));
@@ -168,19 +172,25 @@ fn counters_continue_from_the_unix_time() {
 fn a_missing_server_blocks_the_rebuild() {
     let mut reports = healthy_reports();
     reports.remove(&2);
-    let gap = Gap::Silent { server: ServerId(2), sets: vec![SET] };
-    assert_eq!(judge(reports), Err(vec![gap.clone()]));
-    assert!(gap.may_pass() && gap.to_string().contains("server 2 did not respond"), "{gap}");
+    let gap = RebuildBlocker::Silent { server: ServerId(2), sets: vec![SET] };
+    assert_eq!(evaluate(reports), Err(vec![gap.clone()]));
+    assert!(gap.is_transient() && gap.to_string().contains("server 2 did not respond"), "{gap}");
     // The same applies if it holds nothing: it may be the only one that knows a later
     // configuration.
     let mut reports = healthy_reports();
     reports.remove(&3);
-    assert_eq!(judge(reports), Err(vec![Gap::Silent { server: ServerId(3), sets: Vec::new() }]));
+    assert_eq!(
+        evaluate(reports),
+        Err(vec![RebuildBlocker::Silent { server: ServerId(3), sets: Vec::new() }])
+    );
     // The same applies if one of its two workers did not respond.
     let mut reports = healthy_reports();
     let second = ([127, 0, 0, 1], 8_000).into();
     reports.get_mut(&2).expect("it is there").servers[1].workers.push(second);
-    assert_eq!(judge(reports), Err(vec![Gap::Silent { server: ServerId(2), sets: vec![SET] }]));
+    assert_eq!(
+        evaluate(reports),
+        Err(vec![RebuildBlocker::Silent { server: ServerId(2), sets: vec![SET] }])
+    );
 }
 
 #[test]
@@ -190,24 +200,27 @@ fn an_unlisted_member_of_the_newest_configuration_is_required() {
     let rebuild = with_reports(reports);
     assert_eq!(rebuild.expected(), (1..=4).map(ServerId).collect::<Vec<_>>());
     assert_eq!(rebuild.silent(), [ServerId(4)]);
-    let gap = Gap::Silent { server: ServerId(4), sets: vec![SET] };
-    assert_eq!(rebuild.judge(), Err(vec![gap]));
+    let gap = RebuildBlocker::Silent { server: ServerId(4), sets: vec![SET] };
+    assert_eq!(rebuild.evaluate(), Err(vec![gap]));
 }
 
 #[test]
 fn a_member_without_its_data_does_not_count() {
     let mut reports = healthy_reports();
-    reports.get_mut(&2).expect("it is there").replicas[0].whole = false;
-    assert_eq!(judge(reports), Err(vec![Gap::NoCopy { member: member(2), sets: vec![SET] }]));
+    reports.get_mut(&2).expect("it is there").replicas[0].is_complete = false;
+    assert_eq!(
+        evaluate(reports),
+        Err(vec![RebuildBlocker::NoCopy { member: member(2), sets: vec![SET] }])
+    );
     // A new process that reports no disk does not count either.
     let after = |gone: u16| {
         let mut rebuild = with_reports(healthy_reports());
-        rebuild.on_newcomer(newcomer(gone)).expect("the report is valid");
-        rebuild.on_gone(member(gone), WorkerId(0));
+        rebuild.on_restarted_server(newcomer(gone)).expect("the report is valid");
+        rebuild.on_disconnected(member(gone), WorkerId(0));
         assert!(rebuild.silent().is_empty());
-        rebuild.judge()
+        rebuild.evaluate()
     };
-    let gap = Gap::StartedAnew { member: member(2), sets: vec![SET] };
+    let gap = RebuildBlocker::RestartedEmpty { member: member(2), sets: vec![SET] };
     assert_eq!(after(2), Err(vec![gap]));
     // A restarted server that held nothing is not needed.
     assert_eq!(after(3).map(|it| it.servers), Ok(vec![member(1), member(2)]));
@@ -218,31 +231,34 @@ fn disk_reports_are_sufficient() {
     let known = || configuration(5, 1, &[2]);
     let older = configuration(4, 2, &[1]);
     let all = || vec![recovered(1, known()), recovered(2, older.clone()), recovered(3, known())];
-    let rebuilt = started(all()).judge().expect("all memory is there");
+    let rebuilt = started(all()).evaluate().expect("all memory is there");
     assert_eq!(set_row(&rebuilt).configuration, Some(configuration(5 + JUMP, 1, &[2])));
     assert_eq!((rebuilt.cluster, rebuilt.sets), (CLUSTER, 1));
     assert_eq!(rebuilt.servers, [member(1), member(2), member(3)]);
     let disks = rebuilt.records.iter().filter_map(|record| match record {
-        MetaRecord::Disk(row) => Some((row.server.0, row.age)),
+        MetaRecord::Disk(row) => Some((row.server.0, row.generation)),
         _ => None,
     });
-    assert!(disks.eq([(1, Age(70)), (2, Age(70)), (3, Age(70))]), "{rebuilt:?}");
+    assert!(
+        disks.eq([(1, DiskGeneration(70)), (2, DiskGeneration(70)), (3, DiskGeneration(70))]),
+        "{rebuilt:?}"
+    );
     // Some servers may have kept running.
     let mut rebuild = with_reports(healthy_reports());
-    rebuild.on_gone(member(2), WorkerId(0));
-    rebuild.on_newcomer(recovered(2, known())).expect("the report is valid");
-    assert!(rebuild.judge().is_ok());
+    rebuild.on_disconnected(member(2), WorkerId(0));
+    rebuild.on_restarted_server(recovered(2, known())).expect("the report is valid");
+    assert!(rebuild.evaluate().is_ok());
     // Only server 3 knows that it became the only member, so its replica is needed.
     let mut later = all();
     later[2] = recovered(3, configuration(6, 3, &[]));
-    assert!(started(later.clone()).judge().is_ok());
+    assert!(started(later.clone()).evaluate().is_ok());
     later[2].memory.as_mut().expect("it has some").1[0].end = None;
-    let gap = Gap::NoCopy { member: member(3), sets: vec![SET] };
-    assert_eq!(started(later).judge(), Err(vec![gap]));
+    let gap = RebuildBlocker::NoCopy { member: member(3), sets: vec![SET] };
+    assert_eq!(started(later).evaluate(), Err(vec![gap]));
 }
 
 /// The disk of server 2 has an earlier incarnation than the others know.
-fn with_earlier_disk(known: &Configuration) -> (Vec<Newcomer>, Member) {
+fn with_earlier_disk(known: &Configuration) -> (Vec<RestartedServer>, Member) {
     let mut old = recovered(2, configuration(4, 1, &[2]));
     old.registration.inherits = Some(Incarnation(3));
     let found = Member { incarnation: Incarnation(3), ..member(2) };
@@ -252,7 +268,7 @@ fn with_earlier_disk(known: &Configuration) -> (Vec<Newcomer>, Member) {
 #[test]
 fn an_earlier_disk_counts_together_with_another_member() {
     let (all, found) = with_earlier_disk(&configuration(5, 1, &[2]));
-    let rebuilt = started(all).judge().expect("server 1 has everything");
+    let rebuilt = started(all).evaluate().expect("server 1 has everything");
     let row = rebuilt.records.iter().find_map(|record| match record {
         MetaRecord::Server(row) if row.entry.id == ServerId(2) => Some(row),
         _ => None,
@@ -271,7 +287,7 @@ fn a_recovered_server_counts_before_any_other_knows_its_incarnation() {
         newcomer
     });
     let rebuild = started(unheard.into_iter().chain([recovered(3, known())]).collect());
-    let rebuilt = rebuild.judge().expect("all memory is there");
+    let rebuilt = rebuild.evaluate().expect("all memory is there");
     let row = set_row(&rebuilt).configuration.as_ref().expect("it has one");
     assert!(row.members().all(|it| it.incarnation == later), "{row:?}");
 }
@@ -279,12 +295,12 @@ fn a_recovered_server_counts_before_any_other_knows_its_incarnation() {
 #[test]
 fn an_earlier_disk_of_the_only_member_does_not_count() {
     let (all, found) = with_earlier_disk(&configuration(5, 2, &[]));
-    let gap = Gap::OtherMemory { member: member(2), found, sets: vec![SET] };
-    assert_eq!(started(all.clone()).judge(), Err(vec![gap]));
+    let gap = RebuildBlocker::OtherData { member: member(2), found, sets: vec![SET] };
+    assert_eq!(started(all.clone()).evaluate(), Err(vec![gap]));
     // An administrator may give up the data that only that disk held.
     let mut rebuild = started(all);
     rebuild.settings.without = vec![ServerId(2)];
-    let rebuilt = rebuild.judge().expect("that is accepted");
+    let rebuilt = rebuild.evaluate().expect("that is accepted");
     assert_eq!((&rebuilt.given_up, &rebuilt.lost), (&vec![SET], &vec![SET]));
     assert_eq!(set_row(&rebuilt).state, SetState::Lost);
     assert_eq!(set_row(&rebuilt).configuration, Some(configuration(5 + JUMP, 2, &[])));
@@ -299,11 +315,11 @@ fn a_missing_server_may_be_given_up() {
         rebuild
     };
     assert_eq!(rebuild(&[]).silent(), [ServerId(3)]);
-    assert!(rebuild(&[]).judge().is_err());
-    let rebuilt = rebuild(&[3]).judge().expect("no key set needs it");
+    assert!(rebuild(&[]).evaluate().is_err());
+    let rebuilt = rebuild(&[3]).evaluate().expect("no key set needs it");
     assert!(rebuilt.given_up.is_empty());
     // Giving up a server that responds changes nothing.
-    assert!(rebuild(&[2, 3]).judge().is_ok_and(|it| it.given_up.is_empty()));
+    assert!(rebuild(&[2, 3]).evaluate().is_ok_and(|it| it.given_up.is_empty()));
 }
 
 #[test]
@@ -311,9 +327,9 @@ fn a_cloned_disk_does_not_replace_a_running_server() {
     let first = with_reports(healthy_reports());
     let mut next = first.again();
     let copy = recovered(2, configuration(1, 2, &[]));
-    next.on_newcomer(copy).expect("the report is valid");
+    next.on_restarted_server(copy).expect("the report is valid");
     assert_eq!(next.silent().len(), 3, "server 2 runs, and has not answered yet");
-    next.on_gone(member(2), WorkerId(0));
+    next.on_disconnected(member(2), WorkerId(0));
     assert_eq!(next.silent(), [ServerId(1), ServerId(3)]);
 }
 
@@ -323,8 +339,8 @@ fn disks_and_cluster_toml_agree_on_the_number_of_key_sets() {
         let known = || configuration(5, 1, &[2]);
         let mut rebuild = started((1..=3).map(|it| recovered(it, known())).collect());
         rebuild.settings.key_sets = said;
-        let gaps = rebuild.judge().expect_err("they differ");
-        let gap = Gap::KeySetsSaid { said: usize::from(said), found: 1 };
+        let gaps = rebuild.evaluate().expect_err("they differ");
+        let gap = RebuildBlocker::KeySetsConfigured { said: usize::from(said), found: 1 };
         assert!(gaps.contains(&gap), "{gaps:?}");
     }
 }
@@ -337,11 +353,14 @@ fn a_different_or_dead_incarnation_does_not_count() {
     second.servers[1].incarnation = later.incarnation;
     let mut rebuild = with_reports(reports);
     rebuild.on_state_report(later, WorkerId(0), second).expect("the report is valid");
-    let gap = Gap::Replaced { member: member(2), by: later, sets: vec![SET] };
-    assert_eq!(rebuild.judge(), Err(vec![gap]));
+    let gap = RebuildBlocker::Replaced { member: member(2), by: later, sets: vec![SET] };
+    assert_eq!(rebuild.evaluate(), Err(vec![gap]));
     let mut reports = healthy_reports();
     reports.get_mut(&3).expect("it is there").dead.push(member(2));
-    assert_eq!(judge(reports), Err(vec![Gap::CalledDead { member: member(2), sets: vec![SET] }]));
+    assert_eq!(
+        evaluate(reports),
+        Err(vec![RebuildBlocker::DeclaredDead { member: member(2), sets: vec![SET] }])
+    );
 }
 
 #[test]
@@ -351,16 +370,16 @@ fn a_proposed_learner_counts_as_a_member() {
         reports.get_mut(&1).expect("it is there").replicas[0].proposed = Some(member(4));
         reports
     };
-    let gap = Gap::Silent { server: ServerId(4), sets: vec![SET] };
-    assert_eq!(judge(proposing()), Err(vec![gap]));
+    let gap = RebuildBlocker::Silent { server: ServerId(4), sets: vec![SET] };
+    assert_eq!(evaluate(proposing()), Err(vec![gap]));
     let mut reports = proposing();
     reports.insert(4, state_report(4, configuration(5, 1, &[2])));
-    let rebuilt = judge(reports).expect("the learner is there");
+    let rebuilt = evaluate(reports).expect("the learner is there");
     assert_eq!(set_row(&rebuilt).configuration, Some(configuration(5 + JUMP, 1, &[2])));
     // Only the primary of the newest configuration proposes.
     let mut reports = healthy_reports();
     reports.get_mut(&2).expect("it is there").replicas[0].proposed = Some(member(4));
-    assert!(judge(reports).is_ok());
+    assert!(evaluate(reports).is_ok());
 }
 
 #[test]
@@ -369,11 +388,14 @@ fn the_newest_configuration_counts_even_from_a_non_member() {
     let newest = configuration(9, 2, &[]);
     let mut reports = healthy_reports();
     reports.get_mut(&3).expect("it is there").sets[0] = set_entry(Some(newest));
-    let rebuilt = judge(reports.clone()).expect("its only member is there");
+    let rebuilt = evaluate(reports.clone()).expect("its only member is there");
     assert_eq!(set_row(&rebuilt).configuration, Some(configuration(9 + JUMP, 2, &[])));
     assert_eq!(set_row(&rebuilt).target, [ServerId(2)]);
-    reports.get_mut(&2).expect("it is there").replicas[0].whole = false;
-    assert_eq!(judge(reports), Err(vec![Gap::NoCopy { member: member(2), sets: vec![SET] }]));
+    reports.get_mut(&2).expect("it is there").replicas[0].is_complete = false;
+    assert_eq!(
+        evaluate(reports),
+        Err(vec![RebuildBlocker::NoCopy { member: member(2), sets: vec![SET] }])
+    );
 }
 
 #[test]
@@ -382,25 +404,25 @@ fn servers_must_agree_on_cluster_key_sets_and_replicas() {
     let mut reports = healthy_reports();
     reports.get_mut(&3).expect("it is there").cluster = other;
     let both = vec![(CLUSTER, vec![ServerId(1), ServerId(2)]), (other, vec![ServerId(3)])];
-    assert_eq!(judge(reports), Err(vec![Gap::Clusters { clusters: both }]));
+    assert_eq!(evaluate(reports), Err(vec![RebuildBlocker::Clusters { clusters: both }]));
     let mut rebuild = with_reports(healthy_reports());
     let mut foreign = newcomer(3);
     foreign.registration.cluster = Some(other);
-    rebuild.on_newcomer(foreign).expect("the report is valid");
-    rebuild.on_gone(member(3), WorkerId(0));
-    let gaps = rebuild.judge().expect_err("two clusters");
-    assert!(matches!(gaps[..], [Gap::Clusters { .. }]), "{gaps:?}");
+    rebuild.on_restarted_server(foreign).expect("the report is valid");
+    rebuild.on_disconnected(member(3), WorkerId(0));
+    let gaps = rebuild.evaluate().expect_err("two clusters");
+    assert!(matches!(gaps[..], [RebuildBlocker::Clusters { .. }]), "{gaps:?}");
     let mut reports = healthy_reports();
     let more = SetEntry { set: KeySet(1), ..set_entry(None) };
     reports.get_mut(&3).expect("it is there").sets.push(more);
-    let gaps = judge(reports).expect_err("they differ");
-    assert!(matches!(gaps[..], [Gap::KeySets { .. }]), "{gaps:?}");
+    let gaps = evaluate(reports).expect_err("they differ");
+    assert!(matches!(gaps[..], [RebuildBlocker::KeySets { .. }]), "{gaps:?}");
     let copies = |it: u16| {
         let mut rebuild = with_reports(healthy_reports());
         rebuild.settings.copies = it;
-        rebuild.judge()
+        rebuild.evaluate()
     };
-    assert_eq!(copies(1), Err(vec![Gap::Copies { said: 1, fewest: 2 }]));
+    assert_eq!(copies(1), Err(vec![RebuildBlocker::Copies { said: 1, fewest: 2 }]));
     assert!(copies(3).is_ok(), "a copy may be missing");
 }
 
@@ -408,18 +430,18 @@ fn servers_must_agree_on_cluster_key_sets_and_replicas() {
 fn uninitialized_and_unknown_key_sets_are_not_invented() {
     let mut reports = healthy_reports();
     reports.values_mut().for_each(|it| it.sets[0] = set_entry(None));
-    let nothing = Gap::Nothing { silent: Vec::new(), anew: Vec::new() };
-    assert_eq!(judge(reports), Err(vec![nothing]));
+    let nothing = RebuildBlocker::Nothing { silent: Vec::new(), restarted_empty: Vec::new() };
+    assert_eq!(evaluate(reports), Err(vec![nothing]));
     // If all servers have restarted and report nothing, their disks may still hold everything.
     let rebuild = started((1..=3).map(newcomer).collect());
-    let gaps = rebuild.judge().expect_err("nobody has a standing");
+    let gaps = rebuild.evaluate().expect_err("nobody has a standing");
     let anew = (1..=3).map(ServerId).collect();
-    assert_eq!(gaps, [Gap::Nothing { silent: Vec::new(), anew }]);
-    assert!(!gaps[0].may_pass() && !gaps[0].to_string().contains("aside"), "{}", gaps[0]);
+    assert_eq!(gaps, [RebuildBlocker::Nothing { silent: Vec::new(), restarted_empty: anew }]);
+    assert!(!gaps[0].is_transient() && !gaps[0].to_string().contains("aside"), "{}", gaps[0]);
     let mut reports = healthy_reports();
     let unknown = SetEntry { set: KeySet(1), ..set_entry(None) };
     reports.values_mut().for_each(|it| it.sets.push(unknown.clone()));
-    assert_eq!(judge(reports), Err(vec![Gap::Unknown { sets: vec![KeySet(1)] }]));
+    assert_eq!(evaluate(reports), Err(vec![RebuildBlocker::Unknown { sets: vec![KeySet(1)] }]));
 }
 
 #[test]
@@ -430,7 +452,7 @@ fn a_lost_key_set_stays_lost_and_requires_no_member() {
     reports.values_mut().for_each(|it| it.sets[0] = lost.clone());
     // The newest view counts, although server 1 does not know of the loss.
     reports.get_mut(&1).expect("it is there").sets[0].state = SetState::Available;
-    let rebuilt = judge(reports).expect("its members are proven dead");
+    let rebuilt = evaluate(reports).expect("its members are proven dead");
     assert_eq!(set_row(&rebuilt).state, SetState::Lost);
     assert_eq!(set_row(&rebuilt).configuration, Some(configuration(5 + JUMP, 4, &[])));
     assert_eq!(rebuilt.lost, [SET]);
@@ -447,8 +469,8 @@ fn a_restarted_server_does_not_become_a_member_of_a_lost_key_set() {
         reports.remove(&2);
         reports.values_mut().for_each(|it| it.sets[0] = lost.clone());
         let mut rebuild = with_reports(reports);
-        rebuild.on_newcomer(recovered(2, known)).expect("the report is valid");
-        let rebuilt = rebuild.judge().expect("a lost key set needs no member");
+        rebuild.on_restarted_server(recovered(2, known)).expect("the report is valid");
+        let rebuilt = rebuild.evaluate().expect("a lost key set needs no member");
         let row = set_row(&rebuilt);
         assert_eq!(row.state, SetState::Lost);
         assert_eq!(row.configuration.as_ref().map(|it| it.primary), Some(dead));
@@ -479,7 +501,7 @@ fn disconnects_and_changed_reports_require_another_round() {
     reports.get_mut(&2).expect("it is there").sets[0] = set_entry(Some(configuration(6, 2, &[])));
     assert!(!said(reports).repeats(&first));
     let mut gone = said(healthy_reports());
-    gone.on_gone(member(2), WorkerId(0));
+    gone.on_disconnected(member(2), WorkerId(0));
     assert_eq!(gone.silent(), [ServerId(2)]);
 }
 
@@ -510,7 +532,7 @@ fn key_sets_below_min_write_copies_are_reported() {
     reports.values_mut().for_each(|it| it.sets[0] = set_entry(Some(configuration(6, 1, &[]))));
     let mut rebuild = with_reports(reports);
     rebuild.settings.min_write_copies = 2;
-    let rebuilt = rebuild.judge().expect("its only member is there");
+    let rebuilt = rebuild.evaluate().expect("its only member is there");
     assert_eq!(rebuilt.below_floor, [SET]);
     assert_eq!(set_row(&rebuilt).ex_member, None);
 }
@@ -518,7 +540,7 @@ fn key_sets_below_min_write_copies_are_reported() {
 #[test]
 fn consecutive_key_sets_are_formatted_as_ranges() {
     let reports =
-        |sets: &[u16]| sets_in_words(&sets.iter().map(|&it| KeySet(it)).collect::<Vec<_>>());
+        |sets: &[u16]| format_key_sets(&sets.iter().map(|&it| KeySet(it)).collect::<Vec<_>>());
     assert_eq!(reports(&[4]), "key set 4");
     assert_eq!(reports(&[0, 1, 2, 3, 7, 9, 10]), "key sets 0 to 3, 7, 9, 10");
 }

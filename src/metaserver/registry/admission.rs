@@ -20,33 +20,33 @@
 use std::collections::BTreeSet;
 
 use tandem_protocol::message::{
-    Delay, Disk, LogEnd, Registration, RegistrationRefusal, StoredSet, ToServer,
+    DiskIdentity, LogEnd, Registration, RegistrationDelay, RegistrationRefusal, StoredSet, ToServer,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{DiskRow, ServerRow};
-use tandem_protocol::types::{Age, Incarnation, LinkId, Member, Place};
+use tandem_protocol::types::{DirectoryId, DiskGeneration, Incarnation, LinkId, Member};
 
 use super::Registry;
 use super::registration::refuse;
 use crate::context::ClusterState;
-use crate::effect::MetaNote;
+use crate::effect::MetaEvent;
 use crate::state::{Ledger, Outbox};
 
 /// A registration that has not been answered yet.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct PendingRegistration {
     pub(crate) registration: Registration,
-    pub(crate) disk: Disk,
+    pub(crate) disk: DiskIdentity,
     /// The key sets on the disk. Older versions report them without configurations.
     pub(crate) sets: Vec<StoredSet>,
     /// The last reason to wait that was sent to the process.
-    reported_delay: Option<Delay>,
+    reported_delay: Option<RegistrationDelay>,
 }
 
 impl PendingRegistration {
     pub(crate) fn new(
         registration: Registration,
-        disk: Disk,
+        disk: DiskIdentity,
         sets: Vec<StoredSet>,
     ) -> PendingRegistration {
         PendingRegistration { registration, disk, sets, reported_delay: None }
@@ -55,7 +55,7 @@ impl PendingRegistration {
     /// The registration of an older version, which reports only the ends of its logs.
     pub(crate) fn from_logs(
         registration: Registration,
-        disk: Disk,
+        disk: DiskIdentity,
         logs: Vec<LogEnd>,
     ) -> PendingRegistration {
         let stored = |end: LogEnd| StoredSet { set: end.set, configuration: None, end: Some(end) };
@@ -74,7 +74,7 @@ pub(crate) enum Admission {
     /// The process has the data of the server's latest incarnation.
     WithData,
     Empty,
-    Delayed(Delay),
+    Delayed(RegistrationDelay),
 }
 
 impl Registry {
@@ -134,16 +134,20 @@ impl Registry {
         link: LinkId,
     ) -> Option<PendingRegistration> {
         let pending = self.pending.remove(&link)?;
-        let Disk { place, age } = pending.disk;
-        ledger.put_disk(DiskRow { server: pending.registration.server, place, age });
+        let DiskIdentity { directory_id: place, generation: age } = pending.disk;
+        ledger.put_disk(DiskRow {
+            server: pending.registration.server,
+            directory_id: place,
+            generation: age,
+        });
         Some(pending)
     }
 
     /// Sends the reason for a delay, unless the process already has it.
-    pub(crate) fn delay(&mut self, outbox: &mut Outbox, link: LinkId, delay: Delay) {
+    pub(crate) fn delay(&mut self, outbox: &mut Outbox, link: LinkId, delay: RegistrationDelay) {
         let Some(pending) = self.pending.get_mut(&link) else { return };
         if pending.reported_delay.replace(delay) != Some(delay) {
-            outbox.log(MetaNote::Delayed { server: pending.registration.server, delay });
+            outbox.log(MetaEvent::Delayed { server: pending.registration.server, delay });
             outbox.send(link, ToServer::Delayed(delay));
         }
     }
@@ -169,12 +173,13 @@ fn decide(
     let Some(latest) = state.ledger.server(server) else { return Admission::Empty };
     let member = latest.entry.member();
     let known_disk = state.ledger.disk(server);
-    let is_same_location = known_disk.is_some_and(|known| known.place == pending.disk.place);
+    let is_same_location =
+        known_disk.is_some_and(|known| known.directory_id == pending.disk.directory_id);
     let is_proven_dead = latest.dead || is_same_location || planted(Mutant::NumberProvesDeath);
     if !is_proven_dead && may_still_serve(member) {
-        return Admission::Delayed(Delay::Alive { member });
+        return Admission::Delayed(RegistrationDelay::Alive { member });
     }
-    let is_rolled_back = known_disk.is_some_and(|known| pending.disk.age < known.age);
+    let is_rolled_back = known_disk.is_some_and(|known| pending.disk.generation < known.generation);
     if has_latest_data(latest, inherits) && (!is_rolled_back || planted(Mutant::OldDiskCounts)) {
         return Admission::WithData;
     }
@@ -182,7 +187,7 @@ fn decide(
     let is_wiped = is_same_location && inherits.is_none();
     let may_return = state.options.durable && !latest.fenced && !is_wiped;
     if may_return && state.ledger.is_member_of_any(member) {
-        return Admission::Delayed(Delay::Needed { member });
+        return Admission::Delayed(RegistrationDelay::Needed { member });
     }
     Admission::Empty
 }
@@ -202,15 +207,19 @@ pub(crate) fn check_disk_age(
     outbox: &mut Outbox,
     link: LinkId,
     member: Member,
-    age: Age,
+    age: DiskGeneration,
 ) {
     let server = member.server;
     match ledger.disk(server) {
         // After a rebuild, the location of a running server's disk is unknown.
-        None => ledger.put_disk(DiskRow { server, place: Place::default(), age }),
-        Some(known) if age < known.age => {
+        None => ledger.put_disk(DiskRow {
+            server,
+            directory_id: DirectoryId::default(),
+            generation: age,
+        }),
+        Some(known) if age < known.generation => {
             refuse(outbox, link, server, RegistrationRefusal::Superseded);
-            outbox.log(MetaNote::WentBack { member });
+            outbox.log(MetaEvent::RolledBack { member });
         }
         Some(_) => ledger.raise_age(server, age),
     }

@@ -45,7 +45,7 @@ impl Registry {
             outbox.view_delta().new_links.insert(link, Greeting::Update);
             return true;
         }
-        let refusal = if !ledger.cluster().born && ledger.server(member.server).is_none() {
+        let refusal = if !ledger.cluster().initialized && ledger.server(member.server).is_none() {
             RegistrationRefusal::MetaserverEmpty
         } else if !ledger.never_issued(member) {
             RegistrationRefusal::Superseded

@@ -6,7 +6,7 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::ServerId;
 
 use super::Registry;
-use crate::MetaSettings;
+use crate::MetaOptions;
 use crate::context::saturating_u16;
 use crate::state::Ledger;
 
@@ -49,7 +49,7 @@ impl Registry {
     /// have to move.
     pub(crate) fn set_membership(
         &mut self,
-        options: &MetaSettings,
+        options: &MetaOptions,
         ledger: &mut Ledger,
         server: ServerId,
         requested: Membership,
@@ -109,14 +109,14 @@ impl Registry {
     /// Whether too few eligible servers for the replication factor would remain without `server`.
     pub(crate) fn is_required(
         &self,
-        options: &MetaSettings,
+        options: &MetaOptions,
         ledger: &Ledger,
         server: ServerId,
     ) -> bool {
         let others = self.listed().filter(|&it| it != server && self.is_eligible(ledger, it));
         let needed = match options.everywhere {
             true => options.min_write_copies.max(1),
-            false => ledger.cluster().copies,
+            false => ledger.cluster().replicas,
         };
         others.count() < usize::from(needed)
     }

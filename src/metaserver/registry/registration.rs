@@ -9,7 +9,7 @@ use tandem_protocol::view::ServerEntry;
 use super::Registry;
 use super::links::ControlLink;
 use super::membership::may_join;
-use crate::effect::MetaNote;
+use crate::effect::MetaEvent;
 use crate::state::{Ledger, Outbox};
 
 /// How many consecutive incarnations with the same data are remembered.
@@ -39,7 +39,7 @@ impl Registry {
         if !self.is_listed(server) && !may_join(ledger, server) && ledger.replica_count(server) == 0
         {
             Some(RegistrationRefusal::UnknownServer)
-        } else if !cluster.born && (is_foreign || registration.highest_epoch > Epoch(0)) {
+        } else if !cluster.initialized && (is_foreign || registration.highest_epoch > Epoch(0)) {
             Some(RegistrationRefusal::MetaserverEmpty)
         } else if is_foreign {
             Some(RegistrationRefusal::OtherCluster { ours: cluster.cluster })
@@ -87,7 +87,7 @@ impl Registry {
             peer.member = member;
         }
         self.route(outbox, link, ControlLink { member, worker: WorkerId(0) });
-        outbox.log(MetaNote::Registered { member });
+        outbox.log(MetaEvent::Registered { member });
     }
 }
 
@@ -113,7 +113,7 @@ pub(crate) fn refuse(
 ) {
     match reason {
         RegistrationRefusal::MetaserverEmpty | RegistrationRefusal::MetaserverOutdated => {
-            outbox.log(MetaNote::Unfit { server, reason });
+            outbox.log(MetaEvent::Unfit { server, reason });
         }
         RegistrationRefusal::UnknownServer
         | RegistrationRefusal::OtherCluster { .. }
@@ -148,8 +148,8 @@ pub(crate) fn mark_dead(
     }
     outbox.view_delta().dead.push(member);
     outbox.log(match ledger.has_stopped(member) {
-        true => MetaNote::Stopped { member },
-        false => MetaNote::Dead { member },
+        true => MetaEvent::Stopped { member },
+        false => MetaEvent::Dead { member },
     });
     true
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tandem_protocol::message::ToServer;
 use tandem_protocol::types::{Epoch, KeySet, LinkId, Member, RecoveryId};
-use tandem_protocol::view::Update;
+use tandem_protocol::view::ViewUpdate;
 
 use crate::context::ClusterState;
 use crate::retry::QueryId;
@@ -15,7 +15,7 @@ const SETS_MAX: usize = 512;
 
 /// A message that applies to a list of key sets, each in a given epoch.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
-pub(super) enum Header {
+pub(super) enum BatchHeader {
     Probe { link: LinkId, suspect: Member },
     ConfirmRemoval { link: LinkId, member: Member },
     ConfirmLeave { link: LinkId, member: Member },
@@ -31,7 +31,7 @@ pub(super) struct MessageBatch {
     nonce: u64,
     /// The configurations to send to their primaries again.
     configurations: BTreeMap<LinkId, Vec<KeySet>>,
-    messages: BTreeMap<Header, Vec<(KeySet, Epoch)>>,
+    messages: BTreeMap<BatchHeader, Vec<(KeySet, Epoch)>>,
 }
 
 impl MessageBatch {
@@ -44,7 +44,7 @@ impl MessageBatch {
         QueryId { link, nonce: self.nonce }
     }
 
-    pub(super) fn add(&mut self, header: Header, set: KeySet, epoch: Epoch) {
+    pub(super) fn add(&mut self, header: BatchHeader, set: KeySet, epoch: Epoch) {
         self.messages.entry(header).or_default().push((set, epoch));
     }
 
@@ -53,7 +53,7 @@ impl MessageBatch {
         &mut self,
         state: ClusterState,
         set: KeySet,
-        header: impl FnOnce(LinkId) -> Header,
+        header: impl FnOnce(LinkId) -> BatchHeader,
     ) {
         let Some(configuration) = state.ledger.configuration(set) else { return };
         if let Some(link) = state.link_to(configuration.primary, set) {
@@ -69,12 +69,13 @@ impl MessageBatch {
     pub(super) fn send(self, ledger: &Ledger, outbox: &mut Outbox) {
         for (link, sets) in self.configurations {
             let sets = sets.into_iter().map(|set| ledger.set_entry(set)).collect();
-            let update = Update { version: ledger.cluster().version, sets, ..Update::default() };
+            let update =
+                ViewUpdate { version: ledger.cluster().version, sets, ..ViewUpdate::default() };
             outbox.send(link, ToServer::Update(update));
         }
         for (header, sets) in self.messages {
             // A cancellation carries no epochs, and is small enough without being split.
-            let is_cancellation = matches!(header, Header::CancelCopy { .. });
+            let is_cancellation = matches!(header, BatchHeader::CancelCopy { .. });
             for sets in sets.chunks(if is_cancellation { usize::MAX } else { SETS_MAX }) {
                 let (link, message) = header.with(self.nonce, sets.to_vec());
                 outbox.send(link, message);
@@ -83,26 +84,28 @@ impl MessageBatch {
     }
 }
 
-impl Header {
+impl BatchHeader {
     fn with(self, nonce: u64, sets: Vec<(KeySet, Epoch)>) -> (LinkId, ToServer) {
         match self {
-            Header::Probe { link, suspect } => (link, ToServer::Probe { nonce, suspect, sets }),
-            Header::ConfirmRemoval { link, member } => {
+            BatchHeader::Probe { link, suspect } => {
+                (link, ToServer::Probe { nonce, suspect, sets })
+            }
+            BatchHeader::ConfirmRemoval { link, member } => {
                 (link, ToServer::ConfirmRemoval { nonce, member, sets })
             }
-            Header::ConfirmLeave { link, member } => {
+            BatchHeader::ConfirmLeave { link, member } => {
                 (link, ToServer::ConfirmLeave { nonce, member, sets })
             }
-            Header::CancelCopy { link, learner } => {
+            BatchHeader::CancelCopy { link, learner } => {
                 let sets = sets.into_iter().map(|(set, _)| set).collect();
                 (link, ToServer::CancelCopy { learner, sets })
             }
-            Header::Copy { link, recovery, learner } => {
+            BatchHeader::Copy { link, recovery, learner } => {
                 (link, ToServer::Copy { recovery, learner, sets })
             }
-            Header::HandOver { link, to } => (link, ToServer::HandOver { to, sets }),
-            Header::Resign { link } => (link, ToServer::Resign { sets }),
-            Header::NotInTarget { link } => (link, ToServer::NotInTarget { sets }),
+            BatchHeader::HandOver { link, to } => (link, ToServer::HandOver { to, sets }),
+            BatchHeader::Resign { link } => (link, ToServer::Resign { sets }),
+            BatchHeader::NotInTarget { link } => (link, ToServer::NotInTarget { sets }),
         }
     }
 }

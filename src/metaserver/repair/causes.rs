@@ -9,61 +9,62 @@ use std::collections::BTreeMap;
 
 use tandem_protocol::message::{CausesReport, PlannedWork};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::records::{Cause, Outcome, Recovery, Step};
+use tandem_protocol::records::{ExitKind, PlannedCause, Recovery, RecoveryStep};
 use tandem_protocol::types::{Incarnation, KeySet, Member, RecoveryId};
 
-use crate::context::{ClusterState, Context};
-use crate::effect::MetaNote;
+use crate::context::{ClusterState, MetaContext};
+use crate::effect::MetaEvent;
 use crate::state::Ledger;
 
 /// Records why `recovery` was opened for `member`, with `set` as its first key set.
-pub(super) fn classify(cx: &mut Context, recovery: RecoveryId, member: Member, set: KeySet) {
+pub(super) fn classify(cx: &mut MetaContext, recovery: RecoveryId, member: Member, set: KeySet) {
     let is_leaving = cx.state().is_up(member) && cx.ledger.is_leaving(member.server);
     let cause = if member.incarnation == Incarnation(0) {
         cause_of_move(cx.state(), set)
     } else if is_leaving || cx.ledger.has_stopped(member) {
-        Cause::Stop
+        PlannedCause::Stop
     } else {
         count_failure(cx.ledger, member);
-        return cx.outbox.log(MetaNote::RecoveryStarted { recovery, failed: member });
+        return cx.outbox.log(MetaEvent::RecoveryStarted { recovery, failed: member });
     };
     let causes = cx.ledger.causes_mut();
     causes.planned.insert(recovery, (member, cause));
     *causes.planned_totals.entry(cause).or_default() += 1;
-    cx.outbox.log(MetaNote::PlannedStarted { recovery, server: member.server, cause });
+    cx.outbox.log(MetaEvent::PlannedStarted { recovery, server: member.server, cause });
 }
 
 /// Why `set` gets a new replica although none was lost.
-fn cause_of_move(state: ClusterState, set: KeySet) -> Cause {
+fn cause_of_move(state: ClusterState, set: KeySet) -> PlannedCause {
     let members = state.ledger.configuration(set).into_iter().flat_map(|it| it.members());
     let servers: Vec<_> = members.map(|it| it.server).collect();
     if servers.iter().all(|&it| state.ledger.is_leaving(it)) {
-        Cause::Stop
+        PlannedCause::Stop
     } else if servers.iter().any(|&it| !state.is_eligible(it)) {
-        Cause::Drain
+        PlannedCause::Drain
     } else if servers.iter().all(|it| state.ledger.target(set).contains(it)) {
-        Cause::AddReplicas
+        PlannedCause::AddReplicas
     } else {
-        Cause::Rebalance
+        PlannedCause::Rebalance
     }
 }
 
 /// All workers of `member` have announced their exit. Call this before marking it as dead.
 pub(crate) fn record_stop(ledger: &mut Ledger, member: Member) {
     if !planted(Mutant::StopCountsAsFailure) {
-        ledger.causes_mut().outcomes.insert(member, Outcome::Stopped);
+        ledger.causes_mut().outcomes.insert(member, ExitKind::Stopped);
     }
 }
 
 /// `member` is suspected, dead or superseded. Unless it stopped gracefully, that is a failure, even
 /// if it holds no replica.
-pub(crate) fn record_failure(cx: &mut Context, member: Member) {
+pub(crate) fn record_failure(cx: &mut MetaContext, member: Member) {
     let ledger = &mut *cx.ledger;
     if ledger.is_leaving(member.server) && planted(Mutant::CrashCountsAsStop) {
         return record_stop(ledger, member);
     }
     let has_replicas = ledger.is_member_of_any(member);
-    let belongs = ledger.cluster().born && (has_replicas || cx.registry.is_listed(member.server));
+    let belongs =
+        ledger.cluster().initialized && (has_replicas || cx.registry.is_listed(member.server));
     if !belongs || ledger.has_stopped(member) {
         return;
     }
@@ -71,7 +72,7 @@ pub(crate) fn record_failure(cx: &mut Context, member: Member) {
     let own = || ledger.recoveries().filter(|it| it.failed == member);
     // The next pass extends the recovery of a leaving server, or opens one for a member's key sets.
     let is_interrupted = |it: &&Recovery| {
-        ledger.planned_cause(it.id).is_some() && (!has_replicas || it.step < Step::Resume)
+        ledger.planned_cause(it.id).is_some() && (!has_replicas || it.step < RecoveryStep::Resume)
     };
     let recovery = if let Some(recovery) = own().filter(is_interrupted).last().map(|it| it.id) {
         ledger.causes_mut().planned.remove(&recovery);
@@ -81,7 +82,7 @@ pub(crate) fn record_failure(cx: &mut Context, member: Member) {
     } else {
         return;
     };
-    cx.outbox.log(MetaNote::Failed { recovery, member });
+    cx.outbox.log(MetaEvent::Failed { recovery, member });
 }
 
 /// Counts a failure, unless it is already counted. Returns whether it is new.
@@ -90,7 +91,7 @@ fn count_failure(ledger: &mut Ledger, member: Member) -> bool {
         return false;
     }
     let causes = ledger.causes_mut();
-    causes.outcomes.insert(member, Outcome::Failed);
+    causes.outcomes.insert(member, ExitKind::Failed);
     causes.failures += 1;
     true
 }
@@ -99,14 +100,14 @@ fn count_failure(ledger: &mut Ledger, member: Member) -> bool {
 fn add_finished_recovery(ledger: &mut Ledger, member: Member) -> RecoveryId {
     let id = ledger.open_recovery(member);
     if let Some(recovery) = ledger.recovery_mut(id) {
-        (recovery.step, recovery.took_ms) = (Step::Done, [Some(0); 4]);
+        (recovery.step, recovery.took_ms) = (RecoveryStep::Done, [Some(0); 4]);
     }
     id
 }
 
 /// Drops the outcomes of superseded incarnations, and of those that have recovered, whose next
 /// timeout is another failure.
-pub(crate) fn expire_outcomes(cx: &mut Context) {
+pub(crate) fn expire_outcomes(cx: &mut MetaContext) {
     let (state, ledger) = (cx.state(), &*cx.ledger);
     let is_expired = |&member: &Member| {
         if ledger.server(member.server).is_some_and(|row| row.entry.member() == member) {
@@ -128,14 +129,14 @@ pub(crate) fn failures(ledger: &Ledger) -> impl Iterator<Item = &Recovery> {
 
 pub(crate) fn causes_report(ClusterState { ledger, registry, .. }: ClusterState) -> CausesReport {
     // A move consists of many recoveries, each with a few key sets.
-    let mut merged: BTreeMap<(Member, Cause), (RecoveryId, PlannedWork)> = BTreeMap::new();
+    let mut merged: BTreeMap<(Member, PlannedCause), (RecoveryId, PlannedWork)> = BTreeMap::new();
     for it in ledger.recoveries() {
         let Some(cause) = ledger.planned_cause(it.id) else { continue };
         let empty = PlannedWork { cause, server: it.failed.server, replicas: 0, is_done: true };
         let (newest, work) = merged.entry((it.failed, cause)).or_insert((it.id, empty));
         *newest = it.id;
         work.replicas += (it.primary_of.len() + it.secondary_of.len()) as u64;
-        work.is_done &= it.step == Step::Done;
+        work.is_done &= it.step == RecoveryStep::Done;
     }
     let by_age: BTreeMap<_, _> = merged.into_values().collect();
     let mut stopped = registry.servers_in_use(ledger);

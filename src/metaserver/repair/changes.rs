@@ -9,8 +9,8 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{Epoch, KeySet, LinkId, Member};
 
 use super::Repair;
-use crate::context::{ClusterState, Context};
-use crate::effect::MetaNote;
+use crate::context::{ClusterState, MetaContext};
+use crate::effect::MetaEvent;
 use crate::state::Ledger;
 
 /// A request to change the configuration of `set`, if `epoch` is still current.
@@ -32,7 +32,7 @@ impl Repair {
     /// Grants or refuses a request, and replies. Returns whether it was granted.
     pub(crate) fn on_change(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         link: LinkId,
         request: ChangeRequest,
     ) -> bool {
@@ -48,10 +48,10 @@ impl Repair {
         let outcome = outcome.map(|it| self.install(cx, set, it.primary, it.secondaries));
         match (&outcome, kind) {
             (Ok(new), ChangeKind::Add { learner, .. }) => {
-                cx.outbox.log(MetaNote::Added { set, epoch: new.epoch, member: learner });
+                cx.outbox.log(MetaEvent::Added { set, epoch: new.epoch, member: learner });
             }
             (Ok(new), ChangeKind::HandOver { to }) => {
-                cx.outbox.log(MetaNote::HandedOver { set, epoch: new.epoch, to });
+                cx.outbox.log(MetaEvent::HandedOver { set, epoch: new.epoch, to });
             }
             (Ok(_), ChangeKind::Reaffirm) | (Err(ChangeRefusal::WrongEpoch), _) => {}
             (Err(_), _) => record_refusal(cx.ledger, set, id),

@@ -10,13 +10,13 @@ use super::batch::MessageBatch;
 use super::learners::CopyQueue;
 use super::recovery::Role;
 use super::{Repair, recovery};
-use crate::context::{ClusterState, Context};
+use crate::context::{ClusterState, MetaContext};
 
 impl Repair {
     /// Starts the remaining queued copies.
     pub(super) fn copy_secondary(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         queue: &mut CopyQueue,
         batch: &mut MessageBatch,
     ) {
@@ -29,7 +29,7 @@ impl Repair {
 
 /// Every copy belongs to a recovery. If no member of `set` has failed, because the learner is a new
 /// target or a substitute, this records planned work.
-pub(super) fn ensure_recovery(cx: &mut Context, set: KeySet, learner: Member) {
+pub(super) fn ensure_recovery(cx: &mut MetaContext, set: KeySet, learner: Member) {
     if recovery::invalidated_in(cx.ledger, set).next().is_none() {
         recovery::record(cx, placeholder(learner.server), set, Role::Secondary);
     }

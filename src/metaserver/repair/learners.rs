@@ -11,13 +11,13 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::Activity;
-use tandem_protocol::space::Level;
+use tandem_protocol::message::ReplicaActivity;
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::{KeySet, Member, RecoveryId, ServerId};
 
-use super::batch::{Header, MessageBatch};
+use super::batch::{BatchHeader, MessageBatch};
 use super::{Repair, copy_secondary, recovery};
-use crate::context::{ClusterState, Context};
+use crate::context::{ClusterState, MetaContext};
 use crate::placement::Placement;
 use crate::retry::RetriedCommand;
 use crate::scheduler::Agenda;
@@ -54,7 +54,7 @@ impl Repair {
     /// Cancels obsolete copies, retries the others, and queues the missing ones.
     pub(super) fn review_learners(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         agenda: &Agenda,
         placement: &Placement,
         batch: &mut MessageBatch,
@@ -107,7 +107,7 @@ impl Repair {
         }
         let is_missing = |server: &ServerId| configuration.members().all(|it| it.server != *server);
         // A nearly full server still receives its target replicas. A full one could only wait.
-        let has_space = |server: &ServerId| placement.usage().level(*server) < Level::Hard;
+        let has_space = |server: &ServerId| placement.usage().level(*server) < SpaceLevel::Hard;
         let mut missing =
             state.ledger.target(set).iter().copied().filter(is_missing).filter(has_space);
         missing.find_map(|server| state.available(server)).or_else(|| {
@@ -134,7 +134,7 @@ impl Repair {
         let may_resume = state.ledger.is_live(learner) && !state.ledger.is_leaving(learner.server);
         if wanted.is_some() || !may_resume {
             *copy = None;
-            batch.add_for_primary(state, set, |link| Header::CancelCopy { link, learner });
+            batch.add_for_primary(state, set, |link| BatchHeader::CancelCopy { link, learner });
         }
     }
 
@@ -163,11 +163,13 @@ impl Repair {
 
 /// Whether `member` reports that it is a learner of `set`.
 pub(super) fn is_learning(state: ClusterState, member: Member, set: KeySet) -> bool {
-    state.report(member, set).is_some_and(|it| matches!(it.activity, Activity::Learner { .. }))
+    state
+        .report(member, set)
+        .is_some_and(|it| matches!(it.activity, ReplicaActivity::Learner { .. }))
 }
 
 fn send_copy(state: ClusterState, set: KeySet, learner: Member, batch: &mut MessageBatch) {
     if let Some(recovery) = recovery::invalidated_in(state.ledger, set).next().map(|it| it.id) {
-        batch.add_for_primary(state, set, |link| Header::Copy { link, recovery, learner });
+        batch.add_for_primary(state, set, |link| BatchHeader::Copy { link, recovery, learner });
     }
 }

@@ -13,22 +13,22 @@
 //! a server that was chosen in an aborted attempt remembers it.
 
 use tandem_protocol::message::{
-    Activity, ClusterAnswer, ClusterRefusal, OldCopy, SetLoss, SetReport, ToServer,
+    ClusterAnswer, ClusterRefusal, ReplicaActivity, SetLoss, SetReport, StaleReplica, ToServer,
 };
-use tandem_protocol::records::{Gone, LossRow, SetRow};
+use tandem_protocol::records::{LossRow, LostOps, SetRow};
 use tandem_protocol::types::{KeySet, LossEpoch, Member, Op, ServerId};
 use tandem_protocol::view::SetState;
 
 use super::Repair;
 use super::set_state::{EpochState, SetRepair};
-use crate::context::{ClusterState, Context};
-use crate::effect::MetaNote;
+use crate::context::{ClusterState, MetaContext};
+use crate::effect::MetaEvent;
 use crate::retry::Throttle;
 use crate::state::Ledger;
 
 impl Repair {
     /// Records that no replica of `set` is left.
-    pub(super) fn mark_lost(&mut self, cx: &mut Context, set: KeySet) {
+    pub(super) fn mark_lost(&mut self, cx: &mut MetaContext, set: KeySet) {
         cx.ledger.put_loss(LossRow { committed: self.set(set).committed, ..cx.ledger.loss(set) });
         if let Some(row) = cx.ledger.set_mut(set) {
             row.state = SetState::Lost;
@@ -36,7 +36,7 @@ impl Repair {
         }
         *self.epoch_mut(set) = EpochState::default();
         cx.outbox.view_delta().sets.insert(set);
-        cx.outbox.log(MetaNote::Lost { set });
+        cx.outbox.log(MetaEvent::Lost { set });
     }
 
     /// Tracks the commit point in a member's report. If an open primary started its epoch with
@@ -45,7 +45,7 @@ impl Repair {
     /// The reports of two members arrive in any order, so reports of one epoch are not compared.
     pub(super) fn track_commit_point(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         member: Member,
         report: SetReport,
     ) {
@@ -62,18 +62,18 @@ impl Repair {
         let after = epoch.lowest_prepared.map_or(report.prepared, |it| it.min(report.prepared));
         epoch.lowest_prepared = Some(after);
         let through = epoch.committed_before;
-        if report.activity != Activity::Open || after >= through {
+        if report.activity != ReplicaActivity::Open || after >= through {
             return;
         }
         (epoch.committed_before, *committed) = (Op(0), report.committed);
         let loss = cx.ledger.loss(set);
-        let known = loss.gone.unwrap_or(Gone { after, through });
-        let gone = Gone { after: known.after.min(after), through: known.through.max(through) };
-        cx.ledger.put_loss(LossRow { gone: Some(gone), ..loss });
-        cx.outbox.log(MetaNote::Gone { set, primary: member, gone });
+        let known = loss.lost_ops.unwrap_or(LostOps { after, through });
+        let gone = LostOps { after: known.after.min(after), through: known.through.max(through) };
+        cx.ledger.put_loss(LossRow { lost_ops: Some(gone), ..loss });
+        cx.outbox.log(MetaEvent::WritesLost { set, primary: member, gone });
     }
 
-    pub(crate) fn on_stale_replicas(&mut self, server: ServerId, replicas: Vec<OldCopy>) {
+    pub(crate) fn on_stale_replicas(&mut self, server: ServerId, replicas: Vec<StaleReplica>) {
         self.stale_replicas.extend(replicas.into_iter().map(|it| ((server, it.end.set), it)));
     }
 
@@ -83,7 +83,7 @@ impl Repair {
         state: ClusterState,
         set: KeySet,
         server: ServerId,
-    ) -> Option<(Member, OldCopy)> {
+    ) -> Option<(Member, StaleReplica)> {
         let replica = self.stale_replicas.get(&(server, set))?;
         Some((state.available(server)?, *replica))
     }
@@ -92,7 +92,7 @@ impl Repair {
     pub(crate) fn losses(&self, state: ClusterState) -> Vec<SetLoss> {
         let loss = |row: &SetRow| {
             let (set, lost) = (row.set, row.state == SetState::Lost);
-            let LossRow { committed, gone, .. } = state.ledger.loss(set);
+            let LossRow { committed, lost_ops: gone, .. } = state.ledger.loss(set);
             let replica = |id| Some((id, self.stale_replica(state, set, id)?.1));
             let copies = state.ledger.server_ids().filter(|_| lost).filter_map(replica).collect();
             (lost || gone.is_some()).then_some(SetLoss { set, lost, committed, copies, gone })
@@ -101,8 +101,8 @@ impl Repair {
     }
 
     /// An administrator reopens lost key sets without data. An empty list means all lost key sets.
-    pub(crate) fn revive(&mut self, cx: &mut Context, mut sets: Vec<KeySet>) -> ClusterAnswer {
-        if !cx.ledger.cluster().born {
+    pub(crate) fn revive(&mut self, cx: &mut MetaContext, mut sets: Vec<KeySet>) -> ClusterAnswer {
+        if !cx.ledger.cluster().initialized {
             return ClusterAnswer::Refused(ClusterRefusal::Unborn);
         }
         if let Some(&set) = sets.iter().find(|&&set| !cx.ledger.is_lost(set)) {
@@ -127,7 +127,7 @@ impl Repair {
     /// request polls for its completion.
     pub(crate) fn take_back(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         set: KeySet,
         from: ServerId,
     ) -> ClusterAnswer {
@@ -152,7 +152,7 @@ impl Repair {
     }
 
     /// Asks the chosen server to keep its stale replica, until it confirms.
-    pub(super) fn retry_take_back(&mut self, cx: &mut Context, set: KeySet) {
+    pub(super) fn retry_take_back(&mut self, cx: &mut MetaContext, set: KeySet) {
         let Some((member, resend)) = &mut self.epoch_mut(set).take_back else { return };
         let row = cx.ledger.set(set).filter(|row| row.state == SetState::Lost);
         if let Some(epoch) = row.and_then(|row| Some(row.configuration.as_ref()?.epoch))
@@ -160,7 +160,7 @@ impl Repair {
             && let Some(link) = cx.state().link_to(*member, set)
             && resend.allow(cx.now, cx.options.timing.retry)
         {
-            cx.outbox.send(link, ToServer::TakeBack { set, epoch, loss_epoch });
+            cx.outbox.send(link, ToServer::RecoverStaleReplica { set, epoch, loss_epoch });
         }
     }
 
@@ -168,7 +168,7 @@ impl Repair {
     /// was reopened with it.
     pub(crate) fn on_kept(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         member: Member,
         set: KeySet,
         loss_epoch: LossEpoch,
@@ -182,19 +182,25 @@ impl Repair {
             && offered == Some((member.server, loss_epoch));
         if is_expected {
             self.reopen(cx, set, loss_epoch, &[member]);
-            cx.outbox.log(MetaNote::TakenBack { set, from, copy: replica.end, committed });
+            cx.outbox.log(MetaEvent::TakenBack { set, from, copy: replica.end, committed });
         }
         is_expected
     }
 
     /// Ends a loss: from now on, the key set contains whatever `members` hold.
-    fn reopen(&mut self, cx: &mut Context, set: KeySet, loss_epoch: LossEpoch, members: &[Member]) {
+    fn reopen(
+        &mut self,
+        cx: &mut MetaContext,
+        set: KeySet,
+        loss_epoch: LossEpoch,
+        members: &[Member],
+    ) {
         if let Some(configuration) = cx.ledger.set_mut(set).and_then(|it| it.configuration.as_mut())
         {
             configuration.loss_epoch = loss_epoch;
         }
         self.set_mut(set).committed = Op(0);
-        cx.ledger.put_loss(LossRow { committed: Op(0), gone: None, ..cx.ledger.loss(set) });
+        cx.ledger.put_loss(LossRow { committed: Op(0), lost_ops: None, ..cx.ledger.loss(set) });
         self.stale_replicas.retain(|&(_, of), _| of != set);
         self.install(cx, set, members[0], members[1..].to_vec());
     }
@@ -203,7 +209,7 @@ impl Repair {
 /// An administrator acknowledges lost writes. An empty list means all key sets.
 pub(crate) fn accept_loss(ledger: &mut Ledger, sets: &[KeySet]) -> ClusterAnswer {
     for set in ledger.key_sets().filter(|set| sets.is_empty() || sets.contains(set)) {
-        ledger.put_loss(LossRow { gone: None, ..ledger.loss(set) });
+        ledger.put_loss(LossRow { lost_ops: None, ..ledger.loss(set) });
     }
     ClusterAnswer::LossAccepted
 }
@@ -225,5 +231,5 @@ fn initial_members(state: ClusterState, set: KeySet) -> Vec<Member> {
         return in_target;
     }
     let any = state.ledger.server_ids().filter_map(|id| state.available(id));
-    any.take(state.ledger.cluster().copies.into()).collect()
+    any.take(state.ledger.cluster().replicas.into()).collect()
 }

@@ -9,8 +9,8 @@ use tandem_protocol::message::LostWrites;
 use tandem_protocol::types::{Epoch, KeySet, Op, Position};
 
 use super::Repair;
-use crate::context::Context;
-use crate::effect::MetaNote;
+use crate::context::MetaContext;
+use crate::effect::MetaEvent;
 
 /// The number of writes that are remembered.
 const WRITES_MAX: usize = 16_384;
@@ -20,7 +20,7 @@ pub(super) struct LostWriteLog(VecDeque<(KeySet, Epoch, Op)>);
 
 impl Repair {
     /// A server reports that a write of an earlier epoch is not in its history.
-    pub(crate) fn on_lost_write(&mut self, cx: &mut Context, set: KeySet, write: Position) {
+    pub(crate) fn on_lost_write(&mut self, cx: &mut MetaContext, set: KeySet, write: Position) {
         let Position { epoch, op, .. } = write;
         let LostWriteLog(writes) = &mut self.lost_writes;
         let has_epoch_ended = cx.ledger.configuration(set).is_some_and(|it| it.epoch > epoch);
@@ -29,7 +29,7 @@ impl Repair {
                 writes.pop_front();
             }
             writes.push_back((set, epoch, op));
-            cx.outbox.log(MetaNote::LostWrite { set, epoch, op });
+            cx.outbox.log(MetaEvent::LostWrite { set, epoch, op });
         }
     }
 

@@ -44,14 +44,14 @@ mod surplus;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::message::{Activity, OldCopy, SetReport};
+use tandem_protocol::message::{ReplicaActivity, SetReport, StaleReplica};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Configuration, KeySet, LossEpoch, Member, RecoveryId, ServerId};
 use tandem_protocol::view::{Resignation, SetState};
 
-use crate::MetaSettings;
-use crate::context::{ClusterState, Context};
-use crate::effect::MetaNote;
+use crate::MetaOptions;
+use crate::context::{ClusterState, MetaContext};
+use crate::effect::MetaEvent;
 use crate::placement::Placement;
 use crate::scheduler::Agenda;
 use crate::state::Ledger;
@@ -77,13 +77,13 @@ pub(crate) struct Repair {
     /// Members that were found dead during the grace period, and whose data may return.
     dead_at_startup: BTreeSet<Member>,
     /// The stale replicas of lost key sets that servers have reported.
-    stale_replicas: BTreeMap<(ServerId, KeySet), OldCopy>,
+    stale_replicas: BTreeMap<(ServerId, KeySet), StaleReplica>,
     surplus_notices: SurplusNotices,
     lost_writes: LostWriteLog,
 }
 
 impl Repair {
-    pub(crate) fn new(options: &MetaSettings, ledger: &Ledger) -> Repair {
+    pub(crate) fn new(options: &MetaOptions, ledger: &Ledger) -> Repair {
         let dead = ledger.servers().filter(|row| options.durable && row.dead);
         Repair {
             sets: ledger.key_sets().map(|_| SetRepair::default()).collect(),
@@ -102,7 +102,12 @@ impl Repair {
     }
 
     /// Takes every step that is due in the key sets on the agenda.
-    pub(crate) fn run_pass(&mut self, cx: &mut Context, agenda: &Agenda, placement: &Placement) {
+    pub(crate) fn run_pass(
+        &mut self,
+        cx: &mut MetaContext,
+        agenda: &Agenda,
+        placement: &Placement,
+    ) {
         self.nonce += 1;
         let mut batch = MessageBatch::new(self.nonce);
         self.open_recoveries(cx, agenda);
@@ -125,13 +130,13 @@ impl Repair {
     /// resignation of a current primary.
     pub(crate) fn on_reports(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         agenda: &mut Agenda,
         member: Member,
         reports: &[SetReport],
     ) -> bool {
         for &report in reports {
-            if report.activity == Activity::Open {
+            if report.activity == ReplicaActivity::Open {
                 // Every member now has all acknowledged writes, whatever it recovered.
                 self.set_mut(report.set).recovered_logs.clear();
             }
@@ -139,7 +144,7 @@ impl Repair {
         }
         let mut has_resigned = false;
         for &SetReport { set, epoch, activity, .. } in reports {
-            if activity == Activity::Resigned {
+            if activity == ReplicaActivity::Resigned {
                 has_resigned |= self.on_resigned(cx, agenda, Resignation { set, epoch, member });
             }
         }
@@ -158,7 +163,7 @@ impl Repair {
     /// If the key set was never created, or a server appears twice. Both are bugs.
     fn install(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         set: KeySet,
         primary: Member,
         secondaries: Vec<Member>,
@@ -184,7 +189,7 @@ impl Repair {
     /// have been sealed for (rule 31).
     pub(crate) fn raise_loss_epoch(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         set: KeySet,
         loss_epoch: LossEpoch,
     ) {
@@ -194,7 +199,7 @@ impl Repair {
         current.loss_epoch = loss_epoch;
         let (primary, secondaries) = (current.primary, current.secondaries.clone());
         self.install(cx, set, primary, secondaries);
-        cx.outbox.log(MetaNote::Raised { set, loss_epoch });
+        cx.outbox.log(MetaEvent::Raised { set, loss_epoch });
     }
 
     fn set(&self, set: KeySet) -> &SetRepair {

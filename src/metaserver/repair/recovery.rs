@@ -7,12 +7,12 @@
 
 use std::collections::BTreeSet;
 
-use tandem_protocol::records::{Recovery, Step};
+use tandem_protocol::records::{Recovery, RecoveryStep};
 use tandem_protocol::types::{Configuration, KeySet, Member, RecoveryId};
 
 use super::{Repair, causes, copy_primary, copy_secondary, invalidate, resume};
-use crate::context::{ClusterState, Context, saturating_u16};
-use crate::effect::MetaNote;
+use crate::context::{ClusterState, MetaContext, saturating_u16};
+use crate::effect::MetaEvent;
 use crate::scheduler::Agenda;
 use crate::state::Ledger;
 
@@ -31,7 +31,7 @@ impl Role {
 
 impl Repair {
     /// Opens recoveries for suspected and dead members, and retracts those that proved unnecessary.
-    pub(super) fn open_recoveries(&mut self, cx: &mut Context, agenda: &Agenda) {
+    pub(super) fn open_recoveries(&mut self, cx: &mut MetaContext, agenda: &Agenda) {
         retract_false_suspicions(cx);
         let state = cx.state();
         let mut failed = Vec::new();
@@ -49,7 +49,7 @@ impl Repair {
     }
 
     /// Advances every open recovery to its first incomplete step.
-    pub(super) fn advance_recoveries(&mut self, cx: &mut Context) {
+    pub(super) fn advance_recoveries(&mut self, cx: &mut MetaContext) {
         let open: Vec<_> = cx.ledger.open_recoveries().map(|it| it.id).collect();
         for id in open {
             while let Some(next) = self.next_step(cx.state(), id) {
@@ -59,10 +59,10 @@ impl Repair {
                         Some(cx.now.since(started).as_millis());
                     recovery.step = next;
                 }
-                cx.outbox.log(MetaNote::RecoveryStep { recovery: id, step: next });
-                if next == Step::Done {
+                cx.outbox.log(MetaEvent::RecoveryStep { recovery: id, step: next });
+                if next == RecoveryStep::Done {
                     self.recovery_started.remove(&id);
-                    cx.outbox.log(MetaNote::RecoveryDone { recovery: id });
+                    cx.outbox.log(MetaEvent::RecoveryDone { recovery: id });
                 }
             }
         }
@@ -70,14 +70,20 @@ impl Repair {
     }
 
     /// The next step of an open recovery, if its current step is complete.
-    fn next_step(&self, state: ClusterState, id: RecoveryId) -> Option<Step> {
+    fn next_step(&self, state: ClusterState, id: RecoveryId) -> Option<RecoveryStep> {
         let it = state.ledger.open_recoveries().find(|it| it.id == id)?;
         let (is_complete, next) = match it.step {
-            Step::Invalidate => (invalidate::is_complete(state, it), Step::CopyPrimary),
-            Step::CopyPrimary => (copy_primary::is_complete(self, state, it), Step::CopySecondary),
-            Step::CopySecondary => (copy_secondary::is_complete(self, state, it), Step::Resume),
-            Step::Resume => (resume::is_complete(state, it), Step::Done),
-            Step::Done => return None,
+            RecoveryStep::Invalidate => {
+                (invalidate::is_complete(state, it), RecoveryStep::CopyPrimary)
+            }
+            RecoveryStep::CopyPrimary => {
+                (copy_primary::is_complete(self, state, it), RecoveryStep::CopySecondary)
+            }
+            RecoveryStep::CopySecondary => {
+                (copy_secondary::is_complete(self, state, it), RecoveryStep::Resume)
+            }
+            RecoveryStep::Resume => (resume::is_complete(state, it), RecoveryStep::Done),
+            RecoveryStep::Done => return None,
         };
         is_complete.then_some(next)
     }
@@ -96,18 +102,19 @@ fn covers(recovery: &Recovery, set: KeySet) -> bool {
 }
 
 /// Adds `set` to the open recovery of `failed`, and opens one if there is none.
-pub(super) fn record(cx: &mut Context, failed: Member, set: KeySet, role: Role) {
+pub(super) fn record(cx: &mut MetaContext, failed: Member, set: KeySet, role: Role) {
     let open = || cx.ledger.open_recoveries().filter(|it| it.failed == failed);
     // After its first step, a recovery does not cover a member that has rejoined the key set: that
     // member's next failure is another recovery.
     let is_member = cx.ledger.is_member(set, failed);
-    if open().any(|it| covers(it, set) && (it.step == Step::Invalidate || !is_member)) {
+    if open().any(|it| covers(it, set) && (it.step == RecoveryStep::Invalidate || !is_member)) {
         return;
     }
     // A server that shuts down leaves its key sets one at a time. That is one recovery, not
     // hundreds.
     let is_leaving = cx.ledger.is_leaving(failed.server);
-    let extensible_until = if is_leaving { Step::CopySecondary } else { Step::Invalidate };
+    let extensible_until =
+        if is_leaving { RecoveryStep::CopySecondary } else { RecoveryStep::Invalidate };
     let extensible = open().find(|it| it.step <= extensible_until).map(|it| it.id);
     let id = extensible.unwrap_or_else(|| {
         let id = cx.ledger.open_recovery(failed);
@@ -126,11 +133,11 @@ pub(super) fn record(cx: &mut Context, failed: Member, set: KeySet, role: Role) 
 
 /// For each suspected server that responds again, takes the key sets of which it is still a member
 /// out of its recovery.
-fn retract_false_suspicions(cx: &mut Context) {
+fn retract_false_suspicions(cx: &mut MetaContext) {
     let state = cx.state();
     let mut retracted: Vec<(RecoveryId, BTreeSet<KeySet>)> = Vec::new();
     for recovery in state.ledger.open_recoveries() {
-        if recovery.step == Step::Invalidate && state.is_responsive(recovery.failed) {
+        if recovery.step == RecoveryStep::Invalidate && state.is_responsive(recovery.failed) {
             let sets =
                 sets_of(recovery).filter(|&set| state.ledger.is_member(set, recovery.failed));
             retracted.push((recovery.id, sets.collect()));
@@ -152,5 +159,5 @@ pub(super) fn invalidated_in(ledger: &Ledger, set: KeySet) -> impl Iterator<Item
 
 /// Whether a recovery that covers `set` has not finished its copies.
 pub(super) fn awaits_copies(ledger: &Ledger, set: KeySet) -> bool {
-    ledger.open_recoveries().any(|it| it.step < Step::Resume && covers(it, set))
+    ledger.open_recoveries().any(|it| it.step < RecoveryStep::Resume && covers(it, set))
 }

@@ -11,7 +11,7 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, KeySet, Member, ServerId};
 
 use super::Repair;
-use crate::context::{ClusterState, Context};
+use crate::context::{ClusterState, MetaContext};
 
 /// After a full cluster outage, servers get this long to restart, so that the first one does not
 /// become the only replica of data that the others hold as well.
@@ -84,7 +84,7 @@ impl Repair {
     /// because a rebuild does not know which servers were fenced.
     pub(crate) fn replace_predecessor(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         predecessor: Member,
         restarted: Member,
     ) {

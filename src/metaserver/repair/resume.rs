@@ -6,11 +6,11 @@
 //! its new primary has opened. Changes that become durable together are announced together, so only
 //! a few handovers run at a time.
 
-use tandem_protocol::message::Activity;
+use tandem_protocol::message::ReplicaActivity;
 use tandem_protocol::records::Recovery;
 use tandem_protocol::types::{KeySet, Member};
 
-use super::batch::{Header, MessageBatch};
+use super::batch::{BatchHeader, MessageBatch};
 use super::{Repair, recovery};
 use crate::context::ClusterState;
 use crate::retry::RetriedCommand;
@@ -43,13 +43,13 @@ impl Repair {
             };
             active += usize::from(now.since(command.issued) < timing.resign);
             if command.retry(now, timing) {
-                batch.add_for_primary(state, set, |link| Header::HandOver { link, to });
+                batch.add_for_primary(state, set, |link| BatchHeader::HandOver { link, to });
             }
         }
         let limit = HANDOVERS_MAX.max(usize::from(state.ledger.cluster().sets) / SETS_PER_HANDOVER);
         for (set, to) in waiting.into_iter().take(limit.saturating_sub(active)) {
             self.epoch_mut(set).handover = Some(RetriedCommand::new(now, to, timing));
-            batch.add_for_primary(state, set, |link| Header::HandOver { link, to });
+            batch.add_for_primary(state, set, |link| BatchHeader::HandOver { link, to });
         }
     }
 
@@ -67,7 +67,8 @@ impl Repair {
         let is_ready = |&member: &Member| {
             state.is_available(member)
                 && state.report(member, set).is_some_and(|report| {
-                    report.epoch == configuration.epoch && report.activity == Activity::Secondary
+                    report.epoch == configuration.epoch
+                        && report.activity == ReplicaActivity::Secondary
                 })
         };
         let target = state.ledger.target(set);

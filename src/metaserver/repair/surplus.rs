@@ -15,7 +15,7 @@ use tandem_protocol::types::{Epoch, KeySet, LinkId, Member, ServerId};
 use tandem_protocol::view::SetState;
 
 use super::Repair;
-use super::batch::{Header, MessageBatch};
+use super::batch::{BatchHeader, MessageBatch};
 use crate::context::ClusterState;
 use crate::scheduler::Agenda;
 use crate::state::Ledger;
@@ -23,13 +23,13 @@ use crate::state::Ledger;
 /// The `NotInTarget` notices that servers have received.
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct SurplusNotices {
-    sent: BTreeMap<ServerId, BTreeMap<KeySet, Notice>>,
+    sent: BTreeMap<ServerId, BTreeMap<KeySet, SurplusNotice>>,
     /// The servers that have connected or recovered since the last pass, and may lack notices.
     reconnected: BTreeSet<ServerId>,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
-struct Notice {
+struct SurplusNotice {
     link: LinkId,
     epoch: Epoch,
     at: Time,
@@ -105,9 +105,9 @@ impl Repair {
             }
         };
         if is_due {
-            batch.add(Header::NotInTarget { link }, set, epoch);
+            batch.add(BatchHeader::NotInTarget { link }, set, epoch);
             let sent = self.surplus_notices.sent.entry(member.server).or_default();
-            sent.insert(set, Notice { link, epoch, at: state.now });
+            sent.insert(set, SurplusNotice { link, epoch, at: state.now });
         }
     }
 

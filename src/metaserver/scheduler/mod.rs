@@ -14,7 +14,7 @@
 
 mod agenda;
 
-use tandem_protocol::limits::SETS_FEW;
+use tandem_protocol::limits::UNBATCHED_SETS_MAX;
 use tandem_protocol::message::ToMeta;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
@@ -24,8 +24,8 @@ use crate::state::{Ledger, Outbox};
 
 pub(crate) use agenda::Agenda;
 
-/// The minimum interval between two passes, for each key set beyond `SETS_FEW`. It is several times
-/// the cost of examining one key set.
+/// The minimum interval between two passes, for each key set beyond `UNBATCHED_SETS_MAX`. It is
+/// several times the cost of examining one key set.
 const PASS_INTERVAL_PER_SET_MICROS: u64 = 5;
 
 #[derive(Clone, Debug, Hash)]
@@ -70,11 +70,11 @@ impl InputClass {
                 | ToMeta::Clock { .. }
                 | ToMeta::LostWrite { .. }
                 | ToMeta::Space(_)
-                | ToMeta::Aged { .. } => (true, false),
+                | ToMeta::DiskGeneration { .. } => (true, false),
                 ToMeta::Change { .. }
                 | ToMeta::ProbeAnswer { .. }
                 | ToMeta::RemovalConfirmed { .. }
-                | ToMeta::Complaint { .. }
+                | ToMeta::FollowerUnresponsive { .. }
                 | ToMeta::Resigned { .. }
                 | ToMeta::Sealed { .. }
                 | ToMeta::RequestRemoval { .. } => (false, true),
@@ -83,7 +83,7 @@ impl InputClass {
             MetaInput::ServerUp { .. }
             | MetaInput::ServerDown { .. }
             | MetaInput::DiskFull { .. }
-            | MetaInput::DiskRoomy
+            | MetaInput::DiskWritable
             | MetaInput::SettingsFile(_)
             | MetaInput::Refused { .. }
             | MetaInput::ProcessExited { .. }
@@ -168,7 +168,7 @@ impl Scheduler {
     pub(crate) fn deadline(&self, timing: &Timing, ledger: &Ledger, outbox: &Outbox) -> Time {
         if self.is_pass_requested || outbox.is_client_view_stale() {
             // With thousands of key sets, passes are rate-limited so that inputs are batched.
-            let excess = u64::from(ledger.cluster().sets).saturating_sub(SETS_FEW);
+            let excess = u64::from(ledger.cluster().sets).saturating_sub(UNBATCHED_SETS_MAX);
             let interval = Span::from_micros(PASS_INTERVAL_PER_SET_MICROS * excess);
             return self.last_pass.filter(|_| excess > 0).map_or(Time(0), |at| at + interval);
         }
@@ -176,6 +176,6 @@ impl Scheduler {
             Some(idle) => idle.next_sweep.min(idle.next_timeout),
             None => self.last_pass.map_or(self.started, |at| at + timing.heartbeat.scaled(1, 2)),
         };
-        ledger.ages_deadline().map_or(next, |at| at.min(next))
+        ledger.generations_deadline().map_or(next, |at| at.min(next))
     }
 }

@@ -6,23 +6,25 @@
 //!
 //! The ages of disks are the one exception (rule 10). Every busy server reports a new age each
 //! second, so those writes are batched: they join the next transaction, or share one every
-//! `AGES_INTERVAL`.
+//! `GENERATIONS_INTERVAL`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::message::Membership;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{
-    Cause, CausesRow, ClusterRow, DiskRow, DrainRow, LossRow, MetaRecord, Outcome, Recovery,
-    RowKey, ServerRow, SetRow, SettingsRow, Step,
+    CausesRow, ClusterRow, DiskRow, DrainRow, ExitKind, LossRow, MetaRecord, PlannedCause,
+    Recovery, RecoveryStep, RowKey, ServerRow, SetRow, SettingsRow,
 };
 use tandem_protocol::settings::VersionedSettings;
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{Age, Configuration, KeySet, Member, Place, RecoveryId, ServerId};
+use tandem_protocol::types::{
+    Configuration, DirectoryId, DiskGeneration, KeySet, Member, RecoveryId, ServerId,
+};
 use tandem_protocol::view::{SetEntry, SetState, View};
 
 use super::ByServer;
-use crate::MetaSettings;
+use crate::MetaOptions;
 
 /// The finished recoveries that are kept for `status`: this many failures, and as many planned
 /// ones.
@@ -31,7 +33,7 @@ const FINISHED_MAX: usize = 32;
 /// The minimum interval between two transactions that contain only ages, and so the longest time
 /// for which an age is not persisted. It widens the window in which a rollback goes unnoticed after
 /// the metaserver and a server have crashed together.
-const AGES_INTERVAL: Span = Span::from_millis(5_000);
+const GENERATIONS_INTERVAL: Span = Span::from_millis(5_000);
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Ledger {
@@ -51,9 +53,9 @@ pub(crate) struct Ledger {
     open_from: RecoveryId,
     dirty: BTreeSet<RowKey>,
     /// Servers whose disk rows have a newer age than the persisted ones, and are not dirty yet.
-    deferred_ages: BTreeSet<ServerId>,
+    deferred_generations: BTreeSet<ServerId>,
     /// The earliest time for a transaction that contains only ages.
-    ages_due_at: Time,
+    generations_due_at: Time,
     started_empty: bool,
     /// The rows on the disk, while the disk is full.
     on_full_disk: Option<Box<Ledger>>,
@@ -61,13 +63,13 @@ pub(crate) struct Ledger {
 
 impl Ledger {
     /// Replays everything that was persisted. Without records, creates a new cluster.
-    pub(crate) fn load(settings: &MetaSettings, records: Vec<MetaRecord>) -> Ledger {
+    pub(crate) fn load(settings: &MetaOptions, records: Vec<MetaRecord>) -> Ledger {
         let mut ledger = Ledger { started_empty: records.is_empty(), ..Ledger::default() };
         if records.is_empty() {
             ledger.cluster = ClusterRow {
                 cluster: settings.new_cluster,
                 sets: settings.key_sets,
-                copies: settings.copies,
+                replicas: settings.copies,
                 ..ClusterRow::default()
             };
             ledger.dirty.insert(RowKey::Cluster);
@@ -120,7 +122,7 @@ impl Ledger {
     }
 
     /// The disk accepts no more writes. `durable` is its content.
-    pub(crate) fn on_disk_full(&mut self, options: &MetaSettings, durable: Vec<MetaRecord>) {
+    pub(crate) fn on_disk_full(&mut self, options: &MetaOptions, durable: Vec<MetaRecord>) {
         self.on_full_disk = Some(Box::new(Ledger::load(options, durable)));
     }
 
@@ -223,37 +225,40 @@ impl Ledger {
     }
 
     /// Raises the age of a server's disk, without marking its row as dirty.
-    pub(crate) fn raise_age(&mut self, id: ServerId, age: Age) {
-        if let Some(row) = self.disks.get_mut(&id).filter(|row| row.age < age) {
-            row.age = age;
-            self.deferred_ages.insert(id);
+    pub(crate) fn raise_age(&mut self, id: ServerId, age: DiskGeneration) {
+        if let Some(row) = self.disks.get_mut(&id).filter(|row| row.generation < age) {
+            row.generation = age;
+            self.deferred_generations.insert(id);
         }
     }
 
     /// When the deferred ages have to be persisted, if there are any.
-    pub(crate) fn ages_deadline(&self) -> Option<Time> {
-        let is_pending = !self.deferred_ages.is_empty() && !planted(Mutant::AgesStayInMemory);
-        is_pending.then_some(self.ages_due_at)
+    pub(crate) fn generations_deadline(&self) -> Option<Time> {
+        let is_pending =
+            !self.deferred_generations.is_empty() && !planted(Mutant::DiskGenerationNotPersisted);
+        is_pending.then_some(self.generations_due_at)
     }
 
     /// Adds the deferred ages to the current transaction, if they are due or other rows are dirty.
-    pub(crate) fn release_ages_if_due(&mut self, now: Time) {
-        let is_due = self.ages_deadline().is_some_and(|at| at <= now);
-        if is_due || (!self.deferred_ages.is_empty() && !self.dirty.is_empty()) {
-            self.release_ages();
-            self.ages_due_at = now + AGES_INTERVAL;
+    pub(crate) fn release_generations_if_due(&mut self, now: Time) {
+        let is_due = self.generations_deadline().is_some_and(|at| at <= now);
+        if is_due || (!self.deferred_generations.is_empty() && !self.dirty.is_empty()) {
+            self.release_generations();
+            self.generations_due_at = now + GENERATIONS_INTERVAL;
         }
     }
 
     /// Marks the rows that `raise_age` has changed as dirty.
-    pub(crate) fn release_ages(&mut self) {
-        self.dirty.extend(std::mem::take(&mut self.deferred_ages).into_iter().map(RowKey::Disk));
+    pub(crate) fn release_generations(&mut self) {
+        self.dirty
+            .extend(std::mem::take(&mut self.deferred_generations).into_iter().map(RowKey::Disk));
     }
 
     /// The rows that a catch-up starts from, because the servers' reports either replace them or
     /// know nothing of them. The locations of disks are cleared, because they may have changed.
     pub(crate) fn rows_to_carry_over(&self) -> Vec<MetaRecord> {
-        let without_location = |row: &DiskRow| DiskRow { place: Place::default(), ..row.clone() };
+        let without_location =
+            |row: &DiskRow| DiskRow { directory_id: DirectoryId::default(), ..row.clone() };
         let servers = self.servers.values().cloned().map(MetaRecord::Server);
         let disks = self.disks.values().map(without_location).map(MetaRecord::Disk);
         let losses = self.losses.values().cloned().map(MetaRecord::Loss);
@@ -389,7 +394,7 @@ impl Ledger {
 
     pub(crate) fn open_recoveries(&self) -> impl Iterator<Item = &Recovery> {
         let newer = self.recoveries.range(self.open_from..).map(|(_, row)| row);
-        newer.filter(|it| it.step != Step::Done)
+        newer.filter(|it| it.step != RecoveryStep::Done)
     }
 
     pub(crate) fn recovery_mut(&mut self, id: RecoveryId) -> Option<&mut Recovery> {
@@ -408,7 +413,7 @@ impl Ledger {
             failed,
             primary_of: Vec::new(),
             secondary_of: Vec::new(),
-            step: Step::Invalidate,
+            step: RecoveryStep::Invalidate,
             took_ms: [None; 4],
             dropped: 0,
         };
@@ -425,7 +430,8 @@ impl Ledger {
             return;
         }
         // Planned work must not push failures out of the history.
-        let finished = self.recoveries.values().filter(|it| it.step == Step::Done).map(|it| it.id);
+        let finished =
+            self.recoveries.values().filter(|it| it.step == RecoveryStep::Done).map(|it| it.id);
         let (planned, failures): (Vec<_>, Vec<_>) =
             finished.partition(|&id| self.causes.cause_of(id).is_some());
         for id in [planned, failures].iter().flat_map(|it| it.iter().rev().skip(FINISHED_MAX)) {
@@ -502,12 +508,12 @@ impl Ledger {
 
     /// Whether `member` has shut down gracefully.
     pub(crate) fn has_stopped(&self, member: Member) -> bool {
-        self.causes.outcomes.get(&member) == Some(&Outcome::Stopped)
+        self.causes.outcomes.get(&member) == Some(&ExitKind::Stopped)
     }
 
     /// Whether the incarnation of `member` is higher than any that this ledger has issued.
     pub(crate) fn never_issued(&self, member: Member) -> bool {
-        self.cluster.born && member.incarnation > self.cluster.incarnation_last
+        self.cluster.initialized && member.incarnation > self.cluster.incarnation_last
     }
 
     pub(crate) fn is_lost(&self, set: KeySet) -> bool {
@@ -544,7 +550,7 @@ impl Ledger {
     }
 
     /// The cause of a planned recovery. `None` for a failure.
-    pub(crate) fn planned_cause(&self, recovery: RecoveryId) -> Option<Cause> {
+    pub(crate) fn planned_cause(&self, recovery: RecoveryId) -> Option<PlannedCause> {
         self.causes.cause_of(recovery)
     }
 

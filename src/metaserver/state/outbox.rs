@@ -13,7 +13,7 @@ use tandem_protocol::types::{KeySet, LinkId, Member};
 use tandem_protocol::view::{Resignation, ServerEntry};
 
 use super::Ledger;
-use crate::effect::{MetaEffect, MetaNote};
+use crate::effect::{MetaEffect, MetaEvent};
 
 /// With this many held effects, the disk is considered stalled: the metaserver starts no new work
 /// and rejects client requests.
@@ -74,13 +74,13 @@ impl Outbox {
         self.push(MetaEffect::Send { link, message });
     }
 
-    pub(crate) fn log(&mut self, note: MetaNote) {
+    pub(crate) fn log(&mut self, note: MetaEvent) {
         self.push(MetaEffect::Note { note });
     }
 
     /// Logs a protocol violation and closes the link on which it occurred.
     pub(crate) fn protocol_violation(&mut self, link: LinkId, reason: &'static str) {
-        self.log(MetaNote::Misbehaved { link, reason });
+        self.log(MetaEvent::ProtocolViolation { link, reason });
         self.push(MetaEffect::CloseLink { link, reason });
     }
 
@@ -131,7 +131,7 @@ impl Outbox {
             effects.push(MetaEffect::Persist { number: self.issued, records });
         }
         self.held.extend(self.queued.drain(..).map(|effect| (self.issued, effect)));
-        let skips_wait = planted(Mutant::SaidBeforeDurable);
+        let skips_wait = planted(Mutant::AnnouncedBeforeDurable);
         let is_released = |held: &mut (u64, MetaEffect)| held.0 <= self.durable || skips_wait;
         while let Some((_, effect)) = self.held.pop_front_if(is_released) {
             effects.push(effect);

@@ -5,34 +5,37 @@
 use tandem_protocol::message::{ClusterRequest, ToMeta};
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{Age, ServerId};
+use tandem_protocol::types::{DiskGeneration, ServerId};
 
-use super::cluster::{Cluster, settings};
+use super::cluster::{MetaHarness, settings};
 use super::disks::{HERE, enroll, is_registered, pair};
-use crate::MetaSettings;
+use crate::MetaOptions;
 use crate::effect::MetaInput;
 
 const INTERVAL: Span = Span::from_millis(5_000);
 
-fn durable_age(cluster: &Cluster, id: u16) -> Option<Age> {
+fn durable_age(cluster: &MetaHarness, id: u16) -> Option<DiskGeneration> {
     cluster.disk.iter().rev().find_map(|record| match record {
-        MetaRecord::Disk(row) if row.server == ServerId(id) => Some(row.age),
+        MetaRecord::Disk(row) if row.server == ServerId(id) => Some(row.generation),
         _ => None,
     })
 }
 
 /// A pair whose second server has reported age 6, which is not durable yet.
-fn with_deferred_age() -> Cluster {
+fn with_deferred_age() -> MetaHarness {
     let mut cluster = pair();
     cluster.run(INTERVAL + INTERVAL);
-    cluster.say(1, ToMeta::Aged { age: Age(6) });
-    cluster.say(2, ToMeta::Aged { age: Age(6) });
-    assert_eq!([1, 2].map(|id| durable_age(&cluster, id)), [Some(Age(6)), Some(Age(5))]);
+    cluster.send(1, ToMeta::DiskGeneration { age: DiskGeneration(6) });
+    cluster.send(2, ToMeta::DiskGeneration { age: DiskGeneration(6) });
+    assert_eq!(
+        [1, 2].map(|id| durable_age(&cluster, id)),
+        [Some(DiskGeneration(6)), Some(DiskGeneration(5))]
+    );
     cluster
 }
 
 /// Whether server 2 is accepted as a replica when it returns with a disk of this age.
-fn counts_as_replica(cluster: &mut Cluster, age: u64) -> bool {
+fn counts_as_replica(cluster: &mut MetaHarness, age: u64) -> bool {
     let before = cluster.member(2);
     enroll(cluster, 2, Some(before), (HERE, age), 0);
     is_registered(cluster, 2) && cluster.configuration(0).contains(cluster.member(2))
@@ -41,14 +44,15 @@ fn counts_as_replica(cluster: &mut Cluster, age: u64) -> bool {
 #[test]
 fn the_transaction_rate_is_independent_of_the_number_of_servers() {
     for servers in [2, 20] {
-        let mut cluster = Cluster::empty(MetaSettings { durable: true, ..settings(servers, 1, 2) });
+        let mut cluster =
+            MetaHarness::empty(MetaOptions { durable: true, ..settings(servers, 1, 2) });
         (1..=servers).for_each(|id| enroll(&mut cluster, id, None, (HERE, 1), 0));
         cluster.run(INTERVAL + INTERVAL);
         cluster.persists = 0;
         for age in 2..62 {
             for id in 1..=servers {
-                cluster.say(id, ToMeta::Aged { age: Age(age) });
-                assert!(durable_age(&cluster, id) >= Some(Age(age.saturating_sub(5))));
+                cluster.send(id, ToMeta::DiskGeneration { age: DiskGeneration(age) });
+                assert!(durable_age(&cluster, id) >= Some(DiskGeneration(age.saturating_sub(5))));
                 cluster.run(Span::from_millis(1_000 / u64::from(servers)));
             }
         }
@@ -56,7 +60,7 @@ fn the_transaction_rate_is_independent_of_the_number_of_servers() {
         assert_eq!(cluster.persists, 13, "{servers} servers");
         cluster.run(INTERVAL + INTERVAL + INTERVAL);
         assert_eq!(cluster.persists, 13, "an idle cluster writes nothing");
-        assert!((1..=servers).all(|id| durable_age(&cluster, id) == Some(Age(61))));
+        assert!((1..=servers).all(|id| durable_age(&cluster, id) == Some(DiskGeneration(61))));
     }
 }
 
@@ -80,25 +84,25 @@ fn a_closed_connection_or_another_transaction_persists_the_ages_at_once() {
     let mut cluster = with_deferred_age();
     let link = cluster.fake(2).link;
     cluster.input(MetaInput::ServerDown { link });
-    assert_eq!(durable_age(&cluster, 2), Some(Age(6)));
+    assert_eq!(durable_age(&cluster, 2), Some(DiskGeneration(6)));
 
     let mut cluster = with_deferred_age();
     cluster.ask(ClusterRequest::SetCopies { copies: 1 });
-    assert_eq!(durable_age(&cluster, 2), Some(Age(6)));
+    assert_eq!(durable_age(&cluster, 2), Some(DiskGeneration(6)));
 }
 
 #[test]
 fn a_planned_stop_persists_the_last_ages() {
     let mut cluster = with_deferred_age();
     cluster.ask(ClusterRequest::StopCluster { accept_loss: false });
-    [1, 2].into_iter().for_each(|id| cluster.say(id, ToMeta::Quiet));
+    [1, 2].into_iter().for_each(|id| cluster.send(id, ToMeta::Quiesced));
     for id in [1, 2] {
-        cluster.say(id, ToMeta::Aged { age: Age(7) });
-        cluster.say(id, ToMeta::Halted);
+        cluster.send(id, ToMeta::DiskGeneration { age: DiskGeneration(7) });
+        cluster.send(id, ToMeta::Halted);
         cluster.fake(id).up = false;
         let link = cluster.fake(id).link;
         cluster.input(MetaInput::ServerDown { link });
     }
-    cluster.until("the metaserver may exit", |it| it.ended.is_some());
-    assert_eq!([1, 2].map(|id| durable_age(&cluster, id)), [Some(Age(7)); 2]);
+    cluster.until("the metaserver may exit", |it| it.exited.is_some());
+    assert_eq!([1, 2].map(|id| durable_age(&cluster, id)), [Some(DiskGeneration(7)); 2]);
 }

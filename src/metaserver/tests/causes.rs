@@ -3,15 +3,15 @@
 //! Method: fake servers stop, crash or move replicas; the rows are edited to match other versions.
 
 use tandem_protocol::message::{CausesReport, ClusterAnswer, ClusterRequest, Registration, ToMeta};
-use tandem_protocol::records::{Cause, MetaRecord};
+use tandem_protocol::records::{MetaRecord, PlannedCause};
 use tandem_protocol::status::ServerState;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, ServerId, WorkerId};
 
-use super::cluster::{Cluster, settings};
-use crate::effect::{MetaInput, MetaNote};
+use super::cluster::{MetaHarness, settings};
+use crate::effect::{MetaEvent, MetaInput};
 
-fn report(cluster: &mut Cluster) -> CausesReport {
+fn report(cluster: &mut MetaHarness) -> CausesReport {
     match cluster.ask(ClusterRequest::Overview) {
         ClusterAnswer::Overview(overview) => overview.causes.expect("the section is filled"),
         other => panic!("not an overview: {other:?}"),
@@ -19,11 +19,11 @@ fn report(cluster: &mut Cluster) -> CausesReport {
 }
 
 /// The counted and the listed failures.
-fn failures(cluster: &mut Cluster) -> (u64, usize) {
+fn failures(cluster: &mut MetaHarness) -> (u64, usize) {
     (report(cluster).failures, cluster.status().recoveries.len())
 }
 
-fn settle(cluster: &mut Cluster) {
+fn settle(cluster: &mut MetaHarness) {
     cluster.run(Span::from_millis(3_000));
     cluster.until("the work is done", |it| {
         report(it).planned.iter().all(|it| it.is_done)
@@ -31,29 +31,29 @@ fn settle(cluster: &mut Cluster) {
     });
 }
 
-fn hand_over(cluster: &mut Cluster, server: u16) {
-    cluster.say(server, ToMeta::Leaving);
+fn hand_over(cluster: &mut MetaHarness, server: u16) {
+    cluster.send(server, ToMeta::Leaving);
     cluster.until("it holds nothing", |it| {
         let status = &it.status().servers[usize::from(server) - 1];
         status.primary_of + status.secondary_of == 0
     });
 }
 
-fn restart_gracefully(cluster: &mut Cluster, server: u16) {
+fn restart_gracefully(cluster: &mut MetaHarness, server: u16) {
     hand_over(cluster, server);
-    cluster.say(server, ToMeta::Left);
+    cluster.send(server, ToMeta::Left);
     cluster.start(ServerId(server));
     settle(cluster);
 }
 
 #[test]
 fn each_kind_of_move_has_its_cause() {
-    let mut cluster = Cluster::born(settings(3, 6, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 6, 2));
     let drain = |drained| ClusterRequest::Drain { server: ServerId(3), drained };
     let steps = [
-        (drain(true), Cause::Drain),
-        (drain(false), Cause::Rebalance),
-        (ClusterRequest::SetCopies { copies: 3 }, Cause::AddReplicas),
+        (drain(true), PlannedCause::Drain),
+        (drain(false), PlannedCause::Rebalance),
+        (ClusterRequest::SetCopies { copies: 3 }, PlannedCause::AddReplicas),
     ];
     for (request, cause) in steps {
         cluster.ask(request);
@@ -68,9 +68,9 @@ fn each_kind_of_move_has_its_cause() {
 
 #[test]
 fn a_stopped_server_stays_visible_and_is_not_a_failure() {
-    let mut cluster = Cluster::born(settings(3, 6, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 6, 2));
     hand_over(&mut cluster, 1);
-    cluster.say(1, ToMeta::Left);
+    cluster.send(1, ToMeta::Left);
     cluster.fake(1).up = false;
     cluster.restart_meta();
     // Long enough for the others to take its replicas.
@@ -80,12 +80,12 @@ fn a_stopped_server_stays_visible_and_is_not_a_failure() {
     cluster.start(ServerId(1));
     assert_eq!(report(&mut cluster).stopped, []);
     assert_eq!(failures(&mut cluster), (0, 0));
-    assert!(!cluster.notes.iter().any(|it| matches!(it, MetaNote::Dead { .. })));
+    assert!(!cluster.notes.iter().any(|it| matches!(it, MetaEvent::Dead { .. })));
 }
 
 #[test]
 fn a_crash_at_the_end_of_a_handover_is_one_failure() {
-    let mut cluster = Cluster::born(settings(3, 6, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 6, 2));
     hand_over(&mut cluster, 1);
     cluster.fake(1).up = false;
     settle(&mut cluster);
@@ -98,14 +98,14 @@ fn a_crash_at_the_end_of_a_handover_is_one_failure() {
 
 #[test]
 fn a_worker_that_has_shut_down_does_not_time_out() {
-    let mut cluster = Cluster::born(settings(3, 6, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 6, 2));
     hand_over(&mut cluster, 1);
-    cluster.say(1, ToMeta::Left);
+    cluster.send(1, ToMeta::Left);
     let one = cluster.registration(ServerId(1), 500);
     cluster.start_as(ServerId(1), Registration { workers: one.workers.repeat(2), ..one });
     let (link, member) = (cluster.new_link(), cluster.member(1));
     cluster.input(MetaInput::ServerUp { link, member, worker: WorkerId(1) });
-    cluster.say(1, ToMeta::Leaving);
+    cluster.send(1, ToMeta::Leaving);
     for message in [ToMeta::Heartbeat { sequence: 1, sets: Vec::new() }, ToMeta::Left] {
         cluster.input(MetaInput::FromServer { link, message });
     }
@@ -116,19 +116,19 @@ fn a_worker_that_has_shut_down_does_not_time_out() {
 
 #[test]
 fn planned_work_does_not_push_failures_out_of_the_history() {
-    let mut cluster = Cluster::born(settings(3, 3, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 3, 2));
     cluster.start(ServerId(2));
     settle(&mut cluster);
     (0..40).for_each(|_| restart_gracefully(&mut cluster, 1));
     assert_eq!(failures(&mut cluster), (1, 1));
     let report = report(&mut cluster);
-    assert_eq!((report.planned_totals[&Cause::Stop], report.planned.len()), (40, 32));
+    assert_eq!((report.planned_totals[&PlannedCause::Stop], report.planned.len()), (40, 32));
 }
 
 #[test]
 fn recoveries_of_an_earlier_version_are_accounted_for() {
     let is_causes = |it: &MetaRecord| matches!(it, MetaRecord::Causes(_));
-    let mut cluster = Cluster::born(settings(3, 6, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 6, 2));
     restart_gracefully(&mut cluster, 1);
     // An earlier version takes over, handles a drain and a crash, and leaves the row as it was.
     let stale = cluster.disk.iter().rfind(|it| is_causes(it)).cloned();

@@ -6,27 +6,27 @@ use tandem_protocol::message::{ToMeta, ToServer};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Expiry, Incarnation, WorkerId};
 
-use super::cluster::Cluster;
+use super::cluster::MetaHarness;
 use super::disks::{HERE, enroll, is_registered, pair};
 use crate::effect::MetaInput;
 
 const ORIGIN: Incarnation = Incarnation(1);
 
-fn true_time(cluster: &Cluster) -> Expiry {
+fn true_time(cluster: &MetaHarness) -> Expiry {
     Expiry(5_000_000 + cluster.now.0 / 1_000_000)
 }
 
-fn report(cluster: &mut Cluster, server: u16) {
-    cluster.say(server, ToMeta::Clock { now: true_time(cluster), origin: ORIGIN });
+fn report(cluster: &mut MetaHarness, server: u16) {
+    cluster.send(server, ToMeta::Clock { now: true_time(cluster), origin: ORIGIN });
 }
 
-fn restart(cluster: &mut Cluster, server: u16) {
+fn restart(cluster: &mut MetaHarness, server: u16) {
     let before = cluster.member(server);
     enroll(cluster, server, Some(before), (HERE, 5), 0);
 }
 
 /// The last reading that `server` was sent, ahead of `Registered` if that was sent too.
-fn relayed(cluster: &mut Cluster, server: u16) -> Option<Expiry> {
+fn relayed(cluster: &mut MetaHarness, server: u16) -> Option<Expiry> {
     let link = cluster.fake(server).link;
     let sent = cluster.sent.iter().filter(|it| it.0 == link).map(|it| &it.1);
     let before = sent.take_while(|it| !matches!(it, ToServer::Registered { .. }));
@@ -91,10 +91,10 @@ fn nothing_waits_when_all_servers_have_restarted() {
 fn an_older_origin_wins_and_is_sent_to_all() {
     let mut cluster = pair();
     let wrong = ToMeta::Clock { now: Expiry(99_000_000), origin: Incarnation(2) };
-    cluster.say(2, wrong.clone());
+    cluster.send(2, wrong.clone());
     report(&mut cluster, 1);
     assert_eq!(relayed(&mut cluster, 2), Some(true_time(&cluster)));
-    cluster.say(2, wrong);
+    cluster.send(2, wrong);
     assert_eq!(relayed(&mut cluster, 2), Some(true_time(&cluster)));
 }
 
@@ -104,6 +104,6 @@ fn a_late_report_does_not_set_the_clock_back() {
     report(&mut cluster, 1);
     let now = true_time(&cluster);
     cluster.run(Span::from_millis(3_000));
-    cluster.say(1, ToMeta::Clock { now, origin: ORIGIN });
+    cluster.send(1, ToMeta::Clock { now, origin: ORIGIN });
     assert_eq!(relayed(&mut cluster, 1), Some(true_time(&cluster)));
 }

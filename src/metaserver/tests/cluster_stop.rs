@@ -8,46 +8,46 @@ use tandem_protocol::message::{
 };
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::time::Span;
-use tandem_protocol::types::Ticket;
+use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{Incarnation, KeySet, LinkId, Member, ServerId, WorkerId};
 
-use super::cluster::{Cluster, settings};
-use crate::MetaSettings;
-use crate::effect::{MetaInput, MetaNote};
+use super::cluster::{MetaHarness, settings};
+use crate::MetaOptions;
+use crate::effect::{MetaEvent, MetaInput};
 
 const STOP: ClusterRequest = ClusterRequest::StopCluster { accept_loss: false };
 
-fn durable(servers: u16) -> MetaSettings {
-    MetaSettings { durable: true, ..settings(servers, 6, 2) }
+fn durable(servers: u16) -> MetaOptions {
+    MetaOptions { durable: true, ..settings(servers, 6, 2) }
 }
 
-fn report(cluster: &mut Cluster) -> StopReport {
+fn report(cluster: &mut MetaHarness) -> StopReport {
     match cluster.ask(STOP) {
         ClusterAnswer::Stopping(report) => report,
         other => panic!("{other:?} is no report of a stop"),
     }
 }
 
-fn state(cluster: &mut Cluster, server: u16) -> StopState {
+fn state(cluster: &mut MetaHarness, server: u16) -> StopState {
     let servers = report(cluster).servers;
     servers.iter().find(|it| it.0 == ServerId(server)).expect("it is listed").2
 }
 
-fn was_sent(cluster: &Cluster, server: u16, message: &ToServer) -> bool {
+fn was_sent(cluster: &MetaHarness, server: u16, message: &ToServer) -> bool {
     let link = cluster.servers[&ServerId(server)].link;
     cluster.sent.iter().any(|(to, sent)| *to == link && sent == message)
 }
 
 /// The server announces its exit, and exits.
-fn end(cluster: &mut Cluster, server: u16) {
-    cluster.say(server, ToMeta::Halted);
+fn end(cluster: &mut MetaHarness, server: u16) {
+    cluster.send(server, ToMeta::Halted);
     let link = cluster.fake(server).link;
     cluster.fake(server).up = false;
     cluster.input(MetaInput::ServerDown { link });
 }
 
 /// Asserts that no key set row was persisted after the first `before` records.
-fn only_deaths(cluster: &Cluster, before: usize) {
+fn only_deaths(cluster: &MetaHarness, before: usize) {
     for record in &cluster.disk[before..] {
         match record {
             MetaRecord::Cluster(_) | MetaRecord::Server(_) => {}
@@ -57,14 +57,14 @@ fn only_deaths(cluster: &Cluster, before: usize) {
     }
 }
 
-fn begin(cluster: &mut Cluster) {
+fn begin(cluster: &mut MetaHarness) {
     cluster.sent.clear();
     assert_eq!(report(cluster).phase, StopPhase::Quiescing);
 }
 
 #[test]
 fn a_stop_changes_no_key_set() {
-    let mut cluster = Cluster::born(durable(3));
+    let mut cluster = MetaHarness::initialized(durable(3));
     let before = cluster.disk.len();
     begin(&mut cluster);
     for server in 1..=3 {
@@ -76,25 +76,25 @@ fn a_stop_changes_no_key_set() {
     let (set, epoch) = (KeySet(0), configuration.epoch);
     let id = ChangeId { member: primary, number: 99 };
     let kind = ChangeKind::HandOver { to: secondary };
-    cluster.say(primary.server.0, ToMeta::Change { id, set, epoch, kind });
-    cluster.say(primary.server.0, ToMeta::Resigned { set, epoch, member: primary });
-    cluster.say(primary.server.0, ToMeta::Leaving);
-    cluster.say(secondary.server.0, ToMeta::Left);
-    cluster.say(1, ToMeta::Quiet);
-    cluster.say(2, ToMeta::Quiet);
+    cluster.send(primary.server.0, ToMeta::Change { id, set, epoch, kind });
+    cluster.send(primary.server.0, ToMeta::Resigned { set, epoch, member: primary });
+    cluster.send(primary.server.0, ToMeta::Leaving);
+    cluster.send(secondary.server.0, ToMeta::Left);
+    cluster.send(1, ToMeta::Quiesced);
+    cluster.send(2, ToMeta::Quiesced);
     assert_eq!(state(&mut cluster, 2), StopState::Quiet);
     assert_eq!(state(&mut cluster, 3), StopState::Busy);
     cluster.sent.clear();
-    cluster.say(3, ToMeta::Quiet);
+    cluster.send(3, ToMeta::Quiesced);
     assert_eq!(report(&mut cluster).phase, StopPhase::Ending);
     for server in 1..=3 {
         assert!(was_sent(&cluster, server, &ToServer::Halt));
         end(&mut cluster, server);
     }
     assert_eq!(report(&mut cluster).phase, StopPhase::Over);
-    assert_eq!(cluster.ended, None, "whoever asked has to hear of it");
+    assert_eq!(cluster.exited, None, "whoever asked has to hear of it");
     cluster.run(Span::from_millis(10_000));
-    assert_eq!(cluster.ended, Some(Vec::new()));
+    assert_eq!(cluster.exited, Some(Vec::new()));
     only_deaths(&cluster, before);
     // All roles are reserved for the restarted servers.
     let servers = cluster.disk[before..].iter().filter_map(|record| match record {
@@ -103,15 +103,15 @@ fn a_stop_changes_no_key_set() {
     });
     let dead = |id| (ServerId(id), true, false);
     assert_eq!(servers.collect::<Vec<_>>(), [dead(1), dead(2), dead(3)]);
-    let lost = |note: &MetaNote| matches!(note, MetaNote::Lost { .. });
+    let lost = |note: &MetaEvent| matches!(note, MetaEvent::Lost { .. });
     assert!(!cluster.notes.iter().any(lost), "{:?}", cluster.notes);
 }
 
 #[test]
 fn quiescing_times_out() {
-    let mut cluster = Cluster::born(durable(2));
+    let mut cluster = MetaHarness::initialized(durable(2));
     begin(&mut cluster);
-    cluster.say(1, ToMeta::Quiet);
+    cluster.send(1, ToMeta::Quiesced);
     cluster.run(Span::from_millis(4_900));
     assert_eq!(report(&mut cluster).phase, StopPhase::Quiescing);
     cluster.run(Span::from_millis(200));
@@ -120,20 +120,20 @@ fn quiescing_times_out() {
 
 #[test]
 fn a_server_that_does_not_exit_is_reported() {
-    let mut cluster = Cluster::born(durable(2));
+    let mut cluster = MetaHarness::initialized(durable(2));
     begin(&mut cluster);
-    cluster.say(1, ToMeta::Quiet);
-    cluster.say(2, ToMeta::Quiet);
+    cluster.send(1, ToMeta::Quiesced);
+    cluster.send(2, ToMeta::Quiesced);
     end(&mut cluster, 1);
     cluster.run(Span::from_millis(29_000));
     assert_eq!(report(&mut cluster).phase, StopPhase::Ending);
     cluster.run(Span::from_millis(3_000));
-    assert_eq!(cluster.ended, Some(vec![ServerId(2)]));
+    assert_eq!(cluster.exited, Some(vec![ServerId(2)]));
 }
 
 #[test]
 fn a_disconnected_server_is_awaited_and_then_reported() {
-    let mut cluster = Cluster::born(durable(3));
+    let mut cluster = MetaHarness::initialized(durable(3));
     let gone = cluster.fake(3).link;
     cluster.fake(3).up = false;
     cluster.input(MetaInput::ServerDown { link: gone });
@@ -141,7 +141,7 @@ fn a_disconnected_server_is_awaited_and_then_reported() {
     begin(&mut cluster);
     assert_eq!(state(&mut cluster, 3), StopState::Unreached);
     for server in [1, 2] {
-        cluster.say(server, ToMeta::Quiet);
+        cluster.send(server, ToMeta::Quiesced);
         end(&mut cluster, server);
     }
     // A server whose link broke reconnects, is told to exit, and does.
@@ -152,21 +152,21 @@ fn a_disconnected_server_is_awaited_and_then_reported() {
     assert!(was_sent(&cluster, 3, &ToServer::Halt));
     cluster.input(MetaInput::ServerDown { link });
     cluster.run(Span::from_millis(3_000));
-    assert_eq!(cluster.ended, Some(vec![ServerId(3)]), "nobody knows whether it runs");
+    assert_eq!(cluster.exited, Some(vec![ServerId(3)]), "nobody knows whether it runs");
 }
 
 #[test]
 fn spawned_servers_are_awaited_until_they_exit_and_are_not_restarted() {
     let servers = vec![(ServerId(1), true), (ServerId(2), true)];
-    let mut cluster = Cluster::born(MetaSettings { servers, ..durable(2) });
+    let mut cluster = MetaHarness::initialized(MetaOptions { servers, ..durable(2) });
     for server in [1, 2] {
         let process = cluster.process(server);
         cluster.input(MetaInput::ProcessStarted { server: ServerId(server), process });
     }
     let (before, spawned) = (cluster.disk.len(), cluster.spawned.len());
     begin(&mut cluster);
-    cluster.say(1, ToMeta::Quiet);
-    cluster.say(2, ToMeta::Quiet);
+    cluster.send(1, ToMeta::Quiesced);
+    cluster.send(2, ToMeta::Quiesced);
     end(&mut cluster, 1);
     end(&mut cluster, 2);
     cluster.run(Span::from_millis(2_000));
@@ -176,14 +176,14 @@ fn spawned_servers_are_awaited_until_they_exit_and_are_not_restarted() {
         cluster.input(MetaInput::ProcessExited { server: ServerId(server), process });
     }
     cluster.run(Span::from_millis(6_000));
-    assert_eq!(cluster.ended, Some(Vec::new()));
+    assert_eq!(cluster.exited, Some(Vec::new()));
     only_deaths(&cluster, before);
     assert_eq!(cluster.spawned.len(), spawned);
 }
 
 #[test]
 fn a_server_that_starts_during_a_stop_is_stopped_and_not_registered() {
-    let mut cluster = Cluster::born(durable(2));
+    let mut cluster = MetaHarness::initialized(durable(2));
     begin(&mut cluster);
     let (link, server) = (cluster.new_link(), ServerId(2));
     let member = Member { server, incarnation: Incarnation(0) };
@@ -196,9 +196,9 @@ fn a_server_that_starts_during_a_stop_is_stopped_and_not_registered() {
 
 #[test]
 fn a_stop_needs_an_administrator_and_durable_servers_or_consent() {
-    let mut cluster = Cluster::born(settings(2, 2, 2));
+    let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
     assert_eq!(cluster.ask(STOP), ClusterAnswer::Refused(ClusterRefusal::WouldLoseAll));
-    let ticket = Ticket { link: LinkId(9_999), request: 2 };
+    let ticket = RequestHandle { link: LinkId(9_999), request: 2 };
     let request = ClusterRequest::StopCluster { accept_loss: true };
     let asked = MetaInput::Request { ticket, request: request.clone(), admin: false };
     cluster.input(asked);
@@ -215,22 +215,22 @@ fn a_stop_needs_an_administrator_and_durable_servers_or_consent() {
 
 #[test]
 fn first_server_back_after_a_cluster_stop_does_not_evict_the_others() {
-    let mut cluster = Cluster::born(durable(3));
+    let mut cluster = MetaHarness::initialized(durable(3));
     begin(&mut cluster);
     for server in 1..=3 {
-        cluster.say(server, ToMeta::Quiet);
+        cluster.send(server, ToMeta::Quiesced);
     }
     for server in 1..=3 {
         end(&mut cluster, server);
     }
     cluster.run(Span::from_millis(2_000));
-    assert_eq!(cluster.ended, Some(Vec::new()));
+    assert_eq!(cluster.exited, Some(Vec::new()));
     cluster.restart_meta();
     let inherits = Some(cluster.member(1).incarnation);
     let registration = cluster.registration(ServerId(1), 900);
     cluster.start_as(ServerId(1), Registration { inherits, ..registration });
     cluster.fake(1).misses = [2, 3].map(ServerId).into();
-    let copies = |cluster: &mut Cluster| -> Vec<usize> {
+    let copies = |cluster: &mut MetaHarness| -> Vec<usize> {
         (0..6).map(|set| cluster.configuration(set).copies()).collect()
     };
     cluster.run(Span::from_millis(4_500));

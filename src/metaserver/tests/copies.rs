@@ -3,21 +3,21 @@
 //! Method: servers die and restart once or twice, or ignore commands.
 
 use tandem_protocol::message::{ChangeKind, ChangeRefusal, ClusterRequest, ToServer};
-use tandem_protocol::records::Step;
+use tandem_protocol::records::RecoveryStep;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, Member, ServerId};
 
-use super::cluster::{Cluster, settings};
+use super::cluster::{MetaHarness, settings};
 
-fn all_replicated(cluster: &mut Cluster) -> bool {
+fn all_replicated(cluster: &mut MetaHarness) -> bool {
     cluster.status().sets.iter().all(|set| set.redundant)
 }
 
-fn all_done(cluster: &mut Cluster) -> bool {
-    cluster.status().recoveries.iter().all(|it| it.step == Step::Done)
+fn all_done(cluster: &mut MetaHarness) -> bool {
+    cluster.status().recoveries.iter().all(|it| it.step == RecoveryStep::Done)
 }
 
-fn kill(cluster: &mut Cluster, server: u16) -> Member {
+fn kill(cluster: &mut MetaHarness, server: u16) -> Member {
     let member = cluster.member(server);
     cluster.fake(server).up = false;
     cluster.ask(ClusterRequest::FenceAlive { member });
@@ -26,7 +26,7 @@ fn kill(cluster: &mut Cluster, server: u16) -> Member {
 
 #[test]
 fn a_stale_recovery_is_refused() {
-    let mut cluster = Cluster::born(settings(3, 3, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 3, 2));
     kill(&mut cluster, 1);
     cluster.run(Span::from_millis(200));
     let stale = cluster.recovery().id;
@@ -53,7 +53,7 @@ fn a_stale_recovery_is_refused() {
 
 #[test]
 fn a_second_failure_of_the_same_server_in_its_recovery() {
-    let mut cluster = Cluster::born(settings(3, 6, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 6, 2));
     kill(&mut cluster, 1);
     cluster.run(Span::from_millis(200));
     // Its key sets are copied one at a time. It dies after it has rejoined some of them.
@@ -79,7 +79,7 @@ fn a_second_failure_of_the_same_server_in_its_recovery() {
 
 #[test]
 fn copies_to_one_learner_are_bounded() {
-    let mut cluster = Cluster::born(settings(2, 200, 2));
+    let mut cluster = MetaHarness::initialized(settings(2, 200, 2));
     kill(&mut cluster, 1);
     cluster.run(Span::from_millis(500));
     cluster.fake(2).obeys = false;
@@ -95,18 +95,18 @@ fn copies_to_one_learner_are_bounded() {
     }
     ordered.sort_unstable();
     ordered.dedup();
-    assert_eq!(ordered.len(), tandem_protocol::limits::COPIES_MAX);
+    assert_eq!(ordered.len(), tandem_protocol::limits::CONCURRENT_COPIES_MAX);
 }
 
 #[test]
 fn handovers_wait_for_the_copies_and_are_bounded() {
-    let mut cluster = Cluster::born(settings(2, 200, 2));
+    let mut cluster = MetaHarness::initialized(settings(2, 200, 2));
     kill(&mut cluster, 1);
     cluster.run(Span::from_millis(500));
     cluster.start(ServerId(1));
     let mut most = 0;
     for _ in 0..400 {
-        let copying = cluster.recovery().step < Step::Resume;
+        let copying = cluster.recovery().step < RecoveryStep::Resume;
         let orders = cluster.sent.iter().map(|(_, message)| match message {
             ToServer::HandOver { sets, .. } => sets.len(),
             _ => 0,

@@ -3,57 +3,57 @@
 //! Method: two durable servers register with disks that are older or in other locations.
 
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, Delay, Disk, LogEnd, Registration, StoredSet,
-    ToMeta, ToServer,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, DiskIdentity, LogEnd, Registration,
+    RegistrationDelay, StoredSet, ToMeta, ToServer,
 };
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
-    Age, Epoch, Incarnation, KeySet, Member, Op, Place, ServerId, WorkerId,
+    DirectoryId, DiskGeneration, Epoch, Incarnation, KeySet, Member, Op, ServerId, WorkerId,
 };
 
-use super::cluster::{CLUSTER, Cluster, settings};
-use crate::MetaSettings;
-use crate::effect::{MetaInput, MetaNote};
+use super::cluster::{CLUSTER, MetaHarness, settings};
+use crate::MetaOptions;
+use crate::effect::{MetaEvent, MetaInput};
 use crate::rebuild::JUMP;
 
-pub(super) const HERE: Place = Place([1; 16]);
-pub(super) const ELSEWHERE: Place = Place([2; 16]);
+pub(super) const HERE: DirectoryId = DirectoryId([1; 16]);
+pub(super) const ELSEWHERE: DirectoryId = DirectoryId([2; 16]);
 
 /// Registers server `id` with a disk; `op` is where its log of the only key set ends.
 pub(super) fn enroll(
-    cluster: &mut Cluster,
+    cluster: &mut MetaHarness,
     id: u16,
     inherits: Option<Member>,
-    disk: (Place, u64),
+    disk: (DirectoryId, u64),
     op: u64,
 ) {
     let server = ServerId(id);
     let process = 1_000 + u32::try_from(cluster.link_last).expect("few links");
     let mut registration = cluster.registration(server, process);
     registration.inherits = inherits.map(|it| it.incarnation);
-    let disk = Disk { place: disk.0, age: Age(disk.1) };
+    let disk = DiskIdentity { directory_id: disk.0, generation: DiskGeneration(disk.1) };
     let logs = vec![LogEnd { set: KeySet(0), epoch: Epoch(1), op: Op(op) }];
     cluster.sent.clear();
-    cluster.start_with(server, process, ToMeta::Enroll { registration, disk, logs });
+    cluster.start_with(server, process, ToMeta::RegisterWithDisk { registration, disk, logs });
 }
 
 /// Two durable servers that both hold the only key set. Their disks have age 5.
-pub(super) fn pair() -> Cluster {
-    let mut cluster = Cluster::empty(MetaSettings { durable: true, ..settings(2, 1, 2) });
+pub(super) fn pair() -> MetaHarness {
+    let mut cluster = MetaHarness::empty(MetaOptions { durable: true, ..settings(2, 1, 2) });
     enroll(&mut cluster, 1, None, (HERE, 1), 0);
     enroll(&mut cluster, 2, None, (HERE, 1), 0);
     cluster.until("the key set is open", |it| it.status().sets.iter().all(|set| set.open));
     for id in [1, 2] {
-        cluster.say(id, ToMeta::Aged { age: Age(5) });
+        cluster.send(id, ToMeta::DiskGeneration { age: DiskGeneration(5) });
     }
     cluster
 }
 
-pub(super) fn is_registered(cluster: &Cluster, id: u16) -> bool {
+pub(super) fn is_registered(cluster: &MetaHarness, id: u16) -> bool {
     cluster.member(id).incarnation > Incarnation(0)
 }
 
-fn delays(cluster: &Cluster) -> Vec<Delay> {
+fn delays(cluster: &MetaHarness) -> Vec<RegistrationDelay> {
     let delay = |(_, message): &(_, ToServer)| match message {
         ToServer::Delayed(delay) => Some(*delay),
         _ => None,
@@ -77,7 +77,7 @@ fn a_cloned_disk_waits_while_the_original_responds() {
     let original = cluster.member(1);
     let fake = cluster.servers.remove(&ServerId(1)).expect("it was started");
     enroll(&mut cluster, 1, Some(original), (ELSEWHERE, 5), 0);
-    assert_eq!(delays(&cluster), [Delay::Alive { member: original }]);
+    assert_eq!(delays(&cluster), [RegistrationDelay::Alive { member: original }]);
     // The original keeps serving, and the clone only waits.
     cluster.servers.insert(ServerId(1), fake);
     cluster.run(Span::from_millis(3_000));
@@ -129,8 +129,10 @@ fn a_rolled_back_disk_does_not_count_and_waits_for_the_latest() {
     enroll(&mut cluster, 1, Some(members[0]), (ELSEWHERE, 4), 7);
     cluster.run(Span::from_millis(10_000));
     assert!(!is_registered(&cluster, 1), "it would serve what was true once");
-    let needed =
-        MetaNote::Delayed { server: ServerId(1), delay: Delay::Needed { member: members[0] } };
+    let needed = MetaEvent::Delayed {
+        server: ServerId(1),
+        delay: RegistrationDelay::Needed { member: members[0] },
+    };
     assert!(cluster.notes.contains(&needed), "{:?}", cluster.notes);
     // The server with the latest disk returns and becomes the primary. The older disk is resynced.
     enroll(&mut cluster, 2, Some(members[1]), (HERE, 5), 9);
@@ -138,7 +140,7 @@ fn a_rolled_back_disk_does_not_count_and_waits_for_the_latest() {
     let leader = cluster.member(2);
     assert_eq!(cluster.configuration(0).primary, leader);
     cluster.until("the older disk may be copied to", |it| is_registered(it, 1));
-    assert!(!cluster.notes.iter().any(|it| matches!(it, MetaNote::Lost { .. })));
+    assert!(!cluster.notes.iter().any(|it| matches!(it, MetaEvent::Lost { .. })));
 }
 
 #[test]
@@ -170,7 +172,7 @@ fn a_surviving_member_is_preferred_to_a_restarted_one() {
 
 #[test]
 fn an_empty_disk_does_not_replace_the_only_replica() {
-    let mut cluster = Cluster::empty(MetaSettings { durable: true, ..settings(1, 1, 1) });
+    let mut cluster = MetaHarness::empty(MetaOptions { durable: true, ..settings(1, 1, 1) });
     enroll(&mut cluster, 1, None, (HERE, 1), 0);
     cluster.until("the key set is open", |it| it.status().sets.iter().all(|set| set.open));
     let only = cluster.member(1);
@@ -181,21 +183,21 @@ fn an_empty_disk_does_not_replace_the_only_replica() {
     // When an administrator fences the member, the wait ends, and the key set is lost.
     assert_eq!(cluster.ask(ClusterRequest::Fence { member: only }), ClusterAnswer::Fenced);
     cluster.until("the empty server is taken", |it| is_registered(it, 1));
-    assert!(cluster.notes.iter().any(|it| matches!(it, MetaNote::Lost { .. })));
+    assert!(cluster.notes.iter().any(|it| matches!(it, MetaEvent::Lost { .. })));
 }
 
 #[test]
 fn a_rolled_back_process_has_to_restart() {
     let mut cluster = pair();
     cluster.sent.clear();
-    cluster.say(1, ToMeta::Aged { age: Age(4) });
+    cluster.send(1, ToMeta::DiskGeneration { age: DiskGeneration(4) });
     assert!(matches!(cluster.sent[..], [(_, ToServer::RegistrationRefused(_))]));
 }
 
 #[test]
 fn an_outdated_metaserver_decides_nothing() {
     let mut cluster = pair();
-    let mut older = Cluster::empty(cluster.settings.clone());
+    let mut older = MetaHarness::empty(cluster.settings.clone());
     older.disk = cluster.disk.clone();
     let dead = cluster.member(2);
     cluster.ask(ClusterRequest::FenceAlive { member: dead });
@@ -203,7 +205,7 @@ fn an_outdated_metaserver_decides_nothing() {
     older.servers = std::mem::take(&mut cluster.servers);
     older.restart_meta();
     older.run(Span::from_millis(2_000));
-    assert!(older.notes.iter().any(|it| matches!(it, MetaNote::Outdated { .. })));
+    assert!(older.notes.iter().any(|it| matches!(it, MetaEvent::Outdated { .. })));
     let status = older.ask(ClusterRequest::Status);
     assert_eq!(status, ClusterAnswer::Refused(ClusterRefusal::Outdated));
     let epochs = older.sent.iter().filter(|(_, it)| matches!(it, ToServer::Update(_))).count();
@@ -213,7 +215,7 @@ fn an_outdated_metaserver_decides_nothing() {
 #[test]
 fn catch_up_completes_once_every_server_has_reported() {
     let mut cluster = pair();
-    let mut older = Cluster::empty(cluster.settings.clone());
+    let mut older = MetaHarness::empty(cluster.settings.clone());
     older.disk = cluster.disk.clone();
     let before = cluster.member(2);
     enroll(&mut cluster, 2, Some(before), (HERE, 5), 0);
@@ -223,10 +225,11 @@ fn catch_up_completes_once_every_server_has_reported() {
     older.restart_meta();
     older.fake(1).reports_state = true;
     let caught_up =
-        |it: &Cluster| it.notes.iter().any(|it| matches!(it, MetaNote::CaughtUp { .. }));
+        |it: &MetaHarness| it.notes.iter().any(|it| matches!(it, MetaEvent::CaughtUp { .. }));
     older.run(Span::from_millis(5_000));
     assert!(!caught_up(&older), "server 2 may know more");
-    let silent = |it: &MetaNote| matches!(it, MetaNote::StaysOutdated { gaps } if gaps.len() == 1);
+    let silent =
+        |it: &MetaEvent| matches!(it, MetaEvent::StaysOutdated { gaps } if gaps.len() == 1);
     assert_eq!(older.notes.iter().filter(|it| silent(it)).count(), 1, "{:?}", older.notes);
     older.fake(2).reports_state = true;
     // The server is asked again on a new link.
@@ -248,7 +251,7 @@ fn catch_up_completes_once_every_server_has_reported() {
 #[test]
 fn catch_up_uses_the_disks_of_restarting_servers() {
     let mut cluster = pair();
-    let mut older = Cluster::empty(cluster.settings.clone());
+    let mut older = MetaHarness::empty(cluster.settings.clone());
     older.disk = cluster.disk.clone();
     let before = cluster.member(2);
     enroll(&mut cluster, 2, Some(before), (HERE, 5), 0);
@@ -264,8 +267,8 @@ fn catch_up_uses_the_disks_of_restarting_servers() {
         };
         let end = Some(LogEnd { set: KeySet(0), epoch: Epoch(1), op: Op(0) });
         let sets = vec![StoredSet { set: KeySet(0), configuration: Some(newest.clone()), end }];
-        let disk = Disk { place: HERE, age: Age(6) };
-        let message = ToMeta::EnrollWith { registration, disk, sets };
+        let disk = DiskIdentity { directory_id: HERE, generation: DiskGeneration(6) };
+        let message = ToMeta::RegisterWithSets { registration, disk, sets };
         older.start_with(ServerId(id), process, message);
         older.run(Span::from_millis(3_000));
         assert_eq!(is_registered(&older, 1), id == 2, "server 2 may know more");
@@ -274,9 +277,9 @@ fn catch_up_uses_the_disks_of_restarting_servers() {
     assert!(older.configuration(0).epoch.0 > JUMP);
 }
 
-fn is_proven_outdated(cluster: &Cluster) -> bool {
+fn is_proven_outdated(cluster: &MetaHarness) -> bool {
     let proof =
-        |it: &MetaNote| matches!(it, MetaNote::Outdated { .. } | MetaNote::NeverIssued { .. });
+        |it: &MetaEvent| matches!(it, MetaEvent::Outdated { .. } | MetaEvent::NeverIssued { .. });
     cluster.notes.iter().any(proof)
 }
 

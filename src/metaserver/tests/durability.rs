@@ -3,26 +3,26 @@
 //! Method: a slow disk, and metaservers that restart from its content.
 
 use tandem_protocol::message::{ChangeKind, ChangeRefusal, ClusterRequest, ToServer};
-use tandem_protocol::records::{MetaRecord, Step};
+use tandem_protocol::records::{MetaRecord, RecoveryStep};
 use tandem_protocol::time::Span;
-use tandem_protocol::types::Ticket;
+use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{Epoch, KeySet, LinkId, RecoveryId, ServerId};
 
-use super::cluster::{Cluster, settings};
+use super::cluster::{MetaHarness, settings};
 use crate::effect::MetaInput;
 
 #[test]
 fn nothing_is_announced_before_it_is_durable() {
-    let mut cluster = Cluster::born(settings(3, 3, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 3, 2));
     let dead = cluster.member(1);
     cluster.fake(1).up = false;
     cluster.slow_disk = true;
     cluster.sent.clear();
-    let ticket = Ticket { link: LinkId(9_999), request: 1 };
+    let ticket = RequestHandle { link: LinkId(9_999), request: 1 };
     let request = ClusterRequest::FenceAlive { member: dead };
     cluster.input(MetaInput::Request { ticket, request, admin: true });
     assert!(!cluster.writing.is_empty(), "a proof of death is written down");
-    let ticket = Ticket { link: LinkId(9_998), request: 1 };
+    let ticket = RequestHandle { link: LinkId(9_998), request: 1 };
     cluster.input(MetaInput::Request { ticket, request: ClusterRequest::View, admin: false });
     for _ in 0..10 {
         cluster.step();
@@ -36,7 +36,7 @@ fn nothing_is_announced_before_it_is_durable() {
 
 #[test]
 fn a_recovery_is_durable_before_its_first_probe() {
-    let mut cluster = Cluster::born(settings(3, 3, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 3, 2));
     cluster.fake(1).up = false;
     cluster.slow_disk = true;
     cluster.until("an intent is being written", |it| !it.writing.is_empty());
@@ -51,7 +51,7 @@ fn a_recovery_is_durable_before_its_first_probe() {
 
 #[test]
 fn a_restarted_metaserver_knows_the_view_at_once() {
-    let mut cluster = Cluster::born(settings(3, 3, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 3, 2));
     let before = cluster.meta.view();
     assert!(before.sets.iter().all(|it| it.configuration.is_some()), "{before:?}");
     cluster.restart_meta();
@@ -60,7 +60,7 @@ fn a_restarted_metaserver_knows_the_view_at_once() {
 
 #[test]
 fn a_refusal_is_final_across_a_restart() {
-    let mut cluster = Cluster::born(settings(3, 3, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 3, 2));
     let to = cluster.member(3);
     let kind = ChangeKind::HandOver { to };
     assert_eq!(cluster.change(1, 0, 5, kind), Err(ChangeRefusal::NotAllowed));
@@ -78,35 +78,35 @@ fn a_refusal_is_final_across_a_restart() {
 
 #[test]
 fn view_versions_never_decrease() {
-    let mut cluster = Cluster::born(settings(3, 3, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 3, 2));
     let before = cluster.status().version;
     cluster.restart_meta();
     assert_eq!(cluster.status().version, before);
 }
 
 /// Server 1 dies and restarts. The metaserver restarts when the recovery reaches `step`.
-fn restarted_in(step: Step) {
-    let mut cluster = Cluster::born(settings(3, 6, 2));
+fn restarted_in(step: RecoveryStep) {
+    let mut cluster = MetaHarness::initialized(settings(3, 6, 2));
     let failed = cluster.member(1);
-    let hold = |cluster: &mut Cluster, held: bool| {
+    let hold = |cluster: &mut MetaHarness, held: bool| {
         for server in 2..=3 {
             let fake = cluster.fake(server);
             fake.obeys = !held;
-            fake.hears = if held { [ServerId(1)].into() } else { [].into() };
+            fake.receives_heartbeats = if held { [ServerId(1)].into() } else { [].into() };
         }
     };
     cluster.fake(1).up = false;
-    let invalidate = step == Step::Invalidate;
+    let invalidate = step == RecoveryStep::Invalidate;
     hold(&mut cluster, invalidate);
     if !invalidate {
         for server in 2..=3 {
             cluster.fake(server).misses.insert(ServerId(1));
             cluster.fake(server).obeys = false;
         }
-        cluster.until("invalidated", |it| it.stands_at() > Some(Step::Invalidate));
+        cluster.until("invalidated", |it| it.recovery_step() > Some(RecoveryStep::Invalidate));
         cluster.start(ServerId(1));
     }
-    if step == Step::CopySecondary {
+    if step == RecoveryStep::CopySecondary {
         // Only the key sets that server 1 led are copied.
         let sets = cluster.recovery().primary_of;
         let recovery = cluster.recovery().id;
@@ -118,7 +118,7 @@ fn restarted_in(step: Step) {
             assert!(cluster.change(primary, set.0, 1_000, kind).is_ok());
         }
     }
-    if step == Step::Resume {
+    if step == RecoveryStep::Resume {
         let recovery = cluster.recovery();
         for set in recovery.primary_of.iter().chain(&recovery.secondary_of) {
             let configuration = cluster.configuration(set.0);
@@ -127,7 +127,7 @@ fn restarted_in(step: Step) {
             assert!(cluster.change(primary, set.0, 1_000, kind).is_ok());
         }
     }
-    cluster.until("the step is reached", |it| it.stands_at() == Some(step));
+    cluster.until("the step is reached", |it| it.recovery_step() == Some(step));
     cluster.restart_meta();
     assert_eq!((cluster.recovery().step, cluster.recovery().failed), (step, failed));
     hold(&mut cluster, false);
@@ -135,10 +135,10 @@ fn restarted_in(step: Step) {
         cluster.fake(server).misses.insert(ServerId(1));
     }
     if invalidate {
-        cluster.until("invalidated", |it| it.stands_at() > Some(Step::Invalidate));
+        cluster.until("invalidated", |it| it.recovery_step() > Some(RecoveryStep::Invalidate));
         cluster.start(ServerId(1));
     }
-    cluster.until("the recovery is done", |it| it.stands_at() == Some(Step::Done));
+    cluster.until("the recovery is done", |it| it.recovery_step() == Some(RecoveryStep::Done));
     assert_eq!(cluster.status().recoveries.len(), 1);
     assert!(cluster.status().sets.iter().all(|set| set.redundant));
     let member = cluster.member(1);
@@ -149,27 +149,27 @@ fn restarted_in(step: Step) {
 
 #[test]
 fn a_restart_in_invalidate_resumes() {
-    restarted_in(Step::Invalidate);
+    restarted_in(RecoveryStep::Invalidate);
 }
 
 #[test]
 fn a_restart_in_copy_primary_resumes() {
-    restarted_in(Step::CopyPrimary);
+    restarted_in(RecoveryStep::CopyPrimary);
 }
 
 #[test]
 fn a_restart_in_copy_secondary_resumes() {
-    restarted_in(Step::CopySecondary);
+    restarted_in(RecoveryStep::CopySecondary);
 }
 
 #[test]
 fn a_restart_in_resume_resumes() {
-    restarted_in(Step::Resume);
+    restarted_in(RecoveryStep::Resume);
 }
 
 #[test]
 fn no_server_is_suspected_during_the_grace_period() {
-    let mut cluster = Cluster::born(settings(3, 3, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 3, 2));
     cluster.restart_meta();
     cluster.step();
     // Every server sends one heartbeat, and no more.

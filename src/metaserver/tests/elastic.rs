@@ -6,41 +6,41 @@ use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticReport, ElasticRequest, Load,
     MoveCommand, ToMeta,
 };
-use tandem_protocol::settings::{Elastic, Scaling};
-use tandem_protocol::space::{Level, Resource, Space};
+use tandem_protocol::settings::{ElasticSettings, Scaling};
+use tandem_protocol::space::{Resource, SpaceLevel, SpaceUsage};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, ServerId};
 
-use super::cluster::{Cluster, settings};
+use super::cluster::{MetaHarness, settings};
 use super::targets::{assert_even, is_settled, kill, share};
-use crate::MetaSettings;
+use crate::MetaOptions;
 
 const SETS: u16 = 24;
 
-const SCALING: Elastic = Elastic {
+const SCALING: ElasticSettings = ElasticSettings {
     is_automatic: true,
     scaling: Some(Scaling { min: 3, max: 5, low: 1_000, high: 3_000 }),
     hold: Span::from_millis(5_000),
     is_dry: false,
 };
 
-fn born(servers: u16, elastic: Elastic) -> Cluster {
-    Cluster::born(MetaSettings { elastic, ..settings(servers, SETS, 2) })
+fn born(servers: u16, elastic: ElasticSettings) -> MetaHarness {
+    MetaHarness::initialized(MetaOptions { elastic, ..settings(servers, SETS, 2) })
 }
 
 /// Advances time while each key set has the load that `requests` returns.
-fn serve(cluster: &mut Cluster, seconds: u32, requests: impl Fn(u16) -> u64) {
+fn serve(cluster: &mut MetaHarness, seconds: u32, requests: impl Fn(u16) -> u64) {
     for _ in 0..seconds {
         for set in 0..SETS {
             let primary = cluster.configuration(set).primary.server.0;
             let load = Load { requests: requests(set), bytes: 0 };
-            cluster.say(primary, ToMeta::Load(vec![(KeySet(set), load)]));
+            cluster.send(primary, ToMeta::Load(vec![(KeySet(set), load)]));
         }
         cluster.run(Span::from_millis(1_000));
     }
 }
 
-fn report(cluster: &mut Cluster) -> ElasticReport {
+fn report(cluster: &mut MetaHarness) -> ElasticReport {
     match cluster.ask(ClusterRequest::Elastic(ElasticRequest::Report)) {
         ClusterAnswer::Elastic(report) => report,
         other => panic!("{other:?}"),
@@ -48,7 +48,7 @@ fn report(cluster: &mut Cluster) -> ElasticReport {
 }
 
 /// The servers that hold key sets.
-fn in_use(cluster: &mut Cluster) -> Vec<u16> {
+fn in_use(cluster: &mut MetaHarness) -> Vec<u16> {
     (1..=6).filter(|&server| share(cluster, server).1 > 0).collect()
 }
 
@@ -72,7 +72,7 @@ fn active_servers_follow_a_sustained_load() {
 
 #[test]
 fn a_spare_replaces_a_dead_server_even_in_dry_run_mode() {
-    let mut cluster = born(5, Elastic { is_dry: true, ..SCALING });
+    let mut cluster = born(5, ElasticSettings { is_dry: true, ..SCALING });
     kill(&mut cluster, 2);
     cluster.run(Span::from_millis(30_000));
     assert_eq!(in_use(&mut cluster), [1, 3, 4]);
@@ -83,17 +83,17 @@ fn a_spare_replaces_a_dead_server_even_in_dry_run_mode() {
 fn a_spare_that_is_activated_for_space_stays_active() {
     let mut cluster = born(4, SCALING);
     let space =
-        |level, used| ToMeta::Space(Space { level, of: Resource::Disk, used, capacity: 100 });
-    (1..=3).for_each(|server| cluster.say(server, space(Level::Soft, 88)));
+        |level, used| ToMeta::Space(SpaceUsage { level, of: Resource::Disk, used, capacity: 100 });
+    (1..=3).for_each(|server| cluster.send(server, space(SpaceLevel::Soft, 88)));
     cluster.until("a fourth one is used", |it| in_use(it).len() == 4);
-    (1..=4).for_each(|server| cluster.say(server, space(Level::Ok, 66)));
+    (1..=4).for_each(|server| cluster.send(server, space(SpaceLevel::Ok, 66)));
     cluster.run(Span::from_millis(30_000));
     assert_eq!(report(&mut cluster).spares, [], "without load, but three would be too full");
 }
 
 #[test]
 fn dry_run_mode_reports_decisions_and_moves_nothing() {
-    let mut cluster = born(5, Elastic { is_dry: true, ..SCALING });
+    let mut cluster = born(5, ElasticSettings { is_dry: true, ..SCALING });
     let before = cluster.status().sets;
     serve(&mut cluster, 20, |_| 1_000);
     let told: Vec<_> = report(&mut cluster).decisions.iter().map(|it| it.1.to_string()).collect();
@@ -106,7 +106,7 @@ fn dry_run_mode_reports_decisions_and_moves_nothing() {
 
 #[test]
 fn hot_key_sets_spread_over_the_servers_and_stay_there() {
-    let mut cluster = born(4, Elastic { scaling: None, ..SCALING });
+    let mut cluster = born(4, ElasticSettings { scaling: None, ..SCALING });
     let led = (0..SETS).filter(|&set| cluster.configuration(set).primary.server == ServerId(1));
     let hot: Vec<u16> = led.take(4).collect();
     let requests = |set| if hot.contains(&set) { 10_000 } else { 10 };
@@ -120,7 +120,8 @@ fn hot_key_sets_spread_over_the_servers_and_stay_there() {
 
 #[test]
 fn with_manual_balance_key_sets_move_by_command_and_as_planned() {
-    let mut cluster = born(3, Elastic { is_automatic: false, ..Elastic::default() });
+    let mut cluster =
+        born(3, ElasticSettings { is_automatic: false, ..ElasticSettings::default() });
     cluster.read_file(cluster.file(&[1, 2, 3, 4]));
     cluster.start(ServerId(4));
     cluster.run(Span::from_millis(5_000));
@@ -149,13 +150,13 @@ fn with_manual_balance_key_sets_move_by_command_and_as_planned() {
 fn a_spare_receives_the_replicas_that_fit_nowhere_else() {
     let mut cluster = born(5, SCALING);
     let space =
-        |level, used| ToMeta::Space(Space { level, of: Resource::Disk, used, capacity: 100 });
-    (1..=3).for_each(|server| cluster.say(server, space(Level::Soft, 88)));
+        |level, used| ToMeta::Space(SpaceUsage { level, of: Resource::Disk, used, capacity: 100 });
+    (1..=3).for_each(|server| cluster.send(server, space(SpaceLevel::Soft, 88)));
     cluster.until("a fourth one is used", |it| in_use(it).len() == 4);
-    (1..=4).for_each(|server| cluster.say(server, space(Level::Ok, 66)));
+    (1..=4).for_each(|server| cluster.send(server, space(SpaceLevel::Ok, 66)));
     cluster.run(Span::from_millis(10_000));
     kill(&mut cluster, 4);
-    (1..=3).for_each(|server| cluster.say(server, space(Level::High, 93)));
+    (1..=3).for_each(|server| cluster.send(server, space(SpaceLevel::High, 93)));
     cluster.run(Span::from_millis(40_000));
     assert_eq!(in_use(&mut cluster), [1, 2, 3, 5]);
 }
@@ -172,7 +173,7 @@ fn a_plan_activates_as_many_spares_as_it_needs() {
 
 #[test]
 fn dry_run_mode_moves_no_hot_key_set_when_a_spare_is_activated() {
-    let mut cluster = born(4, Elastic { is_dry: true, ..SCALING });
+    let mut cluster = born(4, ElasticSettings { is_dry: true, ..SCALING });
     let led = (0..SETS).filter(|&set| cluster.configuration(set).primary.server == ServerId(1));
     let hot: Vec<u16> = led.take(4).collect();
     kill(&mut cluster, 2);

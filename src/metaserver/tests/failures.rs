@@ -4,19 +4,19 @@
 //! configurations from the status.
 
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest, ToMeta, ToServer};
-use tandem_protocol::records::Step;
+use tandem_protocol::records::RecoveryStep;
 use tandem_protocol::status::ServerState;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Epoch, KeySet, Member, Op, ServerId, WorkerId};
 use tandem_protocol::view::SetState;
 
-use super::cluster::{Cluster, settings};
-use crate::MetaSettings;
-use crate::effect::{MetaInput, MetaNote};
+use super::cluster::{MetaHarness, settings};
+use crate::MetaOptions;
+use crate::effect::{MetaEvent, MetaInput};
 
 /// Three servers, three key sets and two replicas. Key set 0 is on servers 1 and 2.
-fn cluster() -> Cluster {
-    let mut cluster = Cluster::born(settings(3, 3, 2));
+fn cluster() -> MetaHarness {
+    let mut cluster = MetaHarness::initialized(settings(3, 3, 2));
     let configuration = cluster.configuration(0);
     assert_eq!(configuration.primary, cluster.member(1));
     assert_eq!(configuration.secondaries, vec![cluster.member(2)]);
@@ -27,11 +27,11 @@ fn cluster() -> Cluster {
 fn promotion_waits_while_a_member_hears_the_primary() {
     let mut cluster = cluster();
     cluster.fake(1).up = false;
-    cluster.fake(2).hears.insert(ServerId(1));
+    cluster.fake(2).receives_heartbeats.insert(ServerId(1));
     cluster.run(Span::from_millis(3_000));
     assert_eq!(cluster.configuration(0).epoch, Epoch(1));
     assert_eq!(cluster.status().servers[0].state, ServerState::Suspected);
-    cluster.fake(2).hears.clear();
+    cluster.fake(2).receives_heartbeats.clear();
     cluster.until("2 is primary", |it| it.configuration(0).primary == it.member(2));
     assert!(cluster.configuration(0).secondaries.is_empty());
 }
@@ -54,7 +54,7 @@ fn no_promotion_while_heartbeats_name_the_primary_as_serving() {
 
 #[test]
 fn the_longest_log_is_preferred() {
-    let mut cluster = Cluster::born(settings(3, 1, 3));
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 3));
     cluster.fake(3).last_op = Op(5);
     cluster.fake(2).last_op = Op(4);
     cluster.fake(1).up = false;
@@ -68,11 +68,11 @@ fn a_false_suspicion_is_dropped() {
     let mut cluster = cluster();
     cluster.fake(1).up = false;
     for server in 2..=3 {
-        cluster.fake(server).hears.insert(ServerId(1));
+        cluster.fake(server).receives_heartbeats.insert(ServerId(1));
     }
     cluster.until("an intent is written", |it| !it.status().recoveries.is_empty());
     cluster.fake(1).up = true;
-    cluster.until("it is over", |it| it.recovery().step == Step::Done);
+    cluster.until("it is over", |it| it.recovery().step == RecoveryStep::Done);
     assert_eq!(cluster.recovery().dropped, 2);
     for set in 0..3 {
         assert_eq!(cluster.configuration(set).epoch, Epoch(1));
@@ -84,7 +84,7 @@ fn a_proof_of_death_promotes_at_once() {
     let mut cluster = cluster();
     let dead = cluster.member(1);
     cluster.fake(1).up = false;
-    cluster.fake(2).hears.insert(ServerId(1));
+    cluster.fake(2).receives_heartbeats.insert(ServerId(1));
     assert_eq!(cluster.ask(ClusterRequest::FenceAlive { member: dead }), ClusterAnswer::Fenced);
     cluster.run(Span::from_millis(100));
     assert_eq!(cluster.configuration(0).primary, cluster.member(2));
@@ -97,7 +97,7 @@ fn a_proof_of_death_promotes_at_once() {
 fn a_resigned_primary_stays_as_secondary() {
     let mut cluster = cluster();
     let member = cluster.member(1);
-    cluster.say(1, ToMeta::Resigned { set: KeySet(0), epoch: Epoch(1), member });
+    cluster.send(1, ToMeta::Resigned { set: KeySet(0), epoch: Epoch(1), member });
     cluster.run(Span::from_millis(200));
     let configuration = cluster.configuration(0);
     assert_eq!(configuration.primary, cluster.member(2));
@@ -109,7 +109,7 @@ fn a_resignation_of_another_epoch_moves_nothing() {
     let mut cluster = cluster();
     let member = cluster.member(1);
     for (epoch, member) in [(Epoch(0), member), (Epoch(2), member), (Epoch(1), cluster.member(2))] {
-        cluster.say(1, ToMeta::Resigned { set: KeySet(0), epoch, member });
+        cluster.send(1, ToMeta::Resigned { set: KeySet(0), epoch, member });
     }
     cluster.run(Span::from_millis(1_000));
     assert_eq!(cluster.configuration(0).epoch, Epoch(1));
@@ -138,7 +138,7 @@ fn removal_needs_the_confirmation_of_the_primary() {
 fn a_late_or_unexpected_confirmation_is_ignored() {
     let mut cluster = cluster();
     cluster.fake(2).up = false;
-    let question = |cluster: &Cluster| {
+    let question = |cluster: &MetaHarness| {
         cluster.sent.iter().rev().find_map(|(_, message)| match message {
             ToServer::ConfirmRemoval { nonce, sets, .. } if sets[0].0 == KeySet(0) => Some(*nonce),
             _ => None,
@@ -152,13 +152,13 @@ fn a_late_or_unexpected_confirmation_is_ignored() {
         member,
         sets: vec![(KeySet(0), epoch, Op(0))],
     };
-    cluster.say(1, confirm(nonce + 1_000, Epoch(1)));
-    cluster.say(1, confirm(nonce, Epoch(2)));
-    cluster.say(3, confirm(nonce, Epoch(1)));
+    cluster.send(1, confirm(nonce + 1_000, Epoch(1)));
+    cluster.send(1, confirm(nonce, Epoch(2)));
+    cluster.send(3, confirm(nonce, Epoch(1)));
     assert!(cluster.configuration(0).contains(member));
     // The query has expired.
     cluster.run(cluster.settings.timing.retry + cluster.settings.timing.heartbeat);
-    cluster.say(1, confirm(nonce, Epoch(1)));
+    cluster.send(1, confirm(nonce, Epoch(1)));
     assert!(cluster.configuration(0).contains(member));
     // The query is recent, but the reply arrives on another link.
     let fresh = question(&cluster);
@@ -173,9 +173,9 @@ fn a_late_or_unexpected_confirmation_is_ignored() {
 }
 
 /// Server 1 complains about `member` for long enough.
-fn complain(cluster: &mut Cluster, member: Member) {
+fn complain(cluster: &mut MetaHarness, member: Member) {
     for _ in 0..3 {
-        cluster.say(1, ToMeta::Complaint { member, sets: vec![(KeySet(0), Epoch(1))] });
+        cluster.send(1, ToMeta::FollowerUnresponsive { member, sets: vec![(KeySet(0), Epoch(1))] });
         cluster.run(cluster.settings.timing.complain);
     }
 }
@@ -189,8 +189,8 @@ fn a_complaint_is_only_a_reason_to_ask() {
     cluster.run(Span::from_millis(2_000));
     cluster.fake(1).misses.insert(ServerId(2));
     cluster.fake(1).obeys = false;
-    let complaint = ToMeta::Complaint { member, sets: vec![(KeySet(0), Epoch(1))] };
-    cluster.say(1, complaint);
+    let complaint = ToMeta::FollowerUnresponsive { member, sets: vec![(KeySet(0), Epoch(1))] };
+    cluster.send(1, complaint);
     cluster.run(Span::from_millis(500));
     assert!(cluster.configuration(0).contains(member), "the metaserver hears it");
     complain(&mut cluster, member);
@@ -221,7 +221,7 @@ fn nothing_changes_when_all_servers_time_out() {
 
 #[test]
 fn a_server_that_never_heartbeats_is_suspected() {
-    let mut cluster = Cluster::empty(settings(2, 2, 2));
+    let mut cluster = MetaHarness::empty(settings(2, 2, 2));
     cluster.start(ServerId(1));
     cluster.start(ServerId(2));
     cluster.fake(2).up = false;
@@ -234,7 +234,7 @@ fn a_metaserver_stall_causes_no_suspicion() {
     cluster.now += Span::from_millis(5_000);
     cluster.input(MetaInput::Tick);
     assert!(cluster.status().servers.iter().all(|it| it.state == ServerState::Up));
-    assert!(!cluster.notes.iter().any(|note| matches!(note, MetaNote::Suspected { .. })));
+    assert!(!cluster.notes.iter().any(|note| matches!(note, MetaEvent::Suspected { .. })));
 }
 
 #[test]
@@ -261,8 +261,9 @@ fn a_set_whose_members_are_all_dead_is_lost_until_it_is_revived() {
 }
 
 /// Server 2 was removed at op 9 and has op 8 when the last member dies.
-fn with_a_lagging_ex_member() -> (Cluster, Member) {
-    let mut cluster = Cluster::born(MetaSettings { min_write_copies: 2, ..settings(2, 1, 2) });
+fn with_a_lagging_ex_member() -> (MetaHarness, Member) {
+    let mut cluster =
+        MetaHarness::initialized(MetaOptions { min_write_copies: 2, ..settings(2, 1, 2) });
     cluster.fake(1).last_op = Op(9);
     cluster.fake(1).misses.insert(ServerId(2));
     cluster.fake(1).obeys = false;
@@ -296,7 +297,7 @@ fn an_ex_member_with_all_writes_saves_the_key_set() {
 fn a_server_that_is_often_late_gets_a_longer_timeout() {
     let mut cluster = cluster();
     cluster.run(Span::from_millis(1_000));
-    let is_suspected = |cluster: &mut Cluster, silence| {
+    let is_suspected = |cluster: &mut MetaHarness, silence| {
         cluster.fake(1).up = false;
         cluster.run(Span::from_millis(silence));
         let state = cluster.status().servers[0].state;

@@ -7,14 +7,14 @@ use tandem_protocol::status::ServerState;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 
-use super::cluster::{Cluster, settings};
-use crate::MetaSettings;
+use super::cluster::{MetaHarness, settings};
+use crate::MetaOptions;
 use crate::effect::MetaInput;
 
-fn fill_up(cluster: &mut Cluster) {
+fn fill_up(cluster: &mut MetaHarness) {
     cluster.slow_disk = true;
     // The first write finds no space.
-    cluster.say(1, ToMeta::Left);
+    cluster.send(1, ToMeta::Left);
     assert!(!cluster.writing.is_empty(), "a death is written down");
     cluster.fake(1).up = false;
     let durable = cluster.disk.clone();
@@ -23,7 +23,7 @@ fn fill_up(cluster: &mut Cluster) {
 
 #[test]
 fn a_full_disk_blocks_decisions_and_queries_show_durable_state() {
-    let mut cluster = Cluster::born(MetaSettings { durable: true, ..settings(3, 6, 2) });
+    let mut cluster = MetaHarness::initialized(MetaOptions { durable: true, ..settings(3, 6, 2) });
     let before = cluster.status();
     fill_up(&mut cluster);
     let waiting = cluster.writing.len();
@@ -56,12 +56,12 @@ fn a_full_disk_blocks_decisions_and_queries_show_durable_state() {
 
 #[test]
 fn the_recovery_resumes_when_the_disk_has_space() {
-    let mut cluster = Cluster::born(settings(3, 6, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 6, 2));
     fill_up(&mut cluster);
     cluster.run(Span::from_millis(5_000));
     cluster.slow_disk = false;
     cluster.finish_writing();
-    cluster.input(MetaInput::DiskRoomy);
+    cluster.input(MetaInput::DiskWritable);
     assert_eq!(cluster.status().servers[0].state, ServerState::Dead);
     cluster.until("the others serve everything", |it| {
         let dead = it.member(1);

@@ -4,35 +4,35 @@
 //! Method: two durable servers, one of which restarts with a disk that is too old.
 
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, LogEnd, OldCopy, SetLoss, ToMeta, ToServer,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, LogEnd, SetLoss, StaleReplica, ToMeta, ToServer,
 };
-use tandem_protocol::records::{Gone, MetaRecord};
+use tandem_protocol::records::{LostOps, MetaRecord};
 use tandem_protocol::status::ServerState;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Epoch, KeySet, LossEpoch, Member, Op, ServerId};
 use tandem_protocol::view::SetState;
 
-use super::cluster::Cluster;
+use super::cluster::MetaHarness;
 use super::disks::{ELSEWHERE, HERE, enroll, is_registered, pair};
-use crate::effect::MetaNote;
+use crate::effect::MetaEvent;
 
 const SET: KeySet = KeySet(0);
-const COPY: OldCopy =
-    OldCopy { end: LogEnd { set: SET, epoch: Epoch(1), op: Op(7) }, written: None };
+const COPY: StaleReplica =
+    StaleReplica { end: LogEnd { set: SET, epoch: Epoch(1), op: Op(7) }, written: None };
 
-fn losses(cluster: &mut Cluster) -> Vec<SetLoss> {
+fn losses(cluster: &mut MetaHarness) -> Vec<SetLoss> {
     match cluster.ask(ClusterRequest::Losses) {
         ClusterAnswer::Losses(losses) => losses,
         other => panic!("unexpected reply instead of losses: {other:?}"),
     }
 }
 
-fn take_back(cluster: &mut Cluster, server: u16) -> ClusterAnswer {
+fn take_back(cluster: &mut MetaHarness, server: u16) -> ClusterAnswer {
     cluster.ask(ClusterRequest::TakeBack { set: SET, from: ServerId(server) })
 }
 
 /// The key set was committed up to op 9 when both members went down.
-fn down() -> (Cluster, [Member; 2]) {
+fn down() -> (MetaHarness, [Member; 2]) {
     let mut cluster = pair();
     let members = [cluster.member(1), cluster.member(2)];
     for server in [1, 2] {
@@ -46,7 +46,7 @@ fn down() -> (Cluster, [Member; 2]) {
 }
 
 /// The key set was committed up to op 9 and is lost. Server 1 is back with a replica as of op 7.
-fn lost() -> Cluster {
+fn lost() -> MetaHarness {
     let (mut cluster, members) = down();
     for member in members {
         cluster.ask(ClusterRequest::FenceAlive { member });
@@ -54,17 +54,17 @@ fn lost() -> Cluster {
     cluster.until("the set is lost", |it| it.status().sets[0].state == SetState::Lost);
     enroll(&mut cluster, 1, Some(members[0]), (ELSEWHERE, 4), 7);
     cluster.until("the old disk's server is taken", |it| is_registered(it, 1));
-    cluster.say(1, ToMeta::OldCopies { copies: vec![COPY] });
+    cluster.send(1, ToMeta::StaleReplicas { copies: vec![COPY] });
     cluster
 }
 
 /// The loss epoch for which server 1 is asked to keep its replica.
-fn offered(cluster: &mut Cluster) -> LossEpoch {
+fn offered(cluster: &mut MetaHarness) -> LossEpoch {
     cluster.sent.clear();
     for _ in 0..100 {
         cluster.step();
         let asked = cluster.sent.iter().find_map(|(_, message)| match message {
-            ToServer::TakeBack { loss_epoch, .. } => Some(*loss_epoch),
+            ToServer::RecoverStaleReplica { loss_epoch, .. } => Some(*loss_epoch),
             _ => None,
         });
         if let Some(loss_epoch) = asked {
@@ -84,17 +84,17 @@ fn a_lost_key_set_reopens_once_the_stale_replica_is_kept() {
     assert_eq!(take_back(&mut cluster, 2), ClusterAnswer::Refused(none));
     assert_eq!(take_back(&mut cluster, 1), ClusterAnswer::TakingBack { done: false });
     let loss_epoch = offered(&mut cluster);
-    cluster.say(1, ToMeta::Kept { set: SET, loss_epoch: LossEpoch(loss_epoch.0 + 1) });
+    cluster.send(1, ToMeta::StaleReplicaKept { set: SET, loss_epoch: LossEpoch(loss_epoch.0 + 1) });
     cluster.run(Span::from_millis(1_000));
     assert_eq!(cluster.status().sets[0].state, SetState::Lost, "nothing is kept yet");
     cluster.fake(1).last_op = Op(7);
-    cluster.say(1, ToMeta::Kept { set: SET, loss_epoch });
+    cluster.send(1, ToMeta::StaleReplicaKept { set: SET, loss_epoch });
     let (configuration, member) = (cluster.configuration(0), cluster.member(1));
     assert_eq!((configuration.loss_epoch, configuration.primary), (loss_epoch, member));
     assert_eq!(take_back(&mut cluster, 1), ClusterAnswer::TakingBack { done: true });
     cluster.until("it is served", |it| it.status().sets[0].open);
     assert!(losses(&mut cluster).is_empty(), "an administrator knows of it");
-    assert!(cluster.notes.iter().any(|it| matches!(it, MetaNote::TakenBack { .. })));
+    assert!(cluster.notes.iter().any(|it| matches!(it, MetaEvent::TakenBack { .. })));
 }
 
 #[test]
@@ -105,8 +105,8 @@ fn the_loss_epoch_of_an_aborted_recover_is_never_reused() {
     // The metaserver forgets its request, but not the reserved loss epoch.
     cluster.restart_meta();
     cluster.until("server 1 is heard", |it| it.status().servers[0].state == ServerState::Up);
-    cluster.say(1, ToMeta::OldCopies { copies: vec![COPY] });
-    cluster.say(1, ToMeta::Kept { set: SET, loss_epoch: aborted });
+    cluster.send(1, ToMeta::StaleReplicas { copies: vec![COPY] });
+    cluster.send(1, ToMeta::StaleReplicaKept { set: SET, loss_epoch: aborted });
     assert_eq!(cluster.status().sets[0].state, SetState::Lost);
     let revived = cluster.ask(ClusterRequest::Revive { sets: vec![SET] });
     assert_eq!(revived, ClusterAnswer::Revived { sets: vec![SET] });
@@ -121,7 +121,7 @@ fn lost_writes_are_reported_until_an_administrator_accepts_them() {
     cluster.fake(1).last_op = Op(7);
     cluster.ask(ClusterRequest::FenceAlive { member: members[1] });
     cluster.until("it is served", |it| it.status().sets[0].open);
-    let gone = Gone { after: Op(7), through: Op(9) };
+    let gone = LostOps { after: Op(7), through: Op(9) };
     cluster
         .until("the loss is known", |it| losses(it).first().and_then(|it| it.gone) == Some(gone));
     cluster.restart_meta();
@@ -168,10 +168,10 @@ fn a_fenced_member_does_not_reopen_a_lost_key_set_after_a_rebuild() {
     assert_eq!(cluster.configuration(0), lost);
 
     // An administrator can still reopen the key set from that replica.
-    cluster.say(1, ToMeta::OldCopies { copies: vec![COPY] });
+    cluster.send(1, ToMeta::StaleReplicas { copies: vec![COPY] });
     assert_eq!(take_back(&mut cluster, 1), ClusterAnswer::TakingBack { done: false });
     let loss_epoch = offered(&mut cluster);
-    cluster.say(1, ToMeta::Kept { set: SET, loss_epoch });
+    cluster.send(1, ToMeta::StaleReplicaKept { set: SET, loss_epoch });
     cluster.until("it is served", |it| it.status().sets[0].open);
     assert!(cluster.configuration(0).loss_epoch > lost.loss_epoch);
 }

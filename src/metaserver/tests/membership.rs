@@ -6,21 +6,21 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, Me
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 
-use super::cluster::{Cluster, settings};
+use super::cluster::{MetaHarness, settings};
 use super::targets::{is_settled, share};
 
 const NEW: ServerId = ServerId(7);
 
 /// The number of listed servers and the new server's replica count, once all moves have ended.
-fn settled(cluster: &mut Cluster) -> (usize, usize) {
+fn settled(cluster: &mut MetaHarness) -> (usize, usize) {
     cluster.restart_meta();
     cluster.run(Span::from_millis(20_000));
     assert!(is_settled(cluster));
     (cluster.status().servers.len(), share(cluster, NEW.0).1)
 }
 
-fn joined() -> Cluster {
-    let mut cluster = Cluster::born(settings(3, 8, 2));
+fn joined() -> MetaHarness {
+    let mut cluster = MetaHarness::initialized(settings(3, 8, 2));
     cluster.start(NEW);
     assert_eq!(settled(&mut cluster), (4, 4));
     cluster
@@ -30,10 +30,10 @@ fn joined() -> Cluster {
 fn only_an_empty_server_is_removed_and_it_may_join_again() {
     let mut cluster = joined();
     let holds = ClusterAnswer::Refused(ClusterRefusal::Holds { server: NEW, sets: 4 });
-    assert_eq!(cluster.wish(7, Membership::Removed), holds);
+    assert_eq!(cluster.set_membership(7, Membership::Removed), holds);
     cluster.ask(ClusterRequest::Drain { server: NEW, drained: true });
     assert_eq!(settled(&mut cluster), (4, 0));
-    cluster.wish(7, Membership::Removed);
+    cluster.set_membership(7, Membership::Removed);
     assert_eq!(settled(&mut cluster), (3, 0));
     cluster.start(NEW);
     assert_eq!(settled(&mut cluster), (4, 4));
@@ -42,14 +42,14 @@ fn only_an_empty_server_is_removed_and_it_may_join_again() {
 #[test]
 fn a_forbidden_server_holds_no_replicas_until_it_is_allowed() {
     let mut cluster = joined();
-    cluster.wish(7, Membership::Forbidden);
+    cluster.set_membership(7, Membership::Forbidden);
     assert_eq!(settled(&mut cluster), (3, 0));
-    cluster.wish(7, Membership::Joined);
+    cluster.set_membership(7, Membership::Joined);
     assert_eq!(settled(&mut cluster), (4, 4));
-    cluster.wish(1, Membership::Forbidden);
-    cluster.wish(2, Membership::Forbidden);
+    cluster.set_membership(1, Membership::Forbidden);
+    cluster.set_membership(2, Membership::Forbidden);
     let needed = ClusterAnswer::Refused(ClusterRefusal::Needed(NEW));
-    assert_eq!(cluster.wish(7, Membership::Forbidden), needed);
+    assert_eq!(cluster.set_membership(7, Membership::Forbidden), needed);
 }
 
 #[test]

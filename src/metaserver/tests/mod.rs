@@ -1,6 +1,6 @@
 //! Tests of the metaserver's state machine, with the fake disk and fake servers of `stage`.
 
-use super::stage as cluster;
+use crate::harness as cluster;
 
 mod ages;
 mod causes;

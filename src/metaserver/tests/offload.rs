@@ -4,20 +4,20 @@
 //! Method: fake servers whose used space follows from the key sets that they hold.
 
 use tandem_protocol::message::{ToMeta, ToServer};
-use tandem_protocol::space::{Level, Space, Thresholds};
+use tandem_protocol::space::{SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::types::{Epoch, KeySet, ServerId};
 
-use super::cluster::{Cluster, settings};
-use crate::effect::MetaNote;
+use super::cluster::{MetaHarness, settings};
+use crate::effect::MetaEvent;
 
 /// The size of each key set.
 const SET_BYTES: u64 = 100;
 
 /// A cluster whose servers have capacities.
 struct Measured {
-    cluster: Cluster,
+    cluster: MetaHarness,
     capacities: Vec<u64>,
-    levels: Vec<Level>,
+    levels: Vec<SpaceLevel>,
     /// The first server's used bytes, regardless of what it gives up.
     stuck_at: Option<u64>,
     /// Each `NotInTarget` notice, as a server and a key set.
@@ -30,9 +30,9 @@ impl Measured {
     fn born(key_sets: u16, copies: u16, capacities: &[u64]) -> Measured {
         let servers = capacities.len() as u16;
         let mut measured = Measured {
-            cluster: Cluster::born(settings(servers, key_sets, copies)),
+            cluster: MetaHarness::initialized(settings(servers, key_sets, copies)),
             capacities: capacities.to_vec(),
-            levels: vec![Level::Ok; capacities.len()],
+            levels: vec![SpaceLevel::Ok; capacities.len()],
             stuck_at: None,
             notified: Vec::new(),
             copies_min: usize::from(copies),
@@ -51,7 +51,7 @@ impl Measured {
         status.sets.iter().filter(named).map(|it| it.set.0).collect()
     }
 
-    fn level(&self, server: u16) -> Level {
+    fn level(&self, server: u16) -> SpaceLevel {
         self.levels[usize::from(server) - 1]
     }
 
@@ -62,11 +62,11 @@ impl Measured {
             let used = self.stuck_at.filter(|_| server == 1).unwrap_or(used);
             let (index, capacity) =
                 (usize::from(server) - 1, self.capacities[usize::from(server) - 1]);
-            let level = Thresholds::default().level(used, capacity, self.levels[index]);
+            let level = SpaceThresholds::default().level(used, capacity, self.levels[index]);
             self.levels[index] = level;
             if self.cluster.fake(server).up {
-                let space = Space { level, used, capacity, ..Space::default() };
-                self.cluster.say(server, ToMeta::Space(space));
+                let space = SpaceUsage { level, used, capacity, ..SpaceUsage::default() };
+                self.cluster.send(server, ToMeta::Space(space));
             }
         }
         for (link, message) in &self.cluster.sent {
@@ -100,7 +100,7 @@ impl Measured {
 
     fn moves(&self) -> usize {
         let moves = self.cluster.notes.iter();
-        moves.filter(|it| matches!(it, MetaNote::Moving { .. })).count()
+        moves.filter(|it| matches!(it, MetaEvent::Moving { .. })).count()
     }
 
     /// Every key set is open, and has exactly its replicas, on its target servers.
@@ -117,8 +117,8 @@ impl Measured {
 fn only_the_necessary_key_sets_move_and_none_returns() {
     // Each server has eight key sets. The first has space for six below its threshold.
     let mut measured = Measured::born(12, 2, &[750, 10_000, 10_000]);
-    assert_eq!((measured.held(1).len(), measured.level(1)), (8, Level::Hard));
-    measured.until("the first server has room", |it| it.level(1) < Level::High);
+    assert_eq!((measured.held(1).len(), measured.level(1)), (8, SpaceLevel::Hard));
+    measured.until("the first server has room", |it| it.level(1) < SpaceLevel::High);
     measured.until("all is whole", Measured::is_settled);
     assert_eq!((measured.held(1).len(), measured.moves()), (6, 2));
     assert_eq!(measured.copies_min, 2, "the new copy comes before the old one goes");
@@ -134,7 +134,7 @@ fn a_primary_hands_over_before_it_is_removed() {
     measured.capacities[0] = 100;
     measured.until("the first server holds nothing", |it| it.held(1).is_empty());
     measured.until("all is whole", Measured::is_settled);
-    let handed = |it: &&MetaNote| matches!(it, MetaNote::HandedOver { .. });
+    let handed = |it: &&MetaEvent| matches!(it, MetaEvent::HandedOver { .. });
     assert_eq!(measured.cluster.notes.iter().filter(handed).count(), 1);
 }
 
@@ -144,7 +144,7 @@ fn nothing_moves_if_no_server_has_space() {
     for capacities in [[850, 850, 850], [850, 1_000, 1_000]] {
         let mut measured = Measured::born(12, 2, &capacities);
         measured.run(200);
-        assert_eq!((measured.level(1), measured.moves()), (Level::High, 0), "{capacities:?}");
+        assert_eq!((measured.level(1), measured.moves()), (SpaceLevel::High, 0), "{capacities:?}");
     }
 }
 
@@ -152,11 +152,11 @@ fn nothing_moves_if_no_server_has_space() {
 fn receivers_below_the_soft_threshold_are_preferred() {
     // One more key set fills the second server to 88 %, and the third to 30 %.
     let mut measured = Measured::born(12, 2, &[850, 1_020, 3_000]);
-    measured.until("the first server has room", |it| it.level(1) < Level::High);
+    measured.until("the first server has room", |it| it.level(1) < SpaceLevel::High);
     measured.until("all is whole", Measured::is_settled);
     assert_eq!((measured.held(2).len(), measured.held(3).len()), (8, 9));
     let mut tight = Measured::born(12, 2, &[850, 1_020, 850]);
-    tight.until("all is whole below", |it| it.level(2) == Level::Soft && it.is_settled());
+    tight.until("all is whole below", |it| it.level(2) == SpaceLevel::Soft && it.is_settled());
     assert_eq!(tight.held(2).len(), 9, "where there is no other, that will do");
 }
 
@@ -189,10 +189,10 @@ fn a_surplus_replica_is_removed_only_at_its_own_request() {
         status.iter().find(|it| it.configuration.as_ref().is_some_and(|it| it.copies() == 3));
     let (set, epoch) =
         three.and_then(|it| Some((it.set, it.configuration.as_ref()?.epoch))).expect("a move");
-    measured.cluster.say(1, ToMeta::RequestRemoval { sets: vec![(set, Epoch(epoch.0 - 1))] });
+    measured.cluster.send(1, ToMeta::RequestRemoval { sets: vec![(set, Epoch(epoch.0 - 1))] });
     measured.run(50);
     assert_eq!(measured.held(1).len(), 8);
-    measured.cluster.say(1, ToMeta::RequestRemoval { sets: vec![(set, epoch)] });
+    measured.cluster.send(1, ToMeta::RequestRemoval { sets: vec![(set, epoch)] });
     measured.until("it is let go", |it| it.held(1).len() == 7);
 }
 
@@ -245,16 +245,16 @@ fn a_move_to_a_server_that_fills_up_is_cancelled() {
     }
     measured.until("a set is to move", |it| it.moves() == 1);
     let moving = measured.cluster.notes.iter().find_map(|it| match it {
-        MetaNote::Moving { set, to, .. } => Some((set.0, to.0)),
+        MetaEvent::Moving { set, to, .. } => Some((set.0, to.0)),
         _ => None,
     });
     let (set, receiver) = moving.expect("it is noted");
     measured.capacities[usize::from(receiver) - 1] = 800;
-    measured.until("the other is full", |it| it.level(receiver) == Level::Hard);
+    measured.until("the other is full", |it| it.level(receiver) == SpaceLevel::Hard);
     for server in 1..=3 {
         measured.cluster.fake(server).obeys = true;
     }
-    measured.until("others have it", |it| it.level(1) < Level::High && it.is_settled());
+    measured.until("others have it", |it| it.level(1) < SpaceLevel::High && it.is_settled());
     assert!(!measured.held(receiver).contains(&set), "it had no room for it");
 }
 

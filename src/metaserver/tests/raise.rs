@@ -5,10 +5,10 @@
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, Seal, ToMeta, ToServer,
 };
-use tandem_protocol::types::Ticket;
+use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{Configuration, Epoch, KeySet, LinkId, LossEpoch, Op, ServerId};
 
-use super::cluster::{Cluster, settings};
+use super::cluster::{MetaHarness, settings};
 use crate::effect::MetaInput;
 
 const FLOOR: LossEpoch = LossEpoch(16);
@@ -17,19 +17,19 @@ const SEAL: Seal = Seal { set: KeySet(0), epoch: Epoch(1), loss_epoch: FLOOR };
 const PRIMARY: u16 = 1;
 const SECONDARY: u16 = 2;
 
-fn asked() -> Cluster {
-    let mut cluster = Cluster::born(settings(2, 1, 2));
+fn asked() -> MetaHarness {
+    let mut cluster = MetaHarness::initialized(settings(2, 1, 2));
     assert_eq!(cluster.configuration(0).primary, cluster.member(PRIMARY));
     assert_eq!(cluster.ask(RAISE), ClusterAnswer::Moving { left: 1 });
     cluster
 }
 
-fn sealed(cluster: &mut Cluster, server: u16, committed: u64) {
-    cluster.say(server, ToMeta::Sealed { seal: SEAL, committed: Op(committed) });
+fn sealed(cluster: &mut MetaHarness, server: u16, committed: u64) {
+    cluster.send(server, ToMeta::Sealed { seal: SEAL, committed: Op(committed) });
 }
 
 /// The commit points in the `Seal` messages that `server` was sent.
-fn seals(cluster: &mut Cluster, server: u16) -> Vec<Option<Op>> {
+fn seals(cluster: &mut MetaHarness, server: u16) -> Vec<Option<Op>> {
     let own = cluster.fake(server).link;
     let seal = |(link, message): &(LinkId, ToServer)| match message {
         ToServer::Seal { committed, .. } if *link == own => Some(*committed),
@@ -88,8 +88,8 @@ fn a_lost_key_set_is_reopened_above_every_seal() {
 
 #[test]
 fn other_clients_and_loss_epochs_without_tokens_are_refused() {
-    let mut cluster = Cluster::born(settings(2, 1, 2));
-    let ticket = Ticket { link: LinkId(9_999), request: 1 };
+    let mut cluster = MetaHarness::initialized(settings(2, 1, 2));
+    let ticket = RequestHandle { link: LinkId(9_999), request: 1 };
     cluster.input(MetaInput::Request { ticket, request: RAISE, admin: false });
     assert_eq!(cluster.replies, [ClusterAnswer::Refused(ClusterRefusal::NotAdministrator)]);
     let floor = LossEpoch(u32::MAX);

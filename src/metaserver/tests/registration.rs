@@ -4,17 +4,17 @@
 use tandem_protocol::message::{
     ClusterRequest, Membership, Registration, RegistrationRefusal, ToMeta, ToServer,
 };
-use tandem_protocol::records::Step;
+use tandem_protocol::records::RecoveryStep;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
     ClusterId, Epoch, Incarnation, KeySet, Member, ServerId, ViewVersion, WorkerId,
 };
 use tandem_protocol::view::SetState;
 
-use super::cluster::{CLUSTER, Cluster, settings};
-use crate::effect::{MetaInput, MetaNote};
+use super::cluster::{CLUSTER, MetaHarness, settings};
+use crate::effect::{MetaEvent, MetaInput};
 
-fn refusal(cluster: &mut Cluster, change: impl Fn(&mut Registration)) -> RegistrationRefusal {
+fn refusal(cluster: &mut MetaHarness, change: impl Fn(&mut Registration)) -> RegistrationRefusal {
     let mut registration = cluster.registration(ServerId(1), 50);
     change(&mut registration);
     let server = registration.server;
@@ -28,7 +28,7 @@ fn refusal(cluster: &mut Cluster, change: impl Fn(&mut Registration)) -> Registr
 
 #[test]
 fn key_sets_are_created_once_all_servers_have_registered() {
-    let mut cluster = Cluster::empty(settings(3, 6, 2));
+    let mut cluster = MetaHarness::empty(settings(3, 6, 2));
     cluster.start(ServerId(1));
     cluster.start(ServerId(2));
     cluster.run(Span::from_millis(1_000));
@@ -43,7 +43,7 @@ fn key_sets_are_created_once_all_servers_have_registered() {
 
 #[test]
 fn key_sets_are_created_without_a_missing_server_after_a_timeout() {
-    let mut cluster = Cluster::empty(settings(3, 6, 2));
+    let mut cluster = MetaHarness::empty(settings(3, 6, 2));
     cluster.start(ServerId(1));
     cluster.run(crate::placement::CREATION_WAIT + Span::from_millis(1_000));
     assert!(cluster.status().sets[0].configuration.is_none(), "one server is too few");
@@ -53,7 +53,7 @@ fn key_sets_are_created_without_a_missing_server_after_a_timeout() {
 
 #[test]
 fn an_empty_metaserver_refuses_a_known_cluster() {
-    let mut cluster = Cluster::empty(settings(1, 1, 1));
+    let mut cluster = MetaHarness::empty(settings(1, 1, 1));
     let foreign = Some(ClusterId([9; 16]));
     assert_eq!(
         refusal(&mut cluster, |it| it.cluster = foreign),
@@ -72,13 +72,13 @@ fn an_empty_metaserver_refuses_a_known_cluster() {
 
 #[test]
 fn unknown_and_foreign_servers_are_refused() {
-    let mut cluster = Cluster::born(settings(2, 2, 2));
+    let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
     let foreign = Some(ClusterId([9; 16]));
     assert_eq!(
         refusal(&mut cluster, |it| it.cluster = foreign),
         RegistrationRefusal::OtherCluster { ours: CLUSTER }
     );
-    cluster.wish(8, Membership::Forbidden);
+    cluster.set_membership(8, Membership::Forbidden);
     assert_eq!(
         refusal(&mut cluster, |it| it.server = ServerId(8)),
         RegistrationRefusal::UnknownServer
@@ -87,7 +87,7 @@ fn unknown_and_foreign_servers_are_refused() {
 
 #[test]
 fn a_server_that_registered_with_another_metaserver_is_refused() {
-    let told = |cluster: &mut Cluster, incarnation: u64| {
+    let told = |cluster: &mut MetaHarness, incarnation: u64| {
         let (link, server) = (cluster.new_link(), ServerId(1));
         let member = Member { server, incarnation: Incarnation(incarnation) };
         cluster.sent.clear();
@@ -96,15 +96,15 @@ fn a_server_that_registered_with_another_metaserver_is_refused() {
         let message = ToMeta::Heartbeat { sequence: 1, sets: Vec::new() };
         cluster.input(MetaInput::FromServer { link, message });
         let last = cluster.notes.last();
-        assert!(matches!(last, Some(MetaNote::Unfit { .. })), "{:?}", cluster.notes);
+        assert!(matches!(last, Some(MetaEvent::Unfit { .. })), "{:?}", cluster.notes);
         match cluster.sent.as_slice() {
             [.., (_, ToServer::RegistrationRefused(refusal))] => *refusal,
             other => panic!("a refusal was expected, not {other:?}"),
         }
     };
-    let mut empty = Cluster::empty(settings(1, 1, 1));
+    let mut empty = MetaHarness::empty(settings(1, 1, 1));
     assert_eq!(told(&mut empty, 4), RegistrationRefusal::MetaserverEmpty);
-    let mut older = Cluster::born(settings(1, 1, 1));
+    let mut older = MetaHarness::initialized(settings(1, 1, 1));
     assert_eq!(told(&mut older, 99), RegistrationRefusal::MetaserverOutdated);
     let recovered = |it: &mut Registration| it.inherits = Some(Incarnation(99));
     assert_eq!(refusal(&mut older, recovered), RegistrationRefusal::MetaserverOutdated);
@@ -112,7 +112,7 @@ fn a_server_that_registered_with_another_metaserver_is_refused() {
 
 #[test]
 fn a_superseded_incarnation_is_ignored() {
-    let mut cluster = Cluster::born(settings(2, 2, 2));
+    let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
     let (old, link) = (cluster.member(1), cluster.fake(1).link);
     cluster.start(ServerId(1));
     assert!(cluster.member(1).incarnation > old.incarnation);
@@ -137,14 +137,14 @@ fn a_superseded_incarnation_is_ignored() {
 fn a_server_that_registered_on_an_older_link_has_to_reconnect() {
     // The server connects before it learns that it is registered. If the metaserver did not close
     // that link, the server would keep sending on it without ever registering there.
-    let mut cluster = Cluster::born(settings(2, 2, 2));
+    let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
     let (link, server) = (cluster.new_link(), ServerId(1));
     let member = Member { server, incarnation: Incarnation(0) };
     cluster.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
-    let closed = |it: &Cluster| {
-        it.notes
-            .iter()
-            .any(|note| matches!(note, MetaNote::Misbehaved { link: it, .. } if *it == link))
+    let closed = |it: &MetaHarness| {
+        it.notes.iter().any(
+            |note| matches!(note, MetaEvent::ProtocolViolation { link: it, .. } if *it == link),
+        )
     };
     assert!(!closed(&cluster), "it may register yet");
     let message = ToMeta::Heartbeat { sequence: 1, sets: Vec::new() };
@@ -154,16 +154,16 @@ fn a_server_that_registered_on_an_older_link_has_to_reconnect() {
 
 #[test]
 fn a_registration_repeated_on_its_link_gives_the_same_identity() {
-    let mut cluster = Cluster::born(settings(2, 2, 2));
+    let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
     let member = cluster.member(1);
     let registration = cluster.registration(ServerId(1), cluster.process(1));
-    cluster.say(1, ToMeta::Register(registration));
+    cluster.send(1, ToMeta::Register(registration));
     assert_eq!(cluster.member(1), member);
 }
 
 #[test]
 fn a_restarted_server_replaces_its_predecessor_in_the_next_epoch() {
-    let mut cluster = Cluster::born(settings(2, 2, 2));
+    let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
     let predecessor = cluster.member(1);
     let mut registration = cluster.registration(ServerId(1), 60);
     registration.inherits = Some(predecessor.incarnation);
@@ -178,13 +178,13 @@ fn a_restarted_server_replaces_its_predecessor_in_the_next_epoch() {
     assert_eq!(cluster.configuration(0).primary, recovered);
     // The crash is listed, and leaves nothing to repair.
     let recovery = cluster.recovery();
-    assert_eq!((recovery.failed, recovery.step), (predecessor, Step::Done));
+    assert_eq!((recovery.failed, recovery.step), (predecessor, RecoveryStep::Done));
     assert!(recovery.primary_of.is_empty() && recovery.secondary_of.is_empty());
 }
 
 #[test]
 fn a_fenced_incarnation_does_not_return() {
-    let mut cluster = Cluster::born(settings(2, 2, 2));
+    let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
     let predecessor = cluster.member(1);
     cluster.ask(ClusterRequest::FenceAlive { member: predecessor });
     let mut registration = cluster.registration(ServerId(1), 60);
@@ -201,7 +201,7 @@ fn a_fenced_incarnation_does_not_return() {
 }
 
 /// Server 1 restarts with the data of `inherits`, and may exit before it learns its incarnation.
-fn restart_with_data(cluster: &mut Cluster, process: u32, inherits: Incarnation) -> Member {
+fn restart_with_data(cluster: &mut MetaHarness, process: u32, inherits: Incarnation) -> Member {
     let mut registration = cluster.registration(ServerId(1), process);
     registration.inherits = Some(inherits);
     cluster.start_as(ServerId(1), registration);
@@ -211,7 +211,7 @@ fn restart_with_data(cluster: &mut Cluster, process: u32, inherits: Incarnation)
 #[test]
 fn a_crash_before_the_registration_reply_keeps_recovery_possible() {
     // The power fails between the durable registration and its reply, several times in a row.
-    let mut cluster = Cluster::born(settings(2, 2, 2));
+    let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
     let memory = cluster.member(1).incarnation;
     for process in 60..63 {
         let recovered = restart_with_data(&mut cluster, process, memory);
@@ -235,7 +235,7 @@ fn a_crash_before_the_registration_reply_keeps_recovery_possible() {
 fn a_late_registration_does_not_invalidate_newer_data() {
     // A process registers and dies. The next one registers and keeps running. Then a delayed
     // registration of the dead process supersedes the running one.
-    let mut cluster = Cluster::born(settings(2, 2, 2));
+    let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
     let memory = cluster.member(1).incarnation;
     let living = restart_with_data(&mut cluster, 61, memory);
     restart_with_data(&mut cluster, 60, memory);

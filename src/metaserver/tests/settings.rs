@@ -9,12 +9,12 @@ use tandem_protocol::message::{
 use tandem_protocol::settings::{FileOrigin, SettingsError, SettingsFile, VersionedSettings};
 use tandem_protocol::time::Span;
 
-use super::super::stage::{Cluster, settings};
 use crate::effect::MetaInput;
+use crate::harness::{MetaHarness, settings};
 
 const SETTLED: Span = Span::from_millis(5_000);
 
-fn file(cluster: &Cluster, origin: (u64, u64), clients: &[&str]) -> SettingsFile {
+fn file(cluster: &MetaHarness, origin: (u64, u64), clients: &[&str]) -> SettingsFile {
     let mut file = cluster.file(&[1, 2]);
     file.origin = FileOrigin { metaserver: origin.0, modified_ms: origin.1 };
     file.settings.identities = clients.iter().map(ToString::to_string).collect();
@@ -22,33 +22,33 @@ fn file(cluster: &Cluster, origin: (u64, u64), clients: &[&str]) -> SettingsFile
 }
 
 /// Version 2 lists `a` and `c`; `b` was removed from the file of metaserver 1 at time 20.
-fn edited() -> Cluster {
-    let mut cluster = Cluster::born(settings(2, 2, 2));
+fn edited() -> MetaHarness {
+    let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
     cluster.read_file(file(&cluster, (1, 10), &["a", "b"]));
     cluster.read_file(file(&cluster, (1, 20), &["a", "c"]));
     assert_eq!(clients(&cluster), (2, "a c".to_owned()));
     cluster
 }
 
-fn restart(cluster: &mut Cluster, origin: (u64, u64), listed: &[&str]) {
+fn restart(cluster: &mut MetaHarness, origin: (u64, u64), listed: &[&str]) {
     cluster.restart_meta();
     cluster.read_file(file(cluster, origin, listed));
 }
 
-fn current(cluster: &Cluster) -> VersionedSettings {
+fn current(cluster: &MetaHarness) -> VersionedSettings {
     cluster.meta.cluster_settings().expect("a file was read").clone()
 }
 
-fn clients(cluster: &Cluster) -> (u64, String) {
+fn clients(cluster: &MetaHarness) -> (u64, String) {
     let VersionedSettings { version, settings, .. } = current(cluster);
     (version, Vec::from_iter(settings.identities).join(" "))
 }
 
-fn report(cluster: &mut Cluster, server: u16, held: &VersionedSettings) {
-    cluster.say(server, ToMeta::Settings(Some(Box::new(held.clone()))));
+fn report(cluster: &mut MetaHarness, server: u16, held: &VersionedSettings) {
+    cluster.send(server, ToMeta::Settings(Some(Box::new(held.clone()))));
 }
 
-fn revoke(cluster: &mut Cluster, number: u16, expires: Option<i64>) -> ClusterAnswer {
+fn revoke(cluster: &mut MetaHarness, number: u16, expires: Option<i64>) -> ClusterAnswer {
     let mut id = CertificateId([0; 32]);
     id.0[..2].copy_from_slice(&number.to_le_bytes());
     let details = RevokedCertificate { holder: None, expires };
@@ -103,11 +103,11 @@ fn repairing_a_file_that_was_invalid_at_the_takeover_applies_nothing() {
 #[test]
 fn a_server_is_sent_a_version_only_once_it_is_durable() {
     let mut cluster = edited();
-    cluster.say(1, ToMeta::Settings(None));
+    cluster.send(1, ToMeta::Settings(None));
     cluster.slow_disk = true;
     cluster.sent.clear();
     cluster.read_file(file(&cluster, (1, 30), &["a"]));
-    let is_sent = |cluster: &Cluster| {
+    let is_sent = |cluster: &MetaHarness| {
         cluster.sent.iter().any(|it| matches!(&it.1, ToServer::Settings(it) if it.version == 3))
     };
     assert!(!is_sent(&cluster));
@@ -152,7 +152,7 @@ fn a_late_server_with_a_forked_version_loses_no_revocation() {
 #[test]
 fn a_state_without_settings_prefers_the_servers_to_its_file() {
     for held in [None, Some(1)] {
-        let mut cluster = Cluster::born(settings(2, 2, 2));
+        let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
         restart(&mut cluster, (1, 10), &["stale"]);
         assert_eq!(clients(&cluster), (0, "stale".to_owned()));
         if let Some(version) = held {

@@ -7,11 +7,11 @@ use tandem_protocol::status::ServerState;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 
-use super::cluster::{Cluster, settings};
-use crate::MetaSettings;
+use super::cluster::{MetaHarness, settings};
+use crate::MetaOptions;
 use crate::effect::MetaInput;
 
-fn holds_nothing(cluster: &mut Cluster, server: u16) -> bool {
+fn holds_nothing(cluster: &mut MetaHarness, server: u16) -> bool {
     let member = cluster.member(server);
     let sets = cluster.status().sets;
     sets.iter().all(|set| set.configuration.as_ref().is_none_or(|it| !it.contains(member)))
@@ -19,11 +19,11 @@ fn holds_nothing(cluster: &mut Cluster, server: u16) -> bool {
 
 #[test]
 fn a_leaving_server_hands_over_and_is_removed() {
-    let mut cluster = Cluster::born(settings(3, 6, 2));
-    cluster.say(1, ToMeta::Leaving);
+    let mut cluster = MetaHarness::initialized(settings(3, 6, 2));
+    cluster.send(1, ToMeta::Leaving);
     cluster.until("1 holds nothing", |it| holds_nothing(it, 1));
     assert_eq!(cluster.status().servers[0].state, ServerState::Leaving);
-    cluster.say(1, ToMeta::Left);
+    cluster.send(1, ToMeta::Left);
     assert_eq!(cluster.status().servers[0].state, ServerState::Dead);
     cluster.fake(1).up = false;
     cluster.start(ServerId(1));
@@ -32,14 +32,14 @@ fn a_leaving_server_hands_over_and_is_removed() {
 
 #[test]
 fn the_last_replica_does_not_leave_before_a_substitute_exists() {
-    let mut cluster = Cluster::born(settings(3, 1, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
     let dead = cluster.member(2);
     cluster.fake(2).up = false;
     cluster.ask(ClusterRequest::FenceAlive { member: dead });
     cluster.run(Span::from_millis(200));
     assert_eq!(cluster.configuration(0).copies(), 1);
     cluster.fake(1).obeys = false;
-    cluster.say(1, ToMeta::Leaving);
+    cluster.send(1, ToMeta::Leaving);
     cluster.run(Span::from_millis(1_000));
     assert!(!holds_nothing(&mut cluster, 1));
     cluster.fake(1).obeys = true;
@@ -49,32 +49,32 @@ fn the_last_replica_does_not_leave_before_a_substitute_exists() {
 
 #[test]
 fn a_secondary_stays_if_all_other_members_are_leaving() {
-    let mut cluster = Cluster::born(settings(2, 1, 2));
-    cluster.say(1, ToMeta::Leaving);
-    cluster.say(2, ToMeta::Leaving);
+    let mut cluster = MetaHarness::initialized(settings(2, 1, 2));
+    cluster.send(1, ToMeta::Leaving);
+    cluster.send(2, ToMeta::Leaving);
     cluster.run(Span::from_millis(2_000));
     assert_eq!(cluster.configuration(0).copies(), 2);
 }
 
 #[test]
 fn a_secondary_stays_until_its_primary_confirms() {
-    let mut cluster = Cluster::born(settings(2, 1, 2));
+    let mut cluster = MetaHarness::initialized(settings(2, 1, 2));
     let primary = cluster.configuration(0).primary.server.0;
     // The primary is dead, and not suspected yet.
     cluster.fake(primary).up = false;
     let other = 3 - primary;
-    cluster.say(other, ToMeta::Leaving);
+    cluster.send(other, ToMeta::Leaving);
     cluster.run(Span::from_millis(150));
     assert!(!holds_nothing(&mut cluster, other), "it has the last copy");
 }
 
-fn spawning() -> MetaSettings {
-    MetaSettings { servers: vec![(ServerId(1), true), (ServerId(2), false)], ..settings(2, 2, 2) }
+fn spawning() -> MetaOptions {
+    MetaOptions { servers: vec![(ServerId(1), true), (ServerId(2), false)], ..settings(2, 2, 2) }
 }
 
 #[test]
 fn a_process_is_spawned_once_and_again_after_its_exit() {
-    let mut cluster = Cluster::empty(spawning());
+    let mut cluster = MetaHarness::empty(spawning());
     cluster.run(Span::from_millis(3_000));
     assert_eq!(cluster.spawned, vec![ServerId(1)]);
     cluster.start(ServerId(1));
@@ -96,7 +96,7 @@ fn a_process_is_spawned_once_and_again_after_its_exit() {
 
 #[test]
 fn crashes_at_startup_back_off_exponentially() {
-    let mut cluster = Cluster::empty(spawning());
+    let mut cluster = MetaHarness::empty(spawning());
     cluster.step();
     // There is no backoff after the first crash at startup.
     cluster.input(MetaInput::ProcessExited { server: ServerId(1), process: 0 });
@@ -112,7 +112,7 @@ fn crashes_at_startup_back_off_exponentially() {
 
 #[test]
 fn a_registration_from_an_exited_process_is_ignored() {
-    let mut cluster = Cluster::empty(spawning());
+    let mut cluster = MetaHarness::empty(spawning());
     cluster.step();
     cluster.input(MetaInput::ProcessStarted { server: ServerId(1), process: 40 });
     cluster.input(MetaInput::ProcessExited { server: ServerId(1), process: 40 });
@@ -123,7 +123,7 @@ fn a_registration_from_an_exited_process_is_ignored() {
 
 #[test]
 fn running_processes_are_adopted_after_a_restart() {
-    let mut cluster = Cluster::born(spawning());
+    let mut cluster = MetaHarness::initialized(spawning());
     let process = cluster.process(1);
     cluster.spawned.clear();
     // A registered server that is not proven dead is not spawned, whether or not its process is

@@ -6,29 +6,32 @@ use tandem_protocol::message::{
     ClusterAnswer, ClusterRequest, ElasticRequest, MoveCommand, ToMeta,
 };
 use tandem_protocol::settings::Scaling;
-use tandem_protocol::space::{DataSize, Level, Space, Thresholds};
+use tandem_protocol::space::{DataSize, SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, ServerId};
 
-use super::cluster::{Cluster, settings};
+use super::cluster::{MetaHarness, settings};
 
 const LONG: Span = Span::from_millis(15_000);
 
-fn report_space(cluster: &mut Cluster, used: &[u64]) {
+fn report_space(cluster: &mut MetaHarness, used: &[u64]) {
     for (server, &used) in (1..).zip(used) {
-        let level = Thresholds::default().level(used, 1_000, Level::Ok);
-        cluster
-            .say(server, ToMeta::Space(Space { level, used, capacity: 1_000, ..Space::default() }));
+        let level = SpaceThresholds::default().level(used, 1_000, SpaceLevel::Ok);
+        cluster.send(
+            server,
+            ToMeta::Space(SpaceUsage { level, used, capacity: 1_000, ..SpaceUsage::default() }),
+        );
     }
 }
 
-fn report_size(cluster: &mut Cluster, server: u16, set: u16, bytes: u64) {
-    cluster.say(server, ToMeta::SetSizes(vec![(KeySet(set), DataSize { keys: 0, bytes })]));
+fn report_size(cluster: &mut MetaHarness, server: u16, set: u16, bytes: u64) {
+    cluster.send(server, ToMeta::SetSizes(vec![(KeySet(set), DataSize { keys: 0, bytes })]));
 }
 
 /// A cluster whose key sets have these sizes, on disks with these numbers of used bytes.
-fn sized(copies: u16, used: &[u64], sizes: &[u64]) -> Cluster {
-    let mut cluster = Cluster::born(settings(used.len() as u16, sizes.len() as u16, copies));
+fn sized(copies: u16, used: &[u64], sizes: &[u64]) -> MetaHarness {
+    let mut cluster =
+        MetaHarness::initialized(settings(used.len() as u16, sizes.len() as u16, copies));
     report_space(&mut cluster, used);
     for (set, &bytes) in (0..).zip(sizes) {
         let primary = cluster.configuration(set).primary.server.0;
@@ -37,13 +40,13 @@ fn sized(copies: u16, used: &[u64], sizes: &[u64]) -> Cluster {
     cluster
 }
 
-fn holders(cluster: &mut Cluster, set: u16) -> Vec<u16> {
+fn holders(cluster: &mut MetaHarness, set: u16) -> Vec<u16> {
     let mut holders: Vec<_> = cluster.configuration(set).members().map(|it| it.server.0).collect();
     holders.sort_unstable();
     holders
 }
 
-fn kill(cluster: &mut Cluster, server: u16) {
+fn kill(cluster: &mut MetaHarness, server: u16) {
     let member = cluster.member(server);
     cluster.fake(server).up = false;
     cluster.ask(ClusterRequest::FenceAlive { member });
@@ -61,20 +64,21 @@ fn a_repair_chooses_the_server_with_space_for_the_real_size() {
 
 #[test]
 fn without_sizes_a_server_takes_one_missing_replica_at_a_time() {
-    let mut cluster = Cluster::born(settings(3, 3, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 3, 2));
     report_space(&mut cluster, &[800; 3]);
     kill(&mut cluster, 1);
     cluster.until("both replicas are rebuilt", |it| it.status().sets.iter().all(|it| it.redundant));
 
-    let mut cluster = Cluster::born(settings(2, 2, 1));
+    let mut cluster = MetaHarness::initialized(settings(2, 2, 1));
     report_space(&mut cluster, &[800; 2]);
     cluster.ask(ClusterRequest::SetCopies { copies: 2 });
     cluster.until("each has taken one", |it| it.status().sets.iter().all(|it| it.redundant));
 
-    let mut cluster = Cluster::born(settings(2, 4, 1));
+    let mut cluster = MetaHarness::initialized(settings(2, 4, 1));
     report_space(&mut cluster, &[800; 2]);
     cluster.ask(ClusterRequest::SetCopies { copies: 2 });
-    let redundant = |it: &mut Cluster| it.status().sets.iter().filter(|it| it.redundant).count();
+    let redundant =
+        |it: &mut MetaHarness| it.status().sets.iter().filter(|it| it.redundant).count();
     cluster.until("each has taken one", |it| redundant(it) == 2);
     cluster.run(Span::from_millis(2_000));
     report_space(&mut cluster, &[860; 2]);
@@ -135,7 +139,7 @@ fn scaling_retires_a_server_if_its_key_sets_fit_elsewhere() {
 
 #[test]
 fn the_primary_takes_precedence_and_other_servers_are_ignored() {
-    let mut cluster = Cluster::born(settings(3, 1, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
     for (server, bytes, expected) in
         [(3, 30, None), (2, 20, Some(20)), (1, u64::MAX, Some(u64::MAX)), (2, 21, Some(u64::MAX))]
     {

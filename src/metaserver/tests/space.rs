@@ -3,25 +3,25 @@
 //! Method: an empty server is nearly full while a member stays down; a full server restarts.
 
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest, ToMeta};
-use tandem_protocol::space::{Level, Space};
+use tandem_protocol::space::{SpaceLevel, SpaceUsage};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 
-use super::cluster::{Cluster, settings};
+use super::cluster::{MetaHarness, settings};
 
-fn space(level: Level) -> Space {
-    Space { level, capacity: 1_000, ..Space::default() }
+fn space(level: SpaceLevel) -> SpaceUsage {
+    SpaceUsage { level, capacity: 1_000, ..SpaceUsage::default() }
 }
 
-fn report_level(cluster: &mut Cluster, server: u16, level: Level) {
-    cluster.say(server, ToMeta::Space(space(level)));
+fn report_level(cluster: &mut MetaHarness, server: u16, level: SpaceLevel) {
+    cluster.send(server, ToMeta::Space(space(level)));
 }
 
-fn all_replicated(cluster: &mut Cluster) -> bool {
+fn all_replicated(cluster: &mut MetaHarness) -> bool {
     cluster.status().sets.iter().all(|set| set.redundant)
 }
 
-fn kill(cluster: &mut Cluster, server: u16) {
+fn kill(cluster: &mut MetaHarness, server: u16) {
     let member = cluster.member(server);
     cluster.fake(server).up = false;
     cluster.ask(ClusterRequest::FenceAlive { member });
@@ -29,44 +29,44 @@ fn kill(cluster: &mut Cluster, server: u16) {
 
 #[test]
 fn nothing_new_is_placed_on_a_server_that_is_nearly_full() {
-    let mut cluster = Cluster::empty(settings(3, 4, 2));
+    let mut cluster = MetaHarness::empty(settings(3, 4, 2));
     cluster.start(ServerId(1));
     cluster.start(ServerId(2));
     cluster.until("born on two servers", |it| it.status().sets[0].configuration.is_some());
     cluster.start(ServerId(3));
-    report_level(&mut cluster, 3, Level::High);
+    report_level(&mut cluster, 3, SpaceLevel::High);
     cluster.until("served", |it| it.status().sets.iter().all(|set| set.open));
     kill(&mut cluster, 2);
     cluster.run(Span::from_millis(20_000));
     for set in 0..4 {
         assert!(!cluster.configuration(set).contains(cluster.member(3)), "it is nearly full");
     }
-    report_level(&mut cluster, 3, Level::Soft);
+    report_level(&mut cluster, 3, SpaceLevel::Soft);
     cluster.until("the third server has joined", all_replicated);
 }
 
 #[test]
 fn a_full_server_receives_no_copies_until_it_has_space() {
-    let mut cluster = Cluster::born(settings(2, 4, 2));
+    let mut cluster = MetaHarness::initialized(settings(2, 4, 2));
     kill(&mut cluster, 1);
     cluster.run(Span::from_millis(500));
     // Copy commands are ignored until the server has reported its space.
     cluster.fake(2).obeys = false;
     cluster.start(ServerId(1));
-    report_level(&mut cluster, 1, Level::Hard);
+    report_level(&mut cluster, 1, SpaceLevel::Hard);
     cluster.run(Span::from_millis(100));
     cluster.fake(2).obeys = true;
     cluster.run(Span::from_millis(5_000));
     assert!(!all_replicated(&mut cluster), "it is full");
-    report_level(&mut cluster, 1, Level::High);
+    report_level(&mut cluster, 1, SpaceLevel::High);
     cluster.until("what is placed on it comes back", all_replicated);
 }
 
 #[test]
 fn the_latest_space_report_counts() {
-    let mut cluster = Cluster::born(settings(2, 1, 2));
+    let mut cluster = MetaHarness::initialized(settings(2, 1, 2));
     assert_eq!(cluster.ask(ClusterRequest::Space), ClusterAnswer::Space(Vec::new()));
-    for level in [Level::Hard, Level::Ok] {
+    for level in [SpaceLevel::Hard, SpaceLevel::Ok] {
         report_level(&mut cluster, 2, level);
         let expected = vec![(ServerId(2), space(level))];
         assert_eq!(cluster.ask(ClusterRequest::Space), ClusterAnswer::Space(expected));

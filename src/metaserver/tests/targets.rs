@@ -3,18 +3,20 @@
 //! Method: fake servers die permanently, join, or leave the settings, and the test reads their
 //! replicas from the status.
 
-use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, Next, ToMeta};
-use tandem_protocol::space::Space;
+use tandem_protocol::message::{
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ShortageAction, ToMeta,
+};
+use tandem_protocol::space::SpaceUsage;
 use tandem_protocol::status::{ServerState, SetStatus};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, ServerId};
 
-use super::cluster::{Cluster, settings};
-use crate::MetaSettings;
-use crate::effect::MetaNote;
+use super::cluster::{MetaHarness, settings};
+use crate::MetaOptions;
+use crate::effect::MetaEvent;
 
 /// A server's number of primaries, and its number of replicas.
-pub(super) fn share(cluster: &mut Cluster, server: u16) -> (usize, usize) {
+pub(super) fn share(cluster: &mut MetaHarness, server: u16) -> (usize, usize) {
     let status = cluster.status();
     let configurations = status.sets.iter().filter_map(|it| it.configuration.as_ref());
     let is_on = |it: ServerId| it == ServerId(server);
@@ -25,7 +27,7 @@ pub(super) fn share(cluster: &mut Cluster, server: u16) -> (usize, usize) {
 }
 
 /// Every key set is open, and has exactly as many replicas as it should.
-pub(super) fn is_settled(cluster: &mut Cluster) -> bool {
+pub(super) fn is_settled(cluster: &mut MetaHarness) -> bool {
     let copies = usize::from(cluster.settings.copies);
     let whole = |it: &SetStatus| {
         let members = it.configuration.as_ref().map(|it| it.copies());
@@ -34,13 +36,13 @@ pub(super) fn is_settled(cluster: &mut Cluster) -> bool {
     cluster.status().sets.iter().all(whole)
 }
 
-pub(super) fn kill(cluster: &mut Cluster, server: u16) {
+pub(super) fn kill(cluster: &mut MetaHarness, server: u16) {
     let member = cluster.member(server);
     cluster.fake(server).up = false;
     cluster.ask(ClusterRequest::FenceAlive { member });
 }
 
-pub(super) fn assert_even(cluster: &mut Cluster, servers: &[u16]) {
+pub(super) fn assert_even(cluster: &mut MetaHarness, servers: &[u16]) {
     let shares: Vec<_> = servers.iter().map(|&server| share(cluster, server)).collect();
     let spread = |of: fn(&(usize, usize)) -> usize| {
         let (least, most) = (shares.iter().map(of).min(), shares.iter().map(of).max());
@@ -49,13 +51,13 @@ pub(super) fn assert_even(cluster: &mut Cluster, servers: &[u16]) {
     assert!(spread(|it| it.0) <= 1 && spread(|it| it.1) <= 1, "{shares:?}");
 }
 
-fn replaced(cluster: &Cluster) -> usize {
-    cluster.notes.iter().filter(|it| matches!(it, MetaNote::Replaced { .. })).count()
+fn replaced(cluster: &MetaHarness) -> usize {
+    cluster.notes.iter().filter(|it| matches!(it, MetaEvent::Replaced { .. })).count()
 }
 
 #[test]
 fn survivors_replace_each_dead_server_until_there_are_too_few() {
-    let mut cluster = Cluster::born(settings(6, 24, 2));
+    let mut cluster = MetaHarness::initialized(settings(6, 24, 2));
     for dead in 1..=4 {
         kill(&mut cluster, dead);
         cluster.run(Span::from_millis(5_000));
@@ -73,8 +75,8 @@ fn survivors_replace_each_dead_server_until_there_are_too_few() {
 
 #[test]
 fn shortages_show_the_next_action_and_replace_skips_the_wait() {
-    let mut cluster = Cluster::born(settings(3, 18, 2));
-    let shortages = |cluster: &mut Cluster| match cluster.ask(ClusterRequest::Shortages) {
+    let mut cluster = MetaHarness::initialized(settings(3, 18, 2));
+    let shortages = |cluster: &mut MetaHarness| match cluster.ask(ClusterRequest::Shortages) {
         ClusterAnswer::Shortages(found) => found,
         other => panic!("{other:?}"),
     };
@@ -83,9 +85,8 @@ fn shortages_show_the_next_action_and_replace_skips_the_wait() {
     cluster.run(Span::from_millis(2_000));
     let found = shortages(&mut cluster);
     assert_eq!((found.len(), found[0].server, found[0].sets.len()), (1, ServerId(1), 12));
-    assert!(
-        matches!(found[0].next, Next::Replaced { within } if within < Span::from_millis(9_000))
-    );
+    assert!(matches!(found[0].next, ShortageAction::Replaced { within }
+            if within < Span::from_millis(9_000)));
     let up = cluster.ask(ClusterRequest::Replace { server: ServerId(2) });
     assert_eq!(up, ClusterAnswer::Refused(ClusterRefusal::NotAway(ServerId(2))));
     assert_eq!(replaced(&cluster), 0);
@@ -100,12 +101,12 @@ fn shortages_show_the_next_action_and_replace_skips_the_wait() {
     // Each of the two others holds every key set, so neither can replace another server.
     kill(&mut cluster, 2);
     cluster.run(Span::from_millis(15_000));
-    assert!(shortages(&mut cluster).iter().all(|it| it.next == Next::NoRoom));
+    assert!(shortages(&mut cluster).iter().all(|it| it.next == ShortageAction::NoRoom));
 }
 
 #[test]
 fn a_server_that_returns_late_gets_its_share_and_moves_then_stop() {
-    let mut cluster = Cluster::born(settings(3, 18, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 18, 2));
     kill(&mut cluster, 1);
     cluster.until("all is whole", is_settled);
     assert_eq!(share(&mut cluster, 1).1, 0);
@@ -120,7 +121,7 @@ fn a_server_that_returns_late_gets_its_share_and_moves_then_stop() {
 
 #[test]
 fn a_server_that_returns_in_time_stays_in_its_targets() {
-    let mut cluster = Cluster::born(settings(4, 16, 2));
+    let mut cluster = MetaHarness::initialized(settings(4, 16, 2));
     let before = share(&mut cluster, 1);
     kill(&mut cluster, 1);
     cluster.run(Span::from_millis(8_000));
@@ -131,7 +132,7 @@ fn a_server_that_returns_in_time_stays_in_its_targets() {
 
 #[test]
 fn a_new_server_gets_its_share() {
-    let mut cluster = Cluster::born(settings(3, 24, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 24, 2));
     cluster.settings = settings(4, 24, 2);
     cluster.restart_meta();
     cluster.start(ServerId(4));
@@ -142,12 +143,12 @@ fn a_new_server_gets_its_share() {
 
 #[test]
 fn an_unlisted_server_serves_until_its_replicas_have_moved() {
-    let mut cluster = Cluster::born(settings(4, 16, 2));
+    let mut cluster = MetaHarness::initialized(settings(4, 16, 2));
     let left =
-        MetaSettings { servers: settings(4, 16, 2).servers[1..].to_vec(), ..settings(4, 16, 2) };
+        MetaOptions { servers: settings(4, 16, 2).servers[1..].to_vec(), ..settings(4, 16, 2) };
     cluster.settings = left;
     cluster.restart_meta();
-    let state = |it: &mut Cluster| {
+    let state = |it: &mut MetaHarness| {
         let found = it.status().servers.into_iter().find(|it| it.id == ServerId(1));
         found.map(|it| it.state)
     };
@@ -167,8 +168,8 @@ fn an_unlisted_server_serves_until_its_replicas_have_moved() {
 
 #[test]
 fn a_drained_server_is_emptied_and_gets_its_share_again() {
-    let mut cluster = Cluster::born(settings(3, 18, 2));
-    let drain = |cluster: &mut Cluster, server, drained| {
+    let mut cluster = MetaHarness::initialized(settings(3, 18, 2));
+    let drain = |cluster: &mut MetaHarness, server, drained| {
         cluster.ask(ClusterRequest::Drain { server: ServerId(server), drained })
     };
     let unknown = ClusterAnswer::Refused(ClusterRefusal::UnknownServer(ServerId(9)));
@@ -185,8 +186,8 @@ fn a_drained_server_is_emptied_and_gets_its_share_again() {
 
 #[test]
 fn the_replication_factor_changes_online() {
-    let mut cluster = Cluster::born(settings(4, 20, 2));
-    let set = |cluster: &mut Cluster, copies| cluster.ask(ClusterRequest::SetCopies { copies });
+    let mut cluster = MetaHarness::initialized(settings(4, 20, 2));
+    let set = |cluster: &mut MetaHarness, copies| cluster.ask(ClusterRequest::SetCopies { copies });
     let too_few = ClusterAnswer::Refused(ClusterRefusal::TooFewServers { servers: 4 });
     assert_eq!(set(&mut cluster, 5), too_few);
     let floor = ClusterAnswer::Refused(ClusterRefusal::BelowFloor { floor: 1 });
@@ -202,14 +203,14 @@ fn the_replication_factor_changes_online() {
 }
 
 /// Options for the servers 1 to `zones.len()`, in these zones.
-fn zoned(zones: &[u16], key_sets: u16, copies: u16) -> MetaSettings {
+fn zoned(zones: &[u16], key_sets: u16, copies: u16) -> MetaOptions {
     let servers = (1..).map(ServerId).zip(zones.iter().copied());
     let count = zones.len() as u16;
-    MetaSettings { zones: servers.collect(), ..settings(count, key_sets, copies) }
+    MetaOptions { zones: servers.collect(), ..settings(count, key_sets, copies) }
 }
 
 /// The number of key sets with two replicas in one zone.
-fn zone_conflicts(cluster: &mut Cluster) -> usize {
+fn zone_conflicts(cluster: &mut MetaHarness) -> usize {
     let zones = cluster.settings.zones.clone();
     let sets = cluster.status().sets;
     let is_crowded = |it: &&SetStatus| {
@@ -223,7 +224,7 @@ fn zone_conflicts(cluster: &mut Cluster) -> usize {
 
 #[test]
 fn replicas_are_in_different_zones() {
-    let mut cluster = Cluster::born(zoned(&[1, 1, 2, 2], 16, 2));
+    let mut cluster = MetaHarness::initialized(zoned(&[1, 1, 2, 2], 16, 2));
     assert_eq!(zone_conflicts(&mut cluster), 0);
     // One server of zone 2 is left, and receives all replicas of the other.
     kill(&mut cluster, 4);
@@ -235,7 +236,7 @@ fn replicas_are_in_different_zones() {
 
 #[test]
 fn replicas_in_a_shared_zone_are_dropped_first() {
-    let mut cluster = Cluster::born(settings(3, 12, 3));
+    let mut cluster = MetaHarness::initialized(settings(3, 12, 3));
     cluster.settings = zoned(&[1, 2, 2], 12, 3);
     cluster.restart_meta();
     assert_eq!(zone_conflicts(&mut cluster), 12);
@@ -251,7 +252,7 @@ fn replicas_in_a_shared_zone_are_dropped_first() {
 
 #[test]
 fn adding_zones_later_separates_the_replicas() {
-    let mut cluster = Cluster::born(settings(4, 16, 2));
+    let mut cluster = MetaHarness::initialized(settings(4, 16, 2));
     cluster.settings = zoned(&[1, 1, 2, 2], 16, 2);
     assert!(zone_conflicts(&mut cluster) > 0);
     cluster.restart_meta();
@@ -262,10 +263,10 @@ fn adding_zones_later_separates_the_replicas() {
 
 #[test]
 fn everywhere_places_every_key_set_on_every_server() {
-    let everywhere = |servers| MetaSettings { everywhere: true, ..settings(servers, 8, servers) };
+    let everywhere = |servers| MetaOptions { everywhere: true, ..settings(servers, 8, servers) };
     let is_served =
-        |cluster: &mut Cluster| cluster.status().sets.iter().all(|it| it.open && it.redundant);
-    let mut cluster = Cluster::born(everywhere(3));
+        |cluster: &mut MetaHarness| cluster.status().sets.iter().all(|it| it.open && it.redundant);
+    let mut cluster = MetaHarness::initialized(everywhere(3));
     assert_eq!(share(&mut cluster, 3).1, 8);
     let copies = cluster.ask(ClusterRequest::SetCopies { copies: 2 });
     assert_eq!(copies, ClusterAnswer::Refused(ClusterRefusal::Everywhere));
@@ -282,12 +283,13 @@ fn everywhere_places_every_key_set_on_every_server() {
 
 #[test]
 fn an_administrator_chooses_a_primary() {
-    let mut cluster = Cluster::born(settings(3, 6, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 6, 2));
     let configuration = cluster.configuration(0);
     let (old, new) = (configuration.primary.server, configuration.secondaries[0].server);
     let set = KeySet(0);
-    let choose =
-        |cluster: &mut Cluster, server| cluster.ask(ClusterRequest::ChoosePrimary { set, server });
+    let choose = |cluster: &mut MetaHarness, server| {
+        cluster.ask(ClusterRequest::ChoosePrimary { set, server })
+    };
     let other = ServerId(6 - old.0 - new.0);
     let refused = ClusterAnswer::Refused(ClusterRefusal::NoCopy { set, server: other });
     assert_eq!(choose(&mut cluster, other), refused);
@@ -300,12 +302,12 @@ fn an_administrator_chooses_a_primary() {
 
 #[test]
 fn several_new_servers_get_their_share_on_a_disk_with_other_data() {
-    let mut cluster = Cluster::born(settings(3, 24, 2));
+    let mut cluster = MetaHarness::initialized(settings(3, 24, 2));
     cluster.settings = settings(6, 24, 2);
     cluster.restart_meta();
     (4..=6).for_each(|id| cluster.start(ServerId(id)));
-    let space = Space { used: 360, capacity: 1_000, ..Space::default() };
-    (1..=6).for_each(|id| cluster.say(id, ToMeta::Space(space)));
+    let space = SpaceUsage { used: 360, capacity: 1_000, ..SpaceUsage::default() };
+    (1..=6).for_each(|id| cluster.send(id, ToMeta::Space(space)));
     cluster.until("shares are even", |it| {
         is_settled(it) && (1..=6).all(|server| share(it, server).1 == 8)
     });

@@ -5,7 +5,7 @@ use std::fmt;
 use quinn::{ConnectionError, VarInt};
 use tandem_protocol::wire::{HelloRefusal, WireError};
 
-use crate::tls::certificate::{CertificateRefusal, Fault, PeerCertificate, UtcTime};
+use crate::tls::certificate::{CertificateFault, CertificateRefusal, PeerCertificate, UtcTime};
 
 /// The peer's close reason is truncated to this many characters.
 const TEXT_CHARS_MAX: usize = 300;
@@ -22,7 +22,7 @@ pub enum CloseReason {
     /// This process is shutting down.
     Shutdown,
     /// The peer violated the protocol.
-    Misbehaved(&'static str),
+    ProtocolViolation(&'static str),
     /// The peer sent a malformed message.
     Wire(WireError),
     /// The peer reads too slowly, and the send queue has exceeded its limit.
@@ -30,7 +30,7 @@ pub enum CloseReason {
     /// This side refused the `Hello`.
     Refused(HelloRefusal),
     /// This side refused the certificate after the TLS handshake.
-    Party(Box<CertificateRefusal>),
+    Certificate(Box<CertificateRefusal>),
     /// The peer closed a stream that must stay open as long as the connection.
     StreamEnded,
     /// The peer closed the connection with this code and reason.
@@ -58,14 +58,16 @@ impl CloseReason {
         VarInt::from_u32(match self {
             CloseReason::Done => 0,
             CloseReason::Shutdown => 1,
-            CloseReason::Misbehaved(_) => 2,
+            CloseReason::ProtocolViolation(_) => 2,
             CloseReason::Wire(_) => 3,
             CloseReason::SlowPeer { .. } => 4,
             CloseReason::Refused(_) => 5,
-            CloseReason::Party(it) if matches!(it.fault, Fault::Revoked | Fault::Removed) => {
+            CloseReason::Certificate(it)
+                if matches!(it.fault, CertificateFault::Revoked | CertificateFault::Removed) =>
+            {
                 CODE_REVOKED
             }
-            CloseReason::Party(_) => 6,
+            CloseReason::Certificate(_) => 6,
             CloseReason::StreamEnded => 7,
             // These reasons originate at the peer or in QUIC, and are never sent.
             CloseReason::ByPeer { .. }
@@ -77,7 +79,7 @@ impl CloseReason {
 
     /// The text that is sent with the code.
     pub(crate) fn text(&self) -> String {
-        if let CloseReason::Party(refusal) = self
+        if let CloseReason::Certificate(refusal) = self
             && let Some(text) = refusal.for_holder()
         {
             return text;
@@ -109,13 +111,13 @@ impl fmt::Display for CloseReason {
         match self {
             CloseReason::Done => f.write_str("the connection is no longer needed"),
             CloseReason::Shutdown => f.write_str("the process is shutting down"),
-            CloseReason::Misbehaved(reason) => write!(f, "protocol violation: {reason}"),
+            CloseReason::ProtocolViolation(reason) => write!(f, "protocol violation: {reason}"),
             CloseReason::Wire(error) => write!(f, "received {error}"),
             CloseReason::SlowPeer { queued_bytes } => {
                 write!(f, "the peer is reading too slowly: {queued_bytes} bytes are queued for it")
             }
             CloseReason::Refused(refusal) => write!(f, "refused: {refusal}"),
-            CloseReason::Party(refusal) => fmt::Display::fmt(refusal, f),
+            CloseReason::Certificate(refusal) => fmt::Display::fmt(refusal, f),
             CloseReason::StreamEnded => f.write_str("the peer closed a stream unexpectedly"),
             CloseReason::ByPeer { code, text } => {
                 write!(f, "closed by the peer (code {code}): {text:?}")
@@ -143,7 +145,7 @@ pub enum HandshakeError {
     /// The handshake timed out.
     TimedOut,
     /// The peer's admission control rejected the attempt (QUIC's `CONNECTION_REFUSED`).
-    TurnedAway,
+    Rejected,
     /// The connection was closed during the handshake.
     Ended(CloseReason),
     /// The handshake could not start, because of the address or the configuration.
@@ -177,7 +179,7 @@ impl fmt::Display for HandshakeError {
                 "the handshake timed out; check the address, that the peer is running, and that \
                  UDP is not blocked",
             ),
-            HandshakeError::TurnedAway => f.write_str(
+            HandshakeError::Rejected => f.write_str(
                 "the peer is not accepting connections: it is starting, shutting down or \
                  overloaded",
             ),

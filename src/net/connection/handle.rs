@@ -105,7 +105,7 @@ impl std::error::Error for SendError {}
 /// The result of the handshake.
 pub(crate) struct HandshakeResult {
     pub(crate) quinn: quinn::Connection,
-    pub(crate) party: Identity,
+    pub(crate) identity: Identity,
     pub(crate) trust: PeerTrust,
     pub(crate) hello: Hello,
     pub(crate) ack: HelloAck,
@@ -125,14 +125,14 @@ pub(crate) struct LaneStream {
 /// A handle to an established connection. It is cheap to clone, and belongs to one thread.
 #[derive(Clone)]
 pub struct Connection {
-    shared: Rc<ConnectionInner>,
+    shared: Rc<ConnectionState>,
 }
 
-pub(crate) struct ConnectionInner {
+pub(crate) struct ConnectionState {
     pub(crate) quinn: quinn::Connection,
     pub(crate) limits: Limits,
     pub(crate) dialled: bool,
-    party: Identity,
+    identity: Identity,
     trust: PeerTrust,
     hello: Hello,
     ack: HelloAck,
@@ -147,7 +147,7 @@ struct SendState {
     writer: Option<Waker>,
     /// The bytes queued on all lanes.
     queued_bytes: usize,
-    /// All queued data is paced: see `Connection::take_time`.
+    /// All queued data is paced: see `Connection::send_paced`.
     is_paced: bool,
     /// The task that waits for `queued_bytes` to fall to this threshold.
     drain: Option<(usize, Waker)>,
@@ -177,11 +177,11 @@ impl Connection {
             control: Some(established.control),
             closed: None,
         };
-        let shared = ConnectionInner {
+        let shared = ConnectionState {
             quinn: established.quinn,
             limits: established.limits,
             dialled: established.dialled,
-            party: established.party,
+            identity: established.identity,
             trust: established.trust,
             hello: established.hello,
             ack: established.ack,
@@ -193,8 +193,8 @@ impl Connection {
 
     /// The identity in the peer's certificate.
     #[must_use]
-    pub fn party(&self) -> &Identity {
-        &self.shared.party
+    pub fn identity(&self) -> &Identity {
+        &self.shared.identity
     }
 
     /// The certificate that the peer presented in the handshake.
@@ -229,7 +229,7 @@ impl Connection {
     /// The underlying QUIC connection, for benchmarks and tests. A caller that uses it must not
     /// call `run`.
     #[must_use]
-    pub fn bare(&self) -> &quinn::Connection {
+    pub fn quic(&self) -> &quinn::Connection {
         &self.shared.quinn
     }
 
@@ -322,7 +322,7 @@ impl Connection {
 
     /// Paces the messages that `send` queues: they are written in slices, so that both machines
     /// stay responsive. Any unpaced message in the queue cancels the pacing.
-    pub fn take_time<T>(&self, send: impl FnOnce() -> T) -> T {
+    pub fn send_paced<T>(&self, send: impl FnOnce() -> T) -> T {
         let is_paced = self.queued_bytes() == 0 || self.shared.is_paced();
         let sent = send();
         self.shared.state.borrow_mut().is_paced = is_paced;
@@ -434,7 +434,7 @@ impl SendState {
     }
 }
 
-impl ConnectionInner {
+impl ConnectionState {
     pub(crate) fn close(&self, reason: CloseReason) -> CloseReason {
         self.quinn.close(reason.code(), reason.text().as_bytes());
         let mut state = self.state.borrow_mut();
@@ -447,10 +447,10 @@ impl ConnectionInner {
         let side = if self.dialled { TlsRole::Server } else { TlsRole::Client };
         let fault = self.trust.until_lost(&self.quinn, side).await;
         let remote = self.quinn.remote_address();
-        tracing::debug!(%remote, "closing the connection with {}: {fault}", self.party);
-        let refusal = RejectionRecorder::new(self.party.to_string())
+        tracing::debug!(%remote, "closing the connection with {}: {fault}", self.identity);
+        let refusal = RejectionRecorder::new(self.identity.to_string())
             .refuse(certificate_of(&self.quinn), fault);
-        self.close(CloseReason::Party(Box::new(refusal)))
+        self.close(CloseReason::Certificate(Box::new(refusal)))
     }
 
     /// The reason for the close: this side's reason if it closed the connection, otherwise QUIC's.

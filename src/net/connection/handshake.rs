@@ -9,10 +9,10 @@ use bytes::BytesMut;
 use quinn::{ConnectionError, ReadError, TransportErrorCode};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tandem_protocol::identity::Identity;
-use tandem_protocol::message::{Hello, HelloAck, Purpose};
+use tandem_protocol::message::{Hello, HelloAck, LinkPurpose};
 use tandem_protocol::overload::OVERLOAD;
 use tandem_protocol::time::Span;
-use tandem_protocol::wire::{self, Decoder, HelloRefusal, Kind, WireError, check_party};
+use tandem_protocol::wire::{self, Decoder, HelloRefusal, Kind, WireError, check_identity};
 use tokio::time::{sleep, timeout};
 
 use super::lanes::{FirstFrameError, read_first_frame};
@@ -20,7 +20,7 @@ use crate::admission::dial_mode::DialMode;
 use crate::connection::error::{CloseReason, HandshakeError};
 use crate::connection::handle::{Connection, HandshakeResult, LaneStream};
 use crate::endpoint::EndpointOptions;
-use crate::tls::certificate::{Fault, PeerCertificate};
+use crate::tls::certificate::{CertificateFault, PeerCertificate};
 use crate::tls::credentials::Credentials;
 use crate::tls::reload::LiveCredentials;
 use crate::tls::trust::PeerTrust;
@@ -34,7 +34,7 @@ const CERTIFICATE_ALERTS: [u8; 9] = [42, 43, 44, 45, 46, 48, 49, 51, 116];
 
 /// A peer whose certificate has been accepted.
 struct VerifiedPeer {
-    party: Identity,
+    identity: Identity,
     trust: PeerTrust,
 }
 
@@ -62,9 +62,9 @@ impl Handshake<'_> {
         if timeout(mode.response_timeout(), connecting.handshake_data()).await.is_err() {
             return Err(HandshakeError::TimedOut);
         }
-        let mut time_max = self.options.handshake_time_max;
+        let mut time_max = self.options.handshake_timeout;
         // Between cluster members, the idle timeout detects a dead peer sooner.
-        if hello.purpose == Purpose::Client {
+        if hello.purpose == LinkPurpose::Client {
             time_max = time_max.min(OVERLOAD.dial.handshake_timeout.into());
         }
         let rest = self.exchange_hello(connecting, expected, hello);
@@ -78,7 +78,8 @@ impl Handshake<'_> {
         hello: Hello,
     ) -> Result<Connection, HandshakeError> {
         let quinn = connecting.await.map_err(|error| self.failure(error))?;
-        let peer = self.identify(&quinn, |party| party == expected, Fault::WrongParty)?;
+        let peer =
+            self.identify(&quinn, |party| party == expected, CertificateFault::WrongIdentity)?;
         if Span::from(quinn.rtt()) > OVERLOAD.dial.hello_delay_rtt {
             sleep(OVERLOAD.dial.hello_delay.into()).await;
         }
@@ -114,7 +115,8 @@ impl Handshake<'_> {
     ) -> Result<Connection, HandshakeError> {
         let quinn = connecting.await.map_err(|error| self.failure(error))?;
         let cluster = &self.credentials.identity().cluster;
-        let peer = self.identify(&quinn, |party| party.cluster == *cluster, Fault::NoParty)?;
+        let peer =
+            self.identify(&quinn, |party| party.cluster == *cluster, CertificateFault::NoIdentity)?;
         let (mut send, mut recv) = quinn.accept_bi().await.map_err(|error| self.failure(error))?;
         let mut received = BytesMut::new();
         let decoder = Decoder::new(self.options.limits);
@@ -123,7 +125,7 @@ impl Handshake<'_> {
             .map_err(|error| self.first_failure(&quinn, error))?;
         let hello = wire::decode_hello(&frame).map_err(|error| close_malformed(&quinn, error))?;
         let decision =
-            check_party(&peer.party, &hello).and_then(|()| authorize(&peer.party, &hello));
+            check_identity(&peer.identity, &hello).and_then(|()| authorize(&peer.identity, &hello));
         let mut answer = BytesMut::new();
         let encoded = match &decision {
             Ok(ack) => wire::encode_hello_ack(&mut answer, &self.options.limits, ack),
@@ -154,16 +156,16 @@ impl Handshake<'_> {
         &self,
         quinn: &quinn::Connection,
         wanted: impl FnOnce(&Identity) -> bool,
-        unwanted: Fault,
+        unwanted: CertificateFault,
     ) -> Result<VerifiedPeer, HandshakeError> {
         let certificate = certificate_of(quinn);
         let peer = match certificate.as_ref().and_then(|it| Some((it.id, it.identity()?))) {
             Some((id, party)) if wanted(&party) => {
                 PeerTrust::grant(self.live, self.credentials, id, &party)
-                    .map(|trust| VerifiedPeer { party, trust })
+                    .map(|trust| VerifiedPeer { identity: party, trust })
             }
             Some(_) => Err(unwanted),
-            None => Err(Fault::NoParty),
+            None => Err(CertificateFault::NoIdentity),
         };
         peer.map_err(|fault| self.refuse(quinn, certificate, fault))
     }
@@ -171,7 +173,7 @@ impl Handshake<'_> {
     fn established(
         &self,
         quinn: quinn::Connection,
-        VerifiedPeer { party, trust }: VerifiedPeer,
+        VerifiedPeer { identity: party, trust }: VerifiedPeer,
         hello: Hello,
         ack: HelloAck,
         dialled: bool,
@@ -180,7 +182,7 @@ impl Handshake<'_> {
         let (limits, queue_bytes_max) = (self.options.limits, self.options.queue_bytes_max);
         let established = HandshakeResult {
             quinn,
-            party,
+            identity: party,
             trust,
             hello,
             ack,
@@ -197,10 +199,10 @@ impl Handshake<'_> {
         &self,
         quinn: &quinn::Connection,
         certificate: Option<PeerCertificate>,
-        fault: Fault,
+        fault: CertificateFault,
     ) -> HandshakeError {
         let refusal = Box::new(self.rejections.refuse(certificate, fault));
-        let reason = CloseReason::Party(refusal.clone());
+        let reason = CloseReason::Certificate(refusal.clone());
         quinn.close(reason.code(), reason.text().as_bytes());
         HandshakeError::Certificate(refusal)
     }
@@ -214,7 +216,7 @@ impl Handshake<'_> {
             ConnectionError::ConnectionClosed(close)
                 if close.error_code == TransportErrorCode::CONNECTION_REFUSED =>
             {
-                return HandshakeError::TurnedAway;
+                return HandshakeError::Rejected;
             }
             ConnectionError::ConnectionClosed(close) => {
                 u64::from(close.error_code).checked_sub(CRYPTO_ERROR_FIRST)
@@ -248,10 +250,10 @@ impl Handshake<'_> {
 
 impl EndpointOptions {
     /// The number of streams that the dialler may open.
-    fn streams_max(&self, purpose: Purpose) -> quinn::VarInt {
+    fn streams_max(&self, purpose: LinkPurpose) -> quinn::VarInt {
         quinn::VarInt::from_u32(match purpose {
-            Purpose::Replication | Purpose::Bulk => self.lanes_max.saturating_add(1),
-            Purpose::Control | Purpose::Client => 1,
+            LinkPurpose::Replication | LinkPurpose::Bulk => self.lanes_max.saturating_add(1),
+            LinkPurpose::Control | LinkPurpose::Client => 1,
         })
     }
 }

@@ -23,7 +23,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 
 use super::lanes::{TaskResult, read, write_reason};
-use crate::connection::handle::{ConnectionInner, FrameHandler, Lane, LaneStream};
+use crate::connection::handle::{ConnectionState, FrameHandler, Lane, LaneStream};
 
 /// The state that all readers of key set streams share.
 #[derive(Default)]
@@ -47,7 +47,7 @@ impl KeySetStreams {
     /// Spawns the two tasks, which run until the connection closes.
     pub(crate) fn start<H: FrameHandler + 'static>(
         tasks: &mut JoinSet<TaskResult>,
-        shared: &Rc<ConnectionInner>,
+        shared: &Rc<ConnectionState>,
         handler: &Rc<RefCell<H>>,
     ) -> KeySetStreams {
         let (incoming, opened) = unbounded_channel();
@@ -67,7 +67,7 @@ impl KeySetStreams {
 
 /// The reader task. The frames that arrive on all streams in one turn form one batch.
 async fn read_all<H: FrameHandler>(
-    shared: Rc<ConnectionInner>,
+    shared: Rc<ConnectionState>,
     handler: Rc<RefCell<H>>,
     mut opened: UnboundedReceiver<NewRecvStream>,
 ) -> TaskResult {
@@ -114,7 +114,7 @@ impl StreamWriter {
     /// later.
     fn poll(
         &mut self,
-        shared: &ConnectionInner,
+        shared: &ConnectionState,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), WriteError>> {
         while self.taken < self.chunks.len() {
@@ -131,7 +131,7 @@ impl StreamWriter {
 
 /// The writer task.
 async fn write_all(
-    shared: Rc<ConnectionInner>,
+    shared: Rc<ConnectionState>,
     mut opened: UnboundedReceiver<NewSendStream>,
 ) -> TaskResult {
     let mut streams: BTreeMap<Lane, StreamWriter> = BTreeMap::new();

@@ -15,7 +15,7 @@ use tandem_protocol::wire::{self, Decoder, Frame, FrameBuf, Kind, WireError};
 use tokio::task::JoinSet;
 
 use crate::connection::error::CloseReason;
-use crate::connection::handle::{ConnectionInner, FrameHandler, Lane, LaneStream};
+use crate::connection::handle::{ConnectionState, FrameHandler, Lane, LaneStream};
 use crate::connection::key_set_streams::{FrameBatch, KeySetStreams};
 
 /// The frames that are delivered before the reader yields to other connections and timers.
@@ -39,7 +39,7 @@ pub(crate) enum TaskResult {
 
 /// Runs all tasks of a connection until it closes.
 pub(crate) async fn run<H: FrameHandler + 'static>(
-    shared: Rc<ConnectionInner>,
+    shared: Rc<ConnectionState>,
     control: LaneStream,
     handler: H,
 ) -> CloseReason {
@@ -86,7 +86,7 @@ pub(crate) async fn run<H: FrameHandler + 'static>(
 /// Starts the reader and the writer of the control lane.
 fn start<H: FrameHandler + 'static>(
     tasks: &mut JoinSet<TaskResult>,
-    shared: &Rc<ConnectionInner>,
+    shared: &Rc<ConnectionState>,
     handler: &Rc<RefCell<H>>,
     stream: LaneStream,
 ) {
@@ -101,9 +101,11 @@ fn start<H: FrameHandler + 'static>(
 }
 
 /// Opens the stream of a lane, and sends the header that names the lane.
-async fn open(shared: Rc<ConnectionInner>, lane: Lane) -> TaskResult {
+async fn open(shared: Rc<ConnectionState>, lane: Lane) -> TaskResult {
     let Lane::Set(set) = lane else {
-        return TaskResult::Failed(CloseReason::Misbehaved("the control stream was opened twice"));
+        return TaskResult::Failed(CloseReason::ProtocolViolation(
+            "the control stream was opened twice",
+        ));
     };
     let mut name = BytesMut::new();
     let opened = match shared.quinn.open_bi().await {
@@ -122,7 +124,7 @@ async fn open(shared: Rc<ConnectionInner>, lane: Lane) -> TaskResult {
 }
 
 /// Reads the header of a stream that the peer has opened.
-async fn name(shared: Rc<ConnectionInner>, send: SendStream, mut recv: RecvStream) -> TaskResult {
+async fn name(shared: Rc<ConnectionState>, send: SendStream, mut recv: RecvStream) -> TaskResult {
     let mut received = BytesMut::new();
     let decoder = Decoder::new(shared.limits);
     let named = read_first_frame(&mut recv, &mut received, &decoder, &[Kind::Lane]).await;
@@ -132,7 +134,7 @@ async fn name(shared: Rc<ConnectionInner>, send: SendStream, mut recv: RecvStrea
                 let stream = LaneStream { send, recv, received };
                 return TaskResult::Opened(Lane::Set(set), stream);
             }
-            Ok(_) => CloseReason::Misbehaved("a second stream for the same key set"),
+            Ok(_) => CloseReason::ProtocolViolation("a second stream for the same key set"),
             Err(error) => CloseReason::Wire(error),
         },
         Err(FirstFrameError::Read(error)) => read_reason(&shared, error),
@@ -142,7 +144,7 @@ async fn name(shared: Rc<ConnectionInner>, send: SendStream, mut recv: RecvStrea
 }
 
 /// The writer task of the control lane. Each write takes the whole queue.
-async fn write(shared: Rc<ConnectionInner>, mut send: SendStream) -> TaskResult {
+async fn write(shared: Rc<ConnectionState>, mut send: SendStream) -> TaskResult {
     let mut chunks = Vec::new();
     loop {
         poll_fn(|cx| shared.poll_queued(cx)).await;
@@ -157,7 +159,7 @@ async fn write(shared: Rc<ConnectionInner>, mut send: SendStream) -> TaskResult 
 }
 
 async fn write_chunks(
-    shared: &ConnectionInner,
+    shared: &ConnectionState,
     send: &mut SendStream,
     chunks: &mut [Bytes],
 ) -> Result<(), WriteError> {
@@ -177,7 +179,7 @@ async fn write_chunks(
 /// Reads and delivers a lane's frames, and yields between turns. With a `batch`, the caller
 /// finishes one batch for several lanes.
 pub(crate) async fn read<H: FrameHandler>(
-    shared: &Rc<ConnectionInner>,
+    shared: &Rc<ConnectionState>,
     handler: &RefCell<H>,
     lane: Lane,
     (mut recv, mut received): (RecvStream, BytesMut),
@@ -193,13 +195,7 @@ pub(crate) async fn read<H: FrameHandler>(
             received.advance(skipped);
             skip_bytes -= skipped;
             if skip_bytes > 0
-                || !deliver_frames(
-                    &decoder,
-                    handler,
-                    (lane, batch),
-                    &mut received,
-                    &mut skip_bytes,
-                )?
+                || !deliver_frames(&decoder, handler, lane, batch, &mut received, &mut skip_bytes)?
             {
                 break;
             }
@@ -228,7 +224,8 @@ pub(crate) async fn read<H: FrameHandler>(
 fn deliver_frames<H: FrameHandler>(
     decoder: &Decoder,
     handler: &RefCell<H>,
-    (lane, batch): (Lane, Option<&FrameBatch>),
+    lane: Lane,
+    batch: Option<&FrameBatch>,
     received: &mut BytesMut,
     skip_bytes: &mut usize,
 ) -> Result<bool, CloseReason> {
@@ -278,7 +275,7 @@ fn deliver_frames<H: FrameHandler>(
 }
 
 fn on_datagram<H: FrameHandler>(
-    shared: &ConnectionInner,
+    shared: &ConnectionState,
     handler: &RefCell<H>,
     bytes: Bytes,
 ) -> Result<(), CloseReason> {
@@ -323,7 +320,7 @@ pub(crate) async fn read_first_frame(
     }
 }
 
-fn read_reason(shared: &ConnectionInner, error: ReadError) -> CloseReason {
+fn read_reason(shared: &ConnectionState, error: ReadError) -> CloseReason {
     match error {
         ReadError::ConnectionLost(error) => shared.reason_of(error),
         ReadError::Reset(_) => CloseReason::StreamEnded,
@@ -333,7 +330,7 @@ fn read_reason(shared: &ConnectionInner, error: ReadError) -> CloseReason {
     }
 }
 
-pub(crate) fn write_reason(shared: &ConnectionInner, error: WriteError) -> CloseReason {
+pub(crate) fn write_reason(shared: &ConnectionState, error: WriteError) -> CloseReason {
     match error {
         WriteError::ConnectionLost(error) => shared.reason_of(error),
         WriteError::Stopped(_) => CloseReason::StreamEnded,

@@ -23,7 +23,7 @@ use crate::admission::dial_mode::DialMode;
 use crate::endpoint::EndpointOptions;
 
 /// The default idle timeout.
-pub const SILENCE_MAX: Duration = Duration::from_secs(3);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The keepalive interval between servers, and between a server and the metaserver.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
@@ -129,8 +129,8 @@ impl ConnectionProfile {
         };
         packets.upper_bound(packet_bytes_max);
         let (keep_alive, silence_max) = match self.client {
-            true => (KEEP_ALIVE_CLIENT, options.silence_max * CLIENT_IDLE_TIMEOUT_FACTOR),
-            false => (KEEP_ALIVE, options.silence_max),
+            true => (KEEP_ALIVE_CLIENT, options.idle_timeout * CLIENT_IDLE_TIMEOUT_FACTOR),
+            false => (KEEP_ALIVE, options.idle_timeout),
         };
         let initial_rtt = match self.mode {
             DialMode::Quick => INITIAL_RTT,

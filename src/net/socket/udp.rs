@@ -44,8 +44,8 @@ pub(crate) fn bind(address: SocketAddr, packet_bytes_max: u16) -> io::Result<Bou
 /// The largest datagram that generic receive offload (GRO) produces (`GRO_LEGACY_MAX_SIZE`).
 const GRO_BYTES_MAX: usize = 64 << 10;
 
-/// After this many bytes in large sends, a sender yields so that the socket is read. Otherwise small
-/// requests would wait until a large value has been sent completely.
+/// After this many bytes in large sends, a sender yields so that the socket is read. Otherwise
+/// small requests would wait until a large value has been sent completely.
 const BURST_BYTES_MAX: usize = 48 << 10;
 const LARGE_SEND_BYTES: usize = 12_000;
 

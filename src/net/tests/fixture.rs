@@ -13,9 +13,11 @@ use rcgen::{
     KeyUsagePurpose, SanType, date_time_ymd,
 };
 use tandem_protocol::identity::{Identity, NODE_NAME};
-use tandem_protocol::message::{Hello, HelloAck, PeerMessage, Purpose};
-use tandem_protocol::types::{ClusterId, Incarnation, KeySet, Member, RunId, ServerId, WorkerId};
-use tandem_protocol::wire::{self, Frame, FrameBuf, HelloRefusal, Local};
+use tandem_protocol::message::{Hello, HelloAck, LinkPurpose, PeerMessage};
+use tandem_protocol::types::{
+    ClusterId, CopyRunId, Incarnation, KeySet, Member, ServerId, WorkerId,
+};
+use tandem_protocol::wire::{self, Frame, FrameBuf, HelloRefusal, LocalNode};
 use tempfile::TempDir;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
@@ -129,7 +131,7 @@ pub(super) fn hello() -> Hello {
         version_max: wire::VERSION_MAX,
         features: 0,
         cluster: CLUSTER,
-        purpose: Purpose::Replication,
+        purpose: LinkPurpose::Replication,
         from: Some(member(2)),
         from_worker: WorkerId(0),
         to: Some(member(1)),
@@ -138,7 +140,7 @@ pub(super) fn hello() -> Hello {
 
 /// A client's `Hello` to server 1.
 pub(super) fn client_hello() -> Hello {
-    Hello { purpose: Purpose::Client, from: None, ..hello() }
+    Hello { purpose: LinkPurpose::Client, from: None, ..hello() }
 }
 
 /// Server 1, listening. Channels report its connections and failed handshakes.
@@ -157,8 +159,8 @@ struct TestAcceptor {
 }
 
 impl Acceptor for TestAcceptor {
-    fn judge(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
-        Local { cluster: CLUSTER, member: Some(member(1)) }.admit(hello)
+    fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
+        LocalNode { cluster: CLUSTER, member: Some(member(1)) }.admit(hello)
     }
 
     fn on_connection(&self, connection: Connection) {
@@ -279,7 +281,7 @@ pub(super) async fn end(events: &mut UnboundedReceiver<HandlerEvent>) -> CloseRe
 
 /// A small message that is identified by `number`.
 pub(super) fn numbered(set: KeySet, number: u64) -> PeerMessage {
-    PeerMessage::RunLost { set, run: RunId(number) }
+    PeerMessage::RunLost { set, run: CopyRunId(number) }
 }
 
 /// Sends `numbered`.

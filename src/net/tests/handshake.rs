@@ -12,7 +12,7 @@ use bytes::{BufMut, BytesMut};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::{ClientConnection, NamedGroup, ServerConnection};
 use tandem_protocol::identity::NODE_NAME;
-use tandem_protocol::message::{Hello, Purpose};
+use tandem_protocol::message::{Hello, LinkPurpose};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ClusterId;
 use tandem_protocol::wire::{HelloRefusal, Kind, WireError};
@@ -40,7 +40,7 @@ async fn attempt(
     (dialler_error, server_error)
 }
 
-fn fault(error: &HandshakeError) -> &Fault {
+fn fault(error: &HandshakeError) -> &CertificateFault {
     match error {
         HandshakeError::Certificate(refusal) => &refusal.fault,
         other => panic!("no certificate refused, but {other}"),
@@ -64,8 +64,8 @@ fn a_valid_peer_is_accepted() {
         let expected = identity(SERVER_1);
         let dialled = dialler.dial(server.address, &expected, hello()).await.expect("accepted");
         let accepted = server.connections.recv().await.expect("a connection");
-        assert_eq!(dialled.party(), &expected);
-        assert_eq!(accepted.party(), &identity(SERVER_2));
+        assert_eq!(dialled.identity(), &expected);
+        assert_eq!(accepted.identity(), &identity(SERVER_2));
         assert_eq!((accepted.hello(), dialled.ack()), (&hello(), accepted.ack()));
         assert_eq!(dialled.ack().from, Some(member(1)));
     });
@@ -103,12 +103,12 @@ fn a_leaf_of_a_foreign_authority_is_refused() {
             let (authority, foreign) = (TestCa::new("demo"), TestCa::new(name));
             let shown = authority.load(&foreign.leaf(SERVER_2, 2_100));
             let (dialler, server) = attempt(&authority, shown, SERVER_1, hello()).await;
-            assert_eq!(fault(&server), &Fault::ForeignAuthority, "authority {name}");
+            assert_eq!(fault(&server), &CertificateFault::ForeignAuthority, "authority {name}");
             assert!(matches!(alert(&dialler), 48 | 51), "{dialler}");
             // The reverse: the dialling side trusts only the foreign authority.
             let trusting = foreign.credentials(SERVER_2);
             let (dialler, server) = attempt(&authority, trusting, SERVER_1, hello()).await;
-            assert_eq!(fault(&dialler), &Fault::ForeignAuthority, "authority {name}");
+            assert_eq!(fault(&dialler), &CertificateFault::ForeignAuthority, "authority {name}");
             assert!(matches!(alert(&server), 48 | 51), "{server}");
         }
     });
@@ -120,7 +120,7 @@ fn an_expired_leaf_is_refused_with_its_identity_and_dates() {
         let authority = TestCa::new("demo");
         let expired = authority.load(&authority.leaf(SERVER_2, 2_021));
         let (dialler, server) = attempt(&authority, expired, SERVER_1, hello()).await;
-        assert_eq!(fault(&server), &Fault::Expired);
+        assert_eq!(fault(&server), &CertificateFault::Expired);
         assert_eq!(alert(&dialler), 45);
         let message = server.to_string();
         for part in ["CN=a test's leaf", SERVER_2, "2021-12-31", "expired", "local time is 20"] {
@@ -137,7 +137,7 @@ fn an_expired_leaf_is_refused_with_its_identity_and_dates() {
 fn a_client_cannot_pose_as_a_server() {
     on_one_thread(async {
         let authority = TestCa::new("demo");
-        for purpose in [Purpose::Replication, Purpose::Bulk, Purpose::Control] {
+        for purpose in [LinkPurpose::Replication, LinkPurpose::Bulk, LinkPurpose::Control] {
             let role = "client".to_owned();
             let refused = HandshakeError::Refused(HelloRefusal::Role { role, purpose });
             let hello = Hello { purpose, ..hello() };
@@ -174,7 +174,7 @@ fn a_certificate_of_another_cluster_or_without_an_identity_is_refused() {
         let authority = TestCa::new("demo");
         let other = authority.credentials("tandem://other/server/2");
         let (dialler, server) = attempt(&authority, other, SERVER_1, hello()).await;
-        assert_eq!(fault(&server), &Fault::NoParty);
+        assert_eq!(fault(&server), &CertificateFault::NoIdentity);
         assert!(server.to_string().contains("tandem://other/server/2"), "{server}");
         let HandshakeError::Ended(CloseReason::ByPeer { code: 6, text }) = dialler else {
             panic!("not closed by the other side, but {dialler}");
@@ -214,7 +214,7 @@ fn a_server_other_than_the_dialled_one_is_refused() {
         let server_2 = authority.credentials(SERVER_2);
         let meant = "tandem://demo/server/5";
         let (dialler, server) = attempt(&authority, server_2, meant, hello()).await;
-        assert_eq!(fault(&dialler), &Fault::WrongParty);
+        assert_eq!(fault(&dialler), &CertificateFault::WrongIdentity);
         let message = dialler.to_string();
         assert!(message.contains(SERVER_1) && message.contains(meant), "{message}");
         assert!(
@@ -240,8 +240,8 @@ fn an_incompatible_hello_is_refused() {
             (older, HelloRefusal::Version { min: 1, max: 1 }),
             (cluster, HelloRefusal::OtherCluster { ours: ClusterId([7; 16]) }),
             (
-                Hello { purpose: Purpose::Control, ..hello() },
-                HelloRefusal::WrongPurpose { purpose: Purpose::Control },
+                Hello { purpose: LinkPurpose::Control, ..hello() },
+                HelloRefusal::WrongPurpose { purpose: LinkPurpose::Control },
             ),
         ];
         for (hello, refusal) in cases {
@@ -300,7 +300,8 @@ fn a_dialler_that_sends_no_hello_times_out() {
     on_one_thread(async {
         let authority = TestCa::new("demo");
         let handshake_time_max = Duration::from_millis(300);
-        let options = EndpointOptions { handshake_time_max, ..EndpointOptions::default() };
+        let options =
+            EndpointOptions { handshake_timeout: handshake_time_max, ..EndpointOptions::default() };
         let mut server = listen(authority.credentials(SERVER_1), options);
         let tls =
             authority.credentials(SERVER_2).client_config(RejectionRecorder::new(String::new()));
@@ -321,7 +322,8 @@ fn a_dial_without_an_answer_fails_before_the_handshake_limit() {
         let silent = std::net::UdpSocket::bind(loopback()).expect("a free port");
         let address = silent.local_addr().expect("a bound socket");
         let handshake_time_max = Duration::from_secs(3_600);
-        let options = EndpointOptions { handshake_time_max, ..EndpointOptions::default() };
+        let options =
+            EndpointOptions { handshake_timeout: handshake_time_max, ..EndpointOptions::default() };
         let dialler = dialler(authority.credentials(CLIENT), options);
         let dialled = dialler.dial(address, &identity(SERVER_1), client_hello()).await;
         // Without that limit, the attempt would last until QUIC's idle timeout.
@@ -375,7 +377,7 @@ fn a_dialler_waits_until_the_acceptor_is_ready() {
         server.ready.set(true);
         // If the machine stalled meanwhile, the attempt is rejected and has to be retried.
         if let Err(error) = dialled.await {
-            assert_eq!(error, HandshakeError::TurnedAway);
+            assert_eq!(error, HandshakeError::Rejected);
             dialler.dial(server.address, &expected, client_hello()).await.expect("accepted");
         }
         server.connections.recv().await.expect("a connection");
@@ -451,7 +453,8 @@ fn a_queued_dial_times_out_once_its_handshake_stalls() {
         let server = bare_server(&authority);
         let address = server.local_addr().expect("a bound socket");
         let handshake_time_max = Duration::from_millis(300);
-        let options = EndpointOptions { handshake_time_max, ..EndpointOptions::default() };
+        let options =
+            EndpointOptions { handshake_timeout: handshake_time_max, ..EndpointOptions::default() };
         let dialler = dialler(authority.credentials(CLIENT), options);
         let (expected, mode) = (identity(SERVER_1), DialMode::Queued { waited: Span::ZERO });
         let dial = dialler.dial_with(address, &expected, client_hello(), mode);

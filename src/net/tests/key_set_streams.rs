@@ -33,7 +33,7 @@ async fn next(stream: &mut AcceptedStream, kind: Kind) -> FrameBuf {
 
 /// Accepts the next stream, which must be the one for `set`.
 async fn stream(accepted: &Connection, set: KeySet) -> AcceptedStream {
-    let (send, recv) = accepted.bare().accept_bi().await.expect("a stream");
+    let (send, recv) = accepted.quic().accept_bi().await.expect("a stream");
     let mut stream = AcceptedStream { recv, received: BytesMut::new(), send };
     let name = next(&mut stream, Kind::Lane).await;
     assert_eq!(wire::decode_lane(&name), Ok(set));

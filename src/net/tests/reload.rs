@@ -46,9 +46,9 @@ impl CredentialFiles {
 
     /// Polls until the files are stable, and returns whether the credentials were replaced.
     fn reloads(&mut self) -> bool {
-        let before = self.live.now();
+        let before = self.live.current();
         while self.polled.poll(false) == PollResult::Changing {}
-        !Arc::ptr_eq(&before, &self.live.now())
+        !Arc::ptr_eq(&before, &self.live.current())
     }
 }
 
@@ -63,16 +63,16 @@ fn new_files_are_used_once_two_polls_agree() {
     assert!(!party.reloads(), "nothing has changed");
     let renewed = authority.leaf(SERVER_1, 2_101);
     party.install(&renewed);
-    let before = party.live.now();
+    let before = party.live.current();
     assert_eq!(party.polled.poll(false), PollResult::Changing);
-    assert!(Arc::ptr_eq(&before, &party.live.now()), "it may not be complete");
+    assert!(Arc::ptr_eq(&before, &party.live.current()), "it may not be complete");
     assert!(party.reloads());
-    assert_ne!(before.facts(), party.live.now().facts());
+    assert_ne!(before.facts(), party.live.current().facts());
     // An explicit request to read the files does not wait for a second check.
     party.install(&authority.leaf(SERVER_1, 2_102));
-    let before = party.live.now();
+    let before = party.live.current();
     assert_eq!(party.polled.poll(true), PollResult::Settled);
-    assert!(!Arc::ptr_eq(&before, &party.live.now()));
+    assert!(!Arc::ptr_eq(&before, &party.live.current()));
     drop(party.live);
     assert_eq!(party.polled.poll(false), PollResult::Unused);
 }
@@ -180,10 +180,10 @@ fn files_behind_a_replaced_symlink_are_read_again() {
     let files =
         PemFiles { authority: file("ca.crt"), certificate: file("tls.crt"), key: file("tls.key") };
     let (live, mut polled) = PolledCredentials::begin(files).expect("good credentials");
-    let before = live.now().facts();
+    let before = live.current().facts();
     permit("..2", &authority.leaf(SERVER_1, 2_101));
     while polled.poll(false) == PollResult::Changing {}
-    assert_ne!(live.now().facts(), before);
+    assert_ne!(live.current().facts(), before);
 }
 
 #[test]
@@ -251,7 +251,8 @@ fn a_dialler_that_retires_a_ca_closes_its_connections_to_servers_of_that_ca() {
         party.write("ca.pem", &new.pem);
         assert!(party.reloads());
         let reason = end(&mut open[0].1).await;
-        assert!(matches!(&reason, CloseReason::Party(it) if it.fault == Fault::RetiredAuthority));
+        assert!(matches!(&reason, CloseReason::Certificate(it)
+                if it.fault == CertificateFault::RetiredAuthority));
         send_numbered(&open[1].0, KEY_SET, 7).expect("open");
         assert_eq!(next_frame(&mut open[1].2).await.0, Lane::Set(KEY_SET));
     });
@@ -267,8 +268,8 @@ fn clients_share_credentials_only_while_their_files_are_the_same() {
     let load = || LiveCredentials::load(&ca, &leaf, &key).expect("good credentials");
     // Credentials are not shared while they are being polled.
     let mut pairs = (0..1_000).map(|_| (load(), load()));
-    let shared = pairs.find(|(one, other)| Arc::ptr_eq(&one.now(), &other.now()));
+    let shared = pairs.find(|(one, other)| Arc::ptr_eq(&one.current(), &other.current()));
     let (_in_use, _) = shared.expect("they are shared");
     party.install(&authority.leaf(SERVER_2, 2099));
-    assert_eq!(*load().now().identity(), identity(SERVER_2));
+    assert_eq!(*load().current().identity(), identity(SERVER_2));
 }

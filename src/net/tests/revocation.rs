@@ -19,7 +19,8 @@ fn revoking(credentials: &Credentials) -> Revocations {
 }
 
 async fn dial(server: &TestServer, live: LiveCredentials) -> Result<Connection, HandshakeError> {
-    let hello = if *live.now().identity() == identity(CLIENT) { client_hello() } else { hello() };
+    let hello =
+        if *live.current().identity() == identity(CLIENT) { client_hello() } else { hello() };
     dialler(live, EndpointOptions::default()).dial(server.address, &identity(SERVER_1), hello).await
 }
 
@@ -45,7 +46,8 @@ fn a_revoked_dialler_loses_its_connections_on_every_endpoint() {
             let reason = end(at_dialler).await.to_string();
             assert!(reason.contains(&cause), "{reason}");
             let reason = end(at_server).await;
-            assert!(matches!(&reason, CloseReason::Party(it) if it.fault == Fault::Revoked));
+            assert!(matches!(&reason, CloseReason::Certificate(it)
+                    if it.fault == CertificateFault::Revoked));
         }
         let refused = dial(&servers[1], revoked.into()).await.err().expect("refused");
         assert!(refused.revocation().is_some_and(|it| it.contains(&cause)), "{refused}");
@@ -69,7 +71,8 @@ fn a_dialler_refuses_a_revoked_server() {
         let _running = tap(dialled);
         assert!(end(&mut at_server).await.to_string().contains("server/1 is revoked"));
         let refused = dial(&server, live).await.err().expect("refused");
-        assert!(matches!(&refused, HandshakeError::Certificate(it) if it.fault == Fault::Revoked));
+        assert!(matches!(&refused, HandshakeError::Certificate(it)
+                if it.fault == CertificateFault::Revoked));
         assert_eq!(refused.revocation(), None, "the dialler's own certificate is good");
     });
 }

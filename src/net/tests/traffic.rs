@@ -8,7 +8,7 @@ use std::sync::mpsc;
 
 use bytes::{BufMut, Bytes};
 use tandem_protocol::message::PeerMessage;
-use tandem_protocol::types::{Epoch, KeySet, Op, Record, Revision, RunId};
+use tandem_protocol::types::{CopyRunId, Epoch, KeySet, Op, Record, Revision};
 use tandem_protocol::wire::{self, Frame, FrameBuf, Kind, WireError};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
@@ -58,7 +58,7 @@ pub(super) fn chunk() -> PeerMessage {
     let record = Record { key: Bytes::from_static(b"k"), value, revision: Revision::default() };
     PeerMessage::CopyChunk {
         set: KeySet(1),
-        run: RunId(1),
+        run: CopyRunId(1),
         after: None,
         through: None,
         read_at: Op(1),
@@ -237,9 +237,9 @@ fn the_first_close_reason_is_kept_and_reaches_the_peer() {
         let pair = pair(EndpointOptions::default()).await;
         let (mut at_dialler, mut at_accepter) =
             (tap(pair.dialled.clone()), tap(pair.accepted.clone()));
-        pair.accepted.close(CloseReason::Misbehaved("it lied"));
+        pair.accepted.close(CloseReason::ProtocolViolation("it lied"));
         pair.accepted.close(CloseReason::Done);
-        assert_eq!(end(&mut at_accepter).await, CloseReason::Misbehaved("it lied"));
+        assert_eq!(end(&mut at_accepter).await, CloseReason::ProtocolViolation("it lied"));
         let text = "protocol violation: it lied".to_owned();
         assert_eq!(end(&mut at_dialler).await, CloseReason::ByPeer { code: 2, text });
     });

@@ -115,7 +115,7 @@ impl fmt::Display for UtcTime {
 pub struct CertificateRefusal {
     /// `None` if the certificate is malformed.
     pub certificate: Option<PeerCertificate>,
-    pub fault: Fault,
+    pub fault: CertificateFault,
     /// A description of the expected identity.
     pub expected: String,
     /// The local wall clock at the rejection, in Unix seconds.
@@ -124,16 +124,16 @@ pub struct CertificateRefusal {
 
 /// The reason for rejecting a certificate.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Fault {
+pub enum CertificateFault {
     Expired,
     NotYetValid,
     ForeignAuthority,
     Revoked,
     /// The certificate does not have exactly one identity URI, or the identity belongs to another
     /// cluster.
-    NoParty,
+    NoIdentity,
     /// The certificate is valid, but has a different identity than the expected one.
-    WrongParty,
+    WrongIdentity,
     /// Any other error, with the message of the TLS library.
     Other(String),
     /// The holder's section was deleted from the cluster settings.
@@ -142,30 +142,34 @@ pub enum Fault {
     RetiredAuthority,
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for CertificateFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Fault::Expired => "the certificate has expired; renew it with `tandem-certs issue`",
-            Fault::NotYetValid => {
+            CertificateFault::Expired => {
+                "the certificate has expired; renew it with `tandem-certs issue`"
+            }
+            CertificateFault::NotYetValid => {
                 "the certificate is not valid yet; check the clocks of both machines"
             }
-            Fault::ForeignAuthority => {
+            CertificateFault::ForeignAuthority => {
                 "the certificate is not signed by this cluster's CA; reissue it from that CA \
                  with `tandem-certs issue`"
             }
-            Fault::Revoked => {
+            CertificateFault::Revoked => {
                 "the certificate is revoked; issue a new certificate with `tandem-certs issue`"
             }
-            Fault::NoParty => {
+            CertificateFault::NoIdentity => {
                 "the certificate must contain exactly one identity, from this cluster; check the \
                  cluster name and reissue the certificate with `tandem-certs issue`"
             }
-            Fault::WrongParty => {
+            CertificateFault::WrongIdentity => {
                 "the certificate belongs to a different identity; check the address"
             }
-            Fault::Removed => "the certificate's identity was removed from the cluster settings",
-            Fault::RetiredAuthority => "the certificate's CA is no longer trusted",
-            Fault::Other(message) => {
+            CertificateFault::Removed => {
+                "the certificate's identity was removed from the cluster settings"
+            }
+            CertificateFault::RetiredAuthority => "the certificate's CA is no longer trusted",
+            CertificateFault::Other(message) => {
                 return write!(f, "{message}; reissue the certificate with `tandem-certs issue`");
             }
         })
@@ -179,23 +183,23 @@ impl CertificateRefusal {
         let (id, party) = (certificate.id, certificate.identity()?);
         let (holder, role) = (party.holder(), party.role);
         match self.fault {
-            Fault::Revoked => {
+            CertificateFault::Revoked => {
                 Some(format!("certificate {id} of {holder} is revoked; install a new certificate"))
             }
-            Fault::Removed => Some(format!(
+            CertificateFault::Removed => Some(format!(
                 "{holder} was removed from the cluster settings; an administrator can add its \
                  [[{role}]] section again"
             )),
-            Fault::RetiredAuthority => Some(format!(
+            CertificateFault::RetiredAuthority => Some(format!(
                 "this connection was opened with a certificate of {holder} whose CA is no longer \
                  trusted"
             )),
-            Fault::Expired
-            | Fault::NotYetValid
-            | Fault::ForeignAuthority
-            | Fault::NoParty
-            | Fault::WrongParty
-            | Fault::Other(_) => None,
+            CertificateFault::Expired
+            | CertificateFault::NotYetValid
+            | CertificateFault::ForeignAuthority
+            | CertificateFault::NoIdentity
+            | CertificateFault::WrongIdentity
+            | CertificateFault::Other(_) => None,
         }
     }
 }

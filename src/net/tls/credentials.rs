@@ -18,7 +18,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
 use tandem_protocol::identity::{Identity, NODE_NAME};
-use tandem_protocol::message::CredentialFacts;
+use tandem_protocol::message::CertificateValidity;
 
 use super::certificate::PeerCertificate;
 use crate::tls::chain_cache::ChainCache;
@@ -40,7 +40,7 @@ pub(crate) enum TlsRole {
 pub struct Credentials {
     identity: Identity,
     certificate: PeerCertificate,
-    facts: CredentialFacts,
+    facts: CertificateValidity,
     roots: Vec<CertificateDer<'static>>,
     provider: Arc<CryptoProvider>,
     certified_key: Arc<SingleCertAndKey>,
@@ -139,7 +139,7 @@ impl Credentials {
 
     /// The expiry dates of the credentials, and the number of trusted CAs.
     #[must_use]
-    pub fn facts(&self) -> CredentialFacts {
+    pub fn facts(&self) -> CertificateValidity {
         self.facts
     }
 
@@ -232,9 +232,9 @@ fn facts(
     chain: &[CertificateDer<'_>],
     roots: &[CertificateDer<'static>],
     provider: &Arc<CryptoProvider>,
-) -> CredentialFacts {
+) -> CertificateValidity {
     let authorities = u16::try_from(roots.len()).unwrap_or(u16::MAX);
-    let alone = CredentialFacts { ends: own.valid_until, authority_ends: None, authorities };
+    let alone = CertificateValidity { ends: own.valid_until, authority_ends: None, authorities };
     let Some((leaf, intermediates)) = chain.split_first() else { return alone };
     let parts: Vec<_> = chain.iter().filter_map(|it| PeerCertificate::parse(it)).collect();
     let accepts = |root: &CertificateDer<'static>, second: i64| {
@@ -257,7 +257,7 @@ fn facts(
     ends.sort_unstable();
     // The file may contain unneeded certificates that expire earlier.
     let end = ends.into_iter().find(|&end| accepts(root, end.saturating_add(1)).is_none());
-    CredentialFacts {
+    CertificateValidity {
         ends: end.unwrap_or(own.valid_until),
         authority_ends: Some(authority),
         authorities,

@@ -13,7 +13,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use tandem_os::clock;
-use tandem_protocol::message::{CredentialFacts, Revocations};
+use tandem_protocol::message::{CertificateValidity, Revocations};
 use tandem_protocol::time::{Span, Time};
 use tokio::sync::watch;
 
@@ -68,7 +68,7 @@ impl LiveCredentials {
 
     /// The current credentials.
     #[must_use]
-    pub fn now(&self) -> Arc<Credentials> {
+    pub fn current(&self) -> Arc<Credentials> {
         self.0.credentials.borrow().clone()
     }
 
@@ -92,7 +92,7 @@ impl LiveCredentials {
     }
 
     fn warn_if_revoked(&self, before: &Revocations, after: &Revocations) {
-        let id = self.now().certificate().id;
+        let id = self.current().certificate().id;
         if after.certificates.contains_key(&id) && !before.certificates.contains_key(&id) {
             tracing::error!(
                 "this process's certificate {id} is revoked; install a new certificate"
@@ -119,7 +119,7 @@ impl From<Arc<Credentials>> for LiveCredentials {
 
 /// Polls all files immediately, without debouncing. An administrator requests this with a signal
 /// after replacing the files.
-pub fn read_credentials_again() {
+pub fn reload_credentials() {
     let mut reloader = reloader();
     reloader.forced = true;
     if let Some(thread) = &reloader.thread {
@@ -307,9 +307,9 @@ impl PolledCredentials {
         if self.warned.is_some_and(|at| checked.since(at) < WARNING_INTERVAL) {
             return;
         }
-        let CredentialFacts { ends, authority_ends, .. } = credentials.facts();
-        let days = |end| CredentialFacts::days_left(end, now);
-        let soon = |end: &i64| days(*end) < CredentialFacts::DAYS_LEFT_MIN;
+        let CertificateValidity { ends, authority_ends, .. } = credentials.facts();
+        let days = |end| CertificateValidity::days_left(end, now);
+        let soon = |end: &i64| days(*end) < CertificateValidity::DAYS_LEFT_MIN;
         let identity = credentials.identity();
         if soon(&ends) {
             self.warned = Some(checked);

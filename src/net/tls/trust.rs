@@ -11,7 +11,7 @@ use rustls::pki_types::UnixTime;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{CertificateId, Revocations};
 
-use super::certificate::Fault;
+use super::certificate::CertificateFault;
 use crate::connection::handshake::chain_of;
 use crate::tls::credentials::{Credentials, TlsRole};
 use crate::tls::reload::LiveCredentials;
@@ -36,7 +36,7 @@ impl PeerTrust {
         verified_with: &Arc<Credentials>,
         certificate: CertificateId,
         party: &Identity,
-    ) -> Result<PeerTrust, Fault> {
+    ) -> Result<PeerTrust, CertificateFault> {
         let trust = PeerTrust {
             live: live.clone(),
             verified_with: verified_with.clone(),
@@ -48,11 +48,11 @@ impl PeerTrust {
         Ok(trust)
     }
 
-    fn check(&self, revocations: &Revocations) -> Result<(), Fault> {
+    fn check(&self, revocations: &Revocations) -> Result<(), CertificateFault> {
         if revocations.certificates.contains_key(&self.certificate) {
-            Err(Fault::Revoked)
+            Err(CertificateFault::Revoked)
         } else if revocations.removed.contains(&self.holder) {
-            Err(Fault::Removed)
+            Err(CertificateFault::Removed)
         } else {
             Ok(())
         }
@@ -60,7 +60,11 @@ impl PeerTrust {
 
     /// Waits until the peer of `quinn`, which is on `side`, is no longer trusted. Changes since the
     /// start of the handshake count.
-    pub(crate) async fn until_lost(&self, quinn: &quinn::Connection, side: TlsRole) -> Fault {
+    pub(crate) async fn until_lost(
+        &self,
+        quinn: &quinn::Connection,
+        side: TlsRole,
+    ) -> CertificateFault {
         let (mut revocations, mut renewals) = (self.live.revocations(), self.live.renewals());
         let mut verified_with = self.verified_with.clone();
         loop {
@@ -72,7 +76,7 @@ impl PeerTrust {
             if !current.trusts_all_of(&verified_with) {
                 let chain = chain_of(quinn).unwrap_or_default();
                 if !current.accepts(&chain, side, self.verified_at) {
-                    return Fault::RetiredAuthority;
+                    return CertificateFault::RetiredAuthority;
                 }
                 verified_with = current;
             }

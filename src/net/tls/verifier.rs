@@ -13,7 +13,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::certificate::{CertificateRefusal, Fault, PeerCertificate};
+use super::certificate::{CertificateFault, CertificateRefusal, PeerCertificate};
 use crate::tls::chain_cache::ChainCache;
 
 /// The slot in which a verifier leaves its rejection for the handshake.
@@ -38,7 +38,7 @@ impl RejectionRecorder {
     pub(crate) fn refuse(
         &self,
         certificate: Option<PeerCertificate>,
-        fault: Fault,
+        fault: CertificateFault,
     ) -> CertificateRefusal {
         let clock = clock(UnixTime::now());
         CertificateRefusal { certificate, fault, expected: self.expected.clone(), clock }
@@ -60,18 +60,24 @@ pub(crate) fn clock(now: UnixTime) -> i64 {
     i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
 }
 
-fn fault_of(error: &Error) -> Fault {
-    let Error::InvalidCertificate(error) = error else { return Fault::Other(error.to_string()) };
+fn fault_of(error: &Error) -> CertificateFault {
+    let Error::InvalidCertificate(error) = error else {
+        return CertificateFault::Other(error.to_string());
+    };
     match error {
-        CertificateError::Expired | CertificateError::ExpiredContext { .. } => Fault::Expired,
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+            CertificateFault::Expired
+        }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            Fault::NotYetValid
+            CertificateFault::NotYetValid
         }
         // A CA with the same name as ours but a different key causes a bad signature.
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => Fault::ForeignAuthority,
-        CertificateError::Revoked => Fault::Revoked,
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            CertificateFault::ForeignAuthority
+        }
+        CertificateError::Revoked => CertificateFault::Revoked,
         // The library may add further errors.
-        other => Fault::Other(other.to_string()),
+        other => CertificateFault::Other(other.to_string()),
     }
 }
 

@@ -8,7 +8,7 @@ use super::{Command, Footprint, KeyUpdate};
 use crate::types::Key;
 
 /// The name of the entry for all clients that have no entry of their own.
-pub const OTHERS: &str = "*";
+pub const DEFAULT_CLIENT: &str = "*";
 
 /// The access rules of a cluster, which the metaserver sends to servers.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
@@ -38,14 +38,14 @@ impl Access {
     #[must_use]
     pub fn of(&self, client: &str) -> Option<Grant> {
         let grants = self.grants.as_ref()?;
-        Some(grants.get(client).or_else(|| grants.get(OTHERS)).cloned().unwrap_or_default())
+        Some(grants.get(client).or_else(|| grants.get(DEFAULT_CLIENT)).cloned().unwrap_or_default())
     }
 
     /// Returns the name of the entry that applies to the client.
     #[must_use]
     pub fn entry_of<'a>(&self, client: &'a str) -> &'a str {
         let has_own = self.grants.as_ref().is_some_and(|it| it.contains_key(client));
-        if has_own { client } else { OTHERS }
+        if has_own { client } else { DEFAULT_CLIENT }
     }
 
     /// Returns the entries that have a storage quota.
@@ -69,7 +69,7 @@ impl Grant {
 
     /// Returns true if the grant covers every key of `command`.
     #[must_use]
-    pub fn allows(&self, command: &Command) -> bool {
+    pub fn permits(&self, command: &Command) -> bool {
         let allows_update = |KeyUpdate { key, update, .. }: &KeyUpdate| {
             if update.action.is_read_only() { self.reads(key) } else { self.writes(key) }
         };
@@ -111,7 +111,7 @@ mod tests {
     }
 
     fn allows(operation: Command) -> bool {
-        grant().allows(&operation)
+        grant().permits(&operation)
     }
 
     #[test]
@@ -162,7 +162,7 @@ mod tests {
             (vec![update("app/a", put()), update("other", Action::Check)], false),
         ] {
             let command = Command::Transaction { updates };
-            assert_eq!(grant().allows(&command), expected, "{command:?}");
+            assert_eq!(grant().permits(&command), expected, "{command:?}");
         }
     }
 
@@ -173,7 +173,7 @@ mod tests {
         let access = |grants| Access { grants: Some(grants) };
         assert_eq!(access(grants.clone()).of("app"), Some(grant()));
         assert_eq!(access(grants.clone()).of("other"), Some(Grant::default()));
-        grants.insert(OTHERS.to_owned(), Grant::everything());
+        grants.insert(DEFAULT_CLIENT.to_owned(), Grant::everything());
         assert_eq!(access(grants).of("other"), Some(Grant::everything()));
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::records::Cause;
+use crate::records::PlannedCause;
 use crate::types::ServerId;
 
 /// Planned work, and the number of failures. `Status::recoveries` lists the recent failures.
@@ -13,7 +13,7 @@ pub struct CausesReport {
     /// Server failures since the cluster was created or its state was rebuilt.
     pub failures: u64,
     /// The batches of planned work that were started in that time.
-    pub planned_totals: BTreeMap<Cause, u64>,
+    pub planned_totals: BTreeMap<PlannedCause, u64>,
     /// Recent planned work, oldest first.
     pub planned: Vec<PlannedWork>,
     /// Servers that stopped gracefully and have not returned.
@@ -23,7 +23,7 @@ pub struct CausesReport {
 /// The recent batches with one cause and one server.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct PlannedWork {
-    pub cause: Cause,
+    pub cause: PlannedCause,
     /// The server that stops, or that receives the replicas.
     pub server: ServerId,
     pub replicas: u64,

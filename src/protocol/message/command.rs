@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Action, KeyUpdate, Only, Reply, Update};
-use crate::placement::Spread;
+use crate::placement::Partitioner;
 use crate::types::{Key, KeySet, Position, Revision, Value, Written};
 
 /// An operation on one key set.
@@ -85,7 +85,7 @@ pub enum Footprint<'a> {
 
 /// The label of a command in logs and metrics.
 #[derive(Clone, Copy)]
-enum Label {
+enum MetricLabel {
     Get,
     Put,
     Delete,
@@ -101,7 +101,7 @@ enum Label {
 }
 
 impl Command {
-    /// The values of the metrics label `operation`, in the order of `Label`.
+    /// The values of the metrics label `operation`, in the order of `MetricLabel`.
     pub const NAMES: [&'static str; 12] = [
         "get",
         "put",
@@ -134,19 +134,21 @@ impl Command {
     #[inline]
     pub fn name_index(&self) -> usize {
         let label = match self {
-            Command::Get { .. } => Label::Get,
-            Command::GetWithTtl { .. } => Label::GetWithTtl,
-            Command::Stat { .. } => Label::Stat,
-            Command::Put { .. } | Command::PutWithTtl { .. } => Label::Put,
-            Command::Delete { .. } => Label::Delete,
-            Command::Cas { .. } | Command::CasWithTtl { .. } => Label::Cas,
-            Command::Incr { .. } => Label::Incr,
-            Command::Update(it) if matches!(it.update.action, Action::Increment(_)) => Label::Incr,
-            Command::Update(_) => Label::Update,
-            Command::Transaction { .. } => Label::Transaction,
-            Command::Scan { .. } => Label::Scan,
-            Command::Changes { .. } => Label::Changes,
-            Command::Watch { .. } => Label::Watch,
+            Command::Get { .. } => MetricLabel::Get,
+            Command::GetWithTtl { .. } => MetricLabel::GetWithTtl,
+            Command::Stat { .. } => MetricLabel::Stat,
+            Command::Put { .. } | Command::PutWithTtl { .. } => MetricLabel::Put,
+            Command::Delete { .. } => MetricLabel::Delete,
+            Command::Cas { .. } | Command::CasWithTtl { .. } => MetricLabel::Cas,
+            Command::Incr { .. } => MetricLabel::Incr,
+            Command::Update(it) if matches!(it.update.action, Action::Increment(_)) => {
+                MetricLabel::Incr
+            }
+            Command::Update(_) => MetricLabel::Update,
+            Command::Transaction { .. } => MetricLabel::Transaction,
+            Command::Scan { .. } => MetricLabel::Scan,
+            Command::Changes { .. } => MetricLabel::Changes,
+            Command::Watch { .. } => MetricLabel::Watch,
         };
         label as usize
     }
@@ -302,7 +304,7 @@ impl Command {
     /// Returns the command's key set.
     #[must_use]
     #[inline]
-    pub fn set_in(&self, spread: Spread) -> KeySet {
+    pub fn set_in(&self, spread: Partitioner) -> KeySet {
         match self.footprint() {
             Footprint::Range { set, .. } => set,
             // Every server refuses a transaction without keys.

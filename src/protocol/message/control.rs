@@ -5,19 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Access, CredentialFacts, KeyRules, Load, StateReport, StoredSet};
+use super::{Access, CertificateValidity, KeyRules, Load, StateReport, StoredSet};
 use crate::settings::VersionedSettings;
-use crate::space::{DataSize, Space};
+use crate::space::{DataSize, SpaceUsage};
 use crate::time::Span;
 use crate::types::{
-    Age, ClusterId, Configuration, Epoch, Expiry, Incarnation, KeySet, LossEpoch, Member, Op,
-    Place, Position, RecoveryId, ServerId,
+    ClusterId, Configuration, DirectoryId, DiskGeneration, Epoch, Expiry, Incarnation, KeySet,
+    LossEpoch, Member, Op, Position, RecoveryId, ServerId,
 };
-use crate::view::{Update, View};
+use crate::view::{View, ViewUpdate};
 
 /// A replica's role and state, as heartbeats report them.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
-pub enum Activity {
+pub enum ReplicaActivity {
     /// A primary that serves requests.
     Open,
     /// A primary whose lease has expired.
@@ -39,7 +39,7 @@ pub enum Activity {
 pub struct SetReport {
     pub set: KeySet,
     pub epoch: Epoch,
-    pub activity: Activity,
+    pub activity: ReplicaActivity,
     pub committed: Op,
     pub prepared: Op,
 }
@@ -47,7 +47,7 @@ pub struct SetReport {
 impl SetReport {
     /// Whether both reports have the same epoch and activity. The log positions may differ.
     #[must_use]
-    pub fn is_as_before(&self, other: &SetReport) -> bool {
+    pub fn has_same_state(&self, other: &SetReport) -> bool {
         self.epoch == other.epoch && self.activity == other.activity
     }
 }
@@ -59,7 +59,7 @@ pub struct ProbeReport {
     /// The epoch of the newest configuration that the member knows.
     pub epoch: Epoch,
     /// The suspect may still hold a lease that this member granted.
-    pub hears: bool,
+    pub lease_may_be_held: bool,
     /// The epoch and op of the member's last prepared entry.
     pub last_epoch: Epoch,
     pub last_op: Op,
@@ -124,7 +124,7 @@ pub enum ToMeta {
     },
     /// A hint that a follower is unresponsive. The metaserver removes the follower only after
     /// `ConfirmRemoval`.
-    Complaint {
+    FollowerUnresponsive {
         member: Member,
         sets: Vec<(KeySet, Epoch)>,
     },
@@ -144,7 +144,7 @@ pub enum ToMeta {
     /// The server has stopped serving and is about to exit. This proves the incarnation dead.
     Left,
     /// The server's space usage. Worker 0 sends it on every new link and after each change.
-    Space(Space),
+    Space(SpaceUsage),
     /// A surplus secondary asks to be removed from these key sets.
     RequestRemoval {
         sets: Vec<(KeySet, Epoch)>,
@@ -152,49 +152,49 @@ pub enum ToMeta {
     /// A registered server's response to `ReportState`.
     StateReport(Box<StateReport>),
     /// The response to `Quiesce`: this worker admits no requests, and has none in flight.
-    Quiet,
+    Quiesced,
     /// The response to `Halt`: all data is synced, and this worker exits.
     Halted,
     /// The validity of the server's certificates. Worker 0 sends it on every new link and after a
     /// renewal. Requires `FEATURE_CREDENTIALS`.
-    Credentials(CredentialFacts),
+    Credentials(CertificateValidity),
     /// `Register` for a server with durable storage.
-    Enroll {
+    RegisterWithDisk {
         registration: Registration,
-        disk: Disk,
+        disk: DiskIdentity,
         logs: Vec<LogEnd>,
     },
     /// The server has persisted a new disk generation. All earlier acknowledgements belong to older
     /// generations.
-    Aged {
-        age: Age,
+    DiskGeneration {
+        age: DiskGeneration,
     },
     /// This server's stale replicas, from which lost key sets can be recovered. Requires
     /// `FEATURE_LOSSES`.
-    OldCopies {
-        copies: Vec<OldCopy>,
+    StaleReplicas {
+        copies: Vec<StaleReplica>,
     },
     /// The response to `TakeBack`: the stale replica will be kept, even across a restart, when the
     /// key set reopens in this loss epoch. Requires `FEATURE_LOSSES`.
-    Kept {
+    StaleReplicaKept {
         set: KeySet,
         loss_epoch: LossEpoch,
     },
-    /// `Enroll` with the stored state of every key set. Requires `FEATURE_STORED_SETS`.
-    EnrollWith {
+    /// `RegisterWithDisk` with the stored state of every key set. Requires `FEATURE_STORED_SETS`.
+    RegisterWithSets {
         registration: Registration,
-        disk: Disk,
+        disk: DiskIdentity,
         sets: Vec<StoredSet>,
     },
     /// The server's configured size limits, and those that it currently applies to clients. This is
     /// the first message on every link. Requires `FEATURE_SIZES`.
-    Takes {
+    SizeLimits {
         own: SizeLimits,
         accepts: SizeLimits,
     },
     /// The bytes that each `[access]` entry with a quota uses in the key sets of which this worker
     /// is primary. Requires `FEATURE_ACCESS`.
-    Stored(BTreeMap<String, u64>),
+    QuotaUsage(BTreeMap<String, u64>),
     /// The load of the key sets that had requests in the last second. Requires `FEATURE_ELASTIC`.
     Load(Vec<(KeySet, Load)>),
     /// Datagram: a heartbeat that reports no change. If it is echoed, the next heartbeat is delayed
@@ -203,7 +203,8 @@ pub enum ToMeta {
         sequence: u64,
         pause: Span,
     },
-    /// The server has reported a primary-only write as lost to a client. Requires `FEATURE_KEYS`.
+    /// The server has reported a primary-only write as lost to a client. Requires
+    /// `FEATURE_KEY_RULES`.
     LostWrite {
         set: KeySet,
         write: Position,
@@ -226,7 +227,7 @@ pub enum ToMeta {
     SetSizes(Vec<(KeySet, DataSize)>),
     /// Precedes a `StateReport`: `TakeBack` has moved a stale replica of a lost key set to this
     /// loss epoch, which the rebuilt state must not reuse. Requires `FEATURE_COMMANDS`.
-    OldCopyKept(Seal),
+    StaleReplicaLossEpoch(Seal),
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).
@@ -266,7 +267,7 @@ impl SizeLimits {
 
 /// A server's stale replica of a lost key set.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
-pub struct OldCopy {
+pub struct StaleReplica {
     pub end: LogEnd,
     /// The time of the last write in seconds since 1970, if known.
     pub written: Option<i64>,
@@ -276,9 +277,9 @@ pub struct OldCopy {
 #[derive(
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
-pub struct Disk {
-    pub place: Place,
-    pub age: Age,
+pub struct DiskIdentity {
+    pub directory_id: DirectoryId,
+    pub generation: DiskGeneration,
 }
 
 /// The end of a recovered replica's log.
@@ -293,7 +294,7 @@ pub struct LogEnd {
 /// The reason that a registration is deferred. The metaserver responds once the reason no longer
 /// applies.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
-pub enum Delay {
+pub enum RegistrationDelay {
     /// The server's previous process may still be running elsewhere.
     Alive { member: Member },
     /// Key sets depend on the data of the server's previous process, and this process lacks that
@@ -343,7 +344,7 @@ pub enum ToServer {
         view: View,
     },
     RegistrationRefused(RegistrationRefusal),
-    Update(Update),
+    Update(ViewUpdate),
     HeartbeatEcho {
         sequence: u64,
     },
@@ -408,26 +409,28 @@ pub enum ToServer {
     /// The second phase of a cluster stop: sync all data and exit, without leaving any
     /// configuration.
     Halt,
-    /// A response to `Enroll`: the registration is deferred.
-    Delayed(Delay),
+    /// A response to `RegisterWithDisk`: the registration is deferred.
+    Delayed(RegistrationDelay),
     /// Recovers a lost key set from the receiver's stale replica, in this loss epoch.
-    TakeBack {
+    RecoverStaleReplica {
         set: KeySet,
         epoch: Epoch,
         loss_epoch: LossEpoch,
     },
-    /// The response to `Takes`: the size limits to apply to clients, which every server supports.
-    Accept(SizeLimits),
+    /// The response to `SizeLimits`: the size limits to apply to clients, which every server
+    /// supports.
+    SizeLimits(SizeLimits),
     /// The access rules. This is the first message on every link to worker 0, and is resent after
     /// each change. Requires `FEATURE_ACCESS`.
     Access(Access),
     /// Instructs worker 0 to hand over all roles, and restart with the currently installed binary.
     /// Requires `FEATURE_RESTART`.
-    StartOver,
+    Restart,
     /// The `[access]` entries that have reached their quota. Sent after each `Access` and each
     /// change.
     OverQuota(BTreeSet<String>),
-    /// The `[[keys]]` rules. Sent on every link and after each change. Requires `FEATURE_KEYS`.
+    /// The `[[keys]]` rules. Sent on every link and after each change. Requires
+    /// `FEATURE_KEY_RULES`.
     Keys(KeyRules),
     /// The metaserver's reading of the TTL clock, which it follows from the server process
     /// `source` (rule 30). Requires `FEATURE_CLOCK_RELAY`.

@@ -81,31 +81,31 @@ pub struct ElasticReport {
     pub loads: Vec<(ServerId, u64)>,
     pub spares: Vec<ServerId>,
     /// The recent decisions with their ages, oldest first.
-    pub decisions: Vec<(Span, Decision)>,
+    pub decisions: Vec<(Span, ElasticDecision)>,
 }
 
 /// An automatic scaling or rebalancing decision of the metaserver.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub struct Decision {
-    pub choice: Choice,
+pub struct ElasticDecision {
+    pub choice: ElasticAction,
     /// The decision was only reported, because `dry_run` is set.
     pub is_dry: bool,
 }
 
 /// An action and its reason. Loads are values of `Load::weight`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub enum Choice {
+pub enum ElasticAction {
     /// A spare starts to receive key sets.
-    Activate(ServerId, Pressure),
+    Activate(ServerId, ScalingReason),
     /// A server becomes a spare.
-    Retire(ServerId, Pressure),
+    Retire(ServerId, ScalingReason),
     /// A key set's primary moves, because `from` has much more load than the other servers.
     Relieve { set: KeySet, load: u64, from: ServerId, to: ServerId },
 }
 
 /// The reason that the number of active servers changes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub enum Pressure {
+pub enum ScalingReason {
     /// The mean load per server is above `high` or below `low`.
     Load(u64),
     /// The total space usage is above `space_soft`.
@@ -114,15 +114,19 @@ pub enum Pressure {
     Count(u16),
 }
 
-impl std::fmt::Display for Decision {
+impl std::fmt::Display for ElasticDecision {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         if self.is_dry {
             f.write_str("dry run: ")?;
         }
         let (server, what, pressure, of_load, of_count) = match self.choice {
-            Choice::Activate(server, why) => (server, "is activated", why, "above `high`", "few"),
-            Choice::Retire(server, why) => (server, "becomes a spare", why, "below `low`", "many"),
-            Choice::Relieve { set, load, from, to } => {
+            ElasticAction::Activate(server, why) => {
+                (server, "is activated", why, "above `high`", "few")
+            }
+            ElasticAction::Retire(server, why) => {
+                (server, "becomes a spare", why, "below `low`", "many")
+            }
+            ElasticAction::Relieve { set, load, from, to } => {
                 let (set, from, to) = (set.0, from.0, to.0);
                 return write!(
                     f,
@@ -133,9 +137,9 @@ impl std::fmt::Display for Decision {
         };
         write!(f, "server {} {what}: ", server.0)?;
         match pressure {
-            Pressure::Load(load) => write!(f, "the load of {load} per server is {of_load}"),
-            Pressure::Space => f.write_str("space usage is above `space_soft`"),
-            Pressure::Count(count) => write!(f, "{count} servers are too {of_count}"),
+            ScalingReason::Load(load) => write!(f, "the load of {load} per server is {of_load}"),
+            ScalingReason::Space => f.write_str("space usage is above `space_soft`"),
+            ScalingReason::Count(count) => write!(f, "{count} servers are too {of_count}"),
         }
     }
 }

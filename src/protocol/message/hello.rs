@@ -9,7 +9,7 @@ use crate::types::{ClusterId, KeySet, Member, Revision, WorkerId};
 
 /// The purpose of a connection, named in its `Hello`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
-pub enum Purpose {
+pub enum LinkPurpose {
     /// Between server workers: replication streams and beacons. The primary's side dials.
     Replication,
     /// Between server workers: copy chunks only.
@@ -23,15 +23,16 @@ pub enum Purpose {
 /// A metaserver that accepts `ToMeta::Credentials`.
 pub const FEATURE_CREDENTIALS: u64 = 1;
 
-/// Durable storage: `ToMeta::Enroll`, `ToMeta::Aged`, `ToServer::Delayed` and
+/// Durable storage: `ToMeta::RegisterWithDisk`, `ToMeta::DiskGeneration`, `ToServer::Delayed` and
 /// `PeerMessage::Behind`.
 pub const FEATURE_DISKS: u64 = 2;
 
 /// A server that compares histories by epoch and op: `PeerMessage::RunHolds`.
 pub const FEATURE_HISTORIES: u64 = 4;
 
-/// Recovery of lost key sets from stale replicas: `ToMeta::OldCopies`, `ToServer::TakeBack`,
-/// `ToMeta::Kept`, and the administrative requests about losses.
+/// Recovery of lost key sets from stale replicas: `ToMeta::StaleReplicas`,
+/// `ToServer::RecoverStaleReplica`, `ToMeta::StaleReplicaKept`, and the administrative requests
+/// about losses.
 pub const FEATURE_LOSSES: u64 = 8;
 
 /// A metaserver that reports missing replicas and exited servers, and accepts
@@ -41,27 +42,28 @@ pub const FEATURE_SHORTAGES: u64 = 16;
 /// A server that accepts `PeerMessage::Clock`.
 pub const FEATURE_CLOCK: u64 = 32;
 
-/// A metaserver that accepts `ToMeta::EnrollWith`.
+/// A metaserver that accepts `ToMeta::RegisterWithSets`.
 pub const FEATURE_STORED_SETS: u64 = 64;
 
-/// Negotiation of size limits: `ToMeta::Takes` and `ToServer::Accept`.
+/// Negotiation of size limits: `ToMeta::SizeLimits` and `ToServer::SizeLimits`.
 pub const FEATURE_SIZES: u64 = 128;
 
 /// A metaserver that reports each server's failure timeout.
-pub const FEATURE_PATIENCE: u64 = 256;
+pub const FEATURE_FAILURE_TIMEOUTS: u64 = 256;
 
 /// A server that lists the TTLs of a key set.
-pub const FEATURE_LIFETIMES: u64 = 512;
+pub const FEATURE_TTLS: u64 = 512;
 
 /// A metaserver that drains servers and changes the replication factor.
 pub const FEATURE_DRAIN: u64 = 1_024;
 
-/// A server that supports the read index: `PeerMessage::AskPoint` and `PeerMessage::Point`.
-pub const FEATURE_POINTS: u64 = 2_048;
+/// A server that supports the read index: `PeerMessage::ReadIndexRequest` and
+/// `PeerMessage::ReadIndex`.
+pub const FEATURE_READ_INDEX: u64 = 2_048;
 
 /// A server that supports primary-only writes, reports their status (`ClusterRequest::Fate`) and
 /// accepts `PeerMessage::History`; a metaserver that accepts `ClusterRequest::ChoosePrimary`.
-pub const FEATURE_EARLY: u64 = 4_096;
+pub const FEATURE_PRIMARY_ONLY_WRITES: u64 = 4_096;
 
 /// A server that accepts entries that change several keys (`Change::Several`).
 pub const FEATURE_TRANSACTIONS: u64 = 8_192;
@@ -72,7 +74,7 @@ pub const FEATURE_WATCHES: u64 = 16_384;
 /// A server that enforces `ToServer::Access`; a metaserver that accepts `ClusterRequest::BackedUp`.
 pub const FEATURE_ACCESS: u64 = 32_768;
 
-/// Restarts on request: `ToServer::StartOver`, `ClusterRequest::Restart` and
+/// Restarts on request: `ToServer::Restart`, `ClusterRequest::Restart` and
 /// `ClusterRequest::RestartSelf`.
 pub const FEATURE_RESTART: u64 = 65_536;
 
@@ -84,7 +86,7 @@ pub const FEATURE_IDLE: u64 = 262_144;
 
 /// A server that accepts `ToServer::Keys`; a client that accepts a primary-only acknowledgement; a
 /// metaserver that counts lost writes.
-pub const FEATURE_KEYS: u64 = 524_288;
+pub const FEATURE_KEY_RULES: u64 = 524_288;
 
 /// A metaserver that removes, forbids and allows servers.
 pub const FEATURE_MEMBERSHIP: u64 = 1_048_576;
@@ -113,7 +115,7 @@ pub const FEATURE_OVERVIEW: u64 = 1 << 26;
 pub const FEATURE_SET_SIZES: u64 = 1 << 27;
 
 /// A client and a server that exchange typed commands and replies; a server that accepts
-/// `PeerMessage::Backfill`; a metaserver that accepts `ToMeta::OldCopyKept`,
+/// `PeerMessage::Backfill`; a metaserver that accepts `ToMeta::StaleReplicaLossEpoch`,
 /// `ClusterRequest::LostWrites` and `ClusterRequest::SetMembership`.
 pub const FEATURE_COMMANDS: u64 = 1 << 28;
 
@@ -130,11 +132,11 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_STORED_SETS
     | FEATURE_SIZES
     | FEATURE_OVERVIEW
-    | FEATURE_PATIENCE
-    | FEATURE_LIFETIMES
+    | FEATURE_FAILURE_TIMEOUTS
+    | FEATURE_TTLS
     | FEATURE_DRAIN
-    | FEATURE_POINTS
-    | FEATURE_EARLY
+    | FEATURE_READ_INDEX
+    | FEATURE_PRIMARY_ONLY_WRITES
     | FEATURE_TRANSACTIONS
     | FEATURE_WATCHES
     | FEATURE_ACCESS
@@ -142,7 +144,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_ELASTIC
     | FEATURE_FAILOVER_POLL
     | FEATURE_IDLE
-    | FEATURE_KEYS
+    | FEATURE_KEY_RULES
     | FEATURE_MEMBERSHIP
     | FEATURE_CLOCK_RELAY
     | FEATURE_RAISE
@@ -161,7 +163,7 @@ pub struct Hello {
     pub features: u64,
     /// Zero if the dialler does not know its cluster yet.
     pub cluster: ClusterId,
-    pub purpose: Purpose,
+    pub purpose: LinkPurpose,
     /// The dialler, if it is a server. Its incarnation is 0 before registration.
     pub from: Option<Member>,
     pub from_worker: WorkerId,

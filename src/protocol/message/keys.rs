@@ -28,17 +28,18 @@ pub struct LostWrites {
 }
 
 impl KeyRules {
-    /// Returns the rule of the longest matching prefix, if it acknowledges `command` at the primary.
+    /// Returns the rule of the longest matching prefix, if it acknowledges `command` at the
+    /// primary.
     ///
     /// Clients of every version build transactions, locks and leases from conditional writes, so no
     /// rule applies to those.
     #[must_use]
     #[inline]
-    pub fn early(&self, command: &Command) -> Option<OnPending> {
+    pub fn primary_only_rule(&self, command: &Command) -> Option<OnPending> {
         if self.0.is_empty() || !command.is_write() {
             return None;
         }
-        if command.is_conditional() && !planted(Mutant::TransactionAnsweredEarly) {
+        if command.is_conditional() && !planted(Mutant::PrimaryOnlyTransaction) {
             return None;
         }
         let key = command.key()?;

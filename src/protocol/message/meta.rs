@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ElasticReport, ElasticRequest, LostWrites, Membership, Move, OldCopy, Overview};
+use super::{ElasticReport, ElasticRequest, LostWrites, Membership, Move, Overview, StaleReplica};
 use super::{SettingsReport, SettingsRequest};
-use crate::records::Gone;
+use crate::records::LostOps;
 use crate::settings::SettingsError;
-use crate::space::Space;
+use crate::space::SpaceUsage;
 use crate::time::Span;
 use crate::types::{Key, KeySet, LossEpoch, Member, Op, Position, Revision, ServerId, ViewVersion};
 use crate::view::View;
@@ -91,7 +91,7 @@ pub enum ClusterRequest {
 
 /// The process that serves a `ClusterRequest`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Target {
+pub enum RequestTarget {
     /// The metaserver or any server.
     Any,
     Metaserver,
@@ -104,30 +104,30 @@ pub enum Target {
 impl ClusterRequest {
     /// Returns the process that serves the request. Other processes refuse it.
     #[must_use]
-    pub fn target(&self) -> Target {
+    pub fn target(&self) -> RequestTarget {
         match *self {
-            ClusterRequest::View | ClusterRequest::Ping => Target::Any,
-            ClusterRequest::AwaitFailover { .. } => Target::Server,
+            ClusterRequest::View | ClusterRequest::Ping => RequestTarget::Any,
+            ClusterRequest::AwaitFailover { .. } => RequestTarget::Server,
             ClusterRequest::Lifetimes { set } | ClusterRequest::Fate { set, .. } => {
-                Target::Primary(set)
+                RequestTarget::Primary(set)
             }
-            _ => Target::Metaserver,
+            _ => RequestTarget::Metaserver,
         }
     }
 
     /// Returns true if the request requires an administrator's certificate.
     #[must_use]
     pub fn needs_admin(&self) -> bool {
-        self.class() != Class::Query
+        self.class() != RequestClass::Query
     }
 
     /// Returns true if a client may resend the request after an attempt with an unknown outcome.
     #[must_use]
     pub fn is_idempotent(&self) -> bool {
-        self.class() != Class::AdminOnce
+        self.class() != RequestClass::AdminOnce
     }
 
-    fn class(&self) -> Class {
+    fn class(&self) -> RequestClass {
         match self {
             ClusterRequest::View
             | ClusterRequest::Ping
@@ -144,7 +144,7 @@ impl ClusterRequest {
             | ClusterRequest::Lifetimes { .. }
             | ClusterRequest::Fate { .. }
             | ClusterRequest::AwaitFailover { .. }
-            | ClusterRequest::Elastic(ElasticRequest::Report) => Class::Query,
+            | ClusterRequest::Elastic(ElasticRequest::Report) => RequestClass::Query,
             ClusterRequest::StopCluster { .. }
             | ClusterRequest::TakeBack { .. }
             | ClusterRequest::AcceptLoss { .. }
@@ -158,16 +158,16 @@ impl ClusterRequest {
             | ClusterRequest::Restart { .. }
             | ClusterRequest::RestartSelf { .. }
             | ClusterRequest::Elastic(_)
-            | ClusterRequest::Settings(_) => Class::Admin,
+            | ClusterRequest::Settings(_) => RequestClass::Admin,
             ClusterRequest::Revive { .. }
             | ClusterRequest::Fence { .. }
-            | ClusterRequest::FenceAlive { .. } => Class::AdminOnce,
+            | ClusterRequest::FenceAlive { .. } => RequestClass::AdminOnce,
         }
     }
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum Class {
+enum RequestClass {
     /// Read-only, and open to every client.
     Query,
     /// For administrators. A repetition has no further effect.
@@ -186,9 +186,9 @@ pub enum ClusterAnswer {
     },
     Fenced,
     Refused(ClusterRefusal),
-    Space(Vec<(ServerId, Space)>),
+    Space(Vec<(ServerId, SpaceUsage)>),
     Stopping(StopReport),
-    OwnSpace(OwnSpace),
+    OwnSpace(MetaserverSpace),
     Credentials(CredentialsReport),
     /// The key sets that have lost data.
     Losses(Vec<SetLoss>),
@@ -196,11 +196,11 @@ pub enum ClusterAnswer {
         done: bool,
     },
     LossAccepted,
-    Shortages(Vec<Shortage>),
+    Shortages(Vec<ReplicaShortage>),
     Replaced,
-    Endings(Vec<Ending>),
+    Endings(Vec<ProcessExit>),
     Patience(Vec<(ServerId, Span)>),
-    Lifetimes(Lifetimes),
+    Lifetimes(KeyTtls),
     /// The number of key sets that have not reached their target placement.
     Moving {
         left: u16,
@@ -233,7 +233,7 @@ pub enum WriteStatus {
 
 /// The remaining TTLs of a key set's keys.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub struct Lifetimes {
+pub struct KeyTtls {
     /// The list reflects exactly the writes up to this revision.
     pub as_of: Revision,
     /// The remaining TTLs in milliseconds, at least 1, in key order.
@@ -310,15 +310,15 @@ pub enum ClusterRefusal {
 
 /// The missing replicas of one server.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub struct Shortage {
+pub struct ReplicaShortage {
     pub server: ServerId,
     pub sets: Vec<KeySet>,
-    pub next: Next,
+    pub next: ShortageAction,
 }
 
 /// The exit of a server process that the metaserver spawned.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub struct Ending {
+pub struct ProcessExit {
     pub server: ServerId,
     /// The process ID, or 0 if the process could not be spawned.
     pub process: u32,
@@ -332,7 +332,7 @@ pub struct Ending {
 
 /// How missing replicas will be restored.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
-pub enum Next {
+pub enum ShortageAction {
     /// The server is up, and the key sets are being copied to it.
     Copied,
     /// Other servers receive the replicas unless the server returns within this time.
@@ -352,15 +352,15 @@ pub struct SetLoss {
     /// The last op that was reported as committed before the loss, or 0.
     pub committed: Op,
     /// The stale replicas of a lost key set.
-    pub copies: Vec<(ServerId, OldCopy)>,
+    pub copies: Vec<(ServerId, StaleReplica)>,
     /// The acknowledged writes that a reopened key set lacks.
-    pub gone: Option<Gone>,
+    pub gone: Option<LostOps>,
 }
 
 /// The usage of the disk that holds the metaserver's state.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub struct OwnSpace {
-    pub space: Space,
+pub struct MetaserverSpace {
+    pub space: SpaceUsage,
     /// The path of the state directory on the metaserver's machine.
     pub directory: String,
     /// Changes are blocked until space is freed.
@@ -401,7 +401,7 @@ pub enum StopState {
 
 /// The validity of a process's certificates. Times are in seconds since 1970.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub struct CredentialFacts {
+pub struct CertificateValidity {
     /// The expiry of the process's own certificate.
     pub ends: i64,
     /// The expiry of the issuing CA's certificate, if known.
@@ -410,7 +410,7 @@ pub struct CredentialFacts {
     pub authorities: u16,
 }
 
-impl CredentialFacts {
+impl CertificateValidity {
     /// A certificate with fewer remaining days than this causes a warning.
     pub const DAYS_LEFT_MIN: i64 = 30;
 
@@ -424,7 +424,7 @@ impl CredentialFacts {
 /// The validity of the certificates of the cluster's processes.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct CredentialsReport {
-    pub metaserver: CredentialFacts,
+    pub metaserver: CertificateValidity,
     /// Only servers with a link to the metaserver are listed.
-    pub servers: Vec<(ServerId, CredentialFacts)>,
+    pub servers: Vec<(ServerId, CertificateValidity)>,
 }

@@ -30,36 +30,38 @@ mod settings;
 mod state_report;
 mod update;
 
-pub use access::{Access, Grant, OTHERS};
+pub use access::{Access, DEFAULT_CLIENT, Grant};
 pub use causes::{CausesReport, PlannedWork};
 pub use command::{Command, Expect, Footprint};
 pub use control::{
-    Activity, ChangeId, ChangeKind, ChangeRefusal, Delay, Disk, LogEnd, OldCopy, ProbeReport,
-    Registration, RegistrationRefusal, Seal, SetReport, SizeLimits, ToMeta, ToServer,
+    ChangeId, ChangeKind, ChangeRefusal, DiskIdentity, LogEnd, ProbeReport, Registration,
+    RegistrationDelay, RegistrationRefusal, ReplicaActivity, Seal, SetReport, SizeLimits,
+    StaleReplica, ToMeta, ToServer,
 };
 pub use elastic::{
-    Choice, Decision, ElasticReport, ElasticRequest, Load, Membership, Move, MoveCommand, Pressure,
+    ElasticAction, ElasticDecision, ElasticReport, ElasticRequest, Load, Membership, Move,
+    MoveCommand, ScalingReason,
 };
 pub use hello::{
     FEATURE_ACCESS, FEATURE_CLOCK, FEATURE_CLOCK_RELAY, FEATURE_COMMANDS, FEATURE_CREDENTIALS,
-    FEATURE_DISKS, FEATURE_DRAIN, FEATURE_EARLY, FEATURE_ELASTIC, FEATURE_FAILOVER_POLL,
-    FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEYS, FEATURE_LIFETIMES, FEATURE_LOSSES,
-    FEATURE_MEMBERSHIP, FEATURE_OVERVIEW, FEATURE_PATIENCE, FEATURE_PING, FEATURE_POINTS,
-    FEATURE_RAISE, FEATURE_RESTART, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES,
-    FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS,
-    FEATURE_WATCHES, FEATURES, Hello, HelloAck, Purpose,
+    FEATURE_DISKS, FEATURE_DRAIN, FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS,
+    FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOSSES, FEATURE_MEMBERSHIP,
+    FEATURE_OVERVIEW, FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX,
+    FEATURE_RESTART, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIZES,
+    FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_TTLS,
+    FEATURE_WATCHES, FEATURES, Hello, HelloAck, LinkPurpose,
 };
 pub use keys::{KeyRules, LostWrites, OnPending};
 #[doc(hidden)]
 pub use meta::WriteStatus as Fate;
 pub use meta::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, CredentialFacts, CredentialsReport, Ending,
-    Lifetimes, Next, OwnSpace, SetLoss, Shortage, StopPhase, StopReport, StopState, Target,
-    WriteStatus,
+    CertificateValidity, ClusterAnswer, ClusterRefusal, ClusterRequest, CredentialsReport, KeyTtls,
+    MetaserverSpace, ProcessExit, ReplicaShortage, RequestTarget, SetLoss, ShortageAction,
+    StopPhase, StopReport, StopState, WriteStatus,
 };
 pub use metaservers::{MetaserverState, MetaserverStatus};
-pub use overview::{Overview, UnknownPart};
-pub use peer::{DedupRecord, DedupSnapshot, LeaseAsk, PeerMessage};
+pub use overview::{Overview, UnknownSection};
+pub use peer::{DedupRecord, DedupSnapshot, LeaseRequest, PeerMessage};
 pub use reply::{ChangeEvent, Refusal, Rejection, Reply};
 pub use request::{AckLevel, Consistency, Request};
 pub use revocation::{CertificateId, CertificateIdError, Revocations, RevokedCertificate};
@@ -68,6 +70,6 @@ pub use state_report::{ReplicaStateReport, StateReport, StoredSet};
 #[doc(hidden)]
 pub use update::Ttl as Lifetime;
 pub use update::{
-    Action, KeyUpdate, Only, Present, TRANSACTION_KEYS_MAX, Ttl, Update, Updated, When,
+    Action, CurrentValue, KeyUpdate, Only, TRANSACTION_KEYS_MAX, Ttl, Update, UpdateOutcome, When,
     canonical_integer,
 };

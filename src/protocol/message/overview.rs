@@ -9,7 +9,7 @@
 //!
 //! 1. Add a line with an unused tag to `sections!` below. The type implements `Default`; use an
 //!    `Option` if "not reported" must differ from "empty".
-//! 2. Fill it in `Reporter::overview` (`metaserver/status.rs`), or in `ProcessFacts::add_to`
+//! 2. Fill it in `StatusReporter::overview` (`metaserver/status.rs`), or in `ProcessFacts::add_to`
 //!    (`server/meta/clients.rs`) if the state machine does not know it.
 //! 3. Show it in `src/cli/status/table.rs` and `src/server/status/json.rs`.
 //! 4. Add a sample with only that section (`wire/tests/samples/overview.rs`), and list the tag in
@@ -26,10 +26,10 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::SettingsStatus;
 use super::{
-    CausesReport, CredentialsReport, ElasticReport, Ending, LostWrites, MetaserverStatus, OwnSpace,
-    SetLoss, Shortage,
+    CausesReport, CredentialsReport, ElasticReport, LostWrites, MetaserverSpace, MetaserverStatus,
+    ProcessExit, ReplicaShortage, SetLoss,
 };
-use crate::space::{DataSize, Space};
+use crate::space::{DataSize, SpaceUsage};
 use crate::status::Status;
 use crate::time::Span;
 use crate::types::{KeySet, ServerId};
@@ -42,7 +42,7 @@ macro_rules! sections {
         pub struct Overview {
             $($(#[$doc])* pub $field: $type,)*
             /// The sections that are empty only because the reader could not get them.
-            pub unknown: Vec<UnknownPart>,
+            pub unknown: Vec<UnknownSection>,
         }
 
         impl Overview {
@@ -79,16 +79,16 @@ sections! {
     2 "losses" losses: Vec<SetLoss>,
     3 "lost_early_writes" lost_writes: Vec<LostWrites>,
     /// Missing replicas, and what happens next.
-    4 "shortages" shortages: Vec<Shortage>,
+    4 "shortages" shortages: Vec<ReplicaShortage>,
     /// The usage of the servers that measure it.
-    5 "space" spaces: Vec<(ServerId, Space)>,
+    5 "space" spaces: Vec<(ServerId, SpaceUsage)>,
     /// The metaserver's own disk.
-    6 "metaserver" own: Option<OwnSpace>,
+    6 "metaserver" metaserver_space: Option<MetaserverSpace>,
     7 "certificates" certificates: Option<CredentialsReport>,
     /// Servers that the metaserver started and that have not come back.
-    8 "ended_processes" endings: Vec<Ending>,
+    8 "ended_processes" process_exits: Vec<ProcessExit>,
     /// How long each server may be silent before it is suspected.
-    9 "failure_timeouts" patience: Vec<(ServerId, Span)>,
+    9 "failure_timeouts" failure_timeouts: Vec<(ServerId, Span)>,
     /// Loads, spares, and the metaserver's automatic decisions.
     10 "load" elastic: ElasticReport,
     20 "settings" settings: Option<SettingsStatus>,
@@ -101,7 +101,7 @@ sections! {
 
 /// A section that the reader could not get.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub struct UnknownPart {
+pub struct UnknownSection {
     pub name: &'static str,
     pub reason: String,
     /// False for the parts that an older metaserver with a full disk always refuses: `status` has
@@ -114,7 +114,7 @@ impl Overview {
         // Repeated sections must not grow the list.
         if self.unknown.iter().all(|it| it.name != name) {
             let reason = "this section of the metaserver's reply is malformed".to_owned();
-            self.unknown.push(UnknownPart { name, reason, is_error: true });
+            self.unknown.push(UnknownSection { name, reason, is_error: true });
         }
     }
 }
@@ -158,7 +158,10 @@ mod tests {
     use super::*;
 
     fn sample() -> Overview {
-        Overview { patience: vec![(ServerId(1), Span::from_millis(250))], ..Overview::default() }
+        Overview {
+            failure_timeouts: vec![(ServerId(1), Span::from_millis(250))],
+            ..Overview::default()
+        }
     }
 
     fn read_with(extra: &[(u16, &'static [u8])]) -> Overview {
@@ -179,7 +182,7 @@ mod tests {
             let unknown: Vec<_> =
                 overview.unknown.iter().map(|it| (it.name, it.is_error)).collect();
             assert_eq!(unknown, [("losses", true)]);
-            assert_eq!(overview.patience, sample().patience);
+            assert_eq!(overview.failure_timeouts, sample().failure_timeouts);
         }
     }
 }

@@ -5,16 +5,16 @@ use std::rc::Rc;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::ChangeEvent;
-use crate::space::Level;
+use crate::space::SpaceLevel;
 use crate::time::{Span, Time};
 use crate::types::{
-    Configuration, Entry, Epoch, Expiry, Incarnation, Key, KeySet, LogId, Member, Op, Position,
-    Record, RequestNumber, RunId, SessionId, Written,
+    Configuration, CopyRunId, Entry, Epoch, Expiry, Incarnation, Key, KeySet, LogId, Member, Op,
+    Position, Record, RequestNumber, SessionId, Written,
 };
 
 /// The lease request that a primary attaches to its messages.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
-pub struct LeaseAsk {
+pub struct LeaseRequest {
     /// The send time on the primary's clock. The receiver only echoes it in the acknowledgement.
     pub sent: Time,
     /// The duration of the lease that the acknowledgement grants, counted from `sent`.
@@ -49,7 +49,7 @@ pub enum PeerMessage {
         configuration: Configuration,
         committed: Op,
         prepared: Op,
-        ask: LeaseAsk,
+        lease_request: LeaseRequest,
     },
     /// Log entries in order, and the commit point. A message without entries only advances the
     /// commit point.
@@ -59,7 +59,7 @@ pub enum PeerMessage {
         #[serde(deserialize_with = "shared")]
         entries: Vec<Rc<Entry>>,
         commit: Op,
-        ask: LeaseAsk,
+        lease_request: LeaseRequest,
     },
     /// The sender has accepted all entries up to `accepted` in `epoch`, and grants the lease that
     /// was requested at `sent`.
@@ -72,38 +72,38 @@ pub enum PeerMessage {
     /// and chunks arrive on the bulk link. `dedup` is as of `committed`.
     RunStart {
         set: KeySet,
-        run: RunId,
+        run: CopyRunId,
         configuration: Configuration,
         committed: Op,
         dedup: DedupSnapshot,
-        ask: LeaseAsk,
+        lease_request: LeaseRequest,
     },
     /// All records with `after < key <= through`, as of op `read_at`. `None` is an open bound.
     CopyChunk {
         set: KeySet,
-        run: RunId,
+        run: CopyRunId,
         after: Option<Key>,
         through: Option<Key>,
         read_at: Op,
         records: Vec<Record>,
     },
     /// The learner has stored the chunk that ends at `through`. `None` denotes the last chunk.
-    ChunkStored { set: KeySet, run: RunId, through: Option<Key> },
+    ChunkStored { set: KeySet, run: CopyRunId, through: Option<Key> },
     /// The learner does not know this run, or dropped it.
-    RunLost { set: KeySet, run: RunId },
+    RunLost { set: KeySet, run: CopyRunId },
     /// Datagram: requests a lease renewal for these key sets.
-    Beacon { number: u64, ask: LeaseAsk, sets: Vec<(KeySet, Epoch)> },
+    Beacon { number: u64, lease_request: LeaseRequest, sets: Vec<(KeySet, Epoch)> },
     /// Datagram: grants the lease that beacon `number` requested, for these key sets only. Each
     /// comes with the epoch of the grant and the follower's last accepted op.
     Grant { number: u64, sent: Time, sets: Vec<(KeySet, Epoch, Op)> },
     /// Sent by older versions: the learner has the key set as of op `base`. It is ignored, because
     /// an op without its epoch does not identify a history.
-    RunBase { set: KeySet, run: RunId, base: Op },
+    RunBase { set: KeySet, run: CopyRunId, base: Op },
     /// An incremental chunk: the keys that ops in `after + 1..=ends` changed, as of op `read_at`.
     /// `through` identifies the chunk, as in `CopyChunk`.
     CopyChanges {
         set: KeySet,
-        run: RunId,
+        run: CopyRunId,
         after: Op,
         ends: Op,
         through: Option<Key>,
@@ -112,25 +112,25 @@ pub enum PeerMessage {
         deleted: Vec<Key>,
     },
     /// A part of the expiry index as of the run's `committed`. Sent right after `RunStart`.
-    RunExpiries { set: KeySet, run: RunId, keys: Vec<(Key, Expiry)> },
+    RunExpiries { set: KeySet, run: CopyRunId, keys: Vec<(Key, Expiry)> },
     /// The sender's space level. It precedes the acknowledgements at the start of an epoch or a
     /// copy run, and is resent after each change.
-    Space { set: KeySet, level: Level },
+    Space { set: KeySet, level: SpaceLevel },
     /// To the primary of `epoch`: a secondary has committed writes that the primary lacks, so the
     /// primary's disk was rolled back.
     Behind { set: KeySet, epoch: Epoch, committed: Op },
     /// The learner has the entire key set as of the first of `writes`, and newer values of some
     /// keys, up to the other `writes`. If all of them are in the primary's history, the learner
     /// needs only the changes since the first. Sent before the learner's first acknowledgement.
-    RunHolds { set: KeySet, run: RunId, writes: Vec<LogId> },
+    RunHolds { set: KeySet, run: CopyRunId, writes: Vec<LogId> },
     /// A reading of the TTL clock, and the process that initialized it from its wall clock. Sent on
     /// a stream before an epoch's first message and first acknowledgement, and also as a datagram.
     Clock { now: Expiry, of: Incarnation },
     /// Datagram: a secondary requests the read index of these key sets, to serve follower reads.
-    AskPoint { asked: Time, sets: Vec<(KeySet, Epoch)> },
+    ReadIndexRequest { asked: Time, sets: Vec<(KeySet, Epoch)> },
     /// Datagram: the read index (commit point) of each key set for which the sender may serve
     /// reads. `asked` echoes the request.
-    Point { asked: Time, sets: Vec<(KeySet, Epoch, Op)> },
+    ReadIndex { asked: Time, sets: Vec<(KeySet, Epoch, Op)> },
     /// The first committed write of each epoch, for a secondary that was initialized by a copy run.
     /// Follows the first message of `epoch`.
     History { set: KeySet, epoch: Epoch, starts: Vec<LogId> },
@@ -169,19 +169,19 @@ impl PeerMessage {
             PeerMessage::Beacon { .. }
             | PeerMessage::Grant { .. }
             | PeerMessage::Clock { .. }
-            | PeerMessage::AskPoint { .. }
-            | PeerMessage::Point { .. } => None,
+            | PeerMessage::ReadIndexRequest { .. }
+            | PeerMessage::ReadIndex { .. } => None,
         }
     }
 
     /// Returns the message's lease request, if it has one.
     #[must_use]
-    pub fn ask(&self) -> Option<LeaseAsk> {
+    pub fn lease_request(&self) -> Option<LeaseRequest> {
         match self {
-            PeerMessage::NewEpoch { ask, .. }
-            | PeerMessage::Prepare { ask, .. }
-            | PeerMessage::RunStart { ask, .. }
-            | PeerMessage::Beacon { ask, .. } => Some(*ask),
+            PeerMessage::NewEpoch { lease_request: ask, .. }
+            | PeerMessage::Prepare { lease_request: ask, .. }
+            | PeerMessage::RunStart { lease_request: ask, .. }
+            | PeerMessage::Beacon { lease_request: ask, .. } => Some(*ask),
             PeerMessage::Ack { .. }
             | PeerMessage::Fenced { .. }
             | PeerMessage::Resigned { .. }
@@ -200,8 +200,8 @@ impl PeerMessage {
             | PeerMessage::LegacyBackfill { .. }
             | PeerMessage::Backfill { .. }
             | PeerMessage::Clock { .. }
-            | PeerMessage::AskPoint { .. }
-            | PeerMessage::Point { .. } => None,
+            | PeerMessage::ReadIndexRequest { .. }
+            | PeerMessage::ReadIndex { .. } => None,
         }
     }
 }

@@ -78,7 +78,7 @@ pub enum Refusal {
     /// All replicas of the key set are lost. An administrator must recover or revive it.
     Lost,
     /// The cluster is not initialized yet.
-    Unborn,
+    Uninitialized,
     /// The key set does not exist.
     UnknownSet,
     /// The version of the server, or of one of its followers, does not support the request.
@@ -86,7 +86,7 @@ pub enum Refusal {
     /// The request is invalid, for example a write with a TTL of zero or without an origin.
     Malformed,
     /// The key set's index of keys with a TTL has reached `bytes_max`.
-    TooManyExpire { bytes_max: u32 },
+    TooManyTtls { bytes_max: u32 },
     /// A server that holds the key set is full. It refuses writes that add data, and still accepts
     /// reads, deletes and writes that shrink a value.
     Full { server: ServerId },

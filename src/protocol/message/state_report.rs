@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Activity, LogEnd};
+use super::{LogEnd, ReplicaActivity};
 use crate::types::{ClusterId, Configuration, KeySet, Member, ViewVersion};
 use crate::view::{ServerEntry, SetEntry};
 
@@ -31,9 +31,9 @@ pub struct StateReport {
 pub struct ReplicaStateReport {
     pub set: KeySet,
     /// `None` if the replica is neither a member nor a learner.
-    pub activity: Option<Activity>,
+    pub activity: Option<ReplicaActivity>,
     /// The replica has the complete key set.
-    pub whole: bool,
+    pub is_complete: bool,
     /// The learner that this primary has asked to add, while the outcome is unknown.
     pub proposed: Option<Member>,
 }

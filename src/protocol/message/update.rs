@@ -1,7 +1,7 @@
 //! Updates: conditional read-modify-write operations on one key (rule 21).
 //!
-//! `Update::apply` is the only definition of their semantics. The primary, the client's transaction
-//! buffer and the simulator's specification all call it.
+//! `Update::evaluate` is the only definition of their semantics. The primary, the client's
+//! transaction buffer and the simulator's specification all call it.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -132,7 +132,7 @@ pub enum When {
 
 /// The current value of the key that an update applies to.
 #[derive(Clone, Copy, Debug)]
-pub struct Present<'a> {
+pub struct CurrentValue<'a> {
     pub value: &'a Value,
     pub revision: Revision,
     pub expiry: Option<Expiry>,
@@ -140,10 +140,10 @@ pub struct Present<'a> {
 
 /// The outcome of evaluating an update.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Updated {
+pub enum UpdateOutcome {
     Changed(Change, Written),
     /// The condition holds, and there is nothing to change.
-    Same,
+    Unchanged,
     /// The condition does not hold.
     Unmet,
     /// The value would exceed the size limit.
@@ -155,49 +155,51 @@ pub enum Updated {
 impl Update {
     /// Evaluates the update at time `now`, with values limited to `bytes_max` bytes.
     #[must_use]
-    pub fn apply(
+    pub fn evaluate(
         &self,
-        found: Option<Present<'_>>,
+        found: Option<CurrentValue<'_>>,
         operand: &Value,
         now: Expiry,
         bytes_max: usize,
-    ) -> Updated {
+    ) -> UpdateOutcome {
         if !self.only.holds(found) {
-            return Updated::Unmet;
+            return UpdateOutcome::Unmet;
         }
         let value = found.map(|it| it.value.as_ref()).unwrap_or_default();
         let known = found.and_then(|it| it.expiry);
         // Changing a part of the value preserves the TTL.
         let put = |value: Vec<u8>, result: i64| {
             let change = Ttl::Unchanged.store(Bytes::from(value), known, now);
-            Updated::Changed(change, Written::Counter(result))
+            UpdateOutcome::Changed(change, Written::Counter(result))
         };
         match self.action {
             Action::Put(ttl) => {
-                Updated::Changed(ttl.store(operand.clone(), known, now), Written::Stored)
+                UpdateOutcome::Changed(ttl.store(operand.clone(), known, now), Written::Stored)
             }
-            Action::Delete if found.is_some() => Updated::Changed(Change::Delete, Written::Deleted),
-            Action::Delete => Updated::Unmet,
-            Action::Check | Action::Get => Updated::Same,
+            Action::Delete if found.is_some() => {
+                UpdateOutcome::Changed(Change::Delete, Written::Deleted)
+            }
+            Action::Delete => UpdateOutcome::Unmet,
+            Action::Check | Action::Get => UpdateOutcome::Unchanged,
             Action::Increment(by) => {
                 let number = found.map_or(Some(0), |it| canonical_integer(it.value));
                 match number.map(|it| it.checked_add(by)) {
                     Some(Some(sum)) => put(sum.to_string().into_bytes(), sum),
-                    Some(None) => Updated::Rejected(Rejection::Overflow),
-                    None => Updated::Rejected(Rejection::NotANumber),
+                    Some(None) => UpdateOutcome::Rejected(Rejection::Overflow),
+                    None => UpdateOutcome::Rejected(Rejection::NotANumber),
                 }
             }
             Action::Append => {
                 let length = value.len() + operand.len();
                 if length > bytes_max {
-                    return Updated::TooLong;
+                    return UpdateOutcome::TooLong;
                 }
                 put([value, operand].concat(), length as i64)
             }
             Action::Overwrite(offset) => {
                 let end = offset as usize + operand.len();
                 if end > bytes_max {
-                    return Updated::TooLong;
+                    return UpdateOutcome::TooLong;
                 }
                 let mut changed = value.to_vec();
                 changed.resize(value.len().max(end), 0);
@@ -208,7 +210,7 @@ impl Update {
             Action::SetBit(offset, on) => {
                 let Some(index) = usize::try_from(offset / 8).ok().filter(|it| *it < bytes_max)
                 else {
-                    return Updated::TooLong;
+                    return UpdateOutcome::TooLong;
                 };
                 let mut changed = value.to_vec();
                 changed.resize(value.len().max(index + 1), 0);
@@ -220,9 +222,9 @@ impl Update {
             Action::Expire(ttl, when) => match found {
                 Some(found) if when.holds(found.expiry, ttl.end(found.expiry, now)) => {
                     let change = ttl.store(found.value.clone(), found.expiry, now);
-                    Updated::Changed(change, Written::Counter(1))
+                    UpdateOutcome::Changed(change, Written::Counter(1))
                 }
-                Some(_) | None => Updated::Unmet,
+                Some(_) | None => UpdateOutcome::Unmet,
             },
         }
     }
@@ -249,7 +251,7 @@ impl Action {
 }
 
 impl Only {
-    fn holds(&self, found: Option<Present<'_>>) -> bool {
+    fn holds(&self, found: Option<CurrentValue<'_>>) -> bool {
         match (self, found) {
             (Only::Always, _)
             | (Only::Absent | Only::AbsentSince(_), None)
@@ -310,24 +312,24 @@ mod tests {
         action: Action,
         found: Option<(&'static str, Option<u64>)>,
         operand: &'static str,
-    ) -> Updated {
+    ) -> UpdateOutcome {
         let value = found.map(|(value, _)| Value::from_static(value.as_bytes()));
-        let found = value.as_ref().zip(found).map(|(value, (_, expiry))| Present {
+        let found = value.as_ref().zip(found).map(|(value, (_, expiry))| CurrentValue {
             value,
             revision: Revision::default(),
             expiry: expiry.map(Expiry),
         });
         let update = Update { only: Only::Always, action };
-        update.apply(found, &Value::from_static(operand.as_bytes()), NOW, 8)
+        update.evaluate(found, &Value::from_static(operand.as_bytes()), NOW, 8)
     }
 
-    fn stored(value: &'static str, expiry: Option<u64>, result: i64) -> Updated {
+    fn stored(value: &'static str, expiry: Option<u64>, result: i64) -> UpdateOutcome {
         let value = Value::from_static(value.as_bytes());
         let change = match expiry {
             Some(expiry) => Change::Expiring(value, Expiry(expiry)),
             None => Change::Put(value),
         };
-        Updated::Changed(change, Written::Counter(result))
+        UpdateOutcome::Changed(change, Written::Counter(result))
     }
 
     #[test]
@@ -335,13 +337,13 @@ mod tests {
         let found = Some(("abc", Some(5_000)));
         assert_eq!(update(Action::Append, found, "de"), stored("abcde", Some(5_000), 5));
         assert_eq!(update(Action::Append, None, "de"), stored("de", None, 2));
-        assert_eq!(update(Action::Append, found, "123456"), Updated::TooLong);
+        assert_eq!(update(Action::Append, found, "123456"), UpdateOutcome::TooLong);
         assert_eq!(update(Action::Overwrite(1), found, "X"), stored("aXc", Some(5_000), 3));
         assert_eq!(update(Action::Overwrite(2), None, "x"), stored("\0\0x", None, 3));
-        assert_eq!(update(Action::Overwrite(u32::MAX), found, "x"), Updated::TooLong);
+        assert_eq!(update(Action::Overwrite(u32::MAX), found, "x"), UpdateOutcome::TooLong);
         assert_eq!(update(Action::SetBit(6, true), Some(("a", None)), ""), stored("c", None, 0));
         assert_eq!(update(Action::SetBit(7, false), Some(("a", None)), ""), stored("`", None, 1));
-        assert_eq!(update(Action::SetBit(64, true), None, ""), Updated::TooLong);
+        assert_eq!(update(Action::SetBit(64, true), None, ""), UpdateOutcome::TooLong);
     }
 
     #[test]
@@ -349,9 +351,9 @@ mod tests {
         let add = |by, value| update(Action::Increment(by), Some((value, Some(5_000))), "");
         assert_eq!(add(3, "-10"), stored("-7", Some(5_000), -7));
         assert_eq!(update(Action::Increment(2), None, ""), stored("2", None, 2));
-        assert_eq!(add(i64::MAX, "1"), Updated::Rejected(Rejection::Overflow));
+        assert_eq!(add(i64::MAX, "1"), UpdateOutcome::Rejected(Rejection::Overflow));
         for value in ["007", "+1", "-0", " 1", "1 ", "", "9223372036854775808"] {
-            assert_eq!(add(1, value), Updated::Rejected(Rejection::NotANumber), "{value}");
+            assert_eq!(add(1, value), UpdateOutcome::Rejected(Rejection::NotANumber), "{value}");
         }
     }
 
@@ -370,13 +372,13 @@ mod tests {
             (When::ExpiringSooner, false, false, true),
         ] {
             for (known, holds) in [(None, never), (Some(2_000), sooner), (Some(4_000), later)] {
-                let wanted = if holds { set.clone() } else { Updated::Unmet };
+                let wanted = if holds { set.clone() } else { UpdateOutcome::Unmet };
                 assert_eq!(outcomes(when, known), wanted, "{when:?} with {known:?}");
             }
         }
-        let gone = Updated::Changed(Change::Delete, Written::Counter(1));
+        let gone = UpdateOutcome::Changed(Change::Delete, Written::Counter(1));
         let at_once = Action::Expire(Ttl::Milliseconds(0), When::Always);
         assert_eq!(update(at_once.clone(), Some(("a", None)), ""), gone);
-        assert_eq!(update(at_once, None, ""), Updated::Unmet);
+        assert_eq!(update(at_once, None, ""), UpdateOutcome::Unmet);
     }
 }

@@ -5,7 +5,7 @@
 
 use super::{AttemptId, Waiting};
 use crate::message::{AckLevel, Command, Consistency, Refusal, Request};
-use crate::placement::Spread;
+use crate::placement::Partitioner;
 use crate::time::Time;
 use crate::types::{KeySet, LinkId, Member, WorkerId};
 
@@ -144,13 +144,13 @@ impl Call {
 
     /// Returns the call's key set, or `None` before the first view.
     #[inline]
-    pub(super) fn key_set(&self, spread: Spread) -> Option<KeySet> {
+    pub(super) fn key_set(&self, spread: Partitioner) -> Option<KeySet> {
         let known = self.set;
         known.or_else(|| (spread.count > 0).then(|| self.request.command.set_in(spread)))
     }
 
     /// Like `key_set`, and caches the result.
-    pub(super) fn resolve_key_set(&mut self, spread: Spread) -> Option<KeySet> {
+    pub(super) fn resolve_key_set(&mut self, spread: Partitioner) -> Option<KeySet> {
         self.set = self.key_set(spread);
         self.set
     }

@@ -144,7 +144,7 @@ impl SessionMachine {
         host: &mut impl SessionHost,
     ) {
         let (id, call) = self.calls.at(slot).expect("a call in flight is sent");
-        let due = wait_deadline(now, call, self.waits.answer, self.settings.patience);
+        let due = wait_deadline(now, call, self.waits.answer, self.settings.view_refresh_timeout);
         if let Some(attempt) = call.open_on(link) {
             call.phase = Phase::Sent { attempt };
             self.timers.start_wait(id, call, due);

@@ -70,7 +70,7 @@ pub struct SessionSettings {
     pub outstanding_max: usize,
     /// If a call waits this long for a reply, a link or a primary, the session requests a newer
     /// view.
-    pub patience: Span,
+    pub view_refresh_timeout: Span,
     /// The range of the exponential backoff between retries.
     pub backoff_min: Span,
     pub backoff_max: Span,
@@ -84,7 +84,7 @@ impl SessionSettings {
             session,
             seed,
             outstanding_max: 4_096,
-            patience: Span::from_millis(100),
+            view_refresh_timeout: Span::from_millis(100),
             backoff_min: Span::from_millis(10),
             backoff_max: Span::from_millis(200),
         }
@@ -92,9 +92,9 @@ impl SessionSettings {
 }
 
 /// The timeouts for a link and for a reply under overload. They apply if they exceed
-/// `SessionSettings::patience`.
+/// `SessionSettings::view_refresh_timeout`.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
-pub struct Waits {
+pub struct OverloadTimeouts {
     pub link: Span,
     pub answer: Span,
 }
@@ -115,7 +115,7 @@ pub enum SessionInput {
     /// The link has closed, and delivers no more replies.
     LinkDown { link: LinkId },
     /// The reply to an attempt.
-    Answer { link: LinkId, attempt: AttemptId, answer: Reply },
+    Reply { link: LinkId, attempt: AttemptId, answer: Reply },
     /// A view, whether requested or not.
     ViewLearned(Rc<View>),
 }
@@ -196,7 +196,7 @@ pub struct SessionMachine {
     /// Unanswered attempts of completed writes.
     orphaned_attempts: BTreeMap<AttemptId, (LinkId, RequestNumber)>,
     refresh: ViewRefresh,
-    waits: Waits,
+    waits: OverloadTimeouts,
 }
 
 impl SessionMachine {
@@ -207,7 +207,7 @@ impl SessionMachine {
     #[must_use]
     pub fn new(settings: SessionSettings) -> SessionMachine {
         assert!(settings.outstanding_max > 0, "a session allows at least one operation");
-        assert!(settings.patience > Span::ZERO, "the view refresh timeout is positive");
+        assert!(settings.view_refresh_timeout > Span::ZERO, "the view refresh timeout is positive");
         SessionMachine {
             settings,
             jitter: settings.seed,
@@ -221,7 +221,7 @@ impl SessionMachine {
             unanswered: UnansweredWrites::default(),
             orphaned_attempts: BTreeMap::new(),
             refresh: ViewRefresh::default(),
-            waits: Waits::default(),
+            waits: OverloadTimeouts::default(),
         }
     }
 
@@ -257,7 +257,7 @@ impl SessionMachine {
     }
 
     /// Sets the overload timeouts. They apply to waits that start from now on.
-    pub fn expect(&mut self, waits: Waits) {
+    pub fn set_overload_timeouts(&mut self, waits: OverloadTimeouts) {
         self.waits = waits;
     }
 
@@ -276,7 +276,7 @@ impl SessionMachine {
             }
             SessionInput::Revoked => self.on_revoked(host),
             SessionInput::LinkDown { link } => self.on_link_down(now, link, host),
-            SessionInput::Answer { link, attempt, answer } => {
+            SessionInput::Reply { link, attempt, answer } => {
                 self.on_reply(now, link, attempt, answer, host);
             }
             SessionInput::ViewLearned(view) => self.on_view(now, view, host),
@@ -330,7 +330,7 @@ impl SessionMachine {
         let call = self.calls.get_mut(id).expect("a waiting call is in flight");
         let is_sent = matches!(call.phase, Phase::Sent { .. });
         let wait = if is_sent { self.waits.answer } else { self.waits.link };
-        let due = wait_deadline(now, call, wait, self.settings.patience);
+        let due = wait_deadline(now, call, wait, self.settings.view_refresh_timeout);
         self.timers.start_wait(id, call, due);
     }
 

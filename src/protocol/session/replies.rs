@@ -46,7 +46,8 @@ impl SessionMachine {
         let set = call.key_set(self.routes.spread()).expect("a sent call has a key set");
         // A primary-only write may be lost and its op reused, so its position is not a valid base.
         // Older servers do not report the level if the call requested it.
-        let is_primary_only = matches!(answer, Reply::Written { ack_level, .. } if call.is_primary_only() || ack_level == AckLevel::Primary);
+        let is_primary_only = matches!(answer, Reply::Written { ack_level, .. }
+            if call.is_primary_only() || ack_level == AckLevel::Primary);
         if let Some(position) = answer.position().filter(|_| !is_primary_only) {
             self.learn_base(set, position.revision());
         }
@@ -249,7 +250,9 @@ fn retry_decision(refusal: &Refusal) -> RetryDecision {
     match refusal {
         Refusal::NotPrimary { .. } => RetryDecision::Redirect,
         Refusal::BaseNeeded { base } => RetryDecision::Rebase(*base),
-        Refusal::Busy | Refusal::BelowWriteFloor { .. } | Refusal::Unborn => RetryDecision::Backoff,
+        Refusal::Busy | Refusal::BelowWriteFloor { .. } | Refusal::Uninitialized => {
+            RetryDecision::Backoff
+        }
         Refusal::KeyTooLarge { .. }
         | Refusal::ValueTooLarge { .. }
         | Refusal::EmptyKey
@@ -257,7 +260,7 @@ fn retry_decision(refusal: &Refusal) -> RetryDecision {
         | Refusal::UnknownSet
         | Refusal::Unsupported
         | Refusal::Malformed
-        | Refusal::TooManyExpire { .. }
+        | Refusal::TooManyTtls { .. }
         | Refusal::Full { .. }
         | Refusal::PermissionDenied
         | Refusal::CertificateRevoked

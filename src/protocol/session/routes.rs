@@ -8,10 +8,10 @@ use std::hash::{Hash, Hasher};
 use std::net::SocketAddr;
 use std::rc::Rc;
 
-use crate::placement::Spread;
+use crate::placement::Partitioner;
 use crate::time::Time;
 use crate::types::{Configuration, KeySet, LinkId, Member, WorkerId};
-use crate::view::{SetEntry, SetState, Update, View};
+use crate::view::{SetEntry, SetState, View, ViewUpdate};
 
 /// The state of the session's connection to one worker.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
@@ -99,7 +99,7 @@ impl Routes {
     /// The mapping of keys to key sets. Its count is 0 before the first view, and constant
     /// afterwards.
     #[inline]
-    pub(super) fn spread(&self) -> Spread {
+    pub(super) fn spread(&self) -> Partitioner {
         self.view.spread()
     }
 
@@ -198,7 +198,7 @@ impl Routes {
         let entry = SetEntry { set, configuration, state: SetState::Available };
         // Keep the version, because the rest of the view has not been updated.
         let version = self.view.version;
-        let update = Update { version, sets: vec![entry], ..Update::default() };
+        let update = ViewUpdate { version, sets: vec![entry], ..ViewUpdate::default() };
         Rc::make_mut(&mut self.view).merge(&update);
         true
     }

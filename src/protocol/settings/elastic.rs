@@ -6,7 +6,7 @@ use crate::time::Span;
 
 /// The section `[elastic]`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub struct Elastic {
+pub struct ElasticSettings {
     /// Replicas and load are rebalanced automatically.
     pub is_automatic: bool,
     /// `None` disables autoscaling, and all servers hold key sets.
@@ -27,9 +27,9 @@ pub struct Scaling {
     pub high: u64,
 }
 
-impl Default for Elastic {
-    fn default() -> Elastic {
+impl Default for ElasticSettings {
+    fn default() -> ElasticSettings {
         let hold = Span::from_millis(120_000);
-        Elastic { is_automatic: true, scaling: None, hold, is_dry: false }
+        ElasticSettings { is_automatic: true, scaling: None, hold, is_dry: false }
     }
 }

@@ -9,12 +9,12 @@ use crate::types::Key;
 
 /// The entries in which two settings differ.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-pub struct Difference {
+pub struct SettingsDiff {
     pub removed: Vec<String>,
     pub added: Vec<String>,
 }
 
-impl Difference {
+impl SettingsDiff {
     #[must_use]
     pub fn len(&self) -> usize {
         self.removed.len() + self.added.len()
@@ -57,16 +57,16 @@ impl ClusterSettings {
 
     /// What has to change to turn these settings into `other`.
     #[must_use]
-    pub fn difference(&self, other: &ClusterSettings) -> Difference {
+    pub fn difference(&self, other: &ClusterSettings) -> SettingsDiff {
         if self == other {
-            return Difference::default();
+            return SettingsDiff::default();
         }
         let missing = |lines: &[String], from: &[String]| {
             let from: BTreeSet<&String> = from.iter().collect();
             lines.iter().filter(|it| !from.contains(it)).cloned().collect()
         };
         let (ours, theirs) = (self.entries(), other.entries());
-        Difference { removed: missing(&ours, &theirs), added: missing(&theirs, &ours) }
+        SettingsDiff { removed: missing(&ours, &theirs), added: missing(&theirs, &ours) }
     }
 
     fn push_access(&self, lines: &mut Vec<String>) {

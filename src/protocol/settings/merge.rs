@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::ClusterSettings;
 use crate::message::{Access, Grant};
-use crate::settings::Elastic;
+use crate::settings::ElasticSettings;
 use crate::types::Key;
 
 impl ClusterSettings {
@@ -30,7 +30,7 @@ impl ClusterSettings {
             identities: all.field(|it| &it.identities).merge_set(),
             access: Access { grants },
             keys: all.field(|it| &it.keys).merge_map(Sides::pick),
-            elastic: Elastic {
+            elastic: ElasticSettings {
                 is_automatic: elastic.field(|it| &it.is_automatic).pick(),
                 scaling: elastic.field(|it| &it.scaling).pick(),
                 hold: elastic.field(|it| &it.hold).pick(),

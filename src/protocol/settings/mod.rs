@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use cache::SettingsCache;
-pub use elastic::{Elastic, Scaling};
-pub use entries::Difference;
+pub use elastic::{ElasticSettings, Scaling};
+pub use entries::SettingsDiff;
 
 use super::message::{Access, KeyRules, OnPending, Revocations};
 use super::types::{ClusterId, Key, ServerId};
@@ -39,7 +39,7 @@ pub struct ClusterSettings {
     pub access: Access,
     /// `[[keys]]` by prefix, as in `KeyRules`.
     pub keys: BTreeMap<Key, Option<OnPending>>,
-    pub elastic: Elastic,
+    pub elastic: ElasticSettings,
 }
 
 impl ClusterSettings {

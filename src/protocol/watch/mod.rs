@@ -23,7 +23,7 @@ mod tests;
 use std::collections::{BTreeMap, VecDeque};
 
 use super::message::{ChangeEvent, Command, Reply};
-use super::placement::Spread;
+use super::placement::Partitioner;
 use super::time::{Span, Time};
 use super::types::{ClusterId, KeySet, Position, Record};
 pub use position::{Listing, RestartReason, Scope, WatchPosition};
@@ -42,7 +42,7 @@ const ONE_WAY_MAX: Span = Span::from_millis(25);
 
 /// Where a watch starts.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Start {
+pub enum WatchStart {
     /// Deliver only future changes.
     Now,
     /// Deliver the existing keys, followed by all later changes.
@@ -52,7 +52,7 @@ pub enum Start {
 
 /// What a watch delivers.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Event {
+pub enum WatcherEvent {
     /// A committed change. Its age and its remaining TTL are as of `served_at`, or slightly before.
     Changed { change: ChangeEvent, served_at: Time },
     /// Changes were missed. The existing keys follow.
@@ -74,12 +74,12 @@ pub struct Query {
 
 /// The reply to a query was not a page of changes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct MalformedAnswer;
+pub struct MalformedWatchReply;
 
 #[derive(Clone, Debug)]
 enum Phase {
     /// The cluster is not known yet.
-    Detached(Start),
+    Detached(WatchStart),
     /// The current positions of the key sets are being read. `next` is the position that the watch
     /// will start from.
     Starting {
@@ -137,7 +137,7 @@ enum Step {
 pub struct Watcher {
     scope: Scope,
     cluster: ClusterId,
-    spread: Spread,
+    spread: Partitioner,
     has_precise_times: bool,
     phase: Phase,
     /// The positions from which changes are delivered after the listing.
@@ -153,15 +153,15 @@ pub struct Watcher {
 impl Watcher {
     /// A watcher that does nothing until it is attached to a cluster.
     #[must_use]
-    pub fn new(scope: Scope, start: Start) -> Watcher {
+    pub fn new(scope: Scope, start: WatchStart) -> Watcher {
         let position = match &start {
-            Start::Now | Start::State => WatchPosition::default(),
-            Start::Resume(position) => position.clone(),
+            WatchStart::Now | WatchStart::State => WatchPosition::default(),
+            WatchStart::Resume(position) => position.clone(),
         };
         Watcher {
             scope,
             cluster: ClusterId::default(),
-            spread: Spread::from(1),
+            spread: Partitioner::from(1),
             has_precise_times: false,
             phase: Phase::Detached(start),
             start: BTreeMap::new(),
@@ -215,13 +215,13 @@ impl Watcher {
     }
 
     /// Starts the watch on this cluster. Later calls do nothing.
-    pub fn attach(&mut self, cluster: ClusterId, spread: Spread) {
+    pub fn attach(&mut self, cluster: ClusterId, spread: Partitioner) {
         let Phase::Detached(start) = &self.phase else { return };
         (self.cluster, self.spread) = (cluster, spread);
         match start {
-            Start::Now => self.read_positions(None, None),
-            Start::State => self.read_positions(Some(Listing::default()), None),
-            Start::Resume(position) => {
+            WatchStart::Now => self.read_positions(None, None),
+            WatchStart::State => self.read_positions(Some(Listing::default()), None),
+            WatchStart::Resume(position) => {
                 let mut position = position.clone();
                 match position.adopt(self.source(), &self.scope.key_sets(spread)) {
                     Ok(()) => self.start_from(position, None),
@@ -317,12 +317,12 @@ impl Watcher {
     ///
     /// # Errors
     /// The server misbehaved. `next_query` returns the query again.
-    pub fn on_answer(
+    pub fn on_reply(
         &mut self,
         now: Time,
         id: QueryId,
         answer: Reply,
-    ) -> Result<(), MalformedAnswer> {
+    ) -> Result<(), MalformedWatchReply> {
         let page = match answer {
             Reply::Events { position, events } => {
                 Some(Some(Page { changes: events, end: position, served_at: now }))
@@ -332,7 +332,7 @@ impl Watcher {
         };
         let Some(page) = page else {
             self.on_failure(id);
-            return Err(MalformedAnswer);
+            return Err(MalformedWatchReply);
         };
         let Some(InFlight { set, kind, sent_at }) = self.in_flight.remove(&id) else {
             return Ok(());
@@ -342,7 +342,7 @@ impl Watcher {
             (QueryKind::CurrentPosition, Some(page)) => self.on_position(set, page.end),
             (kind @ QueryKind::CurrentPosition, None) => {
                 self.unsent.push_back((set, kind));
-                return Err(MalformedAnswer);
+                return Err(MalformedWatchReply);
             }
             (QueryKind::ChangesAfter(_), None) => self.restart(RestartReason::HistoryLost),
             (QueryKind::ChangesAfter(from), Some(page))
@@ -396,7 +396,7 @@ impl Watcher {
     }
 
     /// Returns the next event, or `None` if the watcher needs more input.
-    pub fn next_event(&mut self) -> Option<Event> {
+    pub fn next_event(&mut self) -> Option<WatcherEvent> {
         self.take_silent_steps();
         let event = match self.steps.pop_front()? {
             Step::Change { set, change, served_at } => {
@@ -404,15 +404,15 @@ impl Watcher {
                     let (op, key) = (change.revision.op, change.key.clone());
                     self.position.partial.insert(set, PartialTransaction { op, key });
                 }
-                Event::Changed { change, served_at }
+                WatcherEvent::Changed { change, served_at }
             }
             Step::Present(record) => {
                 self.position.listing = Some(Listing { after: Some(record.key.clone()) });
-                Event::Present(record)
+                WatcherEvent::Present(record)
             }
             Step::Restart(reason, position) => {
                 self.position = position;
-                Event::Restarted(reason)
+                WatcherEvent::Restarted(reason)
             }
             Step::Advance(..) | Step::EndOfListing => return None,
         };

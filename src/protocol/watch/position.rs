@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::placement::Spread;
+use crate::placement::Partitioner;
 use crate::types::{ClusterId, Key, KeySet, Op, Position};
 
 /// The keys that a watch follows.
@@ -39,7 +39,7 @@ impl Scope {
 
     /// The key sets that can hold a key of the scope.
     #[must_use]
-    pub fn key_sets(&self, spread: Spread) -> Vec<KeySet> {
+    pub fn key_sets(&self, spread: Partitioner) -> Vec<KeySet> {
         match self {
             Scope::Key(key) => vec![spread.key_set(key)],
             Scope::Prefix(_) => (0..spread.count).map(KeySet).collect(),

@@ -25,7 +25,7 @@ impl Cluster {
 
     /// Commits the keys in one transaction. They have to be in one key set.
     fn commit(&mut self, keys: &[Key]) {
-        let set = Spread::from(SETS).key_set(&keys[0]);
+        let set = Partitioner::from(SETS).key_set(&keys[0]);
         let revision = Revision { op: self.last(set).op.next(), ..Revision::default() };
         for key in keys.iter().cloned() {
             let value = Some(Value::from("v"));
@@ -59,14 +59,16 @@ impl Cluster {
 
     /// The watcher's next event, as text; none if it has to wait.
     fn next(&self, watcher: &mut Watcher) -> Option<String> {
-        watcher.attach(CLUSTER, Spread::from(SETS));
+        watcher.attach(CLUSTER, Partitioner::from(SETS));
         loop {
             match watcher.next_event() {
-                Some(Event::Changed { change, .. }) => {
+                Some(WatcherEvent::Changed { change, .. }) => {
                     return Some(format!("put {:?}", change.key));
                 }
-                Some(Event::Present(record)) => return Some(format!("present {:?}", record.key)),
-                Some(Event::Restarted(reason)) => return Some(format!("{reason:?}")),
+                Some(WatcherEvent::Present(record)) => {
+                    return Some(format!("present {:?}", record.key));
+                }
+                Some(WatcherEvent::Restarted(reason)) => return Some(format!("{reason:?}")),
                 None => {}
             }
             if let Some(listing) = watcher.listing() {
@@ -80,7 +82,7 @@ impl Cluster {
                     watcher.on_failure(id);
                     continue;
                 };
-                watcher.on_answer(Time(0), id, answer).expect("the answer fits");
+                watcher.on_reply(Time(0), id, answer).expect("the answer fits");
                 is_answered = true;
             }
             if !is_answered {
@@ -101,11 +103,11 @@ fn prefix(prefix: &'static str) -> Scope {
 /// Three keys of one key set, in descending order.
 fn together(name: &str) -> Vec<Key> {
     let keys = (0..100).rev().map(|number| Key::from(format!("{name}{number:02}")));
-    keys.filter(|key| Spread::from(SETS).key_set(key) == KeySet(0)).take(3).collect()
+    keys.filter(|key| Partitioner::from(SETS).key_set(key) == KeySet(0)).take(3).collect()
 }
 
 fn position_of(cluster: &Cluster, scope: Scope) -> WatchPosition {
-    let mut watcher = Watcher::new(scope, Start::Now);
+    let mut watcher = Watcher::new(scope, WatchStart::Now);
     assert_eq!(cluster.next(&mut watcher), None);
     watcher.position().clone()
 }
@@ -114,7 +116,7 @@ fn position_of(cluster: &Cluster, scope: Scope) -> WatchPosition {
 fn a_watch_resumes_after_any_event() {
     let mut cluster = Cluster::default();
     (0..5).for_each(|number| cluster.commit(&[format!("a/{number}").into()]));
-    let mut watcher = Watcher::new(prefix("a/"), Start::State);
+    let mut watcher = Watcher::new(prefix("a/"), WatchStart::State);
     let first = cluster.next(&mut watcher);
     assert_eq!(first.as_deref(), Some(r#"present b"a/0""#));
     // One key that was listed changes, and one that was not.
@@ -126,7 +128,7 @@ fn a_watch_resumes_after_any_event() {
     assert_eq!(expected.len(), 3 + 2 + 6);
     let mut resumed = Vec::new();
     loop {
-        watcher = Watcher::new(prefix("a/"), Start::Resume(watcher.position().clone()));
+        watcher = Watcher::new(prefix("a/"), WatchStart::Resume(watcher.position().clone()));
         let Some(event) = cluster.next(&mut watcher) else { break };
         resumed.push(event);
     }
@@ -138,7 +140,7 @@ fn a_watch_resumes_after_any_event() {
 #[test]
 fn the_end_of_a_transaction_is_known() {
     let mut cluster = Cluster::default();
-    let start = Start::Resume(position_of(&cluster, prefix("")));
+    let start = WatchStart::Resume(position_of(&cluster, prefix("")));
     cluster.commit(&together("t"));
     cluster.commit(&together("u"));
     let mut watcher = Watcher::new(prefix(""), start);
@@ -169,7 +171,7 @@ fn a_position_is_valid_only_for_its_cluster_and_scope() {
         (prefix("a/1"), of_key.clone(), vec!["OtherScope", present, r#"present b"a/10""#]),
         (prefix("a/1"), format_1(&of_key), vec!["OtherScope", present, r#"present b"a/10""#]),
     ] {
-        let events = cluster.all(&mut Watcher::new(scope, Start::Resume(position.clone())));
+        let events = cluster.all(&mut Watcher::new(scope, WatchStart::Resume(position.clone())));
         assert_eq!(events, expected, "{position:?}");
     }
 }
@@ -178,25 +180,25 @@ fn a_position_is_valid_only_for_its_cluster_and_scope() {
 fn a_watch_restarts_if_its_changes_were_evicted() {
     let mut cluster = Cluster::default();
     let scope = Scope::Key("a".into());
-    let start = Start::Resume(position_of(&cluster, scope.clone()));
+    let start = WatchStart::Resume(position_of(&cluster, scope.clone()));
     cluster.commit(&["a".into()]);
     cluster.evicted = Op(1);
     let mut watcher = Watcher::new(scope.clone(), start);
     assert_eq!(cluster.next(&mut watcher).as_deref(), Some("HistoryLost"));
-    let mut resumed = Watcher::new(scope, Start::Resume(watcher.position().clone()));
+    let mut resumed = Watcher::new(scope, WatchStart::Resume(watcher.position().clone()));
     assert_eq!(cluster.all(&mut resumed), [r#"present b"a""#]);
 }
 
 #[test]
 fn a_malformed_page_is_an_error_and_is_asked_for_again() {
     let (cluster, scope) = (Cluster::default(), Scope::Key("a".into()));
-    let mut watcher = Watcher::new(scope, Start::Now);
+    let mut watcher = Watcher::new(scope, WatchStart::Now);
     assert_eq!(cluster.next(&mut watcher), None);
     let query = watcher.next_query(Time(0)).expect("it follows");
     let records =
         vec![Record { key: Key::new(), value: Value::new(), revision: Revision::default() }];
     let answer = Reply::Page { position: Position::default(), records, more: false };
-    assert_eq!(watcher.on_answer(Time(0), query.id, answer), Err(MalformedAnswer));
+    assert_eq!(watcher.on_reply(Time(0), query.id, answer), Err(MalformedWatchReply));
     assert_eq!(watcher.next_query(Time(0)).map(|it| it.command), Some(query.command));
 }
 
@@ -205,7 +207,7 @@ fn a_malformed_page_is_an_error_and_is_asked_for_again() {
 fn precise_time(queries: &[(u64, u64, u32)]) -> u64 {
     let at = |ms| Time(0) + Span::from_millis(ms);
     let mut cluster = Cluster::default();
-    let mut watcher = Watcher::new(Scope::Key("a".into()), Start::Now);
+    let mut watcher = Watcher::new(Scope::Key("a".into()), WatchStart::Now);
     watcher.use_precise_times();
     assert_eq!(cluster.next(&mut watcher), None);
     cluster.commit(&["a".into()]);
@@ -214,9 +216,9 @@ fn precise_time(queries: &[(u64, u64, u32)]) -> u64 {
         cluster.log[0].1.age_ms = age_ms;
         let Query { id, command: operation } = watcher.next_query(at(sent)).expect("a query");
         let answer = cluster.answer(&operation).expect("there is a change");
-        watcher.on_answer(at(received), id, answer).expect("the answer fits");
+        watcher.on_reply(at(received), id, answer).expect("the answer fits");
     }
-    let Some(Event::Changed { change, served_at }) = watcher.next_event() else {
+    let Some(WatcherEvent::Changed { change, served_at }) = watcher.next_event() else {
         panic!("a change")
     };
     served_at.since(Time(0)).as_millis() - u64::from(change.age_ms)
@@ -239,7 +241,7 @@ fn delayed_answers_to_probes_do_not_make_a_change_late() {
 #[test]
 fn no_op_entries_from_an_older_server_are_not_delivered() {
     let mut cluster = Cluster::default();
-    let start = Start::Resume(position_of(&cluster, prefix("")));
+    let start = WatchStart::Resume(position_of(&cluster, prefix("")));
     cluster.commit(&[Key::new()]);
     cluster.commit(&["a".into()]);
     assert_eq!(cluster.all(&mut Watcher::new(prefix(""), start)), [r#"put b"a""#]);

@@ -14,7 +14,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::limits::{Kind, Limits};
-use super::pieces::Pieces;
+use super::pieces::VectoredBuffer;
 use crate::limits::LARGE_BYTES;
 
 /// Bytes of the length field.
@@ -205,8 +205,8 @@ impl Decoder {
     }
 
     /// Returns the number of missing bytes of the first frame in `bytes`, if it is large and
-    /// `RESERVE_AFTER_BYTES` of it have arrived. The caller can then reserve the space once, instead of
-    /// reallocating repeatedly.
+    /// `RESERVE_AFTER_BYTES` of it have arrived. The caller can then reserve the space once,
+    /// instead of reallocating repeatedly.
     #[must_use]
     pub fn missing(&self, bytes: &[u8]) -> Option<usize> {
         let is_there = bytes.len() >= RESERVE_AFTER_BYTES;
@@ -295,8 +295,10 @@ fn head(mut frame: &[u8]) -> Result<(Kind, u64), WireError> {
 pub(super) fn encode<T: Serialize>(
     buffer: &mut BytesMut,
     limits: &Limits,
-    (kind, request): (Kind, u64),
-    (header, expected): (&T, usize),
+    kind: Kind,
+    request: u64,
+    header: &T,
+    expected: usize,
     tail: &[u8],
 ) -> Result<(), WireError> {
     let start = buffer.len();
@@ -327,8 +329,9 @@ pub(super) fn encode<T: Serialize>(
 /// The frame would be longer than its kind's limit.
 pub(super) fn in_pieces(
     limits: &Limits,
-    (kind, request): (Kind, u64),
-    body: Pieces,
+    kind: Kind,
+    request: u64,
+    body: VectoredBuffer,
 ) -> Result<Vec<Bytes>, WireError> {
     let length = FIXED_BYTES + body.len();
     let length_max = FIXED_BYTES + limits.body_bytes_max(kind);

@@ -8,8 +8,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::identity::{Identity, PartyRole};
-use crate::message::{FEATURES, Hello, HelloAck, Purpose};
+use crate::identity::{Identity, IdentityRole};
+use crate::message::{FEATURES, Hello, HelloAck, LinkPurpose};
 use crate::types::{ClusterId, Member, ServerId, WorkerId};
 
 /// The oldest minor protocol version that this build supports.
@@ -27,7 +27,7 @@ pub fn client_hello(to: Option<Member>) -> Hello {
         version_max: VERSION_MAX,
         features: FEATURES,
         cluster: ClusterId::default(),
-        purpose: Purpose::Client,
+        purpose: LinkPurpose::Client,
         from: None,
         from_worker: WorkerId(0),
         to,
@@ -42,13 +42,13 @@ pub enum HelloRefusal {
     /// The dialler belongs to another cluster than the accepting side.
     OtherCluster { ours: ClusterId },
     /// The dialler's certificate, which has this role, does not allow this purpose.
-    Role { role: String, purpose: Purpose },
+    Role { role: String, purpose: LinkPurpose },
     /// The `Hello` names another server than the certificate.
     WrongSender { certificate: String, claimed: Option<Member> },
     /// The dialler wants to reach another node. `ours` is the accepting side, if it is a server.
     WrongDestination { ours: Option<Member>, meant: Option<Member> },
     /// The accepting side does not accept connections with this purpose.
-    WrongPurpose { purpose: Purpose },
+    WrongPurpose { purpose: LinkPurpose },
     /// The dialler's incarnation has a successor or is proven dead.
     Superseded { member: Member },
     /// The limit for connections of this kind is reached. Retry later.
@@ -124,12 +124,12 @@ impl fmt::Display for Named {
 ///
 /// # Errors
 /// The identity may not open connections with this purpose, or differs from the one in the `Hello`.
-pub fn check_party(party: &Identity, hello: &Hello) -> Result<(), HelloRefusal> {
+pub fn check_identity(party: &Identity, hello: &Hello) -> Result<(), HelloRefusal> {
     let allowed = match hello.purpose {
-        Purpose::Replication | Purpose::Bulk | Purpose::Control => {
-            matches!(party.role, PartyRole::Server)
+        LinkPurpose::Replication | LinkPurpose::Bulk | LinkPurpose::Control => {
+            matches!(party.role, IdentityRole::Server)
         }
-        Purpose::Client => matches!(party.role, PartyRole::Client | PartyRole::Admin),
+        LinkPurpose::Client => matches!(party.role, IdentityRole::Client | IdentityRole::Admin),
     };
     if !allowed {
         let role = party.role.name().to_owned();
@@ -145,14 +145,14 @@ pub fn check_party(party: &Identity, hello: &Hello) -> Result<(), HelloRefusal> 
 
 /// The side that accepts a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Local {
+pub struct LocalNode {
     /// Zero if it is not known yet.
     pub cluster: ClusterId,
     /// None at the metaserver.
     pub member: Option<Member>,
 }
 
-impl Local {
+impl LocalNode {
     /// Validates a `Hello` against this side, and returns the response, without `bases`.
     ///
     /// # Errors
@@ -168,16 +168,16 @@ impl Local {
             return Err(HelloRefusal::OtherCluster { ours: self.cluster });
         }
         let fits = match hello.purpose {
-            Purpose::Replication | Purpose::Bulk => self.member.is_some(),
-            Purpose::Control => self.member.is_none(),
-            Purpose::Client => true,
+            LinkPurpose::Replication | LinkPurpose::Bulk => self.member.is_some(),
+            LinkPurpose::Control => self.member.is_none(),
+            LinkPurpose::Client => true,
         };
         if !fits {
             return Err(HelloRefusal::WrongPurpose { purpose: hello.purpose });
         }
         // A client without a view names no server. Servers always name the one that they want to
         // reach.
-        let anyone = hello.purpose == Purpose::Client && hello.to.is_none();
+        let anyone = hello.purpose == LinkPurpose::Client && hello.to.is_none();
         if !anyone && hello.to != self.member {
             return Err(HelloRefusal::WrongDestination { ours: self.member, meant: hello.to });
         }

@@ -20,7 +20,7 @@ macro_rules! plain {
             limits: &Limits,
             message: &$message,
         ) -> Result<(), WireError> {
-            encode(buffer, limits, (Kind::$kind, 0), (message, HEADER_BYTES_USUAL), &[])
+            encode(buffer, limits, Kind::$kind, 0, message, HEADER_BYTES_USUAL, &[])
         }
 
         /// Decodes the message in `frame`.
@@ -46,7 +46,7 @@ macro_rules! numbered {
             id: u64,
             message: &$message,
         ) -> Result<(), WireError> {
-            encode(buffer, limits, (Kind::$kind, id), (message, HEADER_BYTES_USUAL), &[])
+            encode(buffer, limits, Kind::$kind, id, message, HEADER_BYTES_USUAL, &[])
         }
 
         /// Decodes the message in `frame`; its id is `frame.request`.

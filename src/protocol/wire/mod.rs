@@ -24,7 +24,7 @@ mod request;
 mod tests;
 
 pub use frame::{Decoder, Frame, FrameBuf, Frames, HEAD_BYTES, WireError, frame_bytes, request_of};
-pub use hello::{HelloRefusal, Local, VERSION_MAX, VERSION_MIN, check_party, client_hello};
+pub use hello::{HelloRefusal, LocalNode, VERSION_MAX, VERSION_MIN, check_identity, client_hello};
 pub use limits::{DATAGRAM_BYTES_MAX, Kind, Limits};
 pub use message::{
     decode_cluster_answer, decode_cluster_request, decode_hello, decode_hello_ack,
@@ -33,6 +33,6 @@ pub use message::{
     encode_to_meta, encode_to_server,
 };
 pub use peer::{decode_peer, encode_peer, is_large_peer, peer_pieces};
-pub use pieces::{Pieces, find};
+pub use pieces::{VectoredBuffer, find};
 pub use reply::{decode_reply, encode_reply, is_large_reply, reply_pieces};
 pub use request::{command_pieces, decode_command, encode_command, is_large_command};

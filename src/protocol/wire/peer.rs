@@ -7,12 +7,14 @@ use serde::Deserialize;
 
 use super::frame::{Frame, HEADER_BYTES_USUAL, WireError, decode, encode, in_pieces, no_tail};
 use super::limits::{Kind, Limits};
-use super::pieces::{Pieces, find};
+use super::pieces::{VectoredBuffer, find};
 use super::raw::Raw;
 use super::reply::records_of;
 use crate::limits::LARGE_BYTES;
 use crate::message::{ChangeEvent, PeerMessage};
-use crate::types::{Change, Entry, Epoch, Expiry, Op, Origin, Part, Record, Value, Written};
+use crate::types::{
+    Change, Entry, Epoch, Expiry, Op, Origin, Record, TransactionChange, Value, Written,
+};
 
 /// The numbers of `PeerMessage`'s variants that carry values.
 const PREPARE: u8 = 1;
@@ -46,8 +48,8 @@ pub fn encode_peer(
     limits: &Limits,
     message: &PeerMessage,
 ) -> Result<(), WireError> {
-    let header = (message, HEADER_BYTES_USUAL + peer_bytes(message));
-    encode(buffer, limits, (Kind::Peer, 0), header, &[])
+    let expected = HEADER_BYTES_USUAL + peer_bytes(message);
+    encode(buffer, limits, Kind::Peer, 0, message, expected, &[])
 }
 
 /// Whether the message should be sent with `peer_pieces`, because it is too large to be copied at
@@ -68,9 +70,9 @@ pub fn peer_pieces(limits: &Limits, message: &PeerMessage) -> Result<Vec<Bytes>,
         let backfilled = events(message).iter().filter_map(|it| it.value.as_ref());
         find(written.chain(backfilled).chain(records.iter().map(|it| &it.value)), part)
     };
-    let mut body = Pieces::default();
+    let mut body = VectoredBuffer::default();
     body.append(message, value).map_err(|_| WireError::Malformed { kind: Kind::Peer })?;
-    in_pieces(limits, (Kind::Peer, 0), body)
+    in_pieces(limits, Kind::Peer, 0, body)
 }
 
 /// Decodes the message in `frame`.
@@ -101,7 +103,7 @@ fn decode_prepare(frame: Frame<'_>) -> Result<PeerMessage, WireError> {
     }
     let (commit, ask) = next(&mut rest)?;
     no_tail(Kind::Peer, rest)?;
-    Ok(PeerMessage::Prepare { set, epoch, entries, commit, ask })
+    Ok(PeerMessage::Prepare { set, epoch, entries, commit, lease_request: ask })
 }
 
 /// Decodes a `CopyChunk`. Its records share the frame's memory until they are stored.
@@ -135,7 +137,7 @@ fn next<'a, T: Deserialize<'a>>(rest: &mut &'a [u8]) -> Result<T, WireError> {
 #[derive(Deserialize)]
 struct EntryHeader<'a> {
     epoch: Epoch,
-    born: Epoch,
+    first_epoch: Epoch,
     op: Op,
     origin: Option<Origin>,
     #[serde(borrow)]
@@ -164,13 +166,13 @@ struct PartHeader<'a> {
 
 impl EntryHeader<'_> {
     fn entry(self, frame: Frame<'_>) -> Entry {
-        let EntryHeader { epoch, born, op, origin, key, change, written } = self;
+        let EntryHeader { epoch, first_epoch: born, op, origin, key, change, written } = self;
         let change = match change {
             ChangeHeader::Put(value) => Change::Put(value.share(frame)),
             ChangeHeader::Delete => Change::Delete,
             ChangeHeader::Expiring(value, expiry) => Change::Expiring(value.share(frame), expiry),
             ChangeHeader::Several(parts) => {
-                let part = |it: PartHeader<'_>| Part {
+                let part = |it: PartHeader<'_>| TransactionChange {
                     key: it.key.share(frame),
                     value: it.value.map(|value| value.share(frame)),
                     expiry: it.expiry,
@@ -178,7 +180,7 @@ impl EntryHeader<'_> {
                 Change::Several(parts.into_iter().map(part).collect())
             }
         };
-        Entry { epoch, born, op, origin, key: key.share(frame), change, written }
+        Entry { epoch, first_epoch: born, op, origin, key: key.share(frame), change, written }
     }
 }
 
@@ -230,14 +232,14 @@ fn contents(message: &PeerMessage) -> (&[Rc<Entry>], &[Record]) {
         | PeerMessage::Clock { .. }
         | PeerMessage::History { .. }
         | PeerMessage::Watched { .. }
-        | PeerMessage::AskPoint { .. }
-        | PeerMessage::Point { .. } => (&[], &[]),
+        | PeerMessage::ReadIndexRequest { .. }
+        | PeerMessage::ReadIndex { .. } => (&[], &[]),
     }
 }
 
 pub(super) fn entry_bytes(entry: &Entry) -> usize {
     let length = |value: Option<&Value>| value.map_or(0, |it| it.len());
-    let part = |it: &Part| PART_BYTES_MAX + it.key.len() + length(it.value.as_ref());
+    let part = |it: &TransactionChange| PART_BYTES_MAX + it.key.len() + length(it.value.as_ref());
     let change = match &entry.change {
         Change::Several(parts) => parts.iter().map(part).sum(),
         change => length(change.value()),

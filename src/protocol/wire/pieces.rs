@@ -13,7 +13,7 @@ use crate::types::Value;
 
 /// A sequence of encoded messages, stored as a list of buffers.
 #[derive(Clone, Debug, Default)]
-pub struct Pieces {
+pub struct VectoredBuffer {
     pieces: Vec<Bytes>,
     /// The bytes after the pieces.
     rest: Vec<u8>,
@@ -21,7 +21,7 @@ pub struct Pieces {
     bytes: usize,
 }
 
-impl Pieces {
+impl VectoredBuffer {
     /// Appends `message` in postcard. `value` returns the value to which the given bytes belong, if
     /// any.
     ///
@@ -88,7 +88,7 @@ pub fn find<'a>(values: impl IntoIterator<Item = &'a Value>, part: &[u8]) -> Opt
 }
 
 struct Appender<'a, F> {
-    pieces: &'a mut Pieces,
+    pieces: &'a mut VectoredBuffer,
     value: F,
 }
 

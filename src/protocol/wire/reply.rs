@@ -10,7 +10,7 @@ use super::frame::{
     Frame, HEADER_BYTES_USUAL, WireError, decode_header, encode, in_pieces, no_tail,
 };
 use super::limits::{Kind, Limits};
-use super::pieces::{Pieces, find};
+use super::pieces::{VectoredBuffer, find};
 use super::raw::Raw;
 use crate::limits::LARGE_BYTES;
 use crate::message::{AckLevel, ChangeEvent, Refusal, Rejection, Reply};
@@ -47,7 +47,7 @@ pub fn encode_reply(
     reply: &Reply,
 ) -> Result<(), WireError> {
     let tail = tail(reply).map_or(&[][..], |value| value);
-    encode(buffer, limits, (Kind::Reply, id), (&header(reply), HEADER_BYTES_USUAL), tail)
+    encode(buffer, limits, Kind::Reply, id, &header(reply), HEADER_BYTES_USUAL, tail)
 }
 
 /// Returns true if the reply is too large to copy, and should be sent with `reply_pieces`.
@@ -61,11 +61,11 @@ pub fn is_large_reply(reply: &Reply) -> bool {
 /// # Errors
 /// As for `encode_reply`.
 pub fn reply_pieces(limits: &Limits, id: u64, reply: &Reply) -> Result<Vec<Bytes>, WireError> {
-    let mut body = Pieces::default();
+    let mut body = VectoredBuffer::default();
     let encoded = body.append(&header(reply), |part| find(listed_values(reply), part));
     encoded.map_err(|_| WireError::Malformed { kind: Kind::Reply })?;
     tail(reply).into_iter().for_each(|value| body.push(value.clone()));
-    in_pieces(limits, (Kind::Reply, id), body)
+    in_pieces(limits, Kind::Reply, id, body)
 }
 
 /// The value that follows the header.

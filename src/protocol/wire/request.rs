@@ -15,7 +15,7 @@ use super::frame::{
     Frame, HEADER_BYTES_USUAL, WireError, decode_header, encode, in_pieces, no_tail,
 };
 use super::limits::{Kind, Limits};
-use super::pieces::{Pieces, find};
+use super::pieces::{VectoredBuffer, find};
 use super::raw::Raw;
 use crate::limits::LARGE_BYTES;
 use crate::message::{
@@ -110,7 +110,7 @@ pub fn encode_command(
 ) -> Result<(), WireError> {
     let (header, tail) = split(request);
     let tail = tail.map_or(&[][..], |value| value);
-    encode(buffer, limits, (Kind::Command, id), (&header, HEADER_BYTES_USUAL), tail)
+    encode(buffer, limits, Kind::Command, id, &header, HEADER_BYTES_USUAL, tail)
 }
 
 /// Returns true if the request is too large to copy, and should be sent with `command_pieces`.
@@ -134,10 +134,10 @@ pub fn command_pieces(
         Footprint::Updates(updates) => find(updates.iter().flat_map(KeyUpdate::values), part),
         Footprint::Read(_) | Footprint::Range { .. } => None,
     };
-    let mut body = Pieces::default();
+    let mut body = VectoredBuffer::default();
     body.append(&header, shared).map_err(|_| WireError::Malformed { kind: Kind::Command })?;
     tail.into_iter().for_each(|value| body.push(value.clone()));
-    in_pieces(limits, (Kind::Command, id), body)
+    in_pieces(limits, Kind::Command, id, body)
 }
 
 /// Splits a request into its header and its tail.

@@ -50,14 +50,14 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    fn lifetime(&self, command: &str) -> Result<Lifetime, Reply> {
+    fn ttl(&self, command: &str) -> Result<Lifetime, Reply> {
         match self.ttl {
             None | Some(("persist", _)) => Ok(Lifetime::Endless),
             Some(("keepttl", _)) => Ok(Lifetime::Unchanged),
             Some((name, time)) => {
                 let unit = if name.starts_with('p') { 1 } else { 1_000 };
                 match number(time)? {
-                    time @ 1.. => lifetime(time, unit, name.ends_with("at"), command),
+                    time @ 1.. => ttl(time, unit, name.ends_with("at"), command),
                     _ => Err(invalid_time(command)),
                 }
             }
@@ -71,7 +71,7 @@ fn invalid_time(command: &str) -> Reply {
 
 /// Converts a duration or Unix time, in multiples of `unit` milliseconds, to a TTL. A past time
 /// gives 0.
-fn lifetime(time: i64, unit: i64, is_absolute: bool, command: &str) -> Result<Lifetime, Reply> {
+fn ttl(time: i64, unit: i64, is_absolute: bool, command: &str) -> Result<Lifetime, Reply> {
     let wrong = || invalid_time(command);
     let time = time.checked_mul(unit).ok_or_else(wrong)?;
     let now = wall_ms();
@@ -88,7 +88,7 @@ pub fn set(args: &[Bytes]) -> ParseResult {
     let (key, value) = (&args[1], &args[2]);
     let names = ["ex", "px", "nx", "xx", "get", "exat", "pxat", "keepttl", "ifeq"];
     let options = Options::parse(&args[3..], &names)?;
-    let (lifetime, only) = (options.lifetime("set")?, options.only);
+    let (lifetime, only) = (options.ttl("set")?, options.only);
     if options.returns_value {
         let (key, operand) = (key.clone(), value.clone());
         let update = Update { only, action: Action::Put(lifetime) };
@@ -110,7 +110,7 @@ pub fn setex(args: &[Bytes], unit: i64) -> ParseResult {
     let name = if unit == 1 { "psetex" } else { "setex" };
     let time = number(&args[2])?;
     let lifetime = match time {
-        1.. => lifetime(time, unit, false, name)?,
+        1.. => ttl(time, unit, false, name)?,
         _ => return Err(invalid_time(name)),
     };
     let Lifetime::Milliseconds(left) = lifetime else { return Err(invalid_time(name)) };
@@ -119,7 +119,7 @@ pub fn setex(args: &[Bytes], unit: i64) -> ParseResult {
 
 pub fn getex(args: &[Bytes]) -> ParseResult {
     let options = Options::parse(&args[2..], &["ex", "px", "exat", "pxat", "persist"])?;
-    let (lifetime, when) = match options.lifetime("getex")? {
+    let (lifetime, when) = match options.ttl("getex")? {
         _ if options.ttl.is_none() => return single_key(args, KeyOp::Get, ReplyFormat::Value),
         Lifetime::Endless => (Lifetime::Endless, When::Expiring),
         lifetime => (lifetime, When::Always),
@@ -155,7 +155,7 @@ pub fn expire(args: &[Bytes], unit: i64, is_absolute: bool) -> ParseResult {
         (_, true, ..) => When::Expiring,
         _ => When::Always,
     };
-    let lifetime = lifetime(number(&args[2])?, unit, is_absolute, &name)?;
+    let lifetime = ttl(number(&args[2])?, unit, is_absolute, &name)?;
     Ok(ParsedCommand::SingleKey(KeyCommand::expire(&args[1], lifetime, when)))
 }
 

@@ -120,7 +120,7 @@ impl Connection {
         if is_incomplete {
             return Ok(Reply::NullArray);
         }
-        if self.server.options.may_split && guards.is_empty() {
+        if self.server.options.allow_split && guards.is_empty() {
             let keys = Vec::from_iter(self.keys_of(&commands));
             if !self.session.are_together(&keys).await.map_err(|error| error_reply(&error))? {
                 return Ok(self.run_separately(commands).await);

@@ -12,7 +12,7 @@ use tandem_client::{Action, Commit, Error, Lifetime, Only, Session, Update};
 use tandem_os::clock;
 use tandem_protocol::message::Reply as ServerReply;
 use tandem_protocol::message::{KeyUpdate, TRANSACTION_KEYS_MAX};
-use tandem_protocol::placement::Spread;
+use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Position, Revision};
 
@@ -98,7 +98,7 @@ pub fn combine(mut errors: Vec<Reply>, changed: usize) -> Reply {
 /// Splits the keys into groups that each fit into one transaction.
 fn group<'a>(
     key_commands: impl Iterator<Item = &'a KeyCommand>,
-    spread: Spread,
+    spread: Partitioner,
     bytes_max: usize,
 ) -> Vec<Vec<&'a KeyCommand>> {
     let mut groups: Vec<Vec<&KeyCommand>> = Vec::new();

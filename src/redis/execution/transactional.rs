@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use tandem_client::{Action, Error, Lifetime, Only, Transaction, Update};
-use tandem_protocol::message::Updated;
+use tandem_protocol::message::UpdateOutcome;
 use tandem_protocol::types::Written;
 
 use super::errors::rejected;
@@ -45,7 +45,7 @@ async fn apply_key_command(
     let key = &key_command.key;
     let outcome = match &key_command.op {
         KeyOp::Get => KeyOutcome::Value(transaction.get(key.clone()).await?),
-        KeyOp::Stat => match transaction.look(key).await? {
+        KeyOp::Stat => match transaction.get_with_ttl(key).await? {
             Some((value, left)) => {
                 let left = left.map(std::time::Duration::from_millis);
                 KeyOutcome::Stat(Some(value.len() as u64), left)
@@ -72,13 +72,13 @@ async fn apply_key_command(
     Ok(key_command.format.reply(outcome))
 }
 
-fn update_reply(key_command: &KeyCommand, updated: Updated) -> Reply {
+fn update_reply(key_command: &KeyCommand, updated: UpdateOutcome) -> Reply {
     key_command.format.reply(match updated {
-        Updated::Changed(_, Written::Counter(number)) => KeyOutcome::Done(number),
-        Updated::Changed(..) | Updated::Same => KeyOutcome::Done(1),
-        Updated::Unmet => KeyOutcome::Unmet,
-        Updated::TooLong => return too_long(),
-        Updated::Rejected(reason) => return rejected(reason),
+        UpdateOutcome::Changed(_, Written::Counter(number)) => KeyOutcome::Done(number),
+        UpdateOutcome::Changed(..) | UpdateOutcome::Unchanged => KeyOutcome::Done(1),
+        UpdateOutcome::Unmet => KeyOutcome::Unmet,
+        UpdateOutcome::TooLong => return too_long(),
+        UpdateOutcome::Rejected(reason) => return rejected(reason),
     })
 }
 
@@ -92,7 +92,7 @@ impl AtomicCommand {
             AtomicCommand::GetAndUpdate { key, update, operand } => {
                 let value = transaction.get(key.clone()).await?;
                 match transaction.update(key, update, operand).await? {
-                    Updated::TooLong => too_long(),
+                    UpdateOutcome::TooLong => too_long(),
                     _ => Reply::value(value),
                 }
             }
@@ -119,7 +119,7 @@ impl AtomicCommand {
                 Reply::Integer(1)
             }
             AtomicCommand::Rename { from, to, only_new } => {
-                let Some((value, ttl_ms)) = transaction.look(from).await? else {
+                let Some((value, ttl_ms)) = transaction.get_with_ttl(from).await? else {
                     return Ok(Reply::error("ERR no such key"));
                 };
                 let reply = if *only_new { Reply::Integer(1) } else { Reply::OK };
@@ -133,7 +133,7 @@ impl AtomicCommand {
                 reply
             }
             AtomicCommand::Copy { from, to, replace } => {
-                let Some((value, ttl_ms)) = transaction.look(from).await? else {
+                let Some((value, ttl_ms)) = transaction.get_with_ttl(from).await? else {
                     return Ok(Reply::Integer(0));
                 };
                 if !replace && transaction.get(to.clone()).await?.is_some() {

@@ -31,7 +31,7 @@ pub enum Capture {
 
 /// Offsets into the subject and the pattern.
 #[derive(Clone, Copy)]
-struct Place {
+struct MatchPosition {
     at: usize,
     item: usize,
 }
@@ -40,12 +40,12 @@ struct Place {
 enum Choice {
     /// `*`, `+` and `?`: give back one character, down to the offset `shortest`.
     Shorter {
-        last: Place,
+        last: MatchPosition,
         shortest: usize,
     },
     /// `-`: take one more character of the class.
     Longer {
-        last: Place,
+        last: MatchPosition,
         class: Range<usize>,
     },
     DropCapture,
@@ -88,7 +88,7 @@ impl<'a> Matcher<'a> {
     fn match_at(&mut self, start: usize) -> Result<Option<usize>, Failure> {
         self.captures.clear();
         self.choices.clear();
-        let mut place = Place { at: start, item: 0 };
+        let mut place = MatchPosition { at: start, item: 0 };
         while place.item < self.pattern.len() {
             self.charge(1)?;
             if self.choices.len() > CHOICES_MAX {
@@ -114,8 +114,11 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches one item of the pattern.
-    fn advance(&mut self, Place { at, item }: Place) -> Result<Option<Place>, Failure> {
-        let then = |at, width| Place { at, item: item + width };
+    fn advance(
+        &mut self,
+        MatchPosition { at, item }: MatchPosition,
+    ) -> Result<Option<MatchPosition>, Failure> {
+        let then = |at, width| MatchPosition { at, item: item + width };
         Ok(match self.pattern[item..] {
             [b'(', b')', ..] => self.open(Capture::Position(at)).map(|()| Some(then(at, 2)))?,
             [b'(', ..] => self.open(Capture::Open(at)).map(|()| Some(then(at, 1)))?,
@@ -131,7 +134,7 @@ impl<'a> Matcher<'a> {
                     |at: Option<usize>| *at.and_then(|it| self.subject.get(it)).unwrap_or(&0);
                 let is_frontier =
                     !in_class(byte(at.checked_sub(1)), set) && in_class(byte(Some(at)), set);
-                is_frontier.then_some(Place { at, item: end })
+                is_frontier.then_some(MatchPosition { at, item: end })
             }
             [b'%', b'f', ..] => return Err(Failure::Invalid("missing '[' after '%f' in pattern")),
             [b'%', digit @ b'0'..=b'9', ..] => self.repeated(at, digit)?.map(|it| then(it, 2)),
@@ -140,7 +143,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Matches a character class with its quantifier.
-    fn quantified(&mut self, at: usize, item: usize) -> Result<Option<Place>, Failure> {
+    fn quantified(&mut self, at: usize, item: usize) -> Result<Option<MatchPosition>, Failure> {
         let class = item..self.class_end(item)?;
         let after = class.end + 1;
         let (count_min, count_max) = match self.pattern.get(class.end) {
@@ -148,12 +151,12 @@ impl<'a> Matcher<'a> {
             Some(b'*') => (0, usize::MAX),
             Some(b'+') => (1, usize::MAX),
             Some(b'-') => {
-                let last = Place { at, item: after };
+                let last = MatchPosition { at, item: after };
                 self.choices.push(Choice::Longer { last, class });
                 return Ok(Some(last));
             }
             _ => {
-                let next = Place { at: at + 1, item: class.end };
+                let next = MatchPosition { at: at + 1, item: class.end };
                 return Ok(self.is_at(at, &class)?.then_some(next));
             }
         };
@@ -161,7 +164,7 @@ impl<'a> Matcher<'a> {
         while count < count_max && self.is_at(at + count, &class)? {
             count += 1;
         }
-        let last = Place { at: at + count, item: after };
+        let last = MatchPosition { at: at + count, item: after };
         if count > count_min {
             self.choices.push(Choice::Shorter { last, shortest: at + count_min });
         }
@@ -169,7 +172,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// The next place to try, if any choice is left.
-    fn backtrack(&mut self) -> Result<Option<Place>, Failure> {
+    fn backtrack(&mut self) -> Result<Option<MatchPosition>, Failure> {
         while let Some(choice) = self.choices.pop() {
             match choice {
                 Choice::Shorter { mut last, shortest } => {

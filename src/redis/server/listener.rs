@@ -36,7 +36,7 @@ impl Socket {
 
     /// The local address.
     #[must_use]
-    pub fn place(&self) -> String {
+    pub fn address_text(&self) -> String {
         match self {
             Socket::Tcp(socket) => {
                 socket.local_addr().map_or_else(|_| String::new(), |it| it.to_string())

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tandem_client::{Client, Session};
 use tandem_os::clock;
-use tandem_protocol::placement::Spread;
+use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::task::spawn_local;
@@ -34,7 +34,7 @@ pub struct Options {
     /// Whether `FLUSHALL` may delete all keys.
     pub may_flush: bool,
     /// Whether a transaction whose keys span several key sets may run without atomicity.
-    pub may_split: bool,
+    pub allow_split: bool,
     /// Whether the single-key commands of a pipeline run concurrently.
     pub is_unordered: bool,
     /// The limit on a connection's reply buffer.
@@ -73,7 +73,7 @@ pub struct RespServer {
     pub cursors: RefCell<Cursors>,
     pub key_locks: KeyLocks,
     /// The cluster's mapping of keys to key sets, which never changes.
-    spread: Cell<Option<Spread>>,
+    spread: Cell<Option<Partitioner>>,
     http_reported_at: Cell<Option<Time>>,
     pub since: Time,
     pub clients: Cell<usize>,
@@ -200,7 +200,7 @@ impl RespServer {
 
     /// # Errors
     /// Neither the metaserver nor a server is reachable.
-    pub async fn spread(&self) -> Result<Spread, Reply> {
+    pub async fn spread(&self) -> Result<Partitioner, Reply> {
         if let Some(spread) = self.spread.get() {
             return Ok(spread);
         }
@@ -215,7 +215,7 @@ impl RespServer {
     }
 
     #[must_use]
-    pub fn known_spread(&self) -> Option<Spread> {
+    pub fn known_spread(&self) -> Option<Partitioner> {
         self.spread.get()
     }
 

@@ -5,7 +5,7 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 
 use crate::effect::WorkerEffect;
-use crate::replica::explore::{Explored, NO_TIME};
+use crate::replica::explore::{ModelAssumptions, NO_TIME};
 
 /// The state of the control link.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
@@ -84,7 +84,7 @@ impl MetaLink {
     }
 
     /// State-space reduction: see `replica::explore`.
-    pub fn canonicalize(&mut self, timing: &Timing, explored: Explored) {
+    pub fn canonicalize(&mut self, timing: &Timing, explored: ModelAssumptions) {
         self.heartbeat_sequence = 0;
         if !explored.questions {
             self.next_heartbeat = NO_TIME;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::types::{LinkId, Member, WorkerId};
 
-use crate::effect::{Note, WorkerEffect};
+use crate::effect::{WorkerEffect, WorkerEvent};
 
 /// The sender of a peer message, and the link that the message arrived on.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -102,7 +102,9 @@ impl PeerLinks {
 impl Sender {
     /// Logs a protocol violation by this sender, and closes its link.
     pub(crate) fn disconnect(self, reason: &'static str, effects: &mut Vec<WorkerEffect>) {
-        effects.push(WorkerEffect::Note { note: Note::Misbehaved { peer: self.member, reason } });
+        effects.push(WorkerEffect::Note {
+            note: WorkerEvent::ProtocolViolation { peer: self.member, reason },
+        });
         effects.push(WorkerEffect::CloseLink { link: self.link, reason });
     }
 }

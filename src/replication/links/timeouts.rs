@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::lateness::Lateness;
+use tandem_protocol::lateness::LagEstimator;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::ServerId;
@@ -18,8 +18,8 @@ const DELAY_FACTOR: u64 = 2;
 /// The delays that one worker has observed.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct PeerTimeouts {
-    round_trips: BTreeMap<ServerId, Lateness>,
-    stalls: Lateness,
+    round_trips: BTreeMap<ServerId, LagEstimator>,
+    stalls: LagEstimator,
     last_input: Time,
 }
 
@@ -30,14 +30,18 @@ fn is_significant(delay: Span, timing: &Timing) -> bool {
 
 impl PeerTimeouts {
     pub fn new(now: Time) -> PeerTimeouts {
-        PeerTimeouts { round_trips: BTreeMap::new(), stalls: Lateness::default(), last_input: now }
+        PeerTimeouts {
+            round_trips: BTreeMap::new(),
+            stalls: LagEstimator::default(),
+            last_input: now,
+        }
     }
 
     /// Records that `server` has replied to a message that was sent at `sent`.
     pub fn on_reply(&mut self, now: Time, server: ServerId, sent: Time, timing: &Timing) {
         let round_trip = now.since(sent);
         if is_significant(round_trip, timing) {
-            self.round_trips.entry(server).or_default().note(now, round_trip);
+            self.round_trips.entry(server).or_default().record(now, round_trip);
         }
     }
 
@@ -46,7 +50,7 @@ impl PeerTimeouts {
         let gap = now.since(self.last_input);
         self.last_input = now;
         if is_significant(gap, timing) {
-            self.stalls.note(now, gap);
+            self.stalls.record(now, gap);
         }
     }
 
@@ -58,7 +62,7 @@ impl PeerTimeouts {
     /// How long `server` may be silent, given the timeout `base` for an unloaded system.
     pub fn timeout(&self, now: Time, server: ServerId, base: Span) -> Span {
         let round_trips = self.round_trips.get(&server).copied().unwrap_or_default();
-        let extend = |delays: Lateness| delays.patience(now, base, DELAY_FACTOR);
+        let extend = |delays: LagEstimator| delays.failure_timeout(now, base, DELAY_FACTOR);
         extend(round_trips).max(extend(self.stalls))
     }
 }

@@ -2,26 +2,28 @@
 
 use std::collections::BTreeSet;
 
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
-    ChangeId, KeyRules, LeaseAsk, PeerMessage, Refusal, Reply, SizeLimits, ToMeta,
+    ChangeId, KeyRules, LeaseRequest, PeerMessage, Refusal, Reply, SizeLimits, ToMeta,
 };
-use tandem_protocol::space::Level;
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
-use tandem_protocol::types::{Expiry, Incarnation, KeySet, LinkId, Member, RunId, Ticket};
+use tandem_protocol::types::{
+    CopyRunId, Expiry, Incarnation, KeySet, LinkId, Member, RequestHandle,
+};
 use tandem_protocol::view::View;
 
 use super::scan_scheduler::ScanScheduler;
-use crate::effect::{Lane, Note, ReadToken, WorkerEffect};
+use crate::effect::{Lane, ReadToken, WorkerEffect, WorkerEvent};
 use crate::links::{MetaLink, PeerLinks, PeerTimeouts, Sender};
 
 /// The worker's state as a replica sees it while it handles one input.
-pub struct Context<'a> {
+pub struct ReplicaContext<'a> {
     pub now: Time,
     pub me: Member,
     pub timing: &'a Timing,
-    pub limits: &'a Limits,
+    pub limits: &'a ServerLimits,
     pub policy: &'a ClientPolicy,
     pub view: &'a View,
     pub peers: &'a PeerLinks,
@@ -29,7 +31,7 @@ pub struct Context<'a> {
     /// The TTL clock, or `None` until one is known.
     pub clock: Option<ClockReading>,
     /// How full this server is, or `None` if that is not measured.
-    pub level: Option<Level>,
+    pub level: Option<SpaceLevel>,
     /// The total of all replicas of this worker, before this input.
     pub memory: MemoryUsage,
     /// Whether flow control admits another write (`worker::write_window`).
@@ -100,9 +102,9 @@ impl Counters {
 
     /// The id is unique across primaries: a learner distinguishes resyncs by their id alone, and a
     /// slow store may still confirm chunks of an earlier resync.
-    pub fn next_resync(&mut self, me: Member) -> RunId {
+    pub fn next_resync(&mut self, me: Member) -> CopyRunId {
         self.resyncs += 1;
-        RunId(me.incarnation.0 << 32 | self.resyncs)
+        CopyRunId(me.incarnation.0 << 32 | self.resyncs)
     }
 
     pub fn next_change(&mut self, me: Member) -> ChangeId {
@@ -149,12 +151,12 @@ impl PendingWork {
     }
 }
 
-impl Context<'_> {
+impl ReplicaContext<'_> {
     pub(super) fn effect(&mut self, effect: impl Into<WorkerEffect>) {
         self.effects.push(effect.into());
     }
 
-    pub(super) fn note(&mut self, note: Note) {
+    pub(super) fn note(&mut self, note: WorkerEvent) {
         self.effects.push(WorkerEffect::Note { note });
     }
 
@@ -167,12 +169,12 @@ impl Context<'_> {
         self.effects.push(WorkerEffect::SendMeta { message });
     }
 
-    pub(super) fn reply(&mut self, ticket: Ticket, answer: Reply) {
-        self.effects.push(WorkerEffect::Reply { ticket, answer });
+    pub(super) fn reply(&mut self, ticket: RequestHandle, answer: Reply) {
+        self.effects.push(WorkerEffect::Reply { ticket, reply: answer });
     }
 
     /// Replies that the request failed without effect.
-    pub(super) fn refuse(&mut self, ticket: Ticket, refusal: Refusal) {
+    pub(super) fn refuse(&mut self, ticket: RequestHandle, refusal: Refusal) {
         self.reply(ticket, Reply::Refused(refusal));
     }
 
@@ -194,18 +196,18 @@ impl Context<'_> {
     }
 
     /// The lease request for a message that is sent now.
-    pub(super) fn lease_request(&self) -> LeaseAsk {
-        LeaseAsk { sent: self.now, lease: self.timing.lease }
+    pub(super) fn lease_request(&self) -> LeaseRequest {
+        LeaseRequest { sent: self.now, lease: self.timing.lease }
     }
 
     /// How long `member` may be silent: `base`, extended for recent delays and for large values.
     pub(super) fn silence_timeout(&self, member: Member, base: Span) -> Span {
-        self.timeouts.timeout(self.now, member.server, base) + self.limits.silence()
+        self.timeouts.timeout(self.now, member.server, base) + self.limits.large_read_allowance()
     }
 
     /// How long a disk or a follower with pending work may make no progress (rule 16).
     pub(super) fn progress_timeout(&self) -> Span {
-        self.timing.stuck() + self.limits.standstill()
+        self.timing.stuck() + self.limits.large_write_allowance()
     }
 
     /// Schedules another attempt to open primaries, no later than `time`.

@@ -3,10 +3,11 @@
 //! Inputs can arrive after the role that they were meant for has ended. Such inputs are ignored,
 //! except that clients are redirected and a stale primary is fenced.
 
-use tandem_protocol::message::{ChangeId, ChangeRefusal, LeaseAsk, PeerMessage, Request};
+use tandem_protocol::message::{ChangeId, ChangeRefusal, LeaseRequest, PeerMessage, Request};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
-    Changes, Epoch, Key, LinkId, Member, Op, Record, RecoveryId, Revision, RunId, Ticket, Value,
+    Changes, CopyRunId, Epoch, Key, LinkId, Member, Op, Record, RecoveryId, RequestHandle,
+    Revision, Value,
 };
 
 use super::follower::{
@@ -15,7 +16,7 @@ use super::follower::{
 };
 use super::primary::{Ack, Primary, RemovalCause};
 use super::state::ReplicaState;
-use super::{Context, Replica, Role};
+use super::{Replica, ReplicaContext, Role};
 use crate::effect::ReadToken;
 use crate::links::Sender;
 
@@ -24,25 +25,47 @@ impl Replica {
     /// Handles a message on this key set's stream.
     pub(crate) fn on_message(
         &mut self,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
         message: PeerMessage,
     ) {
         // The limit ensures that every promise ends.
-        if message.ask().is_some_and(|ask| ask.lease > Span::from_millis(ctx.limits.lease_ms_max)) {
+        if message
+            .lease_request()
+            .is_some_and(|ask| ask.lease > Span::from_millis(ctx.limits.lease_ms_max))
+        {
             return ctx.protocol_violation(sender, "lease duration exceeds the maximum");
         }
         let state = &mut self.state;
         match (&mut self.role, message) {
             // Messages that can change the role.
-            (_, PeerMessage::NewEpoch { configuration, committed, prepared, ask, .. }) => {
+            (
+                _,
+                PeerMessage::NewEpoch {
+                    configuration,
+                    committed,
+                    prepared,
+                    lease_request: ask,
+                    ..
+                },
+            ) => {
                 self.on_new_epoch(
                     ctx,
                     sender,
                     &EpochStart { configuration, committed, prepared, ask },
                 );
             }
-            (_, PeerMessage::RunStart { run, configuration, committed, dedup, ask, .. }) => {
+            (
+                _,
+                PeerMessage::RunStart {
+                    run,
+                    configuration,
+                    committed,
+                    dedup,
+                    lease_request: ask,
+                    ..
+                },
+            ) => {
                 let start = ResyncStart { id: run, configuration, committed, dedup, ask };
                 self.on_resync_start(ctx, sender, start);
             }
@@ -66,8 +89,8 @@ impl Replica {
                 PeerMessage::Beacon { .. }
                 | PeerMessage::Grant { .. }
                 | PeerMessage::Clock { .. }
-                | PeerMessage::AskPoint { .. }
-                | PeerMessage::Point { .. },
+                | PeerMessage::ReadIndexRequest { .. }
+                | PeerMessage::ReadIndex { .. },
             ) => ctx.protocol_violation(sender, "datagram message received on a stream"),
 
             // From a follower to its primary.
@@ -88,7 +111,7 @@ impl Replica {
             }
 
             // From a primary to its followers.
-            (role, PeerMessage::Prepare { epoch, entries, commit, ask, .. }) => {
+            (role, PeerMessage::Prepare { epoch, entries, commit, lease_request: ask, .. }) => {
                 state.fence_if_stale(ctx, sender.link, epoch);
                 let prepare = Prepare { epoch, entries, commit, ask };
                 match role {
@@ -151,10 +174,10 @@ impl Replica {
     /// Returns the accepted op, for the reply.
     pub(crate) fn grant_lease(
         &mut self,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
         epoch: Epoch,
-        ask: LeaseAsk,
+        ask: LeaseRequest,
     ) -> Option<Op> {
         let state = &mut self.state;
         state.fence_if_stale(ctx, sender.link, epoch);
@@ -171,7 +194,7 @@ impl Replica {
     /// A follower granted the lease that the beacon sent at `sent` requested.
     pub(crate) fn on_lease_granted(
         &mut self,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
         epoch: Epoch,
         sent: Time,
@@ -186,13 +209,13 @@ impl Replica {
     }
 
     /// The reply to a secondary's read index request.
-    pub(crate) fn read_index(&self, ctx: &Context<'_>, epoch: Epoch) -> Option<Op> {
+    pub(crate) fn read_index(&self, ctx: &ReplicaContext<'_>, epoch: Epoch) -> Option<Op> {
         self.role.as_primary()?.read_index(&self.state, ctx, epoch)
     }
 
     pub(crate) fn on_read_index(
         &mut self,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
         epoch: Epoch,
         index: ReadIndex,
@@ -203,18 +226,23 @@ impl Replica {
     }
 
     /// `member` no longer serves in `epoch` or earlier. The member or the metaserver reports this.
-    pub(crate) fn on_resignation(&mut self, ctx: &mut Context<'_>, epoch: Epoch, member: Member) {
+    pub(crate) fn on_resignation(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        epoch: Epoch,
+        member: Member,
+    ) {
         self.state.promises.resign(member, epoch);
         self.try_open(ctx);
     }
 
     /// An outbound replication link is up.
-    pub(crate) fn on_peer_up(&mut self, ctx: &mut Context<'_>, peer: Member, link: LinkId) {
+    pub(crate) fn on_peer_up(&mut self, ctx: &mut ReplicaContext<'_>, peer: Member, link: LinkId) {
         self.if_primary(|primary, state| primary.on_peer_up(state, ctx, peer, link));
     }
 
     /// A replication link in either direction is down.
-    pub(crate) fn on_peer_down(&mut self, ctx: &mut Context<'_>, link: LinkId) {
+    pub(crate) fn on_peer_down(&mut self, ctx: &mut ReplicaContext<'_>, link: LinkId) {
         match &mut self.role {
             Role::Primary(primary) => primary.on_peer_down(&self.state, ctx, link),
             Role::Secondary(Secondary { upstream, .. })
@@ -226,7 +254,7 @@ impl Replica {
     }
 
     /// The bulk connection that belongs to `link` is down.
-    pub(crate) fn on_bulk_down(&mut self, ctx: &mut Context<'_>, link: LinkId) {
+    pub(crate) fn on_bulk_down(&mut self, ctx: &mut ReplicaContext<'_>, link: LinkId) {
         self.if_primary(|primary, state| primary.on_bulk_down(state, ctx, link));
     }
 }
@@ -234,7 +262,12 @@ impl Replica {
 /// Client requests.
 impl Replica {
     /// Handles a request that the worker has validated.
-    pub(crate) fn on_request(&mut self, ctx: &mut Context<'_>, ticket: Ticket, request: Request) {
+    pub(crate) fn on_request(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        ticket: RequestHandle,
+        request: Request,
+    ) {
         let state = &mut self.state;
         match &mut self.role {
             Role::Primary(primary) => primary.on_request(state, ctx, ticket, request),
@@ -244,16 +277,16 @@ impl Replica {
     }
 
     /// Drops the queued requests of a client that has disconnected.
-    pub(crate) fn on_client_gone(&mut self, link: LinkId) {
+    pub(crate) fn on_client_disconnected(&mut self, link: LinkId) {
         match &mut self.role {
-            Role::Primary(primary) => primary.on_client_gone(link),
-            Role::Secondary(secondary) => secondary.reads.on_client_gone(link),
+            Role::Primary(primary) => primary.on_client_disconnected(link),
+            Role::Secondary(secondary) => secondary.reads.on_client_disconnected(link),
             Role::Learner(_) | Role::Unassigned => {}
         }
     }
 
     /// Refuses every request that has not been admitted, because the worker is shutting down.
-    pub(crate) fn refuse_queued(&mut self, ctx: &mut Context<'_>) {
+    pub(crate) fn refuse_queued(&mut self, ctx: &mut ReplicaContext<'_>) {
         match &mut self.role {
             Role::Primary(primary) => primary.refuse_queued(ctx),
             Role::Secondary(secondary) => secondary.redirect_reads(&self.state, ctx),
@@ -262,12 +295,12 @@ impl Replica {
     }
 
     /// Admits the first queued write. Returns false if no write can be admitted now.
-    pub(crate) fn admit_queued_write(&mut self, ctx: &mut Context<'_>) -> bool {
+    pub(crate) fn admit_queued_write(&mut self, ctx: &mut ReplicaContext<'_>) -> bool {
         self.if_primary(|primary, state| primary.admit_queued_write(state, ctx)) == Some(true)
     }
 
     /// Starts the first queued scan page, when the `ScanScheduler` selects this key set.
-    pub(crate) fn start_queued_scan(&mut self, ctx: &mut Context<'_>) {
+    pub(crate) fn start_queued_scan(&mut self, ctx: &mut ReplicaContext<'_>) {
         self.if_primary(|primary, state| primary.start_queued_scan(state, ctx));
     }
 }
@@ -276,7 +309,7 @@ impl Replica {
 impl Replica {
     pub(crate) fn add_learner(
         &mut self,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         epoch: Epoch,
         learner: Member,
         recovery: RecoveryId,
@@ -286,22 +319,22 @@ impl Replica {
         });
     }
 
-    pub(crate) fn remove_learner(&mut self, ctx: &mut Context<'_>, learner: Member) {
+    pub(crate) fn remove_learner(&mut self, ctx: &mut ReplicaContext<'_>, learner: Member) {
         self.if_primary(|primary, _| primary.remove_learner(ctx, learner));
     }
 
-    pub(crate) fn hand_over(&mut self, ctx: &mut Context<'_>, epoch: Epoch, to: Member) {
+    pub(crate) fn hand_over(&mut self, ctx: &mut ReplicaContext<'_>, epoch: Epoch, to: Member) {
         self.if_primary_in(epoch, |primary, state| primary.start_handover(state, ctx, to));
     }
 
-    pub(crate) fn resign(&mut self, ctx: &mut Context<'_>, epoch: Epoch) {
+    pub(crate) fn resign(&mut self, ctx: &mut ReplicaContext<'_>, epoch: Epoch) {
         self.if_primary_in(epoch, |primary, state| primary.resign(state, ctx));
     }
 
     /// Returns the prepared op if this primary agrees to continue without `member` (rule 8).
     pub(crate) fn confirm_removal(
         &mut self,
-        ctx: &Context<'_>,
+        ctx: &ReplicaContext<'_>,
         epoch: Epoch,
         member: Member,
         cause: RemovalCause,
@@ -313,20 +346,20 @@ impl Replica {
 
     pub(crate) fn on_change_refused(
         &mut self,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         id: ChangeId,
         refusal: ChangeRefusal,
     ) {
         self.if_primary(|primary, state| primary.on_change_refused(state, ctx, id, refusal));
     }
 
-    pub(crate) fn on_meta_up(&mut self, ctx: &mut Context<'_>) {
+    pub(crate) fn on_meta_up(&mut self, ctx: &mut ReplicaContext<'_>) {
         self.if_primary(|primary, state| primary.resend_change(state, ctx));
     }
 
     /// As of `epoch`, the key set is placed on other servers. A former member drops its data.
     /// Returns true for a secondary, which must request its removal first.
-    pub(crate) fn on_not_in_target(&mut self, ctx: &mut Context<'_>, epoch: Epoch) -> bool {
+    pub(crate) fn on_not_in_target(&mut self, ctx: &mut ReplicaContext<'_>, epoch: Epoch) -> bool {
         if epoch != self.state.epoch() || self.state.is_recovering {
             return false;
         }
@@ -340,7 +373,7 @@ impl Replica {
 /// Completions from the store.
 impl Replica {
     /// The entries up to `through` are in the log, and are durable if the engine is.
-    pub(crate) fn on_appended(&mut self, ctx: &mut Context<'_>, through: Op) {
+    pub(crate) fn on_appended(&mut self, ctx: &mut ReplicaContext<'_>, through: Op) {
         let state = &mut self.state;
         let has_advanced = state.log.confirm_appended(through);
         match &mut self.role {
@@ -351,7 +384,7 @@ impl Replica {
     }
 
     /// The persistent state with this `version` is durable. Sends the messages that waited for it.
-    pub(crate) fn on_persisted(&mut self, ctx: &mut Context<'_>, version: u64) {
+    pub(crate) fn on_persisted(&mut self, ctx: &mut ReplicaContext<'_>, version: u64) {
         let state = &mut self.state;
         if !state.on_persisted(version) {
             return;
@@ -365,7 +398,7 @@ impl Replica {
 
     pub(crate) fn on_read_done(
         &mut self,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
         key: Key,
         found: Option<(Value, Revision)>,
@@ -380,7 +413,7 @@ impl Replica {
 
     pub(crate) fn on_range_done(
         &mut self,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
         records: Vec<Record>,
         through: Option<Key>,
@@ -392,7 +425,7 @@ impl Replica {
 
     pub(crate) fn on_changes_done(
         &mut self,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
         found: Option<Changes>,
     ) {
@@ -401,8 +434,8 @@ impl Replica {
 
     pub(crate) fn on_chunk_stored(
         &mut self,
-        ctx: &mut Context<'_>,
-        resync: RunId,
+        ctx: &mut ReplicaContext<'_>,
+        resync: CopyRunId,
         through: Option<Key>,
     ) {
         if let Role::Learner(learner) = &mut self.role {
@@ -411,7 +444,7 @@ impl Replica {
     }
 
     /// This server's space level changed. A follower reports that to its primary.
-    pub(crate) fn on_space_level_changed(&mut self, ctx: &mut Context<'_>) {
+    pub(crate) fn on_space_level_changed(&mut self, ctx: &mut ReplicaContext<'_>) {
         if matches!(self.role, Role::Secondary(_) | Role::Learner(_)) {
             self.state.mark_dirty(ctx);
         }
@@ -421,7 +454,7 @@ impl Replica {
 /// Timers and batching.
 impl Replica {
     /// Sends the messages that a batch of inputs made due.
-    pub(crate) fn flush(&mut self, ctx: &mut Context<'_>) {
+    pub(crate) fn flush(&mut self, ctx: &mut ReplicaContext<'_>) {
         let state = &mut self.state;
         state.is_dirty = false;
         match &mut self.role {
@@ -435,7 +468,7 @@ impl Replica {
     }
 
     /// Runs the periodic tasks: timeouts, retries and expiry.
-    pub(crate) fn on_housekeeping(&mut self, ctx: &mut Context<'_>) {
+    pub(crate) fn on_housekeeping(&mut self, ctx: &mut ReplicaContext<'_>) {
         let state = &mut self.state;
         state.release_promises(ctx);
         let has_watch_expired = state.expire_watch_history(ctx.now);
@@ -447,7 +480,7 @@ impl Replica {
     }
 
     /// Opens a primary that was waiting for a promise to end.
-    pub(crate) fn try_open(&mut self, ctx: &mut Context<'_>) {
+    pub(crate) fn try_open(&mut self, ctx: &mut ReplicaContext<'_>) {
         self.if_primary(|primary, state| primary.try_open(state, ctx));
     }
 

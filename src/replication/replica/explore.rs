@@ -14,7 +14,7 @@ pub const NO_TIME: Time = Time(u64::MAX);
 
 /// The assumptions of a model.
 #[derive(Clone, Copy, Debug)]
-pub struct Explored {
+pub struct ModelAssumptions {
     /// Timeouts of at least this length never fire.
     pub never: Span,
     /// The metaserver sends probes and removal queries.
@@ -39,7 +39,7 @@ impl Replica {
         }
     }
 
-    pub(crate) fn canonicalize(&mut self, now: Time, timing: &Timing, explored: Explored) {
+    pub(crate) fn canonicalize(&mut self, now: Time, timing: &Timing, explored: ModelAssumptions) {
         self.state.canonicalize(now, explored);
         if let Role::Primary(primary) = &mut self.role {
             primary.canonicalize(timing, explored);

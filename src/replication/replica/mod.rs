@@ -26,7 +26,9 @@ mod state;
 mod status;
 mod transitions;
 
-pub(crate) use context::{ClientPolicy, ClockReading, Context, Counters, MemoryUsage, PendingWork};
+pub(crate) use context::{
+    ClientPolicy, ClockReading, Counters, MemoryUsage, PendingWork, ReplicaContext,
+};
 pub(crate) use follower::ReadIndex;
 pub(crate) use primary::RemovalCause;
 pub use state::log;

@@ -1,7 +1,7 @@
 //! Read-only queries about a replica, for its worker, the metaserver, metrics and the simulator.
 
 use tandem_protocol::message::{
-    Activity, Lifetimes, LogEnd, ProbeReport, ReplicaStateReport, Seal, SetReport, ToMeta,
+    KeyTtls, LogEnd, ProbeReport, ReplicaActivity, ReplicaStateReport, Seal, SetReport, ToMeta,
     WriteStatus,
 };
 use tandem_protocol::time::{Span, Time};
@@ -15,7 +15,7 @@ use super::primary::Primary;
 use super::state::log::Log;
 use super::state::remaining_ttl_ms;
 use super::{Replica, Role};
-use crate::dedup::Dedup;
+use crate::dedup::DedupTable;
 use crate::recovered_replica::RecoveredReplica;
 
 impl Replica {
@@ -48,7 +48,7 @@ impl Replica {
     }
 
     #[must_use]
-    pub fn dedup(&self) -> &Dedup {
+    pub fn dedup(&self) -> &DedupTable {
         &self.state.dedup
     }
 
@@ -188,11 +188,11 @@ impl Replica {
     }
 
     /// The remaining TTL at `now` of every key that has one.
-    pub(crate) fn remaining_ttls(&self, now: Expiry) -> Option<Lifetimes> {
+    pub(crate) fn remaining_ttls(&self, now: Expiry) -> Option<KeyTtls> {
         let as_of = self.base()?;
         let remaining = |(key, expiry)| (key, remaining_ttl_ms(expiry, now));
         let keys = self.state.expiries.snapshot().into_iter().map(remaining).collect();
-        Some(Lifetimes { as_of, keys })
+        Some(KeyTtls { as_of, keys })
     }
 
     /// The status of the write that was acknowledged at position `write`. This is a read, so the
@@ -214,8 +214,8 @@ impl Replica {
     pub fn report(&self, now: Time, timing: &Timing) -> Option<SetReport> {
         let activity = match &self.role {
             Role::Primary(primary) => primary.activity(now, timing),
-            Role::Secondary(_) => Activity::Secondary,
-            Role::Learner(learner) => Activity::Learner { complete: learner.is_complete() },
+            Role::Secondary(_) => ReplicaActivity::Secondary,
+            Role::Learner(learner) => ReplicaActivity::Learner { complete: learner.is_complete() },
             Role::Unassigned => return None,
         };
         let (committed, prepared) = (self.log().committed(), self.log().prepared());
@@ -226,7 +226,13 @@ impl Replica {
     pub(crate) fn probe(&self, now: Time, suspect: Member) -> ProbeReport {
         let (last_epoch, last_op) = self.old_copy().map(|it| (it.epoch, it.op)).unwrap_or_default();
         let hears = self.state.promises.hears(suspect, now);
-        ProbeReport { set: self.set(), epoch: self.epoch(), hears, last_epoch, last_op }
+        ProbeReport {
+            set: self.set(),
+            epoch: self.epoch(),
+            lease_may_be_held: hears,
+            last_epoch,
+            last_op,
+        }
     }
 
     /// The report for a metaserver that rebuilds its state.
@@ -234,7 +240,7 @@ impl Replica {
         ReplicaStateReport {
             set: self.set(),
             activity: self.report(now, timing).map(|it| it.activity),
-            whole: self.state.is_complete(),
+            is_complete: self.state.is_complete(),
             proposed: self.proposed(),
         }
     }
@@ -249,6 +255,6 @@ impl Replica {
         let seal =
             Seal { set: self.set(), epoch: self.epoch(), loss_epoch: self.state.loss_epoch() };
         let is_kept = seal.epoch == lost.epoch && seal.loss_epoch > lost.loss_epoch;
-        is_kept.then_some(ToMeta::OldCopyKept(seal))
+        is_kept.then_some(ToMeta::StaleReplicaLossEpoch(seal))
     }
 }

@@ -19,8 +19,8 @@ use tandem_protocol::view::SetState;
 use super::follower::{EpochStart, Learner, ResyncStart, Secondary, reject_resync};
 use super::primary::Primary;
 use super::state::ReplicaState;
-use super::{Context, Replica, Role};
-use crate::effect::Note;
+use super::{Replica, ReplicaContext, Role};
+use crate::effect::WorkerEvent;
 use crate::links::Sender;
 
 /// The circumstances of a configuration change.
@@ -38,7 +38,7 @@ impl Reconfiguration {
 
 impl Replica {
     /// Adopts `configuration` if it is newer than the current one.
-    pub(crate) fn learn(&mut self, ctx: &mut Context<'_>, configuration: &Configuration) {
+    pub(crate) fn learn(&mut self, ctx: &mut ReplicaContext<'_>, configuration: &Configuration) {
         if configuration.epoch <= self.state.epoch() {
             return;
         }
@@ -87,14 +87,14 @@ impl Replica {
         }
         self.state.persist(ctx);
         let (set, epoch) = (self.state.set, configuration.epoch);
-        ctx.note(Note::Adopted { set, epoch, role: self.role.name() });
+        ctx.note(WorkerEvent::Adopted { set, epoch, role: self.role.name() });
         self.try_open(ctx);
     }
 
     /// Handles a primary's first message of an epoch (rule 6).
     pub(super) fn on_new_epoch(
         &mut self,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
         start: &EpochStart,
     ) {
@@ -130,7 +130,7 @@ impl Replica {
     /// back. The primary gives up its role and its copy.
     pub(super) fn on_behind(
         &mut self,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         peer: Member,
         epoch: Epoch,
         committed: Op,
@@ -145,18 +145,18 @@ impl Replica {
 
     /// Marks this replica's data as unusable. The replica stops replying, so its primary has it
     /// removed and then resyncs it.
-    fn disown(&mut self, ctx: &mut Context<'_>) {
+    fn disown(&mut self, ctx: &mut ReplicaContext<'_>) {
         if let Role::Secondary(mut secondary) = self.take_role() {
             secondary.redirect_reads(&self.state, ctx);
         }
         self.state.invalidate_data(ctx);
-        ctx.note(Note::Disowned { set: self.state.set });
+        ctx.note(WorkerEvent::DataInvalidated { set: self.state.set });
     }
 
     /// A primary starts to resync this replica, which becomes a learner (rule 5).
     pub(super) fn on_resync_start(
         &mut self,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
         start: ResyncStart,
     ) {
@@ -191,7 +191,7 @@ impl Replica {
     /// repeats the request until it is answered. It seals the primary first, and then passes the
     /// primary's commit point to the secondaries, so that every write gets the same revision on
     /// all members. A sealed replica has no role until it learns the next configuration.
-    pub(crate) fn seal(&mut self, ctx: &mut Context<'_>, seal: Seal, committed: Option<Op>) {
+    pub(crate) fn seal(&mut self, ctx: &mut ReplicaContext<'_>, seal: Seal, committed: Option<Op>) {
         let state = &mut self.state;
         if seal.epoch != state.epoch() || seal.loss_epoch <= state.loss_epoch() {
             return;
@@ -216,7 +216,7 @@ impl Replica {
     /// `loss_epoch` does not clear it (rule 12). Returns true once that decision is durable.
     pub(crate) fn keep_for(
         &mut self,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         epoch: Epoch,
         loss_epoch: LossEpoch,
     ) -> bool {
@@ -245,11 +245,11 @@ impl Role {
     fn into_primary(
         self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         change: &Reconfiguration,
     ) -> Role {
         let is_next_epoch =
-            state.epoch() == change.previous_epoch().next() || planted(Mutant::MissedEpochGoesOn);
+            state.epoch() == change.previous_epoch().next() || planted(Mutant::MissedEpochIgnored);
         let new = Primary::new;
         let (mut primary, is_uninterrupted) = match self {
             Role::Primary(primary) if !change.is_reset => (primary, is_next_epoch),
@@ -277,7 +277,7 @@ impl Role {
     fn into_secondary(
         self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         change: &Reconfiguration,
         is_up_to_date: bool,
     ) -> Role {
@@ -296,7 +296,7 @@ impl Role {
     fn into_non_member(
         self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         change: &Reconfiguration,
     ) -> Role {
         match self {

@@ -6,11 +6,11 @@ use super::Worker;
 use super::write_window::WriteWindow;
 use crate::links::PeerTimeouts;
 use crate::replica::Replica;
-use crate::replica::explore::{Explored, NO_TIME};
+use crate::replica::explore::{ModelAssumptions, NO_TIME};
 
 impl Worker {
     /// Resets the state that cannot affect a later decision, so that equivalent workers are equal.
-    pub fn forget_needless(&mut self, now: Time, explored: Explored) {
+    pub fn canonicalize(&mut self, now: Time, explored: ModelAssumptions) {
         self.meta.canonicalize(&self.timing, explored);
         // All writes of a model fit into the initial window.
         self.write_window = WriteWindow::default();

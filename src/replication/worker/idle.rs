@@ -87,7 +87,7 @@ impl Worker {
         let Some(idle) = &mut self.idle else { return };
         match input {
             WorkerInput::Tick
-            | WorkerInput::ClientGone { .. }
+            | WorkerInput::ClientDisconnected { .. }
             | WorkerInput::Sizes { .. }
             | WorkerInput::FromMeta(ToServer::Clock { .. })
             | WorkerInput::FromPeer {

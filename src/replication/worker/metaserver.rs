@@ -3,11 +3,11 @@
 use tandem_protocol::message::{RegistrationRefusal, ToMeta, ToServer};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{ClusterId, Epoch, KeySet, Member, Op};
-use tandem_protocol::view::{SetEntry, Update as ViewUpdate, View};
+use tandem_protocol::view::{SetEntry, View, ViewUpdate};
 
 use super::Worker;
 use super::view::changes_servers;
-use crate::effect::{Note, WorkerEffect};
+use crate::effect::{WorkerEffect, WorkerEvent};
 use crate::replica::{ClockReading, RemovalCause, Replica};
 
 impl Worker {
@@ -37,11 +37,11 @@ impl Worker {
             }
             ToServer::RegistrationRefused(reason) => effects.push(on_refused(reason)),
             ToServer::Delayed(delay) => {
-                effects.push(WorkerEffect::Note { note: Note::Delayed { delay } });
+                effects.push(WorkerEffect::Note { note: WorkerEvent::Delayed { delay } });
             }
 
             ToServer::Update(update) => self.on_view_update(now, &update, effects),
-            ToServer::Accept(sizes) => self.policy.sizes = sizes.smaller(self.limits.sizes()),
+            ToServer::SizeLimits(sizes) => self.policy.sizes = sizes.smaller(self.limits.sizes()),
             ToServer::Keys(rules) => self.policy.key_rules = rules,
             ToServer::Clock { now: time, origin, source } => {
                 self.on_clock_reading(now, ClockReading { time, origin }, source, effects);
@@ -52,7 +52,7 @@ impl Worker {
             ToServer::Access(_)
             | ToServer::Settings(_)
             | ToServer::OverQuota(_)
-            | ToServer::StartOver => {}
+            | ToServer::Restart => {}
 
             ToServer::Probe { nonce, suspect, sets } => {
                 let replicas = sets.iter().filter_map(|&(set, _)| self.replica(set));
@@ -110,11 +110,11 @@ impl Worker {
                 self.with_replica(seal.set, now, effects, |it, ctx| it.seal(ctx, seal, committed));
             }
             // The metaserver repeats this request until it is confirmed (rule 12).
-            ToServer::TakeBack { set, epoch, loss_epoch } => {
+            ToServer::RecoverStaleReplica { set, epoch, loss_epoch } => {
                 let is_durable = self
                     .with_replica(set, now, effects, |it, ctx| it.keep_for(ctx, epoch, loss_epoch));
                 if is_durable == Some(true) {
-                    let message = ToMeta::Kept { set, loss_epoch };
+                    let message = ToMeta::StaleReplicaKept { set, loss_epoch };
                     effects.push(WorkerEffect::SendMeta { message });
                 }
             }
@@ -208,7 +208,7 @@ impl Worker {
 fn on_refused(reason: RegistrationRefusal) -> WorkerEffect {
     match reason {
         RegistrationRefusal::MetaserverEmpty | RegistrationRefusal::MetaserverOutdated => {
-            WorkerEffect::Note { note: Note::Unheeded { reason } }
+            WorkerEffect::Note { note: WorkerEvent::MetaserverIgnored { reason } }
         }
         RegistrationRefusal::UnknownServer
         | RegistrationRefusal::OtherCluster { .. }

@@ -27,6 +27,8 @@
 
 mod clock;
 mod explore;
+#[cfg(any(test, feature = "harness"))]
+pub mod harness;
 mod idle;
 mod metaserver;
 mod peers;
@@ -34,8 +36,6 @@ mod replicas;
 mod reports;
 mod requests;
 mod shutdown;
-#[cfg(any(test, feature = "stages"))]
-pub mod stage;
 mod startup;
 mod storage;
 #[cfg(test)]
@@ -44,15 +44,15 @@ mod view;
 mod write_window;
 
 use tandem_protocol::Machine;
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
-    Disk, KeyRules, Lifetimes, Registration, SizeLimits, StoredSet, WriteStatus,
+    DiskIdentity, KeyRules, KeyTtls, Registration, SizeLimits, StoredSet, WriteStatus,
 };
-use tandem_protocol::space::{Level, Space};
+use tandem_protocol::space::{SpaceLevel, SpaceUsage};
 use tandem_protocol::time::Time;
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{
-    Age, ClusterId, Epoch, Incarnation, KeySet, Member, Op, Position, Revision, WorkerId,
+    ClusterId, DiskGeneration, Epoch, Incarnation, KeySet, Member, Op, Position, Revision, WorkerId,
 };
 use tandem_protocol::view::View;
 
@@ -66,12 +66,12 @@ use self::view::CachedView;
 use self::write_window::WriteWindow;
 use crate::effect::{WorkerEffect, WorkerInput};
 use crate::links::{MetaLink, PeerLinks, PeerTimeouts};
-use crate::recovered_replica::{Holdings, RecoveredReplica};
-use crate::replica::{ClientPolicy, Context, Counters, PendingWork, Replica};
+use crate::recovered_replica::{RecoveredReplica, ReplicaSnapshots};
+use crate::replica::{ClientPolicy, Counters, PendingWork, Replica, ReplicaContext};
 
 /// How a worker gets its identity.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub enum Start {
+pub enum WorkerStart {
     /// Worker 0 registers the process.
     Register(Registration),
     /// Any other worker starts after worker 0 has registered the process.
@@ -85,12 +85,12 @@ pub struct WorkerSettings {
     /// The number of workers of this server.
     pub workers: u16,
     pub timing: Timing,
-    pub limits: Limits,
-    pub start: Start,
+    pub limits: ServerLimits,
+    pub start: WorkerStart,
     /// The replicas of this worker that a durable engine recovered.
     pub recovered_replica: Vec<RecoveredReplica>,
     /// The server's disk, or `None` with the in-memory engine.
-    pub disk: Option<Disk>,
+    pub disk: Option<DiskIdentity>,
     /// The key sets that all workers of this server found on disk, for the registration.
     pub stored: Vec<StoredSet>,
     /// The incarnation whose data was recovered, and the Unix time in seconds of its last write.
@@ -102,7 +102,7 @@ pub struct WorkerSettings {
 pub struct Worker {
     id: WorkerId,
     timing: Timing,
-    limits: Limits,
+    limits: ServerLimits,
     policy: ClientPolicy,
     /// `None` until the process is registered.
     me: Option<Member>,
@@ -150,8 +150,8 @@ impl Worker {
             next_housekeeping: Time(0),
         };
         match settings.start {
-            Start::Register(registration) => worker.startup.register_with(registration),
-            Start::Attached { member, view, .. } => worker.start(now, member, &view),
+            WorkerStart::Register(registration) => worker.startup.register_with(registration),
+            WorkerStart::Attached { member, view, .. } => worker.start(now, member, &view),
         }
         worker
     }
@@ -184,7 +184,7 @@ impl Worker {
 
     /// How full this server is, if that is measured.
     #[must_use]
-    pub fn level(&self) -> Option<Level> {
+    pub fn level(&self) -> Option<SpaceLevel> {
         self.storage.level()
     }
 
@@ -207,9 +207,9 @@ impl Worker {
     /// The state that a restart would recover if all pending store effects were durable. `None`
     /// before registration, when the replicas have not taken over the recovered state yet.
     #[must_use]
-    pub fn holdings(&self) -> Option<Holdings> {
+    pub fn snapshot_replicas(&self) -> Option<ReplicaSnapshots> {
         self.me?;
-        Some(Holdings::of_all(self.replicas.iter().map(Replica::recovered_replica)))
+        Some(ReplicaSnapshots::of_all(self.replicas.iter().map(Replica::recovered_replica)))
     }
 
     /// The commit points of the open primaries, which clients need for their first writes.
@@ -220,19 +220,19 @@ impl Worker {
 
     /// The remaining TTLs of the keys of `set`, if this worker has its open primary and a clock.
     #[must_use]
-    pub fn lifetimes(&self, now: Time, set: KeySet) -> Option<Lifetimes> {
+    pub fn ttls(&self, now: Time, set: KeySet) -> Option<KeyTtls> {
         let reading = self.clock.read(now, self.me?)?;
         self.replica(set)?.remaining_ttls(reading.time)
     }
 
     /// The status of a write that only the primary acknowledged, if this worker serves `set`.
     #[must_use]
-    pub fn fate(&self, now: Time, set: KeySet, write: Position) -> Option<WriteStatus> {
+    pub fn write_status(&self, now: Time, set: KeySet, write: Position) -> Option<WriteStatus> {
         self.replica(set)?.write_status(now, &self.timing, write)
     }
 
     /// For tests that advance the clock in jumps: the time up to `now` was not a stall.
-    #[cfg(any(test, feature = "stages"))]
+    #[cfg(any(test, feature = "harness"))]
     pub fn ran_until(&mut self, now: Time) {
         self.timeouts.skip_to(now);
     }
@@ -243,11 +243,11 @@ impl Worker {
         set: KeySet,
         now: Time,
         effects: &mut Vec<WorkerEffect>,
-        action: impl FnOnce(&mut Replica, &mut Context<'_>) -> R,
+        action: impl FnOnce(&mut Replica, &mut ReplicaContext<'_>) -> R,
     ) -> Option<R> {
         let me = self.me?;
         let memory = self.replicas.memory();
-        let mut ctx = Context {
+        let mut ctx = ReplicaContext {
             now,
             me,
             timing: &self.timing,
@@ -273,7 +273,7 @@ impl Worker {
         &mut self,
         now: Time,
         effects: &mut Vec<WorkerEffect>,
-        mut action: impl FnMut(&mut Replica, &mut Context<'_>),
+        mut action: impl FnMut(&mut Replica, &mut ReplicaContext<'_>),
     ) {
         for index in 0..self.replicas().len() {
             self.with_replica(self.replicas()[index].set(), now, effects, &mut action);
@@ -286,7 +286,7 @@ impl Worker {
         sets: &[(KeySet, Epoch)],
         now: Time,
         effects: &mut Vec<WorkerEffect>,
-        query: impl Fn(&mut Replica, &mut Context<'_>, Epoch) -> Option<Op>,
+        query: impl Fn(&mut Replica, &mut ReplicaContext<'_>, Epoch) -> Option<Op>,
     ) -> Vec<(KeySet, Epoch, Op)> {
         let mut replies = Vec::with_capacity(sets.len());
         for &(set, epoch) in sets {
@@ -346,7 +346,7 @@ impl Worker {
         }
     }
 
-    fn on_space(&mut self, now: Time, space: Space, effects: &mut Vec<WorkerEffect>) {
+    fn on_space(&mut self, now: Time, space: SpaceUsage, effects: &mut Vec<WorkerEffect>) {
         let previous = self.storage.level();
         self.storage.set_space(space);
         if self.me.is_some() {
@@ -357,8 +357,13 @@ impl Worker {
         }
     }
 
-    fn on_aged(&mut self, age: Age, was_requested: bool, effects: &mut Vec<WorkerEffect>) {
-        let is_final = self.storage.on_aged(age, was_requested);
+    fn on_disk_generation_synced(
+        &mut self,
+        age: DiskGeneration,
+        was_requested: bool,
+        effects: &mut Vec<WorkerEffect>,
+    ) {
+        let is_final = self.storage.on_disk_generation_synced(age, was_requested);
         if self.me.is_some() {
             self.storage.report_age(&self.meta, effects);
         }
@@ -389,7 +394,9 @@ impl Machine for Worker {
             WorkerInput::MetaDown => self.meta.on_down(),
             WorkerInput::FromMeta(message) => self.on_meta_message(now, message, effects),
 
-            WorkerInput::PeerVersed { peer } => self.peers.on_transaction_support(peer),
+            WorkerInput::PeerSupportsTransactions { peer } => {
+                self.peers.on_transaction_support(peer)
+            }
             WorkerInput::PeerAccepted { peer, link } => self.peers.on_accepted(peer, link),
             WorkerInput::PeerUp { peer, link } => {
                 self.peers.on_connected(peer, link);
@@ -409,7 +416,7 @@ impl Machine for Worker {
             WorkerInput::Request { ticket, request } => {
                 self.on_request(now, ticket, request, effects);
             }
-            WorkerInput::ClientGone { link } => self.replicas.on_client_gone(link),
+            WorkerInput::ClientDisconnected { link } => self.replicas.on_client_disconnected(link),
 
             WorkerInput::ReadDone { set, token, key, found } => {
                 self.with_replica(set, now, effects, |it, ctx| {
@@ -434,13 +441,15 @@ impl Machine for Worker {
                     it.on_chunk_stored(ctx, run, through);
                 });
             }
-            WorkerInput::Remembered { set, number } => {
+            WorkerInput::Persisted { set, number } => {
                 self.with_replica(set, now, effects, |it, ctx| it.on_persisted(ctx, number));
             }
             WorkerInput::Settled => {
                 self.shutdown.on_flushed(now, &mut self.storage, &self.meta, effects);
             }
-            WorkerInput::Aged { age, asked } => self.on_aged(age, asked, effects),
+            WorkerInput::DiskGenerationSynced { age, asked } => {
+                self.on_disk_generation_synced(age, asked, effects)
+            }
             WorkerInput::Space { space } => self.on_space(now, space, effects),
             WorkerInput::Sizes { sizes } => {
                 self.storage.on_sizes(sizes, &self.replicas, &self.meta, effects);

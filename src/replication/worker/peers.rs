@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::{LeaseAsk, PeerMessage};
+use tandem_protocol::message::{LeaseRequest, PeerMessage};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Epoch, KeySet, LinkId};
 
@@ -25,12 +25,12 @@ impl Worker {
     ) {
         let Some(sender) = self.peers.sender(link) else { return };
         match message {
-            PeerMessage::Beacon { ask, .. }
+            PeerMessage::Beacon { lease_request: ask, .. }
                 if ask.lease > Span::from_millis(self.limits.lease_ms_max) =>
             {
                 sender.disconnect("beacon's lease duration exceeds the maximum", effects);
             }
-            PeerMessage::Beacon { number, ask, sets } => {
+            PeerMessage::Beacon { number, lease_request: ask, sets } => {
                 let sets = self.poll_replicas(&sets, now, effects, |it, ctx, epoch| {
                     it.grant_lease(ctx, sender, epoch, ask)
                 });
@@ -46,14 +46,14 @@ impl Worker {
                     });
                 }
             }
-            PeerMessage::AskPoint { asked, sets } => {
+            PeerMessage::ReadIndexRequest { asked, sets } => {
                 let sets = self
                     .poll_replicas(&sets, now, effects, |it, ctx, epoch| it.read_index(ctx, epoch));
                 if !sets.is_empty() {
-                    effects.push(datagram(link, PeerMessage::Point { asked, sets }));
+                    effects.push(datagram(link, PeerMessage::ReadIndex { asked, sets }));
                 }
             }
-            PeerMessage::Point { asked, sets } => {
+            PeerMessage::ReadIndex { asked, sets } => {
                 for (set, epoch, committed) in sets {
                     let index = ReadIndex { requested_at: asked, committed };
                     self.with_replica(set, now, effects, |it, ctx| {
@@ -95,11 +95,12 @@ impl Worker {
     }
 
     fn send_beacons(&mut self, now: Time, due: SetsByLink, effects: &mut Vec<WorkerEffect>) {
-        let ask = LeaseAsk { sent: now, lease: self.timing.lease };
+        let ask = LeaseRequest { sent: now, lease: self.timing.lease };
         for (link, sets) in due {
             for sets in sets.chunks(self.limits.datagram_sets_max) {
                 let (number, sets) = (self.counters.next_beacon(), sets.to_vec());
-                effects.push(datagram(link, PeerMessage::Beacon { number, ask, sets }));
+                effects
+                    .push(datagram(link, PeerMessage::Beacon { number, lease_request: ask, sets }));
             }
         }
     }
@@ -116,7 +117,7 @@ impl Worker {
         }
         for (link, sets) in due {
             for sets in sets.chunks(self.limits.datagram_sets_max) {
-                let message = PeerMessage::AskPoint { asked: now, sets: sets.to_vec() };
+                let message = PeerMessage::ReadIndexRequest { asked: now, sets: sets.to_vec() };
                 effects.push(datagram(link, message));
             }
         }

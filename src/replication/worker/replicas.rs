@@ -85,8 +85,8 @@ impl Replicas {
     }
 
     /// Drops the queued requests of a client that has disconnected.
-    pub fn on_client_gone(&mut self, link: LinkId) {
-        self.for_each(|replica| replica.on_client_gone(link));
+    pub fn on_client_disconnected(&mut self, link: LinkId) {
+        self.for_each(|replica| replica.on_client_disconnected(link));
     }
 
     /// Whether every client request has been answered.

@@ -1,6 +1,6 @@
 //! Reports about this worker's replicas to the metaserver.
 
-use tandem_protocol::message::{OldCopy, SetReport, StateReport, ToMeta};
+use tandem_protocol::message::{SetReport, StaleReplica, StateReport, ToMeta};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::Configuration;
 use tandem_protocol::view::{SetEntry, SetState};
@@ -22,14 +22,14 @@ impl Worker {
 
     /// Reports this worker's old copies of the lost key sets among `sets` (rule 12).
     pub(super) fn report_old_copies(&self, sets: &[SetEntry], effects: &mut Vec<WorkerEffect>) {
-        let copies: Vec<OldCopy> = sets
+        let copies: Vec<StaleReplica> = sets
             .iter()
             .filter(|entry| entry.state == SetState::Lost)
             .filter_map(|entry| self.replica(entry.set)?.old_copy())
-            .map(|end| OldCopy { end, written: self.startup.last_write(end.set) })
+            .map(|end| StaleReplica { end, written: self.startup.last_write(end.set) })
             .collect();
         if !copies.is_empty() {
-            effects.push(WorkerEffect::SendMeta { message: ToMeta::OldCopies { copies } });
+            effects.push(WorkerEffect::SendMeta { message: ToMeta::StaleReplicas { copies } });
         }
     }
 
@@ -50,7 +50,7 @@ impl Worker {
             round,
             cluster: view.cluster,
             version: view.version,
-            process: self.startup.process_id(),
+            process: self.startup.pid(),
             servers: view.servers.clone(),
             dead: view.dead.clone(),
             sets: view.sets.iter().map(|entry| self.newest_entry(entry)).collect(),

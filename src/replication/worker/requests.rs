@@ -2,7 +2,7 @@
 
 use tandem_protocol::message::{Refusal, Reply, Request};
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{KeySet, Ticket};
+use tandem_protocol::types::{KeySet, RequestHandle};
 use tandem_protocol::view::SetState;
 
 use super::Worker;
@@ -12,11 +12,11 @@ impl Worker {
     pub(super) fn on_request(
         &mut self,
         now: Time,
-        ticket: Ticket,
+        ticket: RequestHandle,
         request: Request,
         effects: &mut Vec<WorkerEffect>,
     ) {
-        let refuse = |refusal| WorkerEffect::Reply { ticket, answer: Reply::Refused(refusal) };
+        let refuse = |refusal| WorkerEffect::Reply { ticket, reply: Reply::Refused(refusal) };
         let set = match self.route(&request) {
             Ok(set) => set,
             Err(refusal) => return effects.push(refuse(refusal)),
@@ -36,12 +36,12 @@ impl Worker {
             return Err(Refusal::Busy);
         }
         if self.me.is_none() || view.sets.is_empty() {
-            return Err(Refusal::Unborn);
+            return Err(Refusal::Uninitialized);
         }
         request.validate(self.policy.sizes)?;
         let set = request.command.set_in(view.spread());
         match view.set(set).ok_or(Refusal::UnknownSet)?.state {
-            SetState::Unborn => Err(Refusal::Unborn),
+            SetState::Unborn => Err(Refusal::Uninitialized),
             SetState::Lost => Err(Refusal::Lost),
             SetState::Available | SetState::Unavailable => Ok(set),
         }

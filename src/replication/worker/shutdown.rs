@@ -19,7 +19,7 @@ use tandem_protocol::types::KeySet;
 use super::Worker;
 use super::replicas::Replicas;
 use super::storage::StorageReports;
-use crate::effect::{Note, StoreEffect, WorkerEffect};
+use crate::effect::{StoreEffect, WorkerEffect, WorkerEvent};
 use crate::links::MetaLink;
 use crate::replica::Replica;
 
@@ -114,7 +114,7 @@ impl Shutdown {
         let is_due = self.halt == Some(Halt::Quiescing { is_reported: false });
         if is_due && meta.is_up() && replicas.are_drained() {
             self.halt = Some(Halt::Quiescing { is_reported: true });
-            effects.push(WorkerEffect::SendMeta { message: ToMeta::Quiet });
+            effects.push(WorkerEffect::SendMeta { message: ToMeta::Quiesced });
         }
     }
 
@@ -217,14 +217,14 @@ impl Worker {
         leave.retry(now, &self.timing, &self.replicas, &self.meta, effects);
         if !leave.is_delay_reported && now.since(leave.started) >= self.timing.stop {
             leave.is_delay_reported = true;
-            effects.push(WorkerEffect::HeldUp { sets });
+            effects.push(WorkerEffect::StopDelayed { sets });
         }
         let (stalled, memberships) = (now.since(leave.last_progress), leave.memberships);
         if self.storage.disk().is_none() || stalled < TAKEOVER_TIMEOUT {
             return;
         }
         if !self.shutdown.is_halting() {
-            effects.push(WorkerEffect::Note { note: Note::Kept { sets: memberships } });
+            effects.push(WorkerEffect::Note { note: WorkerEvent::Kept { sets: memberships } });
             self.quiesce(now, effects);
         }
         if stalled >= TAKEOVER_TIMEOUT + DRAIN_TIMEOUT || self.replicas.are_drained() {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tandem_protocol::message::{Disk, Registration, StoredSet, ToMeta};
+use tandem_protocol::message::{DiskIdentity, Registration, StoredSet, ToMeta};
 use tandem_protocol::types::{Incarnation, KeySet, Member, ServerId};
 
 use crate::recovered_replica::RecoveredReplica;
@@ -20,7 +20,7 @@ pub struct Startup {
     previous: Option<(Incarnation, i64)>,
     /// The key sets of which the previous incarnation was a member.
     previous_sets: BTreeSet<KeySet>,
-    process_id: u32,
+    pid: u32,
 }
 
 impl Startup {
@@ -30,20 +30,22 @@ impl Startup {
         previous: Option<(Incarnation, i64)>,
     ) -> Startup {
         let previous_sets = BTreeSet::new();
-        Startup { registration: None, stored, recovered, previous, previous_sets, process_id: 0 }
+        Startup { registration: None, stored, recovered, previous, previous_sets, pid: 0 }
     }
 
     /// Makes this worker responsible for registering the process.
     pub fn register_with(&mut self, registration: Registration) {
-        self.process_id = registration.process;
+        self.pid = registration.process;
         self.registration = Some(registration);
     }
 
     /// The message that registers the process, while its registration is unanswered.
-    pub fn registration(&self, disk: Option<Disk>) -> Option<ToMeta> {
+    pub fn registration(&self, disk: Option<DiskIdentity>) -> Option<ToMeta> {
         let registration = self.registration.clone()?;
         Some(match disk {
-            Some(disk) => ToMeta::EnrollWith { registration, disk, sets: self.stored.clone() },
+            Some(disk) => {
+                ToMeta::RegisterWithSets { registration, disk, sets: self.stored.clone() }
+            }
             None => ToMeta::Register(registration),
         })
     }
@@ -64,8 +66,8 @@ impl Startup {
     }
 
     /// The process id that this worker registered, or 0 if another worker registered the process.
-    pub fn process_id(&self) -> u32 {
-        self.process_id
+    pub fn pid(&self) -> u32 {
+        self.pid
     }
 
     /// The Unix time in seconds of the last write to the recovered replica of `set`. It is known

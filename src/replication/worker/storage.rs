@@ -10,10 +10,10 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::{Disk, ToMeta};
-use tandem_protocol::space::{DataSize, Level, Space};
+use tandem_protocol::message::{DiskIdentity, ToMeta};
+use tandem_protocol::space::{DataSize, SpaceLevel, SpaceUsage};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{Age, Epoch, KeySet, WorkerId};
+use tandem_protocol::types::{DiskGeneration, Epoch, KeySet, WorkerId};
 
 use super::replicas::Replicas;
 use crate::effect::WorkerEffect;
@@ -32,33 +32,33 @@ pub struct StorageReports {
     /// arrive after a newer one, which would look like a rollback.
     reports_for_server: bool,
     /// `None` if space is not measured.
-    space: Option<Space>,
+    space: Option<SpaceUsage>,
     sizes: Sizes,
     /// `None` with the in-memory engine.
-    age: Option<DiskAge>,
+    age: Option<DiskGenerationTracker>,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-struct DiskAge {
-    disk: Disk,
+struct DiskGenerationTracker {
+    disk: DiskIdentity,
     /// The disk may have been written to since the last request.
     is_stale: bool,
     last_request: Time,
     requests_in_flight: u32,
 }
 
-impl DiskAge {
+impl DiskGenerationTracker {
     fn request(&mut self, now: Time, last: bool, effects: &mut Vec<WorkerEffect>) {
         self.is_stale = false;
         self.last_request = now;
         self.requests_in_flight += 1;
-        effects.push(WorkerEffect::GrowOlder { last });
+        effects.push(WorkerEffect::AdvanceDiskGeneration { last });
     }
 }
 
 impl StorageReports {
-    pub fn new(worker: WorkerId, disk: Option<Disk>) -> StorageReports {
-        let age = disk.map(|disk| DiskAge {
+    pub fn new(worker: WorkerId, disk: Option<DiskIdentity>) -> StorageReports {
+        let age = disk.map(|disk| DiskGenerationTracker {
             disk,
             is_stale: false,
             last_request: Time(0),
@@ -68,11 +68,11 @@ impl StorageReports {
         StorageReports { reports_for_server, space: None, sizes: Sizes::new(), age }
     }
 
-    pub fn disk(&self) -> Option<Disk> {
+    pub fn disk(&self) -> Option<DiskIdentity> {
         self.age.as_ref().map(|it| it.disk)
     }
 
-    pub fn level(&self) -> Option<Level> {
+    pub fn level(&self) -> Option<SpaceLevel> {
         self.space.map(|space| space.level)
     }
 
@@ -83,7 +83,7 @@ impl StorageReports {
         self.report_age(meta, effects);
     }
 
-    pub fn set_space(&mut self, space: Space) {
+    pub fn set_space(&mut self, space: SpaceUsage) {
         self.space = Some(space);
     }
 
@@ -138,16 +138,16 @@ impl StorageReports {
 
     /// A new age is durable; another worker may have requested it. Returns whether all of this
     /// worker's requests have completed.
-    pub fn on_aged(&mut self, new: Age, was_requested: bool) -> bool {
+    pub fn on_disk_generation_synced(&mut self, new: DiskGeneration, was_requested: bool) -> bool {
         let Some(age) = &mut self.age else { return false };
-        age.disk.age = age.disk.age.max(new);
+        age.disk.generation = age.disk.generation.max(new);
         age.requests_in_flight -= u32::from(was_requested);
         age.requests_in_flight == 0
     }
 
     pub fn report_age(&self, meta: &MetaLink, effects: &mut Vec<WorkerEffect>) {
         if let Some(disk) = self.disk().filter(|_| self.reports_for_server) {
-            meta.send_if_up(ToMeta::Aged { age: disk.age }, effects);
+            meta.send_if_up(ToMeta::DiskGeneration { age: disk.generation }, effects);
         }
     }
 }

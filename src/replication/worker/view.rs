@@ -1,8 +1,8 @@
 //! The worker's copy of the cluster view, which the driver publishes to clients.
 
-use tandem_protocol::limits::SETS_FEW;
+use tandem_protocol::limits::UNBATCHED_SETS_MAX;
 use tandem_protocol::types::{ClusterId, Configuration, KeySet};
-use tandem_protocol::view::{Update as ViewUpdate, View};
+use tandem_protocol::view::{View, ViewUpdate};
 
 use crate::effect::WorkerEffect;
 
@@ -36,7 +36,7 @@ impl CachedView {
     pub fn merge(&mut self, update: &ViewUpdate, effects: &mut Vec<WorkerEffect>) {
         self.view.merge(update);
         self.has_unpublished_changes |= changes_servers(update) || !update.sets.is_empty();
-        if changes_servers(update) || self.view.sets.len() as u64 <= SETS_FEW {
+        if changes_servers(update) || self.view.sets.len() as u64 <= UNBATCHED_SETS_MAX {
             self.publish(effects);
         }
     }

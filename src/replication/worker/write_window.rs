@@ -9,7 +9,7 @@
 //! A full window is shared round-robin, one write per key set. Otherwise the key set whose write
 //! has just committed would take the free space again and starve the others.
 
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::time::Time;
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{KeySet, Op};
@@ -60,7 +60,13 @@ impl WriteWindow {
 
     /// Resizes the window according to the current sample, and starts the next sample once that
     /// write has committed.
-    pub fn adapt(&mut self, now: Time, replicas: &Replicas, timing: &Timing, limits: &Limits) {
+    pub fn adapt(
+        &mut self,
+        now: Time,
+        replicas: &Replicas,
+        timing: &Timing,
+        limits: &ServerLimits,
+    ) {
         if let Some(sample) = self.sample {
             let primary = replicas.get(sample.set).filter(|it| it.is_primary());
             let is_finished = primary.is_none_or(|it| it.log().committed() >= sample.op);
@@ -91,7 +97,7 @@ impl WriteWindow {
         self.bytes = (self.bytes / 2).max(MIN_BYTES);
     }
 
-    fn grow(&mut self, limits: &Limits) {
+    fn grow(&mut self, limits: &ServerLimits) {
         self.bytes = (self.bytes * 2).min(limits.worker_window_bytes_max.max(MIN_BYTES));
     }
 
@@ -133,7 +139,7 @@ mod tests {
 
     #[test]
     fn the_window_halves_and_doubles_within_its_bounds() {
-        let limits = Limits::default();
+        let limits = ServerLimits::default();
         let mut window = WriteWindow::default();
         (0..20).for_each(|_| window.grow(&limits));
         assert_eq!(window.bytes, limits.worker_window_bytes_max);

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tandem_net::{CloseReason, Connection};
 use tandem_os::clock;
 use tandem_os::token_bucket::TokenBucket;
-use tandem_protocol::identity::{Identity, PartyRole};
+use tandem_protocol::identity::{Identity, IdentityRole};
 use tandem_protocol::message::{Access, Grant, KeyRules, Refusal, Request};
 use tandem_protocol::time::{Span, Time};
 use tokio::sync::watch;
@@ -92,7 +92,7 @@ impl AccessControl {
     pub fn authorizer(&self, party: &Identity) -> Authorizer {
         let mut rules = self.0.subscribe();
         rules.mark_changed();
-        let name = (party.role == PartyRole::Client).then(|| party.id.clone());
+        let name = (party.role == IdentityRole::Client).then(|| party.id.clone());
         Authorizer {
             rules,
             name,
@@ -124,7 +124,7 @@ impl Authorizer {
     pub fn check(&mut self, connection: &Connection, request: &Request) -> Result<(), Refusal> {
         self.refresh();
         let Some(grant) = &self.grant else { return Ok(()) };
-        if !grant.allows(&request.command) {
+        if !grant.permits(&request.command) {
             if !std::mem::replace(&mut self.is_refusal_logged, true) {
                 let client = self.name.as_deref().unwrap_or_default();
                 let operation = request.command.name();
@@ -192,8 +192,8 @@ pub async fn watch(driver: Driver, access: Arc<AccessControl>) {
         };
         let closed = driver.with(|_, runtime| {
             let is_over = |it: &&Connection| {
-                it.party().role == PartyRole::Client
-                    && grant(&now, it.party()).takes_from(&grant(&before, it.party()))
+                it.identity().role == IdentityRole::Client
+                    && grant(&now, it.identity()).takes_from(&grant(&before, it.identity()))
             };
             let over: Vec<Connection> = runtime.clients.values().filter(is_over).cloned().collect();
             over.iter().for_each(|it| it.close(CloseReason::Done));

@@ -11,7 +11,7 @@ use std::hint::black_box;
 
 use tandem_os::clock;
 use tandem_protocol::message::{Command, PeerMessage};
-use tandem_protocol::placement::Spread;
+use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, Op, Origin};
 use tandem_replication::effect::WorkerInput;
@@ -104,7 +104,7 @@ impl InputBatch {
         driver.settle();
     }
 
-    fn sort(&mut self, spread: Spread) {
+    fn sort(&mut self, spread: Partitioner) {
         self.order.clear();
         let mut group = 0;
         for (index, input) in self.inputs.iter().flatten().enumerate() {
@@ -122,7 +122,7 @@ impl InputBatch {
     }
 }
 
-fn key_set(input: &WorkerInput, spread: Spread) -> Option<KeySet> {
+fn key_set(input: &WorkerInput, spread: Partitioner) -> Option<KeySet> {
     match input {
         WorkerInput::Request { .. } if spread.count == 0 => None,
         WorkerInput::Request { request, .. } => Some(request.command.set_in(spread)),

@@ -9,8 +9,8 @@ use tandem_disk::durable::CHECKPOINT_FILES;
 use tandem_disk::durable::log::is_full;
 use tandem_net::LiveCredentials;
 use tandem_protocol::identity::Identity;
-use tandem_protocol::limits::Limits;
-use tandem_protocol::message::{Disk, Registration, SizeLimits};
+use tandem_protocol::limits::ServerLimits;
+use tandem_protocol::message::{DiskIdentity, Registration, SizeLimits};
 use tandem_protocol::settings::SettingsCache;
 use tandem_protocol::time::Span;
 use tandem_protocol::timing::Timing;
@@ -21,7 +21,7 @@ use super::metrics::WorkerMetrics;
 use super::storage::opening;
 use super::{files, settings, space};
 use crate::process::notify::Watchdog;
-use crate::process::{OwnIdentity, StateDir, StateError, open_files};
+use crate::process::{StateDir, StateError, StoredIdentity, open_files};
 
 /// The allowed lag of checkpoints is computed as if the log's files had at least this size, so that
 /// small checkpoints do not slow writes down.
@@ -44,14 +44,14 @@ pub struct ServerContext {
     pub gauge: space::SpaceGauge,
     pub timing: Timing,
     pub idle_after: Span,
-    pub limits: Limits,
+    pub limits: ServerLimits,
     /// The addresses of the metaservers.
     pub book: AddressBook,
     pub meta_identity: Identity,
     pub credentials: LiveCredentials,
     pub registration: Registration,
     /// The identity and the age of a durable engine's disk.
-    pub disk: Option<Disk>,
+    pub disk: Option<DiskIdentity>,
     /// The Unix time in seconds at which the disk got its age.
     pub written: Option<i64>,
     /// See `EndpointOptions`.
@@ -93,7 +93,9 @@ impl ServerContext {
             process,
         };
         let disk = match config.engine() {
-            Engine::Durable => Some(Disk { place: state.place()?, age: state.age()? }),
+            Engine::Durable => {
+                Some(DiskIdentity { directory_id: state.directory_id()?, generation: state.age()? })
+            }
             Engine::Memory => None,
         };
         let gauge = space::SpaceGauge::new(config, server);
@@ -110,7 +112,7 @@ impl ServerContext {
             gauge,
             timing: config.timing(),
             idle_after: config.idle_after(),
-            limits: config.machine_limits(),
+            limits: config.server_limits(),
             book: AddressBook::new(config),
             meta_identity: config.meta_identity(),
             credentials,
@@ -118,7 +120,7 @@ impl ServerContext {
             disk,
             written: state.written()?,
             reset_seed: state.reset_seed()?,
-            accepts: Mutex::new(config.machine_limits().sizes()),
+            accepts: Mutex::new(config.server_limits().sizes()),
             access: Arc::default(),
             settings: Mutex::default(),
             watchdog: Watchdog::new(server.workers.len()),
@@ -177,7 +179,7 @@ fn check_stored_layout(
     let (file, directory) = (config.path().display(), state.path().display());
     let id = server.id.0;
     match state.identity() {
-        Ok(Some(OwnIdentity { member, .. })) if member.server != server.id => bail!(
+        Ok(Some(StoredIdentity { member, .. })) if member.server != server.id => bail!(
             "{directory} is the state directory of server {}, not of server {id}: check whether \
              two disks, or two `state` settings in {file}, were swapped. Nothing was changed",
             member.server.0

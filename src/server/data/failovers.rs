@@ -64,7 +64,7 @@ mod tests {
     //! Method: a sequence of views of one key set.
 
     use tandem_protocol::types::ClusterId;
-    use tandem_replication::worker::stage::configuration;
+    use tandem_replication::worker::harness::configuration;
 
     use super::*;
 

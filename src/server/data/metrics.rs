@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use tandem_os::clock;
 use tandem_protocol::message::{Command, Reply, Request};
-use tandem_protocol::space::Space;
+use tandem_protocol::space::SpaceUsage;
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::Ticket;
+use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{LinkId, WorkerId};
 use tandem_replication::replica::Replica;
 
 use super::context::ServerContext;
 use super::thread::Driver;
 use super::warmup::{self, Warmup};
-use crate::metrics::{LatencyHistogram, MetricsSource, Sheet};
+use crate::metrics::{LatencyHistogram, MetricsSnapshot, MetricsSource};
 
 /// The latency of one in this many requests is sampled.
 const SAMPLE_EVERY: u64 = 64;
@@ -85,7 +85,7 @@ impl WorkerMetrics {
     }
 
     /// Counts a client's request.
-    pub fn on_request(&self, ticket: Ticket, request: &Request) {
+    pub fn on_request(&self, ticket: RequestHandle, request: &Request) {
         let kind = request.command.name_index();
         add(&self.requests[kind], 1);
         if self.requests[kind].load(Relaxed).is_multiple_of(SAMPLE_EVERY) {
@@ -101,7 +101,7 @@ impl WorkerMetrics {
     }
 
     /// Counts a reply.
-    pub fn on_answer(&self, ticket: Ticket, answer: &Reply) {
+    pub fn on_answer(&self, ticket: RequestHandle, answer: &Reply) {
         let kind = answer.name_index();
         add(&self.answers[kind], 1);
         let [link, request, since, operation] = &self.sample;
@@ -121,7 +121,7 @@ impl WorkerMetrics {
         add(&self.pauses, sets as u64);
     }
 
-    pub fn on_space(&self, space: &Space) {
+    pub fn on_space(&self, space: &SpaceUsage) {
         self.used.store(space.used, Relaxed);
         self.capacity.store(space.capacity, Relaxed);
     }
@@ -177,8 +177,8 @@ impl ServerMetrics {
 }
 
 impl MetricsSource for ServerMetrics {
-    async fn sheet(&self) -> Sheet {
-        let mut sheet = Sheet::default();
+    async fn snapshot(&self) -> MetricsSnapshot {
+        let mut sheet = MetricsSnapshot::default();
         let rows = |names: &[&'static str], label, of: &dyn Fn(usize) -> u64| {
             let row =
                 |(index, name): (usize, &&str)| (vec![(label, (*name).to_owned())], of(index));
@@ -232,7 +232,7 @@ impl MetricsSource for ServerMetrics {
             "Capacity of the server's fullest resource, in bytes",
             capacity,
         );
-        let ends = self.0.credentials.now().facts().ends;
+        let ends = self.0.credentials.current().facts().ends;
         let help = "Expiry time of this process's certificate, in seconds since the Unix epoch";
         sheet.gauge("certificate_ends_seconds", help, ends as f64);
         sheet

@@ -30,10 +30,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
-use tokio::sync::mpsc;
-
-use self::context::ServerContext;
-pub use self::runtime::ANSWERS_BYTES_MAX;
 use tandem_config::ClusterConfig;
 use tandem_net as net;
 use tandem_os::clock;
@@ -41,21 +37,24 @@ use tandem_protocol::message::{RegistrationRefusal, StoredSet};
 use tandem_protocol::settings::VersionedSettings;
 use tandem_protocol::ttl_clock::TtlClock;
 use tandem_protocol::types::{
-    Age, ClusterId, Epoch, Incarnation, KeySet, Member, ServerId, WorkerId,
+    ClusterId, DiskGeneration, Epoch, Incarnation, KeySet, Member, ServerId, WorkerId,
 };
 use tandem_protocol::view::View;
+use tokio::sync::mpsc;
 
+use self::context::ServerContext;
+pub use self::runtime::ANSWERS_BYTES_MAX;
 use crate::process::notify::Watchdog;
 use crate::process::{
-    self, KnownCluster, OwnIdentity, StateDir, StateError, inherited, notify, open_files,
+    self, KnownCluster, StateDir, StateError, StoredIdentity, inherited, notify, open_files,
 };
 use crate::{finish_logs, process_config};
 
 /// The channel from the workers to the main thread.
-pub(super) type Reports = mpsc::UnboundedSender<Report>;
+pub(super) type WorkerReports = mpsc::UnboundedSender<WorkerReport>;
 
 /// A message from a worker to the main thread.
-pub(super) enum Report {
+pub(super) enum WorkerReport {
     /// The worker has opened its data. `identity` is the incarnation that wrote the data, if any.
     Recovered {
         worker: WorkerId,
@@ -85,7 +84,7 @@ pub(super) enum Report {
         /// The worker ends after this age.
         last: bool,
     },
-    HeldUp {
+    StopDelayed {
         sets: Vec<KeySet>,
     },
     Deposed {
@@ -112,7 +111,7 @@ pub(super) enum Report {
 /// The server cannot start, or the metaserver refuses it. The message says what to do.
 pub fn run(config: &ClusterConfig, id: ServerId) -> Result<()> {
     open_files::raise();
-    process::remember_program();
+    process::record_executable();
     let (reports, mut inbox) = mpsc::unbounded_channel();
     let mut main = MainThread::start(config, id, std::process::id(), &reports, |index, thread| {
         let builder = std::thread::Builder::new().name(format!("worker-{index}"));
@@ -156,7 +155,7 @@ pub async fn run_here(
         let report = tokio::select! {
             biased;
             Some(report) = inbox.recv() => report,
-            Some(()) = stop.recv() => Report::StopRequested,
+            Some(()) = stop.recv() => WorkerReport::StopRequested,
         };
         if main.on_report(report)? {
             return Ok(());
@@ -169,7 +168,7 @@ struct MainThread {
     id: ServerId,
     state: StateDir,
     /// The age of the server's disk.
-    age: Age,
+    age: DiskGeneration,
     workers: Workers,
     /// The incarnation that wrote each worker's data, for the workers that have reported it.
     found: BTreeMap<WorkerId, Option<Incarnation>>,
@@ -192,7 +191,7 @@ impl MainThread {
         config: &ClusterConfig,
         id: ServerId,
         process: u32,
-        reports: &Reports,
+        reports: &WorkerReports,
         start: impl FnMut(usize, thread::WorkerThread) -> Result<()>,
     ) -> Result<MainThread> {
         let Some(server) = config.server(id) else {
@@ -207,7 +206,7 @@ impl MainThread {
         };
         let state = context::lock(server)?;
         let context = Arc::new(ServerContext::new(config, server, &state, process)?);
-        let age = context.disk.map_or(Age(0), |disk| disk.age);
+        let age = context.disk.map_or(DiskGeneration(0), |disk| disk.generation);
         let workers = Workers::start(&context, reports, start)?;
         let (found, waiting) = (BTreeMap::new(), server.workers.len());
         if let Some(address) = context.metrics_address {
@@ -235,9 +234,9 @@ impl MainThread {
     }
 
     /// Handles a report. Returns true if the process may exit.
-    fn on_report(&mut self, report: Report) -> Result<bool> {
+    fn on_report(&mut self, report: WorkerReport) -> Result<bool> {
         match report {
-            Report::Recovered { worker, identity, stored } => {
+            WorkerReport::Recovered { worker, identity, stored } => {
                 self.found.insert(worker, identity);
                 self.stored.extend(stored);
                 if self.found.len() == self.waiting {
@@ -249,12 +248,12 @@ impl MainThread {
                     notify::status("registering with the metaserver");
                 }
             }
-            Report::Registered { member, cluster, view, clock } => {
+            WorkerReport::Registered { member, cluster, view, clock } => {
                 self.state.store_cluster(KnownCluster { cluster, highest_epoch: Epoch(0) })?;
                 let oldest = self.found.values().copied().min().flatten();
                 let memory = oldest.filter(|_| self.inherits.is_some());
                 let memory = memory.unwrap_or(member.incarnation);
-                self.state.store_identity(OwnIdentity { member, memory })?;
+                self.state.store_identity(StoredIdentity { member, memory })?;
                 tracing::info!(%member, %cluster, "registered");
                 notify::status(&format!("serving as {member}"));
                 let inherits = self.inherits;
@@ -266,54 +265,56 @@ impl MainThread {
                     clock,
                 });
             }
-            Report::KnowsEpoch { cluster, epoch } => {
+            WorkerReport::KnowsEpoch { cluster, epoch } => {
                 self.state.store_cluster(KnownCluster { cluster, highest_epoch: epoch })?;
             }
-            Report::MayExit { worker } => {
+            WorkerReport::MayExit { worker } => {
                 tracing::info!(worker = worker.0, "worker stopped serving");
                 // Workers that are still waiting for an identity serve nothing either.
                 self.waiting -= 1 + self.workers.cancel_unstarted();
                 self.grant_final_age_if_due();
             }
-            Report::AgeRequested { worker: WorkerId(0), last: true } => {
+            WorkerReport::AgeRequested { worker: WorkerId(0), last: true } => {
                 self.wants_final_age = true;
                 self.grant_final_age_if_due();
             }
-            Report::AgeRequested { worker, .. } => self.advance_age(worker),
-            Report::HeldUp { sets } => tracing::warn!(
+            WorkerReport::AgeRequested { worker, .. } => self.advance_age(worker),
+            WorkerReport::StopDelayed { sets } => tracing::warn!(
                 sets = sets.len(),
                 "shutdown delayed: no other replica can take over these key sets; a second signal \
                  forces an immediate exit and may lose their data"
             ),
-            Report::Settings(current) => settings::store(&self.state, &current),
-            Report::Deposed { reason } => bail!(refusal_message(reason)),
+            WorkerReport::Settings(current) => settings::store(&self.state, &current),
+            WorkerReport::Deposed { reason } => bail!(refusal_message(reason)),
             // The handover is already in progress, and the restart is cancelled.
-            Report::StopRequested if self.is_restarting => {
+            WorkerReport::StopRequested if self.is_restarting => {
                 self.is_restarting = false;
                 tracing::info!("shutdown requested");
                 notify::stopping();
             }
-            Report::StopRequested if self.stopping => bail!("shutdown forced by a second signal"),
+            WorkerReport::StopRequested if self.stopping => {
+                bail!("shutdown forced by a second signal")
+            }
             // The process is not registered yet, and a worker may be waiting for disk space.
-            Report::StopRequested if self.found.len() < self.waiting => return Ok(true),
-            Report::StopRequested => {
+            WorkerReport::StopRequested if self.found.len() < self.waiting => return Ok(true),
+            WorkerReport::StopRequested => {
                 self.stopping = true;
                 tracing::info!("shutdown requested: handing over key sets");
                 notify::stopping();
                 self.workers.stop();
             }
-            Report::RestartRequested { .. } if self.stopping => {}
-            Report::RestartRequested { version: Ok(version) } => {
+            WorkerReport::RestartRequested { .. } if self.stopping => {}
+            WorkerReport::RestartRequested { version: Ok(version) } => {
                 // For the service manager, the process keeps running.
                 (self.stopping, self.is_restarting) = (true, true);
                 tracing::info!(%version, "restart requested: handing over key sets");
                 notify::status("handing over key sets before a restart");
                 self.workers.stop();
             }
-            Report::RestartRequested { version: Err(error) } => {
+            WorkerReport::RestartRequested { version: Err(error) } => {
                 tracing::error!("restart refused; the server keeps running because {error}");
             }
-            Report::Failed { worker, error } => {
+            WorkerReport::Failed { worker, error } => {
                 return Err(error.context(format!("worker {} of server {}", worker.0, self.id.0)));
             }
         }
@@ -331,7 +332,7 @@ impl MainThread {
     /// Advances the disk's age. After a failure the server continues with the old age, which makes
     /// a rollback of this disk harder to detect.
     fn advance_age(&mut self, worker: WorkerId) {
-        let next = Age(self.age.0 + 1);
+        let next = DiskGeneration(self.age.0 + 1);
         match self.state.store_age(next, clock::wall_clock().unix_timestamp()) {
             Ok(()) => self.age = next,
             Err(error) => tracing::warn!(
@@ -339,7 +340,7 @@ impl MainThread {
                  rollback of this directory may go undetected. Check its space and permissions"
             ),
         }
-        let aged = |asked| thread::WorkerCommand::Aged { age: self.age, asked };
+        let aged = |asked| thread::WorkerCommand::DiskGenerationSynced { age: self.age, asked };
         self.workers.send(worker, aged(true));
         // Worker 0 reports the age to the metaserver.
         if worker != WorkerId(0) {
@@ -367,11 +368,11 @@ impl MainThread {
 ///
 /// An incarnation that wrote nothing in a worker acknowledged nothing there, and that worker's log
 /// still names an earlier incarnation. The log is complete if that incarnation is not older than
-/// the oldest one that the last incarnation found ([`OwnIdentity::memory`]). Without a record of
+/// the oldest one that the last incarnation found ([`StoredIdentity::memory`]). Without a record of
 /// the registration, all workers must name the same incarnation.
 fn recovered_incarnation(
     found: impl Iterator<Item = Option<Incarnation>> + Clone,
-    registered: Option<OwnIdentity>,
+    registered: Option<StoredIdentity>,
 ) -> Option<Incarnation> {
     let oldest = found.clone().min().flatten()?;
     let newest = found.max().flatten();
@@ -425,7 +426,7 @@ struct Workers {
 impl Workers {
     fn start(
         context: &Arc<ServerContext>,
-        reports: &Reports,
+        reports: &WorkerReports,
         mut start_thread: impl FnMut(usize, thread::WorkerThread) -> Result<()>,
     ) -> Result<Workers> {
         let mut workers = Workers { register: None, starts: Vec::new(), commands: Vec::new() };
@@ -486,7 +487,7 @@ impl Workers {
 
 /// Reports SIGTERM and SIGINT to the main thread, and reads the certificates again on SIGHUP. Also
 /// reaps child processes that this process inherited, and feeds the watchdog.
-fn watch_signals(reports: Reports, watchdog: Watchdog) -> Result<()> {
+fn watch_signals(reports: WorkerReports, watchdog: Watchdog) -> Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (mut term, mut int, mut hangup, mut child) = {
@@ -494,7 +495,7 @@ fn watch_signals(reports: Reports, watchdog: Watchdog) -> Result<()> {
         let (hangup, child) = (signal(SignalKind::hangup())?, signal(SignalKind::child())?);
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?, hangup, child)
     };
-    inherited::leave_signals_to_role();
+    inherited::disable_default_termination();
     std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
         runtime.block_on(async {
             // Some children may have ended before this thread listened for SIGCHLD.
@@ -505,7 +506,7 @@ fn watch_signals(reports: Reports, watchdog: Watchdog) -> Result<()> {
                     _ = term.recv() => {}
                     _ = int.recv() => {}
                     _ = hangup.recv() => {
-                        net::read_credentials_again();
+                        net::reload_credentials();
                         continue;
                     }
                     _ = child.recv() => {
@@ -514,7 +515,7 @@ fn watch_signals(reports: Reports, watchdog: Watchdog) -> Result<()> {
                     }
                     () = &mut feeding => return,
                 }
-                if reports.send(Report::StopRequested).is_err() {
+                if reports.send(WorkerReport::StopRequested).is_err() {
                     return;
                 }
             }
@@ -540,7 +541,7 @@ mod tests {
         let mut main = MainThread {
             id: ServerId(1),
             state: StateDir::lock(directory.path()).expect("no process has it"),
-            age: Age(5),
+            age: DiskGeneration(5),
             workers,
             found: BTreeMap::new(),
             inherits: None,
@@ -555,13 +556,13 @@ mod tests {
             let over = main.on_report(report).expect("nothing fails");
             let commands_sent = std::iter::from_fn(|| commands.try_recv().ok());
             let ages = commands_sent.map(|it| match it {
-                thread::WorkerCommand::Aged { age, asked } => (age.0, asked),
+                thread::WorkerCommand::DiskGenerationSynced { age, asked } => (age.0, asked),
                 thread::WorkerCommand::Stop => panic!("no signal was sent"),
             });
             (over, ages.collect::<Vec<_>>())
         };
-        let aged = |worker, last| Report::AgeRequested { worker: WorkerId(worker), last };
-        let ended = |worker| Report::MayExit { worker: WorkerId(worker) };
+        let aged = |worker, last| WorkerReport::AgeRequested { worker: WorkerId(worker), last };
+        let ended = |worker| WorkerReport::MayExit { worker: WorkerId(worker) };
         assert_eq!(report(aged(0, false)), (false, vec![(6, true)]));
         assert_eq!(report(aged(0, true)), (false, vec![]), "two others may still write");
         assert_eq!(report(aged(1, true)), (false, vec![(7, false)]));
@@ -572,7 +573,7 @@ mod tests {
 
     fn recovered_from(found: &[u64], registered: Option<(u64, u64)>) -> Option<u64> {
         let found = found.iter().map(|&it| (it > 0).then_some(Incarnation(it)));
-        let registered = registered.map(|(incarnation, memory)| OwnIdentity {
+        let registered = registered.map(|(incarnation, memory)| StoredIdentity {
             member: Member { server: ServerId(1), incarnation: Incarnation(incarnation) },
             memory: Incarnation(memory),
         });

@@ -63,7 +63,7 @@ async fn follow(driver: &Driver, quotas: &Quotas) {
             let sum = |prefixes: &[Key]| prefixes.iter().filter_map(|it| sums.get(it)).sum();
             let stored = quotas.iter().map(|(name, prefixes)| (name.clone(), sum(prefixes)));
             let stored = stored.filter(|(_, bytes)| *bytes > 0).collect();
-            runtime.send_meta(&ToMeta::Stored(stored), false);
+            runtime.send_meta(&ToMeta::QuotaUsage(stored), false);
         });
         tokio::time::sleep(next.since(clock::now()).into()).await;
     }

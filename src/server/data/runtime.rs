@@ -9,12 +9,16 @@ use std::sync::Arc;
 
 use tandem_disk::durable::base::BaseError;
 use tandem_net::{self as net, CloseReason, Connection, Endpoint};
-use tandem_protocol::message::{ClusterAnswer, Delay, PeerMessage, Refusal, Reply, ToMeta};
-use tandem_protocol::types::Ticket;
+use tandem_protocol::message::{
+    ClusterAnswer, PeerMessage, Refusal, RegistrationDelay, Reply, ToMeta,
+};
+use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{Epoch, KeySet, LinkId, Member, WorkerId};
 use tandem_protocol::view::View;
 use tandem_protocol::wire;
-use tandem_replication::effect::{Copied, Lane, Note, StoreRead, WorkerEffect, WorkerInput};
+use tandem_replication::effect::{
+    Lane, ResyncStats, StoreRead, WorkerEffect, WorkerEvent, WorkerInput,
+};
 use tandem_replication::worker::Worker;
 use tokio::sync::mpsc as queue;
 use tokio::task::spawn_local;
@@ -32,7 +36,7 @@ use super::storage::usage::Usage;
 use super::storage::writer::DiskEvent;
 use super::storage::{opening, recovery};
 use super::thread::Driver;
-use super::{Report, Reports};
+use super::{WorkerReport, WorkerReports};
 use crate::driver::Runtime;
 use crate::process;
 use crate::summary;
@@ -54,7 +58,7 @@ pub struct WorkerRuntime {
     pub metrics: Arc<WorkerMetrics>,
     worker: WorkerId,
     pub endpoint: Rc<Endpoint>,
-    reports: Reports,
+    reports: WorkerReports,
     done: queue::UnboundedSender<()>,
     /// The driver of this runtime, for the tasks that it spawns. Set by `begin`.
     driver: Option<Driver>,
@@ -89,7 +93,7 @@ impl WorkerRuntime {
         context: Arc<ServerContext>,
         worker: WorkerId,
         endpoint: Rc<Endpoint>,
-        reports: Reports,
+        reports: WorkerReports,
         done: queue::UnboundedSender<()>,
         engine: WorkerStorage,
     ) -> WorkerRuntime {
@@ -125,7 +129,7 @@ impl WorkerRuntime {
     pub fn begin(&mut self, driver: &Driver, machine: &Worker) {
         self.driver = Some(driver.clone());
         if let Some(member) = machine.member() {
-            self.engine.become_incarnation(member.incarnation);
+            self.engine.set_incarnation(member.incarnation);
             self.member = Some(member);
         }
         self.view = Rc::new(machine.view().clone());
@@ -183,16 +187,17 @@ impl WorkerRuntime {
         let reports = self.reports.clone();
         std::thread::spawn(move || {
             // The main thread is gone only when the process ends.
-            let _ = reports.send(Report::RestartRequested { version: process::check_restart() });
+            let _ =
+                reports.send(WorkerReport::RestartRequested { version: process::check_restart() });
         });
     }
 
-    pub fn report(&self, report: Report) {
+    pub fn report(&self, report: WorkerReport) {
         // The main thread is gone only when the process ends.
         let _ = self.reports.send(report);
     }
 
-    fn reply(&mut self, ticket: Ticket, answer: &Reply) {
+    fn reply(&mut self, ticket: RequestHandle, answer: &Reply) {
         self.metrics.on_answer(ticket, answer);
         let Some(connection) = self.clients.get(&ticket.link) else { return };
         let is_behind = answer.has_data() && connection.queued_bytes() > ANSWERS_BYTES_MAX;
@@ -206,7 +211,8 @@ impl WorkerRuntime {
         let send = || super::codec::send_reply(connection, request, answer);
         let is_scan = std::mem::take(&mut self.read_range) && matches!(answer, Reply::Page { .. });
         self.slow_pages = if is_scan { self.slow_pages.saturating_sub(1) } else { SLOW_PAGES };
-        let sent = if is_scan && self.slow_pages > 0 { connection.take_time(send) } else { send() };
+        let sent =
+            if is_scan && self.slow_pages > 0 { connection.send_paced(send) } else { send() };
         if let Err(error) = sent {
             tracing::debug!("cannot send a response: {error}");
         }
@@ -257,7 +263,7 @@ impl WorkerRuntime {
             (Lane::Set(_), Some(connection)) if matches!(error, net::SendError::Frame(_)) => {
                 tracing::error!(%link, "cannot send a message to a peer; closing the connection: \
                     {error}");
-                connection.close(CloseReason::Misbehaved("failed to send a message"));
+                connection.close(CloseReason::ProtocolViolation("failed to send a message"));
             }
             _ => tracing::debug!(%link, "cannot send a message to a peer: {error}"),
         }
@@ -306,7 +312,7 @@ impl WorkerRuntime {
             Ok(())
         };
         let error = marked.err().unwrap_or(error);
-        self.report(Report::Failed { worker: self.worker, error });
+        self.report(WorkerReport::Failed { worker: self.worker, error });
     }
 
     fn connect(&mut self, peer: Member) {
@@ -339,7 +345,7 @@ impl WorkerRuntime {
         let epoch = view.sets.iter().filter_map(|it| Some(it.configuration.as_ref()?.epoch)).max();
         if let Some(epoch) = epoch.filter(|&epoch| !self.knows_epoch && epoch > Epoch(0)) {
             self.knows_epoch = true;
-            self.report(Report::KnowsEpoch { cluster: view.cluster, epoch });
+            self.report(WorkerReport::KnowsEpoch { cluster: view.cluster, epoch });
         }
         let polls = self.failover_waiters.on_view(&self.view, &view);
         if !polls.is_empty() {
@@ -378,30 +384,30 @@ impl Runtime<Worker> for WorkerRuntime {
             WorkerEffect::Disconnect { peer } => self.disconnect(peer),
             WorkerEffect::CloseLink { link, reason } => {
                 if let Some(connection) = self.peers.get(&link) {
-                    connection.close(CloseReason::Misbehaved(reason));
+                    connection.close(CloseReason::ProtocolViolation(reason));
                 }
             }
             WorkerEffect::SendPeer { link, lane, message } => self.send_peer(link, lane, &message),
             WorkerEffect::SendMeta { message } => self.send_meta(&message, false),
             WorkerEffect::SendMetaDatagram { message } => self.send_meta(&message, true),
-            WorkerEffect::Reply { ticket, answer } => self.reply(ticket, &answer),
+            WorkerEffect::Reply { ticket, reply: answer } => self.reply(ticket, &answer),
             WorkerEffect::Registered { member, cluster, view, clock } => {
                 self.check_key_set_count(&view);
                 if self.failed {
                     return;
                 }
                 self.member = Some(member);
-                self.engine.become_incarnation(member.incarnation);
-                self.report(Report::Registered { member, cluster, view, clock });
+                self.engine.set_incarnation(member.incarnation);
+                self.report(WorkerReport::Registered { member, cluster, view, clock });
             }
-            WorkerEffect::GrowOlder { last } => {
-                self.report(Report::AgeRequested { worker: self.worker, last });
+            WorkerEffect::AdvanceDiskGeneration { last } => {
+                self.report(WorkerReport::AgeRequested { worker: self.worker, last });
             }
-            WorkerEffect::Deposed { reason } => self.report(Report::Deposed { reason }),
+            WorkerEffect::Deposed { reason } => self.report(WorkerReport::Deposed { reason }),
             WorkerEffect::ViewChanged { view } => self.on_view(view),
             // The receiver is gone only when the worker ends.
             WorkerEffect::MayExit => drop(self.done.send(())),
-            WorkerEffect::HeldUp { sets } => self.report(Report::HeldUp { sets }),
+            WorkerEffect::StopDelayed { sets } => self.report(WorkerReport::StopDelayed { sets }),
             WorkerEffect::Note { note } => log_note(note, &mut self.paused),
         }
     }
@@ -441,22 +447,22 @@ pub fn queue(
     }
 }
 
-fn log_note(note: Note, paused: &mut usize) {
+fn log_note(note: WorkerEvent, paused: &mut usize) {
     let changed = |level, set, epoch: Epoch, message: &str| {
         summary::record(level, set, message.to_owned(), format_args!(" epoch={epoch}"));
     };
     match note {
-        Note::Opened { set, epoch } => {
+        WorkerEvent::Opened { set, epoch } => {
             changed(Level::INFO, set, epoch, "serving key sets as primary")
         }
-        Note::Paused { set, epoch } => {
+        WorkerEvent::Paused { set, epoch } => {
             *paused += 1;
             changed(Level::WARN, set, epoch, "key sets paused: leases expired");
         }
-        Note::Resigned { set, epoch } => {
+        WorkerEvent::Resigned { set, epoch } => {
             changed(Level::INFO, set, epoch, "stepped down as primary")
         }
-        Note::Adopted { set, epoch, role } => {
+        WorkerEvent::Adopted { set, epoch, role } => {
             changed(
                 Level::INFO,
                 set,
@@ -464,11 +470,16 @@ fn log_note(note: Note, paused: &mut usize) {
                 &format!("applied a new configuration (role: {role})"),
             );
         }
-        Note::RunStarted { set, learner } => {
+        WorkerEvent::ResyncStarted { set, learner } => {
             let message = format!("started copying key sets to {learner}");
             summary::record(Level::INFO, set, message, format_args!(""));
         }
-        Note::RunEnded { set, learner, complete, copied: Copied { keys, bytes, base } } => {
+        WorkerEvent::ResyncEnded {
+            set,
+            learner,
+            complete,
+            copied: ResyncStats { keys, bytes, base },
+        } => {
             let outcome = if complete { "finished" } else { "aborted" };
             let since = base.map(|op| format!(" since={}", op.0)).unwrap_or_default();
             summary::record(
@@ -478,33 +489,33 @@ fn log_note(note: Note, paused: &mut usize) {
                 format_args!(" keys={keys} bytes={bytes}{since}"),
             );
         }
-        Note::Unheeded { reason } => {
+        WorkerEvent::MetaserverIgnored { reason } => {
             tracing::error!(
                 "continuing without this metaserver: {}",
                 super::refusal_message(reason)
             );
         }
-        Note::Disowned { set } => {
+        WorkerEvent::DataInvalidated { set } => {
             let message = "this disk is missing acknowledged writes; resyncing from other replicas";
             summary::record(Level::ERROR, set, message.to_owned(), format_args!(""));
         }
-        Note::Kept { sets } => tracing::warn!(
+        WorkerEvent::Kept { sets } => tracing::warn!(
             sets,
             "no other server can take over these key sets: they are unavailable until this server \
              is restarted"
         ),
-        Note::Delayed { delay: Delay::Alive { member } } => tracing::warn!(
+        WorkerEvent::Delayed { delay: RegistrationDelay::Alive { member } } => tracing::warn!(
             "registration delayed: the previous incarnation of this server, {member}, appears to \
              be running elsewhere. Check whether the server was started twice or its disk was \
              cloned"
         ),
-        Note::Delayed { delay: Delay::Needed { member } } => tracing::warn!(
+        WorkerEvent::Delayed { delay: RegistrationDelay::Needed { member } } => tracing::warn!(
             "registration delayed: this state directory is stale, and no reachable server has all \
              the data of {member}; waiting for a server with another replica. If there is none, \
              start this server with its most recent state directory or, if that directory is \
              permanently lost, run `tandem admin fence {member}`"
         ),
-        Note::Misbehaved { peer, reason } => {
+        WorkerEvent::ProtocolViolation { peer, reason } => {
             tracing::error!(%peer, reason, "protocol violation by a peer; closing the connection");
         }
     }

@@ -8,7 +8,7 @@ use tandem_protocol::settings::{SettingsCache, VersionedSettings};
 use tandem_protocol::types::{ClusterId, WorkerId};
 use tandem_replication::effect::WorkerInput;
 
-use super::Report;
+use super::WorkerReport;
 use super::access::AccessControl;
 use super::context::ServerContext;
 use super::thread::Driver;
@@ -69,7 +69,7 @@ pub fn receive(driver: &Driver, offered: Box<VersionedSettings>) {
         }
         enforce(context, &offered);
         if offered.version > 0 {
-            runtime.report(Report::Settings(offered));
+            runtime.report(WorkerReport::Settings(offered));
         }
     });
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use tandem_config::Engine;
 use tandem_disk::durable::files::{self, Usage};
-use tandem_protocol::space::{Level, Resource, Space, Thresholds};
+use tandem_protocol::space::{Resource, SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::types::WorkerId;
 use tandem_replication::effect::WorkerInput;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -36,7 +36,7 @@ const LOG_FILE_BYTES_MIN: u64 = 1 << 20;
 /// The limits on this server's space, and the memory that its workers use.
 pub struct SpaceGauge {
     engine: Engine,
-    thresholds: Thresholds,
+    thresholds: SpaceThresholds,
     disk_capacity: Option<u64>,
     memory_capacity: Option<u64>,
     state: Box<Path>,
@@ -82,10 +82,10 @@ impl SpaceGauge {
     }
 
     /// Measures the server's space. `before` is the previous level.
-    fn measure(&self, before: Level) -> Result<Space> {
+    fn measure(&self, before: SpaceLevel) -> Result<SpaceUsage> {
         let space = |of, Usage { used, capacity }: Usage| {
             let level = self.thresholds.level(used, capacity, before);
-            Space { level, of, used, capacity }
+            SpaceUsage { level, of, used, capacity }
         };
         let spaces = match self.engine {
             Engine::Memory => {
@@ -118,12 +118,12 @@ pub async fn watch(driver: Driver, context: Arc<ServerContext>, worker: WorkerId
     }
     let mut looks = interval(INTERVAL);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut known: Option<Space> = None;
+    let mut known: Option<SpaceUsage> = None;
     loop {
         let _ = timeout(IDLE_INTERVAL, driver.until(|machine| !machine.is_idle())).await;
         looks.tick().await;
         context.gauge.hold(worker, driver.with(|_, runtime| runtime.memory_bytes()));
-        let before = known.map_or(Level::Ok, |it| it.level);
+        let before = known.map_or(SpaceLevel::Ok, |it| it.level);
         // A hung disk must not block requests that are served from memory.
         let measuring = context.clone();
         let measured = tokio::task::spawn_blocking(move || measuring.gauge.measure(before)).await;
@@ -135,12 +135,12 @@ pub async fn watch(driver: Driver, context: Arc<ServerContext>, worker: WorkerId
             }
             Err(_) => continue,
         };
-        let is_low_on_space = space.level >= Level::High;
-        if is_low_on_space || before >= Level::High {
+        let is_low_on_space = space.level >= SpaceLevel::High;
+        if is_low_on_space || before >= SpaceLevel::High {
             driver.with(|machine, runtime| runtime.set_low_on_space(machine, is_low_on_space));
         }
         // Whole percents are shown, so smaller changes are not reported.
-        let shown = |it: &Space| (it.level, it.of, it.capacity, it.per_mille() / 10);
+        let shown = |it: &SpaceUsage| (it.level, it.of, it.capacity, it.per_mille() / 10);
         if known.as_ref().map(shown) == Some(shown(&space)) {
             continue;
         }
@@ -154,19 +154,19 @@ pub async fn watch(driver: Driver, context: Arc<ServerContext>, worker: WorkerId
 }
 
 /// Logs a change of the level.
-fn log_level_change(before: Level, space: &Space) {
+fn log_level_change(before: SpaceLevel, space: &SpaceUsage) {
     let (percent, of, capacity) = (space.per_mille() / 10, space.of, space.capacity);
     match space.level {
         level if level == before => {}
-        Level::Ok => tracing::info!(percent, ?of, capacity, "space usage is back to normal"),
-        Level::Soft => tracing::warn!(percent, ?of, capacity, "space usage is high"),
-        Level::High => tracing::warn!(
+        SpaceLevel::Ok => tracing::info!(percent, ?of, capacity, "space usage is back to normal"),
+        SpaceLevel::Soft => tracing::warn!(percent, ?of, capacity, "space usage is high"),
+        SpaceLevel::High => tracing::warn!(
             percent,
             ?of,
             capacity,
             "server is nearly full: not accepting new replicas"
         ),
-        Level::Hard => tracing::error!(
+        SpaceLevel::Hard => tracing::error!(
             percent,
             ?of,
             capacity,
@@ -187,7 +187,7 @@ mod tests {
     fn gauge(engine: Engine, capacity: Option<u64>) -> SpaceGauge {
         SpaceGauge {
             engine,
-            thresholds: Thresholds { soft: 99, high: 100, hard: 100 },
+            thresholds: SpaceThresholds { soft: 99, high: 100, hard: 100 },
             disk_capacity: capacity.filter(|_| engine == Engine::Durable),
             memory_capacity: capacity.filter(|_| engine == Engine::Memory),
             state: Path::new(env!("CARGO_MANIFEST_DIR")).join("data").into(),
@@ -200,20 +200,27 @@ mod tests {
         assert!(!gauge(Engine::Memory, None).measures());
         let gauge = gauge(Engine::Memory, Some(1_000));
         gauge.hold(WorkerId(0), 500);
-        let space = gauge.measure(Level::Ok).expect("memory can be measured");
-        assert_eq!((space.level, space.used), (Level::Ok, 500));
+        let space = gauge.measure(SpaceLevel::Ok).expect("memory can be measured");
+        assert_eq!((space.level, space.used), (SpaceLevel::Ok, 500));
         gauge.hold(WorkerId(1), 500);
-        let space = gauge.measure(Level::Ok).expect("memory can be measured");
-        assert_eq!((space.level, space.of, space.used), (Level::Hard, Resource::Memory, 1_000));
+        let space = gauge.measure(SpaceLevel::Ok).expect("memory can be measured");
+        assert_eq!(
+            (space.level, space.of, space.used),
+            (SpaceLevel::Hard, Resource::Memory, 1_000)
+        );
     }
 
     #[test]
     fn the_fuller_of_capacity_and_file_system_counts() {
-        let all = gauge(Engine::Durable, None).measure(Level::Ok).expect("a folder");
+        let all = gauge(Engine::Durable, None).measure(SpaceLevel::Ok).expect("a folder");
         assert_eq!(all.of, Resource::Disk);
         assert!(all.used > 0 && all.used <= all.capacity, "{all:?}");
-        let own = gauge(Engine::Durable, Some(1)).measure(Level::Ok).expect("a folder");
-        assert_eq!((own.level, own.capacity), (Level::Hard, 1), "its files are more than a byte");
+        let own = gauge(Engine::Durable, Some(1)).measure(SpaceLevel::Ok).expect("a folder");
+        assert_eq!(
+            (own.level, own.capacity),
+            (SpaceLevel::Hard, 1),
+            "its files are more than a byte"
+        );
         assert!(own.used < all.used, "{own:?} beside {all:?}");
     }
 }

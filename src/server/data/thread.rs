@@ -9,11 +9,11 @@ use tandem_net::{self as net, Endpoint, EndpointOptions};
 use tandem_os::clock;
 use tandem_protocol::message::{Registration, StoredSet, ToServer};
 use tandem_protocol::ttl_clock::TtlClock;
-use tandem_protocol::types::{Age, ClusterId, Incarnation, Member, WorkerId};
+use tandem_protocol::types::{ClusterId, DiskGeneration, Incarnation, Member, WorkerId};
 use tandem_protocol::view::View;
 use tandem_protocol::wire;
 use tandem_replication::effect::WorkerInput;
-use tandem_replication::worker::{Start, Worker, WorkerSettings};
+use tandem_replication::worker::{Worker, WorkerSettings, WorkerStart};
 use tokio::sync::{mpsc as queue, oneshot};
 use tokio::task::spawn_local;
 
@@ -23,7 +23,7 @@ use super::links::dial;
 use super::runtime::WorkerRuntime;
 use super::storage::recovery::StoredData;
 use super::storage::writer::DiskEvent;
-use super::{Report, Reports, access, load, metrics, quotas, settings, sizes, space};
+use super::{WorkerReport, WorkerReports, access, load, metrics, quotas, settings, sizes, space};
 use crate::driver::{DriverHandle, Tickable};
 
 /// How long an exiting worker waits for its last replies to be sent.
@@ -69,8 +69,8 @@ pub enum StartSignal {
 pub enum WorkerCommand {
     Stop,
     /// The disk has a new age. `asked` is true if this worker requested it.
-    Aged {
-        age: Age,
+    DiskGenerationSynced {
+        age: DiskGeneration,
         asked: bool,
     },
 }
@@ -81,7 +81,7 @@ pub struct WorkerThread {
     pub worker: WorkerId,
     pub start: StartSignal,
     pub commands: queue::UnboundedReceiver<WorkerCommand>,
-    pub reports: Reports,
+    pub reports: WorkerReports,
 }
 
 impl WorkerThread {
@@ -92,7 +92,7 @@ impl WorkerThread {
         let served = net::run_on_thread(serve(self)).map_err(anyhow::Error::from);
         if let Err(error) = served.flatten() {
             // The main thread is gone only when the process ends.
-            let _ = reported.send(Report::Failed { worker, error });
+            let _ = reported.send(WorkerReport::Failed { worker, error });
         }
     }
 
@@ -101,7 +101,7 @@ impl WorkerThread {
     pub async fn run_here(self) {
         let (reported, worker) = (self.reports.clone(), self.worker);
         if let Err(error) = serve(self).await {
-            let _ = reported.send(Report::Failed { worker, error });
+            let _ = reported.send(WorkerReport::Failed { worker, error });
         }
     }
 }
@@ -116,7 +116,7 @@ async fn serve(thread: WorkerThread) -> Result<()> {
         },
         queue_bytes_max: context.limits.link_bytes_max(),
         lanes_max: u32::from(context.key_sets) + 8,
-        silence_max: net::SILENCE_MAX + Duration::from(context.limits.silence()),
+        idle_timeout: net::IDLE_TIMEOUT + Duration::from(context.limits.large_read_allowance()),
         reset_seed: Some(context.reset_seed),
         ..EndpointOptions::default()
     };
@@ -124,7 +124,7 @@ async fn serve(thread: WorkerThread) -> Result<()> {
     let endpoint = Rc::new(Endpoint::bind(address, context.credentials.clone(), options)?);
     let mut stored_data = StoredData::open(&context, worker)?;
     // The main thread is gone only when the process ends.
-    let _ = reports.send(Report::Recovered {
+    let _ = reports.send(WorkerReport::Recovered {
         worker,
         identity: stored_data.identity(),
         stored: stored_data.stored(),
@@ -136,12 +136,12 @@ async fn serve(thread: WorkerThread) -> Result<()> {
             let Ok(Recovered { inherits, stored }) = found.await else { return Ok(()) };
             all_stored = stored;
             let registration = Registration { inherits, ..context.registration.clone() };
-            (Start::Register(registration), inherits, None)
+            (WorkerStart::Register(registration), inherits, None)
         }
         StartSignal::Attach(identity) => {
             let Ok(known) = identity.await else { return Ok(()) };
             let ProcessIdentity { member, cluster, view, inherits, clock } = known;
-            (Start::Attached { member, cluster, view }, inherits, clock)
+            (WorkerStart::Attached { member, cluster, view }, inherits, clock)
         }
     };
     if inherits.is_none() {
@@ -175,7 +175,9 @@ async fn serve(thread: WorkerThread) -> Result<()> {
             biased;
             Some(command) = commands.recv() => driver.submit(match command {
                 WorkerCommand::Stop => WorkerInput::Stop,
-                WorkerCommand::Aged { age, asked } => WorkerInput::Aged { age, asked },
+                WorkerCommand::DiskGenerationSynced { age, asked } => {
+                    WorkerInput::DiskGenerationSynced { age, asked }
+                }
             }),
             _ = finished.recv() => break,
         }
@@ -184,7 +186,7 @@ async fn serve(thread: WorkerThread) -> Result<()> {
     let _ = tokio::time::timeout(LAST_REPLIES, std::future::pending::<()>()).await;
     endpoint.shutdown().await;
     // The main thread is gone only when the process ends.
-    let _ = reports.send(Report::MayExit { worker });
+    let _ = reports.send(WorkerReport::MayExit { worker });
     Ok(())
 }
 
@@ -199,7 +201,7 @@ fn spawn_tasks(
     driver.input(WorkerInput::WallClock { ahead_ms: clock::wall_ahead_ms() });
     driver.input(WorkerInput::MayIdle { after: context.idle_after });
     // The limits that worker 0 may have received before this worker started.
-    driver.input(WorkerInput::FromMeta(ToServer::Accept(context.accepts())));
+    driver.input(WorkerInput::FromMeta(ToServer::SizeLimits(context.accepts())));
     spawn_local(driver.clone().run_timer());
     if let Some(disk_events) = disk_events {
         spawn_local(forward_disk_events(driver.clone(), disk_events));

@@ -49,7 +49,7 @@ mod tests {
     //! Method: views by hand, and samples on a clock by hand.
 
     use tandem_protocol::types::ClusterId;
-    use tandem_replication::worker::stage::configuration;
+    use tandem_replication::worker::harness::configuration;
 
     use super::*;
 

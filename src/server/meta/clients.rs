@@ -14,13 +14,14 @@ use tandem_net::{
     self as net, Acceptor, CloseReason, Connection, Endpoint, EndpointOptions, FrameHandler, Lane,
     LiveCredentials,
 };
-use tandem_protocol::identity::{Identity, PartyRole};
+use tandem_protocol::identity::{Identity, IdentityRole};
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, Hello, HelloAck, Overview, OwnSpace, Purpose,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, Hello, HelloAck, LinkPurpose, MetaserverSpace,
+    Overview,
 };
-use tandem_protocol::space::{Level, Resource, Space, Thresholds};
+use tandem_protocol::space::{Resource, SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::view::View;
-use tandem_protocol::wire::{self, Frame, HelloRefusal, Local};
+use tandem_protocol::wire::{self, Frame, HelloRefusal, LocalNode};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_local;
@@ -72,9 +73,9 @@ pub struct ProcessFacts {
 impl ProcessFacts {
     /// Completes the state machine's overview.
     fn add_to(&self, overview: &mut Overview) {
-        overview.own = Some(self.own_space.measure());
+        overview.metaserver_space = Some(self.own_space.measure());
         overview.certificates = Some(self.certificates.report());
-        overview.endings = self.endings.report();
+        overview.process_exits = self.endings.report();
         overview.metaservers = self.standbys.report();
     }
 }
@@ -83,7 +84,7 @@ impl ProcessFacts {
 #[derive(Clone)]
 pub struct SpaceMonitor {
     pub directory: PathBuf,
-    pub thresholds: Thresholds,
+    pub thresholds: SpaceThresholds,
     /// Whether decisions are blocked because the disk or etcd is full.
     pub waits: Arc<AtomicBool>,
     pub is_in_etcd: bool,
@@ -96,7 +97,7 @@ impl SpaceMonitor {
         self.waits.load(Ordering::Relaxed) || self.standbys.is_etcd_full()
     }
 
-    fn measure(&self) -> OwnSpace {
+    fn measure(&self) -> MetaserverSpace {
         let usage = files::usage(&self.directory).unwrap_or_else(|error| {
             tracing::warn!(
                 "cannot measure the disk usage of {}: {error}",
@@ -105,11 +106,15 @@ impl SpaceMonitor {
             Usage { used: 0, capacity: u64::MAX }
         });
         let waits = self.is_full();
-        let level = self.thresholds.level(usage.used, usage.capacity, Level::Ok);
+        let level = self.thresholds.level(usage.used, usage.capacity, SpaceLevel::Ok);
         let Usage { used, capacity } = usage;
-        let level = if waits && !self.is_in_etcd { Level::Hard } else { level };
+        let level = if waits && !self.is_in_etcd { SpaceLevel::Hard } else { level };
         let directory = self.directory.display().to_string();
-        OwnSpace { space: Space { level, of: Resource::Disk, used, capacity }, directory, waits }
+        MetaserverSpace {
+            space: SpaceUsage { level, of: Resource::Disk, used, capacity },
+            directory,
+            waits,
+        }
     }
 }
 
@@ -148,16 +153,16 @@ impl ClientListener {
 }
 
 impl Acceptor for ClientListener {
-    fn judge(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
-        if hello.purpose != Purpose::Client {
+    fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
+        if hello.purpose != LinkPurpose::Client {
             return Err(HelloRefusal::WrongPurpose { purpose: hello.purpose });
         }
-        Local { cluster: self.view.load().cluster, member: None }.admit(hello)
+        LocalNode { cluster: self.view.load().cluster, member: None }.admit(hello)
     }
 
     fn on_connection(&self, connection: Connection) {
         let reader = ClientRequestReader {
-            admin: connection.party().role == PartyRole::Admin,
+            admin: connection.identity().role == IdentityRole::Admin,
             connection: connection.clone(),
             view: self.view.clone(),
             requests: self.requests.clone(),
@@ -243,7 +248,7 @@ impl FrameHandler for ClientRequestReader {
     }
 
     fn on_datagram(&mut self, _: Frame<'_>) -> Result<(), CloseReason> {
-        Err(CloseReason::Misbehaved("unexpected datagram from a client"))
+        Err(CloseReason::ProtocolViolation("unexpected datagram from a client"))
     }
 
     fn on_batch_end(&mut self) {}

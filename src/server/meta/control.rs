@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 use tandem_config::ClusterConfig;
 use tandem_metaserver::effect::MetaInput;
-use tandem_metaserver::{MetaServer, MetaSettings};
+use tandem_metaserver::{MetaOptions, MetaServer};
 use tandem_net::{
     self as net, Acceptor, CloseReason, Connection, Endpoint, EndpointOptions, FrameHandler, Lane,
     LiveCredentials,
@@ -23,9 +23,9 @@ use tandem_protocol::message::{
     ToMeta, ToServer,
 };
 use tandem_protocol::records::MetaRecord;
-use tandem_protocol::types::Ticket;
+use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{LinkId, ServerId, WorkerId};
-use tandem_protocol::wire::{self, Frame, HelloRefusal, Local};
+use tandem_protocol::wire::{self, Frame, HelloRefusal, LocalNode};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
@@ -59,7 +59,7 @@ pub struct ControlThread {
     pub certificates: CertificateExpiries,
     pub endings: ExitReports,
     pub reset_seed: [u8; 32],
-    pub settings: MetaSettings,
+    pub settings: MetaOptions,
     pub records: Vec<MetaRecord>,
     pub disk: StateWriter,
     pub view: SharedView,
@@ -91,10 +91,10 @@ pub fn run(mut control: ControlThread) -> Result<StopReason> {
         let mut hangup = signal(SignalKind::hangup())?;
         spawn_local(async move {
             while hangup.recv().await.is_some() {
-                net::read_credentials_again();
+                net::reload_credentials();
             }
         });
-        inherited::leave_signals_to_role();
+        inherited::disable_default_termination();
         let stop = async {
             tokio::select! {
                 biased;
@@ -207,7 +207,7 @@ fn on_writer_event(driver: &Driver, waits: &AtomicBool, event: WriterEvent) {
         }
         WriterEvent::SpaceAvailable => {
             waits.store(false, Ordering::Relaxed);
-            driver.submit(MetaInput::DiskRoomy);
+            driver.submit(MetaInput::DiskWritable);
         }
     }
 }
@@ -223,7 +223,7 @@ fn on_request(driver: &Driver, pending: PendingRequest) {
         return;
     }
     let ticket = driver.with(|_, runtime| {
-        let ticket = Ticket { link: runtime.next_link(), request: 0 };
+        let ticket = RequestHandle { link: runtime.next_link(), request: 0 };
         runtime.waiting.insert(ticket, pending.reply);
         ticket
     });
@@ -240,14 +240,14 @@ struct ServerAcceptor {
 }
 
 impl Acceptor for ServerAcceptor {
-    fn judge(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
+    fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         let cluster = self.driver.with(|machine, _| machine.cluster());
         if hello.from.is_none() {
             return Err(HelloRefusal::WrongPurpose { purpose: hello.purpose });
         }
         // The state machine rejects a server of another cluster, because it can give the reason.
         let hello = Hello { cluster: Default::default(), ..hello.clone() };
-        Local { cluster, member: None }.admit(&hello)
+        LocalNode { cluster, member: None }.admit(&hello)
     }
 
     fn may_be_client(&self, _: SocketAddr) -> bool {
@@ -305,7 +305,9 @@ impl ServerReader {
             let members = named.flat_map(|it| it.members()).map(|it| it.server).collect();
             let (accepted, links) =
                 runtime.size_limits.on_report(self.server, self.link, own, accepts, &members);
-            links.into_iter().for_each(|it| runtime.send(it, &ToServer::Accept(accepted), false));
+            links
+                .into_iter()
+                .for_each(|it| runtime.send(it, &ToServer::SizeLimits(accepted), false));
         });
     }
 }
@@ -317,11 +319,11 @@ impl FrameHandler for ServerReader {
             self.certificates.on_report(self.server, self.link, facts);
             return Ok(());
         }
-        if let ToMeta::Stored(stored) = message {
+        if let ToMeta::QuotaUsage(stored) = message {
             self.driver.with(|_, runtime| runtime.on_stored(self.link, stored));
             return Ok(());
         }
-        if let ToMeta::Takes { own, accepts } = message {
+        if let ToMeta::SizeLimits { own, accepts } = message {
             self.on_sizes(own, accepts);
             return Ok(());
         }

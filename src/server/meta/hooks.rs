@@ -8,17 +8,17 @@
 use std::path::Path;
 
 use rustix::process::{Signal, getpid, kill_process};
-use tandem_metaserver::effect::MetaNote;
-use tandem_protocol::records::Step;
+use tandem_metaserver::effect::MetaEvent;
+use tandem_protocol::records::RecoveryStep;
 
 /// Kills the process if `note` reports that a recovery has entered the configured step.
-pub fn exit_at(note: &MetaNote) {
+pub fn exit_at(note: &MetaEvent) {
     let Ok(step) = std::env::var("TANDEM_EXIT_AT") else { return };
     let entered = match note {
-        MetaNote::RecoveryStarted { .. } => "invalidate",
-        MetaNote::RecoveryStep { step: Step::CopyPrimary, .. } => "copy-primary",
-        MetaNote::RecoveryStep { step: Step::CopySecondary, .. } => "copy-secondary",
-        MetaNote::RecoveryStep { step: Step::Resume, .. } => "resume",
+        MetaEvent::RecoveryStarted { .. } => "invalidate",
+        MetaEvent::RecoveryStep { step: RecoveryStep::CopyPrimary, .. } => "copy-primary",
+        MetaEvent::RecoveryStep { step: RecoveryStep::CopySecondary, .. } => "copy-secondary",
+        MetaEvent::RecoveryStep { step: RecoveryStep::Resume, .. } => "resume",
         _ => return,
     };
     let doomed = std::env::var_os("TANDEM_EXIT_IF").is_none_or(|file| Path::new(&file).exists());

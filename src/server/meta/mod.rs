@@ -41,7 +41,7 @@ use anyhow::{Context as _, Result, ensure};
 use arc_swap::ArcSwap;
 use tandem_config::{ClusterConfig, Engine};
 use tandem_disk::journal::JournalError;
-use tandem_metaserver::MetaSettings;
+use tandem_metaserver::MetaOptions;
 use tandem_net::LiveCredentials;
 use tandem_os::clock;
 use tandem_protocol::records::MetaRecord;
@@ -76,7 +76,7 @@ pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
     inherited::survive_hangup().context("cannot install the SIGHUP handler")?;
     open_files::raise();
     let credentials = credentials(config)?;
-    process::remember_program();
+    process::record_executable();
     let probes = HttpEndpoint::start(config).context("cannot start the health probe listener")?;
     let (standbys, standing_by) =
         Standbys::start(config, id).context("cannot register as a standby")?;
@@ -169,7 +169,7 @@ fn parts(
     config: &ClusterConfig,
     credentials: LiveCredentials,
     reset_seed: [u8; 32],
-    settings: MetaSettings,
+    settings: MetaOptions,
     records: Vec<MetaRecord>,
     disk: StateWriter,
 ) -> (clients::ClientListener, control::ControlThread) {
@@ -240,9 +240,9 @@ fn new_cluster(config: &ClusterConfig) -> Result<ClusterId> {
     Ok(ClusterId::from_random(random, config.hash_tags()))
 }
 
-fn settings(config: &ClusterConfig, new_cluster: ClusterId) -> MetaSettings {
+fn settings(config: &ClusterConfig, new_cluster: ClusterId) -> MetaOptions {
     let small = |number: usize| u16::try_from(number).unwrap_or(u16::MAX);
-    MetaSettings {
+    MetaOptions {
         timing: config.timing(),
         servers: config.servers().iter().map(|it| (it.id, it.spawn)).collect(),
         zones: config.zones(),
@@ -251,7 +251,7 @@ fn settings(config: &ClusterConfig, new_cluster: ClusterId) -> MetaSettings {
         key_sets: config.key_sets(),
         copies: small(config.replicas()),
         min_write_copies: small(config.min_write_copies()),
-        copies_max: config.machine_limits().copies_max(),
+        copies_max: config.server_limits().concurrent_copies_max(),
         durable: config.engine() == Engine::Durable,
         thresholds: config.thresholds(),
         replace_after: config.replace_after(),
@@ -285,12 +285,12 @@ fn report_differences(config: &ClusterConfig, records: &[MetaRecord]) -> Result<
                 row.cluster.has_tags(),
                 row.cluster.has_tags()
             );
-            if usize::from(row.copies) != config.replicas() && !config.is_everywhere() {
+            if usize::from(row.replicas) != config.replicas() && !config.is_everywhere() {
                 tracing::warn!(
                     "ignoring replicas = {} in {path}: the cluster was created with {} and the \
                      value cannot be changed",
                     config.replicas(),
-                    row.copies
+                    row.replicas
                 );
             }
         }

@@ -119,7 +119,7 @@ fn restart(driver: &Driver, member: Member) -> ClusterAnswer {
             }
             Some((&link, _)) => {
                 tracing::info!(%member, "requesting a server restart");
-                runtime.send(link, &ToServer::StartOver, false);
+                runtime.send(link, &ToServer::Restart, false);
                 ClusterAnswer::Noted
             }
         }

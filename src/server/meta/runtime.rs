@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tandem_metaserver::MetaServer;
-use tandem_metaserver::effect::{MetaEffect, MetaInput, MetaNote};
+use tandem_metaserver::effect::{MetaEffect, MetaEvent, MetaInput};
 use tandem_net::{CloseReason, Connection, Lane, LiveCredentials};
 use tandem_os::clock;
 use tandem_protocol::message::{
-    Access, FEATURE_ACCESS, FEATURE_KEYS, FEATURE_SETTINGS, KeyRules, ToServer,
+    Access, FEATURE_ACCESS, FEATURE_KEY_RULES, FEATURE_SETTINGS, KeyRules, ToServer,
 };
 use tandem_protocol::settings::VersionedSettings;
-use tandem_protocol::types::Ticket;
+use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{LinkId, ServerId, WorkerId};
 use tandem_protocol::wire;
 use tokio::sync::mpsc as queue;
@@ -43,7 +43,7 @@ pub struct MetaRuntime {
     /// `[[keys]]` of the cluster settings, for older servers.
     key_rules: KeyRules,
     /// The reply channels of pending client requests, by ticket.
-    pub waiting: BTreeMap<Ticket, ReplySender>,
+    pub waiting: BTreeMap<RequestHandle, ReplySender>,
     /// Counts server heartbeat timeouts.
     heartbeat_timeouts: Arc<AtomicU64>,
     links_last: u64,
@@ -91,7 +91,7 @@ impl MetaRuntime {
         let has = |feature: u64| hello.features & feature != 0;
         let is_first_worker = hello.from_worker == WorkerId(0);
         if !has(FEATURE_SETTINGS) {
-            if has(FEATURE_KEYS) {
+            if has(FEATURE_KEY_RULES) {
                 self.send(link, &ToServer::Keys(self.key_rules.clone()), false);
             }
             if is_first_worker && has(FEATURE_ACCESS) {
@@ -163,7 +163,7 @@ impl Runtime<MetaServer> for MetaRuntime {
             MetaEffect::SendDatagram { link, message } => self.send(link, &message, true),
             MetaEffect::CloseLink { link, reason } => {
                 if let Some(connection) = self.servers.get(&link) {
-                    connection.close(CloseReason::Misbehaved(reason));
+                    connection.close(CloseReason::ProtocolViolation(reason));
                 }
             }
             MetaEffect::Reply { ticket, answer } => {
@@ -181,7 +181,7 @@ impl Runtime<MetaServer> for MetaRuntime {
             MetaEffect::Note { note } => {
                 #[cfg(feature = "hooks")]
                 super::hooks::exit_at(&note);
-                if let MetaNote::Suspected { .. } = note {
+                if let MetaEvent::Suspected { .. } = note {
                     self.heartbeat_timeouts.fetch_add(1, Ordering::Relaxed);
                 }
                 log_note(note);

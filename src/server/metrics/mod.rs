@@ -38,7 +38,7 @@ use self::connections::{ConnectionActivity, HttpConnections};
 use self::snapshot::Exposition;
 use crate::https::{ReloadingAcceptor, TlsIdentity};
 
-pub use snapshot::{Labels, LatencyHistogram, Sheet};
+pub use snapshot::{Labels, LatencyHistogram, MetricsSnapshot};
 
 /// The maximum number of live status pages. The remaining connections are left to scrapers.
 const VIEWERS_MAX: usize = 8;
@@ -56,7 +56,7 @@ const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 /// A process's metrics and health.
 pub trait MetricsSource: 'static {
     /// The current value of all metrics.
-    fn sheet(&self) -> impl Future<Output = Sheet>;
+    fn snapshot(&self) -> impl Future<Output = MetricsSnapshot>;
 
     /// Whether the process is ready. The error gives the reason.
     fn readiness(&self) -> impl Future<Output = Result<(), String>>;
@@ -197,7 +197,7 @@ async fn answer<S: MetricsSource>(
         "/metrics" => {
             let accept = request.headers().get(ACCEPT).and_then(|it| it.to_str().ok());
             let format = Exposition::negotiate(accept.unwrap_or_default());
-            with_content_type(format.content_type(), source.sheet().await.text(format))
+            with_content_type(format.content_type(), source.snapshot().await.text(format))
         }
         "/livez" => text(StatusCode::OK, "ok\n"),
         "/readyz" => probe(source.readiness().await),

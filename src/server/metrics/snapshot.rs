@@ -50,7 +50,7 @@ impl Exposition {
 pub type Labels = Vec<(&'static str, String)>;
 
 /// The metrics of one scrape. Every name gets the prefix `tandem_`.
-pub struct Sheet(Registry);
+pub struct MetricsSnapshot(Registry);
 
 /// A histogram of durations in seconds. Clones share the buckets.
 #[derive(Clone, Debug)]
@@ -83,10 +83,10 @@ impl EncodeMetric for LabeledHistograms {
     }
 }
 
-impl Default for Sheet {
+impl Default for MetricsSnapshot {
     /// Contains only `build_info`.
-    fn default() -> Sheet {
-        let mut sheet = Sheet(Registry::with_prefix("tandem"));
+    fn default() -> MetricsSnapshot {
+        let mut sheet = MetricsSnapshot(Registry::with_prefix("tandem"));
         let version = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
         sheet.gauges(
             "build_info",
@@ -97,7 +97,7 @@ impl Default for Sheet {
     }
 }
 
-impl Sheet {
+impl MetricsSnapshot {
     /// Adds a gauge without labels.
     pub fn gauge(&mut self, name: &str, help: &str, value: f64) {
         self.gauges(name, help, [(Vec::new(), value)]);
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn metrics_are_encoded_as_prometheus_expects() {
-        let mut sheet = Sheet::default();
+        let mut sheet = MetricsSnapshot::default();
         sheet.counters("requests", "Requests", [(vec![("operation", "get".to_owned())], 7)]);
         sheet.gauge("clients", "Clients", 3.0);
         let waits = LatencyHistogram::default();

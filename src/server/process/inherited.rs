@@ -39,7 +39,7 @@ static EXIT_ON_HANGUP: OnceLock<SigId> = OnceLock::new();
 ///
 /// # Errors
 /// A system call failed.
-pub fn set_right() -> io::Result<()> {
+pub fn reset_signals_and_umask() -> io::Result<()> {
     // A handler replaces SIG_IGN: the process sees its children exit, and a write beyond the file
     // size limit returns an error. Child processes get the default disposition again.
     for signal in [SIGCHLD, SIGXFSZ] {
@@ -63,7 +63,7 @@ pub fn set_right() -> io::Result<()> {
 }
 
 /// Leaves terminating signals to the role's own handlers.
-pub fn leave_signals_to_role() {
+pub fn disable_default_termination() {
     TERMINATES_ON_SIGNAL.store(false, Ordering::SeqCst);
 }
 
@@ -136,7 +136,7 @@ pub fn reap_children() {
 /// # Errors
 /// The file size limit is too low, or a system call failed. The message includes a remedy.
 pub fn prepare_for_storage() -> Result<(), String> {
-    keep_private();
+    restrict_umask();
     if env::current_dir().is_err() {
         // The working directory was removed, so no relative path can have been valid.
         env::set_current_dir("/")
@@ -158,13 +158,13 @@ pub fn prepare_for_storage() -> Result<(), String> {
 }
 
 /// Lowers the CPU priority of this thread and of threads that it starts later.
-pub fn let_others_first() {
+pub fn lower_priority() {
     // Lowering the priority needs no privilege, and a failure is harmless.
     let _ = rustix::process::nice(BULK_NICENESS);
 }
 
 /// Makes files that are created from now on inaccessible to other users.
-pub fn keep_private() {
+pub fn restrict_umask() {
     mask(|inherited| inherited | Mode::RWXG | Mode::RWXO);
 }
 

@@ -19,7 +19,7 @@ use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
-use tandem_os::persist::{self, Access, Lasting};
+use tandem_os::persist::{self, FileAccess, SyncPolicy};
 
 pub mod descendants;
 pub mod inherited;
@@ -34,7 +34,7 @@ pub mod state_dir;
 
 pub use proof::DeathUnproven;
 pub use spawner::{Exited, Launch, SpawnError, Spawner};
-pub use state_dir::{KnownCluster, OwnIdentity, StateDir, StateError};
+pub use state_dir::{KnownCluster, StateDir, StateError, StoredIdentity};
 
 #[cfg(test)]
 mod tests;
@@ -58,9 +58,9 @@ pub fn log_in(state: &Path) -> PathBuf {
 
 /// Caches the path of this process's binary for `restart_in_place`. After an upgrade, /proc would
 /// name the deleted file.
-pub fn remember_program() {
+pub fn record_executable() {
     // `restart_in_place` reports the error.
-    let _ = spawner::own_program();
+    let _ = spawner::current_executable();
 }
 
 /// Sets how `check_restart` validates the configuration that a restart would load. Later calls are
@@ -81,7 +81,7 @@ pub fn check_restart() -> Result<String, String> {
 }
 
 fn next_version() -> io::Result<String> {
-    let mut command = Command::new(spawner::own_program()?);
+    let mut command = Command::new(spawner::current_executable()?);
     command.arg("--version").stdin(Stdio::null()).stderr(Stdio::null()).stdout(Stdio::piped());
     let mut child = command.spawn()?;
     let mut output_text = String::new();
@@ -97,7 +97,7 @@ fn next_version() -> io::Result<String> {
 /// Re-executes the installed binary with the same arguments and PID. Returns only on failure.
 #[must_use]
 pub fn restart_in_place() -> io::Error {
-    match spawner::own_program() {
+    match spawner::current_executable() {
         Ok(program) => {
             Command::new(program).args(std::env::args_os().skip(1)).env(RESTARTED, "1").exec()
         }
@@ -194,7 +194,7 @@ impl ProcessRecord {
 
     /// Writes the record atomically. It need not survive a reboot.
     fn write(&self, path: &Path) -> io::Result<()> {
-        persist::replace(path, &self.text(), Access::All, Lasting::Fleeting)
+        persist::replace(path, &self.text(), FileAccess::All, SyncPolicy::Unsynced)
     }
 }
 

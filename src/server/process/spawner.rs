@@ -39,19 +39,19 @@ const PROCESS_OVERRIDES: [&str; 3] = ["TANDEM_ID", "TANDEM_ADVERTISE", "TANDEM_S
 pub struct Launch {
     /// The server's state directory.
     pub state: PathBuf,
-    pub program: PathBuf,
+    pub executable: PathBuf,
     pub arguments: Vec<OsString>,
 }
 
 impl Launch {
     /// The command that runs `server` with this process's binary.
     pub fn server(config: &Path, server: ServerId, state: PathBuf) -> io::Result<Launch> {
-        let program = own_program()?;
+        let program = current_executable()?;
         let id = server.0.to_string();
         let flags = ["--role", "server", "--config"].map(OsString::from);
         let mut arguments = Vec::from(flags);
         arguments.extend([config.into(), "--id".into(), id.into()]);
-        Ok(Launch { state, program, arguments })
+        Ok(Launch { state, executable: program, arguments })
     }
 }
 
@@ -74,7 +74,7 @@ pub enum SpawnError {
     /// The server's state directory cannot be used.
     State { server: ServerId, error: StateError },
     /// The process could not be spawned.
-    Start { server: ServerId, program: PathBuf, error: io::Error },
+    Start { server: ServerId, executable: PathBuf, error: io::Error },
 }
 
 impl fmt::Display for SpawnError {
@@ -96,7 +96,7 @@ impl fmt::Display for SpawnError {
             SpawnError::State { server, error } => {
                 write!(f, "cannot start server {}: {error}", server.0)
             }
-            SpawnError::Start { server, program, error } => write!(
+            SpawnError::Start { server, executable: program, error } => write!(
                 f,
                 "cannot start server {}: cannot execute {} ({error}); check that the binary exists \
                  and is executable, and check the process limit",
@@ -111,9 +111,9 @@ impl std::error::Error for SpawnError {}
 
 /// The path of this process's binary, or `argv[0]` without /proc. It is cached, because after an
 /// upgrade /proc names the deleted file of the old version.
-pub(super) fn own_program() -> io::Result<PathBuf> {
-    static PROGRAM: OnceLock<PathBuf> = OnceLock::new();
-    if let Some(known) = PROGRAM.get() {
+pub(super) fn current_executable() -> io::Result<PathBuf> {
+    static EXECUTABLE: OnceLock<PathBuf> = OnceLock::new();
+    if let Some(known) = EXECUTABLE.get() {
         return Ok(known.clone());
     }
     let found = std::env::current_exe().or_else(|error| {
@@ -121,7 +121,7 @@ pub(super) fn own_program() -> io::Result<PathBuf> {
         // A bare name is looked up in PATH again.
         if called.components().count() > 1 { std::path::absolute(called) } else { Ok(called) }
     })?;
-    Ok(PROGRAM.get_or_init(|| found).clone())
+    Ok(EXECUTABLE.get_or_init(|| found).clone())
 }
 
 /// A process that is watched until its exit is reported.
@@ -215,8 +215,8 @@ impl Spawner {
             return Err(SpawnError::Held { server, state: launch.state.clone() });
         }
         let watch = spawn(launch).map_err(|error| {
-            let program = launch.program.clone();
-            SpawnError::Start { server, program, error }
+            let program = launch.executable.clone();
+            SpawnError::Start { server, executable: program, error }
         })?;
         let process = watch.process;
         self.watches.insert(server, watch);
@@ -298,7 +298,7 @@ fn watched(handle: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
 }
 
 fn spawn(launch: &Launch) -> io::Result<WatchedProcess> {
-    let mut command = Command::new(&launch.program);
+    let mut command = Command::new(&launch.executable);
     command.args(&launch.arguments).stdin(Stdio::null()).process_group(0);
     for name in notify::ENVIRONMENT.into_iter().chain(PROCESS_OVERRIDES) {
         command.env_remove(name);

@@ -32,8 +32,10 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rustix::rand::{GetRandomFlags, getrandom};
-use tandem_os::persist::{self, Access, Lasting};
-use tandem_protocol::types::{Age, ClusterId, Epoch, Incarnation, Member, Place, ServerId};
+use tandem_os::persist::{self, FileAccess, SyncPolicy};
+use tandem_protocol::types::{
+    ClusterId, DirectoryId, DiskGeneration, Epoch, Incarnation, Member, ServerId,
+};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{ProcessRecord, fields, ownership, proof};
@@ -78,7 +80,7 @@ pub struct KnownCluster {
 
 /// The identity of a directory's last process.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct OwnIdentity {
+pub struct StoredIdentity {
     pub member: Member,
     /// The oldest incarnation whose data any worker had when the process started, or the process's
     /// own incarnation if there was no data.
@@ -165,7 +167,7 @@ impl StateDir {
         // The record is durable: after a power failure it identifies a holder that had registered
         // but not yet stored its identity.
         let own = ProcessRecord::own().text();
-        persist::replace(&record, &own, Access::All, Lasting::Durable)
+        persist::replace(&record, &own, FileAccess::All, SyncPolicy::Durable)
             .map_err(|error| failed(&record, error))?;
         if let Some(place) = proof::lock_identity(&state.lock) {
             // Only network file systems need this text, and an empty file is safer than a partial
@@ -182,7 +184,7 @@ impl StateDir {
         let files = [AGE, CLUSTER, IDENTITY, WORKERS, RESET_SEED, SETTINGS]
             .map(|name| self.path.join(name));
         persist::renew(&files).map_err(|error| failed(&self.path, error))?;
-        persist::sync_folder(&self.path).map_err(|error| failed(&self.path, error))
+        persist::sync_directory(&self.path).map_err(|error| failed(&self.path, error))
     }
 
     /// Locks the directory without recording this process, or returns `None` if it is already
@@ -213,18 +215,18 @@ impl StateDir {
     }
 
     /// The identity with which this directory's last process was registered, if it was.
-    pub fn identity(&self) -> Result<Option<OwnIdentity>, StateError> {
+    pub fn identity(&self) -> Result<Option<StoredIdentity>, StateError> {
         self.read(IDENTITY, |text| {
             let [server, incarnation, memory] = fields(text, ["server", "incarnation", "memory"])?;
             let server = ServerId(server.parse().ok()?);
             let member = Member { server, incarnation: Incarnation(incarnation.parse().ok()?) };
-            Some(OwnIdentity { member, memory: Incarnation(memory.parse().ok()?) })
+            Some(StoredIdentity { member, memory: Incarnation(memory.parse().ok()?) })
         })
     }
 
     /// Durably stores the identity under which this process has registered.
-    pub fn store_identity(&self, identity: OwnIdentity) -> Result<(), StateError> {
-        let OwnIdentity { member: Member { server, incarnation }, memory } = identity;
+    pub fn store_identity(&self, identity: StoredIdentity) -> Result<(), StateError> {
+        let StoredIdentity { member: Member { server, incarnation }, memory } = identity;
         let lines = [("server", u64::from(server.0)), ("incarnation", incarnation.0)];
         let lines = lines.into_iter().chain([("memory", memory.0)]);
         let text: String = lines.map(|(name, value)| format!("{name} {value}\n")).collect();
@@ -232,31 +234,31 @@ impl StateDir {
     }
 
     /// The age of this directory (rule 10).
-    pub fn age(&self) -> Result<Age, StateError> {
-        Ok(self.aged()?.map(|it| it.0).unwrap_or_default())
+    pub fn age(&self) -> Result<DiskGeneration, StateError> {
+        Ok(self.read_generation()?.map(|it| it.0).unwrap_or_default())
     }
 
     /// The Unix time in seconds at which the age was last stored, if known.
     pub fn written(&self) -> Result<Option<i64>, StateError> {
-        Ok(self.aged()?.and_then(|it| it.1))
+        Ok(self.read_generation()?.and_then(|it| it.1))
     }
 
-    fn aged(&self) -> Result<Option<(Age, Option<i64>)>, StateError> {
+    fn read_generation(&self) -> Result<Option<(DiskGeneration, Option<i64>)>, StateError> {
         self.read(AGE, |text| {
             if let Some([age, written]) = fields(text, ["age", "written"]) {
-                return Some((Age(age.parse().ok()?), Some(written.parse().ok()?)));
+                return Some((DiskGeneration(age.parse().ok()?), Some(written.parse().ok()?)));
             }
-            Some((Age(fields(text, ["age"])?[0].parse().ok()?), None))
+            Some((DiskGeneration(fields(text, ["age"])?[0].parse().ok()?), None))
         })
     }
 
     /// Durably stores a new age. `written` is the current Unix time in seconds.
-    pub fn store_age(&self, age: Age, written: i64) -> Result<(), StateError> {
+    pub fn store_age(&self, age: DiskGeneration, written: i64) -> Result<(), StateError> {
         self.write(AGE, &format!("age {}\nwritten {written}\n", age.0))
     }
 
     /// Identifies this directory on this machine, until the next reboot.
-    pub fn place(&self) -> Result<Place, StateError> {
+    pub fn directory_id(&self) -> Result<DirectoryId, StateError> {
         let found = fs::metadata(&self.path).map_err(|error| failed(&self.path, error))?;
         let mut named = self.reset_seed()?.to_vec();
         match fs::read(BOOT_ID) {
@@ -265,7 +267,7 @@ impl StateDir {
             Err(_) => named.extend(random()?),
         }
         named.extend([found.dev(), found.ino()].iter().flat_map(|it| it.to_le_bytes()));
-        Ok(Place(xxh3_128(&named).to_le_bytes()))
+        Ok(DirectoryId(xxh3_128(&named).to_le_bytes()))
     }
 
     /// The number of workers that store data here, if any ever did.
@@ -310,7 +312,7 @@ impl StateDir {
             let _ = write!(text, "{byte:02x}");
         }
         text.push('\n');
-        let replaced = persist::replace(&path, &text, Access::Owner, Lasting::Durable);
+        let replaced = persist::replace(&path, &text, FileAccess::Owner, SyncPolicy::Durable);
         replaced.map_err(|error| failed(&path, error))?;
         Ok(seed)
     }
@@ -339,7 +341,7 @@ impl StateDir {
 
     fn write(&self, name: &str, text: &str) -> Result<(), StateError> {
         let path = self.path.join(name);
-        let replaced = persist::replace(&path, text, Access::All, Lasting::Durable);
+        let replaced = persist::replace(&path, text, FileAccess::All, SyncPolicy::Durable);
         replaced.map_err(|error| failed(&path, error))
     }
 }
@@ -361,7 +363,7 @@ fn has_unknown_fields<T>(text: &str, parse: impl Fn(&str) -> Option<T>) -> bool 
 
 /// Takes the directory's lock, or returns `None` if another process holds it.
 fn try_lock(path: &Path) -> Result<Option<File>, StateError> {
-    persist::make_folder(path).map_err(|error| failed(path, error))?;
+    persist::create_directory(path).map_err(|error| failed(path, error))?;
     if let Some(path) = ownership::foreign_entry(path).map_err(|error| failed(path, error))? {
         return Err(StateError::NotOwned { path });
     }

@@ -29,7 +29,7 @@ const SERVER: ServerId = ServerId(1);
 fn spawner(state: &Path, program: &str, arguments: &[&str]) -> Spawner {
     let launch = Launch {
         state: state.to_owned(),
-        program: program.into(),
+        executable: program.into(),
         arguments: arguments.iter().map(Into::into).collect(),
     };
     Spawner::new(BTreeMap::from([(SERVER, launch)]))
@@ -71,7 +71,7 @@ fn files_of_a_state_directory_survive_a_restart() {
     assert_eq!(state.identity().expect("no file is fine"), None);
     state.store_cluster(KnownCluster { highest_epoch: Epoch(1), ..known }).expect("writes");
     state.store_cluster(known).expect("writes again");
-    let identity = OwnIdentity { member, memory: Incarnation(7) };
+    let identity = StoredIdentity { member, memory: Incarnation(7) };
     state.store_identity(identity).expect("writes");
     drop(state);
     let state = StateDir::lock(scratch.path()).expect("free");
@@ -284,7 +284,8 @@ async fn a_free_lock_proves_the_death_of_its_last_holder() {
     assert!(!dir.exists(), "a check creates no directory");
 
     let held = StateDir::lock(&dir).expect("free");
-    held.store_identity(OwnIdentity { member: member(3), memory: Incarnation(3) }).expect("writes");
+    held.store_identity(StoredIdentity { member: member(3), memory: Incarnation(3) })
+        .expect("writes");
     assert!(
         matches!(spawner.prove_dead(member(3), own), Err(DeathUnproven::Held { .. })),
         "it lives"

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tandem_os::clock;
-use tandem_protocol::message::{CredentialFacts, CredentialsReport, Overview};
+use tandem_protocol::message::{CertificateValidity, CredentialsReport, Overview};
 use tandem_protocol::types::ServerId;
 use time::OffsetDateTime;
 
@@ -35,7 +35,7 @@ impl CertificateExpiry {
         found.map(|(_, facts)| self.json(facts))
     }
 
-    fn json(&self, facts: &CredentialFacts) -> Value {
+    fn json(&self, facts: &CertificateValidity) -> Value {
         let (own, authority) = self.days(facts);
         json!({
             "days_left": own,
@@ -48,15 +48,15 @@ impl CertificateExpiry {
     }
 
     /// The days until a process's certificate expires, and until its CA expires.
-    pub fn days(&self, facts: &CredentialFacts) -> (i64, Option<i64>) {
-        let left = |end| CredentialFacts::days_left(end, self.now);
+    pub fn days(&self, facts: &CertificateValidity) -> (i64, Option<i64>) {
+        let left = |end| CertificateValidity::days_left(end, self.now);
         (left(facts.ends), facts.authority_ends.map(left))
     }
 }
 
 /// The remedy, if a certificate or its CA expires soon. The arguments are the remaining days.
 pub fn expiry_warning(own: i64, authority: Option<i64>) -> Option<&'static str> {
-    let soon = |days: i64| days < CredentialFacts::DAYS_LEFT_MIN;
+    let soon = |days: i64| days < CertificateValidity::DAYS_LEFT_MIN;
     match (soon(own), authority.is_some_and(soon)) {
         // A certificate does not outlive its authority.
         (_, true) => Some("REPLACE the CA, starting with `tandem-certs add-ca`"),

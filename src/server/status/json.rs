@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 use tandem_protocol::message::{
-    CausesReport, MetaserverStatus, Next, OldCopy, Overview, PlannedWork, SetLoss, SettingsStatus,
-    Shortage,
+    CausesReport, MetaserverStatus, Overview, PlannedWork, ReplicaShortage, SetLoss,
+    SettingsStatus, ShortageAction, StaleReplica,
 };
 use tandem_protocol::records::Recovery;
-use tandem_protocol::space::{DataSize, Level, Space};
+use tandem_protocol::space::{DataSize, SpaceLevel, SpaceUsage};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, KeySet, Member, Op, ServerId};
 
@@ -22,7 +22,7 @@ pub fn overview(overview: &Overview) -> Value {
     let certificates = certificates.as_ref();
     let causes = overview.causes.as_ref();
     let ended = |server| {
-        let ending = overview.endings.iter().find(|it| it.server == server);
+        let ending = overview.process_exits.iter().find(|it| it.server == server);
         ending.map(|it| {
             json!({
                 "process": it.process,
@@ -45,7 +45,8 @@ pub fn overview(overview: &Overview) -> Value {
                 "learner_of": it.learner_of,
                 "process": it.process,
                 "space": of_server(&overview.spaces, it.id).as_ref().map(space_json),
-                "suspected_after_ms": of_server(&overview.patience, it.id).map(Span::as_millis),
+                "suspected_after_ms":
+                    of_server(&overview.failure_timeouts, it.id).map(Span::as_millis),
                 "load": of_server(&overview.elastic.loads, it.id).unwrap_or(0),
                 "spare": overview.elastic.spares.contains(&it.id),
                 "stopped": causes.is_some_and(|all| all.stopped.contains(&it.id)),
@@ -89,7 +90,7 @@ pub fn overview(overview: &Overview) -> Value {
             "dry_run": decision.is_dry,
             "decision": decision.to_string(),
         })).collect::<Vec<_>>(),
-        "metaserver": overview.own.as_ref().map(|own| json!({
+        "metaserver": overview.metaserver_space.as_ref().map(|own| json!({
             "space": space_json(&own.space),
             "directory": own.directory,
             "waits_for_room": own.waits,
@@ -114,7 +115,7 @@ pub fn page(all: Overview) -> Value {
     overview(&Overview { status, spaces, losses, causes, ..Overview::default() })
 }
 
-fn space_json(space: &Space) -> Value {
+fn space_json(space: &SpaceUsage) -> Value {
     json!({
         "level": level(space.level),
         "of": resource(space.of),
@@ -123,12 +124,12 @@ fn space_json(space: &Space) -> Value {
     })
 }
 
-fn level(it: Level) -> &'static str {
+fn level(it: SpaceLevel) -> &'static str {
     match it {
-        Level::Ok => "ok",
-        Level::Soft => "soft",
-        Level::High => "high",
-        Level::Hard => "hard",
+        SpaceLevel::Ok => "ok",
+        SpaceLevel::Soft => "soft",
+        SpaceLevel::High => "high",
+        SpaceLevel::Hard => "hard",
     }
 }
 
@@ -165,7 +166,7 @@ fn configuration(configuration: &Configuration) -> Value {
 
 /// The loss of one key set.
 pub fn loss(loss: &SetLoss) -> Value {
-    let copy = |(server, it): &(ServerId, OldCopy)| {
+    let copy = |(server, it): &(ServerId, StaleReplica)| {
         json!({
             "server": server.0,
             "epoch": it.end.epoch.0,
@@ -181,12 +182,12 @@ pub fn loss(loss: &SetLoss) -> Value {
 }
 
 /// The missing replicas of one server.
-pub fn shortage(shortage: &Shortage) -> Value {
+pub fn shortage(shortage: &ReplicaShortage) -> Value {
     let (next, within) = match shortage.next {
-        Next::Copied => ("copied", None),
-        Next::Replaced { within } => ("replaced", Some(within.as_millis())),
-        Next::NoRoom => ("no-room", None),
-        Next::Waited => ("waited-for", None),
+        ShortageAction::Copied => ("copied", None),
+        ShortageAction::Replaced { within } => ("replaced", Some(within.as_millis())),
+        ShortageAction::NoRoom => ("no-room", None),
+        ShortageAction::Waited => ("waited-for", None),
     };
     json!({
         "server": shortage.server.0,

@@ -5,7 +5,7 @@ mod certificates;
 pub mod json;
 
 use tandem_protocol::message::Overview;
-use tandem_protocol::records::Step;
+use tandem_protocol::records::RecoveryStep;
 use tandem_protocol::space::{DataSize, Resource};
 use tandem_protocol::status::{ServerState, SetStatus, Status};
 use tandem_protocol::types::ServerId;
@@ -61,13 +61,13 @@ pub fn set_state(state: SetState) -> &'static str {
     }
 }
 
-pub fn step(step: Step) -> &'static str {
+pub fn step(step: RecoveryStep) -> &'static str {
     match step {
-        Step::Invalidate => "invalidate",
-        Step::CopyPrimary => "copy-primary",
-        Step::CopySecondary => "copy-secondary",
-        Step::Resume => "resume",
-        Step::Done => "done",
+        RecoveryStep::Invalidate => "invalidate",
+        RecoveryStep::CopyPrimary => "copy-primary",
+        RecoveryStep::CopySecondary => "copy-secondary",
+        RecoveryStep::Resume => "resume",
+        RecoveryStep::Done => "done",
     }
 }
 

@@ -56,7 +56,7 @@ fn revision(op: u64) -> Revision {
 
 fn entry(op: u64, key: Key, change: Change) -> Entry {
     let written = Written::Stored;
-    Entry { epoch: Epoch(1), born: Epoch(1), op: Op(op), origin: None, key, change, written }
+    Entry { epoch: Epoch(1), first_epoch: Epoch(1), op: Op(op), origin: None, key, change, written }
 }
 
 fn everything(engine: &MemoryEngine) -> Vec<Record> {
@@ -114,7 +114,7 @@ impl Model {
         let mut matching = self.records();
         matching.retain(|record| record.key.starts_with(prefix));
         matching.retain(|record| after.is_none_or(|after| after < &record.key[..]));
-        if size.keys_alone {
+        if size.keys_only {
             matching.iter_mut().for_each(|record| record.value = Value::new());
         }
         let fits = |count: usize| {
@@ -141,7 +141,7 @@ fn compare(engine: &MemoryEngine, model: &Model, rng: &mut TestRng, case: &str) 
     let prefix = if rng.below(2) == 0 { Key::new() } else { rng.key() };
     let after = rng.bound();
     let (items_max, bytes_max) = (rng.below(6) as u32, rng.below(24) as u32);
-    let size = PageSize { items_max, bytes_max, keys_alone: rng.below(4) == 0 };
+    let size = PageSize { items_max, bytes_max, keys_only: rng.below(4) == 0 };
     let page = engine.range(SET, &prefix, after.as_deref(), size);
     let expected = model.range(&prefix, after.as_deref(), size);
     assert_eq!(page, expected, "{case}: range {prefix:?} after {after:?}, {size:?}");
@@ -336,8 +336,8 @@ fn prefetching_any_keys_changes_nothing() {
     // A key set without records, and one that this engine was not created for.
     let other: [(KeySet, &[u8]); 2] = [(KeySet(0), here), (KeySet(9), here)];
     let keys = [&here[..], gone, large, b"never"].map(|key| (SET, key));
-    engine.look_over(&[&keys[..], &other].concat());
-    engine.look_over(&[]);
+    engine.prefetch_keys(&[&keys[..], &other].concat());
+    engine.prefetch_keys(&[]);
     assert_eq!(engine, before);
 }
 

@@ -5,7 +5,7 @@
 //! Method: a cluster under load scales in by one server, and `admin rebalance` refills that server.
 
 use serde_json::Value;
-use tandem_local::{Load, Plan};
+use tandem_local::{ClusterSpec, Load};
 
 use crate::cluster::backup::archive::run;
 use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
@@ -25,7 +25,7 @@ fn until_third(cluster: &TestCluster, wanted: impl Fn(&Value) -> bool) -> Value 
 
 #[test]
 fn a_server_becomes_a_spare_and_is_refilled_by_rebalance() {
-    let mut cluster = TestCluster::start(&Plan::default());
+    let mut cluster = TestCluster::start(&ClusterSpec::default());
     let client = client(&cluster);
     until_healthy(&client);
     let mut load = Load::new();

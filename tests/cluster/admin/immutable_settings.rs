@@ -6,7 +6,7 @@
 //! with, and wait for the process to exit.
 
 use tandem::client::{Session, block_on};
-use tandem_local::{Plan, Role};
+use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
@@ -37,9 +37,9 @@ fn exit_message(cluster: &mut TestCluster, role: Role) -> String {
         _ => "meta.log".to_owned(),
     };
     wait::until("the exit of a misconfigured process", RECOVERY_TIMEOUT, || {
-        cluster.has_ended(role).then_some(()).ok_or_else(|| "it runs".to_owned())
+        cluster.has_exited(role).then_some(()).ok_or_else(|| "it runs".to_owned())
     });
-    let status = cluster.exit_of(role).expect("the process has exited");
+    let status = cluster.exit_status(role).expect("the process has exited");
     let path = cluster.directory().join("logs").join(log);
     let text = std::fs::read_to_string(path).expect("its log");
     let last = text.lines().last().expect("the log is not empty");
@@ -68,7 +68,7 @@ fn assert_filled(session: &Session) {
 }
 
 fn check_key_set_count_is_fixed(durable: bool) {
-    let plan = Plan { durable, spawn: false, servers: 2, ..Plan::default() };
+    let plan = ClusterSpec { durable, spawn: false, servers: 2, ..ClusterSpec::default() };
     assert_eq!(plan.key_sets, 16);
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
@@ -116,7 +116,7 @@ fn an_in_memory_cluster_rejects_a_changed_key_set_count() {
 
 #[test]
 fn a_durable_server_rejects_a_changed_worker_count_or_engine() {
-    let plan = Plan { spawn: false, servers: 2, workers: 2, ..Plan::default() };
+    let plan = ClusterSpec { spawn: false, servers: 2, workers: 2, ..ClusterSpec::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);

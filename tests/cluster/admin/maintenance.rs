@@ -5,7 +5,7 @@
 //! Method: real processes, and the commands and endpoints that an operator uses.
 
 use serde_json::Value;
-use tandem_local::{ADMIN, Plan, Role, ports};
+use tandem_local::{ADMIN, ClusterSpec, Role, ports};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::metrics::{events, metric};
@@ -84,11 +84,12 @@ fn is_settled(status: &Value) -> bool {
 
 #[test]
 fn only_a_kill_counts_as_a_failure_not_a_join_drain_or_rolling_restart() {
-    let metrics_port = ports::row(5).expect("free ports");
+    let metrics_port = ports::consecutive(5).expect("free ports");
     // A test machine under load must not make a healthy server look silent.
     let timing = "suspect = \"3s\"".to_owned();
     let settings = vec![timing, format!("\n[metrics]\nlisten = \"127.0.0.1:{metrics_port}\"")];
-    let cluster = TestCluster::start(&Plan { key_sets: 8, settings, ..Plan::default() });
+    let cluster =
+        TestCluster::start(&ClusterSpec { key_sets: 8, settings, ..ClusterSpec::default() });
     until_healthy(&client(&cluster));
     let mut operator = Operator { cluster, metrics_port };
 
@@ -131,10 +132,14 @@ fn only_a_kill_counts_as_a_failure_not_a_join_drain_or_rolling_restart() {
 
 #[test]
 fn a_server_that_stops_and_does_not_return_is_visible() {
-    let metrics_port = ports::row(4).expect("free ports");
+    let metrics_port = ports::consecutive(4).expect("free ports");
     let settings = vec![format!("\n[metrics]\nlisten = \"127.0.0.1:{metrics_port}\"")];
-    let cluster =
-        TestCluster::start(&Plan { spawn: false, workers: 2, settings, ..Plan::default() });
+    let cluster = TestCluster::start(&ClusterSpec {
+        spawn: false,
+        workers: 2,
+        settings,
+        ..ClusterSpec::default()
+    });
     until_healthy(&client(&cluster));
     let mut operator = Operator { cluster, metrics_port };
     operator

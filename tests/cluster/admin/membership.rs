@@ -5,7 +5,7 @@
 //! Method: add a server to a cluster under load, and remove it again.
 
 use tandem::client::{Client, block_on};
-use tandem_local::{ADMIN, Load, Plan, ports, status};
+use tandem_local::{ADMIN, ClusterSpec, Load, ports, status};
 use tandem_protocol::status::Status;
 use tandem_protocol::types::ServerId;
 
@@ -18,9 +18,9 @@ const NEW: ServerId = ServerId(4);
 /// Waits until the new server's replica count satisfies `wanted`.
 fn until_replica_count(client: &Client, wanted: impl Fn(usize) -> bool) {
     wait::until("the new server's share", RECOVERY_TIMEOUT, || {
-        let status = block_on(status::ask(client)).map_err(|error| format!("{error:#}"))?;
+        let status = block_on(status::fetch(client)).map_err(|error| format!("{error:#}"))?;
         let replica_count = replica_count(&status);
-        if wanted(replica_count) && status::is_whole(&status) {
+        if wanted(replica_count) && status::is_healthy(&status) {
             Ok(())
         } else {
             Err(format!("{replica_count}"))
@@ -42,7 +42,7 @@ fn section(spawn: bool) -> String {
 
 #[test]
 fn a_server_joins_with_its_certificate_and_is_removed_by_command() {
-    let cluster = TestCluster::start(&Plan::default());
+    let cluster = TestCluster::start(&ClusterSpec::default());
     let client = client(&cluster);
     until_healthy(&client);
     let mut load = Load::new();
@@ -73,7 +73,7 @@ fn a_server_joins_with_its_certificate_and_is_removed_by_command() {
 
 #[test]
 fn servers_join_and_leave_when_the_file_changes() {
-    let mut cluster = TestCluster::start(&Plan::default());
+    let mut cluster = TestCluster::start(&ClusterSpec::default());
     let client = client(&cluster);
     until_healthy(&client);
     let mut load = Load::new();

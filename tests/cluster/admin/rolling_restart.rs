@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::Output;
 
 use tandem::client::{Client, ClientOptions, block_on};
-use tandem_local::{ADMIN, Load, Plan, Role, status};
+use tandem_local::{ADMIN, ClusterSpec, Load, Role, status};
 use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
 use tandem_protocol::status::ServerState;
 use tandem_protocol::types::{Incarnation, Member, ServerId};
@@ -19,12 +19,12 @@ use crate::cluster::harness::{
 };
 
 fn incarnation(client: &Client, server: ServerId) -> Result<Incarnation, String> {
-    let status = block_on(status::ask(client)).map_err(|error| format!("{error:#}"))?;
+    let status = block_on(status::fetch(client)).map_err(|error| format!("{error:#}"))?;
     let found = status.servers.iter().find(|it| it.id == server).ok_or("it is not listed")?;
     if found.state == ServerState::Up { Ok(found.incarnation) } else { Err(format!("{found:?}")) }
 }
 
-fn check_rolling_restart(plan: &Plan) {
+fn check_rolling_restart(plan: &ClusterSpec) {
     let mut cluster = TestCluster::start(plan);
     let client = client(&cluster);
     until_healthy(&client);
@@ -37,7 +37,7 @@ fn check_rolling_restart(plan: &Plan) {
             .terminate(Role::Server(server), RECOVERY_TIMEOUT)
             .expect("the process stops gracefully");
         if !plan.spawn {
-            let status = cluster.exit_of(Role::Server(server));
+            let status = cluster.exit_status(Role::Server(server));
             assert!(status.is_some_and(|it| it.success()), "it ended with {status:?}");
             cluster.start_server(server).expect("the binary starts");
         }
@@ -62,12 +62,12 @@ fn check_rolling_restart(plan: &Plan) {
 
 #[test]
 fn a_rolling_restart_fails_no_request() {
-    check_rolling_restart(&Plan { spawn: false, ..Plan::default() });
+    check_rolling_restart(&ClusterSpec { spawn: false, ..ClusterSpec::default() });
 }
 
 #[test]
 fn a_rolling_restart_of_spawned_servers_fails_no_request() {
-    check_rolling_restart(&Plan { workers: 2, ..Plan::default() });
+    check_rolling_restart(&ClusterSpec { workers: 2, ..ClusterSpec::default() });
 }
 
 /// Installs a copy of the binary at `path`, replacing any existing file.
@@ -89,11 +89,11 @@ fn executables(cluster: &TestCluster) -> Vec<(Role, String)> {
     processes.iter().map(|it| (it.role, program(it.pid).display().to_string())).collect()
 }
 
-fn one_command_restarts_all(plan: &Plan) {
+fn one_command_restarts_all(plan: &ClusterSpec) {
     let mut cluster = TestCluster::create(plan);
     let program = cluster.directory().join("tandem");
     install(&program);
-    cluster.become_binary(&program);
+    cluster.set_binary(&program);
     cluster.start_all().expect("the cluster starts");
     let client = client(&cluster);
     until_healthy(&client);
@@ -131,28 +131,28 @@ fn one_command_restarts_all(plan: &Plan) {
 
 #[test]
 fn one_command_restarts_a_cluster_into_a_new_binary() {
-    one_command_restarts_all(&Plan { spawn: false, ..Plan::default() });
+    one_command_restarts_all(&ClusterSpec { spawn: false, ..ClusterSpec::default() });
 }
 
 #[test]
 fn one_command_restarts_spawned_in_memory_servers() {
-    one_command_restarts_all(&Plan::in_memory());
+    one_command_restarts_all(&ClusterSpec::in_memory());
 }
 
 #[test]
 fn a_server_keeps_running_if_its_new_binary_is_broken() {
-    let plan = Plan { spawn: false, ..Plan::default() };
+    let plan = ClusterSpec { spawn: false, ..ClusterSpec::default() };
     let mut cluster = TestCluster::create(&plan);
     let program = cluster.directory().join("tandem");
     install(&program);
-    cluster.become_binary(&program);
+    cluster.set_binary(&program);
     cluster.start_all().expect("the cluster starts");
     let client = client(&cluster);
     until_healthy(&client);
     let before = incarnation(&client, ServerId(1));
     fs::remove_file(&program).expect("it is there");
     fs::write(&program, "half a file").expect("there is free space");
-    cluster.become_binary(Path::new(BINARY));
+    cluster.set_binary(Path::new(BINARY));
 
     let refused = restart(&cluster, &["1"]);
     let message = String::from_utf8_lossy(&refused.stderr).into_owned();
@@ -165,7 +165,7 @@ fn a_server_keeps_running_if_its_new_binary_is_broken() {
 
 #[test]
 fn a_restart_with_an_invalid_file_is_refused() {
-    let cluster = TestCluster::start(&Plan { spawn: false, ..Plan::default() });
+    let cluster = TestCluster::start(&ClusterSpec { spawn: false, ..ClusterSpec::default() });
     let options = ClientOptions::from_config(cluster.config(), ADMIN).expect("it is listed");
     let admin = Client::connect(options).expect("a client");
     let servers = until_healthy(&admin).servers;

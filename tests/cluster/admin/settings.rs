@@ -9,7 +9,7 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 use tandem::client::block_on;
-use tandem_local::{ADMIN, CLIENT, Plan, Role};
+use tandem_local::{ADMIN, CLIENT, ClusterSpec, Role};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::types::ServerId;
 
@@ -65,7 +65,7 @@ fn assert_enforced(cluster: &TestCluster, version: u64) {
 }
 
 fn started() -> TestCluster {
-    let cluster = TestCluster::start(&Plan { spawn: false, ..Plan::default() });
+    let cluster = TestCluster::start(&ClusterSpec { spawn: false, ..ClusterSpec::default() });
     until_healthy(&client(&cluster));
     cluster
 }
@@ -73,7 +73,12 @@ fn started() -> TestCluster {
 #[test]
 fn a_standby_with_a_stale_file_keeps_large_settings() {
     let etcd = Etcd::start();
-    let plan = Plan { spawn: false, standbys: 1, etcd: etcd.endpoints.clone(), ..Plan::default() };
+    let plan = ClusterSpec {
+        spawn: false,
+        standbys: 1,
+        etcd: etcd.endpoints.clone(),
+        ..ClusterSpec::default()
+    };
     let mut cluster = TestCluster::create(&plan);
     let user = format!("[etcd]\nuser = \"{USER}\"\npassword_file = \"password\"\n");
     let stale = file(&cluster).replace("[etcd]\n", &user);

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tandem::client::{Client, Operation, block_on};
-use tandem_local::{ADMIN, CLIENT, Load, Plan, Role, status};
+use tandem_local::{ADMIN, CLIENT, ClusterSpec, Load, Role, status};
 use tandem_protocol::status::{SetStatus, Status};
 use tandem_protocol::types::{KeySet, ServerId};
 
@@ -88,8 +88,8 @@ fn count_changes(cluster: &TestCluster) -> usize {
     logs(cluster).lines().filter(is_change).filter(|line| line.contains(" set=")).count()
 }
 
-fn check_stop_and_restart(plan: &Plan) {
-    let mut cluster = TestCluster::start(&Plan { logs_each_key_set: true, ..plan.clone() });
+fn check_stop_and_restart(plan: &ClusterSpec) {
+    let mut cluster = TestCluster::start(&ClusterSpec { logs_each_key_set: true, ..plan.clone() });
     let client = client(&cluster);
     until_healthy(&client);
     fill(&client);
@@ -107,7 +107,7 @@ fn check_stop_and_restart(plan: &Plan) {
     let roles = (1..=own).map(|id| Role::Server(ServerId(id))).chain([Role::Meta]);
     for role in roles {
         wait::until("the child's exit", RECOVERY_TIMEOUT, || {
-            let status = cluster.exit_of(role).ok_or_else(|| format!("{role:?} runs"))?;
+            let status = cluster.exit_status(role).ok_or_else(|| format!("{role:?} runs"))?;
             assert!(status.success(), "{role:?} ended with {status}");
             Ok(())
         });
@@ -132,17 +132,17 @@ fn check_stop_and_restart(plan: &Plan) {
 
 #[test]
 fn a_stopped_cluster_of_spawned_servers_restarts_unchanged() {
-    check_stop_and_restart(&Plan::default());
+    check_stop_and_restart(&ClusterSpec::default());
 }
 
 #[test]
 fn a_stopped_cluster_without_spawned_servers_restarts_unchanged() {
-    check_stop_and_restart(&Plan { spawn: false, workers: 2, ..Plan::default() });
+    check_stop_and_restart(&ClusterSpec { spawn: false, workers: 2, ..ClusterSpec::default() });
 }
 
 #[test]
 fn a_cluster_that_would_lose_its_data_is_not_stopped_without_consent() {
-    let cluster = TestCluster::start(&Plan::in_memory());
+    let cluster = TestCluster::start(&ClusterSpec::in_memory());
     let client = client(&cluster);
     until_healthy(&client);
     block_on(client.session().put("key", "value")).expect("the cluster serves");
@@ -153,7 +153,7 @@ fn a_cluster_that_would_lose_its_data_is_not_stopped_without_consent() {
     let denied = denied.expect("the binary runs");
     let errors = String::from_utf8_lossy(&denied.stderr);
     assert!(denied.status.code() == Some(5) && errors.contains("administrator"), "{errors}");
-    assert!(status::is_whole(&block_on(status::ask(&client)).expect("the cluster serves")));
+    assert!(status::is_healthy(&block_on(status::fetch(&client)).expect("the cluster serves")));
     let read = block_on(client.session().get("key")).expect("the cluster serves");
     assert!(read.item.is_some());
     let mut command = cluster.client(ADMIN);
@@ -170,7 +170,7 @@ fn a_cluster_that_would_lose_its_data_is_not_stopped_without_consent() {
 /// A host shuts down: all servers get SIGTERM at once.
 #[test]
 fn servers_that_are_stopped_together_keep_their_data() {
-    let plan = Plan { spawn: false, workers: 2, ..Plan::default() };
+    let plan = ClusterSpec { spawn: false, workers: 2, ..ClusterSpec::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);
@@ -183,7 +183,7 @@ fn servers_that_are_stopped_together_keep_their_data() {
     }
     for server in servers {
         wait::until("the server's exit", RECOVERY_TIMEOUT, || {
-            let status = cluster.exit_of(server).ok_or_else(|| format!("{server:?} runs"))?;
+            let status = cluster.exit_status(server).ok_or_else(|| format!("{server:?} runs"))?;
             assert!(status.success(), "{server:?} ended with {status}");
             Ok(())
         });

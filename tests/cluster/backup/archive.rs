@@ -19,7 +19,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tandem::client::{Session, block_on};
-use tandem_local::{Plan, Role};
+use tandem_local::{ClusterSpec, Role};
 use tandem_os::clock;
 use tandem_protocol::placement;
 use tandem_protocol::types::ServerId;
@@ -119,7 +119,8 @@ fn until_backups(cluster: &TestCluster, directory: &str, wanted: usize) -> Vec<V
 
 #[test]
 fn any_point_in_time_can_be_restored() {
-    let mut cluster = TestCluster::start(&Plan { key_sets: KEY_SETS, ..Plan::default() });
+    let mut cluster =
+        TestCluster::start(&ClusterSpec { key_sets: KEY_SETS, ..ClusterSpec::default() });
     let client_here = client(&cluster);
     until_healthy(&client_here);
     let session = || client_here.session().with_timeout(Duration::from_secs(60));
@@ -149,11 +150,11 @@ fn any_point_in_time_can_be_restored() {
         at.duration_since(UNIX_EPOCH).expect("it is after 1970").as_millis() as u64
     };
     let (from, to) = (time(&spans[0]["from"]), time(&spans[spans.len() - 1]["to"]));
-    let other = TestCluster::start(&Plan {
+    let other = TestCluster::start(&ClusterSpec {
         servers: 1,
         replicas: 1,
         name: "other".to_owned(),
-        ..Plan::default()
+        ..ClusterSpec::default()
     });
     until_healthy(&client(&other));
     let chance = RandomState::new();
@@ -167,7 +168,7 @@ fn any_point_in_time_can_be_restored() {
 
 /// A single-server cluster, for tests that need no failover.
 pub fn small_cluster() -> TestCluster {
-    let plan = Plan { servers: 1, replicas: 1, key_sets: 4, ..Plan::default() };
+    let plan = ClusterSpec { servers: 1, replicas: 1, key_sets: 4, ..ClusterSpec::default() };
     let cluster = TestCluster::start(&plan);
     until_healthy(&client(&cluster));
     cluster
@@ -288,7 +289,13 @@ fn a_restarted_archiver_leaves_a_damaged_log_unchanged() {
 
 #[test]
 fn an_incomplete_stop_and_a_gap_are_reported() {
-    let plan = Plan { servers: 1, replicas: 1, key_sets: 4, spawn: false, ..Plan::default() };
+    let plan = ClusterSpec {
+        servers: 1,
+        replicas: 1,
+        key_sets: 4,
+        spawn: false,
+        ..ClusterSpec::default()
+    };
     let mut cluster = TestCluster::start(&plan);
     until_healthy(&client(&cluster));
     let archive = cluster.directory().join("archive");

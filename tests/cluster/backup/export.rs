@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use tandem_local::{CLIENT, Plan};
+use tandem_local::{CLIENT, ClusterSpec};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{BINARY, TestCluster, client, until_healthy};
@@ -30,7 +30,7 @@ fn lines(output: &Output) -> Vec<String> {
 #[test]
 fn a_state_directory_is_exported_offline() {
     let settings = vec!["checkpoint_log = \"1MiB\"".to_owned()];
-    let plan = Plan { key_sets: 8, settings, ..Plan::default() };
+    let plan = ClusterSpec { key_sets: 8, settings, ..ClusterSpec::default() };
     let mut cluster = TestCluster::start(&plan);
     until_healthy(&client(&cluster));
     let file = cluster.directory().join("import.tsv");

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tandem::client::{Client, Commit, Lifetime, Operation, Session, block_on};
-use tandem_local::Plan;
+use tandem_local::ClusterSpec;
 use tandem_protocol::placement;
 
 use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy};
@@ -86,7 +86,7 @@ fn number(client: &Client, key: &str) -> u64 {
 
 #[test]
 fn a_backup_taken_under_writes_is_restored_in_another_cluster() {
-    let cluster = TestCluster::start(&Plan { key_sets: KEY_SETS, ..Plan::default() });
+    let cluster = TestCluster::start(&ClusterSpec { key_sets: KEY_SETS, ..ClusterSpec::default() });
     let client_here = client(&cluster);
     until_healthy(&client_here);
     fill(&client_here);
@@ -107,7 +107,8 @@ fn a_backup_taken_under_writes_is_restored_in_another_cluster() {
     let reported = done(&cluster, &["admin", "verify-backup", text(&first)]);
     assert_eq!(reported["keys"], 3_000 + 2 * u64::from(KEY_SETS));
 
-    let plan = Plan { key_sets: 7, servers: 2, name: "other".to_owned(), ..Plan::default() };
+    let plan =
+        ClusterSpec { key_sets: 7, servers: 2, name: "other".to_owned(), ..ClusterSpec::default() };
     let other = TestCluster::start(&plan);
     let client_there = client(&other);
     until_healthy(&client_there);
@@ -131,7 +132,7 @@ fn flip(path: &PathBuf) {
 
 #[test]
 fn a_corrupt_or_incomplete_backup_is_rejected() {
-    let cluster = TestCluster::start(&Plan { key_sets: 4, ..Plan::default() });
+    let cluster = TestCluster::start(&ClusterSpec { key_sets: 4, ..ClusterSpec::default() });
     let client = client(&cluster);
     until_healthy(&client);
     fill(&client);
@@ -163,7 +164,7 @@ fn restored_under_writes(
     write: impl Fn(&Session, u64, u64) + Sync,
     check: impl Fn(&Session),
 ) {
-    let plan = Plan { key_sets: 1, servers: 1, replicas: 1, ..Plan::default() };
+    let plan = ClusterSpec { key_sets: 1, servers: 1, replicas: 1, ..ClusterSpec::default() };
     let [source, target] = [(); 2].map(|()| TestCluster::start(&plan));
     let [writer, reader] = [&source, &target].map(client);
     until_healthy(&writer);

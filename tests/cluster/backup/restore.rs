@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 use tandem::client::{Session, block_on};
-use tandem_local::Plan;
+use tandem_local::ClusterSpec;
 
 use super::full_backups::{done, run, text};
 use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
@@ -19,8 +19,12 @@ const HOUR: Duration = Duration::from_secs(3_600);
 
 fn start(settings: &[&str]) -> (TestCluster, Session) {
     let settings = settings.iter().map(|&it| it.to_owned()).collect();
-    let cluster =
-        TestCluster::start(&Plan { key_sets: 2, servers: 2, settings, ..Plan::default() });
+    let cluster = TestCluster::start(&ClusterSpec {
+        key_sets: 2,
+        servers: 2,
+        settings,
+        ..ClusterSpec::default()
+    });
     let client = client(&cluster);
     until_healthy(&client);
     (cluster, client.session().with_timeout(RECOVERY_TIMEOUT))

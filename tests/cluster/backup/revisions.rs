@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tandem::client::{CasAnswer, Client, Expect, block_on};
-use tandem_local::{ADMIN, Load, Plan, Role};
+use tandem_local::{ADMIN, ClusterSpec, Load, Role};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::token::LOSS_EPOCH_JUMP;
 use tandem_protocol::types::{Revision, ServerId};
@@ -47,7 +47,7 @@ fn loss_epochs(client: &Client) -> Vec<u32> {
 
 #[test]
 fn a_restore_into_a_cluster_that_was_rolled_back_raises_revisions() {
-    let plan = Plan { key_sets: 1, servers: 1, replicas: 1, ..Plan::default() };
+    let plan = ClusterSpec { key_sets: 1, servers: 1, replicas: 1, ..ClusterSpec::default() };
     let mut cluster = TestCluster::start(&plan);
     until_healthy(&client(&cluster));
     let [state, snapshot, backup] =
@@ -76,7 +76,8 @@ fn a_restore_into_a_cluster_that_was_rolled_back_raises_revisions() {
 
 #[test]
 fn a_restore_into_another_cluster_raises_revisions_and_tokens() {
-    let old = TestCluster::start(&Plan { key_sets: 1, servers: 2, ..Plan::default() });
+    let old =
+        TestCluster::start(&ClusterSpec { key_sets: 1, servers: 2, ..ClusterSpec::default() });
     let old_client = client(&old);
     until_healthy(&old_client);
     block_on(old_client.session().put("balance", "100")).expect("a put");
@@ -88,7 +89,7 @@ fn a_restore_into_another_cluster_raises_revisions_and_tokens() {
     assert_eq!(loss_epochs(&old_client), [0], "the same cluster is left alone");
     let (old_revision, old_token) = (revision(&old_client, "balance"), token(&old_client));
 
-    let plan = Plan { spawn: false, workers: 2, key_sets: 6, ..Plan::default() };
+    let plan = ClusterSpec { spawn: false, workers: 2, key_sets: 6, ..ClusterSpec::default() };
     let mut new = TestCluster::start(&plan);
     let new_client = client(&new);
     until_healthy(&new_client);
@@ -120,7 +121,7 @@ fn a_restore_into_another_cluster_raises_revisions_and_tokens() {
 
 #[test]
 fn a_rebuild_without_a_server_uses_few_loss_epochs() {
-    let plan = Plan { spawn: false, servers: 2, key_sets: 1, ..Plan::default() };
+    let plan = ClusterSpec { spawn: false, servers: 2, key_sets: 1, ..ClusterSpec::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);

@@ -4,13 +4,13 @@
 
 use std::process::Command;
 
-use tandem_local::Plan;
+use tandem_local::ClusterSpec;
 
 use crate::cluster::harness::{BINARY, TestCluster};
 
 #[test]
 fn a_command_without_a_cluster_names_the_addresses_that_it_tried() {
-    let cluster = TestCluster::create(&Plan::default());
+    let cluster = TestCluster::create(&ClusterSpec::default());
     let config = cluster.config();
     let mut command = Command::new(BINARY);
     command.arg("--config").arg(config.path()).args(["get", "key", "--timeout", "3s"]);

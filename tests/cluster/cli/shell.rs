@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::spawn;
 use std::time::Duration;
 
-use tandem_local::{Plan, Role};
+use tandem_local::{ClusterSpec, Role};
 
 use crate::cluster::harness::{BINARY, TestCluster, busiest, client, until_healthy, wait};
 
@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn commands_are_typed_and_completed() {
-    let mut cluster = TestCluster::start(&Plan::default());
+    let mut cluster = TestCluster::start(&ClusterSpec::default());
     let client = client(&cluster);
     let leader = busiest(&until_healthy(&client));
     let config = cluster.config().path().display().to_string();

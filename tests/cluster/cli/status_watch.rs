@@ -8,7 +8,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 use rustix::process::{Pid, Signal, kill_process};
-use tandem_local::{CLIENT, Plan, Role};
+use tandem_local::{CLIENT, ClusterSpec, Role};
 
 use crate::cluster::harness::{TestCluster, client, until_healthy};
 
@@ -17,7 +17,7 @@ const LINES_MAX: usize = 100;
 
 #[test]
 fn the_status_is_watched_until_an_interrupt() {
-    let mut cluster = TestCluster::start(&Plan::default());
+    let mut cluster = TestCluster::start(&ClusterSpec::default());
     until_healthy(&client(&cluster));
     let mut watch = cluster
         .client(CLIENT)

@@ -5,14 +5,15 @@
 
 use rustix::process::Signal;
 use tandem::client::block_on;
-use tandem_local::{CLIENT, Plan};
+use tandem_local::{CLIENT, ClusterSpec};
 
 use crate::cluster::harness::background::Background;
 use crate::cluster::harness::{TestCluster, client, until_healthy};
 
 #[test]
 fn equal_candidates_are_elected_one_at_a_time_and_vacancies_are_reported() {
-    let cluster = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let cluster =
+        TestCluster::start(&ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
     let client = client(&cluster);
     until_healthy(&client);
     let elect = |arguments: &[&str]| {

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tandem::client::{Action, Lease, Lifetime, Only, Operation, Session, Update, When, block_on};
-use tandem_local::{ADMIN, CLIENT, Plan, Role};
+use tandem_local::{ADMIN, CLIENT, ClusterSpec, Role};
 use tandem_protocol::types::{Revision, ServerId};
 
 use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
@@ -18,7 +18,8 @@ const TTL: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3_600);
 
 fn start(servers: u16) -> (TestCluster, Session) {
-    let cluster = TestCluster::start(&Plan { servers, replicas: 1, ..Plan::default() });
+    let cluster =
+        TestCluster::start(&ClusterSpec { servers, replicas: 1, ..ClusterSpec::default() });
     let client = client(&cluster);
     until_healthy(&client);
     (cluster, client.session().with_timeout(TIMEOUT))
@@ -282,7 +283,8 @@ fn a_lease_of_an_earlier_version_stays_usable_for_both_versions() {
 
 #[test]
 fn keys_expire_with_their_lease() {
-    let cluster = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let cluster =
+        TestCluster::start(&ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
     until_healthy(&client(&cluster));
     let command = |arguments: &[&str]| {
         let mut command = cluster.client(CLIENT);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tandem::client::{Session, block_on};
-use tandem_local::{CLIENT, Plan, Role};
+use tandem_local::{CLIENT, ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::background::Background;
@@ -34,7 +34,8 @@ struct Fixture {
 
 impl Fixture {
     fn start() -> Fixture {
-        let cluster = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
+        let cluster =
+            TestCluster::start(&ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
         let client = client(&cluster);
         until_healthy(&client);
         Fixture { session: client.session().with_timeout(TIMEOUT), cluster }

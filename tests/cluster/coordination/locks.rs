@@ -11,7 +11,7 @@ use std::thread::{JoinHandle, spawn};
 use std::time::Duration;
 
 use tandem::client::{Client, Lock, block_on};
-use tandem_local::{CLIENT, Hosts, Plan, Role};
+use tandem_local::{CLIENT, ClusterSpec, Hosts, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::network::{Network, Node, isolated};
@@ -79,7 +79,7 @@ impl Contest {
 
 #[test]
 fn a_lock_has_one_holder_at_a_time() {
-    let mut cluster = TestCluster::start(&Plan::default());
+    let mut cluster = TestCluster::start(&ClusterSpec::default());
     let client = client(&cluster);
     until_healthy(&client);
     let contest = Contest::default();
@@ -106,7 +106,8 @@ fn a_lock_has_one_holder_despite_partitions_and_clock_jumps() {
     isolated(|| {
         let network = Network::new(6);
         let hosts = (1..=4).map(|it| network.address(it)).collect();
-        let plan = Plan { spawn: false, hosts: Hosts::Each(hosts), ..Plan::default() };
+        let plan =
+            ClusterSpec { spawn: false, hosts: Hosts::Each(hosts), ..ClusterSpec::default() };
         let mut cluster = TestCluster::create(&plan);
         let wall_clock = cluster.directory().join("wall-clock");
         let set_clocks =
@@ -155,7 +156,8 @@ fn a_lock_has_one_holder_despite_partitions_and_clock_jumps() {
 
 #[test]
 fn commands_run_one_at_a_time() {
-    let cluster = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let cluster =
+        TestCluster::start(&ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
     let client = client(&cluster);
     until_healthy(&client);
     let run = |arguments: &[&str]| {
@@ -189,7 +191,8 @@ fn commands_run_one_at_a_time() {
 
 #[test]
 fn a_former_holder_cannot_renew_or_release_a_lock_with_the_same_value() {
-    let cluster = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let cluster =
+        TestCluster::start(&ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
     let client = client(&cluster);
     until_healthy(&client);
     let session = client.session().with_timeout(TIMEOUT);
@@ -212,7 +215,8 @@ fn a_former_holder_cannot_renew_or_release_a_lock_with_the_same_value() {
 /// The paused server applies each renewal after its caller has timed out.
 #[test]
 fn a_renewal_with_an_unknown_outcome_does_not_lose_the_lock() {
-    let cluster = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let cluster =
+        TestCluster::start(&ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
     let client = client(&cluster);
     until_healthy(&client);
     let session = client.session().with_timeout(TIMEOUT);
@@ -250,7 +254,8 @@ fn a_renewal_with_an_unknown_outcome_does_not_lose_the_lock() {
 #[test]
 fn commands_take_several_keys() {
     const HOUR: Duration = Duration::from_secs(3_600);
-    let cluster = TestCluster::start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let cluster =
+        TestCluster::start(&ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
     let client = client(&cluster);
     until_healthy(&client);
     for key in ["a/1", "a/2", "b"] {

@@ -11,7 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use tandem::client::{Client, block_on};
-use tandem_local::{Plan, Role, status};
+use tandem_local::{ClusterSpec, Role, status};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
@@ -44,13 +44,13 @@ fn restart_in_namespaces(cluster: &mut TestCluster, flags: &str, before: &str) {
     let within = script(cluster.directory().join("within"), &within);
     let around = format!("exec unshare --user --map-root-user {flags} {}", within.display());
     let around = script(cluster.directory().join("around"), &around);
-    cluster.become_binary(&around);
+    cluster.set_binary(&around);
     cluster.start_meta().expect("the script runs");
-    cluster.become_binary(Path::new(BINARY));
+    cluster.set_binary(Path::new(BINARY));
 }
 
 fn start() -> (TestCluster, Client) {
-    let plan = Plan { servers: 2, key_sets: 4, ..Plan::in_memory() };
+    let plan = ClusterSpec { servers: 2, key_sets: 4, ..ClusterSpec::in_memory() };
     let cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);
@@ -107,8 +107,8 @@ fn a_metaserver_without_the_state_directories_declares_no_server_dead() {
     restart_in_namespaces(&mut cluster, &format!("{PID_NAMESPACE} --mount-proc"), &hide.join("\n"));
     until_settled(&cluster, "neither declares it dead");
     wait::until("the servers' heartbeats", RECOVERY_TIMEOUT, || {
-        let status = block_on(status::ask(&client)).map_err(|error| format!("{error:#}"))?;
-        if status::is_whole(&status) { Ok(()) } else { Err(format!("{status:?}")) }
+        let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
+        if status::is_healthy(&status) { Ok(()) } else { Err(format!("{status:?}")) }
     });
     is_kept(&client);
     assert!(!log(&cluster).contains("confirmed dead"), "{}", log(&cluster));

@@ -11,7 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use tandem::client::{Client, block_on};
-use tandem_local::{Hosts, Load, Plan, Role};
+use tandem_local::{ClusterSpec, Hosts, Load, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::network::{Network, Node, isolated, run};
@@ -64,7 +64,8 @@ fn processes_that_return_at_another_address_are_found() {
     isolated(|| {
         let network = Network::new(CLIENT);
         let names = NAMES.map(str::to_owned).to_vec();
-        let plan = Plan { spawn: false, hosts: Hosts::Named(names), ..Plan::default() };
+        let plan =
+            ClusterSpec { spawn: false, hosts: Hosts::Named(names), ..ClusterSpec::default() };
         let mut cluster = TestCluster::create(&plan);
         let mut directory = HostsFile::new(cluster.directory());
         (1..CLIENT).for_each(|node| start(&mut cluster, &network, node));
@@ -99,12 +100,18 @@ fn processes_that_return_at_another_address_are_found() {
 /// A cluster of two servers, at `meta`, `server-1` and `server-2`.
 fn named_cluster() -> TestCluster {
     let hosts = Hosts::Named(NAMES[..3].iter().map(ToString::to_string).collect());
-    TestCluster::create(&Plan { servers: 2, key_sets: 4, spawn: false, hosts, ..Plan::default() })
+    TestCluster::create(&ClusterSpec {
+        servers: 2,
+        key_sets: 4,
+        spawn: false,
+        hosts,
+        ..ClusterSpec::default()
+    })
 }
 
 /// A cluster of two servers at 127.0.0.1, after `edit` has changed each line of its `cluster.toml`.
 fn edited_cluster(edit: impl Fn(&str) -> String) -> TestCluster {
-    let plan = Plan { servers: 2, key_sets: 4, spawn: false, ..Plan::default() };
+    let plan = ClusterSpec { servers: 2, key_sets: 4, spawn: false, ..ClusterSpec::default() };
     let mut cluster = TestCluster::create(&plan);
     let text = std::fs::read_to_string(cluster.config().path()).expect("it was written");
     let text: String = text.lines().map(|line| edit(line) + "\n").collect();
@@ -141,7 +148,7 @@ fn set_hosts_of_next_processes(cluster: &mut TestCluster, label: &str, hosts: &s
     std::fs::write(&script, text).expect("the directory is writable");
     std::fs::set_permissions(&script, PermissionsExt::from_mode(0o755))
         .expect("the file is writable");
-    cluster.become_binary(&script);
+    cluster.set_binary(&script);
 }
 
 /// Waits for all replicas, and writes enough keys to reach both servers.

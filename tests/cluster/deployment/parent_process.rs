@@ -12,7 +12,7 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use tandem::client::block_on;
-use tandem_local::{CLIENT, Plan, Process, Role};
+use tandem_local::{CLIENT, ClusterSpec, Process, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
@@ -29,7 +29,7 @@ pub fn install_wrapper(cluster: &mut TestCluster, before: &str, launcher: &str, 
         format!("#!/bin/sh\nsleep 0 &\n{before}\nexec {launcher} '{BINARY}' \"$@\" {after}\n");
     fs::write(&path, script).expect("the directory is writable");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("the file is writable");
-    cluster.become_binary(&path);
+    cluster.set_binary(&path);
 }
 
 fn run(cluster: &TestCluster, name: &str, arguments: &[&str]) -> Output {
@@ -67,7 +67,7 @@ fn until_reaped(cluster: &TestCluster) {
 fn assert_clean_exit(cluster: &mut TestCluster, role: Role) {
     cluster.terminate(role, RECOVERY_TIMEOUT).expect("SIGTERM stops the process");
     let status = wait::until("the child's exit", RECOVERY_TIMEOUT, || {
-        cluster.exit_of(role).ok_or_else(|| format!("{role:?} runs"))
+        cluster.exit_status(role).ok_or_else(|| format!("{role:?} runs"))
     });
     assert!(status.success(), "{role:?} ended with {status}");
 }
@@ -90,7 +90,7 @@ fn assert_client_stops(cluster: &TestCluster) {
 
 fn assert_works(before: &str, launcher: &str, after: &str) {
     for spawn in [true, false] {
-        let plan = Plan { servers: 2, key_sets: 4, spawn, ..Plan::default() };
+        let plan = ClusterSpec { servers: 2, key_sets: 4, spawn, ..ClusterSpec::default() };
         let mut cluster = TestCluster::create(&plan);
         install_wrapper(&mut cluster, before, launcher, after);
         cluster.start_all().expect("the script runs");
@@ -162,7 +162,7 @@ fn a_process_may_be_pid_1_of_a_container() {
 #[test]
 fn limits_may_be_low() {
     assert_works("ulimit -c 0; ulimit -S -f 100000", "", "");
-    let plan = Plan { servers: 1, replicas: 1, spawn: false, ..Plan::default() };
+    let plan = ClusterSpec { servers: 1, replicas: 1, spawn: false, ..ClusterSpec::default() };
     let mut cluster = TestCluster::create(&plan);
     install_wrapper(&mut cluster, "ulimit -f 100000", "", "");
     for role in [Role::Meta, Role::Server(ServerId(1))] {
@@ -171,7 +171,7 @@ fn limits_may_be_low() {
             _ => cluster.start_meta().expect("the script runs"),
         }
         let status = wait::until("a refusal", RECOVERY_TIMEOUT, || {
-            cluster.exit_of(role).ok_or_else(|| format!("{role:?} runs"))
+            cluster.exit_status(role).ok_or_else(|| format!("{role:?} runs"))
         });
         assert_eq!(status.code(), Some(3), "{role:?}");
     }

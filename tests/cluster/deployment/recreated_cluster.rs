@@ -5,13 +5,13 @@
 //! Method: kill a cluster, and create it again with the same addresses and certificates.
 
 use tandem::client::{Error, RestartReason, WatchEvent, WatchFrom, block_on};
-use tandem_local::Plan;
+use tandem_local::ClusterSpec;
 
 use crate::cluster::harness::{TestCluster, client, until_healthy};
 
 #[test]
 fn a_client_of_a_recreated_cluster_stops_and_its_position_restarts() {
-    let mut cluster = TestCluster::start(&Plan { key_sets: 2, ..Plan::default() });
+    let mut cluster = TestCluster::start(&ClusterSpec { key_sets: 2, ..ClusterSpec::default() });
     let old = client(&cluster);
     until_healthy(&old);
     let mut watch = old.session().watch("", WatchFrom::Now);

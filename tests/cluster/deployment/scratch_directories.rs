@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use tandem::config::loopback_example;
-use tandem_local::{Cluster, ClusterPaths, Plan, Testbed, scratch};
+use tandem_local::{Cluster, ClusterPaths, ClusterSpec, Testbed, scratch};
 
 use crate::cluster::harness::BINARY;
 
@@ -16,8 +16,8 @@ fn a_users_cluster_directory_is_not_cleared_or_overwritten() {
     fs::write(&config, &text).expect("the directory is writable");
     let place = ClusterPaths { binary: BINARY.into(), folder: directory.path().to_owned() };
     let errors = [
-        Testbed::start(&place, &Plan::default()).err(),
-        Cluster::create(Path::new(BINARY), directory.path(), &Plan::default()).err(),
+        Testbed::start(&place, &ClusterSpec::default()).err(),
+        Cluster::create(Path::new(BINARY), directory.path(), &ClusterSpec::default()).err(),
     ];
     for error in errors {
         let error = error.expect("the directory is refused").to_string();

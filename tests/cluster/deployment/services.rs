@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tandem::config::{Address, ClusterConfig};
 use tandem_cli as cli;
-use tandem_local::{Plan, Role};
+use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
 use super::parent_process::install_wrapper;
@@ -44,7 +44,13 @@ fn until_received(socket: &UnixDatagram, message: &str) {
 }
 
 fn check_notifications(role: Role) {
-    let plan = Plan { servers: 1, replicas: 1, key_sets: 4, spawn: false, ..Plan::default() };
+    let plan = ClusterSpec {
+        servers: 1,
+        replicas: 1,
+        key_sets: 4,
+        spawn: false,
+        ..ClusterSpec::default()
+    };
     let mut cluster = TestCluster::create(&plan);
     let name = format!("tandem-{role:?}-{}", std::process::id());
     let address = SocketAddr::from_abstract_name(&name).expect("a short name");

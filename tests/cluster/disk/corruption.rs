@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use tandem::client::{Client, Session, block_on};
-use tandem_local::{Plan, Role, status};
+use tandem_local::{ClusterSpec, Role, status};
 use tandem_protocol::placement;
 use tandem_protocol::types::{KeySet, ServerId};
 
@@ -60,12 +60,12 @@ struct Round {
 
 impl Round {
     fn new() -> Round {
-        let plan = Plan {
+        let plan = ClusterSpec {
             servers: 2,
             key_sets: KEY_SETS,
             spawn: false,
             settings: vec!["checkpoint_log = \"16KiB\"".to_owned()],
-            ..Plan::default()
+            ..ClusterSpec::default()
         };
         let cluster = TestCluster::start(&plan);
         let client = client(&cluster);
@@ -120,7 +120,7 @@ impl Round {
     }
 
     fn revive(&mut self) {
-        if self.cluster.has_ended(Role::Server(VICTIM)) {
+        if self.cluster.has_exited(Role::Server(VICTIM)) {
             self.cluster.start_server(VICTIM).expect("the binary starts");
         }
     }
@@ -131,15 +131,15 @@ impl Round {
         let sets: Vec<KeySet> =
             keys.iter().map(|key| placement::key_set(key.as_bytes(), KEY_SETS)).collect();
         wait::until("the victim's return", RECOVERY_TIMEOUT, || {
-            if cluster.has_ended(Role::Server(VICTIM)) {
+            if cluster.has_exited(Role::Server(VICTIM)) {
                 cluster.start_server(VICTIM).expect("the binary starts");
             }
-            let status = block_on(status::ask(client)).map_err(|error| format!("{error:#}"))?;
+            let status = block_on(status::fetch(client)).map_err(|error| format!("{error:#}"))?;
             let home = |it: &&tandem_protocol::status::SetStatus| {
                 it.configuration.as_ref().is_some_and(|it| it.primary.server == VICTIM)
             };
             let all = status.sets.iter().filter(|it| sets.contains(&it.set)).all(|it| home(&it));
-            if all && status::is_whole(&status) { Ok(()) } else { Err(format!("{status:?}")) }
+            if all && status::is_healthy(&status) { Ok(()) } else { Err(format!("{status:?}")) }
         });
     }
 

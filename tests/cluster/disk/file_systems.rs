@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use tandem::client::{Client, Session, block_on};
-use tandem_local::{Plan, Role};
+use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::disk::Disk;
@@ -20,7 +20,8 @@ const SERVER: ServerId = ServerId(1);
 fn create() -> TestCluster {
     run("ip", "link set lo up");
     let settings = vec!["checkpoint_log = \"1MiB\"".to_owned()];
-    let plan = Plan { servers: 1, replicas: 1, spawn: false, settings, ..Plan::default() };
+    let plan =
+        ClusterSpec { servers: 1, replicas: 1, spawn: false, settings, ..ClusterSpec::default() };
     TestCluster::create(&plan)
 }
 

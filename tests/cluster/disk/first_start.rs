@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use tandem_local::{Plan, Role};
+use tandem_local::{ClusterSpec, Role};
 
 use crate::cluster::harness::network::{isolated, run};
 use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, TestCluster, preload, wait};
@@ -103,7 +103,8 @@ fn victim(cluster: &TestCluster, role: &[&str], state: &Path, started: &'static 
 fn create() -> TestCluster {
     let settings = vec!["checkpoint_log = \"64KiB\"".to_owned()];
     let servers = SERVERS;
-    let plan = Plan { servers, replicas: 1, spawn: false, settings, ..Plan::default() };
+    let plan =
+        ClusterSpec { servers, replicas: 1, spawn: false, settings, ..ClusterSpec::default() };
     TestCluster::create(&plan)
 }
 

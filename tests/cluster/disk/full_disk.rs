@@ -13,9 +13,9 @@ use bytes::Bytes;
 use tandem::client::NotDone;
 use tandem::client::Refusal;
 use tandem::client::{Client, Error, Session, block_on};
-use tandem_local::{CLIENT, Load, Plan, Role, status};
+use tandem_local::{CLIENT, ClusterSpec, Load, Role, status};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
-use tandem_protocol::space::{Level, Space};
+use tandem_protocol::space::{SpaceLevel, SpaceUsage};
 use tandem_protocol::types::{Incarnation, ServerId};
 
 use crate::cluster::harness::disk::Disk;
@@ -50,7 +50,7 @@ fn value(seed: u32, bytes: usize) -> Bytes {
     words.take(bytes).collect()
 }
 
-fn space(client: &Client) -> Option<Space> {
+fn space(client: &Client) -> Option<SpaceUsage> {
     match block_on(client.request(ClusterRequest::Space, SOON)) {
         Ok(ClusterAnswer::Space(spaces)) => {
             spaces.into_iter().find(|it| it.0 == SMALL).map(|(_, space)| space)
@@ -59,7 +59,7 @@ fn space(client: &Client) -> Option<Space> {
     }
 }
 
-fn until_level(client: &Client, wanted: impl Fn(Level) -> bool) {
+fn until_level(client: &Client, wanted: impl Fn(SpaceLevel) -> bool) {
     wait::until("another level of space", RECOVERY_TIMEOUT, || match space(client) {
         Some(space) if wanted(space.level) => Ok(()),
         other => Err(format!("{other:?}")),
@@ -94,7 +94,7 @@ fn incarnations(client: &Client) -> Vec<(u32, Incarnation)> {
 /// A cluster of two servers, the second on a disk of `size`, with a value under every large key.
 fn filled(size: &str) -> (TestCluster, Disk, Client, Session) {
     run("ip", "link set lo up");
-    let plan = Plan { spawn: false, servers: 2, ..Plan::default() };
+    let plan = ClusterSpec { spawn: false, servers: 2, ..ClusterSpec::default() };
     let mut cluster = TestCluster::create(&plan);
     let disk = Disk::mount(&cluster.config().servers()[1].state, size);
     cluster.start_all().expect("the binary starts");
@@ -124,7 +124,7 @@ fn above_the_highest_threshold_only_growing_writes_are_rejected() {
         wait::until("the last threshold", RECOVERY_TIMEOUT, || {
             disk.take(96);
             match space(&client) {
-                Some(space) if space.level == Level::Hard => Ok(()),
+                Some(space) if space.level == SpaceLevel::Hard => Ok(()),
                 other => Err(format!("{other:?}")),
             }
         });
@@ -238,10 +238,10 @@ fn a_replica_transfer_to_a_full_disk_resumes_once_there_is_space() {
         // Less space than the copied records and their log need.
         disk.resize("28m");
         cluster.start_server(SMALL).expect("the binary starts");
-        until_level(&client, |level| level == Level::Hard);
+        until_level(&client, |level| level == SpaceLevel::Hard);
         let read = block_on(session.get(key(0))).expect("reads continue");
         assert_eq!(read.item.map(|it| it.value), Some(value(0, VALUE_BYTES)));
-        assert!(!status::is_whole(&block_on(status::ask(&client)).expect("a status")));
+        assert!(!status::is_healthy(&block_on(status::fetch(&client)).expect("a status")));
         disk.resize("320m");
         until_healthy(&client);
         cluster.kill(Role::Server(ServerId(1))).expect("a running server");
@@ -257,7 +257,12 @@ fn a_replica_transfer_to_a_full_disk_resumes_once_there_is_space() {
 #[test]
 fn deletes_alone_free_enough_space() {
     let of_servers = vec![(SMALL.0, "disk_capacity = \"64MiB\"".to_owned())];
-    let plan = Plan { spawn: false, servers: 2, of_servers, ..Plan::default() };
+    let plan = ClusterSpec {
+        spawn: false,
+        servers: 2,
+        server_settings: of_servers,
+        ..ClusterSpec::default()
+    };
     let cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     let before = incarnations(&client);
@@ -283,7 +288,7 @@ fn deletes_alone_free_enough_space() {
         let refused = (0..16).any(|it| is_refused(&session, &format!("new-{it}")));
         (!refused).then_some(()).ok_or_else(|| format!("{:?}", space(&client)))
     });
-    until_level(&client, |level| level < Level::Soft);
+    until_level(&client, |level| level < SpaceLevel::Soft);
     // Epochs may grow: on a shared disk a sync may take longer than the limit for a stalled disk.
     assert_eq!(incarnations(&client), before, "no server had to start again");
     for number in 0..kept {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tandem::client::block_on;
-use tandem_local::{ADMIN, CLIENT, Plan};
+use tandem_local::{ADMIN, CLIENT, ClusterSpec};
 
 use crate::cluster::backup::archive::{archiving_until, small_cluster, stop};
 use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
@@ -56,7 +56,7 @@ fn scan(cluster: &TestCluster) -> Vec<Value> {
 /// Starts a cluster on the state of `version`, and checks all its keys and the version's backup.
 fn open_and_verify(version: &str, settings: &[&str]) -> TestCluster {
     let settings = settings.iter().map(|&it| it.to_owned()).collect();
-    let plan = Plan { name: "kept".to_owned(), settings, ..Plan::default() };
+    let plan = ClusterSpec { name: "kept".to_owned(), settings, ..ClusterSpec::default() };
     let mut cluster = TestCluster::create(&plan);
     let directory = cluster.directory().to_owned();
     unpack(version, &directory, &["state", "backup"]);

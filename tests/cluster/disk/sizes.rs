@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use tandem::client::block_on;
-use tandem_local::{CLIENT, Plan, Role};
+use tandem_local::{CLIENT, ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::disk::Disk;
@@ -50,7 +50,7 @@ fn write_delete_and_expire(cluster: &TestCluster) {
 #[test]
 fn the_memory_engine_reports_sizes_to_a_restarted_metaserver() {
     let (mut cluster, port) =
-        metrics::start(Plan { spawn: false, key_sets: 4, ..Plan::in_memory() });
+        metrics::start(ClusterSpec { spawn: false, key_sets: 4, ..ClusterSpec::in_memory() });
     write_delete_and_expire(&cluster);
     cluster.kill(Role::Meta).expect("the process runs");
     cluster.start_meta().expect("the binary starts");
@@ -63,8 +63,8 @@ fn the_memory_engine_reports_sizes_to_a_restarted_metaserver() {
 #[test]
 fn the_durable_engine_recounts_its_store_after_a_restart() {
     let settings = vec!["checkpoint_log = \"1MiB\"".to_owned()];
-    let plan = Plan { spawn: false, servers: 2, key_sets: 4, ..Plan::default() };
-    let mut cluster = TestCluster::start(&Plan { settings, ..plan });
+    let plan = ClusterSpec { spawn: false, servers: 2, key_sets: 4, ..ClusterSpec::default() };
+    let mut cluster = TestCluster::start(&ClusterSpec { settings, ..plan });
     write_delete_and_expire(&cluster);
     // Enough for several checkpoints, so that the restart finds most keys in the store alone.
     let (client, value) = (client(&cluster), Bytes::from(vec![7; 99_995]));
@@ -82,8 +82,8 @@ fn a_replica_is_rebuilt_although_other_files_fill_most_of_the_disk() {
     isolated(|| {
         run("ip", "link set lo up");
         let settings = ["replace_after = \"1s\"", "checkpoint_log = \"1MiB\""].map(str::to_owned);
-        let plan = Plan { spawn: false, servers: 3, key_sets: 1, ..Plan::default() };
-        let mut cluster = TestCluster::create(&Plan { settings: settings.into(), ..plan });
+        let plan = ClusterSpec { spawn: false, servers: 3, key_sets: 1, ..ClusterSpec::default() };
+        let mut cluster = TestCluster::create(&ClusterSpec { settings: settings.into(), ..plan });
         let state = &cluster.config().servers()[0].state;
         let mut disk = Disk::mount(state.parent().expect("the directory of all states"), "256m");
         disk.take(55);

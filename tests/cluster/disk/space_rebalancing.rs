@@ -12,9 +12,9 @@ use bytes::Bytes;
 use tandem::client::NotDone;
 use tandem::client::Refusal;
 use tandem::client::{Client, Error, Session, block_on};
-use tandem_local::{Plan, status};
+use tandem_local::{ClusterSpec, status};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
-use tandem_protocol::space::{Level, Space};
+use tandem_protocol::space::{SpaceLevel, SpaceUsage};
 use tandem_protocol::status::Status;
 use tandem_protocol::types::{KeySet, ServerId};
 
@@ -44,7 +44,7 @@ fn value(seed: u32) -> Bytes {
     words.collect()
 }
 
-fn spaces(client: &Client) -> Vec<(ServerId, Space)> {
+fn spaces(client: &Client) -> Vec<(ServerId, SpaceUsage)> {
     match block_on(client.request(ClusterRequest::Space, RECOVERY_TIMEOUT)) {
         Ok(ClusterAnswer::Space(spaces)) => spaces,
         other => panic!("no spaces: {other:?}"),
@@ -79,8 +79,14 @@ fn fill(durable: bool, keys: u32, small: &str, large: &str) {
     let of = if durable { "disk_capacity" } else { "memory_capacity" };
     let capacity = |it: u16| if ServerId(it) == SMALL { small } else { large };
     let of_servers = (1..=4).map(|it| (it, format!("{of} = \"{}\"", capacity(it)))).collect();
-    let plan = Plan { durable, servers: 4, spawn: false, of_servers, ..Plan::default() };
-    let cluster = TestCluster::start(&Plan { logs_each_key_set: true, ..plan });
+    let plan = ClusterSpec {
+        durable,
+        servers: 4,
+        spawn: false,
+        server_settings: of_servers,
+        ..ClusterSpec::default()
+    };
+    let cluster = TestCluster::start(&ClusterSpec { logs_each_key_set: true, ..plan });
     let client = client(&cluster);
     let before = held(&until_healthy(&client), SMALL);
     let session = client.session();
@@ -88,13 +94,13 @@ fn fill(durable: bool, keys: u32, small: &str, large: &str) {
         store(&session, number);
     }
     wait::until("free space on the small server, and all replicas", MOVE_TIMEOUT, || {
-        let status = block_on(status::ask(&client)).map_err(|error| format!("{error:#}"))?;
+        let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
         let spaces = spaces(&client);
-        let has_space = spaces.len() == 4 && spaces.iter().all(|it| it.1.level < Level::High);
+        let has_space = spaces.len() == 4 && spaces.iter().all(|it| it.1.level < SpaceLevel::High);
         let two = |it: &tandem_protocol::status::SetStatus| {
             it.configuration.as_ref().is_some_and(|it| it.copies() == 2)
         };
-        let healthy = status::is_whole(&status) && status.sets.iter().all(two);
+        let healthy = status::is_healthy(&status) && status.sets.iter().all(two);
         let fewer = held(&status, SMALL).len() < before.len();
         let report = || format!("{spaces:?}, holds {:?}", held(&status, SMALL));
         if has_space && healthy && fewer { Ok(()) } else { Err(report()) }

@@ -10,7 +10,7 @@ use std::process::Output;
 
 use serde_json::Value;
 use tandem::client::{Client, block_on};
-use tandem_local::{ADMIN, Plan, Role};
+use tandem_local::{ADMIN, ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
@@ -18,7 +18,7 @@ use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healt
 const KEYS: u32 = 40;
 
 fn pair() -> TestCluster {
-    TestCluster::start(&Plan { spawn: false, servers: 2, ..Plan::default() })
+    TestCluster::start(&ClusterSpec { spawn: false, servers: 2, ..ClusterSpec::default() })
 }
 
 fn directory(cluster: &TestCluster, server: ServerId) -> PathBuf {
@@ -112,7 +112,7 @@ fn swapped_directories_are_rejected_and_lose_nothing() {
     cluster.start_all().expect("the binary starts");
     for server in [1, 2].map(ServerId) {
         wait::until("the exit of a server on another server's directory", RECOVERY_TIMEOUT, || {
-            let ended = cluster.has_ended(Role::Server(server));
+            let ended = cluster.has_exited(Role::Server(server));
             ended.then_some(()).ok_or_else(|| "it runs".to_owned())
         });
         let log = cluster.directory().join("logs").join(format!("server-{}.log", server.0));
@@ -144,7 +144,7 @@ fn a_lost_cluster_is_restored_from_an_old_copy_of_a_disk() {
     let (state, night) = with_old_copy(&mut cluster, &client);
     let [first, second] = [1, 2].map(ServerId);
     let status = until_healthy(&client);
-    cluster.kill_those(|role| role != Role::Meta).expect("the processes run");
+    cluster.kill_matching(|role| role != Role::Meta).expect("the processes run");
     for gone in [&state, &directory(&cluster, second)] {
         fs::remove_dir_all(gone).expect("the directory can be removed");
     }

@@ -5,12 +5,12 @@
 //! log does not count as recovered, and resyncs from its peers.
 //! Method: send SIGKILL to every process under a load whose ledger checks every read.
 
-use tandem_local::{Load, Plan, Role};
+use tandem_local::{ClusterSpec, Load, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{TestCluster, client, until_healthy, until_progress};
 
-fn check_crash_and_restart(plan: &Plan) {
+fn check_crash_and_restart(plan: &ClusterSpec) {
     let mut cluster = TestCluster::start(plan);
     for round in 0..2 {
         let client = client(&cluster);
@@ -38,18 +38,23 @@ fn check_crash_and_restart(plan: &Plan) {
 
 #[test]
 fn a_cluster_with_spawned_servers_survives_a_crash_of_all_processes() {
-    check_crash_and_restart(&Plan::default());
+    check_crash_and_restart(&ClusterSpec::default());
 }
 
 #[test]
 fn a_cluster_without_spawned_servers_survives_a_crash_of_all_processes() {
     let settings = vec!["checkpoint_log = \"16KiB\"".to_owned()];
-    check_crash_and_restart(&Plan { spawn: false, workers: 2, settings, ..Plan::default() });
+    check_crash_and_restart(&ClusterSpec {
+        spawn: false,
+        workers: 2,
+        settings,
+        ..ClusterSpec::default()
+    });
 }
 
 #[test]
 fn a_server_with_a_corrupt_log_resyncs() {
-    let mut cluster = TestCluster::start(&Plan { spawn: false, ..Plan::default() });
+    let mut cluster = TestCluster::start(&ClusterSpec { spawn: false, ..ClusterSpec::default() });
     let client = client(&cluster);
     let mut load = Load::new();
     until_healthy(&client);

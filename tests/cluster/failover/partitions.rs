@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use tandem::client::{Client, block_on};
-use tandem_local::{Hosts, Load, Plan, status};
+use tandem_local::{ClusterSpec, Hosts, Load, status};
 use tandem_protocol::placement;
 use tandem_protocol::status::{ServerState, Status};
 use tandem_protocol::types::ServerId;
@@ -43,7 +43,7 @@ impl Harness {
     }
 
     fn status(&self) -> Result<Status, String> {
-        block_on(status::ask(&self.clients[1])).map_err(|error| format!("{error:#}"))
+        block_on(status::fetch(&self.clients[1])).map_err(|error| format!("{error:#}"))
     }
 
     /// No key set has both ends of the cut as members.
@@ -96,7 +96,8 @@ fn survives(cut: impl FnOnce(&Harness), noticed: impl Fn(&Harness) -> Result<(),
     isolated(|| {
         let network = Network::new(6);
         let hosts = (META..=4).map(|it| network.address(it)).collect();
-        let plan = Plan { spawn: false, hosts: Hosts::Each(hosts), ..Plan::default() };
+        let plan =
+            ClusterSpec { spawn: false, hosts: Hosts::Each(hosts), ..ClusterSpec::default() };
         let mut cluster = TestCluster::create(&plan);
         network.on(META, || cluster.start_meta()).expect("the binary starts");
         for server in 1..=3 {

@@ -5,7 +5,7 @@
 //! Method: run a load whose ledger checks every read (`tandem_local::Load`).
 
 use tandem::client::block_on;
-use tandem_local::{Load, Plan, Role, status};
+use tandem_local::{ClusterSpec, Load, Role, status};
 
 use crate::cluster::harness::{
     RECOVERY_TIMEOUT, TestCluster, busiest, client, until_healthy, until_progress, wait,
@@ -13,15 +13,15 @@ use crate::cluster::harness::{
 
 #[test]
 fn a_killed_server_loses_no_write_and_rejoins() {
-    check_failover(&Plan::default());
+    check_failover(&ClusterSpec::default());
 }
 
 #[test]
 fn a_killed_in_memory_server_loses_no_write_and_resyncs() {
-    check_failover(&Plan::in_memory());
+    check_failover(&ClusterSpec::in_memory());
 }
 
-fn check_failover(plan: &Plan) {
+fn check_failover(plan: &ClusterSpec) {
     let mut cluster = TestCluster::start(plan);
     let client = client(&cluster);
     let victim = busiest(&until_healthy(&client));
@@ -31,9 +31,9 @@ fn check_failover(plan: &Plan) {
     cluster.kill(Role::Server(victim)).expect("a running server");
     until_progress(&load, 100);
     wait::until("the recovery of the killed server", RECOVERY_TIMEOUT, || {
-        let status = block_on(status::ask(&client)).map_err(|error| format!("{error:#}"))?;
+        let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
         let begun = status.recoveries.iter().any(|it| it.failed.server == victim);
-        if begun && status::is_whole(&status) { Ok(()) } else { Err(format!("{status:?}")) }
+        if begun && status::is_healthy(&status) { Ok(()) } else { Err(format!("{status:?}")) }
     });
     let tally = load.finish(&client).expect("no guarantee is violated");
     assert_eq!((tally.not_done, tally.unknown), (0, 0), "a request failed: {tally:?}");
@@ -41,7 +41,7 @@ fn check_failover(plan: &Plan) {
 
 #[test]
 fn a_planned_stop_fails_no_request() {
-    let plan = Plan { spawn: false, ..Plan::default() };
+    let plan = ClusterSpec { spawn: false, ..ClusterSpec::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     let leaving = busiest(&until_healthy(&client));
@@ -58,7 +58,7 @@ fn a_planned_stop_fails_no_request() {
 
 #[test]
 fn reads_and_writes_continue_without_the_metaserver() {
-    let mut cluster = TestCluster::start(&Plan::default());
+    let mut cluster = TestCluster::start(&ClusterSpec::default());
     let first = client(&cluster);
     until_healthy(&first);
     let servers = cluster.processes().expect("a list").split_off(1);
@@ -98,7 +98,7 @@ fn control_link_close_reasons(cluster: &TestCluster, count: usize) -> Vec<Vec<St
 fn a_metaserver_restart_is_detected_immediately() {
     /// On a busy machine a metaserver may take longer to start than the idle timeout.
     const RESTARTS_MAX: usize = 10;
-    let mut cluster = TestCluster::start(&Plan::default());
+    let mut cluster = TestCluster::start(&ClusterSpec::default());
     let client = client(&cluster);
     until_healthy(&client);
     for restart in 1..=RESTARTS_MAX {

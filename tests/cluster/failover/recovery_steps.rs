@@ -5,8 +5,8 @@
 //! step, and a new metaserver takes over.
 
 use tandem::client::block_on;
-use tandem_local::{Load, Plan, Role, status};
-use tandem_protocol::records::Step;
+use tandem_local::{ClusterSpec, Load, Role, status};
+use tandem_protocol::records::RecoveryStep;
 use tandem_protocol::types::Member;
 
 use crate::cluster::harness::{
@@ -19,8 +19,8 @@ fn survives_death_in(step: &str) {
             "the metaserver has no hooks in this build: run tools/test, or use --features hooks"
         );
     }
-    let mut cluster = TestCluster::create(&Plan::default());
-    cluster.start_meta_to_die_at(step).expect("the binary starts");
+    let mut cluster = TestCluster::create(&ClusterSpec::default());
+    cluster.start_meta_with_failpoint(step).expect("the binary starts");
     let client = client(&cluster);
     let status = until_healthy(&client);
     let server = busiest(&status);
@@ -29,17 +29,17 @@ fn survives_death_in(step: &str) {
     let mut load = Load::new();
     load.join(&client, "a", 4);
     until_progress(&load, 100);
-    cluster.doom_meta().expect("a mark for the metaserver");
+    cluster.arm_meta_failpoint().expect("a mark for the metaserver");
     cluster.kill(Role::Server(server)).expect("a running server");
     wait::until("the metaserver's death", RECOVERY_TIMEOUT, || {
-        if cluster.has_ended(Role::Meta) { Ok(()) } else { Err("it still runs".to_owned()) }
+        if cluster.has_exited(Role::Meta) { Ok(()) } else { Err("it still runs".to_owned()) }
     });
     cluster.start_meta().expect("the binary starts");
     wait::until("the end of the recovery", RECOVERY_TIMEOUT, || {
-        let status = block_on(status::ask(&client)).map_err(|error| format!("{error:#}"))?;
+        let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
         let recovery = status.recoveries.iter().find(|it| it.failed == victim);
-        let over = recovery.is_some_and(|it| it.step == Step::Done);
-        if over && status::is_whole(&status) { Ok(()) } else { Err(format!("{status:?}")) }
+        let over = recovery.is_some_and(|it| it.step == RecoveryStep::Done);
+        if over && status::is_healthy(&status) { Ok(()) } else { Err(format!("{status:?}")) }
     });
     until_progress(&load, 100);
     let tally = load.finish(&client).expect("no guarantee is violated");

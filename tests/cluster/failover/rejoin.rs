@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tandem::client::{Client, Operation, block_on};
-use tandem_local::{Plan, Role, status};
+use tandem_local::{ClusterSpec, Role, status};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
@@ -88,7 +88,7 @@ fn miss_writes(
     write(client, held, missed.chain(gone).collect());
     // Only a removed server is resynced. A server that returns earlier recovers from its disk.
     wait::until("the removal of the dead server", RECOVERY_TIMEOUT, || {
-        let status = block_on(status::ask(client)).map_err(|error| format!("{error:#}"))?;
+        let status = block_on(status::fetch(client)).map_err(|error| format!("{error:#}"))?;
         let named = |it: &tandem_protocol::types::Configuration| {
             it.members().any(|member| member.server == VICTIM)
         };
@@ -108,8 +108,8 @@ fn miss_writes(
 
 #[test]
 fn a_returning_server_gets_only_what_it_missed() {
-    let plan = Plan { spawn: false, ..Plan::default() };
-    let mut cluster = TestCluster::start(&Plan { logs_each_key_set: true, ..plan });
+    let plan = ClusterSpec { spawn: false, ..ClusterSpec::default() };
+    let mut cluster = TestCluster::start(&ClusterSpec { logs_each_key_set: true, ..plan });
     let client = client(&cluster);
     until_healthy(&client);
     let mut held = Expected::new();
@@ -134,8 +134,8 @@ fn a_returning_server_gets_only_what_it_missed() {
 
 #[test]
 fn a_server_without_data_gets_a_full_resync() {
-    let plan = Plan { spawn: false, ..Plan::default() };
-    let mut cluster = TestCluster::start(&Plan { logs_each_key_set: true, ..plan });
+    let plan = ClusterSpec { spawn: false, ..ClusterSpec::default() };
+    let mut cluster = TestCluster::start(&ClusterSpec { logs_each_key_set: true, ..plan });
     let client = client(&cluster);
     until_healthy(&client);
     let mut held = Expected::new();

@@ -8,16 +8,16 @@
 use std::process::Output;
 
 use tandem::client::{Client, block_on};
-use tandem_local::{ADMIN, Load, Plan, Role, status};
+use tandem_local::{ADMIN, ClusterSpec, Load, Role, status};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{
     RECOVERY_TIMEOUT, TestCluster, busiest, client, until_healthy, until_progress, wait,
 };
 
-fn plan(settings: &str) -> Plan {
+fn plan(settings: &str) -> ClusterSpec {
     let settings = vec![settings.to_owned()];
-    Plan { spawn: false, servers: 4, settings, ..Plan::default() }
+    ClusterSpec { spawn: false, servers: 4, settings, ..ClusterSpec::default() }
 }
 
 fn run(cluster: &TestCluster, arguments: &[&str]) -> Output {
@@ -27,12 +27,12 @@ fn run(cluster: &TestCluster, arguments: &[&str]) -> Output {
 /// Waits until no configuration names `server`.
 fn until_replaced(client: &Client, server: ServerId) {
     wait::until("the replacement of the server's replicas", RECOVERY_TIMEOUT, || {
-        let status = block_on(status::ask(client)).map_err(|error| format!("{error:#}"))?;
+        let status = block_on(status::fetch(client)).map_err(|error| format!("{error:#}"))?;
         let mut members = status.sets.iter().flat_map(|it| it.configuration.iter());
         if members.any(|it| it.members().any(|member| member.server == server)) {
             return Err(format!("{server} is still named"));
         }
-        if status::is_whole(&status) { Ok(()) } else { Err(format!("{:?}", status.sets)) }
+        if status::is_healthy(&status) { Ok(()) } else { Err(format!("{:?}", status.sets)) }
     });
 }
 
@@ -75,12 +75,13 @@ fn an_administrator_can_replace_a_dead_server_at_once() {
 
 #[test]
 fn commands_explain_that_no_server_can_replace_a_dead_one() {
-    let mut cluster = TestCluster::start(&Plan { servers: 2, spawn: false, ..Plan::default() });
+    let mut cluster =
+        TestCluster::start(&ClusterSpec { servers: 2, spawn: false, ..ClusterSpec::default() });
     let client = client(&cluster);
     until_healthy(&client);
     cluster.kill(Role::Server(ServerId(2))).expect("a running server");
     wait::until("the failover", RECOVERY_TIMEOUT, || {
-        let status = block_on(status::ask(&client)).map_err(|error| format!("{error:#}"))?;
+        let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
         let is_over = status.sets.iter().all(|it| it.open && !it.redundant);
         if is_over { Ok(()) } else { Err(format!("{status:?}")) }
     });

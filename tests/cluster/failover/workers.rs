@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 
 use tandem::client::block_on;
-use tandem_local::{Load, Plan, Role, status};
+use tandem_local::{ClusterSpec, Load, Role, status};
 use tandem_protocol::placement;
-use tandem_protocol::records::Step;
+use tandem_protocol::records::RecoveryStep;
 use tandem_protocol::status::{ServerState, SetStatus, Status};
 use tandem_protocol::types::{KeySet, Member, ServerId};
 
@@ -21,8 +21,8 @@ use crate::cluster::harness::{
 /// Workers of each server.
 const WORKERS: u16 = 2;
 
-fn plan() -> Plan {
-    Plan { workers: WORKERS, ..Plan::default() }
+fn plan() -> ClusterSpec {
+    ClusterSpec { workers: WORKERS, ..ClusterSpec::default() }
 }
 
 /// The workers of `server` that are primary of a key set.
@@ -54,10 +54,14 @@ fn a_killed_server_loses_no_write_and_every_worker_rejoins() {
         cluster.kill(Role::Server(server)).expect("a running server");
         until_progress(&load, 100);
         let status = wait::until("the recovery of the killed server", RECOVERY_TIMEOUT, || {
-            let status = block_on(status::ask(&client)).map_err(|error| format!("{error:#}"))?;
+            let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
             let recovery = status.recoveries.iter().find(|it| it.failed == victim);
-            let over = recovery.is_some_and(|it| it.step == Step::Done);
-            if over && status::is_whole(&status) { Ok(status) } else { Err(format!("{status:?}")) }
+            let over = recovery.is_some_and(|it| it.step == RecoveryStep::Done);
+            if over && status::is_healthy(&status) {
+                Ok(status)
+            } else {
+                Err(format!("{status:?}"))
+            }
         });
         assert_eq!(working(&status, server).len(), usize::from(WORKERS), "{status:?}");
     }
@@ -67,7 +71,7 @@ fn a_killed_server_loses_no_write_and_every_worker_rejoins() {
 
 #[test]
 fn a_planned_stop_of_all_workers_fails_no_request() {
-    let plan = Plan { spawn: false, ..plan() };
+    let plan = ClusterSpec { spawn: false, ..plan() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     let leaving = busiest(&until_healthy(&client));
@@ -95,9 +99,9 @@ fn a_restarted_metaserver_finds_all_workers() {
     until_progress(&load, 200);
     cluster.start_meta().expect("the binary starts");
     let status = wait::until("every worker's heartbeats", RECOVERY_TIMEOUT, || {
-        let status = block_on(status::ask(&client)).map_err(|error| format!("{error:#}"))?;
+        let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
         let up = status.servers.iter().all(|it| it.state == ServerState::Up);
-        if up && status::is_whole(&status) { Ok(status) } else { Err(format!("{status:?}")) }
+        if up && status::is_healthy(&status) { Ok(status) } else { Err(format!("{status:?}")) }
     });
     for server in (1..=3).map(ServerId) {
         assert_eq!(working(&status, server).len(), usize::from(WORKERS), "{status:?}");

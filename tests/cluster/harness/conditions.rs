@@ -24,8 +24,8 @@ pub fn client(cluster: &TestCluster) -> Client {
 /// Waits until every key set is available with all its replicas, and no recovery is in progress.
 pub fn until_healthy(client: &Client) -> Status {
     wait::until("all replicas of all key sets", RECOVERY_TIMEOUT, || {
-        let status = block_on(status::ask(client)).map_err(|error| format!("{error:#}"))?;
-        if status::is_whole(&status) { Ok(status) } else { Err(format!("{:?}", status.sets)) }
+        let status = block_on(status::fetch(client)).map_err(|error| format!("{error:#}"))?;
+        if status::is_healthy(&status) { Ok(status) } else { Err(format!("{:?}", status.sets)) }
     })
 }
 

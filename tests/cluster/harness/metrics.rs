@@ -3,16 +3,16 @@
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 
-use tandem_local::{Plan, ports};
+use tandem_local::{ClusterSpec, ports};
 
 use super::{RECOVERY_TIMEOUT, TestCluster};
 
 /// Starts a cluster with metrics, and returns the metaserver's HTTP port. Server N listens on that
 /// port plus N.
-pub fn start(plan: Plan) -> (TestCluster, u16) {
-    let meta = ports::row(plan.servers + 1).expect("free ports");
+pub fn start(plan: ClusterSpec) -> (TestCluster, u16) {
+    let meta = ports::consecutive(plan.servers + 1).expect("free ports");
     let section = format!("\n[metrics]\nlisten = \"127.0.0.1:{meta}\"");
-    (TestCluster::start(&Plan { settings: vec![section], ..plan }), meta)
+    (TestCluster::start(&ClusterSpec { settings: vec![section], ..plan }), meta)
 }
 
 /// Sends an HTTP request, and returns the status code and the body.

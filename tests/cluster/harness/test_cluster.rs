@@ -4,7 +4,7 @@ use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use tandem_local::{Cluster, Plan};
+use tandem_local::{Cluster, ClusterSpec};
 
 /// The binary under test, which cargo built for this run.
 pub const BINARY: &str = env!("CARGO_BIN_EXE_tandem");
@@ -17,7 +17,7 @@ pub struct TestCluster {
 
 impl TestCluster {
     /// Creates a cluster without starting a process.
-    pub fn create(plan: &Plan) -> TestCluster {
+    pub fn create(plan: &ClusterSpec) -> TestCluster {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let directory = Path::new(env!("CARGO_TARGET_TMPDIR"))
@@ -33,7 +33,7 @@ impl TestCluster {
     }
 
     /// Creates a cluster and starts all its processes.
-    pub fn start(plan: &Plan) -> TestCluster {
+    pub fn start(plan: &ClusterSpec) -> TestCluster {
         let mut cluster = TestCluster::create(plan);
         cluster
             .start_all()

@@ -13,7 +13,7 @@ use tandem::client::{
     Action, Client, Commit, ErrorKind, Only, ScanOptions, Session, Ttl, Update, UpdateAnswer,
     WatchEvent, WatchFrom, WriteTo, block_on,
 };
-use tandem_local::{CLIENT, Plan, on_this_thread};
+use tandem_local::{CLIENT, ClusterSpec, on_this_thread};
 use tandem_net::{CloseReason, Credentials, Endpoint, EndpointOptions, FrameHandler, Lane};
 use tandem_protocol::message::{
     AckLevel, Command, FEATURE_COMMANDS, FEATURES, Hello, Reply, Request,
@@ -29,8 +29,8 @@ use crate::cluster::harness::{TestCluster, client, until_healthy};
 const TTL: Duration = Duration::from_secs(3_600);
 const APPEND: Update = Update { only: Only::Always, action: Action::Append };
 
-fn one_server() -> Plan {
-    Plan { servers: 1, workers: 1, replicas: 1, key_sets: 1, ..Plan::default() }
+fn one_server() -> ClusterSpec {
+    ClusterSpec { servers: 1, workers: 1, replicas: 1, key_sets: 1, ..ClusterSpec::default() }
 }
 
 /// Runs each operation that the old encoding represents as another.
@@ -41,7 +41,8 @@ async fn run_operations(session: &Session, prefix: &'static str) -> anyhow::Resu
     session.with_writes(WriteTo::Primary).put_with_ttl(a.clone(), "one", TTL).await?;
     let event = watch.next().await?;
     assert!(
-        matches!(&event, WatchEvent::Changed { key, value: Some(value), lifetime: Some(_), .. } if *key == a && value == "one"),
+        matches!(&event, WatchEvent::Changed { key, value: Some(value), lifetime: Some(_), .. }
+            if *key == a && value == "one"),
         "{event:?}"
     );
 
@@ -98,7 +99,7 @@ impl FrameHandler for Forward {
     }
 
     fn on_datagram(&mut self, _: Frame<'_>) -> Result<(), CloseReason> {
-        Err(CloseReason::Misbehaved("a client is sent no datagrams"))
+        Err(CloseReason::ProtocolViolation("a client is sent no datagrams"))
     }
 
     fn on_batch_end(&mut self) {}

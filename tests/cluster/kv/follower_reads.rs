@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use tandem::client::{Client, ReadFrom, Session, block_on};
-use tandem_local::{Plan, Role};
+use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{
@@ -30,7 +30,7 @@ fn number(session: &Session, key: &str) -> u32 {
 
 #[test]
 fn follower_reads_see_every_acknowledged_write() {
-    let mut cluster = TestCluster::start(&Plan { replicas: 3, ..Plan::default() });
+    let mut cluster = TestCluster::start(&ClusterSpec { replicas: 3, ..ClusterSpec::default() });
     let client = client(&cluster);
     let victim = busiest(&until_healthy(&client));
     let (writer, mut readers) = (client.session(), readers(&client, Duration::ZERO));
@@ -49,14 +49,14 @@ fn follower_reads_see_every_acknowledged_write() {
 
 #[test]
 fn secondaries_serve_reads_before_and_after_a_failover() {
-    let plan = Plan { replicas: 3, key_sets: 1, spawn: false, ..Plan::default() };
+    let plan = ClusterSpec { replicas: 3, key_sets: 1, spawn: false, ..ClusterSpec::default() };
     let (mut cluster, port) = metrics::start(plan);
     let client = client(&cluster);
     let first_primary = busiest(&until_healthy(&client));
     let writer = client.session();
     let read_at_secondaries = |servers: &[ServerId], value: u32| {
         block_on(writer.put("key", value.to_string())).expect("a primary serves");
-        let status = block_on(tandem_local::status::ask(&client)).expect("the metaserver runs");
+        let status = block_on(tandem_local::status::fetch(&client)).expect("the metaserver runs");
         let secondaries = || servers.iter().filter(|it| **it != busiest(&status));
         let answers = |server: &ServerId| {
             let name = "tandem_answers_total{outcome=\"done\"}";
@@ -81,7 +81,7 @@ fn secondaries_serve_reads_before_and_after_a_failover() {
 
 #[test]
 fn a_session_with_stale_reads_sees_its_own_writes() {
-    let cluster = TestCluster::start(&Plan { replicas: 3, ..Plan::default() });
+    let cluster = TestCluster::start(&ClusterSpec { replicas: 3, ..ClusterSpec::default() });
     let client = client(&cluster);
     until_healthy(&client);
     let sessions = readers(&client, Duration::from_secs(60));

@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tandem::client::{Client, Operation, ScanOptions, block_on};
-use tandem_local::{Load, Plan, Role};
+use tandem_local::{ClusterSpec, Load, Role};
 use tandem_protocol::types::{Epoch, KeySet, ServerId};
 
 use crate::cluster::harness::{TestCluster, busiest, client, until_healthy, until_progress};
@@ -41,7 +41,8 @@ impl Harness {
     fn begin(durable: bool) -> Harness {
         let alone = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
         let limits = "\n[limits]\nvalue_bytes_max = \"64MiB\"".to_owned();
-        let plan = Plan { durable, key_sets: 8, settings: vec![limits], ..Plan::default() };
+        let plan =
+            ClusterSpec { durable, key_sets: 8, settings: vec![limits], ..ClusterSpec::default() };
         let cluster = TestCluster::start(&plan);
         let (client, others) = (client(&cluster), client(&cluster));
         let victim = busiest(&until_healthy(&client));

@@ -5,7 +5,7 @@
 //! Method: sessions write each key once, while the server with the most primaries is killed.
 
 use tandem::client::{Fate, Operation, Session, WriteTo, block_on};
-use tandem_local::{CLIENT, Plan, Role};
+use tandem_local::{CLIENT, ClusterSpec, Role};
 use tandem_protocol::types::{Op, Position};
 
 use crate::cluster::harness::{
@@ -27,7 +27,7 @@ fn write(session: &Session, writer: usize) -> Vec<(String, Position)> {
 
 #[test]
 fn the_status_of_a_primary_only_write_is_known_after_a_failover() {
-    let mut cluster = TestCluster::start(&Plan::default());
+    let mut cluster = TestCluster::start(&ClusterSpec::default());
     let client = client(&cluster);
     let victim = busiest(&until_healthy(&client));
     let session = || client.session().with_writes(WriteTo::Primary);
@@ -54,7 +54,7 @@ fn the_status_of_a_primary_only_write_is_known_after_a_failover() {
 
 #[test]
 fn a_prefix_has_its_own_rule_and_status_counts_lost_writes() {
-    let mut cluster = TestCluster::start(&Plan { key_sets: 1, ..Plan::default() });
+    let mut cluster = TestCluster::start(&ClusterSpec { key_sets: 1, ..ClusterSpec::default() });
     let client = client(&cluster);
     let primary = busiest(&until_healthy(&client));
     let text = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");

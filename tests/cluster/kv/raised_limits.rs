@@ -7,7 +7,7 @@
 
 use std::process::Output;
 
-use tandem_local::{CLIENT, Plan, Role};
+use tandem_local::{CLIENT, ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy};
@@ -16,7 +16,7 @@ const BYTES: usize = 2_000_000;
 
 #[test]
 fn a_raised_limit_takes_effect_once_every_server_has_it() {
-    let plan = Plan { spawn: false, key_sets: 4, ..Plan::default() };
+    let plan = ClusterSpec { spawn: false, key_sets: 4, ..ClusterSpec::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tandem::client::{CasAnswer, Client, Error, Expect, block_on};
-use tandem_local::{ADMIN, Plan, Role};
+use tandem_local::{ADMIN, ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
@@ -69,7 +69,7 @@ fn until_gone(client: &Client) {
 
 #[test]
 fn keys_expire_despite_server_failures() {
-    let plan = Plan { spawn: false, ..Plan::default() };
+    let plan = ClusterSpec { spawn: false, ..ClusterSpec::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);
@@ -105,7 +105,7 @@ fn keys_expire_despite_server_failures() {
 
 #[test]
 fn a_lock_that_is_not_renewed_expires() {
-    let cluster = TestCluster::start(&Plan::default());
+    let cluster = TestCluster::start(&ClusterSpec::default());
     let client = client(&cluster);
     until_healthy(&client);
     let session = client.session();
@@ -122,7 +122,7 @@ fn a_lock_that_is_not_renewed_expires() {
 
 #[test]
 fn a_restored_lock_expires() {
-    let cluster = TestCluster::start(&Plan { key_sets: 1, ..Plan::default() });
+    let cluster = TestCluster::start(&ClusterSpec { key_sets: 1, ..ClusterSpec::default() });
     let client = client(&cluster);
     until_healthy(&client);
     let session = client.session();

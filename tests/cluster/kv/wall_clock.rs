@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use tandem::client::{Client, block_on};
-use tandem_local::{Plan, Role};
+use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{
@@ -30,7 +30,7 @@ fn put_all(client: &Client, prefix: &str, ttl: Duration) {
 
 #[test]
 fn a_restart_with_a_fast_wall_clock_expires_nothing() {
-    let plan = Plan {
+    let plan = ClusterSpec {
         spawn: false,
         servers: 2,
         workers: 2,
@@ -38,7 +38,7 @@ fn a_restart_with_a_fast_wall_clock_expires_nothing() {
         key_sets: 4,
         // The restarted metaserver waits `grace` and a little more for the surviving server.
         settings: vec![r#"grace = "5s""#.to_owned()],
-        ..Plan::default()
+        ..ClusterSpec::default()
     };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
@@ -54,7 +54,7 @@ fn a_restart_with_a_fast_wall_clock_expires_nothing() {
     let [first, second] = [1, 2].map(|id| Role::Server(ServerId(id)));
     // First only the metaserver survives, then only server 2.
     for victims in [[first, second], [Role::Meta, first]] {
-        cluster.kill_those(|role| victims.contains(&role)).expect("the processes run");
+        cluster.kill_matching(|role| victims.contains(&role)).expect("the processes run");
         for victim in victims {
             match victim {
                 Role::Server(id) => cluster.start_server(id),

@@ -11,7 +11,7 @@ use std::thread::{JoinHandle, spawn};
 use std::time::Duration;
 
 use tandem::client::{Client, Session, WatchEvent, WatchFrom, block_on};
-use tandem_local::{ADMIN, CLIENT, Plan, Role};
+use tandem_local::{ADMIN, CLIENT, ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{TestCluster, busiest, client, until_healthy};
@@ -61,7 +61,7 @@ fn follow(client: &Client) -> JoinHandle<BTreeMap<String, Vec<u64>>> {
 
 #[test]
 fn a_watch_delivers_every_change_once_and_in_order() {
-    let mut cluster = TestCluster::start(&Plan::default());
+    let mut cluster = TestCluster::start(&ClusterSpec::default());
     let client = client(&cluster);
     until_healthy(&client);
     let session = client.session().with_timeout(TIMEOUT);
@@ -100,7 +100,7 @@ fn a_watch_delivers_every_change_once_and_in_order() {
 
 #[test]
 fn a_watch_resumes_from_a_position() {
-    let plan = Plan { servers: 1, replicas: 1, key_sets: 4, ..Plan::default() };
+    let plan = ClusterSpec { servers: 1, replicas: 1, key_sets: 4, ..ClusterSpec::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);
@@ -154,7 +154,7 @@ fn a_watch_resumes_from_a_position() {
 
 #[test]
 fn a_watch_resumes_after_every_server_has_restarted() {
-    let mut cluster = TestCluster::start(&Plan { key_sets: 4, ..Plan::default() });
+    let mut cluster = TestCluster::start(&ClusterSpec { key_sets: 4, ..ClusterSpec::default() });
     let client = client(&cluster);
     until_healthy(&client);
     let session = client.session();
@@ -184,8 +184,12 @@ fn a_watch_resumes_after_every_server_has_restarted() {
 
 #[test]
 fn a_limit_truncates_neither_a_listing_nor_a_transaction() {
-    let cluster =
-        TestCluster::start(&Plan { servers: 1, replicas: 1, key_sets: 1, ..Plan::default() });
+    let cluster = TestCluster::start(&ClusterSpec {
+        servers: 1,
+        replicas: 1,
+        key_sets: 1,
+        ..ClusterSpec::default()
+    });
     until_healthy(&client(&cluster));
     let run = |arguments: &[&str]| {
         let output = cluster.client(CLIENT).args(arguments).output().expect("the process runs");

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tandem_disk::journal::JournalError;
 use tandem_disk::rows::MetaStore;
-use tandem_local::{Plan, Role};
+use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::records::{DrainRow, MetaRecord};
 use tandem_protocol::types::ServerId;
 use tandem_server::etcd::{ElectionStatus, EtcdRows};
@@ -30,7 +30,7 @@ pub(super) struct Setup {
 }
 
 fn create_cluster(endpoints: Vec<String>) -> TestCluster {
-    let plan = Plan { spawn: false, standbys: 1, etcd: endpoints, ..Plan::default() };
+    let plan = ClusterSpec { spawn: false, standbys: 1, etcd: endpoints, ..ClusterSpec::default() };
     let mut cluster = TestCluster::create(&plan);
     let text = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
     let user = format!("[etcd]\nuser = \"{USER}\"\npassword_file = \"password\"\n");
@@ -183,7 +183,7 @@ fn a_standby_survives_sighup() {
     };
     until_logged("standing by");
     let standby = cluster.process(Role::Standby(2)).expect("the process runs");
-    standby.hang_up(cluster.config().path()).expect("the process runs");
+    standby.send_sighup(cluster.config().path()).expect("the process runs");
     active.term().resign();
     until_logged("metaserver starts");
 }

@@ -16,7 +16,7 @@ use rustix::fs::{FallocateFlags, fallocate};
 use serde_json::Value;
 use tandem::client::{Client, block_on};
 use tandem_disk::journal::Journal;
-use tandem_local::{ADMIN, CLIENT, Load, Plan, Role, status};
+use tandem_local::{ADMIN, CLIENT, ClusterSpec, Load, Role, status};
 use tandem_protocol::placement;
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::status::Status;
@@ -47,7 +47,7 @@ const CONTINUES: &str = "can write its state again";
 fn start() -> (TestCluster, Disk, Client) {
     crate::cluster::harness::network::run("ip", "link set lo up");
     let settings = TIMING.map(str::to_owned).to_vec();
-    let plan = Plan { spawn: false, key_sets: KEY_SETS, settings, ..Plan::default() };
+    let plan = ClusterSpec { spawn: false, key_sets: KEY_SETS, settings, ..ClusterSpec::default() };
     let mut cluster = TestCluster::create(&plan);
     let disk = Disk::mount(&cluster.config().meta().state, "16m");
     cluster.start_all().expect("the binary starts");
@@ -115,7 +115,7 @@ fn healthy_key(status: &Status, server: ServerId) -> String {
 
 fn status_of(client: &Client) -> Status {
     wait::until("the status", TIMEOUT, || {
-        block_on(status::ask(client)).map_err(|error| format!("{error:#}"))
+        block_on(status::fetch(client)).map_err(|error| format!("{error:#}"))
     })
 }
 
@@ -123,7 +123,11 @@ fn until_healthy(client: &Client) -> Status {
     wait::until("all replicas of all key sets", TIMEOUT, || {
         let status = status_of(client);
         let lacking = status.sets.iter().filter(|it| !(it.open && it.redundant)).count();
-        if status::is_whole(&status) { Ok(status) } else { Err(format!("{lacking} key sets lack")) }
+        if status::is_healthy(&status) {
+            Ok(status)
+        } else {
+            Err(format!("{lacking} key sets lack"))
+        }
     })
 }
 
@@ -225,7 +229,7 @@ fn a_full_metaserver_disk_does_not_block_a_recovery() {
         fill(&cluster, &mut disk);
         cluster.kill(Role::Server(victim)).expect("a running server");
         wait::until("the removal of the dead server", TIMEOUT, || {
-            let status = block_on(status::ask(&client)).map_err(|error| format!("{error:#}"))?;
+            let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
             let names = status.sets.iter().filter(|it| {
                 let configuration = it.configuration.as_ref();
                 configuration.is_some_and(|it| it.members().any(|it| it.server == victim))

@@ -13,7 +13,7 @@ use std::process::Output;
 
 use serde_json::Value;
 use tandem::client::block_on;
-use tandem_local::{ADMIN, Load, Plan, Role, status};
+use tandem_local::{ADMIN, ClusterSpec, Load, Role, status};
 use tandem_metaserver::rebuild::JUMP;
 use tandem_protocol::status::Status;
 use tandem_protocol::types::ServerId;
@@ -78,7 +78,7 @@ fn servers(cluster: &TestCluster) -> Vec<tandem_local::Process> {
 }
 
 /// Loses the state under load, starts a metaserver without it, rebuilds, and recovers.
-fn check_rebuild(plan: &Plan) {
+fn check_rebuild(plan: &ClusterSpec) {
     let mut cluster = TestCluster::start(plan);
     let client = client(&cluster);
     until_healthy(&client);
@@ -136,7 +136,7 @@ fn check_rebuild(plan: &Plan) {
     until_healthy(&client);
     let tally = load.finish(&client).expect("no guarantee is violated");
     assert_eq!((tally.not_done, tally.unknown), (0, 0), "a request failed: {tally:?}");
-    let status = block_on(status::ask(&client)).expect("the cluster is up");
+    let status = block_on(status::fetch(&client)).expect("the cluster is up");
     let lossless = |it: &tandem_protocol::types::Configuration| it.loss_epoch.0 == 0;
     assert!(
         status.sets.iter().all(|it| it.configuration.as_ref().is_some_and(lossless)),
@@ -146,17 +146,17 @@ fn check_rebuild(plan: &Plan) {
 
 #[test]
 fn a_lost_state_is_rebuilt_with_spawned_servers() {
-    check_rebuild(&Plan::default());
+    check_rebuild(&ClusterSpec::default());
 }
 
 #[test]
 fn a_lost_state_is_rebuilt_without_spawned_or_durable_servers() {
-    check_rebuild(&Plan { spawn: false, workers: 2, ..Plan::in_memory() });
+    check_rebuild(&ClusterSpec { spawn: false, workers: 2, ..ClusterSpec::in_memory() });
 }
 
 #[test]
 fn a_rebuild_writes_nothing_while_a_server_is_missing() {
-    let plan = Plan { spawn: false, ..Plan::default() };
+    let plan = ClusterSpec { spawn: false, ..ClusterSpec::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);
@@ -201,7 +201,7 @@ fn a_rebuild_writes_nothing_while_a_server_is_missing() {
 /// servers that the metaserver would spawn.
 #[test]
 fn a_rebuild_after_a_power_cut_needs_only_the_servers_disks() {
-    let mut cluster = TestCluster::start(&Plan { workers: 2, ..Plan::default() });
+    let mut cluster = TestCluster::start(&ClusterSpec { workers: 2, ..ClusterSpec::default() });
     let client = client(&cluster);
     until_healthy(&client);
     let mut load = Load::new();
@@ -222,7 +222,7 @@ fn a_rebuild_after_a_power_cut_needs_only_the_servers_disks() {
 
 #[test]
 fn a_rebuild_can_exclude_a_server_and_restore_its_replicas() {
-    let plan = Plan { spawn: false, servers: 2, ..Plan::default() };
+    let plan = ClusterSpec { spawn: false, servers: 2, ..ClusterSpec::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);

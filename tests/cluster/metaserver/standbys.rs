@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use tandem::client::{Client, ClientOptions, block_on};
-use tandem_local::{ADMIN, CLIENT, Plan, Role, ports};
+use tandem_local::{ADMIN, CLIENT, ClusterSpec, Role, ports};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 
 use super::etcd_faults::Setup;
@@ -19,7 +19,7 @@ const ACTIVE: &str = "tandem_metaserver_active";
 
 /// Adds `[metrics]` to the file that both metaservers share, and returns the port.
 fn with_metrics(setup: &mut Setup) -> u16 {
-    let port = ports::row(Plan::default().servers + 1).expect("free ports");
+    let port = ports::consecutive(ClusterSpec::default().servers + 1).expect("free ports");
     let text =
         std::fs::read_to_string(setup.cluster.config().path()).expect("the file is readable");
     let text = format!("{text}\n[metrics]\nlisten = \"127.0.0.1:{port}\"\n");

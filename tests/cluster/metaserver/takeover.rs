@@ -8,9 +8,9 @@
 use std::time::Duration;
 
 use tandem::client::{Client, block_on};
-use tandem_local::{Load, Plan, Role, status};
+use tandem_local::{ClusterSpec, Load, Role, status};
 use tandem_os::clock;
-use tandem_protocol::records::Step;
+use tandem_protocol::records::RecoveryStep;
 use tandem_protocol::types::Member;
 
 use crate::cluster::harness::etcd::{Etcd, PASSWORD, USER};
@@ -32,7 +32,12 @@ fn rounds() -> usize {
 /// Creates a cluster with three metaservers, none of them running, and its etcd.
 fn create_cluster() -> (TestCluster, Etcd) {
     let etcd = Etcd::start();
-    let plan = Plan { spawn: false, standbys: 2, etcd: etcd.endpoints.clone(), ..Plan::default() };
+    let plan = ClusterSpec {
+        spawn: false,
+        standbys: 2,
+        etcd: etcd.endpoints.clone(),
+        ..ClusterSpec::default()
+    };
     let mut cluster = TestCluster::create(&plan);
     let text = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
     let user = format!("[etcd]\nuser = \"{USER}\"\npassword_file = \"password\"\n");
@@ -56,7 +61,7 @@ fn is_metaserver(role: Role) -> bool {
 /// Starts all metaservers. The first becomes active, and exits in `step` once its hook is armed.
 fn start_metaservers(cluster: &mut TestCluster, client: &Client, step: Option<&str>) {
     cluster
-        .terminate_those(is_metaserver, RECOVERY_TIMEOUT)
+        .terminate_matching(is_metaserver, RECOVERY_TIMEOUT)
         .expect("the processes stop gracefully");
     cluster.start_metaserver(1, step).expect("the process starts");
     until_healthy(client);
@@ -68,7 +73,7 @@ fn start_metaservers(cluster: &mut TestCluster, client: &Client, step: Option<&s
 fn until_responsive(client: &Client) -> Duration {
     let begun = clock::now();
     wait::until("another metaserver", RECOVERY_TIMEOUT, || {
-        block_on(status::ask(client)).map(drop).map_err(|error| format!("{error:#}"))
+        block_on(status::fetch(client)).map(drop).map_err(|error| format!("{error:#}"))
     });
     clock::now().since(begun).into()
 }
@@ -95,19 +100,19 @@ fn a_standby_completes_an_interrupted_recovery() {
         let victim = status.servers.iter().find(|it| it.id == server).expect("it is listed");
         let victim = Member { server, incarnation: victim.incarnation };
         until_progress(&load, 100);
-        cluster.doom_meta().expect("a mark for the metaserver");
+        cluster.arm_meta_failpoint().expect("a mark for the metaserver");
         cluster.kill(Role::Server(server)).expect("a running server");
         cluster.start_server(server).expect("the process starts");
         wait::until("the metaserver's death", RECOVERY_TIMEOUT, || {
-            if cluster.has_ended(role(1)) { Ok(()) } else { Err("it still runs".to_owned()) }
+            if cluster.has_exited(role(1)) { Ok(()) } else { Err("it still runs".to_owned()) }
         });
-        cluster.spare_meta().expect("the mark is there");
+        cluster.disarm_meta_failpoint().expect("the mark is there");
         waits.push(until_responsive(&client));
         wait::until("the end of the recovery", RECOVERY_TIMEOUT, || {
-            let status = block_on(status::ask(&client)).map_err(|error| format!("{error:#}"))?;
+            let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
             let recovery = status.recoveries.iter().find(|it| it.failed == victim);
-            let over = recovery.is_some_and(|it| it.step == Step::Done);
-            if over && status::is_whole(&status) { Ok(()) } else { Err(format!("{status:?}")) }
+            let over = recovery.is_some_and(|it| it.step == RecoveryStep::Done);
+            if over && status::is_healthy(&status) { Ok(()) } else { Err(format!("{status:?}")) }
         });
     }
     let tally = load.finish(&client).expect("no guarantee is violated");
@@ -179,13 +184,13 @@ fn the_state_moves_to_etcd_and_back() {
     assert!(code == Some(5) && message.contains("in use"), "{code:?}: {message}");
     for (to, file) in [("etcd", &text), ("file", &in_files)] {
         cluster
-            .terminate_those(is_metaserver, RECOVERY_TIMEOUT)
+            .terminate_matching(is_metaserver, RECOVERY_TIMEOUT)
             .expect("the process stops gracefully");
         assert_eq!(migrate(&cluster, to), (Some(0), String::new()), "to {to}");
         // With the previous setting, the metaserver must not start without its state.
         cluster.start_meta().expect("the process starts");
         wait::until("a refusal", RECOVERY_TIMEOUT, || {
-            if cluster.has_ended(Role::Meta) { Ok(()) } else { Err("it runs".to_owned()) }
+            if cluster.has_exited(Role::Meta) { Ok(()) } else { Err("it runs".to_owned()) }
         });
         cluster.rewrite(file).expect("a valid configuration");
         cluster.start_meta().expect("the process starts");

@@ -5,7 +5,7 @@
 //! Method: enable debug logging for a command and the servers, and serve metrics over TLS.
 
 use tandem::client::block_on;
-use tandem_local::{ADMIN, CLIENT, Plan, ports};
+use tandem_local::{ADMIN, CLIENT, ClusterSpec, ports};
 
 use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
 
@@ -19,11 +19,12 @@ fn requests(log: &str, operation: &str) -> Vec<String> {
 #[test]
 fn a_request_can_be_traced_through_a_debug_bundle() {
     let shown = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a key");
-    let port = ports::row(4).expect("free ports");
+    let port = ports::consecutive(4).expect("free ports");
     let section = format!(
         "\n[metrics]\nlisten = \"127.0.0.1:{port}\"\ncertificate = \"m.pem\"\nkey = \"m.key\""
     );
-    let mut cluster = TestCluster::create(&Plan { settings: vec![section], ..Plan::default() });
+    let mut cluster =
+        TestCluster::create(&ClusterSpec { settings: vec![section], ..ClusterSpec::default() });
     let directory = cluster.directory().to_owned();
     let write = |name: &str, text: String| {
         std::fs::write(directory.join(name), text).expect("the write succeeds")
@@ -65,8 +66,12 @@ fn a_request_can_be_traced_through_a_debug_bundle() {
 #[test]
 fn denied_keys_are_in_neither_the_log_nor_the_bundle() {
     let settings = vec![format!("\n[access]\n{CLIENT} = {{}}")];
-    let mut cluster =
-        TestCluster::start(&Plan { servers: 1, replicas: 1, settings, ..Plan::default() });
+    let mut cluster = TestCluster::start(&ClusterSpec {
+        servers: 1,
+        replicas: 1,
+        settings,
+        ..ClusterSpec::default()
+    });
     let client = client(&cluster);
     until_healthy(&client);
     let path = cluster.config().servers()[0].state.join("server.log");
@@ -98,7 +103,8 @@ fn denied_keys_are_in_neither_the_log_nor_the_bundle() {
 
 #[test]
 fn a_failover_is_logged_as_one_line_for_all_key_sets() {
-    let mut cluster = TestCluster::start(&Plan { spawn: false, key_sets: 64, ..Plan::default() });
+    let mut cluster =
+        TestCluster::start(&ClusterSpec { spawn: false, key_sets: 64, ..ClusterSpec::default() });
     let client = client(&cluster);
     let status = until_healthy(&client);
     let victim = status.servers[0].id;

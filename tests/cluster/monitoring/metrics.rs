@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::time::Duration;
 
 use tandem::client::block_on;
-use tandem_local::{Plan, Role};
+use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::metrics::{events, http, metric, start};
@@ -24,7 +24,7 @@ fn until_ready(port: u16) {
 
 #[test]
 fn processes_report_metrics_and_readiness() {
-    let (mut cluster, meta) = start(Plan { spawn: false, ..Plan::default() });
+    let (mut cluster, meta) = start(ClusterSpec { spawn: false, ..ClusterSpec::default() });
     let client = client(&cluster);
     let leader = busiest(&until_healthy(&client));
     for port in meta..meta + 4 {
@@ -60,7 +60,7 @@ fn processes_report_metrics_and_readiness() {
 
 #[test]
 fn the_status_page_streams_updates_to_a_limited_number_of_viewers() {
-    let (_cluster, meta) = start(Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let (_cluster, meta) = start(ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
     until_ready(meta);
     let (status, page) = http(meta, "GET", "/").expect("a response");
     assert_eq!(status, 200, "{page}");
@@ -78,7 +78,7 @@ fn the_status_page_streams_updates_to_a_limited_number_of_viewers() {
 
 #[test]
 fn other_paths_and_methods_are_refused() {
-    let (_cluster, meta) = start(Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let (_cluster, meta) = start(ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
     until_ready(meta);
     until_ready(meta + 1);
     assert_eq!(http(meta + 1, "GET", "/").expect("a response").0, 404, "a server has no page");
@@ -87,7 +87,7 @@ fn other_paths_and_methods_are_refused() {
 
 #[test]
 fn idle_connections_do_not_block_probes() {
-    let (_cluster, meta) = start(Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let (_cluster, meta) = start(ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
     until_ready(meta);
     let connect = || {
         let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, meta)).expect("it listens");
@@ -109,7 +109,8 @@ fn idle_connections_do_not_block_probes() {
 
 #[test]
 fn probes_hold_a_rolling_update_until_the_replicas_are_back() {
-    let (mut cluster, meta) = start(Plan { servers: 2, spawn: false, ..Plan::default() });
+    let (mut cluster, meta) =
+        start(ClusterSpec { servers: 2, spawn: false, ..ClusterSpec::default() });
     let until_probe = |expected: u16| {
         wait::until("the probe's answer", RECOVERY_TIMEOUT, || {
             match http(meta, "GET", "/safe-to-stop")? {

@@ -11,14 +11,18 @@ mod scripts;
 mod transactions;
 
 use redis_protocol::resp2::types::OwnedFrame;
-use tandem_local::{Plan, Role};
+use tandem_local::{ClusterSpec, Role};
 
 use crate::cluster::harness::sidecar::{Redis, Sidecar, TIMEOUT, ok};
 use crate::cluster::harness::{TestCluster, busiest, client, until_healthy};
 
 fn small_cluster(key_sets: u16) -> TestCluster {
-    let cluster =
-        TestCluster::start(&Plan { servers: 1, replicas: 1, key_sets, ..Plan::default() });
+    let cluster = TestCluster::start(&ClusterSpec {
+        servers: 1,
+        replicas: 1,
+        key_sets,
+        ..ClusterSpec::default()
+    });
     until_healthy(&client(&cluster));
     cluster
 }
@@ -36,7 +40,7 @@ fn text(it: &str) -> OwnedFrame {
 fn a_counter_survives_a_killed_server() {
     const CLIENTS: i64 = 8;
     const TIMES: i64 = 400;
-    let mut cluster = TestCluster::start(&Plan::default());
+    let mut cluster = TestCluster::start(&ClusterSpec::default());
     let victim = busiest(&until_healthy(&client(&cluster)));
     let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     std::thread::scope(|scope| {
@@ -61,7 +65,7 @@ fn a_counter_survives_a_killed_server() {
 
 #[test]
 fn transactions_and_scripts_are_atomic() {
-    let plan = Plan { key_sets: 1, ..Plan::default() };
+    let plan = ClusterSpec { key_sets: 1, ..ClusterSpec::default() };
     let cluster = TestCluster::start(&plan);
     until_healthy(&client(&cluster));
     let sidecar = Sidecar::start(&cluster, &[]);
@@ -106,7 +110,7 @@ fn transactions_and_scripts_are_atomic() {
 
 #[test]
 fn the_command_line_has_transactions() {
-    let plan = Plan { key_sets: 1, ..Plan::default() };
+    let plan = ClusterSpec { key_sets: 1, ..ClusterSpec::default() };
     let cluster = TestCluster::start(&plan);
     until_healthy(&client(&cluster));
     let ask = |steps: &[&str]| {
@@ -122,7 +126,7 @@ fn the_command_line_has_transactions() {
 
 #[test]
 fn remote_clients_need_a_password() {
-    let plan = Plan { key_sets: 1, ..Plan::default() };
+    let plan = ClusterSpec { key_sets: 1, ..ClusterSpec::default() };
     let cluster = TestCluster::start(&plan);
     until_healthy(&client(&cluster));
     let open = cluster.client("app").args(["--resp", "0.0.0.0:0"]).output();
@@ -145,7 +149,7 @@ fn remote_clients_need_a_password() {
 
 #[test]
 fn a_subscriber_receives_every_change_across_a_failover() {
-    let mut cluster = TestCluster::start(&Plan::default());
+    let mut cluster = TestCluster::start(&ClusterSpec::default());
     let victim = busiest(&until_healthy(&client(&cluster)));
     let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     let (mut writer, mut keys, mut deletes) =

@@ -5,7 +5,7 @@
 use std::io::{Read, Write};
 
 use redis_protocol::resp2::types::OwnedFrame::{Integer, Null};
-use tandem_local::{Plan, Role, keys_led_by};
+use tandem_local::{ClusterSpec, Role, keys_led_by};
 use tandem_protocol::types::ServerId;
 
 use super::{Sidecar, TIMEOUT, assert_error, ok, small_cluster, text};
@@ -13,7 +13,8 @@ use crate::cluster::harness::{TestCluster, busiest, client, until_healthy, wait}
 
 #[test]
 fn an_increment_with_an_unknown_outcome_is_not_sent_again() {
-    let cluster = TestCluster::start(&Plan { servers: 2, key_sets: 1, ..Plan::default() });
+    let cluster =
+        TestCluster::start(&ClusterSpec { servers: 2, key_sets: 1, ..ClusterSpec::default() });
     let secondary = ServerId(3 - busiest(&until_healthy(&client(&cluster))).0);
     let sidecar = Sidecar::start(&cluster, &["--timeout", "1s"]);
     let mut redis = sidecar.connect();
@@ -51,7 +52,7 @@ fn merged_increments_overflow_where_single_ones_do() {
 #[test]
 fn a_reader_sees_pipelined_writes_in_order() {
     const ROUNDS: i64 = 300;
-    let cluster = TestCluster::start(&Plan::default());
+    let cluster = TestCluster::start(&ClusterSpec::default());
     let status = until_healthy(&client(&cluster));
     let key = |server: usize| keys_led_by(&status.servers[server], &status, "k", 1).expect("keys");
     let (first, second) = (key(0).remove(0), key(1).remove(0));
@@ -79,7 +80,13 @@ fn a_reader_sees_pipelined_writes_in_order() {
 
 #[test]
 fn nothing_overtakes_a_failed_write_and_a_partial_write_is_uncertain() {
-    let plan = Plan { servers: 2, replicas: 1, key_sets: 2, spawn: false, ..Plan::default() };
+    let plan = ClusterSpec {
+        servers: 2,
+        replicas: 1,
+        key_sets: 2,
+        spawn: false,
+        ..ClusterSpec::default()
+    };
     let mut cluster = TestCluster::start(&plan);
     let status = until_healthy(&client(&cluster));
     let key = |server: usize| keys_led_by(&status.servers[server], &status, "k", 1).expect("keys");

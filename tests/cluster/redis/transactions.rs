@@ -3,7 +3,7 @@
 //! Method: real processes, with concurrent clients of one sidecar.
 
 use redis_protocol::resp2::types::OwnedFrame::{self, Array, Integer, Null};
-use tandem_local::{Plan, Role};
+use tandem_local::{ClusterSpec, Role};
 
 use super::{Sidecar, assert_error, ok, small_cluster, text};
 use crate::cluster::harness::{TestCluster, busiest, client, metrics, until_healthy};
@@ -15,7 +15,7 @@ fn elements(reply: OwnedFrame) -> Vec<OwnedFrame> {
 
 #[test]
 fn multi_key_commands_are_atomic_within_a_key_set() {
-    let cluster = TestCluster::start(&Plan { key_sets: 1, ..Plan::default() });
+    let cluster = TestCluster::start(&ClusterSpec { key_sets: 1, ..ClusterSpec::default() });
     until_healthy(&client(&cluster));
     let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     std::thread::scope(|scope| {
@@ -95,7 +95,8 @@ fn a_transaction_with_an_oversized_reply_is_not_applied() {
 #[test]
 fn watch_notices_a_key_that_was_created_and_deleted_also_across_a_failover() {
     // A respawned server would become primary again, without the history of deletes.
-    let mut cluster = TestCluster::start(&Plan { key_sets: 1, spawn: false, ..Plan::default() });
+    let mut cluster =
+        TestCluster::start(&ClusterSpec { key_sets: 1, spawn: false, ..ClusterSpec::default() });
     let primary = busiest(&until_healthy(&client(&cluster)));
     let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     let [mut changed, mut unchanged, mut other] = [(); 3].map(|()| sidecar.connect());
@@ -159,7 +160,8 @@ fn an_absolute_expiry_is_evaluated_at_exec() {
 
 #[test]
 fn scripts_on_a_hot_key_do_not_conflict() {
-    let (cluster, port) = metrics::start(Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let (cluster, port) =
+        metrics::start(ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
     until_healthy(&client(&cluster));
     let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     std::thread::scope(|scope| {

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use tandem::client::{Client, Error, Operation, Session, WatchFrom, block_on};
-use tandem_local::{ADMIN, CLIENT, Plan};
+use tandem_local::{ADMIN, CLIENT, ClusterSpec};
 
 use crate::cluster::harness::{TestCluster, client, metrics, until_healthy, wait};
 
@@ -35,7 +35,7 @@ fn until(client: &Client, prefix: &str, is_allowed: bool) {
 
 #[test]
 fn clients_can_do_only_what_the_rules_allow() {
-    let mut cluster = TestCluster::start(&Plan::default());
+    let mut cluster = TestCluster::start(&ClusterSpec::default());
     let client = client(&cluster);
     until_healthy(&client);
     let session = client.session();
@@ -79,7 +79,8 @@ fn clients_can_do_only_what_the_rules_allow() {
 
 #[test]
 fn a_client_above_its_rate_is_throttled() {
-    let (mut cluster, port) = metrics::start(Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let (mut cluster, port) =
+        metrics::start(ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
     let client = client(&cluster);
     until_healthy(&client);
     let before = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
@@ -102,7 +103,7 @@ fn a_client_above_its_rate_is_throttled() {
 
 #[test]
 fn a_client_cannot_exceed_its_quota() {
-    let mut cluster = TestCluster::start(&Plan::default());
+    let mut cluster = TestCluster::start(&ClusterSpec::default());
     let client = client(&cluster);
     until_healthy(&client);
     let session = client.session();

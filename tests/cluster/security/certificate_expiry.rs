@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use tandem::client::{Client, ClientOptions, block_on};
-use tandem_local::{CLIENT, Plan};
+use tandem_local::{CLIENT, ClusterSpec};
 
 use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
 
@@ -17,7 +17,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 #[test]
 fn an_expired_certificate_keeps_its_connections_but_opens_no_new_ones() {
-    let cluster = TestCluster::start(&Plan::default());
+    let cluster = TestCluster::start(&ClusterSpec::default());
     until_healthy(&client(&cluster));
     // On a slow machine the certificate may expire before the client has connected.
     let connected = wait::until("a connection before the expiry", 2 * RECOVERY_TIMEOUT, || {

@@ -11,8 +11,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use tandem::client::{Client, ClientOptions, Error, block_on};
-use tandem_local::{CLIENT, Load, Plan, Role};
-use tandem_protocol::message::{ClusterAnswer, ClusterRequest, CredentialFacts};
+use tandem_local::{CLIENT, ClusterSpec, Load, Role};
+use tandem_protocol::message::{CertificateValidity, ClusterAnswer, ClusterRequest};
 use tandem_protocol::types::{Configuration, ServerId};
 
 use crate::cluster::harness::{
@@ -25,15 +25,15 @@ const DAY: Duration = Duration::from_secs(86_400);
 fn until_all(
     client: &Client,
     count: usize,
-    wanted: impl Fn(&CredentialFacts) -> bool,
-) -> Vec<CredentialFacts> {
+    wanted: impl Fn(&CertificateValidity) -> bool,
+) -> Vec<CertificateValidity> {
     wait::until("all processes' new certificates", RECOVERY_TIMEOUT, || {
         let report = match block_on(client.request(ClusterRequest::Credentials, RECOVERY_TIMEOUT)) {
             Ok(ClusterAnswer::Credentials(report)) => report,
             other => return Err(format!("{other:?}")),
         };
         let servers = report.servers.iter().map(|(_, facts)| *facts);
-        let all: Vec<CredentialFacts> = servers.chain([report.metaserver]).collect();
+        let all: Vec<CertificateValidity> = servers.chain([report.metaserver]).collect();
         if all.len() == count && all.iter().all(&wanted) {
             Ok(all)
         } else {
@@ -74,7 +74,7 @@ fn is_other_ca(error: &str) -> bool {
 
 #[test]
 fn rotating_the_ca_and_all_certificates_fails_no_request() {
-    let plan = Plan { spawn: false, workers: 2, ..Plan::default() };
+    let plan = ClusterSpec { spawn: false, workers: 2, ..ClusterSpec::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);
@@ -96,7 +96,7 @@ fn rotating_the_ca_and_all_certificates_fails_no_request() {
 
     cluster.renew_all(DAY * 200).expect("new certificates");
     for process in cluster.processes().expect("a list") {
-        process.hang_up(cluster.config().path()).expect("it may be signalled");
+        process.send_sighup(cluster.config().path()).expect("it may be signalled");
     }
     until_all(&client, count, |it| first.iter().all(|before| before.ends != it.ends));
     until_progress(&load, 100);

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tandem::client::{Client, ClientOptions, WatchFrom, block_on};
-use tandem_local::{ADMIN, CLIENT, Load, Plan, Role};
+use tandem_local::{ADMIN, CLIENT, ClusterSpec, Load, Role};
 use tandem_net::PeerCertificate;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{CertificateId, ClusterAnswer, ClusterRequest};
@@ -27,7 +27,7 @@ const KEYS: usize = 30;
 const OTHERS: &str = "\n[[client]]\nname = \"shop\"\n\n[[admin]]\nname = \"root\"\n";
 
 /// A running cluster with a second client and a second administrator.
-fn start(plan: &Plan) -> TestCluster {
+fn start(plan: &ClusterSpec) -> TestCluster {
     let mut cluster = TestCluster::create(plan);
     let text = fs::read_to_string(cluster.config().path()).expect("the file is readable");
     cluster.rewrite(&format!("{text}{OTHERS}")).expect("a valid configuration");
@@ -92,7 +92,7 @@ fn renew(cluster: &TestCluster, identity: &Identity) {
 
 #[test]
 fn revoked_clients_and_admins_stay_locked_out_across_restarts() {
-    let mut cluster = start(&Plan { spawn: false, ..Plan::default() });
+    let mut cluster = start(&ClusterSpec { spawn: false, ..ClusterSpec::default() });
     let (shop, root, app) =
         (connect(&cluster, "shop"), connect(&cluster, "root"), client(&cluster));
     until_writes(&shop, true);
@@ -137,7 +137,7 @@ fn revoked_clients_and_admins_stay_locked_out_across_restarts() {
 
 #[test]
 fn a_revoked_server_or_metaserver_returns_with_a_new_certificate() {
-    let cluster = start(&Plan { spawn: false, ..Plan::default() });
+    let cluster = start(&ClusterSpec { spawn: false, ..ClusterSpec::default() });
     let (client, server) = (client(&cluster), ServerId(2));
     let processes = cluster.processes().expect("a list");
     let until_linked = |expected: &[u16]| {
@@ -190,7 +190,7 @@ fn a_revoked_server_or_metaserver_returns_with_a_new_certificate() {
 
 #[test]
 fn deleting_a_client_locks_it_out_until_it_is_listed_again() {
-    let mut cluster = start(&Plan::default());
+    let mut cluster = start(&ClusterSpec::default());
     let shop = connect(&cluster, "shop");
     until_writes(&shop, true);
     // A client that was never listed is not affected.
@@ -215,10 +215,11 @@ fn deleting_a_client_locks_it_out_until_it_is_listed_again() {
 
 #[test]
 fn invalid_requests_are_rejected_and_revoke_nothing() {
-    let cluster = start(&Plan { servers: 1, replicas: 1, ..Plan::default() });
+    let cluster = start(&ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
     let own = file(&cluster, &format!("admin-{ADMIN}"));
     let config = cluster.config().path().to_str().expect("UTF-8");
-    let foreign = TestCluster::create(&Plan { name: "other".to_owned(), ..Plan::default() });
+    let foreign =
+        TestCluster::create(&ClusterSpec { name: "other".to_owned(), ..ClusterSpec::default() });
     let pem = |stem| fs::read_to_string(file(&cluster, stem)).expect("a certificate file");
     let bundle = |name, text: String| {
         fs::write(file(&cluster, name), text).expect("a new file");

@@ -20,16 +20,16 @@ use rustix::io::Errno;
 use tandem_os::persist;
 
 use super::super::damaged;
-use super::segment::{self, Marker, Segment, State};
+use super::segment::{self, Marker, Segment, SegmentState};
 use super::unwritable;
-use crate::failure::Failure;
+use crate::failure::CommandError;
 
 const MARKER: &str = "tandem-archive";
 const LOCK: &str = "lock";
 
 /// The segments in `path`, which is an archive or one of its segments. Returns none if it is
 /// neither.
-pub fn segments(path: &Path) -> Result<Option<Vec<Segment>>, Failure> {
+pub fn segments(path: &Path) -> Result<Option<Vec<Segment>>, CommandError> {
     let segments = list(path)?;
     if !segments.is_empty() || is_marked(path) {
         return Ok(Some(segments));
@@ -38,11 +38,11 @@ pub fn segments(path: &Path) -> Result<Option<Vec<Segment>>, Failure> {
     Ok(single.map(|it| vec![it.standalone()]))
 }
 
-fn list(path: &Path) -> Result<Vec<Segment>, Failure> {
+fn list(path: &Path) -> Result<Vec<Segment>, CommandError> {
     Segment::list(path).map_err(|error| unreadable(path, &error))
 }
 
-fn unreadable(path: &Path, error: &io::Error) -> Failure {
+fn unreadable(path: &Path, error: &io::Error) -> CommandError {
     damaged(format!("cannot read {}: {error}", path.display()))
 }
 
@@ -51,15 +51,15 @@ fn is_marked(path: &Path) -> bool {
 }
 
 /// Exclusive write access to an archive.
-pub struct Directory {
+pub struct ArchiveDirectory {
     pub path: PathBuf,
     _lock: File,
 }
 
-impl Directory {
+impl ArchiveDirectory {
     /// Creates or opens an archive, and locks it. A directory that is refused is not changed.
-    pub fn lock(path: &Path) -> Result<Directory, Failure> {
-        persist::make_folder(path).map_err(|error| unwritable(path, &error))?;
+    pub fn lock(path: &Path) -> Result<ArchiveDirectory, CommandError> {
+        persist::create_directory(path).map_err(|error| unwritable(path, &error))?;
         let is_ours = |it: &Segment| it.marker != Marker::Absent || it.taken_ms.is_some();
         let has_segment = list(path)?.iter().any(|it| is_ours(it) || it.is_proven_format_1());
         if !is_marked(path) && !has_segment {
@@ -71,18 +71,18 @@ impl Directory {
         let lock = options.write(true).create(true).truncate(false).custom_flags(flags);
         let lock = lock.open(&lock_path).map_err(|error| unwritable(&lock_path, &error))?;
         match flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(Directory { path: path.to_owned(), _lock: lock }),
-            Err(Errno::WOULDBLOCK) => Err(Failure::usage(format!(
+            Ok(()) => Ok(ArchiveDirectory { path: path.to_owned(), _lock: lock }),
+            Err(Errno::WOULDBLOCK) => Err(CommandError::usage(format!(
                 "another process is writing to this archive and holds the lock {}",
                 lock_path.display()
             ))),
             Err(error) => {
-                Err(Failure::usage(format!("cannot lock {}: {error}", lock_path.display())))
+                Err(CommandError::usage(format!("cannot lock {}: {error}", lock_path.display())))
             }
         }
     }
 
-    pub fn segments(&self) -> Result<Vec<Segment>, Failure> {
+    pub fn segments(&self) -> Result<Vec<Segment>, CommandError> {
         list(&self.path)
     }
 
@@ -92,7 +92,7 @@ impl Directory {
     }
 
     /// Marks the segments of a format 1 archive, and then the directory.
-    pub fn mark(&self) -> Result<(), Failure> {
+    pub fn mark(&self) -> Result<(), CommandError> {
         if is_marked(&self.path) {
             return Ok(());
         }
@@ -102,9 +102,9 @@ impl Directory {
             // Format 1 deleted unfinished segments before it began the next one. So in all but the
             // newest segment, a missing `based.json` is damage.
             let state = match &segment.damage {
-                None => State::Adopted,
+                None => SegmentState::Adopted,
                 Some(_) if segment.is_unconfirmed() && Some(segment.number) == newest => {
-                    State::Unconfirmed
+                    SegmentState::Unconfirmed
                 }
                 Some(_) => continue,
             };
@@ -113,14 +113,14 @@ impl Directory {
             marked.map_err(|error| unwritable(&segment.path, &error))?;
         }
         let marker = self.path.join(MARKER);
-        let marked = File::create_new(&marker).and_then(|_| persist::sync_folder(&self.path));
+        let marked = File::create_new(&marker).and_then(|_| persist::sync_directory(&self.path));
         marked.map_err(|error| unwritable(&marker, &error))
     }
 }
 
 /// Fails unless the directory is empty, apart from what an archiver that was killed at its start
 /// leaves: an empty lock file, and beside it empty segment directories.
-fn refuse_other_files(path: &Path) -> Result<(), Failure> {
+fn refuse_other_files(path: &Path) -> Result<(), CommandError> {
     let lock = fs::symlink_metadata(path.join(LOCK));
     let has_lock = lock.is_ok_and(|it| it.is_file() && it.len() == 0);
     let is_empty_segment = |entry: &DirEntry| {
@@ -133,7 +133,7 @@ fn refuse_other_files(path: &Path) -> Result<(), Failure> {
         let name = entry.file_name();
         let is_leftover = has_lock && (name == LOCK || is_empty_segment(&entry));
         if !is_leftover && name != "lost+found" {
-            return Err(Failure::usage(format!(
+            return Err(CommandError::usage(format!(
                 "{} is not an archive and is not empty (it contains {}): use a new or empty \
                  directory",
                 path.display(),

@@ -33,9 +33,9 @@ const STEP_BYTES: u64 = 1 << 20;
 
 /// A record of the log. Times are Unix times in milliseconds.
 #[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub enum LogRecord {
+pub enum ArchiveRecord {
     /// Changes of one key set, in commit order. A transaction may span several records.
-    Changes { set: KeySet, changes: Vec<Change> },
+    Changes { set: KeySet, changes: Vec<ArchivedChange> },
     /// A checkpoint: every change committed before `at` is in an earlier record. The watch resumes
     /// from `position`.
     Complete { at: u64, position: String },
@@ -45,7 +45,7 @@ pub enum LogRecord {
 const COMPLETE_TAG: u8 = 1;
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Change {
+pub struct ArchivedChange {
     pub key: Key,
     /// None for a delete.
     pub value: Option<Value>,
@@ -58,7 +58,7 @@ pub struct Change {
 
 /// Whether the file is a change log.
 pub fn has_header(path: &Path) -> bool {
-    Reader::open(path).is_ok()
+    ArchiveLogReader::open(path).is_ok()
 }
 
 /// Keeps a second archiver out of the log, even if the archive's lock file was deleted.
@@ -69,23 +69,23 @@ fn lock(file: &File) -> io::Result<()> {
     }
 }
 
-pub struct Writer {
+pub struct ArchiveLogWriter {
     out: BufWriter<File>,
     offset: u64,
     synced: u64,
 }
 
-impl Writer {
-    pub fn create(path: &Path) -> io::Result<Writer> {
+impl ArchiveLogWriter {
+    pub fn create(path: &Path) -> io::Result<ArchiveLogWriter> {
         let mut file = File::create_new(path)?;
         lock(&file)?;
         file.write_all(HEADER)?;
         file.sync_all()?;
-        Ok(Writer { out: BufWriter::new(file), offset: START, synced: START })
+        Ok(ArchiveLogWriter { out: BufWriter::new(file), offset: START, synced: START })
     }
 
     /// Continues after the `Complete` record at `checkpoint`, and discards what follows it.
-    pub fn reopen(path: &Path, checkpoint: Range<u64>) -> io::Result<Writer> {
+    pub fn reopen(path: &Path, checkpoint: Range<u64>) -> io::Result<ArchiveLogWriter> {
         let mut file = File::options().read(true).write(true).open(path)?;
         lock(&file)?;
         // The record may be only in the page cache, even marked clean after a failed sync.
@@ -95,10 +95,14 @@ impl Writer {
         file.set_len(checkpoint.end)?;
         file.sync_all()?;
         file.seek(SeekFrom::End(0))?;
-        Ok(Writer { out: BufWriter::new(file), offset: checkpoint.end, synced: checkpoint.end })
+        Ok(ArchiveLogWriter {
+            out: BufWriter::new(file),
+            offset: checkpoint.end,
+            synced: checkpoint.end,
+        })
     }
 
-    pub fn append(&mut self, record: &LogRecord) -> io::Result<()> {
+    pub fn append(&mut self, record: &ArchiveRecord) -> io::Result<()> {
         let payload = postcard::to_stdvec(record).map_err(io::Error::other)?;
         let length = u32::try_from(payload.len()).map_err(io::Error::other)?;
         self.out.write_all(&length.to_le_bytes())?;
@@ -128,7 +132,7 @@ impl Writer {
 
 /// Why a record cannot be read.
 #[derive(Debug)]
-pub enum Fault {
+pub enum ArchiveLogError {
     /// The file ends inside the record.
     Short,
     /// The checksum does not match, or the payload does not decode.
@@ -136,23 +140,27 @@ pub enum Fault {
     Io(io::Error),
 }
 
-impl From<io::Error> for Fault {
-    fn from(error: io::Error) -> Fault {
+impl From<io::Error> for ArchiveLogError {
+    fn from(error: io::Error) -> ArchiveLogError {
         // An archiver truncates what follows its last checkpoint when it starts or stops.
-        if error.kind() == io::ErrorKind::UnexpectedEof { Fault::Short } else { Fault::Io(error) }
+        if error.kind() == io::ErrorKind::UnexpectedEof {
+            ArchiveLogError::Short
+        } else {
+            ArchiveLogError::Io(error)
+        }
     }
 }
 
 /// Reads the log up to the length that it had when it was opened.
-pub struct Reader {
+pub struct ArchiveLogReader {
     input: BufReader<File>,
     path: PathBuf,
     offset: u64,
     length: u64,
 }
 
-impl Reader {
-    pub fn open(path: &Path) -> Result<Reader, String> {
+impl ArchiveLogReader {
+    pub fn open(path: &Path) -> Result<ArchiveLogReader, String> {
         let unreadable = |error| format!("cannot read {}: {error}", path.display());
         let file = File::open(path).map_err(unreadable)?;
         let length = file.metadata().map_err(unreadable)?.len();
@@ -165,7 +173,7 @@ impl Reader {
         if &header != HEADER {
             return Err(format!("{} has a corrupt header or a newer format", path.display()));
         }
-        Ok(Reader { input, path: path.to_owned(), offset: START, length })
+        Ok(ArchiveLogReader { input, path: path.to_owned(), offset: START, length })
     }
 
     /// The offset after the last record that was read.
@@ -178,7 +186,7 @@ impl Reader {
     }
 
     /// The next record, or none at the end of the file. No record can be read after a fault.
-    pub fn next(&mut self) -> Result<Option<LogRecord>, Fault> {
+    pub fn next(&mut self) -> Result<Option<ArchiveRecord>, ArchiveLogError> {
         if self.offset == self.length {
             return Ok(None);
         }
@@ -188,37 +196,42 @@ impl Reader {
         let (length, sum) = (u32::from_le_bytes(length), u64::from_le_bytes(sum));
         let end = self.offset + FRAME_BYTES as u64 + u64::from(length);
         if end > self.length {
-            return Err(Fault::Short);
+            return Err(ArchiveLogError::Short);
         }
         // Format 1 archivers wrote records of any size. A corrupt length must not be allocated.
         if length > BLOCK_BYTES_MAX && self.checksum(self.offset, end)? != sum {
-            return Err(Fault::Invalid);
+            return Err(ArchiveLogError::Invalid);
         }
         let mut payload = vec![0; length as usize];
         self.input.read_exact(&mut payload)?;
         if xxh3_64_with_seed(&payload, self.offset) != sum {
-            return Err(Fault::Invalid);
+            return Err(ArchiveLogError::Invalid);
         }
-        let record = postcard::from_bytes(&payload).map_err(|_| Fault::Invalid)?;
+        let record = postcard::from_bytes(&payload).map_err(|_| ArchiveLogError::Invalid)?;
         self.offset = end;
         Ok(Some(record))
     }
 
     /// The record at `offset`, which an earlier pass found valid.
-    pub fn read_at(&mut self, offset: u64) -> Result<LogRecord, String> {
+    pub fn read_at(&mut self, offset: u64) -> Result<ArchiveRecord, String> {
         // A relative seek keeps the buffer for records that are close to each other.
         let by = offset.cast_signed().wrapping_sub(self.offset.cast_signed());
         self.offset = offset;
-        let read = self.input.seek_relative(by).map_err(Fault::from).and_then(|()| self.next());
-        read.and_then(|it| it.ok_or(Fault::Short)).map_err(|fault| self.describe(&fault))
+        let read =
+            self.input.seek_relative(by).map_err(ArchiveLogError::from).and_then(|()| self.next());
+        read.and_then(|it| it.ok_or(ArchiveLogError::Short)).map_err(|fault| self.describe(&fault))
     }
 
-    pub fn describe(&self, fault: &Fault) -> String {
+    pub fn describe(&self, fault: &ArchiveLogError) -> String {
         let (path, offset) = (self.path.display(), self.offset);
         match fault {
-            Fault::Short => format!("{path} is corrupt at byte {offset} (invalid record length)"),
-            Fault::Invalid => format!("{path} is corrupt at byte {offset} (checksum mismatch)"),
-            Fault::Io(error) => format!("cannot read {path} at byte {offset}: {error}"),
+            ArchiveLogError::Short => {
+                format!("{path} is corrupt at byte {offset} (invalid record length)")
+            }
+            ArchiveLogError::Invalid => {
+                format!("{path} is corrupt at byte {offset} (checksum mismatch)")
+            }
+            ArchiveLogError::Io(error) => format!("cannot read {path} at byte {offset}: {error}"),
         }
     }
 
@@ -238,13 +251,13 @@ impl Reader {
     }
 
     /// Whether the file ends with a zero, as it does if a power failure left blocks unwritten.
-    pub fn ends_with_zero(&self) -> Result<bool, Fault> {
+    pub fn ends_with_zero(&self) -> Result<bool, ArchiveLogError> {
         Ok(self.bytes(self.length - 1..self.length)? == [0])
     }
 
     /// After a fault: whether the rest of the file has an intact `Complete` record. The checksum
     /// covers the offset, so a value that contains a copy of a record does not match.
-    pub fn has_checkpoint_ahead(&self) -> Result<bool, Fault> {
+    pub fn has_checkpoint_ahead(&self) -> Result<bool, ArchiveLogError> {
         /// The frame, the tag and two varints.
         const PREFIX_BYTES_MAX: u64 = FRAME_BYTES as u64 + 1 + 10 + 5;
         for start in (self.offset..self.length).step_by(STEP_BYTES as usize) {

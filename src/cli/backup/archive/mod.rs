@@ -24,7 +24,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use self::timeline::Now;
-use crate::failure::Failure;
+use crate::failure::CommandError;
 
 /// The retention settings of an archive.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -45,9 +45,9 @@ impl RetentionPolicy {
     }
 }
 
-pub fn unwritable(path: &Path, error: &io::Error) -> Failure {
+pub fn unwritable(path: &Path, error: &io::Error) -> CommandError {
     use io::ErrorKind::{QuotaExceeded, StorageFull};
     let is_full = matches!(error.kind(), QuotaExceeded | StorageFull);
     let remedy = if is_full { "; free some space, or restart with a shorter --keep" } else { "" };
-    Failure::usage(format!("cannot write {}: {error}{remedy}", path.display()))
+    CommandError::usage(format!("cannot write {}: {error}{remedy}", path.display()))
 }

@@ -1,7 +1,7 @@
 //! Verifies an archive, and reports its restorable ranges, its gaps and its damage.
 
-use super::segment::{Marker, Segment, State};
-use super::survey::{self, End, Survey, TimeRange};
+use super::segment::{Marker, Segment, SegmentState};
+use super::survey::{self, SegmentEnd, SegmentScan, TimeRange};
 use crate::backup::verify::verify_backup;
 
 /// The recovery points of one segment.
@@ -10,34 +10,36 @@ pub struct Range {
     pub segment: String,
     pub cluster: String,
     pub times: TimeRange,
-    pub end: End,
+    pub end: SegmentEnd,
     /// The last recovery point of the previous range, if the recovery points between the two are
     /// not restorable.
     pub gap_from: Option<u64>,
 }
 
 #[derive(Debug, Default)]
-pub struct Report {
+pub struct ArchiveReport {
     pub ranges: Vec<Range>,
     pub warnings: Vec<String>,
     pub damage: Vec<String>,
 }
 
-impl Report {
+impl ArchiveReport {
     /// Reads every file of the segments.
-    pub fn of(segments: &[Segment]) -> Report {
-        let mut report = Report::default();
+    pub fn of(segments: &[Segment]) -> ArchiveReport {
+        let mut report = ArchiveReport::default();
         for mut survey in survey::all(segments) {
             let segment = survey.segment;
             let checked = survey.manifest.as_ref().map(|it| verify_backup(&segment.backup(), it));
             if let Some(Err(failure)) = checked {
-                (survey.range, survey.end) = (None, End::Damaged(failure.message));
+                (survey.range, survey.end) = (None, SegmentEnd::Damaged(failure.message));
             }
             if survey.is_damaged() && was_deleted(segment) {
                 continue;
             }
             // An archiver that was killed leaves this in format 1. Only a gap remains of it.
-            let is_harmless = segment.metadata().is_some_and(|it| it.state == State::Unconfirmed)
+            let is_harmless = segment
+                .metadata()
+                .is_some_and(|it| it.state == SegmentState::Unconfirmed)
                 && segments.iter().any(|it| it.number > segment.number && it.taken_ms.is_some());
             let is_damage = survey.is_damaged() && !is_harmless;
             let problems = if is_damage { &mut report.damage } else { &mut report.warnings };
@@ -47,8 +49,8 @@ impl Report {
         report
     }
 
-    fn add_range(&mut self, survey: Survey<'_>) {
-        let Survey { segment, manifest: Some(manifest), range: Some(range), end, .. } = survey
+    fn add_range(&mut self, survey: SegmentScan<'_>) {
+        let SegmentScan { segment, manifest: Some(manifest), range: Some(range), end, .. } = survey
         else {
             return;
         };

@@ -7,18 +7,22 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tandem_protocol::types::KeySet;
-use tandem_server::say;
+use tandem_server::print_stderr;
 
-use super::super::file::{Block, Reader};
+use super::super::file::{BackupBlock, BackupFileReader};
 use super::super::manifest::Manifest;
-use super::directory::Directory;
+use super::directory::ArchiveDirectory;
 use super::segment::Segment;
-use super::survey::Survey;
-use crate::failure::Failure;
+use super::survey::SegmentScan;
+use crate::failure::CommandError;
 
 /// Deletes unfinished segments, and segments without a recovery point after `since_ms`. No base
 /// backup may be running.
-pub fn apply(directory: &Directory, since_ms: u64, cancel: &AtomicBool) -> Result<(), Failure> {
+pub fn apply(
+    directory: &ArchiveDirectory,
+    since_ms: u64,
+    cancel: &AtomicBool,
+) -> Result<(), CommandError> {
     let (unfinished, segments): (Vec<_>, Vec<_>) =
         directory.segments()?.into_iter().partition(Segment::is_unfinished);
     unfinished.iter().filter(|it| directory.owns(it)).for_each(delete);
@@ -31,7 +35,7 @@ pub fn apply(directory: &Directory, since_ms: u64, cancel: &AtomicBool) -> Resul
     let Some(first) = segments.iter().position(is_expired) else { return Ok(()) };
     let is_anchor = |segment: &Segment| {
         segment.taken_ms.is_some_and(|it| it <= since_ms)
-            && !Survey::of(segment).is_damaged()
+            && !SegmentScan::of(segment).is_damaged()
             && read_base(segment, cancel).is_ok()
     };
     let Some(anchor) = (first + 1..segments.len()).rfind(|&it| is_anchor(&segments[it])) else {
@@ -45,7 +49,7 @@ pub fn apply(directory: &Directory, since_ms: u64, cancel: &AtomicBool) -> Resul
             && segments[index + 1].cluster().is_some_and(|next| next != cluster)
         {
             let path = segment.path.display();
-            say(format_args!(
+            print_stderr(format_args!(
                 "tandem: deleting {path}, the last segment of cluster {cluster}: it is older \
                  than --keep"
             ));
@@ -58,16 +62,16 @@ pub fn apply(directory: &Directory, since_ms: u64, cancel: &AtomicBool) -> Resul
 /// A segment that cannot be deleted is no reason to stop archiving.
 fn delete(segment: &Segment) {
     if let Err(error) = segment.delete() {
-        say(format_args!("tandem: cannot delete {}: {error}", segment.path.display()));
+        print_stderr(format_args!("tandem: cannot delete {}: {error}", segment.path.display()));
     }
 }
 
 /// Checks every checksum of a base backup in constant memory. Returns early if it is cancelled.
-pub fn read_base(segment: &Segment, cancel: &AtomicBool) -> Result<(), Failure> {
+pub fn read_base(segment: &Segment, cancel: &AtomicBool) -> Result<(), CommandError> {
     let backup = segment.backup();
     for file in Manifest::load(&backup)?.sets {
-        let mut reader = Reader::open(file.path(&backup), KeySet(file.set))?;
-        while !matches!(reader.next()?.0, Block::End { .. }) {
+        let mut reader = BackupFileReader::open(file.path(&backup), KeySet(file.set))?;
+        while !matches!(reader.next()?.0, BackupBlock::End { .. }) {
             if cancel.load(Ordering::Relaxed) {
                 return Ok(());
             }

@@ -15,7 +15,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use tandem_os::persist::{self, Access, Lasting};
+use tandem_os::persist::{self, FileAccess, SyncPolicy};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::manifest::{self, Manifest};
@@ -40,7 +40,7 @@ const READ_ATTEMPTS: usize = 3;
 
 /// The content of `segment.json`. Times are Unix times in milliseconds.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Metadata {
+pub struct SegmentMetadata {
     format: u32,
     /// A copy of the segment under another name is not part of the archive.
     number: u32,
@@ -49,20 +49,20 @@ pub struct Metadata {
     /// The first recovery point; none until the base backup is complete.
     pub taken_ms: Option<u64>,
     /// None until the first checkpoint that is written in format 2.
-    pub synced: Option<Synced>,
-    pub state: State,
+    pub synced: Option<SyncedPosition>,
+    pub state: SegmentState,
 }
 
 /// The part of the log that is known to be durable. A shorter log has lost data.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Synced {
+pub struct SyncedPosition {
     pub bytes: u64,
     pub complete_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum State {
+pub enum SegmentState {
     /// An archiver is writing the segment, or was killed while it did.
     Open,
     /// The archiver closed the log.
@@ -77,7 +77,7 @@ pub enum State {
 
 #[derive(Deserialize, Serialize)]
 struct Sealed {
-    segment: Metadata,
+    segment: SegmentMetadata,
     xxh3: String,
 }
 
@@ -86,12 +86,12 @@ struct Based {
     taken_ms: u64,
 }
 
-impl Metadata {
+impl SegmentMetadata {
     fn checksum(&self) -> io::Result<String> {
         Ok(format!("{:016x}", xxh3_64(&serde_json::to_vec(self)?)))
     }
 
-    fn read(path: &Path) -> io::Result<Metadata> {
+    fn read(path: &Path) -> io::Result<SegmentMetadata> {
         let Sealed { segment, xxh3 } = serde_json::from_slice(&fs::read(path)?)?;
         if segment.format != FORMAT {
             let found = segment.format;
@@ -107,7 +107,7 @@ impl Metadata {
 /// The ownership marker of a segment.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Marker {
-    Valid(Metadata),
+    Valid(SegmentMetadata),
     /// Format 1.
     Absent,
     Unreadable,
@@ -184,8 +184,9 @@ impl Segment {
 
     fn read_metadata(&mut self) {
         let path = self.path.join(METADATA);
-        let retry = |read: io::Result<Metadata>, _| read.or_else(|_| Metadata::read(&path));
-        match (1..READ_ATTEMPTS).fold(Metadata::read(&path), retry) {
+        let retry =
+            |read: io::Result<SegmentMetadata>, _| read.or_else(|_| SegmentMetadata::read(&path));
+        match (1..READ_ATTEMPTS).fold(SegmentMetadata::read(&path), retry) {
             Ok(metadata) => {
                 (self.taken_ms, self.marker) = (metadata.taken_ms, Marker::Valid(metadata));
             }
@@ -224,7 +225,7 @@ impl Segment {
             return false;
         }
         match &self.marker {
-            Marker::Valid(metadata) => metadata.state == State::Unconfirmed,
+            Marker::Valid(metadata) => metadata.state == SegmentState::Unconfirmed,
             Marker::Absent => {
                 let has_records = fs::metadata(self.log()).is_ok_and(|it| it.len() > log::START);
                 has_records && self.has_manifest()
@@ -259,7 +260,7 @@ impl Segment {
                 .is_ok_and(|mut all| all.all(|it| it.is_ok_and(|it| is_ours(it.file_name()))))
     }
 
-    pub fn metadata(&self) -> Option<&Metadata> {
+    pub fn metadata(&self) -> Option<&SegmentMetadata> {
         if let Marker::Valid(metadata) = &self.marker { Some(metadata) } else { None }
     }
 
@@ -276,8 +277,10 @@ impl Segment {
 
     /// The segment as an archive of its own, in which no later segment is expected.
     pub fn standalone(mut self) -> Segment {
-        if let Marker::Valid(Metadata { state: state @ State::Superseded, .. }) = &mut self.marker {
-            *state = State::Closed;
+        if let Marker::Valid(SegmentMetadata { state: state @ SegmentState::Superseded, .. }) =
+            &mut self.marker
+        {
+            *state = SegmentState::Closed;
         }
         self
     }
@@ -311,7 +314,7 @@ impl Segment {
         let mut segment =
             Segment { path, number, marker: Marker::Absent, taken_ms: None, damage: None };
         let marked = segment.update(|it| it.cluster = Some(cluster.to_owned()));
-        if let Err(error) = marked.and_then(|()| persist::sync_folder(archive)) {
+        if let Err(error) = marked.and_then(|()| persist::sync_directory(archive)) {
             // On a full disk, each restart would otherwise leave one more directory behind.
             let _ = segment.remove_files();
             return Err(error);
@@ -320,20 +323,20 @@ impl Segment {
     }
 
     /// Changes the metadata atomically and durably. The first call marks the segment.
-    pub fn update(&mut self, change: impl FnOnce(&mut Metadata)) -> io::Result<()> {
-        let mut segment = self.metadata().cloned().unwrap_or(Metadata {
+    pub fn update(&mut self, change: impl FnOnce(&mut SegmentMetadata)) -> io::Result<()> {
+        let mut segment = self.metadata().cloned().unwrap_or(SegmentMetadata {
             format: FORMAT,
             number: self.number,
             cluster: None,
             taken_ms: None,
             synced: None,
-            state: State::Open,
+            state: SegmentState::Open,
         });
         segment.taken_ms = self.taken_ms;
         change(&mut segment);
         let sealed = Sealed { xxh3: segment.checksum()?, segment };
         let text = serde_json::to_string_pretty(&sealed)?;
-        persist::replace(&self.path.join(METADATA), &text, Access::Owner, Lasting::Durable)?;
+        persist::replace(&self.path.join(METADATA), &text, FileAccess::Owner, SyncPolicy::Durable)?;
         self.marker = Marker::Valid(sealed.segment);
         Ok(())
     }
@@ -345,7 +348,7 @@ impl Segment {
         file.write_all(&serde_json::to_vec(&Based { taken_ms })?)?;
         file.sync_all()?;
         fs::rename(temporary, self.path.join(BASED))?;
-        persist::sync_folder(&self.path)?;
+        persist::sync_directory(&self.path)?;
         self.taken_ms = Some(taken_ms);
         self.update(|_| ())
     }
@@ -361,7 +364,7 @@ impl Segment {
             let proof = if self.marker == Marker::Absent { LOG } else { METADATA };
             fs::rename(self.path.join(proof), self.path.join(TOMBSTONE))?;
         }
-        persist::sync_folder(&self.path)?;
+        persist::sync_directory(&self.path)?;
         self.remove_files()
     }
 
@@ -374,12 +377,12 @@ impl Segment {
                     remove_regular_file(&entry.path())?;
                 }
             }
-            persist::sync_folder(&backup)?;
+            persist::sync_directory(&backup)?;
             remove_if_empty(&backup)?;
         }
         for name in FILES {
             if name == TOMBSTONE {
-                persist::sync_folder(&self.path)?;
+                persist::sync_directory(&self.path)?;
             }
             remove_regular_file(&self.path.join(name))?;
         }

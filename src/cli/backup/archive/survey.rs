@@ -6,13 +6,13 @@
 use std::ops::Range;
 
 use super::super::manifest::Manifest;
-use super::log::{self, Fault, LogRecord};
-use super::segment::{Segment, State};
+use super::log::{self, ArchiveLogError, ArchiveRecord};
+use super::segment::{Segment, SegmentState};
 use crate::backup::format_time;
 
 /// How the log of a segment ends.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum End {
+pub enum SegmentEnd {
     /// The archiver closed the log.
     Closed,
     /// An archiver is writing the log, or was killed after a checkpoint.
@@ -40,7 +40,7 @@ pub struct Checkpoint {
     pub offsets: Range<u64>,
 }
 
-pub struct Survey<'a> {
+pub struct SegmentScan<'a> {
     pub segment: &'a Segment,
     /// None if it cannot be read.
     pub manifest: Option<Manifest>,
@@ -48,17 +48,18 @@ pub struct Survey<'a> {
     pub range: Option<TimeRange>,
     /// The last checkpoint before any damage.
     pub checkpoint: Option<Checkpoint>,
-    pub end: End,
+    pub end: SegmentEnd,
 }
 
 /// The segments that have or had recovery points, oldest first. A log is read when the iterator
 /// reaches its segment.
-pub fn all(segments: &[Segment]) -> impl DoubleEndedIterator<Item = Survey<'_>> {
+pub fn all(segments: &[Segment]) -> impl DoubleEndedIterator<Item = SegmentScan<'_>> {
     let newest = segments.iter().rfind(|it| !it.is_unfinished()).map(|it| it.number);
     let finished = segments.iter().filter(|it| !it.is_unfinished());
     finished.map(move |segment| {
-        let mut survey = Survey::of(segment);
-        let is_superseded = segment.metadata().is_some_and(|it| it.state == State::Superseded);
+        let mut survey = SegmentScan::of(segment);
+        let is_superseded =
+            segment.metadata().is_some_and(|it| it.state == SegmentState::Superseded);
         if is_superseded && Some(segment.number) == newest {
             survey.damage(format!("the segment after {} is missing", segment.path.display()));
         }
@@ -66,14 +67,15 @@ pub fn all(segments: &[Segment]) -> impl DoubleEndedIterator<Item = Survey<'_>> 
     })
 }
 
-impl Survey<'_> {
-    pub fn of(segment: &Segment) -> Survey<'_> {
+impl SegmentScan<'_> {
+    pub fn of(segment: &Segment) -> SegmentScan<'_> {
         let end = match segment.metadata().map(|it| it.state) {
-            Some(State::Open) => End::Open,
-            Some(State::Closed | State::Superseded) => End::Closed,
-            Some(State::Adopted | State::Unconfirmed) | None => End::Unknown,
+            Some(SegmentState::Open) => SegmentEnd::Open,
+            Some(SegmentState::Closed | SegmentState::Superseded) => SegmentEnd::Closed,
+            Some(SegmentState::Adopted | SegmentState::Unconfirmed) | None => SegmentEnd::Unknown,
         };
-        let mut survey = Survey { segment, manifest: None, range: None, checkpoint: None, end };
+        let mut survey =
+            SegmentScan { segment, manifest: None, range: None, checkpoint: None, end };
         if let Some(damage) = &segment.damage {
             survey.damage(damage.clone());
         }
@@ -86,20 +88,20 @@ impl Survey<'_> {
     /// Notes damage. The first one is reported.
     pub fn damage(&mut self, damage: String) {
         if !self.is_damaged() {
-            self.end = End::Damaged(damage);
+            self.end = SegmentEnd::Damaged(damage);
         }
     }
 
     pub fn is_damaged(&self) -> bool {
-        matches!(self.end, End::Damaged(_))
+        matches!(self.end, SegmentEnd::Damaged(_))
     }
 
     /// The damage or the torn tail, with what is still restorable.
     pub fn problem(&self) -> Option<String> {
         let problem = match &self.end {
-            End::Closed | End::Open | End::Unknown => return None,
-            End::Damaged(damage) => damage.clone(),
-            End::Torn(bytes) => format!(
+            SegmentEnd::Closed | SegmentEnd::Open | SegmentEnd::Unknown => return None,
+            SegmentEnd::Damaged(damage) => damage.clone(),
+            SegmentEnd::Torn(bytes) => format!(
                 "{} has a torn tail of {bytes} bytes (the archiver is running or was interrupted)",
                 self.segment.log().display()
             ),
@@ -125,7 +127,7 @@ impl Survey<'_> {
 
     fn read_log(&mut self) -> Result<(), String> {
         let path = self.segment.log();
-        let mut reader = log::Reader::open(&path)?;
+        let mut reader = log::ArchiveLogReader::open(&path)?;
         let fault = self.read_records(&mut reader).err();
         let synced = self.segment.metadata().and_then(|it| it.synced).map(|it| it.bytes);
         let (length, path) = (reader.length(), path.display());
@@ -135,8 +137,8 @@ impl Survey<'_> {
         if let Some(fault) = fault {
             match is_corruption(&reader, &fault, synced) {
                 Ok(true) => return Err(reader.describe(&fault)),
-                Err(fault @ Fault::Io(_)) => return Err(reader.describe(&fault)),
-                Ok(false) | Err(Fault::Short | Fault::Invalid) => {}
+                Err(fault @ ArchiveLogError::Io(_)) => return Err(reader.describe(&fault)),
+                Ok(false) | Err(ArchiveLogError::Short | ArchiveLogError::Invalid) => {}
             }
         }
         let end = self.checkpoint.as_ref().map_or(log::START, |it| it.offsets.end);
@@ -147,18 +149,18 @@ impl Survey<'_> {
             return Err(format!("{path} ends before the base backup was complete"));
         }
         if end < length && !self.is_damaged() {
-            self.end = End::Torn(length - end);
+            self.end = SegmentEnd::Torn(length - end);
         }
         Ok(())
     }
 
-    fn read_records(&mut self, reader: &mut log::Reader) -> Result<(), Fault> {
+    fn read_records(&mut self, reader: &mut log::ArchiveLogReader) -> Result<(), ArchiveLogError> {
         let (mut count, mut to) = (0, 0);
         loop {
             let start = reader.offset();
             match reader.next()? {
-                Some(LogRecord::Changes { changes, .. }) => count += changes.len() as u64,
-                Some(LogRecord::Complete { at, position }) => {
+                Some(ArchiveRecord::Changes { changes, .. }) => count += changes.len() as u64,
+                Some(ArchiveRecord::Complete { at, position }) => {
                     // In format 1, times follow the wall clock when it steps backwards.
                     to = at.max(to);
                     let from = self.segment.taken_ms.filter(|&from| from <= to);
@@ -173,12 +175,16 @@ impl Survey<'_> {
 }
 
 /// Whether the record at which `reader` failed had been written completely.
-fn is_corruption(reader: &log::Reader, fault: &Fault, synced: Option<u64>) -> Result<bool, Fault> {
+fn is_corruption(
+    reader: &log::ArchiveLogReader,
+    fault: &ArchiveLogError,
+    synced: Option<u64>,
+) -> Result<bool, ArchiveLogError> {
     let was_written = match (fault, synced) {
-        (Fault::Io(_), _) => true,
+        (ArchiveLogError::Io(_), _) => true,
         (_, Some(synced)) => reader.offset() < synced,
-        (Fault::Invalid, None) => !reader.ends_with_zero()?,
-        (Fault::Short, None) => false,
+        (ArchiveLogError::Invalid, None) => !reader.ends_with_zero()?,
+        (ArchiveLogError::Short, None) => false,
     };
     Ok(was_written || reader.has_checkpoint_ahead()?)
 }

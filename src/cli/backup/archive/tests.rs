@@ -14,16 +14,16 @@ use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Record, Revision, Value
 use tempfile::TempDir;
 use walkdir::WalkDir;
 
-use super::super::file::{self, BLOCK_BYTES_MAX, Block};
+use super::super::file::{self, BLOCK_BYTES_MAX, BackupBlock};
 use super::super::manifest::{Manifest, SetFile, path_of};
-use super::directory::{self, Directory};
-use super::log::{self, Change, LogRecord};
-use super::report::Report;
+use super::directory::{self, ArchiveDirectory};
+use super::log::{self, ArchiveRecord, ArchivedChange};
+use super::report::ArchiveReport;
 use super::retention;
-use super::segment::{Segment, State};
-use super::survey::{End, Survey};
+use super::segment::{Segment, SegmentState};
+use super::survey::{SegmentEnd, SegmentScan};
 use super::timeline::Now;
-use super::writer::{Committed, SegmentWriter};
+use super::writer::{CommittedChange, SegmentWriter};
 use crate::backup::format_time;
 use crate::backup::recovery_point::RecoveryPoint;
 
@@ -46,13 +46,13 @@ fn now(ms: u64) -> Now {
     Now { monotonic: Time(ms * 1_000_000), wall: i128::from(T0 + ms) * 1_000_000 }
 }
 
-fn put(op: u64, key: &'static str, value: impl Into<Value>, ms: u64) -> Committed {
+fn put(op: u64, key: &'static str, value: impl Into<Value>, ms: u64) -> CommittedChange {
     let at = UNIX_EPOCH + Duration::from_millis(T0 + ms);
     let (key, value) = (key.into(), Some(value.into()));
-    Committed { set: SET, key, value, revision: revision(op), at, ttl: None }
+    CommittedChange { set: SET, key, value, revision: revision(op), at, ttl: None }
 }
 
-fn append(writer: &mut SegmentWriter, change: Committed, ms: u64) {
+fn append(writer: &mut SegmentWriter, change: CommittedChange, ms: u64) {
     writer.append(change, now(ms)).expect("writable");
 }
 
@@ -66,10 +66,10 @@ fn begin(archive: &Path, cluster: &str, from: u64) -> SegmentWriter {
     let mut writer = SegmentWriter::create(archive, cluster, now(from - 1)).expect("writable");
     let backup = writer.segment().backup();
     fs::create_dir(&backup).expect("writable");
-    let mut file = file::Writer::create(&path_of(&backup, SET), SET).expect("writable");
+    let mut file = file::BackupFileWriter::create(&path_of(&backup, SET), SET).expect("writable");
     let record =
         |key: &'static str| Record { key: key.into(), value: "0".into(), revision: revision(1) };
-    file.write(&Block::Records(vec![record("base"), record("lock")])).expect("writable");
+    file.write(&BackupBlock::Records(vec![record("base"), record("lock")])).expect("writable");
     let bytes = file.end(revision(1), vec![("lock".into(), 250)]).expect("writable");
     let manifest = Manifest::new(cluster.to_owned(), vec![SetFile::new(SET, revision(1), bytes)]);
     manifest.store(&backup).expect("writable");
@@ -95,7 +95,7 @@ fn archive(clusters: &[&str]) -> TempDir {
     lock(archive.path()).mark().expect("writable");
     for (number, cluster) in (1..).zip(clusters) {
         let is_last = number == clusters.len();
-        let state = if is_last { State::Closed } else { State::Superseded };
+        let state = if is_last { SegmentState::Closed } else { SegmentState::Superseded };
         filled(archive.path(), cluster, 1_000 * number as u64).close(state).expect("writable");
     }
     archive
@@ -109,8 +109,8 @@ fn to_format_1(archive: &Path) {
     }
 }
 
-fn lock(archive: &Path) -> Directory {
-    Directory::lock(archive).unwrap_or_else(|failure| panic!("{}", failure.message))
+fn lock(archive: &Path) -> ArchiveDirectory {
+    ArchiveDirectory::lock(archive).unwrap_or_else(|failure| panic!("{}", failure.message))
 }
 
 /// Does what an archiver does at its start.
@@ -148,15 +148,15 @@ fn restore_with_warnings(path: &Path, at: Option<u64>) -> Result<(Keys, Vec<Stri
     let mut source = point.source(&point.manifest.sets[0]).map_err(|it| it.message)?;
     loop {
         let (records, deleted) = match source.next().map_err(|it| it.message)?.0 {
-            Block::Records(records) => (records, Vec::new()),
-            Block::Changes { records, deleted } => (records, deleted),
-            Block::Ttls(ttls) => {
+            BackupBlock::Records(records) => (records, Vec::new()),
+            BackupBlock::Changes { records, deleted } => (records, deleted),
+            BackupBlock::Ttls(ttls) => {
                 for (key, ttl) in ttls {
                     keys.get_mut(&key).expect("a TTL follows its key").1 = Some(ttl);
                 }
                 continue;
             }
-            Block::End { .. } => return Ok((keys, warnings)),
+            BackupBlock::End { .. } => return Ok((keys, warnings)),
         };
         keys.extend(records.into_iter().map(|it| (it.key, (it.value, None))));
         keys.retain(|key, _| !deleted.contains(key));
@@ -213,7 +213,11 @@ fn any_damage_gives_the_right_data_or_an_error() {
                     }
                 }
             }
-            assert_eq!(!Report::of(&segments(path)).damage.is_empty(), has_failed, "{damage}");
+            assert_eq!(
+                !ArchiveReport::of(&segments(path)).damage.is_empty(),
+                has_failed,
+                "{damage}"
+            );
             detected += u32::from(has_failed);
         });
         assert_eq!(detected > 0, !file.ends_with(".segment.json.new"), "{file:?}");
@@ -227,7 +231,7 @@ fn format_1_distinguishes_corruption_from_a_torn_tail() {
     to_format_1(path);
     damage_everywhere(&path.join("000001/changes.tandem"), |damage| {
         let segments = segments(path);
-        let survey = Survey::of(&segments[0]);
+        let survey = SegmentScan::of(&segments[0]);
         let restored = restore_with_warnings(path, None);
         let Some(range) = survey.range.filter(|_| damage.contains("truncated")) else {
             assert!(survey.is_damaged() && restored.is_err(), "{damage}: {:?}", survey.end);
@@ -237,7 +241,7 @@ fn format_1_distinguishes_corruption_from_a_torn_tail() {
         let count = (range.to > T0 + 1_000).then(|| (range.to - T0).to_string().into());
         assert_eq!(found.get("count".as_bytes()).map(|it| it.0.clone()), count, "{damage}");
         let is_reported = warnings.iter().any(|it| it.contains(&format_time(range.to)));
-        assert_eq!(is_reported, survey.end != End::Unknown, "{damage}");
+        assert_eq!(is_reported, survey.end != SegmentEnd::Unknown, "{damage}");
     });
 }
 
@@ -260,13 +264,13 @@ fn a_torn_tail_is_reported_and_discarded_on_resume() {
     drop(filled(path, "a", 1_000));
     edit(&path.join("000001/changes.tandem"), |log| log.extend([9, 0, 0, 0, 1, 2, 3]));
     let (_, warnings) = restore_with_warnings(path, None).expect("nothing is lost");
-    let report = Report::of(&segments(path));
+    let report = ArchiveReport::of(&segments(path));
     assert_eq!((&report.warnings, report.damage.len()), (&warnings, 0));
     assert!(warnings[0].contains("torn tail of 7 bytes"), "{warnings:?}");
     assert!(warnings[0].ends_with(&format_time(T0 + 1_300)), "{warnings:?}");
 
     let segment = segments(path).remove(0);
-    let last = Survey::of(&segment).checkpoint.expect("a checkpoint");
+    let last = SegmentScan::of(&segment).checkpoint.expect("a checkpoint");
     let mut writer =
         SegmentWriter::resume(segment, &last, T0 + 1_300, now(2_000)).expect("writable");
     append(&mut writer, put(5, "count", "resumed", 1_500), 2_000);
@@ -328,7 +332,7 @@ fn ttls_are_as_of_the_recovery_point() {
     let archive = archive(&[]);
     let mut writer = begin(archive.path(), "a", 1_000);
     let ttl = Some(Duration::from_millis(100));
-    append(&mut writer, Committed { ttl, ..put(2, "base", "2", 1_100) }, 1_100);
+    append(&mut writer, CommittedChange { ttl, ..put(2, "base", "2", 1_100) }, 1_100);
     append(&mut writer, put(3, "lock", "3", 1_240), 1_240);
     checkpoint(&mut writer, 1_300);
     let at = |ms| restore(archive.path(), Some(ms)).expect("restorable");
@@ -345,7 +349,7 @@ fn times_do_not_follow_the_wall_clock_backwards() {
     assert!(!writer.has_clock_stepped());
     let stepped = |ms| Now { wall: now(ms).wall - i128::from(HOUR_MS) * 1_000_000, ..now(ms) };
     let change = put(5, "count", "after the step", 1_350);
-    let change = Committed { at: change.at - Duration::from_millis(HOUR_MS), ..change };
+    let change = CommittedChange { at: change.at - Duration::from_millis(HOUR_MS), ..change };
     writer.append(change, stepped(1_360)).expect("writable");
     writer.checkpoint(now(1_400).monotonic, "position", stepped(1_400)).expect("writable");
     assert!(writer.has_clock_stepped());
@@ -373,7 +377,7 @@ fn no_op_entries_of_another_key_set_do_not_cut_a_restore_short() {
     let archive = archive(&[]);
     let mut writer = begin(archive.path(), "a", 1_000);
     append(&mut writer, put(9, "kept", "1", 1_010), 1_010);
-    append(&mut writer, Committed { value: None, ..put(3, "", "", 1_090) }, 1_090);
+    append(&mut writer, CommittedChange { value: None, ..put(3, "", "", 1_090) }, 1_090);
     checkpoint(&mut writer, 1_100);
     let restored = restore(archive.path(), Some(1_050)).expect("restorable");
     assert!(restored.contains_key("kept".as_bytes()));
@@ -383,7 +387,9 @@ fn no_op_entries_of_another_key_set_do_not_cut_a_restore_short() {
 fn an_open_log_is_not_reopened() {
     let archive = archive(&[]);
     let writer = filled(archive.path(), "a", 1_000);
-    assert!(log::Writer::reopen(&writer.segment().log(), log::START..log::START).is_err());
+    assert!(
+        log::ArchiveLogWriter::reopen(&writer.segment().log(), log::START..log::START).is_err()
+    );
 }
 
 #[test]
@@ -411,27 +417,28 @@ fn records_are_bounded_and_larger_ones_of_format_1_are_read() {
     let value = Value::from(vec![7; 600 << 10]);
     (2..6).for_each(|op| append(&mut writer, put(op, "large", value.clone(), 1_050), 1_050));
     checkpoint(&mut writer, 1_100);
-    let mut reader = log::Reader::open(&writer.segment().log()).expect("readable");
+    let mut reader = log::ArchiveLogReader::open(&writer.segment().log()).expect("readable");
     let counts = std::iter::from_fn(|| reader.next().expect("intact")).map(|it| match it {
-        LogRecord::Changes { changes, .. } => changes.len(),
-        LogRecord::Complete { .. } => 0,
+        ArchiveRecord::Changes { changes, .. } => changes.len(),
+        ArchiveRecord::Complete { .. } => 0,
     });
     assert_eq!(counts.collect::<Vec<_>>(), [0, 1, 1, 1, 1, 0]);
 
     let path = archive.path().join("large");
     let value = Some(Value::from(vec![7; BLOCK_BYTES_MAX as usize]));
-    let change = Change { key: "k".into(), value, revision: revision(2), at: 0, lifetime_ms: None };
-    let record = LogRecord::Changes { set: SET, changes: vec![change] };
-    let mut log = log::Writer::create(&path).expect("writable");
+    let change =
+        ArchivedChange { key: "k".into(), value, revision: revision(2), at: 0, lifetime_ms: None };
+    let record = ArchiveRecord::Changes { set: SET, changes: vec![change] };
+    let mut log = log::ArchiveLogWriter::create(&path).expect("writable");
     log.append(&record).and_then(|()| log.sync()).expect("writable");
-    let read = log::Reader::open(&path).and_then(|mut it| it.read_at(log::START));
+    let read = log::ArchiveLogReader::open(&path).and_then(|mut it| it.read_at(log::START));
     assert!(read.expect("intact") == record);
 }
 
 #[test]
 fn gaps_and_clusters_are_reported() {
     let archive = archive(&["a", "b"]);
-    let ranges = Report::of(&segments(archive.path())).ranges;
+    let ranges = ArchiveReport::of(&segments(archive.path())).ranges;
     let found: Vec<_> = ranges.iter().map(|it| (it.cluster.as_str(), it.gap_from)).collect();
     assert_eq!(found, [("a", None), ("b", Some(T0 + 1_300))]);
     let (_, warnings) = restore_with_warnings(archive.path(), None).expect("restorable");
@@ -451,7 +458,7 @@ fn retention_keeps_an_intact_base_before_the_oldest_recovery_point() {
         assert_eq!(numbers(path), expected, "since {since}");
     }
     // After the wall clock stepped back, the older segment has the later recovery points.
-    filled(path, "b", 100).close(State::Closed).expect("writable");
+    filled(path, "b", 100).close(SegmentState::Closed).expect("writable");
     start(path, 3_000);
     assert_eq!(numbers(path), [4, 5]);
 }
@@ -463,7 +470,7 @@ fn other_directories_are_refused_unchanged() {
         let file = directory.path().join(name);
         fs::create_dir_all(file.parent().expect("a parent")).expect("writable");
         fs::write(&file, "mine").expect("writable");
-        let refused = Directory::lock(directory.path()).err().expect(name).message;
+        let refused = ArchiveDirectory::lock(directory.path()).err().expect(name).message;
         assert!(refused.contains("is not an archive"), "{refused}");
         assert_eq!(fs::read_to_string(&file).expect("readable"), "mine");
         assert_eq!(files(directory.path()), [file]);
@@ -489,7 +496,7 @@ fn links_copies_and_foreign_files_are_never_deleted() {
 
     fs::remove_file(path.join("lock")).expect("writable");
     symlink(&notes, path.join("lock")).expect("writable");
-    assert!(Directory::lock(path).is_err());
+    assert!(ArchiveDirectory::lock(path).is_err());
     assert_eq!(fs::read_to_string(&notes).expect("readable"), "mine");
 }
 
@@ -500,7 +507,7 @@ fn an_interrupted_deletion_is_completed() {
     fs::rename(segment.join("segment.json"), segment.join("tandem-segment.deleting"))
         .and_then(|()| fs::remove_file(segment.join("backup/manifest.json")))
         .expect("writable");
-    assert_eq!(Report::of(&segments(archive.path())).damage, [""; 0]);
+    assert_eq!(ArchiveReport::of(&segments(archive.path())).damage, [""; 0]);
     start(archive.path(), 0);
     assert!(!segment.exists());
 }

@@ -10,8 +10,8 @@ use std::time::{Duration, SystemTime};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, Revision, Value};
 
-use super::log::{self, Change, LogRecord};
-use super::segment::{Segment, State, Synced};
+use super::log::{self, ArchiveRecord, ArchivedChange};
+use super::segment::{Segment, SegmentState, SyncedPosition};
 use super::survey::Checkpoint;
 use super::timeline::{Now, Timeline};
 
@@ -22,7 +22,7 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// A change as the watch delivered it.
 #[derive(Clone, Debug)]
-pub struct Committed {
+pub struct CommittedChange {
     pub set: KeySet,
     pub key: Key,
     pub value: Option<Value>,
@@ -33,18 +33,18 @@ pub struct Committed {
 
 /// Changes of one key set that are not in the log yet.
 #[derive(Default)]
-struct Batch {
+struct ChangeBatch {
     set: u16,
-    changes: Vec<Change>,
+    changes: Vec<ArchivedChange>,
     bytes: usize,
 }
 
 pub struct SegmentWriter {
     segment: Segment,
-    log: log::Writer,
+    log: log::ArchiveLogWriter,
     timeline: Timeline,
-    batch: Batch,
-    synced: Synced,
+    batch: ChangeBatch,
+    synced: SyncedPosition,
     /// When the base backup ended, until a checkpoint at or after that time finishes the segment.
     base_end_ms: Option<u64>,
 }
@@ -52,8 +52,13 @@ pub struct SegmentWriter {
 impl SegmentWriter {
     pub fn create(archive: &Path, cluster: &str, now: Now) -> io::Result<SegmentWriter> {
         let segment = Segment::create(archive, cluster)?;
-        let log = log::Writer::create(&segment.log())?;
-        Ok(SegmentWriter::new(segment, log, Synced { bytes: log::START, complete_ms: 0 }, now))
+        let log = log::ArchiveLogWriter::create(&segment.log())?;
+        Ok(SegmentWriter::new(
+            segment,
+            log,
+            SyncedPosition { bytes: log::START, complete_ms: 0 },
+            now,
+        ))
     }
 
     /// Continues an undamaged segment after its last checkpoint.
@@ -63,15 +68,27 @@ impl SegmentWriter {
         complete_ms: u64,
         now: Now,
     ) -> io::Result<SegmentWriter> {
-        let log = log::Writer::reopen(&segment.log(), checkpoint.offsets.clone())?;
-        let synced = Synced { bytes: checkpoint.offsets.end, complete_ms };
-        segment.update(|it| (it.synced, it.state) = (Some(synced), State::Open))?;
+        let log = log::ArchiveLogWriter::reopen(&segment.log(), checkpoint.offsets.clone())?;
+        let synced = SyncedPosition { bytes: checkpoint.offsets.end, complete_ms };
+        segment.update(|it| (it.synced, it.state) = (Some(synced), SegmentState::Open))?;
         Ok(SegmentWriter::new(segment, log, synced, now))
     }
 
-    fn new(segment: Segment, log: log::Writer, synced: Synced, now: Now) -> SegmentWriter {
+    fn new(
+        segment: Segment,
+        log: log::ArchiveLogWriter,
+        synced: SyncedPosition,
+        now: Now,
+    ) -> SegmentWriter {
         let timeline = Timeline::new(now, synced.complete_ms);
-        SegmentWriter { segment, log, timeline, batch: Batch::default(), synced, base_end_ms: None }
+        SegmentWriter {
+            segment,
+            log,
+            timeline,
+            batch: ChangeBatch::default(),
+            synced,
+            base_end_ms: None,
+        }
     }
 
     pub fn segment(&self) -> &Segment {
@@ -87,8 +104,8 @@ impl SegmentWriter {
         self.timeline.has_stepped()
     }
 
-    pub fn append(&mut self, change: Committed, now: Now) -> io::Result<()> {
-        let Committed { set, key, value, revision, at, ttl } = change;
+    pub fn append(&mut self, change: CommittedChange, now: Now) -> io::Result<()> {
+        let CommittedChange { set, key, value, revision, at, ttl } = change;
         let bytes = key.len() + value.as_ref().map_or(0, Value::len);
         let is_full = self.batch.changes.len() >= BATCH_CHANGES_MAX
             || self.batch.bytes + bytes > BATCH_BYTES_MAX;
@@ -101,16 +118,16 @@ impl SegmentWriter {
         let lifetime_ms = ttl.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
         self.batch.set = set.0;
         self.batch.bytes += bytes;
-        self.batch.changes.push(Change { key, value, revision, at, lifetime_ms });
+        self.batch.changes.push(ArchivedChange { key, value, revision, at, lifetime_ms });
         Ok(())
     }
 
     fn write_batch(&mut self) -> io::Result<()> {
-        let Batch { set, changes, .. } = std::mem::take(&mut self.batch);
+        let ChangeBatch { set, changes, .. } = std::mem::take(&mut self.batch);
         if changes.is_empty() {
             return Ok(());
         }
-        self.log.append(&LogRecord::Changes { set: KeySet(set), changes })
+        self.log.append(&ArchiveRecord::Changes { set: KeySet(set), changes })
     }
 
     /// Notes that the base backup is complete. It has no write that is later than `now`.
@@ -128,8 +145,8 @@ impl SegmentWriter {
         let at = self.timeline.at(complete).max(self.synced.complete_ms);
         self.write_batch()?;
         self.log.sync()?;
-        self.log.append(&LogRecord::Complete { at, position: position.to_owned() })?;
-        let synced = Synced { bytes: self.log.sync()?, complete_ms: at };
+        self.log.append(&ArchiveRecord::Complete { at, position: position.to_owned() })?;
+        let synced = SyncedPosition { bytes: self.log.sync()?, complete_ms: at };
         self.synced = synced;
         self.segment.update(|it| it.synced = Some(synced))?;
         match self.base_end_ms.take_if(|end| *end <= at) {
@@ -139,7 +156,7 @@ impl SegmentWriter {
     }
 
     /// Closes the segment at its last checkpoint.
-    pub fn close(mut self, state: State) -> io::Result<()> {
+    pub fn close(mut self, state: SegmentState) -> io::Result<()> {
         self.log.close(self.synced.bytes)?;
         self.segment.update(|it| it.state = state)
     }

@@ -5,9 +5,9 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_server::Exit;
 
 use super::KeySets;
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::metaserver;
 use crate::parser::globals::Globals;
 
@@ -20,18 +20,18 @@ pub struct Args {
     sets: KeySets,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
-        Profile::ADMIN
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::ADMIN
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         // An empty list selects all key sets.
         let request = ClusterRequest::AcceptLoss { sets: self.sets.one().into_iter().collect() };
         let ClusterAnswer::LossAccepted = metaserver::request(context, request, context.timeout)?
@@ -40,6 +40,6 @@ impl ClientTask for Args {
         };
         let text = "data loss accepted; `tandem status` no longer reports it";
         context.print(|| json!({ "accepted": true }), text)?;
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

@@ -9,10 +9,10 @@ use tandem_server::Exit;
 
 use crate::backup::snapshot::take_backup;
 use crate::backup::{now_ms, report_to_metaserver};
-use crate::command::{ClientTask, Command, Profile, Task, Workload};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{self, Format, counted};
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile, Workload};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::Globals;
 
 /// Back up all keys online, as one snapshot per key set.
@@ -31,26 +31,26 @@ Examples:
   tandem admin backup ./backup
   tandem admin verify-backup ./backup";
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
-        Profile { workload: Workload::Bulk, ..Profile::ADMIN }
+    fn profile(&self) -> TaskProfile {
+        TaskProfile { workload: Workload::Bulk, ..TaskProfile::ADMIN }
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let directory = &self.directory;
         let started = now_ms();
         let manifest = take_backup(context, directory, &AtomicBool::new(false))?;
         block_on(report_to_metaserver(context.client.clone(), started));
         let (bytes, key_sets) = (manifest.bytes(), manifest.key_sets);
         match context.format {
-            Format::Json => output::json(&json!({ "key_sets": key_sets, "bytes": bytes }))?,
-            Format::Table => output::line(format_args!(
+            OutputFormat::Json => output::json(&json!({ "key_sets": key_sets, "bytes": bytes }))?,
+            OutputFormat::Table => output::line(format_args!(
                 "backed up {key_sets} ({bytes}) to {}; check the backup with `tandem admin \
                  verify-backup`",
                 directory.display(),
@@ -58,6 +58,6 @@ impl ClientTask for Args {
                 bytes = counted(bytes, "byte")
             ))?,
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

@@ -18,10 +18,10 @@ use tandem_protocol::types::ServerId;
 use tandem_server::process::log_in;
 use tandem_server::{Exit, https};
 
-use crate::command::{Command, LocalTask, Profile, Task, Workload};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{self, Format, counted};
+use crate::command::{CliCommand, LocalTask, Task, TaskProfile, Workload};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::Globals;
 use crate::{runner, status};
 
@@ -49,19 +49,20 @@ pub struct Args {
     directory: PathBuf,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::local(self))
     }
 }
 
 impl LocalTask for Args {
-    fn run(&self, globals: &Globals) -> Result<Exit, Failure> {
+    fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
         let (config, directory) = (&globals.load_config()?, &self.directory);
-        fs::create_dir_all(directory).map_err(|error| Failure::unwritable(directory, &error))?;
+        fs::create_dir_all(directory)
+            .map_err(|error| CommandError::unwritable(directory, &error))?;
         let is_empty = fs::read_dir(directory).map(|mut it| it.next().is_none());
-        if !is_empty.map_err(|error| Failure::unwritable(directory, &error))? {
-            return Err(Failure::usage(format!(
+        if !is_empty.map_err(|error| CommandError::unwritable(directory, &error))? {
+            return Err(CommandError::usage(format!(
                 "{} is not empty; specify a new or empty directory",
                 directory.display()
             )));
@@ -96,14 +97,14 @@ impl LocalTask for Args {
         let Bundle { written, missing, .. } = bundle;
         let path = directory.join("missing.txt");
         if !missing.is_empty() {
-            fs::write(&path, &missing).map_err(|error| Failure::unwritable(&path, &error))?;
+            fs::write(&path, &missing).map_err(|error| CommandError::unwritable(&path, &error))?;
         }
         let summary = match globals.format {
-            Format::Json => {
+            OutputFormat::Json => {
                 let missing: Vec<&str> = missing.lines().collect();
                 format!("{}\n", json!({ "written": written, "missing": missing }))
             }
-            Format::Table => {
+            OutputFormat::Table => {
                 let directory = directory.display();
                 let mut message = format!(
                     "wrote {} to {directory}: {}\n",
@@ -118,7 +119,7 @@ impl LocalTask for Args {
             }
         };
         output::flushed(summary.as_bytes())?;
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }
 
@@ -131,11 +132,12 @@ struct Bundle<'a> {
 
 impl Bundle<'_> {
     /// Writes a part, or notes why it is missing.
-    fn add(&mut self, name: &str, content: Result<Vec<u8>, String>) -> Result<(), Failure> {
+    fn add(&mut self, name: &str, content: Result<Vec<u8>, String>) -> Result<(), CommandError> {
         match content {
             Ok(content) => {
                 let path = self.directory.join(name);
-                fs::write(&path, content).map_err(|error| Failure::unwritable(&path, &error))?;
+                fs::write(&path, content)
+                    .map_err(|error| CommandError::unwritable(&path, &error))?;
                 self.written.push(name.to_owned());
             }
             // Writing to a string does not fail.
@@ -147,20 +149,20 @@ impl Bundle<'_> {
 
 /// The status as text and as JSON.
 fn overview(config: &ClusterConfig, globals: &Globals) -> Result<(String, String), String> {
-    let identity = runner::identity(config, globals, &Profile::CLIENT);
+    let identity = runner::identity(config, globals, &TaskProfile::CLIENT);
     let client = runner::connect(config, &identity, globals, Workload::Brief);
-    let context = Context {
+    let context = CommandContext {
         client: client.map_err(|error| error.to_string())?,
         config: config.clone(),
         identity,
-        limits: config.machine_limits(),
+        limits: config.server_limits(),
         timeout: globals.timeout.unwrap_or(STATUS_TIMEOUT),
         format: globals.format,
     };
     let overview = block_on(status::fetch(&context, context.timeout));
     block_on(context.client.close());
     let mut overview = overview.map_err(|failure| failure.message)?;
-    for ending in &mut overview.endings {
+    for ending in &mut overview.process_exits {
         // This is the last line of a server's log.
         ending.words = redact(&ending.words);
     }

@@ -6,10 +6,10 @@ use tandem_protocol::types::ServerId;
 use tandem_server::Exit;
 
 use super::moves;
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{self, Format, counted};
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::Globals;
 use crate::parser::values;
 
@@ -34,18 +34,18 @@ Examples:
   tandem admin drain 3
   tandem admin undrain 3";
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
+    fn profile(&self) -> TaskProfile {
         moves::profile(!self.dry_run)
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let server = self.server;
         if self.dry_run {
             return moves::dry_run(context, MoveCommand::Drain { server, drained: true });
@@ -53,13 +53,13 @@ impl ClientTask for Args {
         let moved = moves::complete(context, &ClusterRequest::Drain { server, drained: true })?;
         let server = server.0;
         match context.format {
-            Format::Json => output::json(&json!({ "drained": server, "moved": moved }))?,
-            Format::Table => output::line(format_args!(
+            OutputFormat::Json => output::json(&json!({ "drained": server, "moved": moved }))?,
+            OutputFormat::Table => output::line(format_args!(
                 "server {server} is drained: {key_sets} moved; to undo, run `tandem admin undrain \
                  {server}`",
                 key_sets = counted(moved, "key set")
             ))?,
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

@@ -5,10 +5,10 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::types::{Incarnation, Member, ServerId};
 use tandem_server::Exit;
 
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{self, Format};
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat};
 use crate::parser::globals::Globals;
 use crate::{metaserver, status};
 
@@ -37,18 +37,18 @@ fn member(text: &str) -> Result<Member, String> {
     parts.ok_or_else(|| "expected a server ID and an incarnation number, such as s2.7".to_owned())
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
-        Profile::ADMIN
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::ADMIN
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let Args { member, accept_loss } = *self;
         let request = if accept_loss {
             ClusterRequest::FenceAlive { member }
@@ -60,11 +60,11 @@ impl ClientTask for Args {
             _ => return metaserver::unexpected_response(),
         }
         match context.format {
-            Format::Json => output::json(&json!({ "fenced": status::json::member(member) }))?,
-            Format::Table => {
+            OutputFormat::Json => output::json(&json!({ "fenced": status::json::member(member) }))?,
+            OutputFormat::Table => {
                 output::line(format_args!("{member} is fenced and now considered dead"))?
             }
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

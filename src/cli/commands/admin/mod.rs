@@ -26,7 +26,7 @@ mod verify_backup;
 
 use tandem_protocol::types::KeySet;
 
-use crate::command::{Entry, Section};
+use crate::command::{CommandEntry, Section};
 
 /// Back up, scale, configure and repair the cluster.
 ///
@@ -42,29 +42,29 @@ const SETTINGS: Section = Section { position: 4, heading: "Settings and security
 const MAINTENANCE: Section = Section { position: 5, heading: "Maintenance" };
 const DISASTER: Section = Section { position: 6, heading: "Disaster recovery (can lose data)" };
 
-pub const COMMANDS: &[Entry] = &[
-    Entry::command::<revive::Args>("revive").listed(DISASTER, 4),
-    Entry::command::<fence::Args>("fence").listed(DISASTER, 2),
-    Entry::command::<recover::Args>("recover").listed(DISASTER, 3),
-    Entry::command::<accept_loss::Args>("accept-loss").listed(DISASTER, 1),
-    Entry::command::<replace::Args>("replace").listed(SERVERS, 3),
-    Entry::command::<drain::Args>("drain").listed(SERVERS, 1),
-    Entry::command::<rebalance::Args>("rebalance").listed(PLACEMENT, 1),
-    Entry::command::<undrain::Args>("undrain").listed(SERVERS, 2),
-    Entry::command::<remove::Args>("remove").listed(SERVERS, 4),
-    Entry::group::<servers::Args>("servers", servers::COMMANDS).listed(SERVERS, 5),
-    Entry::command::<move_primary::Args>("move-primary").listed(PLACEMENT, 2),
-    Entry::command::<set::Args>("set").listed(PLACEMENT, 3),
-    Entry::command::<restart::Args>("restart").listed(MAINTENANCE, 2),
-    Entry::command::<stop_cluster::Args>("stop-cluster").listed(MAINTENANCE, 4),
-    Entry::command::<backup::Args>("backup").listed(BACKUPS, 1),
-    Entry::command::<archive::Args>("archive").listed(BACKUPS, 2),
-    Entry::command::<restore::Args>("restore").listed(BACKUPS, 4),
-    Entry::command::<verify_backup::Args>("verify-backup").listed(BACKUPS, 3),
-    Entry::command::<debug_bundle::Args>("debug-bundle").listed(MAINTENANCE, 1),
-    Entry::group::<config::Args>("config", config::COMMANDS).listed(SETTINGS, 1),
-    Entry::command::<revoke::Args>("revoke").listed(SETTINGS, 2),
-    Entry::group::<meta::Args>("meta", meta::COMMANDS).listed(MAINTENANCE, 3),
+pub const COMMANDS: &[CommandEntry] = &[
+    CommandEntry::command::<revive::Args>("revive").listed(DISASTER, 4),
+    CommandEntry::command::<fence::Args>("fence").listed(DISASTER, 2),
+    CommandEntry::command::<recover::Args>("recover").listed(DISASTER, 3),
+    CommandEntry::command::<accept_loss::Args>("accept-loss").listed(DISASTER, 1),
+    CommandEntry::command::<replace::Args>("replace").listed(SERVERS, 3),
+    CommandEntry::command::<drain::Args>("drain").listed(SERVERS, 1),
+    CommandEntry::command::<rebalance::Args>("rebalance").listed(PLACEMENT, 1),
+    CommandEntry::command::<undrain::Args>("undrain").listed(SERVERS, 2),
+    CommandEntry::command::<remove::Args>("remove").listed(SERVERS, 4),
+    CommandEntry::group::<servers::Args>("servers", servers::COMMANDS).listed(SERVERS, 5),
+    CommandEntry::command::<move_primary::Args>("move-primary").listed(PLACEMENT, 2),
+    CommandEntry::command::<set::Args>("set").listed(PLACEMENT, 3),
+    CommandEntry::command::<restart::Args>("restart").listed(MAINTENANCE, 2),
+    CommandEntry::command::<stop_cluster::Args>("stop-cluster").listed(MAINTENANCE, 4),
+    CommandEntry::command::<backup::Args>("backup").listed(BACKUPS, 1),
+    CommandEntry::command::<archive::Args>("archive").listed(BACKUPS, 2),
+    CommandEntry::command::<restore::Args>("restore").listed(BACKUPS, 4),
+    CommandEntry::command::<verify_backup::Args>("verify-backup").listed(BACKUPS, 3),
+    CommandEntry::command::<debug_bundle::Args>("debug-bundle").listed(MAINTENANCE, 1),
+    CommandEntry::group::<config::Args>("config", config::COMMANDS).listed(SETTINGS, 1),
+    CommandEntry::command::<revoke::Args>("revoke").listed(SETTINGS, 2),
+    CommandEntry::group::<meta::Args>("meta", meta::COMMANDS).listed(MAINTENANCE, 3),
 ];
 
 #[derive(Debug, clap::Args)]

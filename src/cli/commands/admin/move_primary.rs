@@ -6,10 +6,10 @@ use tandem_protocol::types::{KeySet, ServerId};
 use tandem_server::Exit;
 
 use super::moves;
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{self, Format};
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat};
 use crate::parser::globals::Globals;
 use crate::parser::values;
 
@@ -30,18 +30,18 @@ pub struct Args {
     dry_run: bool,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
-        Profile::ADMIN
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::ADMIN
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let (set, server) = (KeySet(self.set), self.server);
         if self.dry_run {
             return moves::dry_run(context, MoveCommand::ChoosePrimary { set, server });
@@ -49,11 +49,11 @@ impl ClientTask for Args {
         moves::complete(context, &ClusterRequest::ChoosePrimary { set, server })?;
         let (set, server) = (set.0, server.0);
         match context.format {
-            Format::Json => output::json(&json!({ "key_set": set, "primary": server }))?,
-            Format::Table => {
+            OutputFormat::Json => output::json(&json!({ "key_set": set, "primary": server }))?,
+            OutputFormat::Table => {
                 output::line(format_args!("server {server} is now the primary of key set {set}"))?
             }
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

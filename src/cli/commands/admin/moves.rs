@@ -13,11 +13,11 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 use tandem_server::Exit;
 
-use crate::command::{ClientTask, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::metaserver;
-use crate::output::{self, Format, counted};
+use crate::output::{self, OutputFormat, counted};
 use crate::parser::values;
 
 /// The default timeout of a command that waits while data is copied.
@@ -30,12 +30,12 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The profile of an admin command, with a long default timeout if it waits for moves.
-pub fn profile(waits: bool) -> Profile {
-    Profile { default_timeout: waits.then_some(MOVE_TIMEOUT), ..Profile::ADMIN }
+pub fn profile(waits: bool) -> TaskProfile {
+    TaskProfile { default_timeout: waits.then_some(MOVE_TIMEOUT), ..TaskProfile::ADMIN }
 }
 
 /// Prints the moves that `command` would cause.
-pub fn dry_run(context: &Context, command: MoveCommand) -> Result<Exit, Failure> {
+pub fn dry_run(context: &CommandContext, command: MoveCommand) -> Result<Exit, CommandError> {
     let request = ClusterRequest::Elastic(ElasticRequest::Plan(command));
     let ClusterAnswer::Plan(moves) = metaserver::request(context, request, context.timeout)? else {
         return metaserver::unexpected_response();
@@ -43,12 +43,12 @@ pub fn dry_run(context: &Context, command: MoveCommand) -> Result<Exit, Failure>
     let ids = |servers: &[ServerId]| servers.iter().map(|it| it.0).collect::<Vec<_>>();
     let new = |it: &Move| it.to.iter().filter(|server| !it.from.contains(server)).count();
     let replicas: usize = moves.iter().map(new).sum();
-    if context.format == Format::Json {
+    if context.format == OutputFormat::Json {
         let to_json =
             |it: &Move| json!({ "key_set": it.set.0, "from": ids(&it.from), "to": ids(&it.to) });
         let moves: Vec<_> = moves.iter().map(to_json).collect();
         output::json(&json!({ "dry_run": true, "copies": replicas, "moves": moves }))?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     for Move { set, from, to } in &moves {
         output::line(format_args!("key set {}: servers {:?} -> {:?}", set.0, ids(from), ids(to)))?;
@@ -59,14 +59,14 @@ pub fn dry_run(context: &Context, command: MoveCommand) -> Result<Exit, Failure>
         key_sets = counted(count, "key set"),
         new_replicas = counted(replicas, "new replica")
     ))?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 /// Submits `request`, and waits until its moves are complete. Returns the number of key sets moved.
 ///
 /// Each poll repeats the idempotent request, so it also reaches a metaserver that crashed before
 /// persisting it.
-pub fn complete(context: &Context, request: &ClusterRequest) -> Result<u16, Failure> {
+pub fn complete(context: &CommandContext, request: &ClusterRequest) -> Result<u16, CommandError> {
     let deadline = clock::now() + Span::from(context.timeout);
     let all = submit(context, request, context.timeout.min(REQUEST_TIMEOUT))?;
     let progress = ProgressBar::new(u64::from(all));
@@ -83,13 +83,13 @@ pub fn complete(context: &Context, request: &ClusterRequest) -> Result<u16, Fail
                  background, and `tandem status` shows its progress",
                 key_sets = counted(all, "key set")
             );
-            return Err(Failure { exit: Exit::Unavailable, message });
+            return Err(CommandError { exit: Exit::Unavailable, message });
         }
         thread::sleep(PROGRESS_INTERVAL.min(time));
         match submit(context, request, REQUEST_TIMEOUT) {
             Ok(now) => left = now,
             // The metaserver may be restarting. The servers keep copying meanwhile.
-            Err(Failure { exit: Exit::Unavailable | Exit::Unknown, .. }) => {}
+            Err(CommandError { exit: Exit::Unavailable | Exit::Unknown, .. }) => {}
             Err(failure) => return Err(failure),
         }
         progress.set_position(u64::from(all.saturating_sub(left)));
@@ -100,10 +100,10 @@ pub fn complete(context: &Context, request: &ClusterRequest) -> Result<u16, Fail
 
 /// Submits `request` once. Returns the number of key sets that still have to move.
 pub fn submit(
-    context: &Context,
+    context: &CommandContext,
     request: &ClusterRequest,
     timeout: Duration,
-) -> Result<u16, Failure> {
+) -> Result<u16, CommandError> {
     match metaserver::request(context, request.clone(), timeout)? {
         ClusterAnswer::Moving { left } => Ok(left),
         _ => metaserver::unexpected_response(),
@@ -135,11 +135,11 @@ struct SetMembership {
 }
 
 impl ClientTask for SetMembership {
-    fn profile(&self) -> Profile {
+    fn profile(&self) -> TaskProfile {
         profile(!self.dry_run)
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let SetMembership { server, membership, .. } = *self;
         if self.dry_run {
             return dry_run(context, MoveCommand::Membership(server, membership));
@@ -154,6 +154,6 @@ impl ClientTask for SetMembership {
         };
         let message = format!("server {} is {state}; {next}", server.0);
         context.print(|| json!({ state: server.0, "moved": moved }), &message)?;
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

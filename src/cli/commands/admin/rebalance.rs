@@ -5,11 +5,11 @@ use tandem_protocol::message::{ClusterRequest, ElasticRequest, MoveCommand};
 use tandem_server::Exit;
 
 use super::moves;
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::metaserver;
-use crate::output::{self, Format, counted};
+use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::Globals;
 
 /// Balance replicas, primaries and load across servers.
@@ -27,18 +27,18 @@ pub struct Args {
     cancel: bool,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
+    fn profile(&self) -> TaskProfile {
         moves::profile(!self.dry_run && !self.cancel)
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         if self.dry_run {
             return moves::dry_run(context, MoveCommand::Rebalance);
         }
@@ -47,23 +47,23 @@ impl ClientTask for Args {
         }
         let moved = moves::complete(context, &ClusterRequest::Elastic(ElasticRequest::Rebalance))?;
         match context.format {
-            Format::Json => output::json(&json!({ "moved": moved }))?,
-            Format::Table => output::line(format_args!(
+            OutputFormat::Json => output::json(&json!({ "moved": moved }))?,
+            OutputFormat::Table => output::line(format_args!(
                 "the cluster is balanced: {key_sets} moved",
                 key_sets = counted(moved, "key set")
             ))?,
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }
 
-fn cancel(context: &Context) -> Result<Exit, Failure> {
+fn cancel(context: &CommandContext) -> Result<Exit, CommandError> {
     metaserver::request(context, ClusterRequest::Elastic(ElasticRequest::Cancel), context.timeout)?;
     match context.format {
-        Format::Json => output::json(&json!({ "cancelled": true }))?,
-        Format::Table => output::line(format_args!(
+        OutputFormat::Json => output::json(&json!({ "cancelled": true }))?,
+        OutputFormat::Table => output::line(format_args!(
             "rebalance cancelled; moves already in progress will finish"
         ))?,
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

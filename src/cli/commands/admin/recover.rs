@@ -4,9 +4,11 @@ use std::fmt::Write;
 use std::thread;
 
 use serde_json::{Value, json};
-use tandem_metaserver::rebuild::sets_in_words;
+use tandem_metaserver::rebuild::format_key_sets;
 use tandem_os::clock;
-use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, OldCopy, SetLoss};
+use tandem_protocol::message::{
+    ClusterAnswer, ClusterRefusal, ClusterRequest, SetLoss, StaleReplica,
+};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, Op, ServerId};
 use tandem_server::Exit;
@@ -14,10 +16,10 @@ use tandem_server::status::timestamp;
 use time::OffsetDateTime;
 
 use super::KeySets;
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{self, Format};
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat};
 use crate::parser::globals::Globals;
 use crate::parser::values;
 use crate::{metaserver, status};
@@ -46,18 +48,18 @@ Recovering a lost key set:
   tandem admin recover 3 --from 1                # check the replica's age
   tandem admin recover 3 --from 1 --accept-loss";
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
-        Profile::ADMIN
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::ADMIN
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let (selected, from, accept_loss) = (self.sets.one(), self.from, self.accept_loss);
         let ClusterAnswer::Losses(losses) =
             metaserver::request(context, ClusterRequest::Losses, context.timeout)?
@@ -69,7 +71,7 @@ impl ClientTask for Args {
             Some(set) => loss.set == set,
             None => true,
         };
-        let found: Vec<(&SetLoss, OldCopy)> = losses
+        let found: Vec<(&SetLoss, StaleReplica)> = losses
             .iter()
             .filter(|it| it.lost && wanted(it))
             .filter_map(|it| Some((it, replica(it)?)))
@@ -82,7 +84,7 @@ impl ClientTask for Args {
                 Some(set) => ClusterRefusal::NotLost(set),
                 None => {
                     let message = format!("server {} has no replica of any lost key set", from.0);
-                    return Err(Failure { exit: Exit::Refused, message });
+                    return Err(CommandError { exit: Exit::Refused, message });
                 }
             };
             return Err(metaserver::refusal(refusal));
@@ -91,33 +93,33 @@ impl ClientTask for Args {
             reopen(context, from, found.iter().map(|(loss, _)| loss.set).collect())?;
         }
         match context.format {
-            Format::Json => {
+            OutputFormat::Json => {
                 let sets: Vec<Value> = found
                     .iter()
                     .map(|(loss, _)| json!({ "set": loss.set.0, "loss": status::json::loss(loss) }))
                     .collect();
                 output::json(&json!({ "recovered": accept_loss, "sets": sets }))?;
             }
-            Format::Table => {
+            OutputFormat::Table => {
                 for (loss, replica) in &found {
                     output::line(describe(loss, replica))?;
                 }
             }
         }
         if accept_loss {
-            return Ok(Exit::Done);
+            return Ok(Exit::Success);
         }
         let message = format!(
             "nothing was changed; add --accept-loss to recover from the replicas on server {} and \
              discard all other replicas of these key sets",
             from.0
         );
-        Err(Failure { exit: Exit::Refused, message })
+        Err(CommandError { exit: Exit::Refused, message })
     }
 }
 
 /// Describes the age of a stale replica, so that the operator can decide whether to use it.
-fn describe(loss: &SetLoss, replica: &OldCopy) -> String {
+fn describe(loss: &SetLoss, replica: &StaleReplica) -> String {
     let mut message = format!(
         "key set {}: the replica ends at op {} of epoch {}",
         loss.set.0, replica.end.op.0, replica.end.epoch.0
@@ -136,7 +138,7 @@ fn describe(loss: &SetLoss, replica: &OldCopy) -> String {
 }
 
 /// Polls the metaserver until all of `sets` are reopened.
-fn reopen(context: &Context, from: ServerId, sets: Vec<KeySet>) -> Result<(), Failure> {
+fn reopen(context: &CommandContext, from: ServerId, sets: Vec<KeySet>) -> Result<(), CommandError> {
     let deadline = clock::now() + Span::from(context.timeout);
     let mut left = sets;
     loop {
@@ -159,9 +161,9 @@ fn reopen(context: &Context, from: ServerId, sets: Vec<KeySet>) -> Result<(), Fa
                 "timed out waiting for server {} to recover {}; check the outcome with `tandem \
                  status`",
                 from.0,
-                sets_in_words(&left)
+                format_key_sets(&left)
             );
-            return Err(Failure { exit: Exit::Unknown, message });
+            return Err(CommandError { exit: Exit::Unknown, message });
         }
         thread::sleep(metaserver::POLL_INTERVAL.min(rest.into()));
     }

@@ -3,7 +3,7 @@
 use tandem_protocol::message::Membership;
 
 use super::moves::MembershipArgs;
-use crate::command::{Command, Task};
+use crate::command::{CliCommand, Task};
 use crate::parser::globals::Globals;
 
 /// Remove a drained server; it rejoins if started again.
@@ -17,7 +17,7 @@ pub struct Args {
     server: MembershipArgs,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(self.server.into_task(Membership::Removed))
     }

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tandem_os::clock;
-use tandem_protocol::message::{ClusterAnswer, ClusterRequest, Next, Shortage};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, ReplicaShortage, ShortageAction};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 use tandem_server::Exit;
 
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::metaserver;
-use crate::output::{self, Format};
+use crate::output::{self, OutputFormat};
 use crate::parser::globals::Globals;
 use crate::parser::values;
 use crate::status::{self, shortages};
@@ -33,53 +33,56 @@ pub struct Args {
     server: ServerId,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
-        Profile::ADMIN
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::ADMIN
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let server = self.server;
         match metaserver::request(context, ClusterRequest::Replace { server }, context.timeout)? {
             ClusterAnswer::Replaced => {}
             _ => return metaserver::unexpected_response(),
         }
-        let unplaced = unplaced(context, server).map_err(|Failure { exit, message }| {
+        let unplaced = unplaced(context, server).map_err(|CommandError { exit, message }| {
             let message = format!("the request was accepted, but its result is unknown: {message}");
-            Failure { exit, message }
+            CommandError { exit, message }
         })?;
         let server = server.0;
         match context.format {
-            Format::Json => {
+            OutputFormat::Json => {
                 let unplaced: Vec<Value> = unplaced.iter().map(status::json::shortage).collect();
                 output::json(&json!({ "replaced": server, "unplaced": unplaced }))?;
             }
-            Format::Table if unplaced.is_empty() => output::line(format_args!(
+            OutputFormat::Table if unplaced.is_empty() => output::line(format_args!(
                 "rebuilding the replicas of server {server} on other servers; `tandem wait \
                  --ready` returns when they are complete"
             ))?,
-            Format::Table => output::text(&format!(
+            OutputFormat::Table => output::text(&format!(
                 "server {server} is marked for replacement, but its replicas cannot be rebuilt \
                  yet:{}",
                 shortages::table(&unplaced)
             ))?,
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }
 
 /// The replicas of a replaced server that the metaserver cannot assign to another server.
-fn unplaced(context: &Context, server: ServerId) -> Result<Vec<Shortage>, Failure> {
+fn unplaced(
+    context: &CommandContext,
+    server: ServerId,
+) -> Result<Vec<ReplicaShortage>, CommandError> {
     let deadline = clock::now() + Span::from(PLACEMENT_TIMEOUT.min(context.timeout));
     loop {
         let mut left = shortages::fetch(context, context.timeout)?;
-        left.retain(|it| it.server == server && it.next != Next::Copied);
+        left.retain(|it| it.server == server && it.next != ShortageAction::Copied);
         if left.is_empty() || clock::now() >= deadline {
             return Ok(left);
         }

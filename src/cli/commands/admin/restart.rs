@@ -14,14 +14,14 @@ use tandem_protocol::status::{ServerState, ServerStatus, Status};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Member, ServerId};
 use tandem_server::status::server_state;
-use tandem_server::{Exit, safety, say};
+use tandem_server::{Exit, print_stderr, safety};
 
 use super::moves;
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::metaserver;
-use crate::output::{self, Format, counted};
+use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::Globals;
 use crate::parser::values;
 use crate::status::shortages;
@@ -60,18 +60,18 @@ const EXAMPLES: &str = "\
 Examples:
   tandem admin restart --rolling --dry-run";
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
-        Profile { default_timeout: Some(moves::MOVE_TIMEOUT), ..Profile::ADMIN }
+    fn profile(&self) -> TaskProfile {
+        TaskProfile { default_timeout: Some(moves::MOVE_TIMEOUT), ..TaskProfile::ADMIN }
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let (servers, dry_run) = (&self.servers, self.dry_run);
         let deadline = clock::now() + Span::from(context.timeout);
         let status = metaserver::status(context, context.timeout.min(REQUEST_TIMEOUT))?;
@@ -79,7 +79,7 @@ impl ClientTask for Args {
         let has_meta = servers.is_empty();
         for it in status.servers.iter().filter(|it| has_meta && it.state != ServerState::Up) {
             let state = server_state(it.state);
-            say(format_args!("skipping server {}: its state is \"{state}\"", it.id.0));
+            print_stderr(format_args!("skipping server {}: its state is \"{state}\"", it.id.0));
         }
         check_writable(context, deadline)?;
         if dry_run {
@@ -118,27 +118,27 @@ impl ClientTask for Args {
 }
 
 /// The servers to restart: `servers`, or all running servers if that list is empty.
-fn choose(status: &Status, servers: &[ServerId]) -> Result<Vec<ServerId>, Failure> {
+fn choose(status: &Status, servers: &[ServerId]) -> Result<Vec<ServerId>, CommandError> {
     let up = |it: &ServerStatus| it.state == ServerState::Up;
     let running: Vec<ServerId> =
         status.servers.iter().filter(|it| up(it)).map(|it| it.id).collect();
     if let Some(down) = servers.iter().find(|it| !running.contains(it)) {
         let message =
             format!("server {} is not up; `tandem status` shows the state of each server", down.0);
-        return Err(Failure { exit: Exit::Refused, message });
+        return Err(CommandError { exit: Exit::Refused, message });
     }
     Ok(if servers.is_empty() { running } else { servers.to_vec() })
 }
 
 /// Fails if the metaserver cannot write its state: no key set could move, and its own restart could
 /// not finish.
-fn check_writable(context: &Context, deadline: Time) -> Result<(), Failure> {
+fn check_writable(context: &CommandContext, deadline: Time) -> Result<(), CommandError> {
     let timeout_message = || "the metaserver does not answer".to_owned();
     poll(deadline, timeout_message, || {
         match block_on(context.client.request(ClusterRequest::OwnSpace, REQUEST_TIMEOUT)) {
             Ok(ClusterAnswer::OwnSpace(own)) if own.waits => {
                 let message = safety::cannot_write(context.config.is_meta_in_etcd());
-                Err(Failure { exit: Exit::Refused, message })
+                Err(CommandError { exit: Exit::Refused, message })
             }
             Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => Ok(Some(())),
             answer => metaserver::check_reply(answer).map(|_| Some(())),
@@ -147,13 +147,17 @@ fn check_writable(context: &Context, deadline: Time) -> Result<(), Failure> {
 }
 
 /// Waits until other servers have a replica of each key set on `server`. Returns its incarnation.
-fn wait_until_safe(context: &Context, server: ServerId, deadline: Time) -> Result<Member, Failure> {
+fn wait_until_safe(
+    context: &CommandContext,
+    server: ServerId,
+    deadline: Time,
+) -> Result<Member, CommandError> {
     let timeout_message =
         format!("server {} was not restarted because replicas are missing", server.0);
     let status = wait_for_replicas(context, deadline, &timeout_message)?;
     let Some(member) = status.servers.iter().find(|it| it.id == server).map(member_of) else {
         let message = format!("server {} is no longer in the cluster", server.0);
-        return Err(Failure { exit: Exit::Refused, message });
+        return Err(CommandError { exit: Exit::Refused, message });
     };
     let configurations = status.sets.iter().filter_map(|it| it.configuration.as_ref());
     let alone =
@@ -166,17 +170,17 @@ fn wait_until_safe(context: &Context, server: ServerId, deadline: Time) -> Resul
             server.0,
             key_sets = counted(alone, "key set")
         );
-        return Err(Failure { exit: Exit::Refused, message });
+        return Err(CommandError { exit: Exit::Refused, message });
     }
     Ok(member)
 }
 
 /// Waits until all replicas are up, and explains a long wait on standard error.
 fn wait_for_replicas(
-    context: &Context,
+    context: &CommandContext,
     deadline: Time,
     timeout_message: &str,
-) -> Result<Status, Failure> {
+) -> Result<Status, CommandError> {
     let mut explain_at = Some(clock::now() + Span::from(QUIET_MAX));
     let reason = RefCell::new(String::new());
     let explain = || format!("{}{}", reason.borrow(), shortages::explain(context, REQUEST_TIMEOUT));
@@ -192,7 +196,7 @@ fn wait_for_replicas(
                     missing
                 }
             },
-            Err(Failure { exit: Exit::Unavailable | Exit::Unknown, message }) => message,
+            Err(CommandError { exit: Exit::Unavailable | Exit::Unknown, message }) => message,
             Err(failure) => return Err(failure),
         };
         reason.replace(missing);
@@ -200,7 +204,7 @@ fn wait_for_replicas(
             let left =
                 Duration::from_secs(deadline.since(clock::now()).as_millis().div_ceil(1_000));
             let left = humantime::format_duration(left);
-            say(format_args!("waiting up to {left} for all replicas: {}", explain()));
+            print_stderr(format_args!("waiting up to {left} for all replicas: {}", explain()));
         }
         Ok(None)
     };
@@ -211,14 +215,18 @@ fn member_of(server: &ServerStatus) -> Member {
     Member { server: server.id, incarnation: server.incarnation }
 }
 
-fn restart_server(context: &Context, member: Member, deadline: Time) -> Result<(), Failure> {
+fn restart_server(
+    context: &CommandContext,
+    member: Member,
+    deadline: Time,
+) -> Result<(), CommandError> {
     let server = member.server.0;
-    let fetch = || -> Result<Option<ServerStatus>, Failure> {
+    let fetch = || -> Result<Option<ServerStatus>, CommandError> {
         let status = metaserver::status(context, REQUEST_TIMEOUT)?;
         Ok(status.servers.into_iter().find(|it| it.id == member.server))
     };
-    let handover_deadline =
-        deadline.min(clock::now() + Span::from(HANDOVER_TIMEOUT) + context.limits.standstill());
+    let handover_deadline = deadline
+        .min(clock::now() + Span::from(HANDOVER_TIMEOUT) + context.limits.large_write_allowance());
     let not_restarted = || {
         format!(
             "server {server} did not restart; check its log. The installed binary may not run, or \
@@ -242,7 +250,11 @@ fn restart_server(context: &Context, member: Member, deadline: Time) -> Result<(
     poll(deadline, timeout_message, || Ok(fetch()?.filter(is_back))).map(drop)
 }
 
-fn restart_metaserver(context: &Context, run: u64, deadline: Time) -> Result<(), Failure> {
+fn restart_metaserver(
+    context: &CommandContext,
+    run: u64,
+    deadline: Time,
+) -> Result<(), CommandError> {
     let timeout_message =
         || "timed out waiting for the metaserver to restart; check its log".to_owned();
     poll(deadline, timeout_message, || {
@@ -261,39 +273,39 @@ fn restart_metaserver(context: &Context, run: u64, deadline: Time) -> Result<(),
 fn poll<T>(
     deadline: Time,
     timeout_message: impl Fn() -> String,
-    mut check: impl FnMut() -> Result<Option<T>, Failure>,
-) -> Result<T, Failure> {
+    mut check: impl FnMut() -> Result<Option<T>, CommandError>,
+) -> Result<T, CommandError> {
     loop {
         match check() {
             Ok(Some(found)) => return Ok(found),
             // The metaserver may be restarting or failing over.
-            Ok(None) | Err(Failure { exit: Exit::Unavailable | Exit::Unknown, .. }) => {}
+            Ok(None) | Err(CommandError { exit: Exit::Unavailable | Exit::Unknown, .. }) => {}
             Err(failure) => return Err(failure),
         }
         if clock::now() >= deadline {
-            return Err(Failure { exit: Exit::Unavailable, message: timeout_message() });
+            return Err(CommandError { exit: Exit::Unavailable, message: timeout_message() });
         }
         thread::sleep(metaserver::POLL_INTERVAL);
     }
 }
 
-fn announce(context: &Context, message: &str) {
-    if context.format == Format::Table {
-        say(format_args!("{message}"));
+fn announce(context: &CommandContext, message: &str) {
+    if context.format == OutputFormat::Table {
+        print_stderr(format_args!("{message}"));
     }
 }
 
 fn print_result(
-    context: &Context,
+    context: &CommandContext,
     servers: &[ServerId],
     has_meta: bool,
     dry_run: bool,
-) -> Result<Exit, Failure> {
+) -> Result<Exit, CommandError> {
     let servers: Vec<u16> = servers.iter().map(|it| it.0).collect();
-    if context.format == Format::Json {
+    if context.format == OutputFormat::Json {
         let name = if dry_run { "would_restart" } else { "restarted" };
         output::json(&json!({ name: servers, "metaserver": has_meta }))?;
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     let mut names: Vec<String> = servers.iter().map(|it| format!("server {it}")).collect();
     names.extend(has_meta.then(|| "the metaserver".to_owned()));
@@ -303,5 +315,5 @@ fn print_result(
     } else {
         output::line(format_args!("restarted: {names}; all key sets are fully replicated"))?;
     }
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }

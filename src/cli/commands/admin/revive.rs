@@ -7,11 +7,11 @@ use tandem_protocol::view::SetState;
 use tandem_server::Exit;
 
 use super::KeySets;
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::metaserver;
-use crate::output::{self, Format, counted};
+use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::Globals;
 
 /// Reopen lost key sets empty, discarding all of their data.
@@ -27,18 +27,18 @@ pub struct Args {
     accept_loss: bool,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
-        Profile::ADMIN
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::ADMIN
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let sets: Vec<KeySet> = match self.sets.one() {
             Some(set) => vec![set],
             None => {
@@ -56,18 +56,18 @@ impl ClientTask for Args {
             }
         };
         match context.format {
-            Format::Json => {
+            OutputFormat::Json => {
                 let sets: Vec<u16> = revived.iter().map(|set| set.0).collect();
                 output::json(&json!({ "revived": sets }))?;
             }
-            Format::Table if revived.is_empty() => {
+            OutputFormat::Table if revived.is_empty() => {
                 output::line(format_args!("no key set is lost"))?
             }
-            Format::Table => output::line(format_args!(
+            OutputFormat::Table => output::line(format_args!(
                 "{key_sets} revived with no data",
                 key_sets = counted(revived.len(), "key set")
             ))?,
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

@@ -11,12 +11,12 @@ use tandem_net::PeerCertificate;
 use tandem_protocol::message::{CertificateId, RevokedCertificate, SettingsRequest};
 use tandem_protocol::types::ServerId;
 use tandem_server::status::timestamp;
-use tandem_server::{Exit, say};
+use tandem_server::{Exit, print_stderr};
 use time::OffsetDateTime;
 
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::metaserver;
 use crate::parser::globals::Globals;
 
@@ -43,18 +43,18 @@ pub struct Args {
     force: bool,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
-        Profile::ADMIN
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::ADMIN
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         match (&self.file, self.id) {
             (Some(file), _) => {
                 let (id, details) = describe(&context.config, file)?;
@@ -66,14 +66,18 @@ impl ClientTask for Args {
     }
 }
 
-fn revoke_by_id(context: &Context, id: CertificateId, force: bool) -> Result<Exit, Failure> {
+fn revoke_by_id(
+    context: &CommandContext,
+    id: CertificateId,
+    force: bool,
+) -> Result<Exit, CommandError> {
     if certificates(&context.config.ca_file())?.iter().any(|it| it.id == id) {
-        return Err(Failure::usage(format!("{id} is the ID of a CA; {RETIRE}")));
+        return Err(CommandError::usage(format!("{id} is the ID of a CA; {RETIRE}")));
     }
     let is_known = is_local_id(&context.config, id)?;
     let exit = revoke(context, id, RevokedCertificate::default(), force)?;
     if !is_known {
-        say(format_args!(
+        print_stderr(format_args!(
             "tandem: warning: no local certificate has this ID, so it cannot be checked. It must \
              be the ID that `tandem-certs` prints; an OpenSSL fingerprint revokes nothing"
         ));
@@ -82,23 +86,23 @@ fn revoke_by_id(context: &Context, id: CertificateId, force: bool) -> Result<Exi
 }
 
 /// The text of a PEM file, split after each certificate.
-fn sections(file: &Path) -> Result<Vec<String>, Failure> {
+fn sections(file: &Path) -> Result<Vec<String>, CommandError> {
     let mut bytes = Vec::new();
     File::open(file)
         .and_then(|it| it.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
-        .map_err(|error| Failure::usage(format!("cannot read {}: {error}", file.display())))?;
+        .map_err(|error| CommandError::usage(format!("cannot read {}: {error}", file.display())))?;
     let text = String::from_utf8_lossy(&bytes);
     Ok(text.split_inclusive("-----END CERTIFICATE-----").map(str::to_owned).collect())
 }
 
 /// The certificates in a PEM file.
-fn certificates(file: &Path) -> Result<Vec<PeerCertificate>, Failure> {
+fn certificates(file: &Path) -> Result<Vec<PeerCertificate>, CommandError> {
     Ok(sections(file)?.iter().filter_map(|it| PeerCertificate::from_pem(it.as_bytes())).collect())
 }
 
 /// Whether a certificate in the local directory has this ID. Fails if `id` is the fingerprint of
 /// one instead. Unreadable files are skipped: they may belong to other users.
-fn is_local_id(config: &ClusterConfig, id: CertificateId) -> Result<bool, Failure> {
+fn is_local_id(config: &ClusterConfig, id: CertificateId) -> Result<bool, CommandError> {
     let files = fs::read_dir(config.certs()).into_iter().flatten().flatten().map(|it| it.path());
     for file in files.filter(|it| it.extension().is_some_and(|it| it == "pem") && it.is_file()) {
         for pem in sections(&file).unwrap_or_default() {
@@ -107,7 +111,7 @@ fn is_local_id(config: &ClusterConfig, id: CertificateId) -> Result<bool, Failur
                 return Ok(true);
             }
             if PeerCertificate::fingerprint(pem.as_bytes()) == Some(id.0) {
-                return Err(Failure::usage(format!(
+                return Err(CommandError::usage(format!(
                     "this is the SHA-256 fingerprint of {}, which revokes nothing; its ID is {}",
                     file.display(),
                     certificate.id
@@ -122,8 +126,8 @@ fn is_local_id(config: &ClusterConfig, id: CertificateId) -> Result<bool, Failur
 fn describe(
     config: &ClusterConfig,
     file: &Path,
-) -> Result<(CertificateId, RevokedCertificate), Failure> {
-    let invalid = |what: String| Err(Failure::usage(format!("{} {what}", file.display())));
+) -> Result<(CertificateId, RevokedCertificate), CommandError> {
+    let invalid = |what: String| Err(CommandError::usage(format!("{} {what}", file.display())));
     let all = certificates(file)?;
     let leaves: BTreeSet<_> =
         all.iter().filter(|it| it.identity().is_some()).map(|it| it.id).collect();
@@ -150,7 +154,7 @@ fn describe(
 }
 
 /// The certificate with which this command connects.
-fn own_certificate(context: &Context) -> Result<Option<CertificateId>, Failure> {
+fn own_certificate(context: &CommandContext) -> Result<Option<CertificateId>, CommandError> {
     let Some(own) = context.config.client_or_admin(&context.identity) else { return Ok(None) };
     let file = context.config.credential_files(&own).certificate;
     Ok(certificates(&file)?.first().map(|it| it.id))
@@ -158,11 +162,11 @@ fn own_certificate(context: &Context) -> Result<Option<CertificateId>, Failure> 
 
 /// `force` allows revoking the caller's and the metaserver's own certificates.
 fn revoke(
-    context: &Context,
+    context: &CommandContext,
     id: CertificateId,
     details: RevokedCertificate,
     force: bool,
-) -> Result<Exit, Failure> {
+) -> Result<Exit, CommandError> {
     // This request also reveals the metaserver's certificate.
     let before = metaserver::settings(context, SettingsRequest::Show)?;
     let was_revoked = before.current.revocations.certificates.contains_key(&id);
@@ -175,7 +179,7 @@ fn revoke(
             "the active metaserver's certificate, so revoking it would disconnect all servers"
         };
         let message = format!("{id} is {risk}; install a new certificate first, or use --force");
-        return Err(Failure { exit: Exit::Refused, message });
+        return Err(CommandError { exit: Exit::Refused, message });
     }
     let request = SettingsRequest::Revoke { id, details: details.clone() };
     let report = match metaserver::settings(context, request) {
@@ -194,10 +198,10 @@ fn revoke(
     };
     let verb = if was_revoked { "already revoked" } else { "revoked" };
     context.print(json, &format!("{verb}: {}", line(id, details)))?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
-fn list(context: &Context) -> Result<Exit, Failure> {
+fn list(context: &CommandContext) -> Result<Exit, CommandError> {
     let report = metaserver::settings(context, SettingsRequest::Show)?;
     let revocations = &report.current.revocations;
     let certificates = || revocations.certificates.iter();
@@ -216,12 +220,12 @@ fn list(context: &Context) -> Result<Exit, Failure> {
         })
     };
     context.print(json, &lines.join("\n"))?;
-    Ok(Exit::Done)
+    Ok(Exit::Success)
 }
 
 fn warn(unsubscribed: &[ServerId]) {
     for server in unsubscribed {
-        say(format_args!(
+        print_stderr(format_args!(
             "tandem: warning: server {} is unreachable or runs an older version; it may accept \
              revoked certificates until it reconnects or is upgraded",
             server.0

@@ -5,10 +5,10 @@ use tandem_protocol::message::{ClusterRequest, MoveCommand};
 use tandem_server::Exit;
 
 use super::moves;
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{self, Format, counted};
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::Globals;
 
 /// Change the replication factor (replicas=N).
@@ -37,31 +37,31 @@ fn replicas(text: &str) -> Result<u16, String> {
     count.ok_or_else(|| "expected replicas=N with N at least 1, such as replicas=3".to_owned())
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
+    fn profile(&self) -> TaskProfile {
         moves::profile(!self.dry_run)
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let copies = self.replicas;
         if self.dry_run {
             return moves::dry_run(context, MoveCommand::SetCopies { copies });
         }
         let changed = moves::complete(context, &ClusterRequest::SetCopies { copies })?;
         match context.format {
-            Format::Json => output::json(&json!({ "replicas": copies, "changed": changed }))?,
-            Format::Table => output::line(format_args!(
+            OutputFormat::Json => output::json(&json!({ "replicas": copies, "changed": changed }))?,
+            OutputFormat::Table => output::line(format_args!(
                 "every key set now has {replicas} ({changed} changed); also set `replicas = \
                  {copies}` in cluster.toml",
                 replicas = counted(copies, "replica")
             ))?,
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

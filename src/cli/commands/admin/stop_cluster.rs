@@ -10,13 +10,13 @@ use serde_json::json;
 use tandem_os::clock;
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest, StopPhase, StopReport, StopState};
 use tandem_protocol::time::{Span, Time};
-use tandem_server::{Exit, say};
+use tandem_server::{Exit, print_stderr};
 
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::metaserver;
-use crate::output::{self, Format, counted};
+use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::Globals;
 
 /// Longer than the time for which the metaserver waits for its servers.
@@ -39,18 +39,18 @@ pub struct Args {
     accept_loss: bool,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
-        Profile { default_timeout: Some(DEFAULT_TIMEOUT), ..Profile::ADMIN }
+    fn profile(&self) -> TaskProfile {
+        TaskProfile { default_timeout: Some(DEFAULT_TIMEOUT), ..TaskProfile::ADMIN }
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let accept_loss = self.accept_loss;
         let deadline = clock::now() + Span::from(context.timeout);
         let (mut last, mut shown) = (None, String::new());
@@ -69,8 +69,8 @@ impl ClientTask for Args {
                 }
             };
             let message = progress(&report);
-            if context.format == Format::Table && message != shown {
-                say(format_args!("{message}"));
+            if context.format == OutputFormat::Table && message != shown {
+                print_stderr(format_args!("{message}"));
                 shown = message;
             }
             if report.phase == StopPhase::Over {
@@ -78,7 +78,7 @@ impl ClientTask for Args {
             }
             last = Some(report);
             if clock::now() >= deadline {
-                return Err(Failure { exit: Exit::Unknown, message: timeout_message(&shown) });
+                return Err(CommandError { exit: Exit::Unknown, message: timeout_message(&shown) });
             }
             thread::sleep(metaserver::POLL_INTERVAL);
         };
@@ -88,14 +88,14 @@ impl ClientTask for Args {
 }
 
 /// A failure after the shutdown has begun leaves the outcome unknown.
-fn with_progress(failure: Failure, last: Option<&StopReport>) -> Failure {
+fn with_progress(failure: CommandError, last: Option<&StopReport>) -> CommandError {
     let Some(last) = last else { return failure };
     let message = format!(
         "{}; the shutdown had already begun ({}), so check which processes are still running",
         failure.message,
         progress(last)
     );
-    Failure { exit: Exit::Unknown, message }
+    CommandError { exit: Exit::Unknown, message }
 }
 
 fn timeout_message(shown: &str) -> String {
@@ -103,23 +103,23 @@ fn timeout_message(shown: &str) -> String {
 }
 
 /// Probes the metaserver with a read-only request until it stops responding.
-fn wait_for_metaserver_exit(context: &Context, deadline: Time) -> Result<(), Failure> {
+fn wait_for_metaserver_exit(context: &CommandContext, deadline: Time) -> Result<(), CommandError> {
     const PROBE_TIMEOUT: Duration = Duration::from_millis(300);
     while metaserver::request(context, ClusterRequest::Space, PROBE_TIMEOUT).is_ok() {
         if clock::now() >= deadline {
             let message = "the servers have exited, but a metaserver still responds; a service \
                            manager may have restarted it"
                 .to_owned();
-            return Err(Failure { exit: Exit::Unknown, message });
+            return Err(CommandError { exit: Exit::Unknown, message });
         }
         thread::sleep(metaserver::POLL_INTERVAL);
     }
     Ok(())
 }
 
-fn print_result(context: &Context, outcome: &StopReport) -> Result<Exit, Failure> {
+fn print_result(context: &CommandContext, outcome: &StopReport) -> Result<Exit, CommandError> {
     let running: Vec<_> = outcome.servers.iter().filter(|it| it.2 != StopState::Ended).collect();
-    if context.format == Format::Json {
+    if context.format == OutputFormat::Json {
         let servers = outcome.servers.iter().map(|(server, process, state)| {
             json!({ "server": server.0, "process": process, "state": name(*state) })
         });
@@ -127,13 +127,13 @@ fn print_result(context: &Context, outcome: &StopReport) -> Result<Exit, Failure
         output::json(&json!({ "stopped": running.is_empty(), "servers": servers }))?;
     }
     if running.is_empty() {
-        if context.format == Format::Table {
+        if context.format == OutputFormat::Table {
             output::line(format_args!(
                 "cluster stopped: {servers} and the metaserver",
                 servers = counted(outcome.servers.len(), "server")
             ))?;
         }
-        return Ok(Exit::Done);
+        return Ok(Exit::Success);
     }
     let running = running.into_iter().map(|(server, process, state)| match state {
         StopState::Unreached => format!("server {} (process {process}) was unreachable", server.0),
@@ -144,7 +144,7 @@ fn print_result(context: &Context, outcome: &StopReport) -> Result<Exit, Failure
     });
     let running: Vec<String> = running.collect();
     let message = format!("the metaserver has exited, but {}", running.join(", and "));
-    Err(Failure { exit: Exit::Unknown, message })
+    Err(CommandError { exit: Exit::Unknown, message })
 }
 
 fn progress(report: &StopReport) -> String {

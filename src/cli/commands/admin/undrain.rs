@@ -6,10 +6,10 @@ use tandem_protocol::types::ServerId;
 use tandem_server::Exit;
 
 use super::moves;
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{self, Format};
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat};
 use crate::parser::globals::Globals;
 use crate::parser::values;
 
@@ -24,18 +24,18 @@ pub struct Args {
     dry_run: bool,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
-        Profile::ADMIN
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::ADMIN
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let server = self.server;
         if self.dry_run {
             return moves::dry_run(context, MoveCommand::Drain { server, drained: false });
@@ -43,14 +43,14 @@ impl ClientTask for Args {
         moves::submit(context, &ClusterRequest::Drain { server, drained: false }, context.timeout)?;
         let server = server.0;
         match context.format {
-            Format::Json => output::json(&json!({ "undrained": server }))?,
-            Format::Table => {
+            OutputFormat::Json => output::json(&json!({ "undrained": server }))?,
+            OutputFormat::Table => {
                 output::line(format_args!(
                     "server {server} is no longer drained and will receive its share of the key \
                      sets"
                 ))?;
             }
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

@@ -3,18 +3,18 @@
 use std::path::PathBuf;
 
 use serde_json::json;
-use tandem_server::{Exit, say};
+use tandem_server::{Exit, print_stderr};
 
 use crate::backup::archive::directory;
-use crate::backup::archive::report::{Range, Report};
-use crate::backup::archive::survey::End;
+use crate::backup::archive::report::{ArchiveReport, Range};
+use crate::backup::archive::survey::SegmentEnd;
 use crate::backup::manifest::Manifest;
 use crate::backup::recovery_point::no_recovery_point;
 use crate::backup::verify::verify_backup;
 use crate::backup::{damaged, format_time};
-use crate::command::{Command, LocalTask, Task};
-use crate::failure::Failure;
-use crate::output::{self, Format, counted};
+use crate::command::{CliCommand, LocalTask, Task};
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::Globals;
 
 /// Verify a backup or an archive and summarize its contents.
@@ -27,23 +27,23 @@ pub struct Args {
     directory: PathBuf,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::local(self))
     }
 }
 
 impl LocalTask for Args {
-    fn run(&self, globals: &Globals) -> Result<Exit, Failure> {
+    fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
         let (path, format) = (&self.directory, globals.format);
         if let Some(segments) = directory::segments(path)? {
-            return print_archive(&Report::of(&segments), format);
+            return print_archive(&ArchiveReport::of(&segments), format);
         }
         let manifest = Manifest::load(path)?;
         let content = verify_backup(path, &manifest)?;
         let digest = format!("{:032x}", content.digest);
         match format {
-            Format::Json => {
+            OutputFormat::Json => {
                 let sets = manifest.sets.iter().map(|it| output::revision(it.revision()));
                 let sets: Vec<String> = sets.collect();
                 output::json(&json!({
@@ -55,7 +55,7 @@ impl LocalTask for Args {
                     "revisions": sets,
                 }))?;
             }
-            Format::Table => output::line(format_args!(
+            OutputFormat::Table => output::line(format_args!(
                 "backup verified: {keys} in {key_sets}, {bytes} of keys and values, digest \
                  {digest}",
                 keys = counted(content.keys, "key"),
@@ -63,34 +63,34 @@ impl LocalTask for Args {
                 bytes = counted(content.bytes, "byte")
             ))?,
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }
 
 /// Prints the restorable ranges. Fails if the archive is damaged or has no recovery point.
-fn print_archive(report: &Report, format: Format) -> Result<Exit, Failure> {
+fn print_archive(report: &ArchiveReport, format: OutputFormat) -> Result<Exit, CommandError> {
     report.ranges.iter().try_for_each(|range| print_range(range, format))?;
-    report.warnings.iter().for_each(|warning| say(format_args!("tandem: {warning}")));
+    report.warnings.iter().for_each(|warning| print_stderr(format_args!("tandem: {warning}")));
     if !report.damage.is_empty() {
         let damage = report.damage.join("\ntandem: ");
         return Err(damaged(format!("the archive is damaged: {damage}")));
     }
-    if report.ranges.is_empty() { Err(no_recovery_point()) } else { Ok(Exit::Done) }
+    if report.ranges.is_empty() { Err(no_recovery_point()) } else { Ok(Exit::Success) }
 }
 
-fn print_range(range: &Range, format: Format) -> Result<(), Failure> {
+fn print_range(range: &Range, format: OutputFormat) -> Result<(), CommandError> {
     let Range { segment, cluster, times, .. } = range;
     let (from, to, changes) = (format_time(times.from), format_time(times.to), times.changes);
     let gap_from = range.gap_from.map(format_time);
     let (end, ending) = match range.end {
-        End::Closed => ("closed", "closed"),
-        End::Open => ("open", "open"),
-        End::Unknown => ("unknown", "format 1"),
-        End::Torn(_) => ("torn", "torn tail"),
-        End::Damaged(_) => ("damaged", "damaged"),
+        SegmentEnd::Closed => ("closed", "closed"),
+        SegmentEnd::Open => ("open", "open"),
+        SegmentEnd::Unknown => ("unknown", "format 1"),
+        SegmentEnd::Torn(_) => ("torn", "torn tail"),
+        SegmentEnd::Damaged(_) => ("damaged", "damaged"),
     };
     match format {
-        Format::Json => output::json(&json!({
+        OutputFormat::Json => output::json(&json!({
             "from": from,
             "to": to,
             "changes": changes,
@@ -99,7 +99,7 @@ fn print_range(range: &Range, format: Format) -> Result<(), Failure> {
             "end": end,
             "gap_from": gap_from,
         }))?,
-        Format::Table => {
+        OutputFormat::Table => {
             if let Some(gap_from) = gap_from {
                 output::line(format_args!("gap from {gap_from} to {from}: not restorable"))?;
             }

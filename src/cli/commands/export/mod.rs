@@ -12,9 +12,9 @@ use tandem_server::Exit;
 
 use self::offline::OfflineExport;
 use super::scan::Scan;
-use crate::command::{ClientTask, Command, KeyCompletion, Profile, Syntax, Task, Workload};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task, TaskProfile, Workload};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::parser::globals::{Globals, Role};
 use crate::parser::options::Prefix;
 
@@ -48,7 +48,7 @@ Offline export:
 
   tandem --role server export --state /var/lib/tandem/server-1";
 
-impl Command for Args {
+impl CliCommand for Args {
     const SYNTAX: Syntax = Syntax {
         has_prefix_switch: true,
         roles: &[Role::Client, Role::Server],
@@ -79,11 +79,11 @@ struct Export {
 }
 
 impl ClientTask for Export {
-    fn profile(&self) -> Profile {
-        Profile { workload: Workload::Bulk, ..Profile::CLIENT }
+    fn profile(&self) -> TaskProfile {
+        TaskProfile { workload: Workload::Bulk, ..TaskProfile::CLIENT }
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let scan = Scan { prefix: self.prefix.clone(), limit: None, keys_only: false };
         let is_terminal = io::stdout().is_terminal();
         let progress = if is_terminal { ProgressBar::hidden() } else { ProgressBar::new_spinner() };

@@ -12,17 +12,17 @@ use bytes::Bytes;
 use tandem_config::KEY_SETS_MAX;
 use tandem_disk::durable::RecoveredEngine;
 use tandem_disk::durable::base::BaseError;
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::types::{Key, KeySet, Record, Revision, ServerId, Value};
 use tandem_replication::effect::PageSize;
 use tandem_replication::recovered_replica::RecoveredReplica;
 use tandem_server::data::storage::opening;
 use tandem_server::process::StateDir;
-use tandem_server::{Exit, say};
+use tandem_server::{Exit, print_stderr};
 
 use crate::command::LocalTask;
-use crate::failure::Failure;
-use crate::output::{self, Format};
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat};
 use crate::parser::globals::Globals;
 
 /// The size of each read.
@@ -43,28 +43,28 @@ pub struct OfflineExport {
 }
 
 impl LocalTask for OfflineExport {
-    fn run(&self, globals: &Globals) -> Result<Exit, Failure> {
+    fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
         let state = match (&self.state, self.server) {
             (Some(state), _) => state.clone(),
             (None, Some(id)) => {
                 let state = globals.load_config()?.server(id).map(|it| it.state.clone());
                 state.ok_or_else(|| {
                     let path = globals.config.display();
-                    Failure::usage(format!("{path} does not list server {}", id.0))
+                    CommandError::usage(format!("{path} does not list server {}", id.0))
                 })?
             }
             (None, None) => {
                 let message = "an offline export requires --state DIR or --id N".to_owned();
-                return Err(Failure::usage(message));
+                return Err(CommandError::usage(message));
             }
         };
         export(&state, &self.prefix, globals.format)
-            .map_err(|error| Failure { exit: Exit::Refused, message: format!("{error:#}") })
+            .map_err(|error| CommandError { exit: Exit::Refused, message: format!("{error:#}") })
     }
 }
 
 /// Prints the keys with `prefix` in the directory `state`, one key set at a time.
-fn export(state: &Path, prefix: &[u8], format: Format) -> Result<Exit> {
+fn export(state: &Path, prefix: &[u8], format: OutputFormat) -> Result<Exit> {
     ensure!(state.is_dir(), "{} is not a directory", state.display());
     let Some(_lock) = StateDir::take(state)? else {
         bail!(
@@ -79,7 +79,7 @@ fn export(state: &Path, prefix: &[u8], format: Format) -> Result<Exit> {
     let (mut keys, mut skipped) = (0, Vec::new());
     for directory in workers {
         // No other request waits behind a large value here, so all values are read in place.
-        let limits = Limits { value_bytes_max: 1, ..Limits::default() };
+        let limits = ServerLimits { value_bytes_max: 1, ..ServerLimits::default() };
         let recovered = opening::open_once(&directory, KEY_SETS_MAX, &limits, FILE_BYTES, FILES)
             .with_context(|| format!("cannot read {}", directory.display()))?;
         for replica in &recovered.recovered_replica {
@@ -92,11 +92,11 @@ fn export(state: &Path, prefix: &[u8], format: Format) -> Result<Exit> {
     }
     out.flush()?;
     if !skipped.is_empty() {
-        let sets = tandem_metaserver::rebuild::sets_in_words(&skipped);
-        say(format_args!("tandem: skipped {sets}: no complete replica in this directory"));
+        let sets = tandem_metaserver::rebuild::format_key_sets(&skipped);
+        print_stderr(format_args!("tandem: skipped {sets}: no complete replica in this directory"));
     }
-    say(format_args!("tandem: exported {keys} keys"));
-    Ok(Exit::Done)
+    print_stderr(format_args!("tandem: exported {keys} keys"));
+    Ok(Exit::Success)
 }
 
 /// The directories of the server's workers.
@@ -120,7 +120,7 @@ fn print(
     recovered: &RecoveredEngine,
     replica: &RecoveredReplica,
     prefix: &[u8],
-    format: Format,
+    format: OutputFormat,
 ) -> Result<u64> {
     let set = replica.set;
     let configuration = replica.persistent_state.configuration.as_ref();

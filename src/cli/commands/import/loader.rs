@@ -9,7 +9,7 @@ use indicatif::ProgressBar;
 use tandem_client::{Answer, Operation, Result as ClientResult, Session, block_on};
 use tandem_os::clock;
 use tandem_protocol::time::Time;
-use tandem_server::{Exit, finish_logs, say};
+use tandem_server::{Exit, finish_logs, print_stderr};
 
 use crate::failure::exit_of;
 use crate::import::item::Record;
@@ -76,7 +76,7 @@ impl Tally {
 /// Prints a message without garbling the progress bar.
 pub(super) fn warn(progress: &ProgressBar, message: &str) {
     progress.suspend(|| {
-        say(format_args!("tandem: {message}"));
+        print_stderr(format_args!("tandem: {message}"));
         finish_logs();
     });
 }

@@ -14,18 +14,18 @@ use bytes::Bytes;
 use encoding_rs::Encoding;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_server::Exit;
 
 use self::loader::{Loader, Tally, warn};
-use crate::command::{ClientTask, Command, Profile, Task, Workload};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile, Workload};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::import::decoding::Text;
 use crate::import::detect::{self, ReadOptions};
 use crate::import::item::{Item, Items, Record};
 use crate::import::{LINE_OVERHEAD_BYTES, Layout, Leased, files, signature};
-use crate::output::{self, Format};
+use crate::output::{self, OutputFormat};
 use crate::parser::globals::Globals;
 use crate::parser::values::{self, MaybeEmpty};
 
@@ -89,7 +89,7 @@ Input formats:
   A JSON object has the fields key and value (or key_hex and value_hex for
   binary data), and an optional ttl in seconds.";
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         let Args { path, prefix, outstanding, csv, encoding, verbatim, leased } = self;
         let layout = match csv {
@@ -143,15 +143,15 @@ pub(super) struct Import {
 }
 
 impl ClientTask for Import {
-    fn profile(&self) -> Profile {
-        Profile { workload: Workload::Bulk, ..Profile::CLIENT }
+    fn profile(&self) -> TaskProfile {
+        TaskProfile { workload: Workload::Bulk, ..TaskProfile::CLIENT }
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let progress = ProgressBar::no_length();
         let limits = &context.limits;
         let items = open(self, limits, &progress).map_err(|message| {
-            Failure::usage(format!("cannot import {}: {message}", name(self)))
+            CommandError::usage(format!("cannot import {}: {message}", name(self)))
         })?;
         progress.enable_steady_tick(TICK);
         let session = context.session();
@@ -179,9 +179,9 @@ impl ClientTask for Import {
         let tally = loader.finish();
         progress.finish_and_clear();
         print_summary(context, &tally, stopped.as_ref().map(|(_, message)| &message[..]))?;
-        let exit = tally.exit.unwrap_or(Exit::Done);
+        let exit = tally.exit.unwrap_or(Exit::Success);
         match stopped {
-            Some((reason, message)) => Err(Failure {
+            Some((reason, message)) => Err(CommandError {
                 exit: if exit == Exit::Unknown { exit } else { reason },
                 message: format!("the import stopped early: {message}"),
             }),
@@ -190,23 +190,23 @@ impl ClientTask for Import {
     }
 }
 
-fn print_summary(context: &Context, tally: &Tally, stopped: Option<&str>) -> io::Result<()> {
+fn print_summary(context: &CommandContext, tally: &Tally, stopped: Option<&str>) -> io::Result<()> {
     let Tally { done, not_done, unknown, .. } = tally;
     let keys = if *done == 1 { "key" } else { "keys" };
     match (context.format, stopped) {
-        (Format::Json, None) => {
+        (OutputFormat::Json, None) => {
             output::json(&json!({ "done": done, "not_done": not_done, "unknown": unknown }))
         }
-        (Format::Json, Some(stopped)) => output::json(&json!({
+        (OutputFormat::Json, Some(stopped)) => output::json(&json!({
             "done": done, "not_done": not_done, "unknown": unknown, "stopped": stopped,
         })),
-        (Format::Table, None) if not_done + unknown == 0 => {
+        (OutputFormat::Table, None) if not_done + unknown == 0 => {
             output::line(format_args!("{done} {keys} stored"))
         }
-        (Format::Table, Some(_)) if not_done + unknown == 0 => {
+        (OutputFormat::Table, Some(_)) if not_done + unknown == 0 => {
             output::line(format_args!("{done} {keys} stored; the import is incomplete"))
         }
-        (Format::Table, _) => output::line(format_args!(
+        (OutputFormat::Table, _) => output::line(format_args!(
             "{done} {keys} stored, {not_done} failed, {unknown} unknown; it is safe to repeat the \
              import"
         )),
@@ -227,7 +227,7 @@ fn is_stdin(path: &Path) -> bool {
 /// Opens the input. ReadOptions the items advances `progress`.
 fn open<'a>(
     import: &'a Import,
-    limits: &Limits,
+    limits: &ServerLimits,
     progress: &ProgressBar,
 ) -> Result<Items<'a>, String> {
     let value_max = limits.value_bytes_max as usize;

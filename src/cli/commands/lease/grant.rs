@@ -9,11 +9,11 @@ use serde_json::json;
 use tandem_client::block_on;
 use tandem_protocol::text;
 use tandem_protocol::types::Key;
-use tandem_server::{Exit, say};
+use tandem_server::{Exit, print_stderr};
 
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::parser::globals::Globals;
 use crate::parser::values;
 
@@ -33,7 +33,7 @@ pub struct Args {
     ttl: Option<Duration>,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         // In etcdctl the argument is the TTL, so such a name is probably a mistake.
         let name = self.lease.display();
@@ -71,19 +71,19 @@ struct Grant {
 }
 
 impl ClientTask for Grant {
-    fn profile(&self) -> Profile {
-        Profile::SUSTAINED
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::SUSTAINED
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let Grant { ref name, ttl } = *self;
         if block_on(context.session().grant_lease(name.clone(), ttl))?.is_none() {
-            say(format_args!("tandem: lease {} already exists", text::named(name)));
+            print_stderr(format_args!("tandem: lease {} already exists", text::in_quotes(name)));
             return Ok(Exit::NotFound);
         }
         let json = || json!({ "lifetime_ms": ttl.as_millis() as u64 });
         context.print(json, &format!("lease granted, TTL {}", format_duration(ttl)))?;
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }
 

@@ -7,12 +7,12 @@ use tandem_client::{Error, Lease, NotDone};
 use tandem_os::clock;
 use tandem_protocol::text;
 use tandem_protocol::types::Key;
-use tandem_server::{Exit, say};
+use tandem_server::{Exit, print_stderr};
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::parser::globals::Globals;
 use crate::parser::values;
 use crate::signals::{self, Signals};
@@ -30,7 +30,7 @@ pub struct Args {
     once: bool,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(KeepAlive { name: values::bytes("NAME", self.lease)?, once: self.once }))
     }
@@ -43,11 +43,11 @@ struct KeepAlive {
 }
 
 impl ClientTask for KeepAlive {
-    fn profile(&self) -> Profile {
-        Profile::SUSTAINED
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::SUSTAINED
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let Some(lease) = super::find(context, &self.name)? else { return Ok(Exit::NotFound) };
         renew(lease, self.once, context.timeout)
     }
@@ -55,7 +55,7 @@ impl ClientTask for KeepAlive {
 
 /// Renews a lease until a signal arrives or the lease expires. A signal does not interrupt a
 /// renewal, which has to record the new revisions of the keys.
-fn renew(mut lease: Lease, once: bool, timeout: Duration) -> Result<Exit, Failure> {
+fn renew(mut lease: Lease, once: bool, timeout: Duration) -> Result<Exit, CommandError> {
     let runtime = signals::runtime()?;
     runtime.block_on(async {
         let mut signals = Signals::listen()?;
@@ -64,22 +64,22 @@ fn renew(mut lease: Lease, once: bool, timeout: Duration) -> Result<Exit, Failur
             // A key set that does not answer must not delay the next renewal of the other keys.
             lease.set_timeout(timeout.min(lease.lifetime() / 2));
         }
-        let name = text::named(lease.name()).to_string();
+        let name = text::in_quotes(lease.name()).to_string();
         let mut ticks = interval(period);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
-                _ = signals.next() => return Ok(Exit::Done),
+                _ = signals.next() => return Ok(Exit::Success),
                 _ = ticks.tick() => {}
             }
             let message = match lease.keep_alive().await {
-                Ok(true) if once => return Ok(Exit::Done),
+                Ok(true) if once => return Ok(Exit::Success),
                 Ok(true) => continue,
                 Ok(false) => format!("lease {name} has expired or was revoked"),
                 Err(error) if once => return Err(error.into()),
                 Err(error) if clock::now() < lease.expires_by() => {
-                    say(format_args!(
+                    print_stderr(format_args!(
                         "tandem: could not renew all keys of lease {name}: {error}; retrying"
                     ));
                     continue;
@@ -91,7 +91,7 @@ fn renew(mut lease: Lease, once: bool, timeout: Duration) -> Result<Exit, Failur
                     format!("lease {name} expired because it could not be renewed: {error}")
                 }
             };
-            return Err(Failure { exit: Exit::NotFound, message });
+            return Err(CommandError { exit: Exit::NotFound, message });
         }
     })
 }

@@ -5,45 +5,45 @@ use tandem_client::block_on;
 use tandem_protocol::text;
 use tandem_server::Exit;
 
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{self, Format};
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat};
 use crate::parser::globals::Globals;
 
 /// List all leases with their TTLs and keys.
 #[derive(Debug, clap::Args)]
 pub struct Args {}
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
-        Profile::SUSTAINED
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::SUSTAINED
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         for lease in block_on(context.session().leases())? {
             let (name, ttl) = (lease.name(), lease.lifetime());
             match context.format {
-                Format::Json => {
+                OutputFormat::Json => {
                     let mut object = output::bytes_field("lease", name);
-                    let keys = lease.keys().map(|it| text::shown(it).to_string());
+                    let keys = lease.keys().map(|it| text::escaped(it).to_string());
                     object.insert("keys".to_owned(), keys.collect::<Vec<_>>().into());
                     object.insert("lifetime_ms".to_owned(), (ttl.as_millis() as u64).into());
                     output::json(&object.into())?;
                 }
-                Format::Table => {
-                    let keys = lease.keys().map(|it| format!("\t{}", text::shown(it)));
-                    let (name, keys) = (text::shown(name), keys.collect::<String>());
+                OutputFormat::Table => {
+                    let keys = lease.keys().map(|it| format!("\t{}", text::escaped(it)));
+                    let (name, keys) = (text::escaped(name), keys.collect::<String>());
                     output::line(format_args!("{name}\t{}{keys}", format_duration(ttl)))?;
                 }
             }
         }
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

@@ -8,11 +8,11 @@ mod revoke;
 use tandem_client::{Lease, block_on};
 use tandem_protocol::text;
 use tandem_protocol::types::Key;
-use tandem_server::say;
+use tandem_server::print_stderr;
 
-use crate::command::Entry;
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::CommandEntry;
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 
 /// Manage leases, which let a group of keys expire together.
 ///
@@ -30,18 +30,18 @@ Examples:
   tandem lease keep-alive web-1                  # runs until Ctrl-C
   tandem lease revoke web-1";
 
-pub const COMMANDS: &[Entry] = &[
-    Entry::command::<grant::Args>("grant"),
-    Entry::command::<keep_alive::Args>("keep-alive"),
-    Entry::command::<revoke::Args>("revoke"),
-    Entry::command::<list::Args>("list"),
+pub const COMMANDS: &[CommandEntry] = &[
+    CommandEntry::command::<grant::Args>("grant"),
+    CommandEntry::command::<keep_alive::Args>("keep-alive"),
+    CommandEntry::command::<revoke::Args>("revoke"),
+    CommandEntry::command::<list::Args>("list"),
 ];
 
 /// Reads the lease `name`. Prints an error if the lease does not exist.
-pub(super) fn find(context: &Context, name: &Key) -> Result<Option<Lease>, Failure> {
+pub(super) fn find(context: &CommandContext, name: &Key) -> Result<Option<Lease>, CommandError> {
     let lease = block_on(context.session().lease(name.clone()))?;
     if lease.is_none() {
-        say(format_args!("tandem: lease {} not found", text::named(name)));
+        print_stderr(format_args!("tandem: lease {} not found", text::in_quotes(name)));
     }
     Ok(lease)
 }

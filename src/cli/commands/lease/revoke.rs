@@ -6,9 +6,9 @@ use tandem_client::block_on;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
 
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::parser::globals::Globals;
 use crate::parser::values;
 
@@ -20,7 +20,7 @@ pub struct Args {
     lease: OsString,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(Revoke { name: values::bytes("NAME", self.lease)? }))
     }
@@ -32,13 +32,13 @@ struct Revoke {
 }
 
 impl ClientTask for Revoke {
-    fn profile(&self) -> Profile {
-        Profile::SUSTAINED
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::SUSTAINED
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let Some(lease) = super::find(context, &self.name)? else { return Ok(Exit::NotFound) };
         block_on(lease.revoke())?;
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

@@ -15,9 +15,9 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, setsid, wait};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
+use tandem_server::print_stderr;
 use tandem_server::process::descendants::{Descendants, Session, own_session};
 use tandem_server::process::relay::Relay;
-use tandem_server::say;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::timeout;
 
@@ -104,7 +104,7 @@ impl Job {
                 return Ok(status);
             }
             if self.report_at.take_if(|at| *at <= clock::now()).is_some() {
-                say(
+                print_stderr(
                     "tandem: the command has exited; the lock is held for the processes it started",
                 );
             }

@@ -13,12 +13,12 @@ use tandem_os::clock;
 use tandem_protocol::text;
 use tandem_protocol::time::{Span, Time};
 use tandem_server::process::descendants::Descendants;
-use tandem_server::{Exit, say};
+use tandem_server::{Exit, print_stderr};
 
 use super::job::{Job, exit_code};
 use super::link::{self, SupervisorLink};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::lock::LockRequest;
 use crate::lock::acquire::acquire;
 use crate::lock::schedule::{Schedule, release, renew_when_due, sleep_until};
@@ -38,16 +38,16 @@ const NEVER: Time = Time(u64::MAX);
 
 /// Acquires the lock, and runs the command under it.
 pub(super) async fn run(
-    context: &Context,
+    context: &CommandContext,
     request: &LockRequest,
     command: &[OsString],
     signals: &mut Signals,
-) -> Result<Exit, Failure> {
+) -> Result<Exit, CommandError> {
     let Some((program, arguments)) = command.split_first() else {
-        return Err(Failure::usage("there is no command to run".to_owned()));
+        return Err(CommandError::usage("there is no command to run".to_owned()));
     };
     let unsupervised = |error| {
-        Failure::usage(format!("cannot set up process supervision for the command: {error}"))
+        CommandError::usage(format!("cannot set up process supervision for the command: {error}"))
     };
     // The name is cosmetic, so a failure is ignored.
     let _ = rustix::thread::set_name(NAME);
@@ -58,7 +58,7 @@ pub(super) async fn run(
     command
         .args(arguments)
         .env_remove(link::VARIABLE)
-        .env("TANDEM_LOCK", text::shown(&request.name).to_string())
+        .env("TANDEM_LOCK", text::escaped(&request.name).to_string())
         .env("TANDEM_LOCK_TOKEN", lock.token().to_string());
     let schedule = Schedule::of(&lock);
     link.set_deadline(Some(schedule.backstop)).map_err(unsupervised)?;
@@ -68,7 +68,7 @@ pub(super) async fn run(
             link.set_deadline(None).map_err(unsupervised)?;
             release(lock).await;
             let program = program.to_string_lossy();
-            return Err(Failure::usage(format!("cannot start {program}: {error}")));
+            return Err(CommandError::usage(format!("cannot start {program}: {error}")));
         }
     };
     link.set_command(job.command());
@@ -171,8 +171,10 @@ impl Keeper {
         }
         self.link.set_deadline(None)?;
         match killed {
-            Ok(()) => say("tandem: killed the command so that it cannot run without the lock"),
-            Err(error) => say(format_args!("tandem: cannot kill the command: {error}")),
+            Ok(()) => {
+                print_stderr("tandem: killed the command so that it cannot run without the lock")
+            }
+            Err(error) => print_stderr(format_args!("tandem: cannot kill the command: {error}")),
         }
         Ok(())
     }
@@ -187,7 +189,7 @@ impl Keeper {
             Phase::Running => {
                 self.phase = Phase::Terminating { kill_by };
                 self.job.signal(Signal::TERM)?;
-                say(format_args!("tandem: {reason}; sent SIGTERM to the command"));
+                print_stderr(format_args!("tandem: {reason}; sent SIGTERM to the command"));
             }
             Phase::Terminating { kill_by: known } => *known = kill_by.min(*known),
             Phase::Killed { .. } => {}

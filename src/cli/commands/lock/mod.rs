@@ -18,9 +18,9 @@ use std::ffi::OsString;
 
 use tandem_server::Exit;
 
-use crate::command::{ClientTask, Command, Profile, Syntax, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, Syntax, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::lock::LockRequest;
 use crate::parser::globals::Globals;
 use crate::parser::options::LockOptions;
@@ -60,7 +60,7 @@ Exit codes:
   3  the cluster is unavailable
   4  COMMAND exited with 0 after it was signaled because the lock was at risk";
 
-impl Command for Args {
+impl CliCommand for Args {
     const SYNTAX: Syntax = Syntax { is_in_repl: false, ..Syntax::DEFAULT };
 
     fn validate(self, _: &Globals) -> Result<Task, String> {
@@ -76,11 +76,11 @@ struct RunLocked {
 }
 
 impl ClientTask for RunLocked {
-    fn profile(&self) -> Profile {
-        Profile { supervise: Some(supervisor::supervise), ..Profile::SUSTAINED }
+    fn profile(&self) -> TaskProfile {
+        TaskProfile { supervise: Some(supervisor::supervise), ..TaskProfile::SUSTAINED }
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         signals::runtime()?.block_on(async {
             let mut signals = Signals::listen_for_command()?;
             keeper::run(context, &self.lock, &self.command, &mut signals).await

@@ -18,7 +18,7 @@ use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tandem_server::process::descendants::Descendants;
 use tandem_server::process::relay::Relay;
-use tandem_server::{Exit, say};
+use tandem_server::{Exit, print_stderr};
 
 use super::job::exit_code;
 use super::keeper::{self, ABRUPT_GRACE_MAX};
@@ -36,7 +36,7 @@ pub(super) fn supervise() -> Option<Exit> {
         return None;
     }
     Some(Supervisor::start().and_then(Supervisor::run).unwrap_or_else(|error| {
-        say(format_args!("tandem: cannot supervise the command: {error}"));
+        print_stderr(format_args!("tandem: cannot supervise the command: {error}"));
         Exit::Usage
     }))
 }
@@ -74,7 +74,9 @@ impl Supervisor {
                 (Some(status), Some(deadline)) => return self.replace_keeper(status, deadline),
                 (None, Some(deadline)) if deadline <= now => {
                     self.descendants.kill()?;
-                    say("tandem: the lock was not renewed in time; the command was killed");
+                    print_stderr(
+                        "tandem: the lock was not renewed in time; the command was killed",
+                    );
                     let killed = ExitStatus::from_raw(Signal::KILL.as_raw());
                     return Ok(Exit::Command(exit_code(killed)));
                 }
@@ -94,7 +96,7 @@ impl Supervisor {
             }
         }
         self.descendants.kill()?;
-        say(format_args!(
+        print_stderr(format_args!(
             "tandem: the process that renews the lock has died ({status}); the command was stopped"
         ));
         Ok(Exit::Unknown)
@@ -139,7 +141,7 @@ fn exit_without_command(keeper: ExitStatus) -> Exit {
         // The signal ended the wait before the keeper had installed its handlers.
         Some(Some(Signal::TERM | Signal::INT | Signal::HUP | Signal::QUIT)) => Exit::Unavailable,
         Some(_) => {
-            say(format_args!(
+            print_stderr(format_args!(
                 "tandem: the process that acquires and renews the lock has died ({keeper})"
             ));
             Exit::Unknown

@@ -11,12 +11,12 @@ use super::{Entry, base64};
 
 pub fn is_entry(object: &Object) -> bool {
     let has = |name| object.fields.contains_key(name);
-    object.place == Nesting::Kvs || (has("key") && has("create_revision") && has("mod_revision"))
+    object.nesting == Nesting::Kvs || (has("key") && has("create_revision") && has("mod_revision"))
 }
 
 /// Whether the object is the document around the entries.
 pub fn is_response(object: &Object) -> bool {
-    let Object { fields, place, .. } = object;
+    let Object { fields, nesting, .. } = object;
     let is_known = |name: &String| ["header", "kvs", "more", "count"].contains(&&name[..]);
     let has_header = fields.get("header").is_some_and(|it| it.get("revision").is_some());
     let has_kvs = match fields.get("kvs") {
@@ -25,7 +25,7 @@ pub fn is_response(object: &Object) -> bool {
         // These entries were not streamed, so accepting the document would drop them.
         Some(_) => return false,
     };
-    *place == Nesting::Top && (has_header || has_kvs) && fields.keys().all(is_known)
+    *nesting == Nesting::Top && (has_header || has_kvs) && fields.keys().all(is_known)
 }
 
 #[derive(Default)]

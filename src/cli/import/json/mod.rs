@@ -59,7 +59,7 @@ impl<'a> Json<'a> {
             return self.etcd.response(object);
         } else if let Some(names) = consul::names_of(object) {
             self.consul.entry(object, names, out)?
-        } else if object.place == Nesting::Array {
+        } else if object.nesting == Nesting::Array {
             // `consul kv import` also accepts entries without flags.
             return Err(
                 "has an array entry whose value may be text or base64: for text, pipe the file \
@@ -85,7 +85,7 @@ impl<'a> Json<'a> {
             Leased::Refuse => out.push(Item::Missing(format!(
                 "{} is not stored, because the TTL of its lease or session is not in the export: \
                  use --leased skip, --leased keep, or a TTL such as --leased 60s",
-                text::named(&key)
+                text::in_quotes(&key)
             ))),
         }
     }

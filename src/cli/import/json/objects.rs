@@ -25,7 +25,7 @@ pub enum Nesting {
 
 pub struct Object {
     pub line: u64,
-    pub place: Nesting,
+    pub nesting: Nesting,
     pub fields: Map<String, Value>,
 }
 
@@ -132,7 +132,7 @@ impl<'a> Objects<'a> {
             let cause = message.split(" at line ").next().unwrap_or_default();
             at(line, &format!("starts an object that is not valid JSON: {cause}"))
         })?;
-        Ok(Some(Object { line, place, fields }))
+        Ok(Some(Object { line, nesting: place, fields }))
     }
 
     fn scan(&mut self, object: &mut Partial, place: Nesting) -> Result<(), String> {

@@ -28,7 +28,7 @@ pub fn record(object: &Object, out: &mut Output) -> Result<Record, String> {
             },
             None => {
                 let name: String = name.chars().take(64).collect();
-                let topic = format!("field {}", text::named(name.as_bytes()));
+                let topic = format!("field {}", text::in_quotes(name.as_bytes()));
                 out.note_once(&topic, || at(object.line, &format!("has the {topic}: ignored")));
             }
         }

@@ -37,8 +37,8 @@ fn shown(item: Result<Item, String>) -> String {
             let ttl = ttl.map(|it| format!(" for {it:?}")).unwrap_or_default();
             format!(
                 "{}={}{ttl}",
-                tandem_protocol::text::shown(&key),
-                tandem_protocol::text::shown(&value)
+                tandem_protocol::text::escaped(&key),
+                tandem_protocol::text::escaped(&value)
             )
         }
         Ok(Item::Note(message)) => format!("note: {message}"),

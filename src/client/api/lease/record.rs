@@ -76,7 +76,7 @@ impl LeaseRecord {
                 }
                 None => (Claim::Legacy, line),
             };
-            record.insert(text::read(key.as_bytes()).ok()?.into_owned().into(), claim);
+            record.insert(text::unescaped(key.as_bytes()).ok()?.into_owned().into(), claim);
         }
         Some(record)
     }
@@ -125,16 +125,16 @@ impl LeaseRecord {
     }
 
     fn line_bytes(&self, key: &Key) -> usize {
-        text::shown(key).to_string().len() + self.id.map_or(1, |_| LINE_BYTES)
+        text::escaped(key).to_string().len() + self.id.map_or(1, |_| LINE_BYTES)
     }
 }
 
 /// The text that adds a claim when it is appended to a record.
 pub(super) fn line(key: &Key, claim: Claim) -> String {
     match claim {
-        Claim::Legacy => format!("\n{}", text::shown(key)),
+        Claim::Legacy => format!("\n{}", text::escaped(key)),
         Claim::Revision(it) => {
-            format!("\n{:010}.{:020} {}", it.loss_epoch.0, it.op.0, text::shown(key))
+            format!("\n{:010}.{:020} {}", it.loss_epoch.0, it.op.0, text::escaped(key))
         }
     }
 }

@@ -233,7 +233,7 @@ impl Log {
     ///
     /// # Errors
     /// An I/O error. A later call removes the remaining files.
-    pub fn forget_below(&mut self, number: u64) -> Result<(), LogError> {
+    pub fn remove_below(&mut self, number: u64) -> Result<(), LogError> {
         while let Some(&oldest) = self.files.front().filter(|&&oldest| oldest < number) {
             let name = name_of(oldest);
             self.directory.remove(&name).map_err(|error| io_error(&name, error))?;

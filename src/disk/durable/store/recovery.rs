@@ -44,7 +44,7 @@ const LOCK_RETRY: Duration = Duration::from_millis(1);
 /// # Errors
 /// An I/O error, or another process has the store open.
 pub fn prepare(path: &Path) -> Result<(), BaseError> {
-    persist::make_folder(path).map_err(failed)?;
+    persist::create_directory(path).map_err(failed)?;
     let lock = lock(path)?;
     let renewed = renew(path).map_err(failed);
     // Closing the file is not enough: between `fork` and `exec`, a child shares all descriptors.
@@ -115,10 +115,10 @@ fn renew(path: &Path) -> io::Result<()> {
     persist::renew(&files)?;
     directories.push(keyspaces);
     for directory in &directories {
-        optional(persist::sync_folder(directory))?;
+        optional(persist::sync_directory(directory))?;
     }
-    persist::sync_folder(path)?;
-    persist::sync_folder(persist::parent(path))
+    persist::sync_directory(path)?;
+    persist::sync_directory(persist::parent(path))
 }
 
 /// Maps a missing file to `None`. `fjall` reports missing files when it opens the store.

@@ -305,7 +305,7 @@ mod tests {
             }
         }
         checkpoint(&store, &mut layers);
-        let size = PageSize { keys_alone: true, ..PageSize::new(1_000, 1_000) };
+        let size = PageSize { keys_only: true, ..PageSize::new(1_000, 1_000) };
         let page = layers.range(SET, b"", None, size).expect("it is readable");
         assert_eq!(page.records.len(), 102, "one megabyte was scanned");
         assert!(page.records.iter().all(|it| it.value.is_empty()));

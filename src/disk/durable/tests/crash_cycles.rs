@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::types::Incarnation;
 use tandem_replication::effect::StoreEffect;
 
@@ -19,7 +19,7 @@ use crate::durable::tests::sim_store::SimStore;
 pub fn open(disk: &SimDisk) -> Result<RecoveredEngine, DurableError> {
     let base = SimStore::open(disk.clone())?;
     let directory = Box::new(disk.clone());
-    DurableEngine::open(directory, Arc::new(base), KEY_SETS, &Limits::default(), FILE_BYTES)
+    DurableEngine::open(directory, Arc::new(base), KEY_SETS, &ServerLimits::default(), FILE_BYTES)
 }
 
 /// The disk failed, so the process exits.
@@ -130,7 +130,7 @@ impl WorkerRun {
                         Err(_) => return Err(DiskFailure),
                     }
                     let below = self.engine.end_checkpoint(from);
-                    self.log.forget_below(below).map_err(|_| DiskFailure)?;
+                    self.log.remove_below(below).map_err(|_| DiskFailure)?;
                 }
             }
         }
@@ -214,7 +214,7 @@ pub fn run_crash_cycles(seed: u64, kind: FaultMode, kinds: u64) -> Result<(), St
         let mut generator = EffectGenerator::of(&all, kinds);
         let RecoveredEngine { mut engine, log, .. } = found;
         let incarnation = Incarnation(cycle + 1);
-        engine.become_incarnation(incarnation);
+        engine.set_incarnation(incarnation);
         let mut run = WorkerRun::of(engine, log);
         if kind == FaultMode::AllFaults && fault_rng.below(2) == 0 {
             disk.fail_sync_after(fault_rng.below(10));

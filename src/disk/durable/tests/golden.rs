@@ -13,8 +13,8 @@ use bytes::Bytes;
 use tandem_protocol::message::{DedupRecord, DedupSnapshot};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::*;
-use tandem_protocol::wire::Pieces;
-use tandem_replication::history::History;
+use tandem_protocol::wire::VectoredBuffer;
+use tandem_replication::history::EpochHistory;
 use tandem_replication::lease::PersistedPromise;
 use tandem_replication::recovered_replica::{PersistentState, RecoveredReplica};
 
@@ -35,7 +35,7 @@ fn entry(op: u64, change: Change) -> Rc<Entry> {
     };
     Rc::new(Entry {
         epoch: Epoch(7),
-        born: Epoch(6),
+        first_epoch: Epoch(6),
         op: Op(op),
         origin: Some(origin),
         key: Bytes::from("key"),
@@ -68,7 +68,7 @@ fn persistent_state() -> PersistentState {
     };
     let kept = PersistedPromise { primary: member(1), epoch: Epoch(7), promise: Span(310_000_000) };
     let (configuration, persisted) = (Some(configuration), vec![kept]);
-    PersistentState { configuration, persisted, whole_from: Some(Op(990)) }
+    PersistentState { configuration, persisted, complete_at: Some(Op(990)) }
 }
 
 fn records() -> Vec<(&'static str, LogRecord)> {
@@ -117,7 +117,7 @@ fn records() -> Vec<(&'static str, LogRecord)> {
 }
 
 fn row() -> (RecoveredReplica, Tombstones) {
-    let mut history = History::default();
+    let mut history = EpochHistory::default();
     history.record(LogId { epoch: Epoch(6), op: Op(900) });
     let recovered_replica = RecoveredReplica {
         set: SET,
@@ -143,7 +143,7 @@ fn hex(bytes: &[u8]) -> String {
 fn no_record_changes_its_bytes() {
     let mut text = String::new();
     for (name, record) in records() {
-        let mut batch = Pieces::default();
+        let mut batch = VectoredBuffer::default();
         record.encode(&mut batch);
         let bytes = batch.joined();
         assert_eq!(LogRecord::decode(&bytes).expect("it was just encoded"), [record]);
@@ -163,7 +163,7 @@ fn no_record_changes_its_bytes() {
 #[test]
 fn every_kind_of_record_has_a_sample() {
     let first = |record: &LogRecord| {
-        let mut batch = Pieces::default();
+        let mut batch = VectoredBuffer::default();
         record.encode(&mut batch);
         batch.joined()[0]
     };
@@ -181,7 +181,7 @@ fn rows_of_earlier_versions_are_read() {
         decode_row(&encode_row(&recovered_replica, &tombstones)).expect("it was just encoded");
     assert_eq!(read, (recovered_replica.clone(), tombstones.clone()));
     // An older row records its last write only in its deduplication records, if at all.
-    let history = History::starting_at(recovered_replica.committed, &recovered_replica.dedup);
+    let history = EpochHistory::starting_at(recovered_replica.committed, &recovered_replica.dedup);
     let older = RecoveredReplica { history, ..recovered_replica.clone() };
     let row = (&recovered_replica, &tombstones, &recovered_replica.expiries);
     let read = decode_row(&postcard::to_stdvec(&row).expect("encoding into memory cannot fail"));

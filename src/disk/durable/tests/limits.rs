@@ -114,14 +114,14 @@ fn a_checkpoint_compacts_if_no_other_thread_does() {
 fn writers_are_throttled_while_a_checkpoint_waits() {
     let found = super::open(&SimDisk::default()).expect("an empty disk");
     let mut engine = found.engine;
-    engine.become_incarnation(Incarnation(1));
+    engine.set_incarnation(Incarnation(1));
     let (_, waits) = engine.begin_checkpoint(Model::new(KEY_SETS).holdings());
-    engine.allow_lag(8 * FILE_BYTES);
+    engine.set_lag_limit(8 * FILE_BYTES);
     // Log enough to make a checkpoint due, then half of the allowed lag, then the other half.
     for (bytes, strained) in [(0, 0..=0), (5, 0..=0), (4, 50..=100), (3, 100..=100)] {
         let mut written = 0;
         while written < bytes * FILE_BYTES {
-            engine.become_incarnation(Incarnation(2));
+            engine.set_incarnation(Incarnation(2));
             written += engine.next_batch().expect("a batch is due").payload.len() as u64;
         }
         let strain = (engine.strain() * 100.0) as u64;

@@ -22,7 +22,7 @@ use std::cell::Cell;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::types::{KeySet, LossEpoch, Op, Revision};
 use tempfile::{TempDir, tempdir};
 
@@ -173,7 +173,7 @@ fn store_and_model_agree() {
     for _ in 0..6 {
         let store = Store::open(&location.join("store"), RESOURCES).expect("a store opens again");
         let directory = Directory::open(&location.join("log")).expect("the directory is created");
-        let limits = Limits::default();
+        let limits = ServerLimits::default();
         let (directory, store) = (Box::new(directory), Arc::new(store));
         let found = DurableEngine::open(directory, store, KEY_SETS, &limits, FILE_BYTES);
         let found = found.expect("the data is intact");

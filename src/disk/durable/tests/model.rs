@@ -4,14 +4,14 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::DedupSnapshot;
 use tandem_protocol::types::{
-    Change, Entry, Epoch, Expiry, KeySet, LossEpoch, Op, Origin, Part, Record, RequestNumber,
-    Revision, RunId, SessionId, Written,
+    Change, CopyRunId, Entry, Epoch, Expiry, KeySet, LossEpoch, Op, Origin, Record, RequestNumber,
+    Revision, SessionId, TransactionChange, Written,
 };
 use tandem_replication::effect::{PageSize, StoreEffect};
-use tandem_replication::recovered_replica::{Holdings, PersistentState, RecoveredReplica};
+use tandem_replication::recovered_replica::{PersistentState, RecoveredReplica, ReplicaSnapshots};
 use tandem_store::change_log::CHANGE_LOG_BYTES_MAX;
 use tandem_store::reference::ReferenceStore;
 
@@ -26,7 +26,9 @@ pub struct Model {
 
 impl Model {
     pub fn new(key_sets: u16) -> Model {
-        Model { store: ReferenceStore::new(key_sets, &Limits::default(), CHANGE_LOG_BYTES_MAX) }
+        Model {
+            store: ReferenceStore::new(key_sets, &ServerLimits::default(), CHANGE_LOG_BYTES_MAX),
+        }
     }
 
     pub fn apply(&mut self, effect: &StoreEffect) {
@@ -34,8 +36,8 @@ impl Model {
     }
 
     /// The state that a worker's replicas would pass to a checkpoint.
-    pub fn holdings(&self) -> Holdings {
-        Holdings::of_model(self.store.recovered_replicas())
+    pub fn holdings(&self) -> ReplicaSnapshots {
+        ReplicaSnapshots::of_model(self.store.recovered_replicas())
     }
 
     /// Whether the recovered state equals this model.
@@ -156,8 +158,9 @@ impl EffectGenerator {
             }
             _ => {
                 let whole_from = (rng.below(2) == 0).then(|| Op(rng.below(50)));
-                let persistent_state = PersistentState { whole_from, ..PersistentState::default() };
-                StoreEffect::Remember { set, number, persistent_state }
+                let persistent_state =
+                    PersistentState { complete_at: whole_from, ..PersistentState::default() };
+                StoreEffect::Persist { set, number, persistent_state }
             }
         }
     }
@@ -209,7 +212,7 @@ impl Progress {
                 keys.dedup();
                 let part = |key| {
                     let value = (rng.below(3) > 0).then(|| value(rng));
-                    Part { key, value, expiry: None }
+                    TransactionChange { key, value, expiry: None }
                 };
                 keys.into_iter().map(part).collect()
             });
@@ -222,7 +225,7 @@ impl Progress {
             });
             self.window.push(Rc::new(Entry {
                 epoch: Epoch(self.epoch),
-                born: Epoch(self.epoch),
+                first_epoch: Epoch(self.epoch),
                 op,
                 origin,
                 key: key(rng),
@@ -258,7 +261,7 @@ impl Progress {
         let (records, read_at) = self.records(rng);
         let drawn = (0..rng.below(4)).map(|_| key(rng));
         let deleted = drawn.filter(|key| records.iter().all(|it| it.key != key)).collect();
-        let (run, through) = (RunId(1), None);
+        let (run, through) = (CopyRunId(1), None);
         StoreEffect::StoreChanges { set, run, through, read_at, records, deleted }
     }
 
@@ -267,6 +270,6 @@ impl Progress {
         ends.sort_unstable();
         let [after, through] = ends.map(|end| (rng.below(4) > 0).then_some(end));
         let (records, read_at) = self.records(rng);
-        StoreEffect::StoreChunk { set, run: RunId(1), after, through, read_at, records }
+        StoreEffect::StoreChunk { set, run: CopyRunId(1), after, through, read_at, records }
     }
 }

@@ -12,10 +12,15 @@ use tandem_protocol::types::KeySet;
 
 use super::batch::MessageBatch;
 use super::{Repair, recovery};
-use crate::context::{ClusterState, Context};
+use crate::context::{ClusterState, MetaContext};
 
 impl Repair {
-    pub(super) fn invalidate(&mut self, cx: &mut Context, set: KeySet, batch: &mut MessageBatch) {
+    pub(super) fn invalidate(
+        &mut self,
+        cx: &mut MetaContext,
+        set: KeySet,
+        batch: &mut MessageBatch,
+    ) {
         self.check_primary(cx, set, batch);
         self.check_secondaries(cx, set, batch);
     }

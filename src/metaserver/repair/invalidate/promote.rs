@@ -15,9 +15,9 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, Epoch, KeySet, Member, Op, ServerId};
 use tandem_protocol::view::Resignation;
 
-use crate::context::{ClusterState, Context};
-use crate::effect::MetaNote;
-use crate::repair::batch::{Header, MessageBatch};
+use crate::context::{ClusterState, MetaContext};
+use crate::effect::MetaEvent;
+use crate::repair::batch::{BatchHeader, MessageBatch};
 use crate::repair::recovery::Role;
 use crate::repair::{Repair, learners, recovery};
 use crate::retry::QueryId;
@@ -62,7 +62,7 @@ impl Repair {
     /// Checks the primary of `set`, and looks for a successor if it needs one.
     pub(super) fn check_primary(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         set: KeySet,
         batch: &mut MessageBatch,
     ) {
@@ -79,7 +79,7 @@ impl Repair {
             && let Some(link) = cx.state().link_to(configuration.primary, set)
             && epoch.resend_resign.allow(cx.now, cx.options.timing.retry)
         {
-            batch.add(Header::Resign { link }, set, configuration.epoch);
+            batch.add(BatchHeader::Resign { link }, set, configuration.epoch);
         }
         let secondaries = configuration.secondaries.iter().copied();
         let candidates: Vec<_> = secondaries.filter(|&it| !cx.ledger.is_dead(it)).collect();
@@ -138,7 +138,7 @@ impl Repair {
     /// Probes the live secondaries, and promotes the best one once enough of them have replied.
     fn choose_successor(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         failover: &Failover,
         candidates: &[Member],
         batch: &mut MessageBatch,
@@ -147,7 +147,7 @@ impl Repair {
         let probe = |&member: &Member| Some((member, self.probe(state, failover, member, batch)?));
         let replies: Vec<_> = candidates.iter().filter_map(probe).collect();
         let is_unproven = matches!(failover.fault, PrimaryFault::Suspected | PrimaryFault::Stalled);
-        if is_unproven && replies.iter().any(|(_, report)| report.hears) {
+        if is_unproven && replies.iter().any(|(_, report)| report.lease_may_be_held) {
             return;
         }
         let expected = candidates.iter().filter(|&&it| !state.is_suspected(it)).count();
@@ -167,7 +167,7 @@ impl Repair {
     /// data may return. If there are none, only an ex-member with all writes can prevent its loss.
     fn fail_over_without_secondaries(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         failover: &Failover,
         batch: &mut MessageBatch,
     ) {
@@ -192,7 +192,7 @@ impl Repair {
         if report.last_op >= required {
             recovery::record(cx, configuration.primary, set, Role::Primary);
             let epoch = self.install(cx, set, member, Vec::new()).epoch;
-            cx.outbox.log(MetaNote::Promoted { set, epoch, primary: member });
+            cx.outbox.log(MetaEvent::Promoted { set, epoch, primary: member });
         } else if elapsed >= EX_MEMBER_TIMEOUT {
             // No replica can send the missing writes, and only a lost key set can be recovered.
             self.mark_lost(cx, set);
@@ -200,7 +200,7 @@ impl Repair {
     }
 
     /// There is no successor: gives a resigned or stalled primary a new epoch, if its server is up.
-    fn reinstate(&mut self, cx: &mut Context, failover: &Failover) {
+    fn reinstate(&mut self, cx: &mut MetaContext, failover: &Failover) {
         let primary = failover.configuration.primary;
         let is_alive = matches!(failover.fault, PrimaryFault::Resigned | PrimaryFault::Stalled);
         if is_alive && cx.state().is_up(primary) {
@@ -209,7 +209,7 @@ impl Repair {
     }
 
     /// Installs `primary`. The old primary stays as a secondary if it is known to be alive.
-    fn promote(&mut self, cx: &mut Context, failover: &Failover, primary: Member) {
+    fn promote(&mut self, cx: &mut MetaContext, failover: &Failover, primary: Member) {
         let Failover { set, ref configuration, fault, .. } = *failover;
         let (state, old) = (cx.state(), configuration.primary);
         let old_stays = match fault {
@@ -238,7 +238,7 @@ impl Repair {
         if old_stays {
             repair.resume_after = cx.now + RESUME_BACKOFF;
         }
-        cx.outbox.log(MetaNote::Promoted { set, epoch, primary });
+        cx.outbox.log(MetaEvent::Promoted { set, epoch, primary });
     }
 
     /// Probes `member` if a probe is due, and returns its recent reply.
@@ -254,7 +254,7 @@ impl Repair {
         if let Some(link) = state.link_to(member, set) {
             let query = probes.entry(member).or_default();
             if query.send_if_due(state.now, batch.query_id(link), timing.heartbeat, timing) {
-                let header = Header::Probe { link, suspect: configuration.primary };
+                let header = BatchHeader::Probe { link, suspect: configuration.primary };
                 batch.add(header, set, configuration.epoch);
             }
         }
@@ -285,7 +285,7 @@ impl Repair {
     /// server may relay it. Returns whether it concerns the current epoch.
     pub(crate) fn on_resigned(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         agenda: &mut Agenda,
         resignation: Resignation,
     ) -> bool {

@@ -10,9 +10,9 @@
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{Configuration, Epoch, KeySet, Member, Op};
 
-use crate::context::{ClusterState, Context};
-use crate::effect::MetaNote;
-use crate::repair::batch::{Header, MessageBatch};
+use crate::context::{ClusterState, MetaContext};
+use crate::effect::MetaEvent;
+use crate::repair::batch::{BatchHeader, MessageBatch};
 use crate::repair::recovery::Role;
 use crate::repair::set_state::Complaints;
 use crate::repair::{Repair, recovery, surplus};
@@ -29,7 +29,7 @@ impl Repair {
     /// Checks the secondaries of `set`, and removes those that have failed or may leave.
     pub(super) fn check_secondaries(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         set: KeySet,
         batch: &mut MessageBatch,
     ) {
@@ -50,9 +50,9 @@ impl Repair {
                 continue;
             }
             let header = if self.seems_faulty(state, set, member) {
-                Header::ConfirmRemoval { link, member }
+                BatchHeader::ConfirmRemoval { link, member }
             } else if self.may_leave(state, set, configuration, member) {
-                Header::ConfirmLeave { link, member }
+                BatchHeader::ConfirmLeave { link, member }
             } else {
                 self.epoch_mut(set).removals.remove(&member);
                 continue;
@@ -118,7 +118,7 @@ impl Repair {
     /// the removals that took place.
     pub(crate) fn on_removal_confirmed(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         primary: Member,
         id: QueryId,
         member: Member,
@@ -139,7 +139,7 @@ impl Repair {
             let is_surplus = is_requested && surplus::is_surplus(state, set, member);
             if is_surplus {
                 let epoch = self.install_without(cx, set, &[member], Some(prepared));
-                cx.outbox.log(MetaNote::LetGo { set, epoch, member });
+                cx.outbox.log(MetaEvent::SurplusRemoved { set, epoch, member });
             } else if !is_requested
                 || state.ledger.is_leaving(member.server)
                 || self.seems_faulty(state, set, member)
@@ -156,19 +156,25 @@ impl Repair {
 
     /// Removes secondaries whose replicas have to be replaced. `prepared` is the primary's prepared
     /// op, if the primary confirmed the removal.
-    fn remove(&mut self, cx: &mut Context, set: KeySet, members: &[Member], prepared: Option<Op>) {
+    fn remove(
+        &mut self,
+        cx: &mut MetaContext,
+        set: KeySet,
+        members: &[Member],
+        prepared: Option<Op>,
+    ) {
         for &member in members {
             recovery::record(cx, member, set, Role::Secondary);
         }
         let epoch = self.install_without(cx, set, members, prepared);
         for &member in members {
-            cx.outbox.log(MetaNote::Removed { set, epoch, member });
+            cx.outbox.log(MetaEvent::Removed { set, epoch, member });
         }
     }
 
     fn install_without(
         &mut self,
-        cx: &mut Context,
+        cx: &mut MetaContext,
         set: KeySet,
         members: &[Member],
         prepared: Option<Op>,

@@ -92,7 +92,7 @@ impl Harness {
 
     fn answer(&mut self, sent: &Sent, answer: Reply) -> Vec<SessionEffect> {
         let Sent { link, attempt, .. } = *sent;
-        self.input(SessionInput::Answer { link, attempt, answer })
+        self.input(SessionInput::Reply { link, attempt, answer })
     }
 
     fn refuse(&mut self, sent: &Sent, refusal: Refusal) -> Vec<SessionEffect> {

@@ -224,7 +224,10 @@ fn under_overload_a_call_waits_longer_before_it_wants_a_view() {
     // The call has 5 s, and keeps three quarters of them for another server.
     for (expected, waited) in [(0, 100), (800, 800), (4_000, 1_250)] {
         let mut harness = Harness::connected();
-        harness.session.expect(Waits { link: Span::ZERO, answer: Span::from_millis(expected) });
+        harness.session.set_overload_timeouts(OverloadTimeouts {
+            link: Span::ZERO,
+            answer: Span::from_millis(expected),
+        });
         harness.send(get());
         let before = harness.now;
         harness.tick_until(|it| *it == SessionEffect::FetchView);

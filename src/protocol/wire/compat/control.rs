@@ -10,11 +10,11 @@ use super::replies::{downgrade_event, upgrade_events};
 use crate::message::{
     ClusterAnswer, ClusterRequest, ElasticRequest, FEATURE_ACCESS, FEATURE_CLOCK,
     FEATURE_CLOCK_RELAY, FEATURE_COMMANDS, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN,
-    FEATURE_EARLY, FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_HISTORIES, FEATURE_IDLE,
-    FEATURE_KEYS, FEATURE_LIFETIMES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OVERVIEW,
-    FEATURE_PATIENCE, FEATURE_PING, FEATURE_POINTS, FEATURE_RAISE, FEATURE_RESTART,
+    FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS, FEATURE_HISTORIES,
+    FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OVERVIEW,
+    FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX, FEATURE_RESTART,
     FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS,
-    FEATURE_WATCHES, MoveCommand, PeerMessage, ToMeta, ToServer,
+    FEATURE_TTLS, FEATURE_WATCHES, MoveCommand, PeerMessage, ToMeta, ToServer,
 };
 use crate::types::Op;
 
@@ -23,32 +23,41 @@ use crate::types::Op;
 #[must_use]
 pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>> {
     match message {
-        ToMeta::Stored(_) if features & FEATURE_ACCESS == 0 => None,
+        ToMeta::QuotaUsage(_) if features & FEATURE_ACCESS == 0 => None,
         ToMeta::Clock { .. } if features & FEATURE_CLOCK_RELAY == 0 => None,
-        ToMeta::Sealed { .. } | ToMeta::OldCopyKept(_) if features & FEATURE_RAISE == 0 => None,
+        ToMeta::Sealed { .. } | ToMeta::StaleReplicaLossEpoch(_)
+            if features & FEATURE_RAISE == 0 =>
+        {
+            None
+        }
         // A rebuild, the only receiver, ignores the commit point.
-        &ToMeta::OldCopyKept(seal) if features & FEATURE_COMMANDS == 0 => {
+        &ToMeta::StaleReplicaLossEpoch(seal) if features & FEATURE_COMMANDS == 0 => {
             Some(Cow::Owned(ToMeta::Sealed { seal, committed: Op(0) }))
         }
         ToMeta::Settings(_) if features & FEATURE_SETTINGS == 0 => None,
         ToMeta::Idle { .. } if features & FEATURE_IDLE == 0 => None,
-        ToMeta::LostWrite { .. } if features & FEATURE_KEYS == 0 => None,
+        ToMeta::LostWrite { .. } if features & FEATURE_KEY_RULES == 0 => None,
         ToMeta::Load(_) if features & FEATURE_ELASTIC == 0 => None,
         ToMeta::SetSizes(_) if features & FEATURE_SET_SIZES == 0 => None,
-        ToMeta::Takes { .. } if features & FEATURE_SIZES == 0 => None,
-        ToMeta::OldCopies { .. } | ToMeta::Kept { .. } if features & FEATURE_LOSSES == 0 => None,
-        ToMeta::EnrollWith { registration, disk, sets }
+        ToMeta::SizeLimits { .. } if features & FEATURE_SIZES == 0 => None,
+        ToMeta::StaleReplicas { .. } | ToMeta::StaleReplicaKept { .. }
+            if features & FEATURE_LOSSES == 0 =>
+        {
+            None
+        }
+        ToMeta::RegisterWithSets { registration, disk, sets }
             if features & FEATURE_STORED_SETS == 0 && features & FEATURE_DISKS != 0 =>
         {
             let logs = sets.iter().filter_map(|it| it.end).collect();
             let registration = registration.clone();
-            Some(Cow::Owned(ToMeta::Enroll { registration, disk: *disk, logs }))
+            Some(Cow::Owned(ToMeta::RegisterWithDisk { registration, disk: *disk, logs }))
         }
         _ if features & FEATURE_DISKS != 0 => Some(Cow::Borrowed(message)),
-        ToMeta::Enroll { registration, .. } | ToMeta::EnrollWith { registration, .. } => {
+        ToMeta::RegisterWithDisk { registration, .. }
+        | ToMeta::RegisterWithSets { registration, .. } => {
             Some(Cow::Owned(ToMeta::Register(registration.clone())))
         }
-        ToMeta::Aged { .. } => None,
+        ToMeta::DiskGeneration { .. } => None,
         message => Some(Cow::Borrowed(message)),
     }
 }
@@ -63,11 +72,11 @@ pub fn for_peer(features: u64, message: &PeerMessage) -> Option<Cow<'_, PeerMess
         PeerMessage::Behind { .. } => FEATURE_DISKS,
         PeerMessage::RunHolds { .. } => FEATURE_HISTORIES,
         PeerMessage::Clock { .. } => FEATURE_CLOCK,
-        PeerMessage::History { .. } => FEATURE_EARLY,
+        PeerMessage::History { .. } => FEATURE_PRIMARY_ONLY_WRITES,
         PeerMessage::Watched { .. }
         | PeerMessage::Backfill { .. }
         | PeerMessage::LegacyBackfill { .. } => FEATURE_WATCHES,
-        PeerMessage::AskPoint { .. } | PeerMessage::Point { .. } => FEATURE_POINTS,
+        PeerMessage::ReadIndexRequest { .. } | PeerMessage::ReadIndex { .. } => FEATURE_READ_INDEX,
         _ => 0,
     };
     (features & needed == needed).then(|| match *message {
@@ -81,8 +90,8 @@ pub fn for_peer(features: u64, message: &PeerMessage) -> Option<Cow<'_, PeerMess
     })
 }
 
-/// Converts a received message to its current form. A malformed `LegacyBackfill` stays as it is, and
-/// the replica ignores it.
+/// Converts a received message to its current form. A malformed `LegacyBackfill` stays as it is,
+/// and the replica ignores it.
 #[must_use]
 #[inline]
 pub fn upgrade_peer(message: PeerMessage) -> PeerMessage {
@@ -143,14 +152,18 @@ pub fn request_for(features: u64, request: &ClusterRequest) -> Option<Cow<'_, Cl
         }
         ClusterRequest::Overview if features & FEATURE_OVERVIEW == 0 => None,
         ClusterRequest::Settings(_) if features & FEATURE_SETTINGS == 0 => None,
-        ClusterRequest::Patience if features & FEATURE_PATIENCE == 0 => None,
+        ClusterRequest::Patience if features & FEATURE_FAILURE_TIMEOUTS == 0 => None,
         ClusterRequest::Drain { .. } | ClusterRequest::SetCopies { .. }
             if features & FEATURE_DRAIN == 0 =>
         {
             None
         }
         ClusterRequest::Elastic(_) if features & FEATURE_ELASTIC == 0 => None,
-        ClusterRequest::Elastic(ElasticRequest::LostWrites) if features & FEATURE_KEYS == 0 => None,
+        ClusterRequest::Elastic(ElasticRequest::LostWrites)
+            if features & FEATURE_KEY_RULES == 0 =>
+        {
+            None
+        }
         ClusterRequest::Elastic(
             ElasticRequest::Membership(..) | ElasticRequest::Plan(MoveCommand::Membership(..)),
         ) if features & FEATURE_MEMBERSHIP == 0 => None,
@@ -161,9 +174,9 @@ pub fn request_for(features: u64, request: &ClusterRequest) -> Option<Cow<'_, Cl
             None
         }
         ClusterRequest::AwaitFailover { .. } if features & FEATURE_FAILOVER_POLL == 0 => None,
-        ClusterRequest::Lifetimes { .. } if features & FEATURE_LIFETIMES == 0 => None,
+        ClusterRequest::Lifetimes { .. } if features & FEATURE_TTLS == 0 => None,
         ClusterRequest::Fate { .. } | ClusterRequest::ChoosePrimary { .. }
-            if features & FEATURE_EARLY == 0 =>
+            if features & FEATURE_PRIMARY_ONLY_WRITES == 0 =>
         {
             None
         }

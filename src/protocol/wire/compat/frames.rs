@@ -14,7 +14,7 @@ use crate::wire::frame::{
     Frame, HEADER_BYTES_USUAL, WireError, decode_header, encode, in_pieces, no_tail,
 };
 use crate::wire::limits::{Kind, Limits};
-use crate::wire::pieces::{Pieces, find};
+use crate::wire::pieces::{VectoredBuffer, find};
 use crate::wire::raw::Raw;
 use crate::wire::reply::{RecordHeader, record_headers, records_of};
 use crate::wire::request::ExpectHeader;
@@ -146,7 +146,7 @@ pub fn encode_request(
     request: &Request,
 ) -> Result<(), WireError> {
     let (header, tail) = request_header(request);
-    encode(buffer, limits, (Kind::Request, id), (&header, HEADER_BYTES_USUAL), tail)
+    encode(buffer, limits, Kind::Request, id, &header, HEADER_BYTES_USUAL, tail)
 }
 
 /// Whether the request should be sent with `request_pieces`, because it is too large to be copied
@@ -166,11 +166,11 @@ pub fn request_pieces(
     request: &Request,
 ) -> Result<Vec<Bytes>, WireError> {
     let (header, _) = request_header(request);
-    let mut body = Pieces::default();
+    let mut body = VectoredBuffer::default();
     let encoded = body.append(&header, |part| find(request.operation.expected(), part));
     encoded.map_err(|_| WireError::Malformed { kind: Kind::Request })?;
     request.operation.value().into_iter().for_each(|value| body.push(value.clone()));
-    in_pieces(limits, (Kind::Request, id), body)
+    in_pieces(limits, Kind::Request, id, body)
 }
 
 fn request_header(request: &Request) -> (RequestHeader<'_>, &[u8]) {
@@ -283,7 +283,7 @@ pub fn encode_answer(
     answer: &Answer,
 ) -> Result<(), WireError> {
     let (header, tail) = answer_header(answer);
-    encode(buffer, limits, (Kind::Answer, id), (&header, HEADER_BYTES_USUAL), tail)
+    encode(buffer, limits, Kind::Answer, id, &header, HEADER_BYTES_USUAL, tail)
 }
 
 /// Whether the answer should be sent with `answer_pieces`, because it is too large to be copied at
@@ -302,11 +302,11 @@ pub fn is_large_answer(answer: &Answer) -> bool {
 pub fn answer_pieces(limits: &Limits, id: u64, answer: &Answer) -> Result<Vec<Bytes>, WireError> {
     let (value, records) = contents(answer);
     let (header, _) = answer_header(answer);
-    let mut body = Pieces::default();
+    let mut body = VectoredBuffer::default();
     let encoded = body.append(&header, |part| find(records.iter().map(|it| &it.value), part));
     encoded.map_err(|_| WireError::Malformed { kind: Kind::Answer })?;
     value.into_iter().for_each(|value| body.push(value.clone()));
-    in_pieces(limits, (Kind::Answer, id), body)
+    in_pieces(limits, Kind::Answer, id, body)
 }
 
 /// The parts of an answer that have values; the first is the tail.

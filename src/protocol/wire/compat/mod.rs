@@ -17,13 +17,14 @@
 //! | `ack_level` of `Reply::Written` | bit 39 of the request ID |
 //! | three refusals | a size limit of 0 |
 //!
-//! *Downgrading* converts a typed message for an old peer, and *upgrading* converts what an old peer
-//! sent. Both preserve a write's origin, and deduplication records hold only a position and a
+//! *Downgrading* converts a typed message for an old peer, and *upgrading* converts what an old
+//! peer sent. Both preserve a write's origin, and deduplication records hold only a position and a
 //! `Written`. A retry is therefore deduplicated even if its attempts use different encodings.
 //!
 //! | File | Content |
 //! |---|---|
 //! | `released.rs`, `released_meta.rs` | the frozen types, which the client library also exports |
+//! | `released_api.rs` | released methods that take those types, and other frozen types |
 //! | `frames.rs` | their frames, `Kind::Request` and `Kind::Answer` |
 //! | `requests.rs`, `replies.rs` | conversions on the data path |
 //! | `control.rs` | conversions on the other links, and the feature that each message needs |
@@ -31,6 +32,7 @@
 mod control;
 mod frames;
 pub mod released;
+pub mod released_api;
 mod released_meta;
 mod replies;
 mod requests;

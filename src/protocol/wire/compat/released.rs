@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 pub use super::released_meta::{MetaAnswer, MetaRefusal, MetaRequest};
 use crate::message::{AckLevel, Expect, Rejection};
-use crate::placement::Spread;
+use crate::placement::Partitioner;
 use crate::types::{
     Configuration, Key, KeySet, Op, Origin, Position, Record, Revision, ServerId, Value, Written,
 };
@@ -143,7 +143,7 @@ impl Operation {
 
     /// Returns the operation's key set.
     #[must_use]
-    pub fn set_in(&self, spread: Spread) -> KeySet {
+    pub fn set_in(&self, spread: Partitioner) -> KeySet {
         match self {
             Operation::Scan { set, .. } | Operation::Changes { set, .. } => *set,
             Operation::Get { key }

@@ -4,8 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, OwnSpace, StopReport};
-use crate::space::Space;
+use crate::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, MetaserverSpace, StopReport};
+use crate::space::SpaceUsage;
 use crate::status::Status;
 use crate::types::{KeySet, Member, ServerId};
 use crate::view::View;
@@ -30,9 +30,9 @@ pub enum MetaAnswer {
     Revived { sets: Vec<KeySet> },
     Fenced,
     Refused(MetaRefusal),
-    Space(Vec<(ServerId, Space)>),
+    Space(Vec<(ServerId, SpaceUsage)>),
     Stopping(StopReport),
-    OwnSpace(OwnSpace),
+    OwnSpace(MetaserverSpace),
 }
 
 /// The released subset of `ClusterRefusal`.

@@ -6,11 +6,11 @@
 use bytes::Bytes;
 
 use super::released::{self, Answer};
-use crate::message::{AckLevel, ChangeEvent, Command, FEATURE_KEYS, Refusal, Reply};
+use crate::message::{AckLevel, ChangeEvent, Command, FEATURE_KEY_RULES, Refusal, Reply};
 use crate::types::{Position, Record, Revision, Value};
 
-/// In the ID of an answer: only the primary has acknowledged the write. Clients with `FEATURE_KEYS`
-/// never set this bit in a request.
+/// In the ID of an answer: only the primary has acknowledged the write. Clients with
+/// `FEATURE_KEY_RULES` never set this bit in a request.
 pub const EARLY_BY_RULE: u64 = 1 << 39;
 
 // The last byte of the key of a record that carries a `ChangeEvent`.
@@ -22,7 +22,7 @@ const STORED_WITH_TTL: u8 = 2;
 #[must_use]
 pub fn answer_id(id: u64, reply: &Reply, features: u64) -> u64 {
     let is_primary_only = matches!(reply, Reply::Written { ack_level: AckLevel::Primary, .. });
-    if is_primary_only && features & FEATURE_KEYS != 0 { id | EARLY_BY_RULE } else { id }
+    if is_primary_only && features & FEATURE_KEY_RULES != 0 { id | EARLY_BY_RULE } else { id }
 }
 
 /// The inverse of `answer_id`: returns the request's ID and the acknowledgement level.
@@ -188,11 +188,11 @@ pub fn downgrade_refusal(refusal: Refusal) -> released::Refusal {
         Refusal::EmptyKey => Old::EmptyKey,
         Refusal::BelowWriteFloor { copies, floor } => Old::BelowWriteFloor { copies, floor },
         Refusal::Lost => Old::Lost,
-        Refusal::Unborn => Old::Unborn,
+        Refusal::Uninitialized => Old::Unborn,
         Refusal::UnknownSet => Old::UnknownSet,
         Refusal::Unsupported => Old::Unsupported,
         Refusal::Malformed => Old::Malformed,
-        Refusal::TooManyExpire { bytes_max } => Old::TooManyExpire { bytes_max },
+        Refusal::TooManyTtls { bytes_max } => Old::TooManyExpire { bytes_max },
         Refusal::Full { server } => Old::Full { server },
         Refusal::PermissionDenied | Refusal::CertificateRevoked => Old::FORBIDDEN,
         Refusal::QuotaExceeded => Old::OVER_QUOTA,
@@ -216,11 +216,11 @@ pub fn upgrade_refusal(refusal: released::Refusal) -> Refusal {
         Old::EmptyKey => Refusal::EmptyKey,
         Old::BelowWriteFloor { copies, floor } => Refusal::BelowWriteFloor { copies, floor },
         Old::Lost => Refusal::Lost,
-        Old::Unborn => Refusal::Unborn,
+        Old::Unborn => Refusal::Uninitialized,
         Old::UnknownSet => Refusal::UnknownSet,
         Old::Unsupported => Refusal::Unsupported,
         Old::Malformed => Refusal::Malformed,
-        Old::TooManyExpire { bytes_max } => Refusal::TooManyExpire { bytes_max },
+        Old::TooManyExpire { bytes_max } => Refusal::TooManyTtls { bytes_max },
         Old::Full { server } => Refusal::Full { server },
     }
 }

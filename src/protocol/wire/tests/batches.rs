@@ -67,7 +67,7 @@ fn the_estimated_size_fits_the_longest_message() {
     let base = Revision { loss_epoch: LossEpoch(u32::MAX), op: Op(u64::MAX) };
     let entry = Entry {
         epoch: Epoch(u64::MAX),
-        born: Epoch(u64::MAX),
+        first_epoch: Epoch(u64::MAX),
         op: Op(u64::MAX),
         origin: Some(Origin {
             session: SessionId(u128::MAX),

@@ -1,12 +1,12 @@
-//! Goal: a typed message that is downgraded and upgraded again keeps its meaning, the downgraded form
-//! is the one that version 0.1.1 uses, and no update is weakened without the client's consent.
+//! Goal: a typed message that is downgraded and upgraded again keeps its meaning, the downgraded
+//! form is the one that version 0.1.1 uses, and no update is weakened without the client's consent.
 //! Method: every sample, and thousands of mutations of each that still decode.
 
 use super::round_trips::damaged;
 use super::samples::commands;
 use super::*;
 use crate::message::{
-    AckLevel, Action, Consistency, ElasticRequest, Expect, FEATURE_COMMANDS, FEATURE_KEYS,
+    AckLevel, Action, Consistency, ElasticRequest, Expect, FEATURE_COMMANDS, FEATURE_KEY_RULES,
     FEATURE_STRICT_UPDATES, KeyUpdate, Membership, Only, Refusal, SizeLimits, TRANSACTION_KEYS_MAX,
     Update,
 };
@@ -86,7 +86,7 @@ fn replies_survive_the_old_encoding() {
             let fits_all =
                 matches!(reply, Reply::Refused(_) | Reply::Forgotten { .. } | Reply::Moved { .. });
             let (id, ack_level) = split_answer_id(answer_id(7, &reply, LEGACY));
-            assert_eq!((id, answer_id(7, &reply, LEGACY & !FEATURE_KEYS)), (7, 7));
+            assert_eq!((id, answer_id(7, &reply, LEGACY & !FEATURE_KEY_RULES)), (7, 7));
             for command in commands.iter().filter(|it| fits_all || it.accepts(&reply)) {
                 let upgraded =
                     upgrade_answer(downgrade_reply(reply.clone()), Some(command), ack_level);
@@ -104,7 +104,7 @@ fn merged(refusal: Refusal) -> Refusal {
         }
         Refusal::TransactionTooLarge { bytes_max } => merged(Refusal::ValueTooLarge { bytes_max }),
         Refusal::ValueTooLarge { bytes_max: 0 } => Refusal::QuotaExceeded,
-        Refusal::TooManyExpire { bytes_max: 0 } => Refusal::PreviousWriteUnreplicated,
+        Refusal::TooManyTtls { bytes_max: 0 } => Refusal::PreviousWriteUnreplicated,
         refusal => refusal,
     }
 }

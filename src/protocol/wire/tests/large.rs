@@ -8,7 +8,7 @@ use super::samples::{Message, SET};
 use super::*;
 use crate::limits::LARGE_BYTES;
 use crate::message::PeerMessage;
-use crate::types::{Op, Record, RunId};
+use crate::types::{CopyRunId, Op, Record};
 use crate::wire::compat::{answer_pieces, encode_answer, encode_request, request_pieces};
 
 const LARGEST: Limits = Limits { key_bytes_max: 1_024, value_bytes_max: 64 << 20 };
@@ -60,7 +60,7 @@ fn large_values_are_not_copied() {
     let records = vec![record(&small), record(&value), record(&small)];
     let (after, through, read_at) = (None, None, Op(1));
     let message =
-        PeerMessage::CopyChunk { set: SET, run: RunId(1), after, through, read_at, records };
+        PeerMessage::CopyChunk { set: SET, run: CopyRunId(1), after, through, read_at, records };
     assert!(is_large_peer(&message));
     let pieces = peer_pieces(&LARGEST, &message).expect("within the limits");
     assert!(pieces.iter().any(|piece| piece.as_ptr() == value.as_ptr()), "sent as a copy");

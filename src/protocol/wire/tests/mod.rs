@@ -202,7 +202,7 @@ fn a_client_of_the_first_version_gets_only_answers_that_it_knows() {
 
 #[test]
 fn peers_agree_on_the_newest_common_minor_version() {
-    let local = Local { cluster: Default::default(), member: None };
+    let local = LocalNode { cluster: Default::default(), member: None };
     let of = |version_min, version_max, features| Hello {
         version_min,
         version_max,

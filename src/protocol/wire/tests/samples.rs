@@ -5,10 +5,10 @@ use std::rc::Rc;
 use bytes::{Bytes, BytesMut};
 
 use crate::message::*;
-use crate::space::{Level, Resource, Space};
+use crate::space::{Resource, SpaceLevel, SpaceUsage};
 use crate::time::{Span, Time};
 use crate::types::*;
-use crate::view::{Resignation, ServerEntry, SetEntry, SetState, Update, View};
+use crate::view::{Resignation, ServerEntry, SetEntry, SetState, View, ViewUpdate};
 use crate::wire::compat::{decode_answer, decode_request, encode_answer, encode_request, released};
 use crate::wire::*;
 
@@ -24,8 +24,11 @@ mod settings;
 mod shortages;
 mod sizes;
 
-const CREDENTIALS: CredentialFacts =
-    CredentialFacts { ends: 1_827_000_000, authority_ends: Some(2_110_000_000), authorities: 2 };
+const CREDENTIALS: CertificateValidity = CertificateValidity {
+    ends: 1_827_000_000,
+    authority_ends: Some(2_110_000_000),
+    authorities: 2,
+};
 
 /// A message of any kind.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -92,10 +95,10 @@ const POSITION: Position = Position { loss_epoch: LossEpoch(1), epoch: EPOCH, op
 
 const REVISION: Revision = Revision { loss_epoch: LossEpoch(1), op: Op(999) };
 
-const SPACE: Space =
-    Space { level: Level::High, of: Resource::Memory, used: 93_000, capacity: 100_000 };
+const SPACE: SpaceUsage =
+    SpaceUsage { level: SpaceLevel::High, of: Resource::Memory, used: 93_000, capacity: 100_000 };
 
-const ASK: LeaseAsk = LeaseAsk { sent: Time(123_456_789), lease: Span(150_000_000) };
+const ASK: LeaseRequest = LeaseRequest { sent: Time(123_456_789), lease: Span(150_000_000) };
 
 fn member(server: u16) -> Member {
     Member { server: ServerId(server), incarnation: Incarnation(40 + u64::from(server)) }
@@ -123,7 +126,7 @@ fn entry(change: Change, written: Written) -> Rc<Entry> {
     let origin = Some(origin());
     Rc::new(Entry {
         epoch: EPOCH,
-        born: Epoch(6),
+        first_epoch: Epoch(6),
         op: Op(1_000),
         origin,
         key: bytes("key"),
@@ -161,8 +164,8 @@ fn view() -> View {
     View { cluster: cluster(), version, sets, servers, dead }
 }
 
-fn update() -> Update {
-    Update {
+fn update() -> ViewUpdate {
+    ViewUpdate {
         version: ViewVersion(100),
         servers: vec![server_entry()],
         sets: vec![set_entry(5, SetState::Available)],
@@ -175,8 +178,8 @@ fn state_report() -> StateReport {
     let View { cluster, version, sets, servers, dead } = view();
     let replica = ReplicaStateReport {
         set: SET,
-        activity: Some(Activity::Open),
-        whole: true,
+        activity: Some(ReplicaActivity::Open),
+        is_complete: true,
         proposed: Some(member(3)),
     };
     let replicas = vec![replica, ReplicaStateReport { activity: None, proposed: None, ..replica }];
@@ -226,14 +229,14 @@ fn hellos() -> Vec<(&'static str, Message)> {
     let role = "client".to_owned();
     let refused = |name, it| (name, Message::HelloRefused(it));
     vec![
-        ("hello.replication", Message::Hello(hello(Purpose::Replication))),
-        ("hello.bulk", Message::Hello(hello(Purpose::Bulk))),
-        ("hello.control", Message::Hello(hello(Purpose::Control))),
-        ("hello.client", Message::Hello(hello(Purpose::Client))),
+        ("hello.replication", Message::Hello(hello(LinkPurpose::Replication))),
+        ("hello.bulk", Message::Hello(hello(LinkPurpose::Bulk))),
+        ("hello.control", Message::Hello(hello(LinkPurpose::Control))),
+        ("hello.client", Message::Hello(hello(LinkPurpose::Client))),
         ("hello_ack", Message::HelloAck(ack)),
         refused("refused.version", HelloRefusal::Version { min: 1, max: 2 }),
         refused("refused.other_cluster", HelloRefusal::OtherCluster { ours: cluster() }),
-        refused("refused.role", HelloRefusal::Role { role, purpose: Purpose::Bulk }),
+        refused("refused.role", HelloRefusal::Role { role, purpose: LinkPurpose::Bulk }),
         refused(
             "refused.wrong_sender",
             HelloRefusal::WrongSender {
@@ -245,7 +248,10 @@ fn hellos() -> Vec<(&'static str, Message)> {
             "refused.wrong_destination",
             HelloRefusal::WrongDestination { ours: Some(member(1)), meant: None },
         ),
-        refused("refused.wrong_purpose", HelloRefusal::WrongPurpose { purpose: Purpose::Control }),
+        refused(
+            "refused.wrong_purpose",
+            HelloRefusal::WrongPurpose { purpose: LinkPurpose::Control },
+        ),
         refused("refused.superseded", HelloRefusal::Superseded { member: member(1) }),
         refused("refused.full", HelloRefusal::Full),
         refused("refused.not_ready", HelloRefusal::NotReady),
@@ -255,7 +261,7 @@ fn hellos() -> Vec<(&'static str, Message)> {
 fn peers() -> Vec<(&'static str, PeerMessage)> {
     let set = SET;
     let epoch = EPOCH;
-    let run = RunId(3);
+    let run = CopyRunId(3);
     let record_of = |written| DedupRecord {
         session: SessionId(77),
         number: RequestNumber(11),
@@ -281,16 +287,26 @@ fn peers() -> Vec<(&'static str, PeerMessage)> {
                 configuration: configuration.clone(),
                 committed: Op(998),
                 prepared: Op(1_000),
-                ask: ASK,
+                lease_request: ASK,
             },
         ),
-        ("peer.prepare", PeerMessage::Prepare { set, epoch, entries, commit: Op(999), ask: ASK }),
+        (
+            "peer.prepare",
+            PeerMessage::Prepare { set, epoch, entries, commit: Op(999), lease_request: ASK },
+        ),
         ("peer.ack", PeerMessage::Ack { set, epoch, accepted: Op(1_000), sent: ASK.sent }),
         ("peer.fenced", PeerMessage::Fenced { set, configuration: configuration.clone() }),
         ("peer.resigned", PeerMessage::Resigned { set, epoch, member: member(1) }),
         (
             "peer.run_start",
-            PeerMessage::RunStart { set, run, configuration, committed: Op(999), dedup, ask: ASK },
+            PeerMessage::RunStart {
+                set,
+                run,
+                configuration,
+                committed: Op(999),
+                dedup,
+                lease_request: ASK,
+            },
         ),
         (
             "peer.copy_chunk",
@@ -305,7 +321,10 @@ fn peers() -> Vec<(&'static str, PeerMessage)> {
         ),
         ("peer.chunk_stored", PeerMessage::ChunkStored { set, run, through: Some(bytes("z")) }),
         ("peer.run_lost", PeerMessage::RunLost { set, run }),
-        ("peer.beacon", PeerMessage::Beacon { number: 4, ask: ASK, sets: vec![(set, epoch)] }),
+        (
+            "peer.beacon",
+            PeerMessage::Beacon { number: 4, lease_request: ASK, sets: vec![(set, epoch)] },
+        ),
         (
             "peer.grant",
             PeerMessage::Grant { number: 4, sent: ASK.sent, sets: vec![(set, epoch, Op(1_000))] },
@@ -315,7 +334,7 @@ fn peers() -> Vec<(&'static str, PeerMessage)> {
 
 /// The messages of an incremental copy.
 fn differences() -> Vec<(&'static str, PeerMessage)> {
-    let (set, run) = (SET, RunId(3));
+    let (set, run) = (SET, CopyRunId(3));
     vec![
         ("peer.run_base", PeerMessage::RunBase { set, run, base: Op(900) }),
         (
@@ -339,12 +358,12 @@ fn differences() -> Vec<(&'static str, PeerMessage)> {
                 keys: vec![(bytes("x"), Expiry(1_795_000_000_000))],
             },
         ),
-        ("peer.space", PeerMessage::Space { set, level: Level::Hard }),
+        ("peer.space", PeerMessage::Space { set, level: SpaceLevel::Hard }),
     ]
 }
 
 fn to_metas() -> Vec<(&'static str, ToMeta)> {
-    use Activity::{Learner, Open, Paused, Reconciling, Resigned, Secondary};
+    use ReplicaActivity::{Learner, Open, Paused, Reconciling, Resigned, Secondary};
     let (set, epoch, nonce) = (SET, EPOCH, 8);
     let report = |activity| {
         let (committed, prepared) = (Op(999), Op(1_000));
@@ -359,7 +378,8 @@ fn to_metas() -> Vec<(&'static str, ToMeta)> {
         inherits: Some(Incarnation(40)),
         process: 4_242,
     };
-    let probe = ProbeReport { set, epoch, hears: true, last_epoch: epoch, last_op: Op(1_000) };
+    let probe =
+        ProbeReport { set, epoch, lease_may_be_held: true, last_epoch: epoch, last_op: Op(1_000) };
     let id = ChangeId { member: member(1), number: 2 };
     let change = |kind| ToMeta::Change { id, set, epoch, kind };
     let add = ChangeKind::Add { learner: member(3), recovery: RecoveryId(6) };
@@ -378,7 +398,10 @@ fn to_metas() -> Vec<(&'static str, ToMeta)> {
                 sets: vec![(set, epoch, Op(1_000))],
             },
         ),
-        ("to_meta.complaint", ToMeta::Complaint { member: member(2), sets: vec![(set, epoch)] }),
+        (
+            "to_meta.complaint",
+            ToMeta::FollowerUnresponsive { member: member(2), sets: vec![(set, epoch)] },
+        ),
         ("to_meta.change.add", change(add)),
         ("to_meta.change.hand_over", change(ChangeKind::HandOver { to: member(2) })),
         ("to_meta.change.reaffirm", change(ChangeKind::Reaffirm)),
@@ -388,7 +411,7 @@ fn to_metas() -> Vec<(&'static str, ToMeta)> {
         ("to_meta.space", ToMeta::Space(SPACE)),
         ("to_meta.depart", ToMeta::RequestRemoval { sets: vec![(set, epoch)] }),
         ("to_meta.testimony", ToMeta::StateReport(Box::new(state_report()))),
-        ("to_meta.quiet", ToMeta::Quiet),
+        ("to_meta.quiet", ToMeta::Quiesced),
         ("to_meta.halted", ToMeta::Halted),
         ("to_meta.credentials", ToMeta::Credentials(CREDENTIALS)),
     ]

@@ -4,31 +4,31 @@
 //! chunks must arrive without gaps; otherwise the learner rejects the resync, and the primary
 //! restarts it.
 
-use tandem_protocol::message::{DedupSnapshot, LeaseAsk, PeerMessage};
+use tandem_protocol::message::{DedupSnapshot, LeaseRequest, PeerMessage};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{
-    Changes, Configuration, Expiry, Key, KeySet, LinkId, Member, Op, Record, RunId,
+    Changes, Configuration, CopyRunId, Expiry, Key, KeySet, LinkId, Member, Op, Record,
 };
 
 use super::upstream::{Prepare, Upstream};
-use crate::effect::{Copied, Note, StoreEffect};
+use crate::effect::{ResyncStats, StoreEffect, WorkerEvent};
 use crate::links::Sender;
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
 /// The first message of a resync.
 pub struct ResyncStart {
-    pub id: RunId,
+    pub id: CopyRunId,
     pub configuration: Configuration,
     /// The replication stream continues after this op.
     pub committed: Op,
     pub dedup: DedupSnapshot,
-    pub ask: LeaseAsk,
+    pub ask: LeaseRequest,
 }
 
 /// All records with `after < key <= through`, as of the op `read_at`. `None` is an open end.
 pub struct RangeChunk {
-    pub resync: RunId,
+    pub resync: CopyRunId,
     pub after: Option<Key>,
     pub through: Option<Key>,
     pub read_at: Op,
@@ -37,7 +37,7 @@ pub struct RangeChunk {
 
 /// The keys that were written after the op `after`, with their values as of the op `read_at`.
 pub struct DeltaChunk {
-    pub resync: RunId,
+    pub resync: CopyRunId,
     /// The learner's base, or the end of the previous chunk.
     pub after: Op,
     /// `None` in the last chunk.
@@ -50,7 +50,7 @@ pub struct DeltaChunk {
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct Learner {
     primary: Member,
-    resync: RunId,
+    resync: CopyRunId,
     received: Received,
     /// The last chunk is stored.
     is_complete: bool,
@@ -70,7 +70,7 @@ impl Learner {
     /// Starts a resync, and offers the existing data as its base.
     pub fn start(
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
         start: ResyncStart,
     ) -> Learner {
@@ -84,7 +84,7 @@ impl Learner {
         upstream.attach(sender.link);
         upstream.start_after(start.committed);
         upstream.schedule_ack(start.ask);
-        ctx.note(Note::RunStarted { set, learner: ctx.me });
+        ctx.note(WorkerEvent::ResyncStarted { set, learner: ctx.me });
         state.mark_dirty(ctx);
         Learner {
             primary: sender.member,
@@ -105,7 +105,7 @@ impl Learner {
     }
 
     /// Whether this learner's primary has started the other resync `next`.
-    pub fn is_superseded_by(&self, primary: Member, next: RunId) -> bool {
+    pub fn is_superseded_by(&self, primary: Member, next: CopyRunId) -> bool {
         self.primary == primary && self.resync != next
     }
 
@@ -114,9 +114,9 @@ impl Learner {
     pub fn on_new_epoch(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
-        ask: LeaseAsk,
+        ask: LeaseRequest,
     ) {
         let may_continue = self.is_complete || self.upstream.link() == Some(sender.link);
         if self.primary == sender.member && may_continue {
@@ -136,7 +136,7 @@ impl Learner {
     pub fn on_prepare(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
         prepare: Prepare,
     ) {
@@ -160,9 +160,9 @@ impl Learner {
     pub fn on_expiries(
         &self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
-        resync: RunId,
+        resync: CopyRunId,
         keys: Vec<(Key, Expiry)>,
     ) {
         if self.resync != resync || self.primary != sender.member {
@@ -178,7 +178,7 @@ impl Learner {
     pub fn on_range_chunk(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
         chunk: RangeChunk,
     ) {
@@ -204,7 +204,7 @@ impl Learner {
     pub fn on_delta_chunk(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
         chunk: DeltaChunk,
     ) {
@@ -232,8 +232,8 @@ impl Learner {
     pub fn on_chunk_stored(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
-        resync: RunId,
+        ctx: &mut ReplicaContext<'_>,
+        resync: CopyRunId,
         through: Option<Key>,
     ) {
         if self.resync != resync {
@@ -244,8 +244,8 @@ impl Learner {
         } else {
             self.is_complete = true;
             state.finish_resync();
-            let (set, copied) = (state.set, Copied::default());
-            ctx.note(Note::RunEnded { set, learner: ctx.me, complete: true, copied });
+            let (set, copied) = (state.set, ResyncStats::default());
+            ctx.note(WorkerEvent::ResyncEnded { set, learner: ctx.me, complete: true, copied });
             state.persist(ctx);
             self.report_completion(state, ctx);
         }
@@ -253,21 +253,21 @@ impl Learner {
     }
 
     /// Acknowledges the last chunk once, when the copy is durably marked as complete.
-    pub fn report_completion(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+    pub fn report_completion(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         if self.is_complete && !self.is_completion_reported && state.is_persisted() {
             self.is_completion_reported = true;
             self.acknowledge_chunk(ctx, state.set, None);
         }
     }
 
-    fn acknowledge_chunk(&self, ctx: &mut Context<'_>, set: KeySet, through: Option<Key>) {
+    fn acknowledge_chunk(&self, ctx: &mut ReplicaContext<'_>, set: KeySet, through: Option<Key>) {
         if let Some(link) = self.upstream.link() {
             ctx.send(link, set, PeerMessage::ChunkStored { set, run: self.resync, through });
         }
     }
 
     /// Tombstones are needed for as long as more chunks can arrive.
-    fn drop_tombstones_if_due(&self, state: &mut ReplicaState, ctx: &mut Context<'_>) {
+    fn drop_tombstones_if_due(&self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
         if self.is_complete {
             state.drop_tombstones_if_due(ctx);
         }
@@ -275,6 +275,6 @@ impl Learner {
 }
 
 /// Notifies a primary that this replica cannot continue the resync `run`.
-pub fn reject_resync(ctx: &mut Context<'_>, set: KeySet, link: LinkId, run: RunId) {
+pub fn reject_resync(ctx: &mut ReplicaContext<'_>, set: KeySet, link: LinkId, run: CopyRunId) {
     ctx.send(link, set, PeerMessage::RunLost { set, run });
 }

@@ -15,10 +15,10 @@ use std::collections::VecDeque;
 use tandem_protocol::message::{Command, Consistency, Reply, Request};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{Key, KeySet, LinkId, Op, Ticket};
+use tandem_protocol::types::{Key, KeySet, LinkId, Op, RequestHandle};
 
 use crate::effect::{ReadToken, StoreRead};
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::state::{Found, ReplicaState};
 
 /// The limit on read indexes that are ahead of the commit point. Only one request is in flight at a
@@ -51,7 +51,7 @@ pub struct FollowerReads {
 /// A read that waits until the committed state is recent enough.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 struct WaitingRead {
-    ticket: Ticket,
+    ticket: RequestHandle,
     key: Key,
     /// The newest op that the client's session has seen.
     seen: Op,
@@ -64,7 +64,7 @@ struct WaitingRead {
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 struct RunningRead {
     token: ReadToken,
-    ticket: Ticket,
+    ticket: RequestHandle,
     /// The commit point when the read started.
     started_at: Op,
 }
@@ -78,8 +78,8 @@ impl FollowerReads {
     pub(super) fn on_request(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
-        ticket: Ticket,
+        ctx: &mut ReplicaContext<'_>,
+        ticket: RequestHandle,
         request: Request,
     ) {
         let (Command::Get { key }, Consistency::Follower { staleness_max, seen }) =
@@ -107,7 +107,7 @@ impl FollowerReads {
 
     /// Starts the waiting reads that the committed state now satisfies, and requests a read index
     /// for the others.
-    pub(super) fn start_ready(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+    pub(super) fn start_ready(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         if self.waiting.is_empty() {
             return;
         }
@@ -120,7 +120,7 @@ impl FollowerReads {
 
     fn apply_indexes(&mut self, committed: Op) {
         let is_reached =
-            |it: &mut ReadIndex| it.committed <= committed || planted(Mutant::PointNotReached);
+            |it: &mut ReadIndex| it.committed <= committed || planted(Mutant::ReadIndexNotReached);
         while let Some(index) = self.indexes.pop_front_if(is_reached) {
             self.current_as_of = Some(index.requested_at);
         }
@@ -130,7 +130,7 @@ impl FollowerReads {
     fn start_or_wait(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         read: WaitingRead,
     ) -> bool {
         let committed = state.log.committed();
@@ -146,7 +146,7 @@ impl FollowerReads {
     }
 
     /// Has the worker request a read index if reads are waiting and no request is in flight.
-    fn request_index(&mut self, ctx: &mut Context<'_>, set: KeySet) {
+    fn request_index(&mut self, ctx: &mut ReplicaContext<'_>, set: KeySet) {
         if !self.waiting.is_empty() && self.request_sent.is_none() {
             self.request_sent = Some(ctx.now);
             ctx.pending.read_indexes.push(set);
@@ -172,7 +172,7 @@ impl FollowerReads {
     pub fn on_read_done(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
         found: Found,
     ) {
@@ -194,7 +194,7 @@ impl FollowerReads {
     }
 
     /// Redirects the reads that have timed out, and retries the read index request.
-    pub fn on_housekeeping(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+    pub fn on_housekeeping(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         if self.waiting.is_empty() {
             return;
         }
@@ -210,12 +210,12 @@ impl FollowerReads {
         self.start_ready(state, ctx);
     }
 
-    pub fn on_client_gone(&mut self, link: LinkId) {
+    pub fn on_client_disconnected(&mut self, link: LinkId) {
         self.waiting.retain(|read| read.ticket.link != link);
         self.running.retain(|read| read.ticket.link != link);
     }
 
-    pub(super) fn into_tickets(self) -> impl Iterator<Item = Ticket> {
+    pub(super) fn into_tickets(self) -> impl Iterator<Item = RequestHandle> {
         let waiting = self.waiting.into_iter().map(|read| read.ticket);
         waiting.chain(self.running.into_iter().map(|read| read.ticket))
     }

@@ -1,15 +1,15 @@
 //! The secondary: a member that follows the primary of one epoch (rules 1 and 6).
 
-use tandem_protocol::message::{LeaseAsk, PeerMessage, Request};
+use tandem_protocol::message::{LeaseRequest, PeerMessage, Request};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{Configuration, Epoch, LinkId, LogId, Op, Ticket};
+use tandem_protocol::types::{Configuration, Epoch, LinkId, LogId, Op, RequestHandle};
 
 use super::reads::{FollowerReads, ReadIndex};
 use super::upstream::{Prepare, Upstream};
 use crate::effect::StoreEffect;
 use crate::links::Sender;
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
 /// A primary's first message of an epoch.
@@ -17,7 +17,7 @@ pub struct EpochStart {
     pub configuration: Configuration,
     pub committed: Op,
     pub prepared: Op,
-    pub ask: LeaseAsk,
+    pub ask: LeaseRequest,
 }
 
 /// The state of a secondary in one epoch.
@@ -38,7 +38,7 @@ impl Secondary {
     pub fn on_new_epoch(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         link: LinkId,
         start: &EpochStart,
     ) {
@@ -83,7 +83,7 @@ impl Secondary {
     pub fn on_prepare(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
         prepare: Prepare,
     ) {
@@ -101,15 +101,15 @@ impl Secondary {
     pub fn grant_lease(
         &self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
-        ask: LeaseAsk,
+        ask: LeaseRequest,
     ) -> Option<Op> {
         if self.has_joined { self.upstream.grant_lease(state, ctx, sender, ask) } else { None }
     }
 
     /// Follows the primary's commit point, and starts the reads that waited for it.
-    fn commit(&mut self, state: &mut ReplicaState, ctx: &mut Context<'_>, commit: Op) {
+    fn commit(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, commit: Op) {
         self.upstream.commit(state, ctx, commit);
         state.drop_tombstones_if_due(ctx);
         self.reads.start_ready(state, ctx);
@@ -119,8 +119,8 @@ impl Secondary {
     pub fn on_request(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
-        ticket: Ticket,
+        ctx: &mut ReplicaContext<'_>,
+        ticket: RequestHandle,
         request: Request,
     ) {
         if self.has_joined {
@@ -139,7 +139,7 @@ impl Secondary {
     pub fn on_read_index(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
         epoch: Epoch,
         index: ReadIndex,
@@ -153,7 +153,7 @@ impl Secondary {
     }
 
     /// Redirects all follower reads to the primary, because this role or the process is ending.
-    pub fn redirect_reads(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+    pub fn redirect_reads(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         std::mem::take(&mut self.reads).into_tickets().for_each(|it| state.redirect(ctx, it));
     }
 
@@ -161,7 +161,7 @@ impl Secondary {
     pub fn try_stop_at(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         committed: Op,
     ) -> bool {
         self.commit(state, ctx, committed);

@@ -6,14 +6,14 @@
 
 use std::rc::Rc;
 
-use tandem_protocol::message::{LeaseAsk, PeerMessage};
+use tandem_protocol::message::{LeaseRequest, PeerMessage};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::space::Level;
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::{Entry, Epoch, LinkId, Member, Op};
 
 use crate::effect::StoreEffect;
 use crate::links::Sender;
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
 /// Entries from the primary, or only its commit point.
@@ -21,7 +21,7 @@ pub struct Prepare {
     pub epoch: Epoch,
     pub entries: Vec<Rc<Entry>>,
     pub commit: Op,
-    pub ask: LeaseAsk,
+    pub ask: LeaseRequest,
 }
 
 /// A follower's replication stream from its primary.
@@ -31,9 +31,9 @@ pub struct Upstream {
     /// The last op that was accepted from this primary.
     accepted: Op,
     /// The lease request of the newest message that needs an acknowledgement.
-    ack_due: Option<LeaseAsk>,
+    ack_due: Option<LeaseRequest>,
     /// The space level that was last reported on this stream.
-    reported_level: Option<Level>,
+    reported_level: Option<SpaceLevel>,
 }
 
 impl Upstream {
@@ -57,7 +57,7 @@ impl Upstream {
     }
 
     /// Makes an acknowledgement due at the next flush.
-    pub(super) fn schedule_ack(&mut self, ask: LeaseAsk) {
+    pub(super) fn schedule_ack(&mut self, ask: LeaseRequest) {
         self.ack_due = Some(ask);
     }
 
@@ -73,7 +73,7 @@ impl Upstream {
     pub(super) fn append(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
         entries: Vec<Rc<Entry>>,
     ) -> bool {
@@ -102,14 +102,19 @@ impl Upstream {
     }
 
     /// Commits up to the primary's commit point, but only entries that were accepted from it.
-    pub(super) fn commit(&self, state: &mut ReplicaState, ctx: &mut Context<'_>, commit: Op) {
+    pub(super) fn commit(
+        &self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        commit: Op,
+    ) {
         while state.log.committed() < commit.min(self.accepted) && state.commit_next(ctx).is_some()
         {
         }
     }
 
     /// Sends the space level if it has changed, and then the acknowledgement that is due.
-    pub fn flush(&mut self, state: &mut ReplicaState, ctx: &mut Context<'_>) {
+    pub fn flush(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
         let (Some(link), set) = (self.link, state.set) else { return };
         // The primary refuses writes that would grow a full follower (rule 16).
         if let Some(level) = ctx.level.filter(|&level| self.reported_level != Some(level)) {
@@ -134,9 +139,9 @@ impl Upstream {
     pub fn grant_lease(
         &self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
-        ask: LeaseAsk,
+        ask: LeaseRequest,
     ) -> Option<Op> {
         (self.link == Some(sender.link) && try_promise(state, ctx, sender.member, ask))
             .then_some(self.accepted)
@@ -147,9 +152,9 @@ impl Upstream {
 /// the promise would not survive a restart yet; the store is then persisting it.
 fn try_promise(
     state: &mut ReplicaState,
-    ctx: &mut Context<'_>,
+    ctx: &mut ReplicaContext<'_>,
     primary: Member,
-    ask: LeaseAsk,
+    ask: LeaseRequest,
 ) -> bool {
     let (epoch, duration) = (state.epoch(), ctx.timing.promise(ask.lease));
     if state.promises.persist(primary, epoch, duration) {

@@ -2,19 +2,19 @@
 
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::{Command, Refusal, Request};
-use tandem_protocol::types::{LinkId, Ticket};
+use tandem_protocol::types::{LinkId, RequestHandle};
 
 use super::Primary;
 use super::requests::{Queue, QueuedRequest};
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
 impl Primary {
     pub fn on_request(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
-        ticket: Ticket,
+        ctx: &mut ReplicaContext<'_>,
+        ticket: RequestHandle,
         request: Request,
     ) {
         if self.has_resigned() {
@@ -32,7 +32,7 @@ impl Primary {
     pub(super) fn admit(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
     ) {
         let queue = queued.queue();
@@ -60,7 +60,7 @@ impl Primary {
     }
 
     /// Whether this primary is open for writes, and the windows have space.
-    pub(super) fn accepts_writes(&self, state: &ReplicaState, ctx: &Context<'_>) -> bool {
+    pub(super) fn accepts_writes(&self, state: &ReplicaState, ctx: &ReplicaContext<'_>) -> bool {
         self.is_open()
             && !self.membership.blocks_writes()
             && state.log.window_ops() < ctx.limits.window_ops_max
@@ -70,7 +70,7 @@ impl Primary {
     }
 
     /// Admits all queued requests that can be served now.
-    pub(super) fn admit_queued(&mut self, state: &mut ReplicaState, ctx: &mut Context<'_>) {
+    pub(super) fn admit_queued(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
         self.start_confirmed_reads(state, ctx);
         if self.serves_reads(ctx.now, ctx.timing) {
             while let Some(queued) = self.requests.queue.pop_if(Queue::Reads, |_| true) {
@@ -82,7 +82,11 @@ impl Primary {
     }
 
     /// Admits the first queued write. Returns false if no write can be admitted now.
-    pub fn admit_queued_write(&mut self, state: &mut ReplicaState, ctx: &mut Context<'_>) -> bool {
+    pub fn admit_queued_write(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+    ) -> bool {
         if !self.accepts_writes(state, ctx) {
             return false;
         }
@@ -93,7 +97,7 @@ impl Primary {
     }
 
     /// Refuses the queued requests whose deadline has passed.
-    pub(super) fn expire_queued(&mut self, ctx: &mut Context<'_>) {
+    pub(super) fn expire_queued(&mut self, ctx: &mut ReplicaContext<'_>) {
         if self.queued() == 0 {
             return;
         }
@@ -103,7 +107,7 @@ impl Primary {
     }
 
     /// Refuses all watches and queued requests.
-    pub fn refuse_queued(&mut self, ctx: &mut Context<'_>) {
+    pub fn refuse_queued(&mut self, ctx: &mut ReplicaContext<'_>) {
         let watches = std::mem::take(&mut self.requests.watches).into_tickets();
         let queued = self.requests.queue.extract(|_| true).into_iter().map(|it| it.ticket);
         for ticket in watches.chain(queued) {
@@ -112,16 +116,16 @@ impl Primary {
     }
 
     /// Redirects all requests, because this primary no longer serves.
-    pub fn redirect_all(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+    pub fn redirect_all(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         std::mem::take(&mut self.requests).redirect(state, ctx);
     }
 
-    pub fn on_client_gone(&mut self, link: LinkId) {
-        self.requests.on_client_gone(link);
+    pub fn on_client_disconnected(&mut self, link: LinkId) {
+        self.requests.on_client_disconnected(link);
     }
 }
 
 /// Large writes share a budget across the worker's key sets. Small writes never wait for it.
-fn fits_worker_budget(ctx: &Context<'_>, queued: &QueuedRequest) -> bool {
+fn fits_worker_budget(ctx: &ReplicaContext<'_>, queued: &QueuedRequest) -> bool {
     queued.bytes() <= LARGE_BYTES || ctx.memory.large_writes < ctx.limits.worker_window_bytes_max
 }

@@ -9,10 +9,10 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::{Entry, Epoch, Op, Position};
 
 use super::Primary;
-use super::progress::Progress;
+use super::progress::FollowerProgress;
 use super::requests::CommitWaiter;
 use crate::links::Sender;
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
 /// A follower's acknowledgement.
@@ -29,7 +29,7 @@ impl Primary {
     pub fn on_ack(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
         ack: Ack,
     ) {
@@ -52,7 +52,7 @@ impl Primary {
     pub fn on_lease_granted(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
         epoch: Epoch,
         sent: Time,
@@ -72,7 +72,7 @@ impl Primary {
         sender: Sender,
         epoch: Epoch,
         sent: Time,
-    ) -> Option<&mut Progress> {
+    ) -> Option<&mut FollowerProgress> {
         let is_current = epoch == state.epoch() || planted(Mutant::AcksOfAnyEpoch);
         self.followers.sender_mut(sender).filter(|it| is_current && !it.is_stale_reply(sent))
     }
@@ -81,7 +81,7 @@ impl Primary {
     pub fn on_appended(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         has_advanced: bool,
     ) {
         if has_advanced {
@@ -91,7 +91,11 @@ impl Primary {
     }
 
     /// Commits all entries that are fully replicated, and takes the steps that waited for them.
-    pub(super) fn advance_commit_point(&mut self, state: &mut ReplicaState, ctx: &mut Context<'_>) {
+    pub(super) fn advance_commit_point(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+    ) {
         if self.has_resigned() {
             return;
         }
@@ -121,7 +125,12 @@ impl Primary {
     }
 
     /// Replies to the requests that waited for `entry` to commit.
-    fn reply_to_waiters(&mut self, state: &ReplicaState, ctx: &mut Context<'_>, entry: &Entry) {
+    fn reply_to_waiters(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        entry: &Entry,
+    ) {
         self.requests.uncommitted.remove(entry);
         if let Some(ticket) = self.requests.primary_acks.on_commit(entry) {
             ctx.reply(ticket, write_reply(state, entry, AckLevel::Every));
@@ -143,6 +152,7 @@ impl Primary {
 
 /// The reply to the write of `entry`. Its position has the epoch in which the entry was created.
 pub fn write_reply(state: &ReplicaState, entry: &Entry, ack_level: AckLevel) -> Reply {
-    let position = Position { loss_epoch: state.loss_epoch(), epoch: entry.born, op: entry.op };
+    let position =
+        Position { loss_epoch: state.loss_epoch(), epoch: entry.first_epoch, op: entry.op };
     Reply::Written { position, written: entry.written, ack_level }
 }

@@ -4,18 +4,18 @@ use tandem_protocol::message::{PeerMessage, ToMeta};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{Configuration, Epoch, KeySet, LinkId, LogId, Member};
 
-use super::progress::Progress;
+use super::progress::FollowerProgress;
 use super::watch::Backfill;
-use super::{Phase, Primary};
-use crate::effect::Note;
-use crate::replica::Context;
+use super::{Primary, PrimaryPhase};
+use crate::effect::WorkerEvent;
+use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
 impl Primary {
     /// Closes this primary until the entries that it inherited are committed again. `is_reset`
     /// means that the key set starts empty, so no earlier primary can have used its ops.
     pub fn start_reconciling(&mut self, state: &ReplicaState, is_reset: bool) {
-        self.phase = Phase::Reconciling;
+        self.phase = PrimaryPhase::Reconciling;
         self.followers.retain(|_, follower| !follower.is_learner());
         self.reconcile_to = state.log.prepared();
         self.must_skip_ops = !is_reset;
@@ -25,7 +25,7 @@ impl Primary {
     pub fn begin_epoch(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         previous: Option<&Configuration>,
     ) {
         state.log.prepare_again(state.epoch());
@@ -41,7 +41,7 @@ impl Primary {
             // no watch history.
             let is_restarted = previous.is_some_and(|it| !it.contains(member));
             let follower = self.followers.get_or_insert_with(member, || {
-                let mut new = Progress::new(ctx.now, ctx.peers.outbound(member), None);
+                let mut new = FollowerProgress::new(ctx.now, ctx.peers.outbound(member), None);
                 new.backfill = if is_restarted { Backfill::Needed } else { Backfill::Done };
                 new
             });
@@ -60,7 +60,12 @@ impl Primary {
     }
 
     /// Sends the epoch's first message to a follower. The window follows at the next flush.
-    fn send_new_epoch(&mut self, state: &mut ReplicaState, ctx: &mut Context<'_>, member: Member) {
+    fn send_new_epoch(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        member: Member,
+    ) {
         let Some(configuration) = state.configuration.clone() else { return };
         let Some(follower) = self.followers.get_mut(member) else { return };
         let Some(link) = follower.link.filter(|_| follower.is_streaming()) else { return };
@@ -68,7 +73,11 @@ impl Primary {
         let (committed, prepared) = (state.log.committed(), state.log.prepared());
         ctx.send_clock(link, set);
         let ask = ctx.lease_request();
-        ctx.send(link, set, PeerMessage::NewEpoch { set, configuration, committed, prepared, ask });
+        ctx.send(
+            link,
+            set,
+            PeerMessage::NewEpoch { set, configuration, committed, prepared, lease_request: ask },
+        );
         if !follower.is_learner() {
             (follower.sent, follower.commit_sent) = (committed, committed);
             let starts: Vec<LogId> = state.log.history().starts().collect();
@@ -83,7 +92,7 @@ impl Primary {
     pub fn on_peer_up(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         peer: Member,
         link: LinkId,
     ) {
@@ -106,7 +115,12 @@ impl Primary {
         }
     }
 
-    pub fn on_peer_down(&mut self, state: &ReplicaState, ctx: &mut Context<'_>, link: LinkId) {
+    pub fn on_peer_down(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        link: LinkId,
+    ) {
         let Some((member, _)) = self.followers.iter().find(|(_, it)| it.link == Some(link)) else {
             return;
         };
@@ -120,8 +134,8 @@ impl Primary {
 
     /// Opens once every secondary has joined this epoch, the inherited entries are committed, and
     /// no promise to an earlier primary is left.
-    pub fn try_open(&mut self, state: &mut ReplicaState, ctx: &mut Context<'_>) {
-        if self.phase != Phase::Reconciling {
+    pub fn try_open(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        if self.phase != PrimaryPhase::Reconciling {
             return;
         }
         let is_reconciled = self.followers.secondaries().all(|it| it.has_joined)
@@ -134,27 +148,27 @@ impl Primary {
         if let Some(until) = promised_until.filter(|_| !planted(Mutant::OpensAtOnce)) {
             return ctx.retry_open_at(until);
         }
-        self.phase = Phase::Open;
-        ctx.note(Note::Opened { set: state.set, epoch: state.epoch() });
+        self.phase = PrimaryPhase::Open;
+        ctx.note(WorkerEvent::Opened { set: state.set, epoch: state.epoch() });
         self.admit_queued(state, ctx);
     }
 
     /// Stops serving for the rest of this epoch, which releases the followers from their promises.
-    pub fn resign(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+    pub fn resign(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         if self.has_resigned() {
             return;
         }
         let followers = self.followers.select(|_, _| true);
         if !planted(Mutant::ReadsAfterResignation) {
             self.redirect_all(state, ctx);
-            *self = Primary { phase: Phase::Resigned, ..Primary::new(ctx.now) };
+            *self = Primary { phase: PrimaryPhase::Resigned, ..Primary::new(ctx.now) };
             ctx.pending.followers_changed = true;
         }
         announce_resignation(ctx, state.set, state.epoch(), followers);
     }
 
     /// Ends this role, which lasted until `epoch`, because a new configuration has another primary.
-    pub fn step_down(mut self, state: &ReplicaState, ctx: &mut Context<'_>, epoch: Epoch) {
+    pub fn step_down(mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>, epoch: Epoch) {
         // The successor must learn its role before the redirected clients reach it, or it would
         // send them back. The metaserver's update may arrive later.
         if let Some(link) = state.primary().and_then(|successor| ctx.peers.outbound(successor)) {
@@ -167,8 +181,8 @@ impl Primary {
     }
 
     /// Prepares to be sealed. Returns false while a write or a membership change is in progress.
-    pub fn try_stop(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) -> bool {
-        let has_learner = self.followers.values().any(Progress::is_learner);
+    pub fn try_stop(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) -> bool {
+        let has_learner = self.followers.values().any(FollowerProgress::is_learner);
         if !self.is_open() || !self.membership.is_idle() || has_learner {
             return false;
         }
@@ -184,7 +198,7 @@ impl Primary {
 
 /// Notifies `peers` and the metaserver that this replica no longer serves in `epoch`.
 fn announce_resignation(
-    ctx: &mut Context<'_>,
+    ctx: &mut ReplicaContext<'_>,
     set: KeySet,
     epoch: Epoch,
     peers: impl IntoIterator<Item = Member>,
@@ -196,5 +210,5 @@ fn announce_resignation(
         }
     }
     ctx.send_meta(ToMeta::Resigned { set, epoch, member });
-    ctx.note(Note::Resigned { set, epoch });
+    ctx.note(WorkerEvent::Resigned { set, epoch });
 }

@@ -6,15 +6,15 @@
 
 use tandem_protocol::message::ToMeta;
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::space::Level;
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::Time;
 use tandem_protocol::timing::Timing;
 
 use super::Primary;
-use crate::effect::Note;
+use crate::effect::WorkerEvent;
 use crate::links::Sender;
-use crate::replica::Context;
-use crate::replica::explore::{Explored, NO_TIME};
+use crate::replica::ReplicaContext;
+use crate::replica::explore::{ModelAssumptions, NO_TIME};
 use crate::replica::state::ReplicaState;
 
 /// The timers of a primary's failure detection.
@@ -39,7 +39,7 @@ impl Liveness {
     }
 
     /// State-space reduction: see `explore`.
-    pub fn canonicalize(&mut self, timing: &Timing, explored: Explored) {
+    pub fn canonicalize(&mut self, timing: &Timing, explored: ModelAssumptions) {
         if timing.resign >= explored.never {
             self.paused_since = None;
         }
@@ -50,7 +50,7 @@ impl Liveness {
 }
 
 impl Primary {
-    pub(super) fn check_liveness(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+    pub(super) fn check_liveness(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         if self.has_resigned() {
             return;
         }
@@ -69,7 +69,7 @@ impl Primary {
             self.followers.proposed = None;
         }
         if self.is_open() && !self.liveness.is_paused() {
-            ctx.note(Note::Paused { set: state.set, epoch: state.epoch() });
+            ctx.note(WorkerEvent::Paused { set: state.set, epoch: state.epoch() });
         }
         let pause = ctx.now.since(*self.liveness.paused_since.get_or_insert(ctx.now));
         if pause >= ctx.timing.resign && ctx.meta.silence(ctx.now) >= ctx.timing.resign {
@@ -77,7 +77,7 @@ impl Primary {
         }
     }
 
-    fn complain_about_secondaries(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+    fn complain_about_secondaries(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         let timeout = ctx.timing.complain;
         if ctx.now.since(self.liveness.last_complaint) < timeout {
             return;
@@ -85,26 +85,29 @@ impl Primary {
         self.liveness.last_complaint = ctx.now;
         for (member, follower) in self.followers.iter() {
             if !follower.is_learner() && follower.is_unresponsive(ctx, member, timeout) {
-                ctx.send_meta(ToMeta::Complaint { member, sets: vec![(state.set, state.epoch())] });
+                ctx.send_meta(ToMeta::FollowerUnresponsive {
+                    member,
+                    sets: vec![(state.set, state.epoch())],
+                });
             }
         }
     }
 
     /// Whether the primary's own disk hangs, while a secondary has a longer log and can take over.
-    fn should_yield_to_secondary(&self, state: &ReplicaState, ctx: &Context<'_>) -> bool {
+    fn should_yield_to_secondary(&self, state: &ReplicaState, ctx: &ReplicaContext<'_>) -> bool {
         self.local_log.is_hung(&state.log, ctx)
             && self.followers.secondaries().any(|it| it.accepted > state.log.appended())
             && ctx.meta.is_up()
-            && ctx.level < Some(Level::Hard)
+            && ctx.level < Some(SpaceLevel::Hard)
     }
 
     /// Records a follower's space level (rule 16).
     pub fn on_follower_space(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
-        level: Level,
+        level: SpaceLevel,
     ) {
         let Some(follower) = self.followers.sender_mut(sender) else { return };
         let was_full = follower.is_full();

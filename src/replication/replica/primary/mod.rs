@@ -36,24 +36,24 @@ mod write;
 pub use commit::Ack;
 pub use reconfigure::RemovalCause;
 
-use tandem_protocol::message::Activity;
+use tandem_protocol::message::ReplicaActivity;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{Expiry, LinkId, Member, Op};
 
 use self::liveness::Liveness;
-use self::progress::{Followers, Progress};
+use self::progress::{FollowerProgress, Followers};
 use self::reconfigure::MembershipChange;
 use self::replicate::LocalLog;
 use self::requests::Requests;
-use super::Context;
-use super::explore::Explored;
+use super::ReplicaContext;
+use super::explore::ModelAssumptions;
 use super::state::ReplicaState;
 
 /// The phase of a primary within its epoch.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
-enum Phase {
+enum PrimaryPhase {
     Reconciling,
     Open,
     Resigned,
@@ -62,7 +62,7 @@ enum Phase {
 /// The state of a primary. It carries over to the next epoch if the replica stays primary.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct Primary {
-    phase: Phase,
+    phase: PrimaryPhase,
     /// The last inherited entry, which must commit before this primary opens.
     reconcile_to: Op,
     /// An earlier primary may have acknowledged the next ops and lost them, so this primary skips
@@ -78,7 +78,7 @@ pub struct Primary {
 impl Primary {
     pub fn new(now: Time) -> Primary {
         Primary {
-            phase: Phase::Reconciling,
+            phase: PrimaryPhase::Reconciling,
             reconcile_to: Op(0),
             must_skip_ops: true,
             followers: Followers::default(),
@@ -90,7 +90,7 @@ impl Primary {
     }
 
     /// Sends the entries and watch events of a batch of inputs.
-    pub fn flush(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+    pub fn flush(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         self.replicate(state, ctx);
         self.reply_to_due_watches(state, ctx);
     }
@@ -99,7 +99,7 @@ impl Primary {
     pub fn on_housekeeping(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         has_watch_expired: bool,
     ) {
         self.maintain_watches(state, ctx, has_watch_expired);
@@ -114,11 +114,11 @@ impl Primary {
     }
 
     pub fn is_open(&self) -> bool {
-        self.phase == Phase::Open
+        self.phase == PrimaryPhase::Open
     }
 
     pub fn has_resigned(&self) -> bool {
-        self.phase == Phase::Resigned
+        self.phase == PrimaryPhase::Resigned
     }
 
     /// Whether this primary is open and holds all required leases, so that no other replica can be
@@ -129,19 +129,19 @@ impl Primary {
 
     pub fn serves_reads(&self, now: Time, timing: &Timing) -> bool {
         let may_read = match self.phase {
-            Phase::Open => true,
-            Phase::Reconciling => planted(Mutant::ReadsUnreconciled),
-            Phase::Resigned => false,
+            PrimaryPhase::Open => true,
+            PrimaryPhase::Reconciling => planted(Mutant::ReadsUnreconciled),
+            PrimaryPhase::Resigned => false,
         };
         may_read && self.followers.are_leased(now, timing.lease)
     }
 
-    pub fn activity(&self, now: Time, timing: &Timing) -> Activity {
+    pub fn activity(&self, now: Time, timing: &Timing) -> ReplicaActivity {
         match self.phase {
-            Phase::Reconciling => Activity::Reconciling,
-            Phase::Open if self.has_lease(now, timing) => Activity::Open,
-            Phase::Open => Activity::Paused,
-            Phase::Resigned => Activity::Resigned,
+            PrimaryPhase::Reconciling => ReplicaActivity::Reconciling,
+            PrimaryPhase::Open if self.has_lease(now, timing) => ReplicaActivity::Open,
+            PrimaryPhase::Open => ReplicaActivity::Paused,
+            PrimaryPhase::Resigned => ReplicaActivity::Resigned,
         }
     }
 
@@ -185,7 +185,7 @@ impl Primary {
 
     /// Whether housekeeping would only renew leases until the TTL clock reaches `until`.
     pub fn is_quiescent(&self, state: &ReplicaState, until: Expiry) -> bool {
-        let is_caught_up = |it: &Progress| {
+        let is_caught_up = |it: &FollowerProgress| {
             !it.is_learner() && it.link.is_some() && it.commit_sent >= state.log.prepared()
         };
         self.is_open()
@@ -202,7 +202,7 @@ impl Primary {
     }
 
     /// State-space reduction: see `explore`.
-    pub fn canonicalize(&mut self, timing: &Timing, explored: Explored) {
+    pub fn canonicalize(&mut self, timing: &Timing, explored: ModelAssumptions) {
         self.local_log.canonicalize(timing, explored);
         self.liveness.canonicalize(timing, explored);
         self.membership.canonicalize(timing, explored);

@@ -4,7 +4,7 @@
 //! primary has proposed as a member, because that learner may already be one (rules 1, 2 and 5).
 
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::space::Level;
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{LinkId, Member, Op, ServerId};
@@ -13,20 +13,20 @@ use super::resync::Resync;
 use super::watch::Backfill;
 use crate::links::Sender;
 use crate::members::Members;
-use crate::replica::Context;
-use crate::replica::explore::{Explored, NO_TIME};
+use crate::replica::ReplicaContext;
+use crate::replica::explore::{ModelAssumptions, NO_TIME};
 
 /// The secondaries and learners of a primary.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct Followers {
-    by_member: Members<Progress>,
+    by_member: Members<FollowerProgress>,
     /// The learner whose addition was requested, while the outcome is unknown.
     pub proposed: Option<Member>,
 }
 
 /// The primary's view of one follower.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub struct Progress {
+pub struct FollowerProgress {
     pub link: Option<LinkId>,
     /// The follower has acknowledged the first message of this epoch or resync.
     pub has_joined: bool,
@@ -42,39 +42,39 @@ pub struct Progress {
     /// When the follower last accepted an entry, or had none outstanding.
     pub last_progress: Time,
     /// The space level that the follower last reported.
-    pub level: Level,
+    pub level: SpaceLevel,
     /// Present for a learner.
     pub resync: Option<Resync>,
     pub backfill: Backfill,
 }
 
 impl Followers {
-    pub fn get(&self, member: Member) -> Option<&Progress> {
+    pub fn get(&self, member: Member) -> Option<&FollowerProgress> {
         self.by_member.get(&member)
     }
 
-    pub fn get_mut(&mut self, member: Member) -> Option<&mut Progress> {
+    pub fn get_mut(&mut self, member: Member) -> Option<&mut FollowerProgress> {
         self.by_member.get_mut(&member)
     }
 
     /// The follower that sent a message, if the message arrived on its current link.
-    pub fn sender_mut(&mut self, sender: Sender) -> Option<&mut Progress> {
+    pub fn sender_mut(&mut self, sender: Sender) -> Option<&mut FollowerProgress> {
         self.get_mut(sender.member).filter(|it| it.link == Some(sender.link))
     }
 
     pub fn get_or_insert_with(
         &mut self,
         member: Member,
-        new: impl FnOnce() -> Progress,
-    ) -> &mut Progress {
+        new: impl FnOnce() -> FollowerProgress,
+    ) -> &mut FollowerProgress {
         self.by_member.get_or_insert_with(member, new)
     }
 
-    pub fn retain(&mut self, mut keep: impl FnMut(Member, &Progress) -> bool) {
+    pub fn retain(&mut self, mut keep: impl FnMut(Member, &FollowerProgress) -> bool) {
         self.by_member.retain(|&member, progress| keep(member, progress));
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (Member, &Progress)> {
+    pub fn iter(&self) -> impl Iterator<Item = (Member, &FollowerProgress)> {
         self.by_member.iter().map(|(&member, progress)| (member, progress))
     }
 
@@ -83,22 +83,22 @@ impl Followers {
     }
 
     /// The followers that match `predicate`.
-    pub fn select(&self, predicate: impl Fn(Member, &Progress) -> bool) -> Vec<Member> {
+    pub fn select(&self, predicate: impl Fn(Member, &FollowerProgress) -> bool) -> Vec<Member> {
         self.iter()
             .filter(|&(member, it)| predicate(member, it))
             .map(|(member, _)| member)
             .collect()
     }
 
-    pub fn values(&self) -> impl Iterator<Item = &Progress> {
+    pub fn values(&self) -> impl Iterator<Item = &FollowerProgress> {
         self.by_member.values()
     }
 
-    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Progress> {
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut FollowerProgress> {
         self.by_member.values_mut()
     }
 
-    pub fn secondaries(&self) -> impl Iterator<Item = &Progress> {
+    pub fn secondaries(&self) -> impl Iterator<Item = &FollowerProgress> {
         self.values().filter(|it| !it.is_learner())
     }
 
@@ -106,11 +106,11 @@ impl Followers {
         self.proposed == Some(member)
     }
 
-    fn required_members(&self) -> impl Iterator<Item = (Member, &Progress)> {
+    fn required_members(&self) -> impl Iterator<Item = (Member, &FollowerProgress)> {
         self.iter().filter(|&(member, it)| !it.is_learner() || self.is_proposed(member))
     }
 
-    pub fn required(&self) -> impl Iterator<Item = &Progress> {
+    pub fn required(&self) -> impl Iterator<Item = &FollowerProgress> {
         self.required_members().map(|(_, progress)| progress)
     }
 
@@ -139,9 +139,9 @@ impl Followers {
     }
 }
 
-impl Progress {
-    pub fn new(now: Time, link: Option<LinkId>, resync: Option<Resync>) -> Progress {
-        Progress {
+impl FollowerProgress {
+    pub fn new(now: Time, link: Option<LinkId>, resync: Option<Resync>) -> FollowerProgress {
+        FollowerProgress {
             link,
             has_joined: false,
             sent: Op(0),
@@ -150,7 +150,7 @@ impl Progress {
             lease_start: None,
             last_heard: now,
             last_progress: now,
-            level: Level::Ok,
+            level: SpaceLevel::Ok,
             resync,
             backfill: Backfill::Done,
         }
@@ -166,7 +166,7 @@ impl Progress {
     }
 
     pub fn is_full(&self) -> bool {
-        self.level >= Level::Hard
+        self.level >= SpaceLevel::Hard
     }
 
     /// Whether entries have been unacknowledged for `timeout` without progress.
@@ -210,7 +210,7 @@ impl Progress {
 
     /// Records a reply from `member` to a message that was sent at `sent`. Every reply grants a
     /// lease, which counts from the send time (rule 3).
-    pub fn on_reply(&mut self, ctx: &mut Context<'_>, member: Member, sent: Time) {
+    pub fn on_reply(&mut self, ctx: &mut ReplicaContext<'_>, member: Member, sent: Time) {
         self.last_heard = ctx.now;
         let start = if planted(Mutant::LeaseFromReceipt) { ctx.now } else { sent };
         self.lease_start = self.lease_start.max(Some(start));
@@ -227,13 +227,13 @@ impl Progress {
 
     /// Whether the follower has been silent for about `timeout`, or is stalled although it has
     /// space. A full follower has not failed: it still acknowledges the entries that it accepts.
-    pub fn is_unresponsive(&self, ctx: &Context<'_>, member: Member, timeout: Span) -> bool {
+    pub fn is_unresponsive(&self, ctx: &ReplicaContext<'_>, member: Member, timeout: Span) -> bool {
         ctx.now.since(self.last_heard) >= ctx.silence_timeout(member, timeout)
             || self.is_stalled(ctx.now, ctx.progress_timeout()) && !self.is_full()
     }
 
     /// State-space reduction: see `explore`.
-    pub fn canonicalize(&mut self, timing: &Timing, explored: Explored) {
+    pub fn canonicalize(&mut self, timing: &Timing, explored: ModelAssumptions) {
         let ignores_silence = timing.complain >= explored.never && !explored.questions;
         if ignores_silence {
             (self.last_heard, self.last_progress) = (NO_TIME, NO_TIME);

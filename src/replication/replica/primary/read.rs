@@ -14,14 +14,14 @@ use tandem_protocol::types::{Epoch, Expiry, Key, Op, Position};
 use super::Primary;
 use super::requests::{PendingRead, PointRead, Queue, QueuedRequest};
 use crate::effect::{ReadToken, StoreRead};
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::state::{Found, ReplicaState, remaining_ttl_ms};
 
 impl Primary {
     pub(super) fn start_read(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
     ) {
         let QueuedRequest { ticket, deadline, .. } = queued;
@@ -44,7 +44,7 @@ impl Primary {
     pub fn on_read_done(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
         key: Key,
         found: Found,
@@ -76,14 +76,20 @@ impl Primary {
     }
 
     /// The lease check after a read from the store.
-    pub(super) fn may_return_read(&self, ctx: &Context<'_>) -> bool {
+    pub(super) fn may_return_read(&self, ctx: &ReplicaContext<'_>) -> bool {
         self.serves_reads(ctx.now, ctx.timing) || planted(Mutant::LeaseCheckedFirst)
     }
 
     /// The commit point for a follower read. Only a primary that could serve a read itself knows
     /// that there is no later one (rule 18).
-    pub fn read_index(&self, state: &ReplicaState, ctx: &Context<'_>, epoch: Epoch) -> Option<Op> {
-        let serves = self.serves_reads(ctx.now, ctx.timing) || planted(Mutant::PointWithoutLease);
+    pub fn read_index(
+        &self,
+        state: &ReplicaState,
+        ctx: &ReplicaContext<'_>,
+        epoch: Epoch,
+    ) -> Option<Op> {
+        let serves =
+            self.serves_reads(ctx.now, ctx.timing) || planted(Mutant::ReadIndexWithoutLease);
         (serves && epoch == state.epoch()).then(|| state.log.committed())
     }
 
@@ -91,7 +97,7 @@ impl Primary {
     pub(super) fn on_confirmed_read(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
     ) {
         self.requests.queue.push(ctx, queued);
@@ -103,7 +109,7 @@ impl Primary {
     pub(super) fn start_confirmed_reads(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
     ) {
         while let Some(mut queued) = self.requests.queue.pop_if(Queue::UnconfirmedReads, |read| {
             let arrival = read.deadline - ctx.timing.queue;
@@ -128,7 +134,7 @@ impl PointRead {
     #[inline]
     fn reply(
         self,
-        ctx: &Context<'_>,
+        ctx: &ReplicaContext<'_>,
         position: Position,
         found: Found,
         expiry: impl FnOnce() -> Option<Expiry>,

@@ -11,10 +11,10 @@ use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{Epoch, KeySet, Member, Op};
 
 use super::Primary;
-use super::progress::Progress;
+use super::progress::FollowerProgress;
 use super::watch::Backfill;
-use crate::replica::Context;
-use crate::replica::explore::{Explored, NO_TIME};
+use crate::replica::ReplicaContext;
+use crate::replica::explore::{ModelAssumptions, NO_TIME};
 use crate::replica::state::ReplicaState;
 
 /// Writes are blocked for a learner only if it is at most this many ops behind.
@@ -66,7 +66,7 @@ pub enum RemovalCause {
 }
 
 impl ChangeRequest {
-    fn send(&mut self, ctx: &mut Context<'_>, set: KeySet) {
+    fn send(&mut self, ctx: &mut ReplicaContext<'_>, set: KeySet) {
         self.last_sent = ctx.now;
         ctx.send_meta(ToMeta::Change { id: self.id, set, epoch: self.epoch, kind: self.kind });
     }
@@ -115,7 +115,7 @@ impl MembershipChange {
 
     /// Briefly blocks writes for a complete learner that is `lag` ops behind. Under a steady load,
     /// the learner might otherwise never have every entry, and never be proposed.
-    pub fn let_learner_catch_up(&mut self, ctx: &Context<'_>, lag: u64) {
+    pub fn let_learner_catch_up(&mut self, ctx: &ReplicaContext<'_>, lag: u64) {
         let is_allowed =
             ctx.meta.is_up() && self.request.is_none() && self.next_barrier_allowed <= ctx.now;
         if is_allowed && (1..=BARRIER_LAG_MAX).contains(&lag) {
@@ -127,7 +127,7 @@ impl MembershipChange {
     fn request(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         kind: ChangeKind,
         withdraws: Option<ChangeId>,
     ) {
@@ -137,7 +137,7 @@ impl MembershipChange {
     }
 
     /// State-space reduction: see `explore`.
-    pub fn canonicalize(&mut self, timing: &Timing, explored: Explored) {
+    pub fn canonicalize(&mut self, timing: &Timing, explored: ModelAssumptions) {
         if timing.heartbeat >= explored.never {
             self.next_barrier_allowed = NO_TIME;
         }
@@ -158,7 +158,11 @@ impl MembershipChange {
 
 impl Primary {
     /// Proposes a learner as a member once it has all data and every prepared entry (rule 5).
-    pub(super) fn try_propose_learner(&mut self, state: &mut ReplicaState, ctx: &mut Context<'_>) {
+    pub(super) fn try_propose_learner(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+    ) {
         if !self.is_open() || !self.membership.is_idle() || !ctx.meta.is_up() {
             return;
         }
@@ -178,9 +182,15 @@ impl Primary {
     }
 
     /// Starts a handover if the successor is ready. The metaserver repeats its command until then.
-    pub fn start_handover(&mut self, state: &ReplicaState, ctx: &mut Context<'_>, to: Member) {
-        let is_ready =
-            |it: &Progress| !it.is_learner() && it.has_joined && it.backfill == Backfill::Done;
+    pub fn start_handover(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        to: Member,
+    ) {
+        let is_ready = |it: &FollowerProgress| {
+            !it.is_learner() && it.has_joined && it.backfill == Backfill::Done
+        };
         if self.is_open()
             && self.membership.is_idle()
             && self.followers.get(to).is_some_and(is_ready)
@@ -191,7 +201,7 @@ impl Primary {
     }
 
     /// Requests the handover once all admitted writes have committed.
-    pub(super) fn try_hand_over(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+    pub(super) fn try_hand_over(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         let Some(Handover { to, .. }) = self.membership.handover else { return };
         let is_drained = state.log.window_ops() == 0 && self.requests.latches.is_empty();
         if is_drained && self.membership.request.is_none() {
@@ -204,7 +214,7 @@ impl Primary {
     pub fn on_change_refused(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         id: ChangeId,
         refusal: ChangeRefusal,
     ) {
@@ -231,7 +241,7 @@ impl Primary {
     }
 
     /// Sends the unanswered request again, with the same id.
-    pub fn resend_change(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+    pub fn resend_change(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         if let Some(request) = &mut self.membership.request {
             request.send(ctx, state.set);
         }
@@ -242,7 +252,7 @@ impl Primary {
     pub(super) fn maintain_membership_change(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
     ) {
         let (now, &Timing { retry, complain, .. }) = (ctx.now, ctx.timing);
         self.membership.handover.take_if(|it| now.since(it.started) >= retry + retry);
@@ -275,7 +285,7 @@ impl Primary {
     pub fn confirm_removal(
         &mut self,
         state: &ReplicaState,
-        ctx: &Context<'_>,
+        ctx: &ReplicaContext<'_>,
         member: Member,
         cause: RemovalCause,
     ) -> Option<Op> {

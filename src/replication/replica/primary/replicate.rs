@@ -8,10 +8,10 @@ use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{Entry, LinkId, Op};
 
 use super::Primary;
-use super::progress::Progress;
+use super::progress::FollowerProgress;
 use crate::effect::StoreEffect;
-use crate::replica::Context;
-use crate::replica::explore::{Explored, NO_TIME};
+use crate::replica::ReplicaContext;
+use crate::replica::explore::{ModelAssumptions, NO_TIME};
 use crate::replica::state::ReplicaState;
 use crate::replica::state::log::{Log, entry_bytes};
 
@@ -39,12 +39,12 @@ impl LocalLog {
     }
 
     /// Whether the store has confirmed none of the outstanding entries for too long.
-    pub fn is_hung(&self, log: &Log, ctx: &Context<'_>) -> bool {
+    pub fn is_hung(&self, log: &Log, ctx: &ReplicaContext<'_>) -> bool {
         log.appended() < self.submitted
             && ctx.now.since(self.last_progress) >= ctx.progress_timeout()
     }
 
-    fn submit_new_entries(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+    fn submit_new_entries(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         let log = &state.log;
         if self.submitted >= log.prepared() {
             return;
@@ -58,7 +58,7 @@ impl LocalLog {
     }
 
     /// State-space reduction: see `explore`.
-    pub fn canonicalize(&mut self, timing: &Timing, explored: Explored) {
+    pub fn canonicalize(&mut self, timing: &Timing, explored: ModelAssumptions) {
         if timing.complain >= explored.never {
             self.last_progress = NO_TIME;
         }
@@ -66,7 +66,7 @@ impl LocalLog {
 }
 
 impl Primary {
-    pub(super) fn replicate(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+    pub(super) fn replicate(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         if self.has_resigned() {
             return;
         }
@@ -77,7 +77,11 @@ impl Primary {
     }
 
     /// Sends the commit point to the followers that did not get it together with an entry.
-    pub(super) fn broadcast_commit_point(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+    pub(super) fn broadcast_commit_point(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+    ) {
         let commit = state.log.committed();
         for follower in self.followers.values_mut() {
             if let Some(link) = follower.link
@@ -92,7 +96,11 @@ impl Primary {
 }
 
 /// Sends a follower all entries that it has not been sent yet.
-pub fn send_new_entries(follower: &mut Progress, state: &ReplicaState, ctx: &mut Context<'_>) {
+pub fn send_new_entries(
+    follower: &mut FollowerProgress,
+    state: &ReplicaState,
+    ctx: &mut ReplicaContext<'_>,
+) {
     let Some(link) = follower.link.filter(|_| follower.is_streaming()) else { return };
     let (commit, prepared) = (state.log.committed(), state.log.prepared());
     if follower.accepted >= follower.sent {
@@ -109,13 +117,13 @@ pub fn send_new_entries(follower: &mut Progress, state: &ReplicaState, ctx: &mut
 
 pub fn send_prepare(
     state: &ReplicaState,
-    ctx: &mut Context<'_>,
+    ctx: &mut ReplicaContext<'_>,
     link: LinkId,
     entries: Vec<Rc<Entry>>,
     commit: Op,
 ) {
     let (set, epoch, ask) = (state.set, state.epoch(), ctx.lease_request());
-    ctx.send(link, set, PeerMessage::Prepare { set, epoch, entries, commit, ask });
+    ctx.send(link, set, PeerMessage::Prepare { set, epoch, entries, commit, lease_request: ask });
 }
 
 /// The first entries of `window` that fit into `bytes_max`, but at least one, and their size.

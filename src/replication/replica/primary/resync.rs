@@ -21,16 +21,16 @@ use tandem_protocol::message::{DedupSnapshot, PeerMessage};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{
-    Change, Changes, Entry, Expiry, Key, LinkId, LogId, Member, Op, Record, RecoveryId, RunId,
+    Change, Changes, CopyRunId, Entry, Expiry, Key, LinkId, LogId, Member, Op, Record, RecoveryId,
 };
 
 use super::Primary;
-use super::progress::Progress;
+use super::progress::FollowerProgress;
 use super::replicate::send_new_entries;
 use super::requests::PendingRead;
-use crate::effect::{Copied, Lane, Note, PageSize, StoreRead, WorkerEffect};
+use crate::effect::{Lane, PageSize, ResyncStats, StoreRead, WorkerEffect, WorkerEvent};
 use crate::links::Sender;
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::explore::NO_TIME;
 use crate::replica::state::ReplicaState;
 
@@ -39,7 +39,7 @@ use crate::replica::state::ReplicaState;
 pub struct Resync {
     /// The metaserver's recovery that this resync belongs to.
     pub recovery: RecoveryId,
-    id: RunId,
+    id: CopyRunId,
     stage: ResyncStage,
     /// When `RunStart` was sent. Replies to older messages belong to earlier attempts.
     started_at: Time,
@@ -52,7 +52,7 @@ pub struct Resync {
     /// The last op and the size of each unacknowledged `Prepare`.
     unacknowledged: VecDeque<(Op, usize)>,
     unacknowledged_bytes: usize,
-    copied: Copied,
+    copied: ResyncStats,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -91,7 +91,7 @@ enum Cursor {
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
 pub struct ChunkRead {
     learner: Member,
-    resync: RunId,
+    resync: CopyRunId,
     /// The commit point when the read started.
     read_at: Op,
 }
@@ -108,7 +108,7 @@ impl Resync {
     fn idle(recovery: RecoveryId, not_before: Time) -> Resync {
         Resync {
             recovery,
-            id: RunId(0),
+            id: CopyRunId(0),
             stage: ResyncStage::Idle { not_before },
             started_at: not_before,
             stream_start: Op(0),
@@ -116,7 +116,7 @@ impl Resync {
             last_progress: not_before,
             unacknowledged: VecDeque::new(),
             unacknowledged_bytes: 0,
-            copied: Copied::default(),
+            copied: ResyncStats::default(),
         }
     }
 
@@ -160,7 +160,7 @@ impl Resync {
     /// State-space reduction: see `explore`.
     pub fn forget_progress(&mut self) {
         self.last_progress = NO_TIME;
-        self.copied = Copied::default();
+        self.copied = ResyncStats::default();
     }
 
     /// State-space reduction: see `explore`.
@@ -175,9 +175,9 @@ impl Resync {
     fn has_failed(
         &self,
         learner: Member,
-        follower: &Progress,
+        follower: &FollowerProgress,
         lag: u64,
-        ctx: &Context<'_>,
+        ctx: &ReplicaContext<'_>,
     ) -> bool {
         let timeout = ctx.silence_timeout(learner, ctx.timing.complain + ctx.timing.complain);
         let is_silent = ctx.now.since(follower.last_heard) >= timeout;
@@ -202,7 +202,7 @@ impl Primary {
     pub fn add_learner(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         learner: Member,
         recovery: RecoveryId,
     ) {
@@ -216,14 +216,15 @@ impl Primary {
             return;
         }
         let (link, resync) = (ctx.peers.outbound(learner), Resync::idle(recovery, ctx.now));
-        self.followers.get_or_insert_with(learner, || Progress::new(ctx.now, link, Some(resync)));
+        self.followers
+            .get_or_insert_with(learner, || FollowerProgress::new(ctx.now, link, Some(resync)));
         ctx.pending.followers_changed = true;
         self.start_resync(state, ctx, learner);
     }
 
     /// Removes a learner. A proposed learner stays until the outcome of the proposal is known.
-    pub fn remove_learner(&mut self, ctx: &mut Context<'_>, learner: Member) {
-        let is_learner = self.followers.get(learner).is_some_and(Progress::is_learner);
+    pub fn remove_learner(&mut self, ctx: &mut ReplicaContext<'_>, learner: Member) {
+        let is_learner = self.followers.get(learner).is_some_and(FollowerProgress::is_learner);
         if is_learner && !self.followers.is_proposed(learner) {
             self.followers.retain(|member, _| member != learner);
             ctx.pending.followers_changed = true;
@@ -234,7 +235,7 @@ impl Primary {
     pub(super) fn start_resync(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         learner: Member,
     ) {
         let Some(configuration) = state.configuration.clone() else { return };
@@ -266,13 +267,13 @@ impl Primary {
         ctx.send(
             link,
             set,
-            PeerMessage::RunStart { set, run, configuration, committed, dedup, ask },
+            PeerMessage::RunStart { set, run, configuration, committed, dedup, lease_request: ask },
         );
         for keys in split_expiries(state.expiries.snapshot(), ctx.limits.chunk_bytes_max as usize) {
             ctx.send(link, set, PeerMessage::RunExpiries { set, run, keys });
         }
         self.share_watch_history(state, ctx, learner);
-        ctx.note(Note::RunStarted { set, learner });
+        ctx.note(WorkerEvent::ResyncStarted { set, learner });
         // Commits do not wait for a learner, so entries could leave the window before the flush.
         if let Some(follower) = self.followers.get_mut(learner) {
             send_new_entries(follower, state, ctx);
@@ -283,12 +284,12 @@ impl Primary {
     pub(super) fn abort_resync(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         learner: Member,
     ) {
         let Some(follower) = self.followers.get_mut(learner) else { return };
         let Some(resync) = follower.resync.as_mut().filter(|it| it.is_started()) else { return };
-        ctx.note(Note::RunEnded {
+        ctx.note(WorkerEvent::ResyncEnded {
             set: state.set,
             learner,
             complete: false,
@@ -303,9 +304,9 @@ impl Primary {
     pub fn on_resync_rejected(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         learner: Member,
-        id: RunId,
+        id: CopyRunId,
     ) {
         let resync = self.followers.get(learner).and_then(|it| it.resync.as_ref());
         if resync.is_some_and(|it| it.id == id) && !self.followers.is_proposed(learner) {
@@ -314,7 +315,12 @@ impl Primary {
     }
 
     /// The chunks in flight on the bulk connection of `link` are lost.
-    pub fn on_bulk_down(&mut self, state: &ReplicaState, ctx: &mut Context<'_>, link: LinkId) {
+    pub fn on_bulk_down(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        link: LinkId,
+    ) {
         let is_sending = |it: &Resync| matches!(it.stage, ResyncStage::Sending(_));
         let affected = self
             .followers
@@ -325,7 +331,11 @@ impl Primary {
     }
 
     /// Aborts the resyncs that have failed, starts those that are due, and proposes a learner.
-    pub(super) fn maintain_resyncs(&mut self, state: &mut ReplicaState, ctx: &mut Context<'_>) {
+    pub(super) fn maintain_resyncs(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+    ) {
         let (mut failed, mut idle) = (Vec::new(), Vec::new());
         for (learner, follower) in self.followers.iter() {
             let Some(resync) = &follower.resync else { continue };
@@ -369,7 +379,7 @@ impl Primary {
         &mut self,
         state: &ReplicaState,
         sender: Sender,
-        id: RunId,
+        id: CopyRunId,
         writes: &[LogId],
     ) {
         let Some(base) = writes.first().map(|write| write.op) else { return };
@@ -390,7 +400,7 @@ impl Primary {
     pub(super) fn start_sending_chunks(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         learner: Member,
     ) {
         let Some(resync) = self.resync_mut(learner) else { return };
@@ -407,7 +417,7 @@ impl Primary {
     pub(super) fn resume_resync(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         learner: Member,
     ) {
         if let Some(resync) = self.resync_mut(learner) {
@@ -417,7 +427,12 @@ impl Primary {
     }
 
     /// Reads the next chunk if flow control allows it. A full learner pauses the resync.
-    fn read_next_chunk(&mut self, state: &ReplicaState, ctx: &mut Context<'_>, learner: Member) {
+    fn read_next_chunk(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        learner: Member,
+    ) {
         let follower = self.followers.get_mut(learner).filter(|it| !it.is_full());
         let Some(resync) = follower.and_then(|it| it.resync.as_mut()) else { return };
         let ResyncStage::Sending(chunks) = &mut resync.stage else { return };
@@ -460,7 +475,7 @@ impl Primary {
     pub(super) fn send_range_chunk(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         chunk: ChunkRead,
         after: Option<Key>,
         records: Vec<Record>,
@@ -482,7 +497,7 @@ impl Primary {
     pub(super) fn send_delta_chunk(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         chunk: ChunkRead,
         after: Op,
         changes: Option<Changes>,
@@ -512,9 +527,9 @@ impl Primary {
     pub fn on_chunk_acknowledged(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         sender: Sender,
-        id: RunId,
+        id: CopyRunId,
         is_last: bool,
     ) {
         let Some(follower) = self.followers.sender_mut(sender) else { return };
@@ -528,7 +543,7 @@ impl Primary {
         }
         resync.stage = ResyncStage::Complete { since: ctx.now };
         let (set, learner, copied) = (state.set, sender.member, resync.copied);
-        ctx.note(Note::RunEnded { set, learner, complete: true, copied });
+        ctx.note(WorkerEvent::ResyncEnded { set, learner, complete: true, copied });
         self.try_propose_learner(state, ctx);
     }
 }

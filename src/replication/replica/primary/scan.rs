@@ -10,12 +10,12 @@ use super::Primary;
 use super::requests::{PendingRead, Queue, QueuedRequest};
 use super::watch::reply_with_position;
 use crate::effect::{PageSize, ReadToken, StoreRead};
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
 impl Primary {
     /// Starts the first queued range read, when the `ScanScheduler` gives this key set its turn.
-    pub fn start_queued_scan(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+    pub fn start_queued_scan(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         self.requests.queue.on_scan_turn();
         // `admit_queued` asks for another turn once the leases are back.
         if !self.serves_reads(ctx.now, ctx.timing) {
@@ -31,7 +31,7 @@ impl Primary {
     pub(super) fn start_scan(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
     ) {
         let (set, committed, limits) = (state.set, state.log.committed(), ctx.limits);
@@ -41,7 +41,7 @@ impl Primary {
                     items_max: items_max.clamp(1, limits.page_items_max),
                     bytes_max: bytes_max
                         .clamp(1, ctx.pending.scans.page_bytes(limits.page_bytes_max)),
-                    keys_alone: keys_only,
+                    keys_only,
                 };
                 let (prefix, after) = (prefix.clone(), after.clone());
                 let token = self.start_page(ctx, queued, committed);
@@ -65,7 +65,7 @@ impl Primary {
 
     fn start_page(
         &mut self,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
         committed: Op,
     ) -> ReadToken {
@@ -78,7 +78,7 @@ impl Primary {
     pub fn on_range_done(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
         records: Vec<Record>,
         through: Option<Key>,
@@ -119,7 +119,7 @@ impl Primary {
     /// Queues the rest of a page, so that other requests run in between.
     fn continue_scan(
         &mut self,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         scan: QueuedRequest,
         started_at: Op,
         scanned_through: Option<Key>,
@@ -137,7 +137,7 @@ impl Primary {
     pub fn on_changes_done(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
         changes: Option<Changes>,
     ) {

@@ -12,10 +12,10 @@ use tandem_protocol::types::{LogId, Op};
 use super::ReplicaState;
 use super::deletes::RecentDeletes;
 use super::log::Log;
-use crate::dedup::Dedup;
+use crate::dedup::DedupTable;
 use crate::effect::StoreEffect;
 use crate::expiries::Expiries;
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 
 /// A copy whose base would have more writes than this is replaced completely.
 const BASE_WRITES_MAX: usize = 16;
@@ -32,15 +32,15 @@ impl ReplicaState {
     }
 
     /// Empties this replica. For a member of a new or reopened key set, that is a complete copy.
-    pub fn reset(&mut self, ctx: &mut Context<'_>, is_complete: bool) {
-        self.restart_log(Log::default(), Dedup::default());
+    pub fn reset(&mut self, ctx: &mut ReplicaContext<'_>, is_complete: bool) {
+        self.restart_log(Log::default(), DedupTable::default());
         self.complete_at = is_complete.then_some(Op(0));
         self.resync_base.clear();
         self.tombstones_until = None;
         ctx.effect(StoreEffect::Clear { set: self.set, at: Op(0), dedup: self.dedup.snapshot() });
     }
 
-    fn restart_log(&mut self, log: Log, dedup: Dedup) {
+    fn restart_log(&mut self, log: Log, dedup: DedupTable) {
         self.log = log;
         self.dedup = dedup;
         self.expiries = Expiries::default();
@@ -49,7 +49,7 @@ impl ReplicaState {
     }
 
     /// Deletes the data of a former member, if any is left.
-    pub fn drop_data(&mut self, ctx: &mut Context<'_>) {
+    pub fn drop_data(&mut self, ctx: &mut ReplicaContext<'_>) {
         let is_empty = self.log == Log::default()
             && self.complete_at.is_none()
             && self.resync_base.is_empty()
@@ -63,7 +63,7 @@ impl ReplicaState {
     }
 
     /// Marks the data as neither a complete copy nor a base.
-    pub fn invalidate_data(&mut self, ctx: &mut Context<'_>) {
+    pub fn invalidate_data(&mut self, ctx: &mut ReplicaContext<'_>) {
         self.complete_at = None;
         self.resync_base.clear();
         self.persist(ctx);
@@ -97,12 +97,17 @@ impl ReplicaState {
 
     /// Prepares for a resync whose log starts after `committed`. Existing records are deleted if
     /// they are not a base, or may be newer than `committed`: the resync would not replace those.
-    pub fn begin_resync(&mut self, ctx: &mut Context<'_>, committed: Op, dedup: DedupSnapshot) {
+    pub fn begin_resync(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        committed: Op,
+        dedup: DedupSnapshot,
+    ) {
         self.keep_as_resync_base();
         if self.resync_base.last().is_some_and(|newest| newest.op > committed) {
             self.resync_base.clear();
         }
-        self.restart_log(Log::starting_at(committed, &dedup), Dedup::from_snapshot(dedup));
+        self.restart_log(Log::starting_at(committed, &dedup), DedupTable::from_snapshot(dedup));
         self.tombstones_until = Some(committed);
         self.persist(ctx);
         let (set, at, dedup) = (self.set, committed, self.dedup.snapshot());
@@ -124,7 +129,7 @@ impl ReplicaState {
     }
 
     /// Drops the tombstones of a finished resync once no entry older than its chunks is left.
-    pub fn drop_tombstones_if_due(&mut self, ctx: &mut Context<'_>) {
+    pub fn drop_tombstones_if_due(&mut self, ctx: &mut ReplicaContext<'_>) {
         if self.tombstones_until.take_if(|op| *op <= self.log.committed()).is_some() {
             ctx.effect(StoreEffect::DropTombstones { set: self.set });
         }

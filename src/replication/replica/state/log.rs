@@ -13,7 +13,7 @@ use tandem_protocol::message::DedupSnapshot;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{Entry, Epoch, KeyChange, LogId, Op};
 
-use crate::history::History;
+use crate::history::EpochHistory;
 
 /// Invariant: the entries of the window are contiguous, and start at `committed + 1`.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
@@ -22,7 +22,7 @@ pub struct Log {
     /// The epoch in which the last committed entry was prepared.
     committed_epoch: Epoch,
     /// The epochs of the committed entries.
-    history: History,
+    history: EpochHistory,
     window: VecDeque<Rc<Entry>>,
     bytes: usize,
     /// The part of `bytes` that is in entries larger than `LARGE_BYTES`.
@@ -39,7 +39,7 @@ pub(crate) fn entry_bytes(entry: &Entry) -> usize {
 impl Log {
     /// An empty log that starts after `committed`. `dedup` is the deduplication table at that op.
     pub(crate) fn starting_at(committed: Op, dedup: &DedupSnapshot) -> Log {
-        let history = History::starting_at(committed, dedup);
+        let history = EpochHistory::starting_at(committed, dedup);
         Log { committed, history, appended: committed, ..Log::default() }
     }
 
@@ -50,7 +50,7 @@ impl Log {
     pub(crate) fn recovered(
         committed: Op,
         committed_epoch: Epoch,
-        history: History,
+        history: EpochHistory,
         window: Vec<Rc<Entry>>,
     ) -> Log {
         let mut log = Log { committed, committed_epoch, history, ..Log::default() };
@@ -90,13 +90,13 @@ impl Log {
     }
 
     #[must_use]
-    pub fn history(&self) -> &History {
+    pub fn history(&self) -> &EpochHistory {
         &self.history
     }
 
     /// Extends the history backwards with the epoch starts that the primary knows.
     pub(crate) fn extend_history(&mut self, starts: &[LogId]) {
-        self.history.reach_back(self.committed, starts);
+        self.history.extend_backwards(self.committed, starts);
     }
 
     /// The id of the write at `op`. `None` if `op` is past the log or before the known history.

@@ -14,21 +14,21 @@ pub use watch::{RETENTION, WatchPage, WatchState};
 
 use std::rc::Rc;
 
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{PeerMessage, Refusal, WriteStatus};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{
     Configuration, Entry, Epoch, Expiry, Key, KeySet, LinkId, LogId, LossEpoch, Member, Op,
-    Position, Revision, Ticket, Value,
+    Position, RequestHandle, Revision, Value,
 };
 
 use self::deletes::RecentDeletes;
 use self::log::Log;
 use self::persistence::Persistence;
-use super::Context;
-use super::explore::Explored;
-use crate::dedup::Dedup;
+use super::ReplicaContext;
+use super::explore::ModelAssumptions;
+use crate::dedup::DedupTable;
 use crate::effect::StoreEffect;
 use crate::expiries::Expiries;
 use crate::lease::Promises;
@@ -40,7 +40,7 @@ pub struct ReplicaState {
     /// The newest configuration that this replica has learned.
     pub configuration: Option<Configuration>,
     pub log: Log,
-    pub dedup: Dedup,
+    pub dedup: DedupTable,
     pub expiries: Expiries,
     deletes: RecentDeletes,
     /// Present while the key set is watched.
@@ -70,7 +70,7 @@ impl ReplicaState {
             set,
             configuration: None,
             log: Log::default(),
-            dedup: Dedup::default(),
+            dedup: DedupTable::default(),
             expiries: Expiries::default(),
             deletes: RecentDeletes::default(),
             watch: None,
@@ -125,12 +125,12 @@ impl ReplicaState {
     }
 
     /// Whether there are too few members to accept writes (rule 12).
-    pub fn is_below_write_floor(&self, limits: &Limits) -> bool {
+    pub fn is_below_write_floor(&self, limits: &ServerLimits) -> bool {
         self.member_count() < usize::from(limits.min_write_copies)
     }
 
     /// Schedules a flush at the end of this batch of inputs.
-    pub fn mark_dirty(&mut self, ctx: &mut Context<'_>) {
+    pub fn mark_dirty(&mut self, ctx: &mut ReplicaContext<'_>) {
         if !self.is_dirty {
             self.is_dirty = true;
             ctx.pending.dirty.push(self.set);
@@ -138,31 +138,31 @@ impl ReplicaState {
     }
 
     /// Sends the newest configuration to a peer that does not know it.
-    pub fn fence(&self, ctx: &mut Context<'_>, link: LinkId) {
+    pub fn fence(&self, ctx: &mut ReplicaContext<'_>, link: LinkId) {
         if let Some(configuration) = self.configuration.clone() {
             ctx.send(link, self.set, PeerMessage::Fenced { set: self.set, configuration });
         }
     }
 
     /// Fences the sender of a message if the message's `epoch` is stale.
-    pub fn fence_if_stale(&self, ctx: &mut Context<'_>, link: LinkId, epoch: Epoch) {
+    pub fn fence_if_stale(&self, ctx: &mut ReplicaContext<'_>, link: LinkId, epoch: Epoch) {
         if epoch < self.epoch() {
             self.fence(ctx, link);
         }
     }
 
     /// Refuses a request, and points its client to the primary.
-    pub fn redirect(&self, ctx: &mut Context<'_>, ticket: Ticket) {
+    pub fn redirect(&self, ctx: &mut ReplicaContext<'_>, ticket: RequestHandle) {
         ctx.refuse(ticket, Refusal::NotPrimary { configuration: self.configuration.clone() });
     }
 
     /// Drops the promises that have expired, and those to primaries that are proven dead.
-    pub fn release_promises(&mut self, ctx: &Context<'_>) {
+    pub fn release_promises(&mut self, ctx: &ReplicaContext<'_>) {
         self.promises.release(ctx.now, |member| member != ctx.me && ctx.view.is_dead(member));
     }
 
     /// Commits the next entry: records it in all tables, and applies it to the store.
-    pub fn commit_next(&mut self, ctx: &mut Context<'_>) -> Option<Rc<Entry>> {
+    pub fn commit_next(&mut self, ctx: &mut ReplicaContext<'_>) -> Option<Rc<Entry>> {
         let entry = self.log.commit_next()?;
         let revision = self.revision_at(entry.op);
         self.dedup.record(&entry, revision.loss_epoch, ctx.limits.dedup_records_max);
@@ -218,7 +218,7 @@ impl ReplicaState {
     }
 
     /// State-space reduction: see `explore`.
-    pub fn canonicalize(&mut self, now: Time, explored: Explored) {
+    pub fn canonicalize(&mut self, now: Time, explored: ModelAssumptions) {
         // Every decision about promises first drops those that have expired.
         self.promises.release(now, |_| false);
         self.persistence.canonicalize();

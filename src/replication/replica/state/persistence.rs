@@ -17,12 +17,12 @@ use tandem_protocol::time::Time;
 
 use super::ReplicaState;
 use super::log::Log;
-use crate::dedup::Dedup;
+use crate::dedup::DedupTable;
 use crate::effect::StoreEffect;
 use crate::expiries::Expiries;
 use crate::lease::Promises;
 use crate::recovered_replica::{PersistentState, RecoveredReplica};
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 
 /// The last persistent state that was sent to the store.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
@@ -62,10 +62,10 @@ impl ReplicaState {
         ReplicaState {
             configuration: stored.configuration.clone(),
             log,
-            dedup: Dedup::from_snapshot(recovered.dedup),
+            dedup: DedupTable::from_snapshot(recovered.dedup),
             expiries: Expiries::from_snapshot(&recovered.expiries),
             promises: Promises::inherited(promises, now),
-            complete_at: stored.whole_from,
+            complete_at: stored.complete_at,
             is_recovering: true,
             persistence: Persistence { latest: stored, ..Persistence::default() },
             ..ReplicaState::new(set)
@@ -87,7 +87,7 @@ impl ReplicaState {
     }
 
     /// Sends the persistent state to the store if it has changed.
-    pub fn persist(&mut self, ctx: &mut Context<'_>) {
+    pub fn persist(&mut self, ctx: &mut ReplicaContext<'_>) {
         let mut configuration = self.configuration.clone();
         // A sealed replica stores the new loss epoch, so that it keeps its data across a restart.
         if let Some((stored, sealed_for)) = configuration.as_mut().zip(self.sealed_for) {
@@ -96,7 +96,7 @@ impl ReplicaState {
         let persistent_state = PersistentState {
             configuration,
             persisted: self.promises.persisted(),
-            whole_from: self.complete_at,
+            complete_at: self.complete_at,
         };
         if persistent_state == self.persistence.latest {
             return;
@@ -104,7 +104,7 @@ impl ReplicaState {
         self.persistence.latest_version += 1;
         self.persistence.latest = persistent_state.clone();
         let (set, number) = (self.set, self.persistence.latest_version);
-        ctx.effect(StoreEffect::Remember { set, number, persistent_state });
+        ctx.effect(StoreEffect::Persist { set, number, persistent_state });
     }
 
     /// Whether the latest persistent state is durable.
@@ -126,7 +126,7 @@ impl ReplicaState {
         is_durable.then(|| ToMeta::Sealed { seal, committed: self.log.committed() })
     }
 
-    pub fn report_seal(&self, ctx: &mut Context<'_>) {
+    pub fn report_seal(&self, ctx: &mut ReplicaContext<'_>) {
         if let Some(message) = self.seal_report() {
             ctx.send_meta(message);
         }

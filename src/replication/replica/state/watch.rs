@@ -14,7 +14,7 @@ use tandem_protocol::types::{Entry, Expiry, KeyChange, Op};
 use super::ReplicaState;
 use super::log::entry_bytes;
 use super::watch_history::{CHANGE_BYTES, PastChange, WatchHistory};
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 
 /// How long a history is kept after the last watch request.
 pub const RETENTION: Span = Span::from_millis(600_000);
@@ -54,14 +54,14 @@ pub struct WatchPage {
     pub through: Op,
 }
 
-fn empty_history(after: Op, ctx: &Context<'_>) -> WatchHistory {
+fn empty_history(after: Op, ctx: &ReplicaContext<'_>) -> WatchHistory {
     let share = ctx.limits.watch_history_bytes_max / ctx.view.sets.len().max(1);
     WatchHistory::new(after, BLOCK_BYTES_MAX.min(share / BLOCKS_MIN))
 }
 
 impl ReplicaState {
     /// Keeps a watch history for the next `duration`.
-    pub fn retain_watch_history(&mut self, ctx: &Context<'_>, duration: Span) {
+    pub fn retain_watch_history(&mut self, ctx: &ReplicaContext<'_>, duration: Span) {
         let expires_at = ctx.now + duration.min(RETENTION);
         let watch = self.watch.get_or_insert_with(|| {
             Box::new(WatchState {
@@ -87,7 +87,7 @@ impl ReplicaState {
     /// The changes after the op `after` to keys with `prefix`. `None` if some were evicted.
     pub fn watch_page(
         &self,
-        ctx: &Context<'_>,
+        ctx: &ReplicaContext<'_>,
         after: Op,
         prefix: &[u8],
         bytes_max: usize,
@@ -137,7 +137,7 @@ impl WatchState {
     }
 
     /// Records a committed entry.
-    pub(super) fn record(&mut self, ctx: &mut Context<'_>, entry: &Entry) {
+    pub(super) fn record(&mut self, ctx: &mut ReplicaContext<'_>, entry: &Entry) {
         assert_eq!(entry.op, self.history.last().next(), "the history follows the log");
         while self.arrivals.pop_front_if(|(last, _)| *last < entry.op).is_some() {}
         let committed_at = self.arrivals.front().map_or(ctx.now, |&(_, at)| at);
@@ -151,7 +151,7 @@ impl WatchState {
     /// Adds a page of the primary's history: the changes in the ops `after + 1 ..= through`.
     pub fn on_backfill(
         &mut self,
-        ctx: &Context<'_>,
+        ctx: &ReplicaContext<'_>,
         after: Op,
         through: Op,
         events: Vec<ChangeEvent>,

@@ -7,22 +7,22 @@ use tandem_protocol::types::Expiry;
 
 use super::recovered::RECOVERED;
 use super::*;
-use crate::worker::stage::settings;
+use crate::worker::harness::settings;
 
 const WALL: u64 = 1_795_000_000_000;
 const TWO_HOURS: u64 = 7_200_000;
 
-fn true_time(stage: &Stage) -> Expiry {
+fn true_time(stage: &WorkerHarness) -> Expiry {
     Expiry(WALL + stage.now.0 / 1_000_000)
 }
 
-fn relay(stage: &mut Stage, now: Expiry, origin: u64, source: u64) {
+fn relay(stage: &mut WorkerHarness, now: Expiry, origin: u64, source: u64) {
     let (origin, source) = (Incarnation(origin), Incarnation(source));
     stage.input(WorkerInput::FromMeta(ToServer::Clock { now, origin, source }));
 }
 
 /// The last reading that the worker sent to the metaserver.
-fn reported(stage: &Stage) -> Option<(Expiry, Incarnation)> {
+fn reported(stage: &WorkerHarness) -> Option<(Expiry, Incarnation)> {
     stage.effects.iter().rev().find_map(|effect| match effect {
         WorkerEffect::SendMeta { message: ToMeta::Clock { now, origin } } => Some((*now, *origin)),
         _ => None,
@@ -30,7 +30,7 @@ fn reported(stage: &Stage) -> Option<(Expiry, Incarnation)> {
 }
 
 /// The sequence number of the last idle heartbeat.
-fn last_idle_heartbeat(stage: &Stage) -> Option<u64> {
+fn last_idle_heartbeat(stage: &WorkerHarness) -> Option<u64> {
     stage.effects.iter().rev().find_map(|effect| match effect {
         WorkerEffect::SendMetaDatagram { message: ToMeta::Idle { sequence, .. } } => {
             Some(*sequence)
@@ -40,8 +40,8 @@ fn last_idle_heartbeat(stage: &Stage) -> Option<u64> {
 }
 
 /// Worker 0 of a process that is sent the clock of incarnation 2, and then registered.
-fn restarted(ahead_ms: u64) -> Stage {
-    let start = Start::Register(Registration {
+fn restarted(ahead_ms: u64) -> WorkerHarness {
+    let start = WorkerStart::Register(Registration {
         server: RECOVERED.server,
         workers: Vec::new(),
         cluster: None,
@@ -49,7 +49,8 @@ fn restarted(ahead_ms: u64) -> Stage {
         inherits: None,
         process: 1,
     });
-    let mut stage = Stage::of(WorkerSettings { start, ..settings(Limits::default(), 1) });
+    let mut stage =
+        WorkerHarness::of(WorkerSettings { start, ..settings(ServerLimits::default(), 1) });
     stage.input(WorkerInput::WallClock { ahead_ms });
     stage.input(WorkerInput::MetaUp);
     assert_eq!(reported(&stage), None, "an unregistered process has no origin to report");
@@ -70,7 +71,7 @@ fn all_workers_of_a_restarted_server_ignore_a_fast_or_slow_wall_clock() {
             WorkerEffect::Registered { clock, .. } => *clock,
             _ => None,
         });
-        let mut second = Stage::new(Limits::default());
+        let mut second = WorkerHarness::new(ServerLimits::default());
         second.input(WorkerInput::InheritClock(clock.expect("worker 0 passes its clock on")));
         second.input(WorkerInput::WallClock { ahead_ms });
         second.input(WorkerInput::MetaUp);

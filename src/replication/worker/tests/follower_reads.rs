@@ -7,8 +7,8 @@ use tandem_protocol::types::{KeySet, Revision};
 use super::*;
 
 /// Server 1 follows server 9 on link 20, holds ops 1 and 2, and has committed op 1.
-fn secondary() -> Stage {
-    let mut stage = Stage::new(Limits::default());
+fn secondary() -> WorkerHarness {
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.learn(configuration(1, 9, &[1]), &[]);
     stage.accept(9, 20);
     let first = stage.new_epoch(configuration(1, 9, &[1]), 0, 0);
@@ -20,26 +20,26 @@ fn secondary() -> Stage {
 }
 
 /// The read index requests so far.
-fn index_requests(stage: &Stage) -> Vec<Time> {
+fn index_requests(stage: &WorkerHarness) -> Vec<Time> {
     let asked = |it: &PeerMessage| match it {
-        PeerMessage::AskPoint { asked, .. } => Some(*asked),
+        PeerMessage::ReadIndexRequest { asked, .. } => Some(*asked),
         _ => None,
     };
     stage.sent().filter_map(asked).collect()
 }
 
 fn send_index(asked: Time, epoch: u64, op: u64) -> PeerMessage {
-    PeerMessage::Point { asked, sets: vec![(SET, Epoch(epoch), Op(op))] }
+    PeerMessage::ReadIndex { asked, sets: vec![(SET, Epoch(epoch), Op(op))] }
 }
 
-fn position(stage: &Stage, request: u64) -> Option<Op> {
+fn position(stage: &WorkerHarness, request: u64) -> Option<Op> {
     stage.answer(request).and_then(Reply::position).map(|it| it.op)
 }
 
 #[test]
 fn a_read_waits_for_the_commit_point_of_its_primary() {
     let mut stage = secondary();
-    let read = stage.read_near(0, 0);
+    let read = stage.follower_read(0, 0);
     let asked = index_requests(&stage);
     assert_eq!((asked.len(), stage.answer(read)), (1, None));
     stage.peer(20, send_index(asked[0], 1, 2));
@@ -49,11 +49,11 @@ fn a_read_waits_for_the_commit_point_of_its_primary() {
 #[test]
 fn a_known_read_index_serves_reads_that_allow_its_staleness() {
     let mut stage = secondary();
-    stage.read_near(0, 0);
+    stage.follower_read(0, 0);
     let asked = index_requests(&stage)[0];
     stage.peer(20, send_index(asked, 1, 1));
     stage.now += Span::from_millis(30);
-    let (old, new) = (stage.read_near(50, 0), stage.read_near(10, 0));
+    let (old, new) = (stage.follower_read(50, 0), stage.follower_read(10, 0));
     assert_eq!(position(&stage, old), Some(Op(1)));
     assert_eq!(stage.answer(new), None, "the send_index is older than that");
 }
@@ -61,7 +61,7 @@ fn a_known_read_index_serves_reads_that_allow_its_staleness() {
 #[test]
 fn a_read_index_counts_only_once_it_is_committed() {
     let mut stage = secondary();
-    let read = stage.read_near(0, 0);
+    let read = stage.follower_read(0, 0);
     let asked = index_requests(&stage)[0];
     stage.peer(20, send_index(asked, 1, 3));
     assert_eq!(stage.answer(read), None, "op 3 is still on its way");
@@ -73,34 +73,35 @@ fn a_read_index_counts_only_once_it_is_committed() {
 #[test]
 fn a_read_is_redirected_if_the_primary_is_silent() {
     let mut stage = secondary();
-    let read = stage.read_near(0, 0);
+    let read = stage.follower_read(0, 0);
     stage.now += Timing::default().lease;
     stage.settle();
     let is_sent_on = |it: Option<&Reply>| {
         matches!(it, Some(Reply::Refused(Refusal::NotPrimary { configuration: Some(_) })))
     };
     assert!(is_sent_on(stage.answer(read)));
-    let next = stage.read_near(0, 0);
+    let next = stage.follower_read(0, 0);
     assert!(is_sent_on(stage.answer(next)), "an older version never answers");
 }
 
 #[test]
 fn no_read_is_lost_when_a_secondary_changes_its_role() {
     let mut stage = secondary();
-    let read = stage.read_near(0, 0);
+    let read = stage.follower_read(0, 0);
     stage.learn(configuration(2, 9, &[]), &[]);
     assert!(matches!(stage.answer(read), Some(Reply::Refused(Refusal::NotPrimary { .. }))));
 }
 
 #[test]
 fn a_primary_returns_read_indexes_for_the_key_sets_that_it_serves() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     let ask = |epoch| {
         let sets = vec![(SET, Epoch(epoch)), (KeySet(7), Epoch(1))];
-        PeerMessage::AskPoint { asked: Time(5), sets }
+        PeerMessage::ReadIndexRequest { asked: Time(5), sets }
     };
-    let points =
-        |stage: &Stage| stage.sent().filter(|it| matches!(it, PeerMessage::Point { .. })).count();
+    let points = |stage: &WorkerHarness| {
+        stage.sent().filter(|it| matches!(it, PeerMessage::ReadIndex { .. })).count()
+    };
     stage.peer(10, ask(2));
     assert_eq!(points(&stage), 0, "of another epoch");
     stage.peer(10, ask(1));
@@ -115,7 +116,7 @@ fn reads_stay_monotonic_with_a_slow_store() {
     let key = Bytes::from_static(b"k");
     let read = |found: Option<Op>| {
         let mut stage = secondary();
-        let request = stage.read_near(0, 0);
+        let request = stage.follower_read(0, 0);
         let message = send_index(index_requests(&stage)[0], 1, 2);
         let (mut effects, link) = (Vec::new(), LinkId(20));
         // The harness would complete the read immediately.

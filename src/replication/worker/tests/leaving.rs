@@ -3,44 +3,47 @@
 //! Method: a server that is a member of one key set and a learner of another. The resync is aborted
 //! while the server waits for a successor.
 
-use tandem_protocol::message::Disk;
-use tandem_protocol::types::{Age, KeySet, Place};
-use tandem_protocol::view::{SetEntry, Update};
+use tandem_protocol::message::DiskIdentity;
+use tandem_protocol::types::{DirectoryId, DiskGeneration, KeySet};
+use tandem_protocol::view::{SetEntry, ViewUpdate};
 
 use super::*;
-use crate::worker::stage::settings;
+use crate::worker::harness::settings;
 
 const OTHER: KeySet = KeySet(1);
 
-fn learn(stage: &mut Stage, set: KeySet, configuration: Configuration) {
+fn learn(stage: &mut WorkerHarness, set: KeySet, configuration: Configuration) {
     let (configuration, state) = (Some(configuration), SetState::Available);
     let sets = vec![SetEntry { set, configuration, state }];
-    let update = Update { sets, ..Update::default() };
+    let update = ViewUpdate { sets, ..ViewUpdate::default() };
     stage.input(WorkerInput::FromMeta(ToServer::Update(update)));
 }
 
 #[test]
 fn an_aborted_resync_does_not_delay_the_exit() {
-    let disk = Some(Disk { place: Place([7; 16]), age: Age(1) });
-    let mut stage = Stage::of(WorkerSettings { disk, ..settings(Limits::default(), 2) });
+    let disk =
+        Some(DiskIdentity { directory_id: DirectoryId([7; 16]), generation: DiskGeneration(1) });
+    let mut stage =
+        WorkerHarness::of(WorkerSettings { disk, ..settings(ServerLimits::default(), 2) });
     stage.accept(9, 20);
     let first = stage.new_epoch(configuration(1, 9, &[1]), 0, 0);
     stage.peer(20, first);
     learn(&mut stage, OTHER, configuration(1, 9, &[3]));
     let start = PeerMessage::RunStart {
         set: OTHER,
-        run: RunId(1),
+        run: CopyRunId(1),
         configuration: configuration(1, 9, &[3]),
         committed: Op(0),
         dedup: Default::default(),
-        ask: stage.ask(),
+        lease_request: stage.ask(),
     };
     stage.peer(20, start);
     assert!(stage.worker.replica(OTHER).is_some_and(|it| it.is_learner()));
     stage.input(WorkerInput::Stop);
-    let kept = |stage: &Stage| {
-        let is_kept =
-            |it: &&WorkerEffect| matches!(it, WorkerEffect::Note { note: Note::Kept { .. } });
+    let kept = |stage: &WorkerHarness| {
+        let is_kept = |it: &&WorkerEffect| {
+            matches!(it, WorkerEffect::Note { note: WorkerEvent::Kept { .. } })
+        };
         stage.effects.iter().any(|it| is_kept(&it))
     };
     stage.now += Span::from_millis(4_900);

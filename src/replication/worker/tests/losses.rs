@@ -2,26 +2,26 @@
 //! afterwards if the metaserver requested that. It confirms the request only once that is durable.
 //! Method: a recovered server whose key set is lost, and then reopened with or without its copy.
 
-use tandem_protocol::message::{LogEnd, OldCopy};
-use tandem_protocol::view::{SetEntry, Update};
+use tandem_protocol::message::{LogEnd, StaleReplica};
+use tandem_protocol::view::{SetEntry, ViewUpdate};
 
 use super::recovered::{RECOVERED, come_back, points, recovered_replica};
 use super::*;
 
 const TAKE_BACK: ToServer =
-    ToServer::TakeBack { set: SET, epoch: Epoch(2), loss_epoch: LossEpoch(1) };
+    ToServer::RecoverStaleReplica { set: SET, epoch: Epoch(2), loss_epoch: LossEpoch(1) };
 
 /// The set was lost in epoch 2, whose only member was server 2.
-fn lost(whole_from: Option<Op>) -> Stage {
+fn lost(whole_from: Option<Op>) -> WorkerHarness {
     let newest = configuration(2, 2, &[]);
     let mut stage = come_back(recovered_replica(whole_from), newest.clone());
     let entry = SetEntry { set: SET, configuration: Some(newest), state: SetState::Lost };
-    let update = Update { sets: vec![entry], dead: vec![member(2)], ..Update::default() };
+    let update = ViewUpdate { sets: vec![entry], dead: vec![member(2)], ..ViewUpdate::default() };
     stage.input(WorkerInput::FromMeta(ToServer::Update(update)));
     stage
 }
 
-fn reopen(stage: &mut Stage) {
+fn reopen(stage: &mut WorkerHarness) {
     let loss_epoch = LossEpoch(1);
     let (epoch, primary, secondaries) = (Epoch(3), RECOVERED, Vec::new());
     stage.learn(Configuration { loss_epoch, epoch, primary, secondaries }, &[]);
@@ -30,15 +30,17 @@ fn reopen(stage: &mut Stage) {
     assert!(stage.is_open());
 }
 
-fn sent_to_meta(stage: &Stage) -> Vec<&ToMeta> {
+fn sent_to_meta(stage: &WorkerHarness) -> Vec<&ToMeta> {
     let sent_to_meta = stage.effects.iter().filter_map(|effect| match effect {
         WorkerEffect::SendMeta { message } => Some(message),
         _ => None,
     });
-    sent_to_meta.filter(|it| matches!(it, ToMeta::OldCopies { .. } | ToMeta::Kept { .. })).collect()
+    sent_to_meta
+        .filter(|it| matches!(it, ToMeta::StaleReplicas { .. } | ToMeta::StaleReplicaKept { .. }))
+        .collect()
 }
 
-fn is_cleared(stage: &Stage) -> bool {
+fn is_cleared(stage: &WorkerHarness) -> bool {
     stage.effects.iter().any(|it| matches!(it, WorkerEffect::Store(StoreEffect::Clear { .. })))
 }
 
@@ -46,23 +48,26 @@ fn is_cleared(stage: &Stage) -> bool {
 fn a_recovered_old_copy_is_kept_and_served() {
     let mut stage = lost(Some(Op(0)));
     let end = LogEnd { set: SET, epoch: Epoch(1), op: Op(3) };
-    let copies = vec![OldCopy { end, written: None }];
-    assert_eq!(sent_to_meta(&stage), [&ToMeta::OldCopies { copies }]);
+    let copies = vec![StaleReplica { end, written: None }];
+    assert_eq!(sent_to_meta(&stage), [&ToMeta::StaleReplicas { copies }]);
     stage.effects.clear();
-    stage.forgetful = true;
+    stage.never_persists = true;
     for _ in 0..2 {
         stage.input(WorkerInput::FromMeta(TAKE_BACK));
     }
     assert!(sent_to_meta(&stage).is_empty(), "a restart would forget it");
     let numbers = stage.effects.iter().filter_map(|effect| match effect {
-        WorkerEffect::Store(StoreEffect::Remember { number, .. }) => Some(*number),
+        WorkerEffect::Store(StoreEffect::Persist { number, .. }) => Some(*number),
         _ => None,
     });
     let number = numbers.last().expect("it is to be remembered");
-    stage.input(WorkerInput::Remembered { set: SET, number });
-    stage.forgetful = false;
+    stage.input(WorkerInput::Persisted { set: SET, number });
+    stage.never_persists = false;
     stage.input(WorkerInput::FromMeta(TAKE_BACK));
-    assert_eq!(sent_to_meta(&stage), [&ToMeta::Kept { set: SET, loss_epoch: LossEpoch(1) }]);
+    assert_eq!(
+        sent_to_meta(&stage),
+        [&ToMeta::StaleReplicaKept { set: SET, loss_epoch: LossEpoch(1) }]
+    );
     reopen(&mut stage);
     assert!(!is_cleared(&stage));
     assert_eq!(points(&stage), (Op(3), Op(3)));
@@ -87,10 +92,13 @@ fn an_incomplete_copy_is_not_reported() {
 
 #[test]
 fn the_configuration_of_a_lost_key_set_gives_no_role() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     let (configuration, state) = (Some(configuration(2, 1, &[])), SetState::Lost);
     let sets = vec![SetEntry { set: SET, configuration, state }];
-    stage.input(WorkerInput::FromMeta(ToServer::Update(Update { sets, ..Update::default() })));
+    stage.input(WorkerInput::FromMeta(ToServer::Update(ViewUpdate {
+        sets,
+        ..ViewUpdate::default()
+    })));
     let replica = stage.worker.replica(SET).expect("the only key set");
     assert!(!replica.is_primary() && replica.old_copy().is_some());
 }

@@ -22,25 +22,27 @@ mod watches;
 mod write_window;
 
 use bytes::Bytes;
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
-    AckLevel, Command, Expect, LeaseAsk, PeerMessage, Refusal, Reply, ToMeta, ToServer,
+    AckLevel, Command, Expect, LeaseRequest, PeerMessage, Refusal, Reply, ToMeta, ToServer,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{
-    ClusterId, Configuration, Epoch, Incarnation, LinkId, LossEpoch, Member, Op, RunId, ServerId,
-    WorkerId,
+    ClusterId, Configuration, CopyRunId, Epoch, Incarnation, LinkId, LossEpoch, Member, Op,
+    ServerId, WorkerId,
 };
 use tandem_protocol::view::{SetState, View};
 
-use super::stage::{CLIENT, SET, Stage, configuration, entry, member, open_primary};
-use super::{Start, Worker, WorkerSettings};
-use crate::effect::{Lane, Note, StoreEffect, StoreRead, WorkerEffect, WorkerInput};
+use super::{Worker, WorkerSettings, WorkerStart};
+use crate::effect::{Lane, StoreEffect, StoreRead, WorkerEffect, WorkerEvent, WorkerInput};
+use crate::worker::harness::{
+    CLIENT, SET, WorkerHarness, configuration, entry, member, open_primary,
+};
 
 /// A secondary that has acknowledged a write, and is promoted before the write commits.
-fn successor_with_a_write() -> Stage {
-    let mut stage = Stage::new(Limits::default());
+fn successor_with_a_write() -> WorkerHarness {
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.learn(configuration(1, 9, &[1, 3]), &[]);
     stage.accept(9, 20);
     let first = stage.new_epoch(configuration(1, 9, &[1, 3]), 0, 0);
@@ -68,16 +70,16 @@ fn a_promoted_secondary_opens_only_after_its_window_is_committed() {
 
 #[test]
 fn a_learners_stream_continues_across_an_epoch_change() {
-    let mut stage = Stage::new(Limits::default());
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.learn(configuration(5, 9, &[3]), &[]);
     stage.accept(9, 20);
     let start = PeerMessage::RunStart {
         set: SET,
-        run: RunId(1),
+        run: CopyRunId(1),
         configuration: configuration(5, 9, &[3]),
         committed: Op(99),
         dedup: Default::default(),
-        ask: stage.ask(),
+        lease_request: stage.ask(),
     };
     stage.peer(20, start);
     stage.learn(configuration(6, 9, &[]), &[3]);
@@ -91,7 +93,7 @@ fn a_learners_stream_continues_across_an_epoch_change() {
 
 #[test]
 fn below_the_write_floor_commits_stop_at_the_confirmed_op() {
-    let mut stage = open_primary(Limits { min_write_copies: 2, ..Limits::default() });
+    let mut stage = open_primary(ServerLimits { min_write_copies: 2, ..ServerLimits::default() });
     stage.now += Span::from_millis(1_000);
     let first = stage.put("before the question");
     let sets = vec![(SET, Epoch(1))];
@@ -111,7 +113,7 @@ fn below_the_write_floor_commits_stop_at_the_confirmed_op() {
 
 #[test]
 fn waiting_failed_conditions_count_against_the_queue_limit() {
-    let mut stage = open_primary(Limits { queue_requests_max: 8, ..Limits::default() });
+    let mut stage = open_primary(ServerLimits { queue_requests_max: 8, ..ServerLimits::default() });
     stage.put("in the window, never acknowledged");
     let mut last = 0;
     for _ in 0..20 {
@@ -124,25 +126,31 @@ fn waiting_failed_conditions_count_against_the_queue_limit() {
 
 #[test]
 fn a_disconnect_releases_the_queue_budget_of_the_clients_requests() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     // The lease expires, so requests are queued.
     stage.now += Span::from_millis(1_000);
     stage.request(Command::Get { key: Bytes::from_static(b"k") });
     assert!(stage.worker.replicas.memory().queued > 0);
-    stage.input(WorkerInput::ClientGone { link: CLIENT });
+    stage.input(WorkerInput::ClientDisconnected { link: CLIENT });
     assert_eq!(stage.worker.replicas.memory().queued, 0);
 }
 
 #[test]
 fn an_excessive_lease_request_only_closes_the_link() {
-    let mut stage = Stage::new(Limits::default());
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.learn(configuration(1, 9, &[1]), &[]);
     stage.accept(9, 20);
-    let ask = LeaseAsk { sent: stage.now, lease: Span(u64::MAX) };
+    let ask = LeaseRequest { sent: stage.now, lease: Span(u64::MAX) };
     let (committed, prepared) = (Op(0), Op(0));
     let configuration = configuration(1, 9, &[1]);
-    stage.peer(20, PeerMessage::NewEpoch { set: SET, configuration, committed, prepared, ask });
-    stage.peer(20, PeerMessage::Beacon { number: 1, ask, sets: vec![(SET, Epoch(1))] });
+    stage.peer(
+        20,
+        PeerMessage::NewEpoch { set: SET, configuration, committed, prepared, lease_request: ask },
+    );
+    stage.peer(
+        20,
+        PeerMessage::Beacon { number: 1, lease_request: ask, sets: vec![(SET, Epoch(1))] },
+    );
     stage.settle();
     assert!(stage.acks().is_empty());
     let closed = |it: &&WorkerEffect| matches!(it, WorkerEffect::CloseLink { .. });
@@ -151,19 +159,22 @@ fn an_excessive_lease_request_only_closes_the_link() {
 
 #[test]
 fn a_beacon_of_an_older_epoch_is_answered_with_the_newer_configuration() {
-    let mut stage = Stage::new(Limits::default());
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.learn(configuration(2, 9, &[1]), &[]);
     stage.accept(9, 20);
     let ask = stage.ask();
-    stage.peer(20, PeerMessage::Beacon { number: 1, ask, sets: vec![(SET, Epoch(1))] });
+    stage.peer(
+        20,
+        PeerMessage::Beacon { number: 1, lease_request: ask, sets: vec![(SET, Epoch(1))] },
+    );
     let fenced = |it: &&PeerMessage| matches!(it, PeerMessage::Fenced { .. });
     assert_eq!(stage.sent().filter(fenced).count(), 1);
 }
 
 #[test]
 fn an_acknowledgement_from_an_earlier_resync_is_ignored() {
-    let mut stage = open_primary(Limits::default());
-    let order = |stage: &mut Stage| {
+    let mut stage = open_primary(ServerLimits::default());
+    let order = |stage: &mut WorkerHarness| {
         let (recovery, sets) = (Default::default(), vec![(SET, Epoch(1))]);
         let copy = ToServer::Copy { recovery, learner: member(3), sets };
         stage.input(WorkerInput::FromMeta(copy));
@@ -176,7 +187,7 @@ fn an_acknowledgement_from_an_earlier_resync_is_ignored() {
     stage.now += Span::from_millis(100);
     stage.up(3, 31);
     stage.settle();
-    let scans = |stage: &Stage| {
+    let scans = |stage: &WorkerHarness| {
         let scan = |it: &&WorkerEffect| matches!(it, WorkerEffect::Read(StoreRead::Range { .. }));
         stage.effects.iter().filter(scan).count()
     };
@@ -189,7 +200,7 @@ fn an_acknowledgement_from_an_earlier_resync_is_ignored() {
 
 #[test]
 fn only_resync_chunks_use_the_bulk_connection() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     let (recovery, sets) = (Default::default(), vec![(SET, Epoch(1))]);
     let copy = ToServer::Copy { recovery, learner: member(3), sets };
     stage.input(WorkerInput::FromMeta(copy));
@@ -214,7 +225,7 @@ fn only_resync_chunks_use_the_bulk_connection() {
 
 #[test]
 fn messages_on_a_superseded_link_are_ignored() {
-    let mut stage = Stage::new(Limits::default());
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.accept(2, 20);
     let late = stage.new_epoch(configuration(1, 2, &[1]), 0, 0);
     stage.accept(2, 21);
@@ -233,23 +244,23 @@ fn messages_on_a_superseded_link_are_ignored() {
 
 #[test]
 fn a_proposed_learner_survives_a_new_link_together_with_a_new_epoch() {
-    let mut stage = Stage::new(Limits::default());
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.learn(configuration(5, 9, &[3]), &[]);
     stage.accept(9, 20);
     let start = PeerMessage::RunStart {
         set: SET,
-        run: RunId(1),
+        run: CopyRunId(1),
         configuration: configuration(5, 9, &[3]),
         committed: Op(99),
         dedup: Default::default(),
-        ask: stage.ask(),
+        lease_request: stage.ask(),
     };
     stage.peer(20, start);
     let (after, through, read_at, records) = (None, None, Op(99), Vec::new());
     let chunk =
-        PeerMessage::CopyChunk { set: SET, run: RunId(1), after, through, read_at, records };
+        PeerMessage::CopyChunk { set: SET, run: CopyRunId(1), after, through, read_at, records };
     stage.peer(20, chunk);
-    stage.input(WorkerInput::ChunkStored { set: SET, run: RunId(1), through: None });
+    stage.input(WorkerInput::ChunkStored { set: SET, run: CopyRunId(1), through: None });
     // The primary does not know of epoch 6 yet, and its link is a new one.
     stage.learn(configuration(6, 9, &[3]), &[]);
     stage.accept(9, 21);
@@ -267,16 +278,16 @@ fn a_proposed_learner_survives_a_new_link_together_with_a_new_epoch() {
 
 #[test]
 fn a_rejected_resync_also_ends_the_previous_one() {
-    let mut stage = Stage::new(Limits::default());
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.learn(configuration(5, 9, &[3]), &[]);
     stage.accept(9, 20);
-    let start = |stage: &Stage, run, committed| PeerMessage::RunStart {
+    let start = |stage: &WorkerHarness, run, committed| PeerMessage::RunStart {
         set: SET,
-        run: RunId(run),
+        run: CopyRunId(run),
         configuration: configuration(5, 9, &[3]),
         committed: Op(committed),
         dedup: Default::default(),
-        ask: stage.ask(),
+        lease_request: stage.ask(),
     };
     let first = start(&stage, 1, 99);
     stage.peer(20, first);
@@ -288,27 +299,29 @@ fn a_rejected_resync_also_ends_the_previous_one() {
     stage.peer(20, feed);
     let closed = |it: &WorkerEffect| matches!(it, WorkerEffect::CloseLink { .. });
     assert!(!stage.effects.iter().any(closed), "its primary is accused of a gap");
-    let lost = PeerMessage::RunLost { set: SET, run: RunId(2) };
+    let lost = PeerMessage::RunLost { set: SET, run: CopyRunId(2) };
     assert!(stage.sent().any(|it| *it == lost), "its primary has to begin again");
 }
 
 #[test]
 fn a_primary_with_a_hung_disk_resigns_if_a_secondary_is_ahead() {
     for (others_move, resigns) in [(true, true), (false, false)] {
-        let mut stage = open_primary(Limits::default());
+        let mut stage = open_primary(ServerLimits::default());
         stage.hangs = true;
         stage.put("waits for two disks");
         if others_move {
             let ack = stage.ack(1, 1);
             stage.peer(10, ack);
         }
-        let resigned = |stage: &Stage| {
+        let resigned = |stage: &WorkerHarness| {
             let notes = stage.effects.iter();
             notes
-                .filter(|it| matches!(it, WorkerEffect::Note { note: Note::Resigned { .. } }))
+                .filter(|it| {
+                    matches!(it, WorkerEffect::Note { note: WorkerEvent::Resigned { .. } })
+                })
                 .count()
         };
-        let pass = |stage: &mut Stage, steps| {
+        let pass = |stage: &mut WorkerHarness, steps| {
             for _ in 0..steps {
                 stage.now += Span::from_millis(100);
                 // A message from the metaserver shows that it is reachable.
@@ -326,13 +339,16 @@ fn a_primary_with_a_hung_disk_resigns_if_a_secondary_is_ahead() {
 #[test]
 fn a_stalled_worker_extends_its_timeouts() {
     let complains = |stalls| {
-        let mut stage = open_primary(Limits::default());
+        let mut stage = open_primary(ServerLimits::default());
         stage.stalls = stalls;
         stage.put("a write that is not acknowledged");
         stage.now += Timing::default().complain.scaled(3, 2);
         stage.settle();
         stage.effects.iter().any(|effect| {
-            matches!(effect, WorkerEffect::SendMeta { message: ToMeta::Complaint { .. } })
+            matches!(
+                effect,
+                WorkerEffect::SendMeta { message: ToMeta::FollowerUnresponsive { .. } }
+            )
         })
     };
     assert!(complains(false), "a follower is silent");

@@ -5,26 +5,26 @@
 use super::*;
 use crate::recovered_replica::PersistentState;
 
-fn not_in_target(stage: &mut Stage, epoch: u64) {
+fn not_in_target(stage: &mut WorkerHarness, epoch: u64) {
     stage.effects.clear();
     let sets = vec![(SET, Epoch(epoch))];
     stage.input(WorkerInput::FromMeta(ToServer::NotInTarget { sets }));
 }
 
-fn departs(stage: &Stage) -> bool {
+fn departs(stage: &WorkerHarness) -> bool {
     let departs = |it: &WorkerEffect| {
         matches!(it, WorkerEffect::SendMeta { message: ToMeta::RequestRemoval { .. } })
     };
     stage.effects.iter().any(departs)
 }
 
-fn clears(stage: &Stage) -> bool {
+fn clears(stage: &WorkerHarness) -> bool {
     stage.effects.iter().any(|it| matches!(it, WorkerEffect::Store(StoreEffect::Clear { .. })))
 }
 
 /// Server 1 as secondary of server 9, with one committed write.
-fn secondary() -> Stage {
-    let mut stage = Stage::new(Limits::default());
+fn secondary() -> WorkerHarness {
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.learn(configuration(1, 9, &[1]), &[]);
     stage.accept(9, 20);
     let first = stage.new_epoch(configuration(1, 9, &[1]), 0, 0);
@@ -59,12 +59,12 @@ fn a_non_member_drops_its_data_once() {
     not_in_target(&mut stage, 2);
     assert!(clears(&stage) && !departs(&stage));
     let remembered = stage.effects.iter().find_map(|it| match it {
-        WorkerEffect::Store(StoreEffect::Remember { persistent_state, .. }) => {
+        WorkerEffect::Store(StoreEffect::Persist { persistent_state, .. }) => {
             Some(persistent_state.clone())
         }
         _ => None,
     });
-    let Some(PersistentState { whole_from: None, .. }) = remembered else {
+    let Some(PersistentState { complete_at: None, .. }) = remembered else {
         panic!("a recovered replica knows that it is no copy: {remembered:?}");
     };
     not_in_target(&mut stage, 2);
@@ -72,11 +72,11 @@ fn a_non_member_drops_its_data_once() {
     // The next resync is a full one.
     let start = PeerMessage::RunStart {
         set: SET,
-        run: RunId(1),
+        run: CopyRunId(1),
         configuration: configuration(2, 9, &[3]),
         committed: Op(5),
         dedup: Default::default(),
-        ask: stage.ask(),
+        lease_request: stage.ask(),
     };
     stage.peer(20, start);
     stage.settle();
@@ -87,7 +87,7 @@ fn a_non_member_drops_its_data_once() {
 
 #[test]
 fn a_primary_stays() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     not_in_target(&mut stage, 1);
     assert!(!departs(&stage) && !clears(&stage));
 }

@@ -8,39 +8,39 @@ use tandem_protocol::types::Position;
 use super::*;
 
 /// The position in the reply to a write, if there is a reply.
-fn written(stage: &Stage, request: u64) -> Option<Position> {
+fn written(stage: &WorkerHarness, request: u64) -> Option<Position> {
     match stage.answer(request) {
         Some(&Reply::Written { position, .. }) => Some(position),
         _ => None,
     }
 }
 
-fn get(stage: &mut Stage) -> Option<Reply> {
+fn get(stage: &mut WorkerHarness) -> Option<Reply> {
     let read = stage.request(Command::Get { key: Bytes::from_static(b"k") });
     stage.answer(read).cloned()
 }
 
 #[test]
 fn a_write_is_acknowledged_before_the_secondaries_have_it() {
-    let mut stage = open_primary(Limits::default());
-    let (early, usual) = (stage.put_early("1"), stage.put("2"));
+    let mut stage = open_primary(ServerLimits::default());
+    let (early, usual) = (stage.put_primary_only("1"), stage.put("2"));
     let position = written(&stage, early).expect("the own log has it");
     assert_eq!((position.op, written(&stage, usual)), (Op(1), None));
     let read = get(&mut stage);
     let Some(Reply::Found { value, revision, .. }) = read else { panic!("{read:?}") };
     assert_eq!((&value[..], revision), (&b"1"[..], position.revision()), "op 2 is not answered");
-    assert_eq!(stage.worker.fate(stage.now, SET, position), Some(WriteStatus::Pending));
+    assert_eq!(stage.worker.write_status(stage.now, SET, position), Some(WriteStatus::Pending));
     let ack = stage.ack(1, 2);
     stage.peer(10, ack);
     assert_eq!(written(&stage, usual).map(|it| it.op), Some(Op(2)));
-    assert_eq!(stage.worker.fate(stage.now, SET, position), Some(WriteStatus::Kept));
+    assert_eq!(stage.worker.write_status(stage.now, SET, position), Some(WriteStatus::Kept));
 }
 
 #[test]
 fn the_acknowledgement_waits_for_the_primarys_log() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     stage.hangs = true;
-    let early = stage.put_early("1");
+    let early = stage.put_primary_only("1");
     assert_eq!(written(&stage, early), None);
     stage.input(WorkerInput::Appended { set: SET, through: Op(1) });
     assert!(written(&stage, early).is_some());
@@ -48,9 +48,9 @@ fn the_acknowledgement_waits_for_the_primarys_log() {
 
 #[test]
 fn a_primary_without_leases_acknowledges_nothing() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     stage.now += Timing::default().lease;
-    let early = stage.put_early("1");
+    let early = stage.put_primary_only("1");
     assert_eq!(written(&stage, early), None);
     let ack = stage.ack(1, 1);
     stage.peer(10, ack);
@@ -59,10 +59,10 @@ fn a_primary_without_leases_acknowledges_nothing() {
 
 #[test]
 fn a_failover_loses_a_bounded_number_of_writes() {
-    let mut stage = open_primary(Limits::default());
-    let writes: Vec<u64> = (0..200).map(|_| stage.put_early("1")).collect();
+    let mut stage = open_primary(ServerLimits::default());
+    let writes: Vec<u64> = (0..200).map(|_| stage.put_primary_only("1")).collect();
     let answered = writes.iter().filter(|&&it| written(&stage, it).is_some()).count();
-    assert_eq!(answered, Limits::default().early_ops_max);
+    assert_eq!(answered, ServerLimits::default().primary_only_ops_max);
 }
 
 #[test]
@@ -70,9 +70,9 @@ fn a_later_primary_reports_which_writes_are_lost() {
     let mut stage = successor_with_a_write();
     let ack = stage.ack(2, 1);
     stage.peer(30, ack);
-    let fate = |stage: &Stage, op| {
+    let fate = |stage: &WorkerHarness, op| {
         let write = Position { loss_epoch: LossEpoch(0), epoch: Epoch(1), op: Op(op) };
-        stage.worker.fate(stage.now, SET, write)
+        stage.worker.write_status(stage.now, SET, write)
     };
     assert_eq!(
         (fate(&stage, 1), fate(&stage, 2)),
@@ -85,7 +85,7 @@ fn a_later_primary_reports_which_writes_are_lost() {
 
 #[test]
 fn a_later_primary_does_not_reuse_the_revision_of_a_lost_write() {
-    let skipped = Limits::default().early_ops_max as u64;
+    let skipped = ServerLimits::default().primary_only_ops_max as u64;
     let mut stage = successor_with_a_write();
     let ack = stage.ack(2, 1);
     stage.peer(30, ack);
@@ -100,7 +100,7 @@ fn a_later_primary_does_not_reuse_the_revision_of_a_lost_write() {
 fn a_rule_does_not_apply_to_conditional_writes() {
     let rules = KeyRules(vec![(Bytes::new(), Some(OnPending::Wait))]);
     let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
-    let is_early = |command| rules.early(&command).is_some();
+    let is_early = |command| rules.primary_only_rule(&command).is_some();
     let update = |only| {
         let update = Update { only, action: Action::Append };
         is_early(Command::update(key.clone(), update, value.clone()))
@@ -120,14 +120,14 @@ fn a_write_behind_a_pending_one_waits_or_is_refused() {
     for (on_pending, answer, ops) in
         [(OnPending::Wait, None, 2), (OnPending::Refuse, Some(&refused), 1)]
     {
-        let mut stage = open_primary(Limits::default());
+        let mut stage = open_primary(ServerLimits::default());
         stage.rule_all_keys(on_pending);
-        let (first, second) = (stage.put_early("1"), stage.put_early("2"));
+        let (first, second) = (stage.put_primary_only("1"), stage.put_primary_only("2"));
         assert!(written(&stage, first).is_some());
         assert_eq!(stage.answer(second), answer);
         let ack = stage.ack(1, ops);
         stage.peer(10, ack);
-        let third = stage.put_early("3");
+        let third = stage.put_primary_only("3");
         assert!(stage.answer(second).is_some() && written(&stage, third).is_some());
     }
 }

@@ -19,7 +19,7 @@ pub(super) fn recovered_replica(whole_from: Option<Op>) -> RecoveredReplica {
         persistent_state: PersistentState {
             configuration: Some(configuration(1, 2, &[1, 3])),
             persisted: vec![kept],
-            whole_from,
+            complete_at: whole_from,
         },
         committed: Op(1),
         committed_epoch: Epoch(1),
@@ -31,7 +31,10 @@ pub(super) fn recovered_replica(whole_from: Option<Op>) -> RecoveredReplica {
 }
 
 /// Server 1 restarts with its log, and registers. The metaserver answers with `newest`.
-pub(super) fn come_back(recovered_replica: RecoveredReplica, newest: Configuration) -> Stage {
+pub(super) fn come_back(
+    recovered_replica: RecoveredReplica,
+    newest: Configuration,
+) -> WorkerHarness {
     let registration = Registration {
         server: RECOVERED.server,
         workers: Vec::new(),
@@ -44,14 +47,14 @@ pub(super) fn come_back(recovered_replica: RecoveredReplica, newest: Configurati
         worker: WorkerId(0),
         workers: 1,
         timing: Timing::default(),
-        limits: Limits { early_ops_max: 0, ..Limits::default() },
-        start: Start::Register(registration),
+        limits: ServerLimits { primary_only_ops_max: 0, ..ServerLimits::default() },
+        start: WorkerStart::Register(registration),
         recovered_replica: vec![recovered_replica],
         disk: None,
         stored: Vec::new(),
         written: None,
     };
-    let mut stage = Stage::of(settings);
+    let mut stage = WorkerHarness::of(settings);
     stage.input(WorkerInput::MetaUp);
     let mut view = View::unborn(ClusterId([1; 16]), 1);
     view.sets[0].configuration = Some(newest);
@@ -70,7 +73,7 @@ fn newest(recovered_leads: bool) -> Configuration {
     Configuration { loss_epoch: LossEpoch(0), epoch: Epoch(2), primary, secondaries }
 }
 
-pub(super) fn points(stage: &Stage) -> (Op, Op) {
+pub(super) fn points(stage: &WorkerHarness) -> (Op, Op) {
     let log = stage.worker.replica(SET).expect("the worker's only set").log();
     (log.committed(), log.prepared())
 }
@@ -117,11 +120,11 @@ fn a_recovered_member_rejects_a_resync() {
         20,
         PeerMessage::RunStart {
             set: SET,
-            run: RunId(1),
+            run: CopyRunId(1),
             configuration: configuration(1, 2, &[1, 3]),
             committed: Op(0),
             dedup: DedupSnapshot::default(),
-            ask,
+            lease_request: ask,
         },
     );
     assert_eq!(points(&stage), (Op(1), Op(3)), "nothing is wiped");
@@ -143,20 +146,20 @@ fn an_incomplete_copy_does_not_become_a_member() {
 
 #[test]
 fn acknowledgements_wait_for_the_persistent_state() {
-    let mut stage = Stage::new(Limits::default());
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.input(WorkerInput::MetaUp);
-    stage.forgetful = true;
+    stage.never_persists = true;
     stage.accept(2, 20);
     let first = stage.new_epoch(configuration(1, 2, &[1]), 0, 0);
     stage.peer(20, first);
     stage.settle();
     assert_eq!(stage.acks(), [], "the disk does not know of server 2 yet");
     let number = stage.effects.iter().rev().find_map(|effect| match effect {
-        WorkerEffect::Store(StoreEffect::Remember { number, .. }) => Some(*number),
+        WorkerEffect::Store(StoreEffect::Persist { number, .. }) => Some(*number),
         _ => None,
     });
     let number = number.expect("the engine is asked to remember");
-    stage.input(WorkerInput::Remembered { set: SET, number });
+    stage.input(WorkerInput::Persisted { set: SET, number });
     stage.settle();
     assert_eq!(stage.acks(), [(Epoch(1), Op(0))]);
 }

@@ -1,17 +1,17 @@
 //! Goal: a server keeps serving under an outdated metaserver, and reports its state.
 //! Method: an open primary. The test acts as its metaserver.
 
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
-    Activity, Registration, RegistrationRefusal, StateReport, ToMeta, ToServer,
+    Registration, RegistrationRefusal, ReplicaActivity, StateReport, ToMeta, ToServer,
 };
 use tandem_protocol::types::{Epoch, WorkerId};
 
 use crate::effect::WorkerEffect;
-use crate::worker::stage::{SET, Stage, configuration, member, open_primary};
-use crate::worker::{Start, Worker, WorkerInput, WorkerSettings};
+use crate::worker::harness::{SET, WorkerHarness, configuration, member, open_primary};
+use crate::worker::{Worker, WorkerInput, WorkerSettings, WorkerStart};
 
-fn state_report(stage: &mut Stage, round: u64) -> Option<StateReport> {
+fn state_report(stage: &mut WorkerHarness, round: u64) -> Option<StateReport> {
     stage.effects.clear();
     stage.input(WorkerInput::FromMeta(ToServer::ReportState { round }));
     stage.effects.iter().find_map(|effect| match effect {
@@ -22,9 +22,10 @@ fn state_report(stage: &mut Stage, round: u64) -> Option<StateReport> {
 
 #[test]
 fn a_server_survives_an_outdated_metaserver() {
-    let mut stage = open_primary(Limits::default());
-    let deposed =
-        |it: &Stage| it.effects.iter().any(|effect| matches!(effect, WorkerEffect::Deposed { .. }));
+    let mut stage = open_primary(ServerLimits::default());
+    let deposed = |it: &WorkerHarness| {
+        it.effects.iter().any(|effect| matches!(effect, WorkerEffect::Deposed { .. }))
+    };
     let refuse = |it| WorkerInput::FromMeta(ToServer::RegistrationRefused(it));
     stage.input(refuse(RegistrationRefusal::MetaserverEmpty));
     stage.input(refuse(RegistrationRefusal::MetaserverOutdated));
@@ -39,13 +40,13 @@ fn a_server_survives_an_outdated_metaserver() {
 
 #[test]
 fn a_primary_reports_its_configuration_and_its_proposal() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     let said = state_report(&mut stage, 3).expect("it is registered");
     assert_eq!((said.round, said.cluster), (3, stage.worker.view().cluster));
     assert_eq!(said.sets[0].configuration, Some(configuration(1, 1, &[2])));
     let replica = said.replicas[0];
-    assert_eq!((replica.set, replica.activity), (SET, Some(Activity::Open)));
-    assert!(replica.whole && replica.proposed.is_none());
+    assert_eq!((replica.set, replica.activity), (SET, Some(ReplicaActivity::Open)));
+    assert!(replica.is_complete && replica.proposed.is_none());
     // The replica learns a new primary's configuration, which the view does not have.
     stage.accept(2, 20);
     let first = stage.new_epoch(configuration(4, 2, &[1]), 0, 0);
@@ -53,12 +54,12 @@ fn a_primary_reports_its_configuration_and_its_proposal() {
     let said = state_report(&mut stage, 4).expect("it is registered");
     let known = said.sets[0].configuration.as_ref().map(|it| (it.epoch, it.primary));
     assert_eq!(known, Some((Epoch(4), member(2))));
-    assert_eq!(said.replicas[0].activity, Some(Activity::Secondary));
+    assert_eq!(said.replicas[0].activity, Some(ReplicaActivity::Secondary));
 }
 
 #[test]
 fn an_unregistered_process_sends_no_report() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     let registration = Registration {
         server: member(1).server,
         workers: Vec::new(),
@@ -71,8 +72,8 @@ fn an_unregistered_process_sends_no_report() {
         worker: WorkerId(0),
         workers: 1,
         timing: Default::default(),
-        limits: Limits::default(),
-        start: Start::Register(registration),
+        limits: ServerLimits::default(),
+        start: WorkerStart::Register(registration),
         recovered_replica: Vec::new(),
         disk: None,
         stored: Vec::new(),

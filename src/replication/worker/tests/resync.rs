@@ -7,11 +7,11 @@ use tandem_protocol::types::{LogId, RecoveryId};
 
 use super::*;
 
-const RUN: RunId = RunId(1 << 32 | 1);
+const RUN: CopyRunId = CopyRunId(1 << 32 | 1);
 
 /// A server that was a member in `epoch` up to its second write, and is not a member in epoch 5.
-fn former_member(epoch: u64) -> Stage {
-    let mut stage = Stage::new(Limits::default());
+fn former_member(epoch: u64) -> WorkerHarness {
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.accept(9, 20);
     let first = stage.new_epoch(configuration(epoch, 9, &[1]), 0, 0);
     stage.peer(20, first);
@@ -29,7 +29,7 @@ fn learner_messages(epoch: u64) -> Vec<PeerMessage> {
     stage.sent().filter(|it| !matches!(it, PeerMessage::Ack { .. })).cloned().collect()
 }
 
-fn start_run(stage: &mut Stage, run: RunId, committed: u64) {
+fn start_run(stage: &mut WorkerHarness, run: CopyRunId, committed: u64) {
     stage.effects.clear();
     let start = PeerMessage::RunStart {
         set: SET,
@@ -37,7 +37,7 @@ fn start_run(stage: &mut Stage, run: RunId, committed: u64) {
         configuration: configuration(5, 9, &[3]),
         committed: Op(committed),
         dedup: Default::default(),
-        ask: stage.ask(),
+        lease_request: stage.ask(),
     };
     stage.peer(20, start);
     stage.settle();
@@ -45,7 +45,7 @@ fn start_run(stage: &mut Stage, run: RunId, committed: u64) {
 
 /// Whether a primary with two writes of epoch 2 starts an incremental resync after `messages`.
 fn is_incremental(messages: Vec<PeerMessage>) -> bool {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     stage.learn(configuration(2, 1, &[2]), &[]);
     stage.put("first");
     stage.put("second");
@@ -61,7 +61,7 @@ fn is_incremental(messages: Vec<PeerMessage>) -> bool {
         configuration: configuration(2, 1, &[2]),
         committed: Op(2),
         dedup: stage.worker.replica(SET).expect("the only set").dedup().snapshot(),
-        ask: stage.ask(),
+        lease_request: stage.ask(),
     };
     assert!(stage.sent().any(|it| *it == started), "the run that the learner knows");
     for message in messages {
@@ -87,7 +87,7 @@ fn a_diverged_history_needs_a_full_resync() {
 }
 
 /// The writes that the learner reports as its base.
-fn reported_base(stage: &Stage) -> Option<Vec<LogId>> {
+fn reported_base(stage: &WorkerHarness) -> Option<Vec<LogId>> {
     stage.sent().find_map(|message| match message {
         PeerMessage::RunHolds { writes, .. } => Some(writes.clone()),
         _ => None,
@@ -102,11 +102,11 @@ fn the_base_includes_the_writes_of_an_unfinished_resync() {
     assert_eq!(reported_base(&stage), Some(vec![id(1, 2)]));
     let feed = stage.prepare(5, vec![entry(5, 3), entry(5, 4)], 3);
     stage.peer(20, feed);
-    start_run(&mut stage, RunId(RUN.0 + 1), 3);
+    start_run(&mut stage, CopyRunId(RUN.0 + 1), 3);
     assert_eq!(reported_base(&stage), Some(vec![id(1, 2), id(5, 3)]));
     let feed = stage.prepare(5, vec![entry(5, 4)], 4);
     stage.peer(20, feed);
-    start_run(&mut stage, RunId(RUN.0 + 2), 3);
+    start_run(&mut stage, CopyRunId(RUN.0 + 2), 3);
     assert_eq!(reported_base(&stage), None, "no chunk of this run would replace what op 4 wrote");
     assert!(
         stage.effects.iter().any(|it| matches!(it, WorkerEffect::Store(StoreEffect::Clear { .. })))

@@ -20,7 +20,7 @@ fn scan(bytes_max: u32) -> Command {
 }
 
 /// The start keys of the store's reads, and the token of the newest read.
-fn range_reads(stage: &Stage) -> (Vec<Option<Key>>, Option<ReadToken>) {
+fn range_reads(stage: &WorkerHarness) -> (Vec<Option<Key>>, Option<ReadToken>) {
     let mut range_reads = (Vec::new(), None);
     for effect in &stage.effects {
         if let WorkerEffect::Read(StoreRead::Range { after, token, .. }) = effect {
@@ -33,9 +33,9 @@ fn range_reads(stage: &Stage) -> (Vec<Option<Key>>, Option<ReadToken>) {
 
 #[test]
 fn a_scan_over_tombstones_continues_at_the_next_tick() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     let request = stage.request(scan(1_000));
-    let found = |stage: &mut Stage, records, through: Option<&'static str>| {
+    let found = |stage: &mut WorkerHarness, records, through: Option<&'static str>| {
         let token = range_reads(stage).1.expect("the scan began");
         let through = through.map(Key::from);
         stage.input(WorkerInput::RangeDone { set: SET, token, records, through });
@@ -59,7 +59,7 @@ fn a_scan_over_tombstones_continues_at_the_next_tick() {
 
 #[test]
 fn a_keys_only_scan_omits_values() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     // Clients may request any size, including more than a throttled page holds.
     let page_max = 48 << 10;
     let asked = [1_000, 1 << 31, u32::MAX].map(|bytes_max| (bytes_max, false));
@@ -80,13 +80,13 @@ fn a_keys_only_scan_omits_values() {
             _ => None,
         });
         let expected = (bytes_max.min(page_max), alone);
-        assert_eq!(size.map(|it| (it.bytes_max, it.keys_alone)), Some(expected));
+        assert_eq!(size.map(|it| (it.bytes_max, it.keys_only)), Some(expected));
     }
 }
 
 #[test]
 fn pages_wait_for_their_turn() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     let scans: Vec<_> = (0..3).map(|_| stage.send(Request::new(scan(1_000)))).collect();
     assert_eq!(range_reads(&stage).0.len(), 1, "a worker reads one page a turn");
     stage.send(Request::new(Command::Get { key: Key::from("k") }));

@@ -10,11 +10,11 @@ use super::*;
 
 const SEAL: Seal = Seal { set: SET, epoch: Epoch(1), loss_epoch: LossEpoch(16) };
 
-fn seal(stage: &mut Stage, committed: Option<Op>) {
+fn seal(stage: &mut WorkerHarness, committed: Option<Op>) {
     stage.input(WorkerInput::FromMeta(ToServer::Seal { seal: SEAL, committed }));
 }
 
-fn sealed_at(stage: &Stage) -> Option<Op> {
+fn sealed_at(stage: &WorkerHarness) -> Option<Op> {
     stage.effects.iter().find_map(|effect| match effect {
         WorkerEffect::SendMeta { message: ToMeta::Sealed { seal: SEAL, committed } } => {
             Some(*committed)
@@ -27,7 +27,7 @@ fn in_loss_epoch(loss_epoch: u32, configuration: Configuration) -> Configuration
     Configuration { loss_epoch: LossEpoch(loss_epoch), ..configuration }
 }
 
-fn committed(stage: &Stage) -> Revision {
+fn committed(stage: &WorkerHarness) -> Revision {
     stage.worker.replica(SET).expect("the only key set").position().revision()
 }
 
@@ -36,8 +36,8 @@ fn revision(loss_epoch: u32, op: u64) -> Revision {
 }
 
 /// A secondary of server 2 that has accepted op 1, and does not know that it is committed.
-fn secondary() -> Stage {
-    let mut stage = Stage::new(Limits::default());
+fn secondary() -> WorkerHarness {
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.accept(2, 20);
     let first = stage.new_epoch(configuration(1, 2, &[1]), 0, 0);
     stage.peer(20, first);
@@ -49,7 +49,7 @@ fn secondary() -> Stage {
 
 #[test]
 fn a_primary_finishes_its_writes_and_admits_no_more() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     let first = stage.put("in the window");
     seal(&mut stage, None);
     let second = stage.put("held back");
@@ -82,11 +82,11 @@ fn a_secondary_commits_in_the_old_loss_epoch_before_it_is_sealed() {
 #[test]
 fn a_seal_is_reported_only_when_it_is_durable() {
     let mut stage = secondary();
-    stage.forgetful = true;
+    stage.never_persists = true;
     seal(&mut stage, Some(Op(1)));
     seal(&mut stage, Some(Op(1)));
     assert_eq!(sealed_at(&stage), None);
-    stage.input(WorkerInput::Remembered { set: SET, number: u64::MAX });
+    stage.input(WorkerInput::Persisted { set: SET, number: u64::MAX });
     assert_eq!(sealed_at(&stage), Some(Op(1)));
 }
 
@@ -118,7 +118,7 @@ fn a_sealed_member_drops_its_data_if_the_key_set_is_revived_below_the_seal() {
 
 #[test]
 fn a_late_seal_of_an_earlier_epoch_is_ignored() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     stage.learn(configuration(2, 1, &[]), &[]);
     seal(&mut stage, None);
     assert!(stage.is_open() && sealed_at(&stage).is_none());
@@ -126,7 +126,7 @@ fn a_late_seal_of_an_earlier_epoch_is_ignored() {
 
 #[test]
 fn a_stopping_server_does_not_exit_with_a_sealed_replica() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     stage.input(WorkerInput::Stop);
     seal(&mut stage, None);
     assert_eq!(sealed_at(&stage), Some(Op(0)));

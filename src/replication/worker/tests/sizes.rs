@@ -7,7 +7,7 @@ use tandem_protocol::space::DataSize;
 use super::*;
 
 /// The key counts that the worker reports because of `input`.
-fn reported(stage: &mut Stage, input: WorkerInput) -> Vec<u64> {
+fn reported(stage: &mut WorkerHarness, input: WorkerInput) -> Vec<u64> {
     stage.effects.clear();
     stage.input(input);
     let sizes = stage.effects.iter().filter_map(|effect| match effect {
@@ -23,7 +23,7 @@ fn measured(keys: u64) -> WorkerInput {
 
 #[test]
 fn a_member_reports_only_sizes_that_the_metaserver_may_lack() {
-    let mut stage = Stage::new(Limits::default());
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.input(WorkerInput::MetaUp);
     assert_eq!(reported(&mut stage, measured(1)), [0; 0], "it is not a member");
     let mut stage = successor_with_a_write();

@@ -8,13 +8,13 @@ use super::*;
 
 const WALL: u64 = 1_795_000_000_000;
 
-fn put_for(stage: &mut Stage, key: &'static str, ttl_ms: u64) -> u64 {
+fn put_for(stage: &mut WorkerHarness, key: &'static str, ttl_ms: u64) -> u64 {
     let (key, value) = (Bytes::from_static(key.as_bytes()), Bytes::from_static(b"v"));
     stage.request(Command::PutWithTtl { key, value, ttl_ms })
 }
 
 /// The deletes that were sent to the secondary, by key.
-fn deleted(stage: &Stage) -> Vec<Bytes> {
+fn deleted(stage: &WorkerHarness) -> Vec<Bytes> {
     let entries = stage.sent().filter_map(|message| match message {
         PeerMessage::Prepare { entries, .. } => Some(entries),
         _ => None,
@@ -23,7 +23,7 @@ fn deleted(stage: &Stage) -> Vec<Bytes> {
     deletes.map(|it| it.key.clone()).collect()
 }
 
-fn wall_clock(stage: &mut Stage, later_ms: u64) {
+fn wall_clock(stage: &mut WorkerHarness, later_ms: u64) {
     let ahead_ms = WALL + later_ms;
     stage.worker.clock.forget();
     stage.input(WorkerInput::WallClock { ahead_ms });
@@ -33,7 +33,8 @@ fn wall_clock(stage: &mut Stage, later_ms: u64) {
 
 #[test]
 fn a_key_is_deleted_when_its_ttl_expires() {
-    let mut stage = open_primary(Limits { expiries_bytes_max: 64, ..Limits::default() });
+    let mut stage =
+        open_primary(ServerLimits { expiries_bytes_max: 64, ..ServerLimits::default() });
     let early = put_for(&mut stage, "a", 1_000);
     assert_eq!(stage.answer(early), Some(&Reply::Refused(Refusal::Busy)), "no wall clock yet");
     wall_clock(&mut stage, 0);
@@ -58,7 +59,8 @@ fn a_key_is_deleted_when_its_ttl_expires() {
 
 #[test]
 fn the_ttl_table_is_bounded_and_a_zero_ttl_is_refused() {
-    let mut stage = open_primary(Limits { expiries_bytes_max: 17, ..Limits::default() });
+    let mut stage =
+        open_primary(ServerLimits { expiries_bytes_max: 17, ..ServerLimits::default() });
     wall_clock(&mut stage, 0);
     let lifeless = put_for(&mut stage, "a", 0);
     assert_eq!(stage.answer(lifeless), Some(&Reply::Refused(Refusal::Malformed)));
@@ -66,7 +68,7 @@ fn the_ttl_table_is_bounded_and_a_zero_ttl_is_refused() {
     let ack = stage.ack(1, 1);
     stage.peer(10, ack);
     let second = put_for(&mut stage, "b", 10_000);
-    let full = Refusal::TooManyExpire { bytes_max: 17 };
+    let full = Refusal::TooManyTtls { bytes_max: 17 };
     assert_eq!(stage.answer(second), Some(&Reply::Refused(full)));
     let again = put_for(&mut stage, "a", 20_000);
     assert_eq!(stage.answer(again), None, "the same key may have another time");
@@ -74,7 +76,7 @@ fn the_ttl_table_is_bounded_and_a_zero_ttl_is_refused() {
 
 #[test]
 fn a_learner_receives_the_ttl_table() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     wall_clock(&mut stage, 0);
     put_for(&mut stage, "a", 10_000);
     let ack = stage.ack(1, 1);
@@ -93,7 +95,7 @@ fn a_learner_receives_the_ttl_table() {
 
 #[test]
 fn changing_the_wall_clock_changes_no_ttl() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     wall_clock(&mut stage, 0);
     put_for(&mut stage, "lock", 3_600_000);
     let ack = stage.ack(1, 1);
@@ -108,7 +110,7 @@ fn changing_the_wall_clock_changes_no_ttl() {
 fn the_clock_of_the_older_process_wins() {
     // This is incarnation 1, and its secondary incarnation 2.
     for (of, follows) in [(Incarnation(0), true), (Incarnation(2), false)] {
-        let mut stage = open_primary(Limits::default());
+        let mut stage = open_primary(ServerLimits::default());
         wall_clock(&mut stage, 0);
         put_for(&mut stage, "lock", 3_600_000);
         let ack = stage.ack(1, 1);
@@ -123,7 +125,7 @@ fn the_clock_of_the_older_process_wins() {
 
 #[test]
 fn only_a_persistent_lead_sets_the_clock_back() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     wall_clock(&mut stage, 0);
     stage.accept(0, 20);
     for (late, set_back) in [(40, 0), (0, 0), (3_000, 0), (9, 0), (500, 0), (20, 9)] {
@@ -137,16 +139,16 @@ fn only_a_persistent_lead_sets_the_clock_back() {
 
 #[test]
 fn clock_readings_precede_all_other_messages_of_an_epoch() {
-    let clocks_first = |stage: &Stage, what: fn(&PeerMessage) -> bool| {
+    let clocks_first = |stage: &WorkerHarness, what: fn(&PeerMessage) -> bool| {
         let told = stage.sent().position(|it| matches!(it, PeerMessage::Clock { .. }));
         told.is_some() && told < stage.sent().position(what)
     };
-    let mut primary = Stage::new(Limits::default());
+    let mut primary = WorkerHarness::new(ServerLimits::default());
     primary.input(WorkerInput::WallClock { ahead_ms: WALL });
     primary.learn(configuration(1, 1, &[2]), &[]);
     primary.up(2, 10);
     assert!(clocks_first(&primary, |it| matches!(it, PeerMessage::NewEpoch { .. })));
-    let mut secondary = Stage::new(Limits::default());
+    let mut secondary = WorkerHarness::new(ServerLimits::default());
     secondary.input(WorkerInput::WallClock { ahead_ms: WALL });
     secondary.learn(configuration(1, 9, &[1]), &[]);
     secondary.accept(9, 20);
@@ -158,7 +160,7 @@ fn clock_readings_precede_all_other_messages_of_an_epoch() {
 
 #[test]
 fn a_maximal_clock_reading_does_not_overflow() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     wall_clock(&mut stage, 0);
     stage.peer(10, PeerMessage::Clock { now: Expiry(u64::MAX), of: Incarnation(0) });
     stage.now += Span::from_millis(60_000);

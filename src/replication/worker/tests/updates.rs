@@ -19,21 +19,21 @@ fn put() -> Action {
 }
 
 /// Runs one update, and returns its reply.
-fn done(stage: &mut Stage, it: KeyUpdate) -> Option<Reply> {
+fn done(stage: &mut WorkerHarness, it: KeyUpdate) -> Option<Reply> {
     let number = stage.request(Command::Update(Box::new(it)));
     acknowledge(stage);
     stage.answer(number).cloned()
 }
 
 /// The secondary acknowledges all prepared entries.
-fn acknowledge(stage: &mut Stage) {
+fn acknowledge(stage: &mut WorkerHarness) {
     let prepared = stage.worker.replica(SET).expect("it is here").log().prepared();
     let ack = stage.ack(1, prepared.0);
     stage.peer(10, ack);
 }
 
 /// The changes that the worker has applied, in order.
-fn applied(stage: &Stage) -> Vec<(Bytes, Option<Bytes>)> {
+fn applied(stage: &WorkerHarness) -> Vec<(Bytes, Option<Bytes>)> {
     let entries = stage.effects.iter().filter_map(|effect| match effect {
         WorkerEffect::Store(StoreEffect::Apply { entry, .. }) => Some(entry),
         _ => None,
@@ -44,7 +44,7 @@ fn applied(stage: &Stage) -> Vec<(Bytes, Option<Bytes>)> {
 
 #[test]
 fn an_update_sees_uncommitted_writes() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     stage.put("a");
     let append = Update { only: Only::Present, action: Action::Append };
     let second = stage.request(Command::update(bytes("k"), append, bytes("bc")));
@@ -57,7 +57,7 @@ fn an_update_sees_uncommitted_writes() {
 
 #[test]
 fn an_update_with_a_failed_condition_changes_nothing() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     let answer = done(&mut stage, update("k", Only::Present, put(), "v"));
     assert!(matches!(answer, Some(Reply::Mismatch { found: None, .. })), "{answer:?}");
     let too_long = Action::Overwrite(u32::MAX);
@@ -68,8 +68,8 @@ fn an_update_with_a_failed_condition_changes_nothing() {
 
 #[test]
 fn a_key_that_was_created_and_deleted_has_not_stayed_absent() {
-    let mut stage = open_primary(Limits { recent_deletes_max: 2, ..Limits::default() });
-    let churn = |stage: &mut Stage, key| {
+    let mut stage = open_primary(ServerLimits { recent_deletes_max: 2, ..ServerLimits::default() });
+    let churn = |stage: &mut WorkerHarness, key| {
         done(stage, update(key, Only::Always, put(), "v"));
         // The harness's store finds no key, so the delete must be unconditional.
         let delete = Action::Put(Lifetime::Milliseconds(0));
@@ -77,7 +77,7 @@ fn a_key_that_was_created_and_deleted_has_not_stayed_absent() {
         let Some(Reply::Written { position, .. }) = deleted else { panic!("{deleted:?}") };
         position.revision()
     };
-    let holds = |stage: &mut Stage, since| {
+    let holds = |stage: &mut WorkerHarness, since| {
         let answer = done(stage, update("k", Only::AbsentSince(since), Action::Check, ""));
         matches!(answer.expect("it is answered"), Reply::Unchanged { .. })
     };
@@ -93,7 +93,7 @@ fn a_key_that_was_created_and_deleted_has_not_stayed_absent() {
 
 #[test]
 fn a_transaction_is_one_entry() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     let updates =
         vec![update("a", Only::Absent, put(), "1"), update("b", Only::Always, put(), "2")];
     let number = stage.transact(updates);
@@ -112,7 +112,7 @@ fn a_transaction_is_one_entry() {
 
 #[test]
 fn the_values_that_a_transaction_produces_are_limited_together() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     let grow = |key| update(key, Only::Always, Action::Overwrite(600_000), "x");
     let number = stage.transact(vec![grow("a"), grow("b")]);
     assert!(matches!(
@@ -123,7 +123,7 @@ fn the_values_that_a_transaction_produces_are_limited_together() {
 
 #[test]
 fn a_transaction_changes_nothing_if_one_condition_does_not_hold() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     let updates =
         vec![update("a", Only::Always, put(), "1"), update("b", Only::Present, Action::Check, "")];
     let number = stage.transact(updates);
@@ -133,7 +133,7 @@ fn a_transaction_changes_nothing_if_one_condition_does_not_hold() {
 
 #[test]
 fn a_transaction_sees_the_one_before_it() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     let first = stage.transact(vec![
         update("a", Only::Absent, put(), "1"),
         update("b", Only::Absent, put(), "1"),
@@ -151,7 +151,7 @@ fn a_transaction_sees_the_one_before_it() {
 
 #[test]
 fn a_transaction_returns_what_it_reads_once_that_is_committed() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     stage.put("v");
     let get = |key| update(key, Only::Always, Action::Get, "");
     let number = stage.transact(vec![get("absent"), get("k")]);
@@ -163,7 +163,7 @@ fn a_transaction_returns_what_it_reads_once_that_is_committed() {
 
 #[test]
 fn a_malformed_transaction_is_refused() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     let twice = vec![update("a", Only::Always, put(), "1"), update("a", Only::Always, put(), "2")];
     let without_key =
         vec![update("a", Only::Always, put(), "1"), update("", Only::Always, put(), "2")];
@@ -175,7 +175,7 @@ fn a_malformed_transaction_is_refused() {
 
 #[test]
 fn transactions_are_refused_while_a_follower_lacks_support() {
-    let mut stage = Stage::new(Limits::default());
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.input(WorkerInput::MetaUp);
     stage.learn(configuration(1, 1, &[2]), &[]);
     stage.up_to_older(2, 10);
@@ -191,11 +191,11 @@ fn transactions_are_refused_while_a_follower_lacks_support() {
 
 #[test]
 fn a_read_returns_the_remaining_ttl() {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     stage.input(WorkerInput::WallClock { ahead_ms: 5_000 });
     let second = Action::Put(Lifetime::Milliseconds(1_000));
-    stage.put_early("before");
-    let near = stage.read_near(100, 0);
+    stage.put_primary_only("before");
+    let near = stage.follower_read(100, 0);
     assert!(matches!(stage.answer(near), Some(Reply::Found { .. })));
     let written = stage.request_with(
         Command::update(bytes("k"), Update { only: Only::Always, action: second }, bytes("value")),

@@ -4,26 +4,31 @@
 
 use tandem_protocol::message::{Rejection, Request};
 use tandem_protocol::types::{KeySet, Position, RecoveryId};
-use tandem_protocol::view::{SetEntry, SetState, Update};
+use tandem_protocol::view::{SetEntry, SetState, ViewUpdate};
 
 use super::*;
-use crate::worker::stage::settings;
+use crate::worker::harness::settings;
 
 /// Limits with a budget for ten of the changes that `put` writes.
 const BUDGET: usize = 11_000;
 
-fn limits() -> Limits {
-    Limits { watch_history_bytes_max: BUDGET, chunk_bytes_max: 1, ..Limits::default() }
+fn limits() -> ServerLimits {
+    ServerLimits { watch_history_bytes_max: BUDGET, chunk_bytes_max: 1, ..ServerLimits::default() }
 }
 
-fn watch_from(stage: &mut Stage, set: KeySet, prefix: &'static str, op: Option<u64>) -> u64 {
+fn watch_from(
+    stage: &mut WorkerHarness,
+    set: KeySet,
+    prefix: &'static str,
+    op: Option<u64>,
+) -> u64 {
     let from = op.map(|op| Position { epoch: Epoch(1), op: Op(op), ..Position::default() });
     let (prefix, bytes_max) = (prefix.into(), u32::MAX);
     stage.send(Request::new(Command::Watch { set, prefix, after: from, bytes_max }))
 }
 
 /// The ops in a watch's reply and the op that it reaches, or `None` if it was rejected.
-fn delivered(stage: &Stage, request: u64) -> Option<(Vec<u64>, u64)> {
+fn delivered(stage: &WorkerHarness, request: u64) -> Option<(Vec<u64>, u64)> {
     match stage.answer(request) {
         Some(Reply::Events { position, events, .. }) => {
             Some((events.iter().map(|it| it.revision.op.0).collect(), position.op.0))
@@ -33,11 +38,11 @@ fn delivered(stage: &Stage, request: u64) -> Option<(Vec<u64>, u64)> {
     }
 }
 
-fn put(stage: &mut Stage, key: impl Into<Bytes>) {
+fn put(stage: &mut WorkerHarness, key: impl Into<Bytes>) {
     stage.request(Command::Put { key: key.into(), value: vec![0; 1_000].into() });
 }
 
-fn acknowledge(stage: &mut Stage, op: u64) {
+fn acknowledge(stage: &mut WorkerHarness, op: u64) {
     let ack = stage.ack(1, op);
     stage.peer(10, ack);
     stage.settle();
@@ -58,13 +63,13 @@ fn a_burst_larger_than_the_budget_does_not_hide_a_change() {
 
 #[test]
 fn key_sets_share_the_budget_and_the_oldest_changes_are_evicted_first() {
-    let mut stage = Stage::of(settings(limits(), 64));
+    let mut stage = WorkerHarness::of(settings(limits(), 64));
     let entry = |set| SetEntry {
         set: KeySet(set),
         configuration: Some(configuration(1, 1, &[])),
         state: SetState::Available,
     };
-    let update = Update { sets: (0..64).map(entry).collect(), ..Update::default() };
+    let update = ViewUpdate { sets: (0..64).map(entry).collect(), ..ViewUpdate::default() };
     stage.input(WorkerInput::FromMeta(ToServer::Update(update)));
     let sets = ["a", "b"].map(|key| stage.worker.view().spread().key_set(key.as_bytes()));
     assert_ne!(sets[0], sets[1]);
@@ -116,7 +121,7 @@ fn a_watch_skips_no_op_entries() {
 
 #[test]
 fn a_change_keeps_its_time_across_a_failover() {
-    let mut stage = Stage::new(limits());
+    let mut stage = WorkerHarness::new(limits());
     stage.learn(configuration(1, 9, &[1]), &[]);
     stage.accept(9, 20);
     let keep = Span::from_millis(60_000);
@@ -136,7 +141,7 @@ fn a_change_keeps_its_time_across_a_failover() {
 
 #[test]
 fn a_primary_that_returns_in_its_own_failover_is_sent_the_history() {
-    let mut stage = Stage::new(limits());
+    let mut stage = WorkerHarness::new(limits());
     stage.learn(configuration(1, 9, &[1]), &[]);
     stage.accept(9, 20);
     let keep = Span::from_millis(60_000);
@@ -155,7 +160,7 @@ fn a_primary_that_returns_in_its_own_failover_is_sent_the_history() {
 
 #[test]
 fn a_learner_is_sent_the_whole_history_one_page_at_a_time() {
-    let mut primary = Stage::new(limits());
+    let mut primary = WorkerHarness::new(limits());
     primary.learn(configuration(1, 1, &[]), &[]);
     watch_from(&mut primary, SET, "", None);
     (0..8).for_each(|_| put(&mut primary, "k"));
@@ -172,12 +177,22 @@ fn a_learner_is_sent_the_whole_history_one_page_at_a_time() {
     }
 
     // A learner receives these pages, and then becomes primary.
-    let mut stage = Stage::new(limits());
+    let mut stage = WorkerHarness::new(limits());
     stage.learn(configuration(1, 9, &[]), &[]);
     stage.accept(9, 20);
-    let (set, run, ask) = (SET, RunId(1), stage.ask());
+    let (set, run, ask) = (SET, CopyRunId(1), stage.ask());
     let (old, committed, dedup) = (configuration(1, 9, &[]), Op(8), Default::default());
-    stage.peer(20, PeerMessage::RunStart { set, run, configuration: old, committed, dedup, ask });
+    stage.peer(
+        20,
+        PeerMessage::RunStart {
+            set,
+            run,
+            configuration: old,
+            committed,
+            dedup,
+            lease_request: ask,
+        },
+    );
     stage.peer(20, PeerMessage::Watched { set, keep: Span::from_millis(60_000) });
     primary.sent().filter(is_page).for_each(|page| stage.peer(20, page.clone()));
     stage.input(WorkerInput::ChunkStored { set, run, through: None });

@@ -4,22 +4,22 @@
 
 use tandem_protocol::placement;
 use tandem_protocol::types::KeySet;
-use tandem_protocol::view::{SetEntry, Update};
+use tandem_protocol::view::{SetEntry, ViewUpdate};
 
 use super::*;
 
 const SETS: [KeySet; 2] = [KeySet(0), KeySet(1)];
 
 /// A primary of both key sets, whose secondary has link 10.
-fn primary_of_two() -> Stage {
-    let mut stage = Stage::new(Limits::default());
+fn primary_of_two() -> WorkerHarness {
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     let view = View::unborn(ClusterId([1; 16]), 2);
-    let start = Start::Attached { member: member(1), cluster: ClusterId([1; 16]), view };
+    let start = WorkerStart::Attached { member: member(1), cluster: ClusterId([1; 16]), view };
     let settings = WorkerSettings {
         worker: WorkerId(0),
         workers: 1,
         timing: Timing::default(),
-        limits: Limits::default(),
+        limits: ServerLimits::default(),
         start,
         recovered_replica: Vec::new(),
         disk: None,
@@ -33,28 +33,28 @@ fn primary_of_two() -> Stage {
         configuration: Some(configuration(1, 1, &[2])),
         state: SetState::Available,
     };
-    let update = Update { sets: SETS.map(entry).to_vec(), ..Update::default() };
+    let update = ViewUpdate { sets: SETS.map(entry).to_vec(), ..ViewUpdate::default() };
     stage.input(WorkerInput::FromMeta(ToServer::Update(update)));
     stage.up(2, 10);
     SETS.iter().for_each(|&set| acknowledge(&mut stage, set, 0));
     stage
 }
 
-fn acknowledge(stage: &mut Stage, set: KeySet, op: u64) {
+fn acknowledge(stage: &mut WorkerHarness, set: KeySet, op: u64) {
     let (epoch, accepted, sent) = (Epoch(1), Op(op), stage.now);
     stage.peer(10, PeerMessage::Ack { set, epoch, accepted, sent });
     stage.settle();
 }
 
 /// A write so large that two of them fill the initial window.
-fn put(stage: &mut Stage, set: KeySet) {
+fn put(stage: &mut WorkerHarness, set: KeySet) {
     let keys = (stage.requests * 100..).map(|number| Bytes::from(format!("key {number}")));
     let key = keys.into_iter().find(|key| placement::key_set(key, 2) == set);
     let (key, value) = (key.expect("one of many"), Bytes::from(vec![0; 600 << 10]));
     stage.request(Command::Put { key, value });
 }
 
-fn prepared(stage: &Stage, set: KeySet) -> u64 {
+fn prepared(stage: &WorkerHarness, set: KeySet) -> u64 {
     stage.worker.replica(set).map_or(0, |it| it.log().prepared().0)
 }
 

@@ -7,12 +7,12 @@ use tandem_net::{self as net, Acceptor, CloseReason, Connection, FrameHandler};
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{
-    AckLevel, ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_KEYS, Fate, Hello, HelloAck,
-    PeerMessage, Purpose, Refusal, Reply, Target, ToMeta,
+    AckLevel, ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_KEY_RULES, Fate, Hello,
+    HelloAck, LinkPurpose, PeerMessage, Refusal, Reply, RequestTarget, ToMeta,
 };
-use tandem_protocol::types::Ticket;
+use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{LinkId, Member};
-use tandem_protocol::wire::{self, Frame, HelloRefusal, Kind, Local};
+use tandem_protocol::wire::{self, Frame, HelloRefusal, Kind, LocalNode};
 use tandem_replication::effect::WorkerInput;
 
 use super::super::access::Authorizer;
@@ -69,10 +69,10 @@ impl LinkAcceptor {
             let (link, metrics, authorizer) = driver.with(|_, runtime| {
                 let link = runtime.next_link();
                 runtime.clients.insert(link, connection.clone());
-                let authorizer = runtime.context().access.authorizer(connection.party());
+                let authorizer = runtime.context().access.authorizer(connection.identity());
                 (link, runtime.metrics.clone(), authorizer)
             });
-            let party = connection.party().to_string();
+            let party = connection.identity().to_string();
             let reader = ClientReader {
                 driver: driver.clone(),
                 metrics,
@@ -87,22 +87,22 @@ impl LinkAcceptor {
                 runtime.clients.remove(&link);
                 runtime.failover_waiters.forget_link(link);
             });
-            driver.submit(WorkerInput::ClientGone { link });
+            driver.submit(WorkerInput::ClientDisconnected { link });
         });
     }
 }
 
 impl Acceptor for LinkAcceptor {
-    fn judge(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
+    fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         self.driver.with(|machine, runtime| {
-            let local = Local { cluster: runtime.view.cluster, member: runtime.member };
+            let local = LocalNode { cluster: runtime.view.cluster, member: runtime.member };
             let mut ack = local.admit(hello)?;
             if let Some(from) = hello.from
                 && runtime.view.is_dead(from)
             {
                 return Err(HelloRefusal::Superseded { member: from });
             }
-            if hello.purpose == Purpose::Client {
+            if hello.purpose == LinkPurpose::Client {
                 ack.bases = machine.bases();
             }
             Ok(ack)
@@ -115,7 +115,7 @@ impl Acceptor for LinkAcceptor {
     }
 
     /// A server dials from the address on which it listens.
-    fn knows(&self, remote: SocketAddr) -> bool {
+    fn is_member(&self, remote: SocketAddr) -> bool {
         self.driver.with(|_, runtime| {
             runtime.view.servers.iter().any(|server| server.workers.contains(&remote))
         })
@@ -123,11 +123,11 @@ impl Acceptor for LinkAcceptor {
 
     fn on_connection(&self, connection: Connection) {
         match (connection.hello().purpose, connection.hello().from) {
-            (Purpose::Replication, Some(peer)) => self.on_peer(connection, peer),
-            (Purpose::Bulk, Some(peer)) => self.on_bulk(connection, peer),
-            (Purpose::Client, _) => self.on_client(connection),
-            (Purpose::Control, _) | (Purpose::Replication | Purpose::Bulk, None) => {
-                connection.close(CloseReason::Misbehaved("unsupported connection type"));
+            (LinkPurpose::Replication, Some(peer)) => self.on_peer(connection, peer),
+            (LinkPurpose::Bulk, Some(peer)) => self.on_bulk(connection, peer),
+            (LinkPurpose::Client, _) => self.on_client(connection),
+            (LinkPurpose::Control, _) | (LinkPurpose::Replication | LinkPurpose::Bulk, None) => {
+                connection.close(CloseReason::ProtocolViolation("unsupported connection type"));
             }
         }
     }
@@ -183,7 +183,7 @@ impl FrameHandler for BulkReader {
     fn on_frame(&mut self, _: net::Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let message = wire::decode_peer(frame).map_err(CloseReason::Wire)?;
         let (Some(driver), Some(peer)) = (&self.driver, self.peer) else {
-            return Err(CloseReason::Misbehaved(
+            return Err(CloseReason::ProtocolViolation(
                 "unexpected message to the sender of a bulk connection",
             ));
         };
@@ -191,7 +191,7 @@ impl FrameHandler for BulkReader {
             matches!(it, PeerMessage::CopyChunk { .. } | PeerMessage::CopyChanges { .. })
         };
         if !is_chunk(&message) {
-            return Err(CloseReason::Misbehaved("unexpected message on a bulk connection"));
+            return Err(CloseReason::ProtocolViolation("unexpected message on a bulk connection"));
         }
         // Without its replication link the resync has ended, so the chunk is dropped.
         if let Some(link) = driver.with(|_, runtime| runtime.accepted_link(peer)) {
@@ -201,7 +201,7 @@ impl FrameHandler for BulkReader {
     }
 
     fn on_datagram(&mut self, _: Frame<'_>) -> Result<(), CloseReason> {
-        Err(CloseReason::Misbehaved("unexpected datagram on a bulk connection"))
+        Err(CloseReason::ProtocolViolation("unexpected datagram on a bulk connection"))
     }
 
     fn on_batch_end(&mut self) {
@@ -243,14 +243,14 @@ impl ClientReader {
             }
             ClusterRequest::Lifetimes { set } => {
                 let now = clock::now();
-                match self.driver.with(|machine, _| machine.lifetimes(now, set)) {
+                match self.driver.with(|machine, _| machine.ttls(now, set)) {
                     Some(lifetimes) => ClusterAnswer::Lifetimes(lifetimes),
                     None => ClusterAnswer::Refused(ClusterRefusal::Busy),
                 }
             }
             ClusterRequest::Fate { set, write } => {
                 let now = clock::now();
-                let fate = self.driver.with(|machine, _| machine.fate(now, set, write));
+                let fate = self.driver.with(|machine, _| machine.write_status(now, set, write));
                 if fate == Some(Fate::Lost) {
                     self.driver.with(|_, runtime| {
                         runtime.send_meta(&ToMeta::LostWrite { set, write }, false)
@@ -262,7 +262,7 @@ impl ClientReader {
                 }
             }
             request => {
-                debug_assert_eq!(request.target(), Target::Metaserver);
+                debug_assert_eq!(request.target(), RequestTarget::Metaserver);
                 ClusterAnswer::Refused(ClusterRefusal::NotMetaserver)
             }
         };
@@ -287,7 +287,7 @@ impl ClientReader {
     }
 
     /// Refuses a request before it reaches a replica.
-    fn refuse(&self, ticket: Ticket, refusal: Refusal) {
+    fn refuse(&self, ticket: RequestHandle, refusal: Refusal) {
         let reply = Reply::Refused(refusal);
         self.metrics.on_answer(ticket, &reply);
         self.send(ticket.request, &reply);
@@ -297,12 +297,12 @@ impl ClientReader {
 impl FrameHandler for ClientReader {
     fn on_frame(&mut self, lane: net::Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
         if lane != net::Lane::Control {
-            return Err(CloseReason::Misbehaved("client message on a replication stream"));
+            return Err(CloseReason::ProtocolViolation("client message on a replication stream"));
         }
         if frame.kind == Kind::ClusterRequest {
             return self.answer(frame);
         }
-        let ticket = Ticket { link: self.link, request: frame.request };
+        let ticket = RequestHandle { link: self.link, request: frame.request };
         let mut request =
             match codec::decode_request(&self.connection, frame).map_err(CloseReason::Wire)? {
                 Ok(request) => request,
@@ -311,14 +311,16 @@ impl FrameHandler for ClientReader {
                     return Ok(());
                 }
             };
-        if self.driver.with(|machine, _| machine.key_rules().early(&request.command).is_some())
-            && self.connection.hello().features & FEATURE_KEYS != 0
+        if self
+            .driver
+            .with(|machine, _| machine.key_rules().primary_only_rule(&request.command).is_some())
+            && self.connection.hello().features & FEATURE_KEY_RULES != 0
         {
             request.ack_level = AckLevel::Primary;
         }
         self.metrics.on_request(ticket, &request);
         tracing::debug!(request = self.connection.request_name(frame.request),
-            operation = request.command.name(), from = %self.connection.party(), "received");
+            operation = request.command.name(), from = %self.connection.identity(), "received");
         if let Err(refusal) = self.authorizer.check(&self.connection, &request) {
             self.refuse(ticket, refusal);
             return Ok(());
@@ -334,7 +336,7 @@ impl FrameHandler for ClientReader {
     }
 
     fn on_datagram(&mut self, _: Frame<'_>) -> Result<(), CloseReason> {
-        Err(CloseReason::Misbehaved("unexpected datagram from a client"))
+        Err(CloseReason::ProtocolViolation("unexpected datagram from a client"))
     }
 
     fn on_batch_end(&mut self) {

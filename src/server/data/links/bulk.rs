@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use tandem_net::{self as net, CloseReason, Connection};
-use tandem_protocol::message::{PeerMessage, Purpose};
+use tandem_protocol::message::{LinkPurpose, PeerMessage};
 use tandem_protocol::types::{KeySet, LinkId};
 use tandem_replication::effect::WorkerInput;
 use tokio::sync::Notify;
@@ -66,7 +66,7 @@ fn send_chunk(connection: &Connection, set: KeySet, message: &PeerMessage) {
 /// aborted.
 pub async fn maintain_bulk_link(driver: Driver, replication_link: Connection, link: LinkId) {
     let Some(peer) = replication_link.hello().to else { return };
-    let connection = dial_peer(&driver, peer, Purpose::Bulk).await;
+    let connection = dial_peer(&driver, peer, LinkPurpose::Bulk).await;
     if let Some(connection) = connection {
         connection.limit_in_flight(BYTES_MAX);
         let feeder = feed_bulk(driver.clone(), link, connection.clone());

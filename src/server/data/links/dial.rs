@@ -9,10 +9,10 @@ use anyhow::{Context as _, Result};
 use tandem_config::Party;
 use tandem_net::{self as net, CloseReason, Connection, Endpoint, FrameHandler, SendError};
 use tandem_os::clock;
-use tandem_protocol::identity::{Identity, PartyRole};
+use tandem_protocol::identity::{Identity, IdentityRole};
 use tandem_protocol::message::FEATURES;
 use tandem_protocol::message::{
-    FEATURE_CREDENTIALS, FEATURE_TRANSACTIONS, Hello, Purpose, ToMeta, ToServer,
+    FEATURE_CREDENTIALS, FEATURE_TRANSACTIONS, Hello, LinkPurpose, ToMeta, ToServer,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{ClusterId, Incarnation, Member, WorkerId};
@@ -76,7 +76,7 @@ impl Backoff {
 
 fn hello(
     cluster: ClusterId,
-    purpose: Purpose,
+    purpose: LinkPurpose,
     from: Member,
     from_worker: WorkerId,
     to: Option<Member>,
@@ -111,7 +111,7 @@ pub async fn maintain_control_link(
             Some(known) if cluster == ClusterId::default() => known,
             Some(_) | None => cluster,
         };
-        let hello = hello(cluster, Purpose::Control, from, worker, None);
+        let hello = hello(cluster, LinkPurpose::Control, from, worker, None);
         let addresses = context.book.find_all(Party::Meta);
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         match endpoint.dial_any(&addresses, &context.meta_identity, hello).await {
@@ -181,7 +181,7 @@ async fn until_silent(driver: &Driver, heard: &Cell<Time>) {
 /// Reports the key and value sizes that this server supports. The reply precedes all other
 /// messages, so the server never accepts more than the agreed sizes.
 fn report_sizes(connection: &Connection, context: &ServerContext) {
-    let message = ToMeta::Takes { own: context.limits.sizes(), accepts: context.accepts() };
+    let message = ToMeta::SizeLimits { own: context.limits.sizes(), accepts: context.accepts() };
     if let Some(message) = wire::compat::for_metaserver(connection.ack().features, &message) {
         let sent = connection.send(net::Lane::Control, |buffer, limits| {
             wire::encode_to_meta(buffer, limits, &message)
@@ -225,7 +225,7 @@ pub async fn maintain_peer_link(driver: Driver, peer: Member, wanted: Rc<LinkHan
     let mut backoff = Backoff::new();
     let mut failures = DialFailures::default();
     while !wanted.ended.get() {
-        match try_dial_peer(&driver, peer, Purpose::Replication).await {
+        match try_dial_peer(&driver, peer, LinkPurpose::Replication).await {
             // A newer task may already have a link to this peer, which must not be replaced.
             Ok(connection) if wanted.ended.get() => connection.close(CloseReason::Done),
             Ok(connection) => {
@@ -238,7 +238,7 @@ pub async fn maintain_peer_link(driver: Driver, peer: Member, wanted: Rc<LinkHan
                     link
                 });
                 if connection.ack().features & FEATURE_TRANSACTIONS != 0 {
-                    driver.submit(WorkerInput::PeerVersed { peer });
+                    driver.submit(WorkerInput::PeerSupportsTransactions { peer });
                 }
                 driver.submit(WorkerInput::PeerUp { peer, link });
                 let reader = PeerReader::new(driver.clone(), link);
@@ -273,19 +273,19 @@ pub async fn maintain_peer_link(driver: Driver, peer: Member, wanted: Rc<LinkHan
     }
 }
 
-pub async fn dial_peer(driver: &Driver, peer: Member, purpose: Purpose) -> Option<Connection> {
+pub async fn dial_peer(driver: &Driver, peer: Member, purpose: LinkPurpose) -> Option<Connection> {
     let dialled = try_dial_peer(driver, peer, purpose).await;
     dialled.inspect_err(|error| tracing::debug!(%peer, "cannot connect: {error:#}")).ok()
 }
 
-async fn try_dial_peer(driver: &Driver, peer: Member, purpose: Purpose) -> Result<Connection> {
+async fn try_dial_peer(driver: &Driver, peer: Member, purpose: LinkPurpose) -> Result<Connection> {
     let (endpoint, from, worker, view, cluster) = driver.with(|_, runtime| {
         let cluster = runtime.context().cluster_name.clone();
         (runtime.endpoint.clone(), runtime.member, runtime.worker(), runtime.view.clone(), cluster)
     });
     let address = view.server(peer.server).and_then(|it| it.workers.get(usize::from(worker.0)));
     let address = *address.context("the metaserver has not announced the peer's address")?;
-    let identity = Identity::new(&cluster, PartyRole::Server, &peer.server.0.to_string())?;
+    let identity = Identity::new(&cluster, IdentityRole::Server, &peer.server.0.to_string())?;
     let from = from.context("this server is not registered")?;
     let hello = hello(view.cluster, purpose, from, worker, Some(peer));
     match driver.with(|_, runtime| runtime.context().book.name_for_loopback(peer.server, address)) {
@@ -321,11 +321,11 @@ impl FrameHandler for ControlReader {
             self.context.access.set_over_quota(entries);
             return Ok(());
         }
-        if message == ToServer::StartOver {
+        if message == ToServer::Restart {
             self.driver.with(|_, runtime| runtime.prepare_restart());
             return Ok(());
         }
-        if let ToServer::Accept(limits) = message {
+        if let ToServer::SizeLimits(limits) = message {
             self.context.accept(limits);
         }
         self.driver.input(WorkerInput::FromMeta(message));

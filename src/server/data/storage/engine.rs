@@ -82,7 +82,7 @@ impl WorkerStorage {
     /// Loads the records of these keys into the CPU cache.
     pub fn prefetch(&self, keys: &[(KeySet, &[u8])]) {
         match self {
-            WorkerStorage::Memory(engine) => engine.look_over(keys),
+            WorkerStorage::Memory(engine) => engine.prefetch_keys(keys),
             WorkerStorage::Durable(..) => {}
         }
     }
@@ -111,10 +111,10 @@ impl WorkerStorage {
     }
 
     /// Attributes all later writes to `incarnation`.
-    pub fn become_incarnation(&mut self, incarnation: Incarnation) {
+    pub fn set_incarnation(&mut self, incarnation: Incarnation) {
         match self {
             WorkerStorage::Memory(_) => {}
-            WorkerStorage::Durable(engine, _) => engine.become_incarnation(incarnation),
+            WorkerStorage::Durable(engine, _) => engine.set_incarnation(incarnation),
         }
     }
 
@@ -122,7 +122,7 @@ impl WorkerStorage {
     pub fn set_low_on_space(&mut self, is_low_on_space: bool) {
         match self {
             WorkerStorage::Memory(_) => {}
-            WorkerStorage::Durable(engine, _) => engine.set_tight(is_low_on_space),
+            WorkerStorage::Durable(engine, _) => engine.set_low_on_space(is_low_on_space),
         }
     }
 
@@ -130,7 +130,7 @@ impl WorkerStorage {
     pub fn checkpoint_if_due(&mut self, machine: &Worker) {
         if let WorkerStorage::Durable(engine, disk) = self
             && engine.wants_checkpoint()
-            && let Some(holdings) = machine.holdings()
+            && let Some(holdings) = machine.snapshot_replicas()
         {
             let (batch, checkpoint) = engine.begin_checkpoint(holdings);
             disk.checkpoint(batch, checkpoint);
@@ -195,7 +195,7 @@ mod tests {
     use std::time::Duration;
 
     use tandem_disk::durable::RecoveredEngine;
-    use tandem_protocol::limits::Limits;
+    use tandem_protocol::limits::ServerLimits;
     use tandem_protocol::message::Registration;
     use tandem_protocol::time::Time;
     use tandem_protocol::timing::Timing;
@@ -204,7 +204,7 @@ mod tests {
         Change, ClusterId, Entry, Epoch, Key, Op, ServerId, Value, WorkerId, Written,
     };
     use tandem_protocol::view::View;
-    use tandem_replication::worker::{Start, WorkerSettings};
+    use tandem_replication::worker::{WorkerSettings, WorkerStart};
     use tempfile::tempdir;
     use tokio::sync::mpsc as queue;
 
@@ -215,7 +215,7 @@ mod tests {
     const FILE_BYTES: u64 = 4 << 10;
 
     fn open(directory: &std::path::Path) -> RecoveredEngine {
-        let opened = opening::open(directory, KEY_SETS, &Limits::default(), FILE_BYTES, 32);
+        let opened = opening::open(directory, KEY_SETS, &ServerLimits::default(), FILE_BYTES, 32);
         opened.expect("a folder of its own")
     }
 
@@ -223,14 +223,14 @@ mod tests {
         let change = Change::Put(Value::from(vec![1; 1_000]));
         let (epoch, born, key) = (Epoch(1), Epoch(1), Key::from_static(b"key"));
         let written = Written::Stored;
-        Rc::new(Entry { epoch, born, op: Op(op), origin: None, key, change, written })
+        Rc::new(Entry { epoch, first_epoch: born, op: Op(op), origin: None, key, change, written })
     }
 
     #[test]
     fn a_checkpoint_waits_for_the_replicas() {
         let directory = tempdir().expect("a folder");
         let RecoveredEngine { mut engine, mut log, .. } = open(directory.path());
-        engine.become_incarnation(Incarnation(1));
+        engine.set_incarnation(Incarnation(1));
         for op in 1..=12 {
             let effect = StoreEffect::Append { set: KeySet(1), entries: vec![entry(op)] };
             engine.perform(effect).expect("it can be read");
@@ -260,7 +260,7 @@ mod tests {
                 worker: WorkerId(0),
                 workers: 1,
                 timing: Timing::default(),
-                limits: Limits::default(),
+                limits: ServerLimits::default(),
                 start,
                 recovered_replica: recovered_replica.clone(),
                 disk: None,
@@ -275,11 +275,11 @@ mod tests {
         };
         engine.set_low_on_space(true);
         assert!(wants(&engine), "the log is long enough");
-        engine.checkpoint_if_due(&worker(Start::Register(registration)));
+        engine.checkpoint_if_due(&worker(WorkerStart::Register(registration)));
         assert!(wants(&engine), "no replica has adopted what was found");
         let (cluster, member) = (ClusterId([1; 16]), Member { server, incarnation });
         let view = View::unborn(cluster, KEY_SETS);
-        engine.checkpoint_if_due(&worker(Start::Attached { member, cluster, view }));
+        engine.checkpoint_if_due(&worker(WorkerStart::Attached { member, cluster, view }));
         assert!(!wants(&engine), "it has begun");
         // The disk's threads write until they have no work left.
         drop(engine);

@@ -10,7 +10,7 @@ use tandem_disk::durable::log::{LogError, RESERVE_NAME, is_full};
 use tandem_disk::durable::store::Store;
 use tandem_disk::durable::{DurableEngine, DurableError, RecoveredEngine, StoreResources};
 use tandem_os::persist;
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 
 use super::writer::FULL_RETRY;
 
@@ -31,7 +31,7 @@ const CORRUPT_MARKER: &str = "damaged";
 pub fn open(
     directory: &Path,
     key_sets: u16,
-    limits: &Limits,
+    limits: &ServerLimits,
     file_bytes: u64,
     files: usize,
 ) -> Result<RecoveredEngine> {
@@ -90,7 +90,7 @@ impl DiskSpaceWait {
 pub fn open_once(
     directory: &Path,
     key_sets: u16,
-    limits: &Limits,
+    limits: &ServerLimits,
     file_bytes: u64,
     files: usize,
 ) -> Result<RecoveredEngine, DurableError> {
@@ -143,7 +143,7 @@ fn release_reserve(directory: &Path) -> Result<bool> {
 pub fn mark_corrupt(directory: &Path) -> Result<()> {
     let mark = || {
         File::create(directory.join(CORRUPT_MARKER))?.sync_all()?;
-        persist::sync_folder(directory)
+        persist::sync_directory(directory)
     };
     mark().with_context(|| format!("cannot mark {} as corrupt", directory.display()))
 }
@@ -161,7 +161,7 @@ pub fn discard(directory: &Path) -> Result<()> {
             Ok(()) | Err(_) => {}
         }
         std::fs::rename(directory, &aside)?;
-        persist::sync_folder(persist::parent(directory))
+        persist::sync_directory(persist::parent(directory))
     };
     discard().with_context(|| format!("cannot quarantine {}", directory.display()))
 }

@@ -84,7 +84,7 @@ impl StoredData {
             StoredData::Empty(engine) => Ok((WorkerStorage::Memory(engine), Vec::new(), None)),
             StoredData::Found(found) => {
                 let RecoveredEngine { mut engine, log, recovered_replica, identity } = *found;
-                engine.allow_lag(context.log_lag_bytes);
+                engine.set_lag_limit(context.log_lag_bytes);
                 let (events, heard) = queue::unbounded_channel();
                 let syncs = context.metrics[0].syncs();
                 let hold = context.timing.hold().into();

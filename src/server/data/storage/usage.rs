@@ -96,7 +96,7 @@ impl Usage {
             | StoreEffect::DropTombstones { .. }
             | StoreEffect::Rebase { .. }
             | StoreEffect::Expire { .. }
-            | StoreEffect::Remember { .. }
+            | StoreEffect::Persist { .. }
             | StoreEffect::Settle => {}
         }
         engine.perform(effect, inputs)?;
@@ -155,7 +155,8 @@ mod tests {
             };
             stored.insert(key.clone(), if length < 16 { 0 } else { (key.len() + length) as u64 });
             let (epoch, born, written) = (Epoch(1), Epoch(1), Written::Stored);
-            let entry = Rc::new(Entry { epoch, born, op, origin: None, key, change, written });
+            let entry =
+                Rc::new(Entry { epoch, first_epoch: born, op, origin: None, key, change, written });
             let revision = Revision { op, ..Revision::default() };
             let effect = StoreEffect::Apply { set, revision, entry, keep_tombstone: false };
             usage.perform(&mut engine, effect, &mut VecDeque::new()).expect("it is in memory");

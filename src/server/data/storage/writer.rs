@@ -254,7 +254,7 @@ impl Writer {
                 Ok(Some(batch.number))
             }
             WriterTask::Cut(_) => self.log.cut().map(|_| None),
-            WriterTask::Forget(file, _) => self.log.forget_below(*file).map(|()| None),
+            WriterTask::Forget(file, _) => self.log.remove_below(*file).map(|()| None),
         }
     }
 
@@ -263,7 +263,7 @@ impl Writer {
     fn forget_first(&mut self) -> Result<(), LogError> {
         for work in std::mem::take(&mut self.waiting) {
             match work {
-                WriterTask::Forget(file, _) => self.log.forget_below(file)?,
+                WriterTask::Forget(file, _) => self.log.remove_below(file)?,
                 work => self.waiting.push_back(work),
             }
         }

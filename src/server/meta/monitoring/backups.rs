@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use tandem_os::persist::{self, Access, Lasting};
+use tandem_os::persist::{self, FileAccess, SyncPolicy};
 use tandem_protocol::message::ClusterRequest;
 use tandem_protocol::records::MetaRecord;
 use tokio::sync::{mpsc, oneshot};
@@ -67,7 +67,7 @@ impl LastBackup {
                 "the file does not contain a backup timestamp: move it elsewhere",
             ));
         }
-        persist::replace(path, &format!("at {at}\n"), Access::All, Lasting::Durable)
+        persist::replace(path, &format!("at {at}\n"), FileAccess::All, SyncPolicy::Durable)
     }
 
     pub fn newest(&self) -> Option<u64> {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tandem_net::{Connection, LiveCredentials};
-use tandem_protocol::message::{CredentialFacts, CredentialsReport};
+use tandem_protocol::message::{CertificateValidity, CredentialsReport};
 use tandem_protocol::types::{LinkId, ServerId};
 
 /// The certificate details of the metaserver and all connected servers. Clones share the state.
@@ -15,7 +15,7 @@ use tandem_protocol::types::{LinkId, ServerId};
 pub struct CertificateExpiries {
     own: LiveCredentials,
     /// The connected servers, each with the link on which it reported.
-    servers: Arc<Mutex<BTreeMap<ServerId, (LinkId, CredentialFacts)>>>,
+    servers: Arc<Mutex<BTreeMap<ServerId, (LinkId, CertificateValidity)>>>,
 }
 
 impl CertificateExpiries {
@@ -23,7 +23,7 @@ impl CertificateExpiries {
         CertificateExpiries { own, servers: Arc::default() }
     }
 
-    fn servers(&self) -> MutexGuard<'_, BTreeMap<ServerId, (LinkId, CredentialFacts)>> {
+    fn servers(&self) -> MutexGuard<'_, BTreeMap<ServerId, (LinkId, CertificateValidity)>> {
         self.servers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -31,13 +31,16 @@ impl CertificateExpiries {
     /// sends a report, which the first release never does.
     pub fn on_connect(&self, server: ServerId, link: LinkId, connection: &Connection) {
         if let Some(shown) = connection.certificate() {
-            let facts =
-                CredentialFacts { ends: shown.valid_until, authority_ends: None, authorities: 0 };
+            let facts = CertificateValidity {
+                ends: shown.valid_until,
+                authority_ends: None,
+                authorities: 0,
+            };
             self.on_report(server, link, facts);
         }
     }
 
-    pub fn on_report(&self, server: ServerId, link: LinkId, facts: CredentialFacts) {
+    pub fn on_report(&self, server: ServerId, link: LinkId, facts: CertificateValidity) {
         self.servers().insert(server, (link, facts));
     }
 
@@ -51,6 +54,6 @@ impl CertificateExpiries {
 
     pub fn report(&self) -> CredentialsReport {
         let servers = self.servers().iter().map(|(&id, &(_, facts))| (id, facts)).collect();
-        CredentialsReport { metaserver: self.own.now().facts(), servers }
+        CredentialsReport { metaserver: self.own.current().facts(), servers }
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tandem_protocol::message::{
     CausesReport, ClusterAnswer, ClusterRequest, MetaserverState, Overview,
 };
-use tandem_protocol::records::{Cause, Recovery};
+use tandem_protocol::records::{PlannedCause, Recovery};
 use tandem_protocol::space::DataSize;
 use tandem_protocol::status::{ServerState, SetStatus, Status};
 use tandem_protocol::view::SetState;
@@ -17,7 +17,7 @@ use crate::meta::clients::{PendingRequest, SpaceMonitor};
 use crate::meta::monitoring::backups::LastBackup;
 use crate::meta::monitoring::certificates::CertificateExpiries;
 use crate::meta::monitoring::standbys::Standbys;
-use crate::metrics::{MetricsSource, Sheet};
+use crate::metrics::{MetricsSnapshot, MetricsSource};
 use crate::{safety, status};
 
 /// The timeout for a request to the control thread.
@@ -64,25 +64,25 @@ fn label(name: &'static str, value: impl ToString) -> Vec<(&'static str, String)
     vec![(name, value.to_string())]
 }
 
-fn add_causes(sheet: &mut Sheet, causes: &CausesReport) {
+fn add_causes(sheet: &mut MetricsSnapshot, causes: &CausesReport) {
     sheet.counter(
         "recoveries",
         "Recoveries from server failures, excluding planned work",
         causes.failures,
     );
     let total = |cause| causes.planned_totals.get(&cause).copied().unwrap_or(0);
-    let totals = Cause::ALL.map(|it| (label("cause", it.name()), total(it)));
+    let totals = PlannedCause::ALL.map(|it| (label("cause", it.name()), total(it)));
     sheet.counters("planned_work", "Batches of planned work started", totals);
     let open = |cause| causes.planned.iter().filter(|it| it.cause == cause && !it.is_done).count();
-    let open = Cause::ALL.map(|it| (label("cause", it.name()), open(it) as f64));
+    let open = PlannedCause::ALL.map(|it| (label("cause", it.name()), open(it) as f64));
     sheet.gauges("planned_work_in_progress", "Servers with planned work in progress", open);
     let help = "Servers that stopped gracefully and have not returned";
     sheet.gauge("servers_stopped", help, causes.stopped.len() as f64);
 }
 
 impl MetricsSource for ClusterMetrics {
-    async fn sheet(&self) -> Sheet {
-        let mut sheet = Sheet::default();
+    async fn snapshot(&self) -> MetricsSnapshot {
+        let mut sheet = MetricsSnapshot::default();
         let certificates = self.certificates.report();
         let processes =
             certificates.servers.iter().map(|(id, it)| (format!("server-{}", id.0), it.ends));

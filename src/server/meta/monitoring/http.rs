@@ -17,7 +17,7 @@ use tandem_config::ClusterConfig;
 
 use crate::https::TlsIdentity;
 use crate::meta::monitoring::cluster_metrics::ClusterMetrics;
-use crate::metrics::{self, MetricsSource, Sheet};
+use crate::metrics::{self, MetricsSnapshot, MetricsSource};
 use crate::process_config;
 
 /// The interval between checks of the claim, and between attempts to listen.
@@ -87,11 +87,11 @@ impl HttpEndpoint {
 }
 
 impl MetricsSource for HttpEndpoint {
-    async fn sheet(&self) -> Sheet {
+    async fn snapshot(&self) -> MetricsSnapshot {
         let active = self.0.get();
         let mut sheet = match active {
-            Some(cluster) => cluster.sheet().await,
-            None => Sheet::default(),
+            Some(cluster) => cluster.snapshot().await,
+            None => MetricsSnapshot::default(),
         };
         let help = "1 if this metaserver is active, 0 if it is a standby";
         sheet.gauge("metaserver_active", help, f64::from(u8::from(active.is_some())));

@@ -7,14 +7,14 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tandem_metaserver::rebuild::{Gap, Newcomer, Rebuild, Rebuilt};
+use tandem_metaserver::rebuild::{Rebuild, RebuildBlocker, RebuiltState, RestartedServer};
 use tandem_net::{Acceptor, CloseReason, Connection, FrameHandler, Lane};
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{Hello, HelloAck, Registration, ToMeta, ToServer};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Incarnation, LinkId, Member, ServerId, WorkerId};
-use tandem_protocol::wire::{self, Frame, HelloRefusal, Local};
+use tandem_protocol::wire::{self, Frame, HelloRefusal, LocalNode};
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
@@ -53,7 +53,7 @@ impl ReportCollector {
         &self,
         wait: Duration,
         mut show: impl FnMut(&Rebuild),
-    ) -> Result<Rebuilt, Vec<Gap>> {
+    ) -> Result<RebuiltState, Vec<RebuildBlocker>> {
         let until = clock::now() + Span::from(wait);
         let mut earlier: Option<Rebuild> = None;
         let mut round_ends = clock::now() + ROUND;
@@ -64,7 +64,7 @@ impl ReportCollector {
             let complete = reports.silent().is_empty();
             if complete && now >= round_ends {
                 if earlier.as_ref().is_some_and(|it| reports.repeats(it)) {
-                    return reports.judge();
+                    return reports.evaluate();
                 }
                 earlier = Some(reports);
                 round_ends = now + ROUND;
@@ -72,7 +72,7 @@ impl ReportCollector {
                 continue;
             }
             if now >= until {
-                return reports.judge().and(Err(vec![Gap::Unsettled]));
+                return reports.evaluate().and(Err(vec![RebuildBlocker::Unsettled]));
             }
             let next = if complete { until.min(round_ends) } else { until };
             // The loop checks again after a notification or a timeout.
@@ -100,7 +100,7 @@ impl ReportCollector {
         state.links.remove(&link);
         // A replaced connection may close after its successor has opened.
         if !state.links.values().any(|it| peer_of(it) == Some((member, worker))) {
-            state.rebuild.on_gone(member, worker);
+            state.rebuild.on_disconnected(member, worker);
         }
         self.changed.notify_one();
     }
@@ -115,41 +115,47 @@ impl ReportCollector {
         match message {
             ToMeta::StateReport(state_report) => {
                 let taken = rebuild.on_state_report(member, worker, *state_report);
-                taken.map_err(CloseReason::Misbehaved)?;
+                taken.map_err(CloseReason::ProtocolViolation)?;
             }
-            ToMeta::Register(registration) | ToMeta::Enroll { registration, .. } => {
-                on_registration(rebuild, member.server, Newcomer { registration, memory: None })?;
+            ToMeta::Register(registration) | ToMeta::RegisterWithDisk { registration, .. } => {
+                on_registration(
+                    rebuild,
+                    member.server,
+                    RestartedServer { registration, memory: None },
+                )?;
             }
-            ToMeta::EnrollWith { registration, disk, sets } => {
+            ToMeta::RegisterWithSets { registration, disk, sets } => {
                 let memory = Some((disk, sets));
-                on_registration(rebuild, member.server, Newcomer { registration, memory })?;
+                on_registration(rebuild, member.server, RestartedServer { registration, memory })?;
             }
-            ToMeta::Sealed { seal, .. } | ToMeta::OldCopyKept(seal) => rebuild.on_sealed(seal),
+            ToMeta::Sealed { seal, .. } | ToMeta::StaleReplicaLossEpoch(seal) => {
+                rebuild.on_sealed(seal)
+            }
             ToMeta::Settings(held) => held.into_iter().for_each(|it| rebuild.on_settings(*it)),
             // A rebuild decides nothing, so it ignores these messages.
             ToMeta::Heartbeat { .. }
             | ToMeta::ProbeAnswer { .. }
             | ToMeta::RemovalConfirmed { .. }
-            | ToMeta::Complaint { .. }
+            | ToMeta::FollowerUnresponsive { .. }
             | ToMeta::Change { .. }
             | ToMeta::Resigned { .. }
             | ToMeta::Leaving
             | ToMeta::Left
             | ToMeta::Space(_)
-            | ToMeta::Aged { .. }
-            | ToMeta::OldCopies { .. }
-            | ToMeta::Kept { .. }
+            | ToMeta::DiskGeneration { .. }
+            | ToMeta::StaleReplicas { .. }
+            | ToMeta::StaleReplicaKept { .. }
             | ToMeta::RequestRemoval { .. }
-            | ToMeta::Quiet
+            | ToMeta::Quiesced
             | ToMeta::Halted
             | ToMeta::Credentials(_)
-            | ToMeta::Stored(_)
+            | ToMeta::QuotaUsage(_)
             | ToMeta::Load(_)
             | ToMeta::SetSizes(_)
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }
             | ToMeta::Idle { .. }
-            | ToMeta::Takes { .. } => return Ok(()),
+            | ToMeta::SizeLimits { .. } => return Ok(()),
         }
         self.changed.notify_one();
         Ok(())
@@ -160,13 +166,13 @@ impl ReportCollector {
 fn on_registration(
     rebuild: &mut Rebuild,
     server: ServerId,
-    newcomer: Newcomer,
+    newcomer: RestartedServer,
 ) -> Result<(), CloseReason> {
     let Registration { server: named, .. } = newcomer.registration;
     if named != server {
-        return Err(CloseReason::Misbehaved("registration with another server's ID"));
+        return Err(CloseReason::ProtocolViolation("registration with another server's ID"));
     }
-    rebuild.on_newcomer(newcomer).map_err(CloseReason::Misbehaved)
+    rebuild.on_restarted_server(newcomer).map_err(CloseReason::ProtocolViolation)
 }
 
 /// The peer worker of a connection, as identified by its certificate and handshake.
@@ -189,11 +195,11 @@ fn request_report(connection: &Connection, round: u64) {
 }
 
 impl Acceptor for ReportCollector {
-    fn judge(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
+    fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         if hello.from.is_none() {
             return Err(HelloRefusal::WrongPurpose { purpose: hello.purpose });
         }
-        Local { cluster: Default::default(), member: None }.admit(hello)
+        LocalNode { cluster: Default::default(), member: None }.admit(hello)
     }
 
     fn may_be_client(&self, _: SocketAddr) -> bool {

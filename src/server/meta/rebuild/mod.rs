@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use indicatif::{ProgressBar, ProgressStyle};
 use tandem_config::ClusterConfig;
-use tandem_metaserver::rebuild::{Gap, Rebuild, RebuildSettings, Rebuilt};
+use tandem_metaserver::rebuild::{Rebuild, RebuildBlocker, RebuildSettings, RebuiltState};
 use tandem_net::{Endpoint, EndpointOptions};
 use tandem_os::clock;
 use tandem_protocol::records::MetaRecord;
@@ -21,7 +21,7 @@ use tokio::task::{LocalSet, spawn_local};
 use crate::meta::rebuild::collector::ReportCollector;
 use crate::meta::state::MetaState;
 use crate::process::{Launch, Spawner};
-use crate::{Exit, say};
+use crate::{Exit, print_stderr};
 
 /// The default time that servers have to respond.
 pub const WAIT: Duration = Duration::from_secs(30);
@@ -39,7 +39,7 @@ pub fn run(
     config: &ClusterConfig,
     wait: Duration,
     without: &[ServerId],
-    report: impl FnOnce(&Result<Rebuilt, Vec<Gap>>) -> Result<Exit>,
+    report: impl FnOnce(&Result<RebuiltState, Vec<RebuildBlocker>>) -> Result<Exit>,
 ) -> Result<Exit> {
     if let Some(unknown) = without.iter().find(|&&it| config.server(it).is_none()) {
         // A mistyped ID would otherwise be ignored silently.
@@ -48,7 +48,7 @@ pub fn run(
     let credentials = super::credentials(config)?;
     let MetaState { state, store: mut journal, records, term } = MetaState::open(config)?;
     if !is_empty(&records) {
-        say(format_args!("tandem: {}", not_empty(config)));
+        print_stderr(format_args!("tandem: {}", not_empty(config)));
         return Ok(Exit::Refused);
     }
     let small = |number: usize| u16::try_from(number).unwrap_or(u16::MAX);
@@ -58,7 +58,7 @@ pub fn run(
         copies: small(config.replicas()),
         min_write_copies: small(config.min_write_copies()),
         without: without.to_vec(),
-        calendar_ms: clock::wall_ahead_ms() + clock::now().0 / 1_000_000,
+        unix_ms: clock::wall_ahead_ms() + clock::now().0 / 1_000_000,
     });
     let options =
         EndpointOptions { reset_seed: Some(state.reset_seed()?), ..EndpointOptions::default() };
@@ -98,7 +98,9 @@ async fn start_silent(config: ClusterConfig, collector: ReportCollector) {
     for server in config.servers().iter().filter(|it| it.spawn && silent.contains(&it.id)) {
         match Launch::server(config.path(), server.id, server.state.clone()) {
             Ok(launch) => drop(launches.insert(server.id, launch)),
-            Err(error) => say(format_args!("tandem: cannot locate the tandem binary: {error}")),
+            Err(error) => {
+                print_stderr(format_args!("tandem: cannot locate the tandem binary: {error}"))
+            }
         }
     }
     let started: Vec<ServerId> = launches.keys().copied().collect();
@@ -106,15 +108,18 @@ async fn start_silent(config: ClusterConfig, collector: ReportCollector) {
     for server in started {
         match spawner.start(server) {
             Ok(process) => {
-                say(format_args!("tandem: started server {} as process {process}", server.0));
+                print_stderr(format_args!(
+                    "tandem: started server {} as process {process}",
+                    server.0
+                ));
             }
-            Err(error) => say(format_args!("tandem: {error}")),
+            Err(error) => print_stderr(format_args!("tandem: {error}")),
         }
     }
     loop {
         let ended = spawner.exited().await;
         let status = ended.status.map_or("ended".to_owned(), |it| it.to_string());
-        say(format_args!("tandem: server {} exited: {status}", ended.server.0));
+        print_stderr(format_args!("tandem: server {} exited: {status}", ended.server.0));
     }
 }
 
@@ -122,7 +127,7 @@ async fn start_silent(config: ClusterConfig, collector: ReportCollector) {
 fn is_empty(records: &[MetaRecord]) -> bool {
     records.iter().all(|record| match record {
         // A metaserver that started without its state, and rejected every server, leaves this row.
-        MetaRecord::Cluster(row) => !row.born,
+        MetaRecord::Cluster(row) => !row.initialized,
         MetaRecord::LastBackup(_) => true,
         MetaRecord::Settings(_) => true,
         MetaRecord::Server(_)
@@ -182,9 +187,9 @@ impl RebuildProgress {
                 bar.set_position(answered as u64);
                 bar.set_message(message);
             }
-            None => {
-                say(format_args!("tandem: {answered} of {expected} servers responded; {message}"))
-            }
+            None => print_stderr(format_args!(
+                "tandem: {answered} of {expected} servers responded; {message}"
+            )),
         }
         self.shown = Some(silent);
     }

@@ -6,7 +6,7 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tandem_protocol::message::Ending;
+use tandem_protocol::message::ProcessExit;
 use tandem_protocol::types::ServerId;
 
 /// The bytes read from the end of a log, and the characters reported from its last line.
@@ -15,14 +15,14 @@ const LINE_CHARS_MAX: usize = 400;
 
 /// The last exit of each disconnected server. Clones share the state.
 #[derive(Clone, Default)]
-pub struct ExitReports(Arc<Mutex<BTreeMap<ServerId, Ending>>>);
+pub struct ExitReports(Arc<Mutex<BTreeMap<ServerId, ProcessExit>>>);
 
 impl ExitReports {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<ServerId, Ending>> {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<ServerId, ProcessExit>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn on_end(&self, ending: Ending) {
+    pub fn on_end(&self, ending: ProcessExit) {
         self.all().insert(ending.server, ending);
     }
 
@@ -31,7 +31,7 @@ impl ExitReports {
         self.all().remove(&server);
     }
 
-    pub fn report(&self) -> Vec<Ending> {
+    pub fn report(&self) -> Vec<ProcessExit> {
         self.all().values().cloned().collect()
     }
 }

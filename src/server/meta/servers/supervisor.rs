@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use tandem_config::ClusterConfig;
 use tandem_metaserver::effect::MetaInput;
-use tandem_protocol::message::Ending;
+use tandem_protocol::message::ProcessExit;
 use tandem_protocol::types::ServerId;
 use tokio::signal::unix::Signal;
 use tokio::sync::mpsc;
@@ -180,7 +180,7 @@ impl ServerSupervisor {
         let words = if process == 0 { String::new() } else { last_log_line(&log) };
         let log = log.display().to_string();
         tracing::warn!(server = server.0, process, status, log, "server process exited: {words}");
-        self.endings.on_end(Ending { server, process, status, words, log });
+        self.endings.on_end(ProcessExit { server, process, status, words, log });
     }
 
     fn start(&mut self, server: ServerId) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tandem_config::{ClusterConfig, ConfigFile, Stamp};
 use tandem_metaserver::effect::{MetaInput, SettingsCause};
-use tandem_protocol::settings::{Difference, FileOrigin, SettingsFile};
+use tandem_protocol::settings::{FileOrigin, SettingsDiff, SettingsFile};
 use tandem_protocol::types::ServerId;
 use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_64;
@@ -131,7 +131,7 @@ impl FileWatcher {
 }
 
 /// Logs a new version of the cluster settings.
-pub fn log_change(version: u64, cause: SettingsCause, changes: &Difference) {
+pub fn log_change(version: u64, cause: SettingsCause, changes: &SettingsDiff) {
     let source = match cause {
         SettingsCause::File => "cluster.toml".to_owned(),
         SettingsCause::Apply => "admin config apply".to_owned(),
@@ -144,7 +144,7 @@ pub fn log_change(version: u64, cause: SettingsCause, changes: &Difference) {
     tracing::info!(version, source, "cluster settings changed: {}", listed(changes));
 }
 
-pub fn log_ignored(changes: &Difference) {
+pub fn log_ignored(changes: &SettingsDiff) {
     tracing::warn!(
         "cluster.toml differs from the cluster settings, which remain in effect: {}. If the file \
          is out of date, update it; otherwise run `tandem admin config apply`",
@@ -152,7 +152,7 @@ pub fn log_ignored(changes: &Difference) {
     );
 }
 
-fn listed(changes: &Difference) -> String {
+fn listed(changes: &SettingsDiff) -> String {
     let mut lines: Vec<String> = changes.lines().take(LOGGED_MAX).collect();
     if changes.len() > LOGGED_MAX {
         lines.push(format!("and {} more", changes.len() - LOGGED_MAX));

@@ -39,7 +39,7 @@ impl MetaState {
         let path = &config.meta().state;
         if !config.is_meta_in_etcd() {
             ensure!(
-                !Journal::is_aside(path),
+                !Journal::is_migrated(path),
                 "the metaserver's state was migrated from {} to etcd: set store = \"etcd\" in \
                  [meta], or migrate it back with `tandem admin meta migrate --to file`",
                 path.display()

@@ -5,14 +5,15 @@
 
 use std::fs;
 
-use tandem_local::Plan;
+use tandem_local::ClusterSpec;
 
 use super::shell;
 use crate::cluster::harness::{TestCluster, client, until_healthy};
 
 #[test]
 fn the_examples_in_the_help_succeed() {
-    let cluster = TestCluster::start(&Plan { servers: 3, key_sets: 8, ..Plan::default() });
+    let cluster =
+        TestCluster::start(&ClusterSpec { servers: 3, key_sets: 8, ..ClusterSpec::default() });
     until_healthy(&client(&cluster));
     let run = |line: &str| {
         let (code, output) = shell(&cluster, line);

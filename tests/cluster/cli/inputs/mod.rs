@@ -12,7 +12,7 @@ mod help;
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
-use tandem_local::{Cluster, Plan};
+use tandem_local::{Cluster, ClusterSpec};
 
 use crate::cluster::harness::{BINARY, TestCluster, client, until_healthy};
 
@@ -63,7 +63,7 @@ fn mismatch(cluster: &Cluster, &(line, exit, printed): &Case) -> Option<String> 
 
 #[test]
 fn ordinary_input_is_accepted_or_rejected_with_a_reason() {
-    let cluster = TestCluster::start(&Plan { key_sets: 4, ..Plan::default() });
+    let cluster = TestCluster::start(&ClusterSpec { key_sets: 4, ..ClusterSpec::default() });
     until_healthy(&client(&cluster));
     let tables = [arguments::CASES, files::CASES, configuration::CASES];
     let count: usize = tables.iter().map(|it| it.len()).sum();
@@ -75,7 +75,7 @@ fn ordinary_input_is_accepted_or_rejected_with_a_reason() {
 
 #[test]
 fn an_import_without_a_cluster_stops_after_one_window() {
-    let cluster = TestCluster::create(&Plan::default());
+    let cluster = TestCluster::create(&ClusterSpec::default());
     let lines = "i=0; while [ $i -lt 500 ]; do i=$((i+1)); printf 'k%s\\tv\\n' $i; done";
     let line = format!("({lines}) | tandem -o json import - --timeout 1s --outstanding 16");
     let (code, text) = shell(&cluster, &line);

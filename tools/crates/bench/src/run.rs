@@ -9,7 +9,7 @@ use tandem_config::KEY_SETS;
 use tandem_local::throughput::{
     KeyDistribution, OpKind, RunSettings, RunStats, WorkloadKind, YcsbMix,
 };
-use tandem_local::{Output, Plan, on_this_thread};
+use tandem_local::{ClusterSpec, Output, on_this_thread};
 
 use crate::harness::sut::{LoadShape, Peers, System, SystemsUnderTest};
 use crate::{BenchContext, scan};
@@ -131,14 +131,14 @@ impl Options {
 /// # Errors
 /// The cluster does not start, or an operation failed.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
-    let plan = Plan {
+    let plan = ClusterSpec {
         name: "bench".to_owned(),
         servers: options.servers,
         replicas: options.replicas,
         key_sets: options.key_sets,
         workers: options.workers,
         durable: options.durable,
-        ..Plan::default()
+        ..ClusterSpec::default()
     };
     let sut =
         SystemsUnderTest::start(bench, &plan, options.key_count(), options.value(), Peers::None)?;

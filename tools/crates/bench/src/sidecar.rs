@@ -7,7 +7,7 @@ use clap::Args;
 use serde_json::json;
 use tandem_local::stats::{hundredth, median};
 use tandem_local::throughput::{KeyDistribution, RunSettings, WorkloadKind};
-use tandem_local::{Output, Plan};
+use tandem_local::{ClusterSpec, Output};
 
 use crate::BenchContext;
 use crate::harness::sut::{LoadShape, Peers, System, SystemsUnderTest};
@@ -47,7 +47,7 @@ impl Options {
 /// # Errors
 /// Redis is missing, a system does not start, or an operation failed.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
-    let plan = Plan { durable: false, ..Plan::default() };
+    let plan = ClusterSpec { durable: false, ..ClusterSpec::default() };
     let mut sut =
         SystemsUnderTest::start(bench, &plan, options.keys, options.value_bytes, Peers::Redis)?;
     sut.start_sidecar(bench)?;

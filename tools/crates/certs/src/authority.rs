@@ -12,7 +12,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SanType, SerialNumber,
 };
-use tandem_protocol::identity::{Identity, NODE_NAME, PartyRole, check_name};
+use tandem_protocol::identity::{Identity, IdentityRole, NODE_NAME, check_name};
 use time::OffsetDateTime;
 
 use crate::info::{CertificateInfo, format_time, sections};
@@ -145,10 +145,10 @@ pub fn issue_leaf(ca: &Authority, identity: &Identity, validity: Validity) -> Re
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = match identity.role {
-        PartyRole::Meta | PartyRole::Server => {
+        IdentityRole::Meta | IdentityRole::Server => {
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
         }
-        PartyRole::Client | PartyRole::Admin => vec![ExtendedKeyUsagePurpose::ClientAuth],
+        IdentityRole::Client | IdentityRole::Admin => vec![ExtendedKeyUsagePurpose::ClientAuth],
     };
     params.use_authority_key_identifier_extension = true;
     let certificate = params

@@ -18,7 +18,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::sign::CertifiedKey;
 use serde::Serialize;
 use tandem_config::{ClusterConfig, CredentialFiles};
-use tandem_protocol::identity::{Identity, NODE_NAME, PartyRole};
+use tandem_protocol::identity::{Identity, IdentityRole, NODE_NAME};
 use time::OffsetDateTime;
 
 use crate::authority::Pem;
@@ -262,7 +262,7 @@ fn verify_for_role(
     authorities: &[CertificateDer<'static>],
     certificate: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'static>],
-    role: PartyRole,
+    role: IdentityRole,
     now: OffsetDateTime,
 ) -> Result<()> {
     verify_client(authorities, certificate, intermediates, now)
@@ -274,13 +274,13 @@ fn verify_for_role(
         .context("invalid CA certificate")?
         .verify_server_cert(certificate, intermediates, &name, &[], unix_time(now)?);
     match role {
-        PartyRole::Meta | PartyRole::Server => {
+        IdentityRole::Meta | IdentityRole::Server => {
             accepted.map(drop).context("not valid for TLS server authentication")
         }
-        PartyRole::Client | PartyRole::Admin if accepted.is_ok() => Err(anyhow!(
+        IdentityRole::Client | IdentityRole::Admin if accepted.is_ok() => Err(anyhow!(
             "valid for TLS server authentication, which is not allowed for the role {role}"
         )),
-        PartyRole::Client | PartyRole::Admin => Ok(()),
+        IdentityRole::Client | IdentityRole::Admin => Ok(()),
     }
 }
 

@@ -13,7 +13,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use serde::Serialize;
 use tandem_certs::{CertificateInfo, IssueOptions, Level, add_ca, check, init, issue, retire_ca};
 use tandem_config::ClusterConfig;
-use tandem_protocol::identity::{Identity, META_ID, PartyRole};
+use tandem_protocol::identity::{Identity, IdentityRole, META_ID};
 use time::macros::format_description;
 
 /// Create and check the TLS certificates of a Tandem cluster.
@@ -172,13 +172,13 @@ enum Role {
     Admin,
 }
 
-impl From<Role> for PartyRole {
-    fn from(role: Role) -> PartyRole {
+impl From<Role> for IdentityRole {
+    fn from(role: Role) -> IdentityRole {
         match role {
-            Role::Meta => PartyRole::Meta,
-            Role::Server => PartyRole::Server,
-            Role::Client => PartyRole::Client,
-            Role::Admin => PartyRole::Admin,
+            Role::Meta => IdentityRole::Meta,
+            Role::Server => IdentityRole::Server,
+            Role::Client => IdentityRole::Client,
+            Role::Admin => IdentityRole::Admin,
         }
     }
 }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use tandem_client::{Client, ClientOptions, block_on};
 use tandem_config::ClusterConfig;
-use tandem_local::{ADMIN, CLIENT, Cluster, Hosts, Plan, Process, Role, wait};
+use tandem_local::{ADMIN, CLIENT, Cluster, ClusterSpec, Hosts, Process, Role, wait};
 use tandem_protocol::message::ClusterRequest;
 use tandem_protocol::types::ServerId;
 
@@ -61,11 +61,11 @@ impl ChaosCluster {
         binary: &Path,
         directory: &Path,
         topology: Topology,
-        plan: Plan,
+        plan: ClusterSpec,
     ) -> Result<ChaosCluster> {
         let servers = (1..=plan.servers).map(|it| Node::server(ServerId(it)));
         let hosts = [Node::Meta].into_iter().chain(servers).map(Node::address).collect();
-        let plan = Plan { spawn: false, hosts: Hosts::Each(hosts), ..plan };
+        let plan = ClusterSpec { spawn: false, hosts: Hosts::Each(hosts), ..plan };
         let cluster = Cluster::create(binary, directory, &plan)?;
         let config = cluster.config().clone();
         let shared = Processes { cluster, expected: BTreeSet::new(), missed: BTreeSet::new() };
@@ -165,7 +165,7 @@ impl ChaosCluster {
             if missing.is_empty() { Ok(()) } else { Err(format!("{missing:?} are not running")) }
         })?;
         shared.expected.retain(|it| !victims.contains(it));
-        shared.cluster.kill_those(|it| victims.contains(&it))
+        shared.cluster.kill_matching(|it| victims.contains(&it))
     }
 
     /// Sets environment variables for all processes that are started later.

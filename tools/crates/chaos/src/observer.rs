@@ -9,7 +9,7 @@ use anyhow::Result;
 use tandem_client::{Client, block_on};
 use tandem_os::clock;
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
-use tandem_protocol::records::{Recovery, Step};
+use tandem_protocol::records::{Recovery, RecoveryStep};
 use tandem_protocol::status::{ServerState, SetStatus, Status};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{LossEpoch, RecoveryId};
@@ -176,9 +176,9 @@ fn node(member: tandem_protocol::types::Member) -> Node {
 }
 
 /// The names of the four steps.
-pub const STEPS: [(Step, &str); 4] = [
-    (Step::Invalidate, "invalidate"),
-    (Step::CopyPrimary, "copy-primary"),
-    (Step::CopySecondary, "copy-secondary"),
-    (Step::Resume, "resume"),
+pub const STEPS: [(RecoveryStep, &str); 4] = [
+    (RecoveryStep::Invalidate, "invalidate"),
+    (RecoveryStep::CopyPrimary, "copy-primary"),
+    (RecoveryStep::CopySecondary, "copy-secondary"),
+    (RecoveryStep::Resume, "resume"),
 ];

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use tandem_client::Client;
 use tandem_history::History;
-use tandem_local::{Plan, wait};
+use tandem_local::{ClusterSpec, wait};
 use tandem_os::clock;
 use tandem_protocol::placement;
 use tandem_protocol::time::{Span, Time};
@@ -289,7 +289,7 @@ fn start_clients(arguments: &Arguments, cluster: &ChaosCluster, load: &mut Load)
 fn build(arguments: &Arguments, seed: u64, network: &NetworkFaults) -> Result<ChaosCluster> {
     let nodes = Node::all(arguments.servers, arguments.clients);
     let topology = Topology::new(&nodes)?;
-    let plan = Plan {
+    let plan = ClusterSpec {
         name: "chaos".to_owned(),
         servers: arguments.servers.into(),
         replicas: arguments.replicas.into(),
@@ -297,7 +297,7 @@ fn build(arguments: &Arguments, seed: u64, network: &NetworkFaults) -> Result<Ch
         workers: arguments.workers(seed),
         durable: arguments.engine == Engine::Durable,
         settings: arguments.cuts_power().then(|| CHECKPOINT_LOG.to_owned()).into_iter().collect(),
-        ..Plan::default()
+        ..ClusterSpec::default()
     };
     let cluster = ChaosCluster::create(&arguments.binary, &arguments.folder, topology, plan)?;
     let config = &cluster.config;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use clap::Args;
-use tandem_local::{ClusterPaths, Load, Plan, Testbed};
+use tandem_local::{ClusterPaths, ClusterSpec, Load, Testbed};
 use tandem_os::clock;
 use tandem_protocol::status::{ServerStatus, Status};
 use tandem_protocol::time::Span;
@@ -24,8 +24,14 @@ pub struct Scale {
 
 impl Scale {
     /// A durable cluster of `servers`, which the drill starts and restarts itself.
-    pub fn plan(self, servers: u16) -> Plan {
-        Plan { key_sets: self.key_sets, servers, spawn: false, durable: true, ..Plan::default() }
+    pub fn plan(self, servers: u16) -> ClusterSpec {
+        ClusterSpec {
+            key_sets: self.key_sets,
+            servers,
+            spawn: false,
+            durable: true,
+            ..ClusterSpec::default()
+        }
     }
 }
 
@@ -44,7 +50,7 @@ pub struct Impact {
 
 impl Fixture {
     /// Starts the cluster and a load of `clients`, and waits for the first writes.
-    pub fn start(paths: &ClusterPaths, plan: &Plan, clients: u16) -> Result<Fixture> {
+    pub fn start(paths: &ClusterPaths, plan: &ClusterSpec, clients: u16) -> Result<Fixture> {
         let testbed = Testbed::start(paths, plan)?;
         let load = testbed.load(clients.into())?;
         Ok(Fixture { testbed, load })

@@ -11,11 +11,11 @@ use anyhow::{Context, Result, bail};
 use tandem_certs::IssueOptions;
 use tandem_config::ClusterConfig;
 use tandem_os::clock;
-use tandem_protocol::identity::{Identity, PartyRole};
+use tandem_protocol::identity::{Identity, IdentityRole};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 
-use crate::plan::Plan;
+use crate::plan::ClusterSpec;
 use crate::process::{Process, Role};
 
 /// How long a killed process may take to exit while the kernel frees its memory.
@@ -58,7 +58,7 @@ impl Cluster {
     /// # Errors
     /// The directory is not a scratch directory or cannot be written, or a cluster is running in
     /// it.
-    pub fn create(binary: &Path, directory: &Path, plan: &Plan) -> Result<Cluster> {
+    pub fn create(binary: &Path, directory: &Path, plan: &ClusterSpec) -> Result<Cluster> {
         let show = directory.display();
         crate::scratch::claim(directory)?;
         let directory = directory.canonicalize().with_context(|| format!("finding {show}"))?;
@@ -128,7 +128,7 @@ impl Cluster {
     }
 
     /// Uses another binary for all processes that are started later.
-    pub fn become_binary(&mut self, binary: &Path) {
+    pub fn set_binary(&mut self, binary: &Path) {
         binary.clone_into(&mut self.binary);
     }
 
@@ -146,19 +146,19 @@ impl Cluster {
         self.start(Role::Meta, "meta", &["--role", "meta"], &[])
     }
 
-    /// Starts a metaserver with a failpoint: once `doom_meta` has armed it, the process crashes
-    /// when a recovery enters `step`. Needs a binary with the feature `hooks`.
+    /// Starts a metaserver with a failpoint: once `arm_meta_failpoint` has armed it, the process
+    /// crashes when a recovery enters `step`. Needs a binary with the feature `hooks`.
     ///
     /// # Errors
     /// The process cannot be started.
-    pub fn start_meta_to_die_at(&mut self, step: &str) -> Result<()> {
+    pub fn start_meta_with_failpoint(&mut self, step: &str) -> Result<()> {
         let failpoint_file = self.failpoint_file();
         let environment = [(EXIT_AT, OsStr::new(step)), (EXIT_IF, failpoint_file.as_os_str())];
         self.start(Role::Meta, "meta", &["--role", "meta"], &environment)
     }
 
     /// Starts metaserver `number`: 1, or a standby. `step` sets a failpoint as in
-    /// `start_meta_to_die_at`.
+    /// `start_meta_with_failpoint`.
     ///
     /// # Errors
     /// The process cannot be started.
@@ -181,7 +181,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The cluster's directory cannot be written.
-    pub fn spare_meta(&self) -> Result<()> {
+    pub fn disarm_meta_failpoint(&self) -> Result<()> {
         std::fs::remove_file(self.failpoint_file())
             .context("removing the marker file for the metaserver")
     }
@@ -190,7 +190,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The cluster's directory cannot be written.
-    pub fn doom_meta(&self) -> Result<()> {
+    pub fn arm_meta_failpoint(&self) -> Result<()> {
         File::create(self.failpoint_file()).context("writing a marker file for the metaserver")?;
         Ok(())
     }
@@ -313,7 +313,7 @@ impl Cluster {
     /// The cluster lists no such client, or its files cannot be written.
     pub fn renew_client(&self, name: &str, validity: Duration) -> Result<()> {
         let identities = self.config.identities();
-        let named = |it: &&Identity| it.role == PartyRole::Client && it.id == name;
+        let named = |it: &&Identity| it.role == IdentityRole::Client && it.id == name;
         let identity = identities.iter().find(named).context("no such client")?;
         self.renew(identity, validity)
     }
@@ -388,14 +388,14 @@ impl Cluster {
     /// # Errors
     /// A process cannot be killed.
     pub fn kill_all(&mut self) -> Result<()> {
-        self.kill_those(|_| true)
+        self.kill_matching(|_| true)
     }
 
     /// Like `kill_all`, for the processes whose role matches `filter`.
     ///
     /// # Errors
     /// A process cannot be killed.
-    pub fn kill_those(&mut self, filter: impl Fn(Role) -> bool) -> Result<()> {
+    pub fn kill_matching(&mut self, filter: impl Fn(Role) -> bool) -> Result<()> {
         let mut processes = self.processes()?;
         processes.retain(|it| filter(it.role));
         Process::kill_all(&processes, self.config.path(), KILL_TIMEOUT)?;
@@ -408,7 +408,7 @@ impl Cluster {
     ///
     /// # Errors
     /// A process is still running after `timeout`.
-    pub fn terminate_those(
+    pub fn terminate_matching(
         &mut self,
         filter: impl Fn(Role) -> bool,
         timeout: Duration,
@@ -455,13 +455,13 @@ impl Cluster {
 
     /// Whether every child with `role` has been reaped, so that its ports and locks are free. An
     /// exiting process disappears from `processes` before it releases them.
-    pub fn has_ended(&mut self, role: Role) -> bool {
+    pub fn has_exited(&mut self, role: Role) -> bool {
         self.reap();
         self.children.iter().all(|(other, _)| *other != role)
     }
 
     /// The exit status of the most recently reaped child with `role`.
-    pub fn exit_of(&mut self, role: Role) -> Option<ExitStatus> {
+    pub fn exit_status(&mut self, role: Role) -> Option<ExitStatus> {
         self.reap();
         let mut exited = self.exited.iter().rev();
         exited.find(|(other, _)| *other == role).map(|(_, status)| *status)

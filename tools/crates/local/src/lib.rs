@@ -41,7 +41,7 @@ pub use keys::{key_in, keys_led_by};
 pub use kill::{KillResult, kill};
 pub use load::{Load, RequestTally, SlowestRequest};
 pub use output::Output;
-pub use plan::{ADMIN, CLIENT, Hosts, Plan};
+pub use plan::{ADMIN, CLIENT, ClusterSpec, Hosts};
 pub use process::{Process, Role};
 pub use progress::bar;
 pub use resident::resident;

@@ -18,7 +18,7 @@ const FIRST_PORT: u16 = 4700;
 
 /// The specification of a test cluster.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub struct ClusterSpec {
     /// The cluster's name, which is part of every certificate.
     pub name: String,
     /// The number of servers; their IDs start at 1.
@@ -40,7 +40,7 @@ pub struct Plan {
     /// Extra lines for the `[cluster]` section, such as `lease = "300ms"`.
     pub settings: Vec<String>,
     /// Extra lines for `[[server]]` sections, by server ID, such as `memory_capacity = "1GiB"`.
-    pub of_servers: Vec<(u16, String)>,
+    pub server_settings: Vec<(u16, String)>,
     /// Whether processes log a debug line for each key set that changes, in addition to the
     /// summaries.
     pub logs_each_key_set: bool,
@@ -57,9 +57,9 @@ pub enum Hosts {
     Named(Vec<String>),
 }
 
-impl Default for Plan {
-    fn default() -> Plan {
-        Plan {
+impl Default for ClusterSpec {
+    fn default() -> ClusterSpec {
+        ClusterSpec {
             name: "local".to_owned(),
             servers: 3,
             workers: 1,
@@ -71,16 +71,16 @@ impl Default for Plan {
             standbys: 0,
             etcd: Vec::new(),
             settings: Vec::new(),
-            of_servers: Vec::new(),
+            server_settings: Vec::new(),
             logs_each_key_set: false,
         }
     }
 }
 
-impl Plan {
+impl ClusterSpec {
     /// The default plan with the memory engine instead of the durable engine.
-    pub fn in_memory() -> Plan {
-        Plan { durable: false, ..Plan::default() }
+    pub fn in_memory() -> ClusterSpec {
+        ClusterSpec { durable: false, ..ClusterSpec::default() }
     }
 
     /// The text of its `cluster.toml`, with relative paths.
@@ -90,7 +90,7 @@ impl Plan {
     pub fn cluster_toml(&self) -> Result<String> {
         let mut addresses = self.addresses()?.into_iter();
         let mut next = || addresses.next().expect("as many addresses as planned");
-        let Plan { name, key_sets, replicas, spawn, .. } = self;
+        let ClusterSpec { name, key_sets, replicas, spawn, .. } = self;
         let mut text =
             format!("[cluster]\nname = \"{name}\"\nkey_sets = {key_sets}\nreplicas = {replicas}\n");
         let engine = if self.durable { "durable" } else { "memory" };
@@ -115,7 +115,7 @@ impl Plan {
                  state = \"state/server-{id}\"\n",
                 workers.join(", ")
             );
-            for (_, line) in self.of_servers.iter().filter(|it| it.0 == id) {
+            for (_, line) in self.server_settings.iter().filter(|it| it.0 == id) {
                 let _ = writeln!(text, "{line}");
             }
         }
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn the_generated_configuration_is_valid() {
-        let plan = Plan { servers: 4, workers: 2, spawn: false, ..Plan::default() };
+        let plan = ClusterSpec { servers: 4, workers: 2, spawn: false, ..ClusterSpec::default() };
         let text = plan.cluster_toml().expect("a good plan");
         let config = ClusterConfig::parse(&text, "cluster.toml").expect("a good file");
         assert_eq!(config.servers().len(), 4);
@@ -180,12 +180,12 @@ mod tests {
     fn every_node_can_have_its_own_host() {
         let hosts: Vec<IpAddr> =
             (1..=4).map(|it| IpAddr::V4(Ipv4Addr::new(10, 77, 0, it))).collect();
-        let plan = Plan { hosts: Hosts::Each(hosts), ..Plan::default() };
+        let plan = ClusterSpec { hosts: Hosts::Each(hosts), ..ClusterSpec::default() };
         let text = plan.cluster_toml().expect("a good plan");
         let config = ClusterConfig::parse(&text, "cluster.toml").expect("a good file");
         let third = config.servers()[2].workers[0];
         assert_eq!(third.to_string(), "10.77.0.4:4700");
-        let plan = Plan { hosts: Hosts::Each(Vec::new()), ..Plan::default() };
+        let plan = ClusterSpec { hosts: Hosts::Each(Vec::new()), ..ClusterSpec::default() };
         assert!(plan.cluster_toml().is_err());
     }
 }

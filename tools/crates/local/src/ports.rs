@@ -43,7 +43,7 @@ pub fn free(count: usize) -> Result<Vec<u16>> {
 ///
 /// # Errors
 /// The system has no such ports.
-pub fn row(count: u16) -> Result<u16> {
+pub fn consecutive(count: u16) -> Result<u16> {
     let free = free(64)?;
     let is_row = |it: &&[u16]| it.last() == Some(&(it[0] + count - 1));
     let row = free.windows(count.into()).find(is_row);

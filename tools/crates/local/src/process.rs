@@ -131,7 +131,7 @@ impl Process {
     ///
     /// # Errors
     /// The process cannot be signalled.
-    pub fn hang_up(self, config: &Path) -> Result<()> {
+    pub fn send_sighup(self, config: &Path) -> Result<()> {
         self.signal(config, Signal::HUP, None)
     }
 

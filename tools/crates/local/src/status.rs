@@ -14,7 +14,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// The metaserver does not answer, or refuses.
-pub async fn ask(client: &Client) -> Result<Status> {
+pub async fn fetch(client: &Client) -> Result<Status> {
     match client.request(ClusterRequest::Status, REQUEST_TIMEOUT).await? {
         ClusterAnswer::Status(status) => Ok(*status),
         other => bail!("the metaserver did not return its status: {other:?}"),
@@ -23,7 +23,7 @@ pub async fn ask(client: &Client) -> Result<Status> {
 
 /// Whether every key set is available and fully replicated.
 #[must_use]
-pub fn is_whole(status: &Status) -> bool {
+pub fn is_healthy(status: &Status) -> bool {
     let available = |state: SetState| match state {
         SetState::Available => true,
         SetState::Unborn | SetState::Unavailable | SetState::Lost => false,
@@ -52,7 +52,7 @@ mod tests {
             open,
         };
         let good = set(true, true, SetState::Available);
-        let healthy = |sets| is_whole(&Status { sets, ..Status::default() });
+        let healthy = |sets| is_healthy(&Status { sets, ..Status::default() });
         assert!(healthy(vec![good.clone()]));
         assert!(!healthy(vec![good.clone(), set(false, true, SetState::Available)]));
         assert!(!healthy(vec![good.clone(), set(true, false, SetState::Available)]));

@@ -8,12 +8,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use tandem_client::{Client, ClientOptions, block_on};
 use tandem_os::clock;
-use tandem_protocol::records::{Recovery, Step};
+use tandem_protocol::records::{Recovery, RecoveryStep};
 use tandem_protocol::status::{ServerStatus, Status};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Epoch, KeySet, Member};
 
-use crate::{CLIENT, Cluster, Load, Plan, Process, Role, scratch, status, wait};
+use crate::{CLIENT, Cluster, ClusterSpec, Load, Process, Role, scratch, status, wait};
 
 /// The timeout for reaching full redundancy, after a start or a failure.
 pub const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -60,7 +60,7 @@ impl Testbed {
     ///
     /// # Errors
     /// The cluster does not start.
-    pub fn start(paths: &ClusterPaths, plan: &Plan) -> Result<Testbed> {
+    pub fn start(paths: &ClusterPaths, plan: &ClusterSpec) -> Result<Testbed> {
         let ClusterPaths { binary, folder } = paths;
         let config = folder.join("cluster.toml");
         if config.exists() {
@@ -110,7 +110,7 @@ impl Testbed {
     }
 
     pub fn status(&self) -> Result<Status, String> {
-        block_on(status::ask(&self.client)).map_err(|error| format!("{error:#}"))
+        block_on(status::fetch(&self.client)).map_err(|error| format!("{error:#}"))
     }
 
     /// Waits until every key set is available and fully replicated, and no recovery is in progress.
@@ -120,8 +120,9 @@ impl Testbed {
     pub fn until_healthy(&self) -> Result<Status> {
         wait::until("full replication of all key sets", HEALTH_TIMEOUT, || {
             let status = self.status()?;
-            let in_progress = status.recoveries.iter().filter(|it| it.step != Step::Done).count();
-            if status::is_whole(&status) && in_progress == 0 {
+            let in_progress =
+                status.recoveries.iter().filter(|it| it.step != RecoveryStep::Done).count();
+            if status::is_healthy(&status) && in_progress == 0 {
                 return Ok(status);
             }
             let lacking = status.sets.iter().filter(|it| !(it.open && it.redundant)).count();
@@ -142,7 +143,7 @@ impl Testbed {
             let status = self.status()?;
             let found = status.recoveries.iter().rev().find(|it| it.failed == failed);
             match found {
-                Some(recovery) if recovery.step == Step::Done => Ok(recovery.clone()),
+                Some(recovery) if recovery.step == RecoveryStep::Done => Ok(recovery.clone()),
                 Some(recovery) => Err(format!("{recovery:?}")),
                 None => Err("it has not started".to_owned()),
             }

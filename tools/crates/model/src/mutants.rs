@@ -38,7 +38,7 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::BondsLost => Found("pair-heir-still"),
         Mutant::EmptyHeir => Found("pair-return"),
         Mutant::FeedFromPrepared => Found("pair-add"),
-        Mutant::MissedEpochGoesOn => Found("pair-add-skip"),
+        Mutant::MissedEpochIgnored => Found("pair-add-skip"),
         Mutant::HeirWiped => Found("pair-copy-late"),
         Mutant::HorizonForgotten => Found("lone-horizon"),
         Mutant::NoUnionOfLeases
@@ -55,7 +55,7 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::DedupNotCopied => Found("lone-retry"),
         Mutant::OpensUnreconciled | Mutant::OldEpochAccepted => Found("trio-still"),
         Mutant::AcksOfAnyEpoch => Found("trio-skip"),
-        Mutant::SaidBeforeDurable => Found("meta-restart"),
+        Mutant::AnnouncedBeforeDurable => Found("meta-restart"),
         Mutant::FirstMessageTwice => Out(
             "a stream keeps its order and a message on a replaced link is not heard, so that none \
              here is late enough to cut: the rule stands behind that one",
@@ -72,7 +72,7 @@ pub fn reach(mutant: Mutant) -> Reach {
             Out("needs a member that is removed and added again: too many steps")
         }
         Mutant::ConfirmedByLease => Out("no clock stands still here"),
-        Mutant::PendingIgnored | Mutant::RevisionReused | Mutant::TransactionAnsweredEarly => {
+        Mutant::PendingIgnored | Mutant::RevisionReused | Mutant::PrimaryOnlyTransaction => {
             Out("no write is answered early here")
         }
         Mutant::WatchSkipsEvicted => Out("no client watches here"),
@@ -85,17 +85,17 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::CrashCountsAsStop | Mutant::StopCountsAsFailure => Out("changes only the status"),
         Mutant::AckBeforeSynced => Out("what a member writes here is on its disk at once"),
         Mutant::OldDiskCounts
-        | Mutant::AgesStayInMemory
+        | Mutant::DiskGenerationNotPersisted
         | Mutant::NumberProvesDeath
         | Mutant::HeirLeads
         | Mutant::OldStateDecides => Out(
             "no disk here is copied or put back in time, neither a server's nor the metaserver's",
         ),
-        Mutant::PointWithoutLease | Mutant::PointNotReached | Mutant::SeenForgotten => {
+        Mutant::ReadIndexWithoutLease | Mutant::ReadIndexNotReached | Mutant::SeenForgotten => {
             Out("no client here asks a secondary")
         }
         Mutant::OldTermWrites => Out("there is one metaserver here"),
-        Mutant::EarlyWithoutLease => Out("no client here asks for an early answer"),
+        Mutant::PrimaryOnlyWithoutLease => Out("no client here asks for an early answer"),
         Mutant::HalfTransaction => Out("the key set has one key here, and a transaction two"),
         Mutant::AbsentKeyUnchanged => Out("no client here sends a condition on a key's history"),
         Mutant::FullIgnored | Mutant::SizeFromDiskUsage | Mutant::SizesAveraged => {

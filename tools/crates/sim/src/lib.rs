@@ -42,7 +42,7 @@ pub use world::World;
 
 use std::fmt;
 
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::KeyRules;
 use tandem_protocol::time::Span;
 use tandem_protocol::timing::Timing;
@@ -94,7 +94,7 @@ pub struct WorldSettings {
     pub min_write_copies: u16,
     pub timing: Timing,
     /// The limits of servers. `min_write_copies` above overrides the field of the same name.
-    pub limits: Limits,
+    pub limits: ServerLimits,
     /// The metaserver spawns the servers, and sees their processes exit.
     pub spawn: bool,
     /// Servers keep their log and store across restarts.
@@ -128,7 +128,7 @@ impl WorldSettings {
             key_sets,
             min_write_copies: 1,
             timing: Timing::default(),
-            limits: Limits { early_ops_max: 0, ..Limits::default() },
+            limits: ServerLimits { primary_only_ops_max: 0, ..ServerLimits::default() },
             spawn: false,
             durable: false,
             network: NetworkSettings::quiet(),

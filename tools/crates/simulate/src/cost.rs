@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tandem_metaserver::stage::{Cluster, settings};
+use tandem_metaserver::harness::{MetaHarness, settings};
 use tandem_os::clock;
 use tandem_protocol::message::ClusterRequest;
 use tandem_protocol::time::Span;
@@ -23,7 +23,7 @@ const COPIES: u16 = 2;
 pub fn print() {
     println!("  processor time of the metaserver, with {KEY_SETS} key sets of {COPIES} copies:");
     for servers in SERVERS {
-        let mut cluster = Cluster::born(settings(servers + 1, KEY_SETS, COPIES));
+        let mut cluster = MetaHarness::initialized(settings(servers + 1, KEY_SETS, COPIES));
         cluster.clock = Some(clock::now);
         cluster.run(Span::from_millis(5_000));
         cluster.spent = Span::ZERO;
@@ -51,7 +51,7 @@ pub fn print() {
 }
 
 /// Runs until every key set has been available and fully replicated for a second.
-fn run_until_replicated(cluster: &mut Cluster) {
+fn run_until_replicated(cluster: &mut MetaHarness) {
     let mut calm = 0;
     while calm < 40 {
         cluster.step();

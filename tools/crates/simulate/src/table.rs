@@ -57,7 +57,7 @@ impl Table {
 pub fn tables(world: &World) -> Vec<Table> {
     let servers = world.servers.keys().flat_map(|&server| replicas(world, server)).collect();
     let sets = world.meta.disk.sets().map(|row| set_row(world, row)).collect();
-    let open = |it: &&Recovery| it.step != tandem_protocol::records::Step::Done;
+    let open = |it: &&Recovery| it.step != tandem_protocol::records::RecoveryStep::Done;
     let recoveries = world.meta.disk.recoveries().filter(open).map(recovery_row).collect();
     let cuts = world
         .network

@@ -19,26 +19,26 @@ use tandem_client::{
     self as client, ErrorKind, Session, Watch, WatchEvent, WatchFrom, WatchPosition,
 };
 use tandem_os::clock;
-use tandem_protocol::placement::Spread;
+use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Key;
 use tandem_server::process::inherited;
-use tandem_server::{Exit, say};
+use tandem_server::{Exit, print_stderr};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
-use crate::backup::archive::directory::Directory;
-use crate::backup::archive::segment::{self, Segment, State};
-use crate::backup::archive::survey::{self, Survey};
+use crate::backup::archive::directory::ArchiveDirectory;
+use crate::backup::archive::segment::{self, Segment, SegmentState};
+use crate::backup::archive::survey::{self, SegmentScan};
 use crate::backup::archive::timeline::Now;
-use crate::backup::archive::writer::{Committed, SegmentWriter};
+use crate::backup::archive::writer::{CommittedChange, SegmentWriter};
 use crate::backup::archive::{RetentionPolicy, retention, unwritable};
 use crate::backup::snapshot::take_backup;
 use crate::backup::{format_time, now_ms, report_to_metaserver};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::signals;
 
 /// The interval between marks. A mark costs a request to each key set, so a cluster with more than
@@ -77,13 +77,13 @@ pub struct Stopped {
 
 /// Archives until SIGTERM or SIGINT.
 pub fn run(
-    context: &Context,
-    directory: &Directory,
+    context: &CommandContext,
+    directory: &ArchiveDirectory,
     policy: RetentionPolicy,
-) -> Result<Stopped, Failure> {
+) -> Result<Stopped, CommandError> {
     let runtime = signals::runtime()?;
     let view = runtime.block_on(context.client.view(context.timeout));
-    let view = view.map_err(|message| Failure { exit: Exit::Unavailable, message })?;
+    let view = view.map_err(|message| CommandError { exit: Exit::Unavailable, message })?;
     scope(|threads| {
         let (done, outcomes) = mpsc::unbounded_channel();
         let mut archiver = Archiver {
@@ -123,10 +123,10 @@ enum Job {
 }
 
 enum Outcome {
-    CheckBase(Result<(), Failure>),
-    Retention(Result<(), Failure>),
+    CheckBase(Result<(), CommandError>),
+    Retention(Result<(), CommandError>),
     /// The cluster of the backup.
-    Backup(Result<String, Failure>),
+    Backup(Result<String, CommandError>),
 }
 
 /// Every change that was committed before `time` is at or before `position`.
@@ -149,12 +149,12 @@ struct Stop {
 }
 
 struct Archiver<'scope, 'env> {
-    context: &'env Context,
-    directory: &'env Directory,
+    context: &'env CommandContext,
+    directory: &'env ArchiveDirectory,
     policy: RetentionPolicy,
     started: Now,
     cluster: String,
-    spread: Spread,
+    spread: Partitioner,
     threads: &'scope Scope<'scope, 'env>,
     done: mpsc::UnboundedSender<Outcome>,
     outcomes: mpsc::UnboundedReceiver<Outcome>,
@@ -174,10 +174,10 @@ struct Archiver<'scope, 'env> {
 
 impl Archiver<'_, '_> {
     /// Runs until a signal. Returns the cause if the archive is not complete up to that signal.
-    async fn follow(&mut self) -> Result<Option<&'static str>, Failure> {
+    async fn follow(&mut self) -> Result<Option<&'static str>, CommandError> {
         let (mut terminated, mut interrupted) =
             (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        inherited::leave_signals_to_role();
+        inherited::disable_default_termination();
         let session = self.context.session();
         let interval = Span::from_millis(MARK_INTERVAL_MS.max(self.spread.count.into()));
         let mut watch = watch_all(&session, self.resume()?);
@@ -194,8 +194,10 @@ impl Archiver<'_, '_> {
             }
             let now = clock::now();
             if warn_at.take_if(|at| *at <= now).is_some() {
-                say("tandem: the archive is not advancing: a key set is unavailable, or changes \
-                     arrive faster than they can be written; see `tandem status`");
+                print_stderr(
+                    "tandem: the archive is not advancing: a key set is unavailable, or changes \
+                     arrive faster than they can be written; see `tandem status`",
+                );
             }
             let deadline = stop.as_ref().map(|it| it.requested + STOP_TIMEOUT);
             let wake = deadline.or(warn_at).map(|at| at.since(now));
@@ -216,7 +218,8 @@ impl Archiver<'_, '_> {
                     None => {}
                     Some(WatchEvent::Changed { key, value, revision, at, lifetime }) => {
                         let set = self.spread.key_set(&key);
-                        self.append(&Committed { set, key, value, revision, at, ttl: lifetime })?;
+                        let ttl = lifetime;
+                        self.append(&CommittedChange { set, key, value, revision, at, ttl })?;
                     }
                     // The watch has restarted.
                     Some(_) => {
@@ -253,13 +256,13 @@ impl Archiver<'_, '_> {
         }
     }
 
-    fn failed(&self, error: &io::Error) -> Failure {
+    fn failed(&self, error: &io::Error) -> CommandError {
         unwritable(&self.directory.path, error)
     }
 
     /// Continues the newest segment if it is intact and of this cluster. Otherwise that segment is
     /// left as it is, and a base backup stays due.
-    fn resume(&mut self) -> Result<WatchFrom, Failure> {
+    fn resume(&mut self) -> Result<WatchFrom, CommandError> {
         let segments = self.directory.segments()?;
         let Some(newest) = survey::all(&segments).next_back() else { return Ok(WatchFrom::Now) };
         let resumable = match (&newest.checkpoint, newest.range) {
@@ -271,7 +274,9 @@ impl Archiver<'_, '_> {
             (&obstacle, resumable, &newest.checkpoint)
         else {
             let cause = obstacle.unwrap_or("the saved watch position is invalid".to_owned());
-            say(format_args!("tandem: {cause}; starting a new segment with a new base backup"));
+            print_stderr(format_args!(
+                "tandem: {cause}; starting a new segment with a new base backup"
+            ));
             return Ok(WatchFrom::Now);
         };
         let segment = newest.segment.clone();
@@ -285,7 +290,7 @@ impl Archiver<'_, '_> {
     }
 
     /// Why a segment must not be continued.
-    fn obstacle(&self, survey: &Survey<'_>) -> Option<String> {
+    fn obstacle(&self, survey: &SegmentScan<'_>) -> Option<String> {
         let (name, ours) = (survey.segment.name(), &self.cluster);
         if survey.is_damaged() {
             return survey.problem().map(|problem| format!("the archive is damaged: {problem}"));
@@ -300,21 +305,21 @@ impl Archiver<'_, '_> {
         (!is_owned).then(|| format!("segment {name} is unmarked or behind a symbolic link"))
     }
 
-    fn append(&mut self, change: &Committed) -> Result<(), Failure> {
+    fn append(&mut self, change: &CommittedChange) -> Result<(), CommandError> {
         let now = Now::read();
         let mut writers = self.current.iter_mut().chain(&mut self.next);
         let appended = writers.try_for_each(|it| it.append(change.clone(), now));
         appended.map_err(|error| self.failed(&error))
     }
 
-    fn checkpoint(&mut self, complete: Time, position: &WatchPosition) -> Result<(), Failure> {
+    fn checkpoint(&mut self, complete: Time, position: &WatchPosition) -> Result<(), CommandError> {
         let (now, position) = (Now::read(), position.to_string());
         let mut writers = self.current.iter_mut().chain(&mut self.next);
         let written = writers.try_for_each(|it| it.checkpoint(complete, &position, now));
         written.map_err(|error| self.failed(&error))?;
         if let Some(finished) = self.next.take_if(|it| it.complete_ms().is_some()) {
             if let Some(previous) = self.current.replace(finished) {
-                previous.close(State::Superseded).map_err(|error| self.failed(&error))?;
+                previous.close(SegmentState::Superseded).map_err(|error| self.failed(&error))?;
             }
             self.backup_due = Some(clock::now() + self.policy.full_every.into());
             self.jobs.push_back(Job::Retention);
@@ -322,7 +327,7 @@ impl Archiver<'_, '_> {
         let Some(current) = &self.current else { return Ok(()) };
         let soon = clock::now() + RETRY_DELAY;
         if current.has_clock_stepped() && self.backup_due.is_some_and(|due| due > soon) {
-            say("tandem: the wall clock has stepped; starting a new segment");
+            print_stderr("tandem: the wall clock has stepped; starting a new segment");
             self.backup_due = Some(clock::now());
         }
         self.complete_ms = current.complete_ms();
@@ -337,10 +342,10 @@ impl Archiver<'_, '_> {
     }
 
     /// The watch has missed changes, so no open segment can be continued.
-    fn on_gap(&mut self) -> Result<(), Failure> {
+    fn on_gap(&mut self) -> Result<(), CommandError> {
         let since =
             self.complete_ms.map(|at| format!(" from {}", format_time(at))).unwrap_or_default();
-        say(format_args!(
+        print_stderr(format_args!(
             "tandem: the change history is no longer available, or a key set was revived or \
              restored: the archive has a gap{since} until its next base backup is complete"
         ));
@@ -350,16 +355,16 @@ impl Archiver<'_, '_> {
     }
 
     /// Cancels the running job, closes the current segment, and abandons the next one.
-    fn close_segments(&mut self) -> Result<(), Failure> {
+    fn close_segments(&mut self) -> Result<(), CommandError> {
         if let Some(cancel) = &self.running {
             cancel.store(true, Ordering::Relaxed);
         }
         self.next = None;
-        let closed = self.current.take().map_or(Ok(()), |it| it.close(State::Closed));
+        let closed = self.current.take().map_or(Ok(()), |it| it.close(SegmentState::Closed));
         closed.map_err(|error| self.failed(&error))
     }
 
-    fn start_job(&mut self) -> Result<(), Failure> {
+    fn start_job(&mut self) -> Result<(), CommandError> {
         if self.running.is_some() {
             return Ok(());
         }
@@ -393,12 +398,12 @@ impl Archiver<'_, '_> {
         Ok(())
     }
 
-    fn on_outcome(&mut self, outcome: Outcome) -> Result<(), Failure> {
+    fn on_outcome(&mut self, outcome: Outcome) -> Result<(), CommandError> {
         self.running = None;
         match outcome {
             Outcome::CheckBase(Ok(())) => {}
             Outcome::CheckBase(Err(failure)) => {
-                say(format_args!("tandem: {}; starting a new segment", failure.message));
+                print_stderr(format_args!("tandem: {}; starting a new segment", failure.message));
                 self.backup_due = Some(clock::now());
             }
             Outcome::Retention(applied) => applied?,
@@ -410,12 +415,15 @@ impl Archiver<'_, '_> {
                      archiver to begin a new segment",
                     self.cluster
                 );
-                return Err(Failure { exit: Exit::Refused, message });
+                return Err(CommandError { exit: Exit::Refused, message });
             }
             Outcome::Backup(Ok(_)) => self.next.iter_mut().for_each(|it| it.end_base(Now::read())),
             Outcome::Backup(Err(failure)) if failure.exit == Exit::Usage => return Err(failure),
             Outcome::Backup(Err(failure)) => {
-                say(format_args!("tandem: a base backup failed: {}; retrying", failure.message));
+                print_stderr(format_args!(
+                    "tandem: a base backup failed: {}; retrying",
+                    failure.message
+                ));
                 self.next = None;
                 self.backup_due = Some(clock::now() + RETRY_DELAY);
             }

@@ -10,17 +10,17 @@ use std::time::Duration;
 
 use serde_json::json;
 use tandem_server::process::inherited;
-use tandem_server::{Exit, say};
+use tandem_server::{Exit, print_stderr};
 
 use self::archiver::Stopped;
-use crate::backup::archive::directory::Directory;
+use crate::backup::archive::directory::ArchiveDirectory;
 use crate::backup::archive::timeline::Now;
 use crate::backup::archive::{RetentionPolicy, retention};
 use crate::backup::format_time;
-use crate::command::{ClientTask, Command, Profile, Task, Workload};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{self, Format};
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile, Workload};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat};
 use crate::parser::globals::Globals;
 use crate::parser::values;
 
@@ -57,28 +57,28 @@ Point-in-time recovery:
   tandem admin verify-backup ./archive          # show the restorable range
   tandem admin restore ./archive --at 15m       # as of 15 minutes ago";
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
+    fn profile(&self) -> TaskProfile {
         // An archiver that waits for a CPU records late commit times.
-        Profile { workload: Workload::TimelyBulk, ..Profile::ADMIN }
+        TaskProfile { workload: Workload::TimelyBulk, ..TaskProfile::ADMIN }
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let policy = RetentionPolicy { keep: self.keep, full_every: self.full_every };
-        inherited::keep_private();
-        let directory = Directory::lock(&self.directory)?;
+        inherited::restrict_umask();
+        let directory = ArchiveDirectory::lock(&self.directory)?;
         // Retention comes before the first write, because the disk may be full.
         let now = Now::read();
         retention::apply(&directory, policy.since_ms(now, now), &AtomicBool::new(false))?;
         directory.mark()?;
         for segment in directory.segments()?.iter().filter(|it| !it.is_owned()) {
-            say(format_args!(
+            print_stderr(format_args!(
                 "tandem: {} is not marked as a segment of this archive, and is never deleted",
                 segment.path.display()
             ));
@@ -86,16 +86,16 @@ impl ClientTask for Args {
         let Stopped { complete_ms, incomplete } = archiver::run(context, &directory, policy)?;
         let complete = complete_ms.map(format_time);
         match (context.format, &complete) {
-            (Format::Json, _) => output::json(&json!({ "complete": complete }))?,
-            (Format::Table, Some(at)) => output::line(format_args!("complete up to {at}"))?,
-            (Format::Table, None) => {}
+            (OutputFormat::Json, _) => output::json(&json!({ "complete": complete }))?,
+            (OutputFormat::Table, Some(at)) => output::line(format_args!("complete up to {at}"))?,
+            (OutputFormat::Table, None) => {}
         }
-        let Some(cause) = incomplete else { return Ok(Exit::Done) };
+        let Some(cause) = incomplete else { return Ok(Exit::Success) };
         let rest = complete.map_or_else(
             || "nothing was archived".to_owned(),
             |at| format!("the last recovery point is {at}"),
         );
         let message = format!("the archive is missing the latest changes because {cause}; {rest}");
-        Err(Failure { exit: Exit::Unavailable, message })
+        Err(CommandError { exit: Exit::Unavailable, message })
     }
 }

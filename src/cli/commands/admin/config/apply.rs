@@ -7,9 +7,9 @@ use tandem_protocol::wire::{Kind, Limits};
 use tandem_server::Exit;
 
 use super::{SCOPE, load, print_changes};
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::metaserver;
 use crate::parser::globals::Globals;
 
@@ -27,20 +27,20 @@ pub struct Args {
     if_version: Option<u64>,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
-        Profile::ADMIN
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::ADMIN
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let file = load(&context.config, self.file.as_deref())?;
-        let refuse = |message: String| Err(Failure { exit: Exit::Refused, message });
+        let refuse = |message: String| Err(CommandError { exit: Exit::Refused, message });
         let before = metaserver::settings(context, SettingsRequest::Show)?.current;
         let admin = &context.identity;
         let own = Revocations::holder("admin", admin);
@@ -65,6 +65,6 @@ impl ClientTask for Args {
         let summary = if changes.is_empty() { "nothing to apply" } else { "applied" };
         let summary = format!("{summary}: the cluster settings{SCOPE} are at version {version}");
         print_changes(context, version, &changes, &summary)?;
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }

@@ -6,9 +6,9 @@ use tandem_protocol::message::SettingsRequest;
 use tandem_server::Exit;
 
 use super::{SCOPE, load, print_changes};
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::metaserver;
 use crate::parser::globals::Globals;
 
@@ -21,18 +21,18 @@ pub struct Args {
     file: Option<PathBuf>,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
-        Profile::ADMIN
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::ADMIN
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let file = load(&context.config, self.file.as_deref())?;
         let current = metaserver::settings(context, SettingsRequest::Show)?.current;
         let changes = current.settings.difference(&file);
@@ -40,6 +40,6 @@ impl ClientTask for Args {
         let summary =
             format!("{summary} version {} of the cluster settings{SCOPE}", current.version);
         print_changes(context, current.version, &changes, &summary)?;
-        Ok(if changes.is_empty() { Exit::Done } else { Exit::NotFound })
+        Ok(if changes.is_empty() { Exit::Success } else { Exit::NotFound })
     }
 }

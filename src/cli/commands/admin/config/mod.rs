@@ -8,12 +8,12 @@ use std::path::Path;
 
 use serde_json::json;
 use tandem_config::ClusterConfig;
-use tandem_protocol::settings::{ClusterSettings, Difference};
-use tandem_server::say;
+use tandem_protocol::settings::{ClusterSettings, SettingsDiff};
+use tandem_server::print_stderr;
 
-use crate::command::Entry;
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::CommandEntry;
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 
 /// Show, compare or apply the cluster settings.
 ///
@@ -28,32 +28,35 @@ Examples:
   tandem admin config show
   tandem admin config diff";
 
-pub const COMMANDS: &[Entry] = &[
-    Entry::command::<show::Args>("show"),
-    Entry::command::<diff::Args>("diff"),
-    Entry::command::<apply::Args>("apply"),
+pub const COMMANDS: &[CommandEntry] = &[
+    CommandEntry::command::<show::Args>("show"),
+    CommandEntry::command::<diff::Args>("diff"),
+    CommandEntry::command::<apply::Args>("apply"),
 ];
 
 const SCOPE: &str = " (servers, zones, clients, access, keys and elastic)";
 
 /// Loads the settings in `file`, or in the client's own configuration file.
-fn load(config: &ClusterConfig, file: Option<&Path>) -> Result<ClusterSettings, Failure> {
+fn load(config: &ClusterConfig, file: Option<&Path>) -> Result<ClusterSettings, CommandError> {
     let path = file.unwrap_or(config.path());
     // The loader's remedy for a missing file is `--config`, which does not name this file.
-    std::fs::File::open(path).map_err(|error| Failure::unreadable(path.display(), &error))?;
-    let loaded = ClusterConfig::load(path).map_err(|error| Failure::usage(error.to_string()))?;
+    std::fs::File::open(path).map_err(|error| CommandError::unreadable(path.display(), &error))?;
+    let loaded =
+        ClusterConfig::load(path).map_err(|error| CommandError::usage(error.to_string()))?;
     if loaded.name() != config.name() {
         let (path, theirs, ours) = (path.display(), loaded.name(), config.name());
-        return Err(Failure::usage(format!("{path} is for the cluster '{theirs}', not '{ours}'")));
+        return Err(CommandError::usage(format!(
+            "{path} is for the cluster '{theirs}', not '{ours}'"
+        )));
     }
-    loaded.warnings().iter().for_each(|it| say(format_args!("tandem: warning: {it}")));
+    loaded.warnings().iter().for_each(|it| print_stderr(format_args!("tandem: warning: {it}")));
     Ok(loaded.cluster_settings())
 }
 
 fn print_changes(
-    context: &Context,
+    context: &CommandContext,
     version: u64,
-    changes: &Difference,
+    changes: &SettingsDiff,
     summary: &str,
 ) -> std::io::Result<()> {
     let lines: Vec<String> = changes.lines().chain([summary.to_owned()]).collect();

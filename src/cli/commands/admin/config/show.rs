@@ -8,10 +8,10 @@ use tandem_protocol::settings::ClusterSettings;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
 
-use crate::command::{ClientTask, Command, Profile, Task};
-use crate::context::Context;
-use crate::failure::Failure;
-use crate::output::{self, Format};
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat};
 use crate::parser::globals::Globals;
 use crate::{metaserver, status};
 
@@ -19,36 +19,36 @@ use crate::{metaserver, status};
 #[derive(Debug, clap::Args)]
 pub struct Args {}
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::client(self))
     }
 }
 
 impl ClientTask for Args {
-    fn profile(&self) -> Profile {
-        Profile::ADMIN
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::ADMIN
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let SettingsReport { current, status: file, .. } =
             metaserver::settings(context, SettingsRequest::Show)?;
         let Revocations { certificates, removed } = &current.revocations;
-        if context.format == Format::Json {
+        if context.format == OutputFormat::Json {
             let mut shown = settings_json(&current.settings);
             shown["version"] = current.version.into();
             shown["locked_out"] = json!(removed);
             shown["revoked"] = certificates.keys().map(ToString::to_string).collect();
             shown["metaserver_file"] = status::json::settings_file(&file);
             output::json(&shown)?;
-            return Ok(Exit::Done);
+            return Ok(Exit::Success);
         }
         let mut lines = vec![format!("version {}", current.version)];
         lines.extend(current.settings.entries());
         lines.extend(removed.iter().map(|it| format!("locked out: {}", it.escape_debug())));
         lines.extend(certificates.keys().map(|id| format!("revoked certificate: {id}")));
         output::text(&format!("{}\n{}", lines.join("\n"), status::settings::table(&file)))?;
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }
 

@@ -15,9 +15,9 @@ use tandem_server::etcd::{ElectionStatus, EtcdRows};
 use tandem_server::meta::own_name;
 use tandem_server::process::StateDir;
 
-use crate::command::{Command, LocalTask, Task};
-use crate::failure::Failure;
-use crate::output::{self, Format, counted};
+use crate::command::{CliCommand, LocalTask, Task};
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::Globals;
 
 /// How often the leader is checked before it counts as running. A metaserver that has just exited
@@ -48,20 +48,22 @@ enum RowStore {
     File,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(Task::local(self))
     }
 }
 
 impl LocalTask for Args {
-    fn run(&self, globals: &Globals) -> Result<Exit, Failure> {
+    fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
         let (config, to_etcd) = (&globals.load_config()?, self.to == RowStore::Etcd);
-        let refused = |message: String| Failure { exit: Exit::Refused, message };
+        let refused = |message: String| CommandError { exit: Exit::Refused, message };
         let directory = self.state.clone().unwrap_or_else(|| config.meta().state.clone());
         if config.etcd().is_none() {
             let path = config.path().display();
-            return Err(Failure::usage(format!("{path} has no [etcd] section; add one first")));
+            return Err(CommandError::usage(format!(
+                "{path} has no [etcd] section; add one first"
+            )));
         }
         if to_etcd && !Journal::is_in(&directory) {
             let message = format!("{} contains no metaserver state", directory.display());
@@ -95,16 +97,16 @@ impl LocalTask for Args {
                 (_, false) => {}
             }
             if to_etcd {
-                return journal.put_aside().map_err(message);
+                return journal.mark_migrated().map_err(message);
             }
-            rows.clear().and_then(|()| journal.forget_aside()).map_err(message)
+            rows.clear().and_then(|()| journal.remove_migrated()).map_err(message)
         });
         rows.term().resign();
         moved.map_err(refused)?;
         let (count, store) = (from.len(), if to_etcd { "etcd" } else { "file" });
         let summary = match globals.format {
-            Format::Json => format!("{}\n", json!({ "moved": count, "to": store })),
-            Format::Table => format!(
+            OutputFormat::Json => format!("{}\n", json!({ "moved": count, "to": store })),
+            OutputFormat::Table => format!(
                 "migrated {rows} to {store}; set store = \"{store}\" in the [meta] section of {}, \
              then start the metaserver\n",
                 config.path().display(),
@@ -112,7 +114,7 @@ impl LocalTask for Args {
             ),
         };
         output::flushed(summary.as_bytes())?;
-        Ok(Exit::Done)
+        Ok(Exit::Success)
     }
 }
 

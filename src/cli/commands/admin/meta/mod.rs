@@ -2,10 +2,10 @@
 
 mod migrate;
 
-use crate::command::Entry;
+use crate::command::CommandEntry;
 
 /// Migrate the metaserver's state between a file and etcd.
 #[derive(Debug, clap::Args)]
 pub struct Args {}
 
-pub const COMMANDS: &[Entry] = &[Entry::command::<migrate::Args>("migrate")];
+pub const COMMANDS: &[CommandEntry] = &[CommandEntry::command::<migrate::Args>("migrate")];

@@ -20,7 +20,7 @@ const ATTEMPTS_MAX: u32 = 10;
 
 /// How a restore treats existing keys.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Policy {
+pub(super) struct ConflictPolicy {
     /// Keys probably exist, so each is inspected before its value is sent.
     pub(super) expects_keys: bool,
     pub(super) over: bool,
@@ -30,33 +30,33 @@ pub(super) struct Policy {
 
 /// The outcome for a key, or the predicted outcome in a dry run.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Outcome {
+pub(super) enum RestoreOutcome {
     Created,
     Overwritten,
     /// The key has a TTL in the cluster and in the backup, and the same value.
     Unchanged,
-    Skipped(Skip),
+    Skipped(SkipReason),
 }
 
 /// Why a key keeps the value that it has in the cluster.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Skip {
+pub(super) enum SkipReason {
     HasTtl,
     /// Another client wrote the key during the restore.
     Modified,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
-enum Step {
+enum RestoreStep {
     /// Reads the key's revision and TTL.
     Inspect,
     Write(Expect),
     /// Reads the key's value, and compares it with the backup's.
     Compare {
-        equal: Outcome,
-        different: Skip,
+        equal: RestoreOutcome,
+        different: SkipReason,
     },
-    Done(Outcome),
+    Done(RestoreOutcome),
 }
 
 /// The state of the restore of one key.
@@ -64,16 +64,21 @@ pub(super) struct KeyRestore {
     pub(super) key: Key,
     value: Value,
     ttl_ms: Option<u64>,
-    policy: Policy,
-    step: Step,
+    policy: ConflictPolicy,
+    step: RestoreStep,
     attempts: u32,
     /// A write has an unknown outcome.
     in_doubt: bool,
 }
 
 impl KeyRestore {
-    pub(super) fn new(key: Key, value: Value, ttl_ms: Option<u64>, policy: Policy) -> KeyRestore {
-        let step = Step::Inspect;
+    pub(super) fn new(
+        key: Key,
+        value: Value,
+        ttl_ms: Option<u64>,
+        policy: ConflictPolicy,
+    ) -> KeyRestore {
+        let step = RestoreStep::Inspect;
         let mut restore =
             KeyRestore { key, value, ttl_ms, policy, step, attempts: 0, in_doubt: false };
         if !policy.expects_keys {
@@ -87,13 +92,13 @@ impl KeyRestore {
         self.key.len() + self.value.len()
     }
 
-    pub(super) fn outcome(&self) -> Option<Outcome> {
-        if let Step::Done(outcome) = self.step { Some(outcome) } else { None }
+    pub(super) fn outcome(&self) -> Option<RestoreOutcome> {
+        if let RestoreStep::Done(outcome) = self.step { Some(outcome) } else { None }
     }
 
     /// Whether the next request is a write.
     pub(super) fn is_writing(&self) -> bool {
-        matches!(self.step, Step::Write(_))
+        matches!(self.step, RestoreStep::Write(_))
     }
 
     /// Whether an earlier write may or may not have been applied.
@@ -105,37 +110,41 @@ impl KeyRestore {
     pub(super) fn submit(&self, pipeline: &mut CommandPipeline, tag: u64) {
         let (key, value) = (self.key.clone(), self.value.clone());
         match (self.step.clone(), self.ttl_ms) {
-            (Step::Inspect, _) => pipeline.submit(Command::Stat { key }, tag),
-            (Step::Write(expect), None) => {
+            (RestoreStep::Inspect, _) => pipeline.submit(Command::Stat { key }, tag),
+            (RestoreStep::Write(expect), None) => {
                 pipeline.submit(Command::Cas { key, expect, value: Some(value) }, tag);
             }
-            (Step::Write(expect), Some(ttl_ms)) => {
+            (RestoreStep::Write(expect), Some(ttl_ms)) => {
                 pipeline.submit(Command::CasWithTtl { key, expect, value, ttl_ms }, tag);
             }
-            (Step::Compare { .. }, _) => pipeline.submit(Command::Get { key }, tag),
-            (Step::Done(_), _) => {}
+            (RestoreStep::Compare { .. }, _) => pipeline.submit(Command::Get { key }, tag),
+            (RestoreStep::Done(_), _) => {}
         }
     }
 
     /// Handles the result of the last request.
     pub(super) fn on_result(&mut self, result: Result<Reply, Error>) -> Result<(), Error> {
         self.step = match self.step.clone() {
-            Step::Inspect => self.on_inspected(result?)?,
-            Step::Write(expect) => self.on_written(expect, result)?,
-            Step::Compare { equal, different } => Step::Done(match result? {
+            RestoreStep::Inspect => self.on_inspected(result?)?,
+            RestoreStep::Write(expect) => self.on_written(expect, result)?,
+            RestoreStep::Compare { equal, different } => RestoreStep::Done(match result? {
                 Reply::Found { value, .. } if value == self.value => equal,
-                _ => Outcome::Skipped(different),
+                _ => RestoreOutcome::Skipped(different),
             }),
-            done @ Step::Done(_) => done,
+            done @ RestoreStep::Done(_) => done,
         };
         Ok(())
     }
 
-    fn write(&self, expect: Expect) -> Step {
-        if self.policy.dry_run { Step::Done(written(&expect)) } else { Step::Write(expect) }
+    fn write(&self, expect: Expect) -> RestoreStep {
+        if self.policy.dry_run {
+            RestoreStep::Done(written(&expect))
+        } else {
+            RestoreStep::Write(expect)
+        }
     }
 
-    fn on_inspected(&self, answer: Reply) -> Result<Step, Error> {
+    fn on_inspected(&self, answer: Reply) -> Result<RestoreStep, Error> {
         let (revision, length, ttl_ms) = match answer {
             Reply::Stat { revision, length, ttl_ms, .. } => (revision, length, ttl_ms),
             Reply::Absent { .. } => return Ok(self.write(Expect::Absent)),
@@ -145,41 +154,45 @@ impl KeyRestore {
             return Ok(self.write(Expect::Revision(revision)));
         }
         Ok(if self.ttl_ms.is_some() && length == self.value.len() as u64 {
-            Step::Compare { equal: Outcome::Unchanged, different: Skip::HasTtl }
+            RestoreStep::Compare { equal: RestoreOutcome::Unchanged, different: SkipReason::HasTtl }
         } else {
-            Step::Done(Outcome::Skipped(Skip::HasTtl))
+            RestoreStep::Done(RestoreOutcome::Skipped(SkipReason::HasTtl))
         })
     }
 
-    fn on_written(&mut self, expect: Expect, result: Result<Reply, Error>) -> Result<Step, Error> {
+    fn on_written(
+        &mut self,
+        expect: Expect,
+        result: Result<Reply, Error>,
+    ) -> Result<RestoreStep, Error> {
         self.attempts += 1;
         let may_retry = self.attempts < ATTEMPTS_MAX;
         self.in_doubt |= result.as_ref().is_err_and(|error| !error.is_surely_not_done());
         match result {
-            Ok(Reply::Written { .. }) => return Ok(Step::Done(written(&expect))),
+            Ok(Reply::Written { .. }) => return Ok(RestoreStep::Done(written(&expect))),
             // The last attempt of a compare-and-swap wrote nothing, so its comparison failed.
             Ok(Reply::Mismatch { .. }) | Err(Error::Unknown { why: Unknown::Earlier(_), .. }) => {}
             Ok(_) => return Err(self.unexpected_answer()),
-            Err(Error::Unknown { .. }) if may_retry => return Ok(Step::Write(expect)),
+            Err(Error::Unknown { .. }) if may_retry => return Ok(RestoreStep::Write(expect)),
             Err(error) => return Err(error),
         }
         Ok(if self.in_doubt {
-            Step::Compare { equal: written(&expect), different: Skip::Modified }
+            RestoreStep::Compare { equal: written(&expect), different: SkipReason::Modified }
         } else if self.policy.over && may_retry {
-            Step::Inspect
+            RestoreStep::Inspect
         } else {
-            Step::Done(Outcome::Skipped(Skip::Modified))
+            RestoreStep::Done(RestoreOutcome::Skipped(SkipReason::Modified))
         })
     }
 
     fn unexpected_answer(&self) -> Error {
-        let what = format!("restore of {}", tandem_protocol::text::shown(&self.key));
+        let what = format!("restore of {}", tandem_protocol::text::escaped(&self.key));
         Error::Unknown { what, why: Unknown::Misfit }
     }
 }
 
-fn written(expect: &Expect) -> Outcome {
-    if *expect == Expect::Absent { Outcome::Created } else { Outcome::Overwritten }
+fn written(expect: &Expect) -> RestoreOutcome {
+    if *expect == Expect::Absent { RestoreOutcome::Created } else { RestoreOutcome::Overwritten }
 }
 
 #[cfg(test)]
@@ -191,7 +204,8 @@ mod tests {
 
     use super::*;
 
-    const OVER: Policy = Policy { expects_keys: true, over: true, over_ttl: false, dry_run: false };
+    const OVER: ConflictPolicy =
+        ConflictPolicy { expects_keys: true, over: true, over_ttl: false, dry_run: false };
 
     fn revision(op: u64) -> Revision {
         Revision { op: Op(op), ..Revision::default() }
@@ -214,7 +228,10 @@ mod tests {
         Err(Error::Unknown { what: String::new(), why: Unknown::Forgotten })
     }
 
-    fn after(policy: Policy, results: impl IntoIterator<Item = Result<Reply, Error>>) -> Step {
+    fn after(
+        policy: ConflictPolicy,
+        results: impl IntoIterator<Item = Result<Reply, Error>>,
+    ) -> RestoreStep {
         let mut restore = KeyRestore::new("key".into(), "old".into(), None, policy);
         results.into_iter().for_each(|it| restore.on_result(it).expect("the restore continues"));
         restore.step
@@ -222,30 +239,36 @@ mod tests {
 
     #[test]
     fn a_lock_that_is_taken_just_before_the_write_is_kept() {
-        assert_eq!(after(OVER, [inspected(4, None)]), Step::Write(Expect::Revision(revision(4))));
+        assert_eq!(
+            after(OVER, [inspected(4, None)]),
+            RestoreStep::Write(Expect::Revision(revision(4)))
+        );
         let step = after(OVER, [inspected(4, None), mismatch(), inspected(9, Some(500))]);
-        assert_eq!(step, Step::Done(Outcome::Skipped(Skip::HasTtl)));
+        assert_eq!(step, RestoreStep::Done(RestoreOutcome::Skipped(SkipReason::HasTtl)));
     }
 
     #[test]
     fn an_unknown_outcome_is_not_retried_over_a_newer_write() {
         let retried = after(OVER, [inspected(4, None), unknown()]);
-        assert_eq!(retried, Step::Write(Expect::Revision(revision(4))));
+        assert_eq!(retried, RestoreStep::Write(Expect::Revision(revision(4))));
         let ends = |value| after(OVER, [inspected(4, None), unknown(), mismatch(), found(value)]);
-        assert_eq!(ends("new"), Step::Done(Outcome::Skipped(Skip::Modified)));
-        assert_eq!(ends("old"), Step::Done(Outcome::Overwritten));
+        assert_eq!(ends("new"), RestoreStep::Done(RestoreOutcome::Skipped(SkipReason::Modified)));
+        assert_eq!(ends("old"), RestoreStep::Done(RestoreOutcome::Overwritten));
     }
 
     #[test]
     fn without_over_a_key_that_another_client_creates_is_kept() {
-        assert_eq!(after(Policy::default(), []), Step::Write(Expect::Absent));
-        let step = after(Policy::default(), [mismatch()]);
-        assert_eq!(step, Step::Done(Outcome::Skipped(Skip::Modified)));
+        assert_eq!(after(ConflictPolicy::default(), []), RestoreStep::Write(Expect::Absent));
+        let step = after(ConflictPolicy::default(), [mismatch()]);
+        assert_eq!(step, RestoreStep::Done(RestoreOutcome::Skipped(SkipReason::Modified)));
     }
 
     #[test]
     fn a_key_that_never_stops_changing_is_skipped() {
         let races = (0..ATTEMPTS_MAX).flat_map(|_| [inspected(4, None), mismatch()]);
-        assert_eq!(after(OVER, races), Step::Done(Outcome::Skipped(Skip::Modified)));
+        assert_eq!(
+            after(OVER, races),
+            RestoreStep::Done(RestoreOutcome::Skipped(SkipReason::Modified))
+        );
     }
 }

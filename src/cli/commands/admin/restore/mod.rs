@@ -26,17 +26,17 @@ use tandem_protocol::types::Key;
 use tandem_server::Exit;
 use tandem_server::process::inherited::Interrupts;
 
-use self::key::Policy;
+use self::key::ConflictPolicy;
 use self::rate_limit::RateLimit;
 use self::selection::Selection;
 use self::summary::Summary;
-use self::writer::{Shared, Writer};
+use self::writer::{RestoreWriter, Shared};
 use crate::backup::recovery_point::RecoveryPoint;
 use crate::backup::verify::verify_backup;
 use crate::backup::{in_parallel, progress_bar, threads, threads_under_load};
-use crate::command::{ClientTask, Command, Profile, Task, Workload};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::command::{CliCommand, ClientTask, Task, TaskProfile, Workload};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::parser::globals::Globals;
 use crate::parser::timestamp::parse_timestamp;
 use crate::parser::values;
@@ -96,7 +96,7 @@ fn rate(text: &str) -> Result<u64, String> {
     bytes.ok_or_else(|| "expected a size such as 500KiB or 100MiB".to_owned())
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         let Args { directory, prefixes, over, over_ttl, dry_run, at, rate } = self;
         let prefixes = prefixes.into_iter().map(|prefix| values::bytes("PREFIX", prefix));
@@ -122,11 +122,11 @@ struct Restore {
 }
 
 impl ClientTask for Restore {
-    fn profile(&self) -> Profile {
-        Profile { workload: Workload::Bulk, ..Profile::ADMIN }
+    fn profile(&self) -> TaskProfile {
+        TaskProfile { workload: Workload::Bulk, ..TaskProfile::ADMIN }
     }
 
-    fn run(&self, context: &Context) -> Result<Exit, Failure> {
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let point = RecoveryPoint::new(&self.directory, self.at)?;
         verify_backup(&point.directory, &point.manifest)?;
         let session = context.session();
@@ -147,7 +147,7 @@ impl ClientTask for Restore {
             return Err(summary.incomplete(failure, total, self, point.at()));
         }
         summary.print(context.format, self, point.at(), raised)?;
-        refusal.map_or(Ok(Exit::Done), Err)
+        refusal.map_or(Ok(Exit::Success), Err)
     }
 }
 
@@ -159,7 +159,7 @@ struct Target {
 }
 
 impl Target {
-    fn inspect(session: &Session, prefixes: &[Key]) -> Result<Target, Failure> {
+    fn inspect(session: &Session, prefixes: &[Key]) -> Result<Target, CommandError> {
         let has_keys = |prefix: &Key| {
             let options = ScanOptions { page_items_max: 1, ..ScanOptions::default() };
             block_on(session.scan_keys(prefix.clone(), options).next()).map(|it| it.is_some())
@@ -180,28 +180,28 @@ impl Target {
     }
 }
 
-fn occupied(prefix: &Key) -> Failure {
+fn occupied(prefix: &Key) -> CommandError {
     let found = match prefix.is_empty() {
         true => "the cluster is not empty: restore into an empty cluster, or".to_owned(),
-        false => format!("the cluster already has keys with the prefix {}:", text::shown(prefix)),
+        false => format!("the cluster already has keys with the prefix {}:", text::escaped(prefix)),
     };
     let message = format!(
         "{found} add --over, which overwrites the keys that are in the backup and keeps all others"
     );
-    Failure { exit: Exit::Refused, message }
+    CommandError { exit: Exit::Refused, message }
 }
 
 /// Restores all key sets, or only counts in a dry run. The summary is valid after a failure too.
 fn write_all(
-    context: &Context,
+    context: &CommandContext,
     restore: &Restore,
     selection: &Selection<'_>,
     target: &Target,
-) -> (Summary, Result<(), Failure>) {
+) -> (Summary, Result<(), CommandError>) {
     let interrupts = match Interrupts::catch() {
         Ok(interrupts) => interrupts,
         Err(error) => {
-            let failure = Failure::usage(format!("cannot handle signals: {error}"));
+            let failure = CommandError::usage(format!("cannot handle signals: {error}"));
             return (Summary::default(), Err(failure));
         }
     };
@@ -209,7 +209,7 @@ fn write_all(
     let limits = &context.limits;
     let threads = if rate == 0 { threads(limits) } else { threads_under_load(limits) };
     let shared = Shared {
-        policy: Policy {
+        policy: ConflictPolicy {
             expects_keys: target.occupied.is_some(),
             over: restore.over,
             over_ttl: restore.over_ttl,
@@ -226,7 +226,7 @@ fn write_all(
     // Writers record their failures in `shared`, at once, so that the others stop too.
     let _ = in_parallel(threads, &manifest.sets, |file| {
         let session = context.session();
-        Writer::new(&session, &shared).restore(selection, file, &progress)
+        RestoreWriter::new(&session, &shared).restore(selection, file, &progress)
     });
     progress.finish_and_clear();
     shared.finish()

@@ -11,11 +11,11 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRequest, Command};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Revision};
 use tandem_server::Exit;
-use tandem_server::logs::say;
+use tandem_server::logs::print_stderr;
 
 use crate::backup::recovery_point::RecoveryPoint;
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 use crate::metaserver;
 use crate::output::counted;
 
@@ -28,10 +28,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns whether all new revisions will be above those of the backup. If not, it has printed a
 /// warning: a restore must also work with older versions, and without the metaserver.
-pub(super) fn raise_above(context: &Context, backup: &RecoveryPoint) -> bool {
+pub(super) fn raise_above(context: &CommandContext, backup: &RecoveryPoint) -> bool {
     let outcome = raise(context, backup);
-    if let Err(Failure { message, .. }) = &outcome {
-        say(format_args!(
+    if let Err(CommandError { message, .. }) = &outcome {
+        print_stderr(format_args!(
             "tandem: warning: revisions were not raised above those of the backup: {message}. The \
              keys are restored anyway, but revisions and fencing tokens of the old cluster may \
              be issued again. Fix the cause, then repeat the restore with --over"
@@ -42,7 +42,7 @@ pub(super) fn raise_above(context: &Context, backup: &RecoveryPoint) -> bool {
 
 /// Whether every key set has reached its revision in the backup. Revisions only grow within a
 /// cluster, unless all of its disks were rolled back.
-fn has_reached(context: &Context, revisions: &[Revision]) -> Result<bool, Failure> {
+fn has_reached(context: &CommandContext, revisions: &[Revision]) -> Result<bool, CommandError> {
     let first_key = |set| Command::Scan {
         set: KeySet(set as u16),
         prefix: Key::new(),
@@ -61,8 +61,8 @@ fn has_reached(context: &Context, revisions: &[Revision]) -> Result<bool, Failur
     Ok(true)
 }
 
-fn raise(context: &Context, backup: &RecoveryPoint) -> Result<(), Failure> {
-    let unavailable = |message| Failure { exit: Exit::Unavailable, message };
+fn raise(context: &CommandContext, backup: &RecoveryPoint) -> Result<(), CommandError> {
+    let unavailable = |message| CommandError { exit: Exit::Unavailable, message };
     let view = block_on(context.client.view(context.timeout)).map_err(unavailable)?;
     if view.cluster.to_string() == backup.manifest.cluster && has_reached(context, &backup.newest)?
     {

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use tandem_protocol::types::Key;
 
-use crate::backup::file::Block;
+use crate::backup::file::BackupBlock;
 use crate::backup::manifest::SetFile;
 use crate::backup::recovery_point::RecoveryPoint;
-use crate::failure::Failure;
+use crate::failure::CommandError;
 
 /// A backup and the prefixes to restore from it.
 pub(super) struct Selection<'a> {
@@ -30,12 +30,12 @@ pub(super) type Index = BTreeMap<Key, Version>;
 
 impl Selection<'_> {
     /// Reads a key set once, without keeping its values.
-    pub(super) fn index(&self, file: &SetFile) -> Result<Index, Failure> {
+    pub(super) fn index(&self, file: &SetFile) -> Result<Index, CommandError> {
         let mut source = self.point.source(file)?;
         let mut index = Index::new();
         for number in 0.. {
             match source.next()?.0 {
-                Block::End { .. } => break,
+                BackupBlock::End { .. } => break,
                 block => apply(&mut index, self.prefixes, block, number),
             }
         }
@@ -43,17 +43,17 @@ impl Selection<'_> {
     }
 }
 
-fn apply(index: &mut Index, prefixes: &[Key], block: Block, number: u32) {
+fn apply(index: &mut Index, prefixes: &[Key], block: BackupBlock, number: u32) {
     let (records, deleted) = match block {
-        Block::Records(records) => (records, Vec::new()),
-        Block::Changes { records, deleted } => (records, deleted),
-        Block::Ttls(ttls) => {
+        BackupBlock::Records(records) => (records, Vec::new()),
+        BackupBlock::Changes { records, deleted } => (records, deleted),
+        BackupBlock::Ttls(ttls) => {
             for (key, ttl_ms) in ttls {
                 index.entry(key).and_modify(|version| version.ttl_ms = Some(ttl_ms));
             }
             return;
         }
-        Block::End { .. } => return,
+        BackupBlock::End { .. } => return,
     };
     for record in records {
         if prefixes.is_empty() || prefixes.iter().any(|prefix| record.key.starts_with(prefix)) {
@@ -87,10 +87,10 @@ mod tests {
     fn indexed(prefixes: &[Key]) -> Vec<(Key, u32, Option<u64>)> {
         let deleted = vec![Key::from("b"), Key::from("elsewhere")];
         let blocks = [
-            Block::Records(records(&["a", "b", "c"])),
-            Block::Ttls(["a", "b", "c"].map(|key| (Key::from(key), 7)).into()),
-            Block::Changes { records: records(&["c"]), deleted },
-            Block::Records(records(&["d"])),
+            BackupBlock::Records(records(&["a", "b", "c"])),
+            BackupBlock::Ttls(["a", "b", "c"].map(|key| (Key::from(key), 7)).into()),
+            BackupBlock::Changes { records: records(&["c"]), deleted },
+            BackupBlock::Records(records(&["d"])),
         ];
         let mut index = Index::new();
         (0..).zip(blocks).for_each(|(number, block)| apply(&mut index, prefixes, block, number));

@@ -3,12 +3,12 @@
 use serde_json::{Value, json};
 use tandem_protocol::text;
 use tandem_protocol::types::Key;
-use tandem_server::say;
+use tandem_server::print_stderr;
 
 use super::Restore;
-use super::key::{Outcome, Skip};
-use crate::failure::Failure;
-use crate::output::{self, Format, counted};
+use super::key::{RestoreOutcome, SkipReason};
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat, counted};
 
 /// The maximum number of skipped keys that the text output lists.
 const LISTED_MAX: usize = 20;
@@ -36,18 +36,18 @@ pub(super) struct Summary {
     overwritten: Count,
     unchanged: Count,
     skipped: Count,
-    skipped_keys: Vec<(Key, Skip)>,
+    skipped_keys: Vec<(Key, SkipReason)>,
     /// Keys whose write has an unknown outcome.
     pub(super) unknown: u64,
 }
 
 impl Summary {
-    pub(super) fn count(&mut self, key: &Key, bytes: usize, outcome: Outcome) {
+    pub(super) fn count(&mut self, key: &Key, bytes: usize, outcome: RestoreOutcome) {
         let count = match outcome {
-            Outcome::Created => &mut self.created,
-            Outcome::Overwritten => &mut self.overwritten,
-            Outcome::Unchanged => &mut self.unchanged,
-            Outcome::Skipped(reason) => {
+            RestoreOutcome::Created => &mut self.created,
+            RestoreOutcome::Overwritten => &mut self.overwritten,
+            RestoreOutcome::Unchanged => &mut self.unchanged,
+            RestoreOutcome::Skipped(reason) => {
                 self.skipped_keys.push((key.clone(), reason));
                 &mut self.skipped
             }
@@ -71,11 +71,11 @@ impl Summary {
     /// Prints the result of a complete restore. `at` is the point in time in an archive.
     pub(super) fn print(
         mut self,
-        format: Format,
+        format: OutputFormat,
         restore: &Restore,
         at: Option<String>,
         revisions_raised: Option<bool>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CommandError> {
         self.skipped_keys.sort();
         let restored = self.written().plus(self.unchanged);
         let writes = if restore.dry_run { 0 } else { self.written().keys };
@@ -85,7 +85,7 @@ impl Summary {
             ("unchanged", self.unchanged),
             ("skipped", self.skipped),
         ];
-        if format == Format::Json {
+        if format == OutputFormat::Json {
             let mut result = restored.json();
             result["writes"] = writes.into();
             result["dry_run"] = restore.dry_run.into();
@@ -128,13 +128,15 @@ impl Summary {
     fn list_skipped(&self) {
         for (key, reason) in self.skipped_keys.iter().take(LISTED_MAX) {
             let reason = match reason {
-                Skip::HasTtl => "it has a TTL and may be a held lock or lease (see --over-ttl)",
-                Skip::Modified => "another client wrote it during the restore",
+                SkipReason::HasTtl => {
+                    "it has a TTL and may be a held lock or lease (see --over-ttl)"
+                }
+                SkipReason::Modified => "another client wrote it during the restore",
             };
-            say(format_args!("tandem: skipped {}: {reason}", text::shown(key)));
+            print_stderr(format_args!("tandem: skipped {}: {reason}", text::escaped(key)));
         }
         if let more @ 1.. = self.skipped_keys.len().saturating_sub(LISTED_MAX) {
-            say(format_args!(
+            print_stderr(format_args!(
                 "tandem: skipped {more_keys}; -o json lists all skipped keys",
                 more_keys = counted(more, "more key")
             ));
@@ -144,14 +146,14 @@ impl Summary {
     /// Extends the failure of a restore of `total` keys with the progress so far and the remedy.
     pub(super) fn incomplete(
         &self,
-        failure: Failure,
+        failure: CommandError,
         total: u64,
         restore: &Restore,
         at: Option<String>,
-    ) -> Failure {
-        let Failure { exit, message: cause } = failure;
+    ) -> CommandError {
+        let CommandError { exit, message: cause } = failure;
         if restore.dry_run {
-            return Failure { exit, message: format!("{cause}; the dry run wrote nothing") };
+            return CommandError { exit, message: format!("{cause}; the dry run wrote nothing") };
         }
         let Count { keys, bytes } = self.written();
         let unknown = match self.unknown {
@@ -165,15 +167,15 @@ impl Summary {
             "{cause}\ntandem: the restore is incomplete: {keys} of {total} keys ({bytes} bytes) \
              were written{unknown}; to finish it, run the command again with --over{over}{at}"
         );
-        Failure { exit, message }
+        CommandError { exit, message }
     }
 }
 
-fn skipped_json((key, reason): &(Key, Skip)) -> Value {
+fn skipped_json((key, reason): &(Key, SkipReason)) -> Value {
     let mut object = output::bytes_field("key", key);
     let reason = match reason {
-        Skip::HasTtl => "has_ttl",
-        Skip::Modified => "modified",
+        SkipReason::HasTtl => "has_ttl",
+        SkipReason::Modified => "modified",
     };
     object.insert("reason".to_owned(), reason.into());
     object.into()

@@ -9,8 +9,8 @@ use tandem_server::Exit;
 
 use super::selection::{Index, Selection};
 use crate::backup::{in_parallel, threads_under_load};
-use crate::context::Context;
-use crate::failure::Failure;
+use crate::context::CommandContext;
+use crate::failure::CommandError;
 
 /// An error message shows at most this many bytes of a key.
 const KEY_SHOWN_MAX: usize = 80;
@@ -45,25 +45,25 @@ impl Demand {
 
 /// Returns the number of keys to restore.
 pub(super) fn check(
-    context: &Context,
+    context: &CommandContext,
     session: &Session,
     selection: &Selection<'_>,
-) -> Result<u64, Failure> {
+) -> Result<u64, CommandError> {
     let demand = Mutex::new(Demand { unmatched: selection.prefixes.to_vec(), ..Demand::default() });
     let threads = threads_under_load(&context.limits);
     in_parallel(threads, &selection.point.manifest.sets, |file| {
         let index = selection.index(file)?;
         demand.lock().unwrap_or_else(PoisonError::into_inner).add(&index);
-        Ok::<(), Failure>(())
+        Ok::<(), CommandError>(())
     })?;
     let Demand { keys, unmatched, longest_key, largest_value } =
         demand.into_inner().unwrap_or_else(PoisonError::into_inner);
     if let Some(prefix) = unmatched.iter().find(|prefix| !prefix.is_empty()) {
         let at = selection.point.at().map(|at| format!(" as of {at}")).unwrap_or_default();
-        let prefix = text::shown(prefix);
+        let prefix = text::escaped(prefix);
         let message =
             format!("the backup has no key with the prefix {prefix}{at}; nothing was written");
-        return Err(Failure { exit: Exit::NotFound, message });
+        return Err(CommandError { exit: Exit::NotFound, message });
     }
     for (key, value_bytes) in [(longest_key, 0), largest_value] {
         if !key.is_empty() {
@@ -76,7 +76,7 @@ pub(super) fn check(
 /// Asks whether the cluster accepts a write of this size. The servers' limits may be lower than
 /// those in this client's `cluster.toml`, so it sends a compare-and-swap that cannot succeed: no
 /// key has revision 0.0.
-fn probe(session: &Session, key: &Key, value_bytes: usize) -> Result<(), Failure> {
+fn probe(session: &Session, key: &Key, value_bytes: usize) -> Result<(), CommandError> {
     let impossible = Expect::Revision(Revision::default());
     let value = Some(vec![0; value_bytes].into());
     let error = match block_on(session.cas(key.clone(), impossible, value)) {
@@ -89,16 +89,16 @@ fn probe(session: &Session, key: &Key, value_bytes: usize) -> Result<(), Failure
             ("the value of", value_bytes, "value_bytes_max", limit)
         }
         _ => {
-            let Failure { exit, message } = error.into();
+            let CommandError { exit, message } = error.into();
             let message =
                 format!("cannot check the cluster's limits: {message}; nothing was written");
-            return Err(Failure { exit, message });
+            return Err(CommandError { exit, message });
         }
     };
-    let shown = text::shown(&key[..key.len().min(KEY_SHOWN_MAX)]);
+    let shown = text::escaped(&key[..key.len().min(KEY_SHOWN_MAX)]);
     let message = format!(
         "{part} {shown} is {bytes} bytes long, but the cluster's limit is {limit}; raise \
          {setting} in cluster.toml, or exclude the key with --prefix; nothing was written"
     );
-    Err(Failure { exit: Exit::Refused, message })
+    Err(CommandError { exit: Exit::Refused, message })
 }

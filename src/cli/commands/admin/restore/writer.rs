@@ -17,13 +17,13 @@ use tandem_protocol::types::Record;
 use tandem_server::Exit;
 use tandem_server::process::inherited::Interrupts;
 
-use super::key::{KeyRestore, Policy};
+use super::key::{ConflictPolicy, KeyRestore};
 use super::rate_limit::RateLimit;
 use super::selection::Selection;
 use super::summary::Summary;
-use crate::backup::file::Block;
+use crate::backup::file::BackupBlock;
 use crate::backup::manifest::SetFile;
-use crate::failure::Failure;
+use crate::failure::CommandError;
 
 /// The limits on the keys in flight for each key set, and on their bytes. A single key may exceed
 /// the byte limit.
@@ -38,11 +38,11 @@ const GRACE: Span = Span::from_millis(2_000);
 
 /// The state that the writers of all key sets share.
 pub(super) struct Shared {
-    pub(super) policy: Policy,
+    pub(super) policy: ConflictPolicy,
     pub(super) rate_limit: RateLimit,
     pub(super) interrupts: Interrupts,
     /// The first failure.
-    pub(super) failure: Mutex<Option<Failure>>,
+    pub(super) failure: Mutex<Option<CommandError>>,
     pub(super) failed: AtomicBool,
     pub(super) summary: Mutex<Summary>,
 }
@@ -51,7 +51,7 @@ pub(super) struct Shared {
 pub(super) struct Stopped;
 
 impl Shared {
-    fn fail(&self, failure: Failure) -> Stopped {
+    fn fail(&self, failure: CommandError) -> Stopped {
         self.failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(failure);
         self.failed.store(true, Ordering::Relaxed);
         Stopped
@@ -63,17 +63,17 @@ impl Shared {
         }
         let Some(signal) = self.interrupts.caught() else { return Ok(()) };
         let message = format!("interrupted by {}", signal.name);
-        Err(self.fail(Failure { exit: Exit::Command(signal.exit_code), message }))
+        Err(self.fail(CommandError { exit: Exit::Command(signal.exit_code), message }))
     }
 
-    pub(super) fn finish(self) -> (Summary, Result<(), Failure>) {
+    pub(super) fn finish(self) -> (Summary, Result<(), CommandError>) {
         let failure = self.failure.into_inner().unwrap_or_else(PoisonError::into_inner);
         let summary = self.summary.into_inner().unwrap_or_else(PoisonError::into_inner);
         (summary, failure.map_or(Ok(()), Err))
     }
 }
 
-pub(super) struct Writer<'a> {
+pub(super) struct RestoreWriter<'a> {
     shared: &'a Shared,
     pipeline: CommandPipeline,
     waker: Waker,
@@ -92,9 +92,9 @@ impl Wake for Unpark {
     }
 }
 
-impl<'a> Writer<'a> {
-    pub(super) fn new(session: &Session, shared: &'a Shared) -> Writer<'a> {
-        Writer {
+impl<'a> RestoreWriter<'a> {
+    pub(super) fn new(session: &Session, shared: &'a Shared) -> RestoreWriter<'a> {
+        RestoreWriter {
             shared,
             pipeline: session.command_pipeline(),
             waker: Arc::new(Unpark(thread::current())).into(),
@@ -144,9 +144,9 @@ impl<'a> Writer<'a> {
             shared.proceed()?;
             let (block, bytes) = source.next().map_err(fail)?;
             let records = match block {
-                Block::Records(records) | Block::Changes { records, .. } => records,
-                Block::Ttls(_) => Vec::new(),
-                Block::End { .. } => break,
+                BackupBlock::Records(records) | BackupBlock::Changes { records, .. } => records,
+                BackupBlock::Ttls(_) => Vec::new(),
+                BackupBlock::End { .. } => break,
             };
             for Record { key, value, .. } in records {
                 if let Some(&version) = index.get(&key).filter(|it| it.block == number) {
@@ -195,7 +195,7 @@ impl<'a> Writer<'a> {
         }
     }
 
-    fn wait_while(&mut self, is_busy: impl Fn(&Writer<'_>) -> bool) -> Result<(), Stopped> {
+    fn wait_while(&mut self, is_busy: impl Fn(&RestoreWriter<'_>) -> bool) -> Result<(), Stopped> {
         while is_busy(self) {
             self.shared.proceed()?;
             self.poll(POLL);

@@ -2,7 +2,7 @@
 
 use tandem_protocol::message::Membership;
 
-use crate::command::{Command, Task};
+use crate::command::{CliCommand, Task};
 use crate::commands::admin::moves::MembershipArgs;
 use crate::parser::globals::Globals;
 
@@ -15,7 +15,7 @@ pub struct Args {
     server: MembershipArgs,
 }
 
-impl Command for Args {
+impl CliCommand for Args {
     fn validate(self, _: &Globals) -> Result<Task, String> {
         Ok(self.server.into_task(Membership::Joined))
     }

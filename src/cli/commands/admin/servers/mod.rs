@@ -3,11 +3,13 @@
 mod allow;
 mod forbid;
 
-use crate::command::Entry;
+use crate::command::CommandEntry;
 
 /// Forbid or allow a server's membership in the cluster.
 #[derive(Debug, clap::Args)]
 pub struct Args {}
 
-pub const COMMANDS: &[Entry] =
-    &[Entry::command::<forbid::Args>("forbid"), Entry::command::<allow::Args>("allow")];
+pub const COMMANDS: &[CommandEntry] = &[
+    CommandEntry::command::<forbid::Args>("forbid"),
+    CommandEntry::command::<allow::Args>("allow"),
+];

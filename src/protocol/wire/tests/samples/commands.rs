@@ -130,11 +130,11 @@ pub(in crate::wire::tests) fn replies() -> Vec<(&'static str, Reply)> {
         ("reply.empty_key", refused(Refusal::EmptyKey)),
         ("reply.below_floor", refused(Refusal::BelowWriteFloor { copies: 1, floor: 2 })),
         ("reply.lost", refused(Refusal::Lost)),
-        ("reply.unborn", refused(Refusal::Unborn)),
+        ("reply.unborn", refused(Refusal::Uninitialized)),
         ("reply.unknown_set", refused(Refusal::UnknownSet)),
         ("reply.unsupported", refused(Refusal::Unsupported)),
         ("reply.malformed", refused(Refusal::Malformed)),
-        ("reply.too_many_expire", refused(Refusal::TooManyExpire { bytes_max: 524_288 })),
+        ("reply.too_many_expire", refused(Refusal::TooManyTtls { bytes_max: 524_288 })),
         ("reply.full", refused(Refusal::Full { server: ServerId(2) })),
         ("reply.permission_denied", refused(Refusal::PermissionDenied)),
         ("reply.certificate_revoked", refused(Refusal::CertificateRevoked)),
@@ -157,7 +157,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ClusterRequest::SetMembership { server: ServerId(2), membership: Membership::Removed };
     let others = [
         ("peer.backfill", Message::Peer(backfill())),
-        ("to_meta.old_copy_kept", Message::ToMeta(ToMeta::OldCopyKept(seal))),
+        ("to_meta.old_copy_kept", Message::ToMeta(ToMeta::StaleReplicaLossEpoch(seal))),
         ("cluster_request.lost_writes", Message::ClusterRequest(ClusterRequest::LostWrites)),
         ("cluster_request.set_membership", Message::ClusterRequest(membership)),
         ("cluster_request.ping", Message::ClusterRequest(ClusterRequest::Ping)),

@@ -16,7 +16,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         Record { key: Bytes::from_static(b"key\x30\x75\0\0\0\0\0\0\x2c\x01\0\0\x02"), ..record() };
     let grant = Grant { write: vec!["app/".into()], requests: Some(300), ..Grant::default() };
     let access = Access { grants: Some([("app".to_owned(), grant)].into()) };
-    let disk = Disk { place: Place([7; 16]), age: Age(300) };
+    let disk = DiskIdentity { directory_id: DirectoryId([7; 16]), generation: DiskGeneration(300) };
     let end = LogEnd { set: SET, epoch: EPOCH, op: Op(1_000) };
     let (logs, known) = (vec![end], Some(configuration()));
     let sets = vec![
@@ -36,7 +36,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
             "peer.run_holds",
             Message::Peer(PeerMessage::RunHolds {
                 set: SET,
-                run: RunId(5),
+                run: CopyRunId(5),
                 writes: vec![LogId { epoch: EPOCH, op: Op(900) }],
             }),
         ),
@@ -62,32 +62,35 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ),
         (
             "peer.ask_point",
-            Message::Peer(PeerMessage::AskPoint { asked: Time(7_000), sets: vec![(SET, EPOCH)] }),
+            Message::Peer(PeerMessage::ReadIndexRequest {
+                asked: Time(7_000),
+                sets: vec![(SET, EPOCH)],
+            }),
         ),
         (
             "peer.point",
-            Message::Peer(PeerMessage::Point {
+            Message::Peer(PeerMessage::ReadIndex {
                 asked: Time(7_000),
                 sets: vec![(SET, EPOCH, Op(1_000))],
             }),
         ),
-        ("to_meta.enroll", Message::ToMeta(ToMeta::Enroll { registration, disk, logs })),
+        ("to_meta.enroll", Message::ToMeta(ToMeta::RegisterWithDisk { registration, disk, logs })),
         (
             "to_meta.enroll_with",
-            Message::ToMeta(ToMeta::EnrollWith { registration: again, disk, sets }),
+            Message::ToMeta(ToMeta::RegisterWithSets { registration: again, disk, sets }),
         ),
         (
             "to_meta.takes",
-            Message::ToMeta(ToMeta::Takes { own: sizes, accepts: SizeLimits { ..sizes } }),
+            Message::ToMeta(ToMeta::SizeLimits { own: sizes, accepts: SizeLimits { ..sizes } }),
         ),
-        ("to_server.accept", Message::ToServer(ToServer::Accept(sizes))),
+        ("to_server.accept", Message::ToServer(ToServer::SizeLimits(sizes))),
         ("to_server.access", Message::ToServer(ToServer::Access(access))),
-        ("to_meta.stored", Message::ToMeta(ToMeta::Stored([("app".to_owned(), 300)].into()))),
+        ("to_meta.stored", Message::ToMeta(ToMeta::QuotaUsage([("app".to_owned(), 300)].into()))),
         ("to_server.over_quota", Message::ToServer(ToServer::OverQuota(["app".to_owned()].into()))),
-        ("to_server.start_over", Message::ToServer(ToServer::StartOver)),
-        ("to_meta.aged", Message::ToMeta(ToMeta::Aged { age: Age(300) })),
-        ("to_server.delayed.alive", delayed(Delay::Alive { member: member(2) })),
-        ("to_server.delayed.needed", delayed(Delay::Needed { member: member(2) })),
+        ("to_server.start_over", Message::ToServer(ToServer::Restart)),
+        ("to_meta.aged", Message::ToMeta(ToMeta::DiskGeneration { age: DiskGeneration(300) })),
+        ("to_server.delayed.alive", delayed(RegistrationDelay::Alive { member: member(2) })),
+        ("to_server.delayed.needed", delayed(RegistrationDelay::Needed { member: member(2) })),
         (
             "meta_request.fence_alive",
             Message::ClusterRequest(ClusterRequest::FenceAlive { member: member(2) }),

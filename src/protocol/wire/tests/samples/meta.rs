@@ -1,7 +1,7 @@
 //! Requests to the metaserver, and the answers to them.
 
 use super::*;
-use crate::records::{Recovery, Step};
+use crate::records::{Recovery, RecoveryStep};
 use crate::status::{ServerState, ServerStatus, SetStatus, Status};
 
 pub(super) fn requests() -> Vec<(&'static str, ClusterRequest)> {
@@ -22,8 +22,8 @@ pub(super) fn requests() -> Vec<(&'static str, ClusterRequest)> {
 }
 
 pub(super) fn answers() -> Vec<(&'static str, ClusterAnswer)> {
+    use RecoveryStep::{CopyPrimary, CopySecondary, Done, Invalidate, Resume};
     use ServerState::{Dead, Expected, Leaving, Suspected, Up};
-    use Step::{CopyPrimary, CopySecondary, Done, Invalidate, Resume};
     use StopPhase::{Ending, Over, Quiescing};
     use StopState::{Ended, Quiet, Unreached};
     let server = |state| ServerStatus {
@@ -87,11 +87,15 @@ pub(super) fn answers() -> Vec<(&'static str, ClusterAnswer)> {
         ("meta_answer.over", stopping(Over)),
         ("meta_answer.disk_full", refused(ClusterRefusal::DiskFull)),
         ("meta_answer.own_space", {
-            ClusterAnswer::OwnSpace(OwnSpace { space: SPACE, directory: "d".into(), waits: true })
+            ClusterAnswer::OwnSpace(MetaserverSpace {
+                space: SPACE,
+                directory: "d".into(),
+                waits: true,
+            })
         }),
         ("meta_answer.credentials", {
             let servers =
-                vec![(ServerId(1), CredentialFacts { authority_ends: None, ..CREDENTIALS })];
+                vec![(ServerId(1), CertificateValidity { authority_ends: None, ..CREDENTIALS })];
             ClusterAnswer::Credentials(CredentialsReport { metaserver: CREDENTIALS, servers })
         }),
     ]

@@ -2,11 +2,12 @@
 
 use super::*;
 use crate::message::{
-    CausesReport, CredentialFacts, CredentialsReport, ElasticReport, Ending, LostWrites,
-    MetaserverState, MetaserverStatus, Next, Overview, OwnSpace, PlannedWork, SetLoss, Shortage,
+    CausesReport, CertificateValidity, CredentialsReport, ElasticReport, LostWrites,
+    MetaserverSpace, MetaserverState, MetaserverStatus, Overview, PlannedWork, ProcessExit,
+    ReplicaShortage, SetLoss, ShortageAction,
 };
-use crate::records::Cause;
-use crate::space::{Level, Resource, Space};
+use crate::records::PlannedCause;
+use crate::space::{Resource, SpaceLevel, SpaceUsage};
 
 fn with(fill: impl FnOnce(&mut Overview)) -> Message {
     let mut overview = Overview::default();
@@ -16,22 +17,27 @@ fn with(fill: impl FnOnce(&mut Overview)) -> Message {
 
 pub(super) fn all() -> Vec<(&'static str, Message)> {
     let server = ServerId(2);
-    let space = Space { level: Level::Soft, of: Resource::Disk, used: 86, capacity: 100 };
+    let space = SpaceUsage { level: SpaceLevel::Soft, of: Resource::Disk, used: 86, capacity: 100 };
     let loss = SetLoss { set: SET, lost: true, committed: Op(7), copies: Vec::new(), gone: None };
     let lost = LostWrites { set: SET, epoch: EPOCH, count: 3 };
-    let shortage = Shortage { server, sets: vec![SET], next: Next::Copied };
-    let own = OwnSpace { space, directory: "meta".to_owned(), waits: false };
-    let metaserver = CredentialFacts { ends: 9, authority_ends: None, authorities: 1 };
+    let shortage = ReplicaShortage { server, sets: vec![SET], next: ShortageAction::Copied };
+    let own = MetaserverSpace { space, directory: "meta".to_owned(), waits: false };
+    let metaserver = CertificateValidity { ends: 9, authority_ends: None, authorities: 1 };
     let credentials = CredentialsReport { metaserver, servers: Vec::new() };
     let [status, words, log] = ["exit status: 3", "why", "log"].map(str::to_owned);
-    let ending = Ending { server, process: 77, status, words, log };
+    let ending = ProcessExit { server, process: 77, status, words, log };
     let elastic = ElasticReport { spares: vec![server], ..ElasticReport::default() };
     let (address, state) = (Some("meta-2:4700".to_owned()), MetaserverState::Standby);
     let standby = MetaserverStatus { id: 2, address, state, process: Some(77) };
     let causes = CausesReport {
         failures: 1,
-        planned_totals: Cause::ALL.into_iter().zip(2..).collect(),
-        planned: vec![PlannedWork { cause: Cause::Drain, server, replicas: 6, is_done: false }],
+        planned_totals: PlannedCause::ALL.into_iter().zip(2..).collect(),
+        planned: vec![PlannedWork {
+            cause: PlannedCause::Drain,
+            server,
+            replicas: 6,
+            is_done: false,
+        }],
         stopped: vec![server],
     };
     vec![
@@ -41,10 +47,13 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("overview.lost_writes", with(|it| it.lost_writes = vec![lost])),
         ("overview.shortages", with(|it| it.shortages = vec![shortage])),
         ("overview.spaces", with(|it| it.spaces = vec![(server, space)])),
-        ("overview.own", with(|it| it.own = Some(own))),
+        ("overview.own", with(|it| it.metaserver_space = Some(own))),
         ("overview.certificates", with(|it| it.certificates = Some(credentials))),
-        ("overview.endings", with(|it| it.endings = vec![ending])),
-        ("overview.patience", with(|it| it.patience = vec![(server, Span::from_millis(250))])),
+        ("overview.endings", with(|it| it.process_exits = vec![ending])),
+        (
+            "overview.patience",
+            with(|it| it.failure_timeouts = vec![(server, Span::from_millis(250))]),
+        ),
         ("overview.settings", with(|it| it.settings = Some(Default::default()))),
         ("overview.elastic", with(|it| it.elastic = elastic)),
         ("overview.metaservers", with(|it| it.metaservers = vec![standby])),

@@ -8,9 +8,14 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     let answer = Message::ClusterAnswer;
     let refused = |refusal| answer(ClusterAnswer::Refused(refusal));
     let within = Span::from_millis(48_000);
-    let next = [Next::Copied, Next::Replaced { within }, Next::NoRoom, Next::Waited];
-    let shortage = |next| Shortage { server: ServerId(3), sets: vec![SET], next };
-    let ending = Ending {
+    let next = [
+        ShortageAction::Copied,
+        ShortageAction::Replaced { within },
+        ShortageAction::NoRoom,
+        ShortageAction::Waited,
+    ];
+    let shortage = |next| ReplicaShortage { server: ServerId(3), sets: vec![SET], next };
+    let ending = ProcessExit {
         server: ServerId(3),
         process: 4_242,
         status: "exit status: 3".to_owned(),
@@ -18,7 +23,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         log: "state/server-3/server.log".to_owned(),
     };
     let as_of = Revision { loss_epoch: LossEpoch(1), op: Op(9) };
-    let lifetimes = Lifetimes { as_of, keys: vec![("lock".into(), 30_000)] };
+    let lifetimes = KeyTtls { as_of, keys: vec![("lock".into(), 30_000)] };
     let write = Position { loss_epoch: LossEpoch(1), epoch: Epoch(4), op: Op(9) };
     vec![
         ("meta_request.shortages", request(ClusterRequest::Shortages)),
@@ -54,8 +59,8 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
                 spares: vec![ServerId(4)],
                 decisions: vec![(
                     Span(300),
-                    Decision {
-                        choice: Choice::Retire(ServerId(4), Pressure::Load(7)),
+                    ElasticDecision {
+                        choice: ElasticAction::Retire(ServerId(4), ScalingReason::Load(7)),
                         is_dry: false,
                     },
                 )],
@@ -135,14 +140,22 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
                 epoch: Epoch(4),
                 entries: vec![entry(
                     Change::Several(vec![
-                        Part { key: bytes("a"), value: Some(bytes("1")), expiry: None },
-                        Part { key: bytes("b"), value: None, expiry: None },
-                        Part { key: bytes("c"), value: Some(bytes("2")), expiry: Some(Expiry(9)) },
+                        TransactionChange {
+                            key: bytes("a"),
+                            value: Some(bytes("1")),
+                            expiry: None,
+                        },
+                        TransactionChange { key: bytes("b"), value: None, expiry: None },
+                        TransactionChange {
+                            key: bytes("c"),
+                            value: Some(bytes("2")),
+                            expiry: Some(Expiry(9)),
+                        },
                     ]),
                     Written::Stored,
                 )],
                 commit: Op(999),
-                ask: LeaseAsk { sent: Time(5), lease: Span::from_millis(150) },
+                lease_request: LeaseRequest { sent: Time(5), lease: Span::from_millis(150) },
             }),
         ),
     ]

@@ -10,7 +10,7 @@ use tandem_protocol::message::Refusal;
 use tandem_protocol::types::Key;
 
 use super::queue::QueuedRequest;
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 
 /// The latched keys, and the writes that wait for each.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
@@ -33,7 +33,7 @@ impl KeyLatches {
     }
 
     /// Makes a write wait for the latched `key`, or refuses it if too many are waiting.
-    pub fn wait(&mut self, ctx: &mut Context<'_>, key: &Key, queued: QueuedRequest) {
+    pub fn wait(&mut self, ctx: &mut ReplicaContext<'_>, key: &Key, queued: QueuedRequest) {
         match self.waiting.get_mut(key) {
             Some(waiting) if waiting.len() < ctx.limits.queue_requests_max => {
                 waiting.push_back(queued)

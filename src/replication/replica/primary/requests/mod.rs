@@ -28,7 +28,7 @@ use self::reads::PendingReads;
 use self::uncommitted::UncommittedWrites;
 use super::watch::WaitingWatches;
 use super::write::PendingTransaction;
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
 /// All unanswered requests of one primary.
@@ -53,15 +53,15 @@ impl Requests {
     }
 
     /// Drops the waiting requests of a client. Its admitted writes still commit.
-    pub fn on_client_gone(&mut self, link: LinkId) {
-        self.queue.on_client_gone(link);
-        self.primary_acks.on_client_gone(link);
-        self.watches.on_client_gone(link);
+    pub fn on_client_disconnected(&mut self, link: LinkId) {
+        self.queue.on_client_disconnected(link);
+        self.primary_acks.on_client_disconnected(link);
+        self.watches.on_client_disconnected(link);
     }
 
     /// Redirects all requests to the next primary. A request without a log entry has had no effect.
     /// The outcome of a write with an entry is unknown, so its reply is `Moved`.
-    pub fn redirect(self, state: &ReplicaState, ctx: &mut Context<'_>) {
+    pub fn redirect(self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         let (queued, waiters) = self.queue.into_parts();
         let transactions = self.transactions.into_iter().map(PendingTransaction::into_request);
         let waiting = self.latches.into_waiting().chain(transactions).chain(queued);

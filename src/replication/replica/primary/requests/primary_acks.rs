@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use tandem_protocol::types::{Entry, Key, KeyChange, LinkId, Op, Ticket};
+use tandem_protocol::types::{Entry, Key, KeyChange, LinkId, Op, RequestHandle};
 
 /// The uncommitted writes with `AckLevel::Primary`.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct PrimaryAcks {
     /// The writes that wait for the primary's own log, ordered by op.
-    waiting: VecDeque<(Op, Ticket)>,
+    waiting: VecDeque<(Op, RequestHandle)>,
     /// The newest acknowledged but uncommitted write of each key.
     acknowledged: BTreeMap<Key, Op>,
 }
@@ -19,12 +19,12 @@ impl PrimaryAcks {
         self.waiting.is_empty()
     }
 
-    pub fn push(&mut self, op: Op, ticket: Ticket) {
+    pub fn push(&mut self, op: Op, ticket: RequestHandle) {
         self.waiting.push_back((op, ticket));
     }
 
     /// Removes the next waiting write with an op up to `through`.
-    pub fn pop(&mut self, through: Op) -> Option<(Op, Ticket)> {
+    pub fn pop(&mut self, through: Op) -> Option<(Op, RequestHandle)> {
         self.waiting.pop_front_if(|(op, _)| *op <= through)
     }
 
@@ -39,7 +39,7 @@ impl PrimaryAcks {
     }
 
     /// Forgets a committed entry. Returns its ticket if it has not been acknowledged.
-    pub fn on_commit(&mut self, entry: &Entry) -> Option<Ticket> {
+    pub fn on_commit(&mut self, entry: &Entry) -> Option<RequestHandle> {
         if self.acknowledged.is_empty() && self.waiting.is_empty() {
             return None;
         }
@@ -51,11 +51,11 @@ impl PrimaryAcks {
         self.pop(entry.op).map(|(_, ticket)| ticket)
     }
 
-    pub(super) fn on_client_gone(&mut self, link: LinkId) {
+    pub(super) fn on_client_disconnected(&mut self, link: LinkId) {
         self.waiting.retain(|(_, ticket)| ticket.link != link);
     }
 
-    pub(super) fn into_tickets(self) -> impl Iterator<Item = Ticket> {
+    pub(super) fn into_tickets(self) -> impl Iterator<Item = RequestHandle> {
         self.waiting.into_iter().map(|(_, ticket)| ticket)
     }
 }

@@ -8,15 +8,15 @@ use std::collections::VecDeque;
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::{Consistency, Footprint, Refusal, Request};
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{KeySet, LinkId, Op, Ticket};
+use tandem_protocol::types::{KeySet, LinkId, Op, RequestHandle};
 
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::primary::write::Unchanged;
 
 /// A request that has had no effect yet.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct QueuedRequest {
-    pub ticket: Ticket,
+    pub ticket: RequestHandle,
     pub request: Request,
     /// The request is refused if it is still queued at this time.
     pub deadline: Time,
@@ -41,7 +41,7 @@ pub enum Queue {
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum CommitWaiter {
     /// The write of that entry, or a retry of it.
-    Write(Ticket),
+    Write(RequestHandle),
     /// A write that changes nothing, given the value that the entry wrote. Its reply is a read of
     /// that value (rule 2). It has had no effect, so it counts as queued.
     Unchanged(Box<QueuedRequest>, Unchanged),
@@ -62,7 +62,7 @@ pub struct RequestQueue {
 }
 
 impl QueuedRequest {
-    pub fn new(ctx: &Context<'_>, ticket: Ticket, request: Request) -> QueuedRequest {
+    pub fn new(ctx: &ReplicaContext<'_>, ticket: RequestHandle, request: Request) -> QueuedRequest {
         QueuedRequest {
             ticket,
             request,
@@ -105,7 +105,7 @@ impl RequestQueue {
 
     /// Whether the limits and its deadline allow `queued` to wait. A large request needs space only
     /// in the worker's budget, because it may never fit into the budget of one key set.
-    fn can_hold(&self, ctx: &Context<'_>, queued: &QueuedRequest) -> bool {
+    fn can_hold(&self, ctx: &ReplicaContext<'_>, queued: &QueuedRequest) -> bool {
         let bytes = queued.bytes();
         let has_space = self.bytes + bytes <= ctx.limits.queue_bytes_max
             || bytes > LARGE_BYTES
@@ -114,7 +114,7 @@ impl RequestQueue {
     }
 
     /// Queues a request, or refuses it with `Busy`.
-    pub fn push(&mut self, ctx: &mut Context<'_>, queued: QueuedRequest) {
+    pub fn push(&mut self, ctx: &mut ReplicaContext<'_>, queued: QueuedRequest) {
         if !self.can_hold(ctx, &queued) {
             return ctx.refuse(queued.ticket, Refusal::Busy);
         }
@@ -142,7 +142,7 @@ impl RequestQueue {
     }
 
     /// Asks the worker's `ScanScheduler` for a turn if scans are queued.
-    pub fn schedule_scans(&mut self, ctx: &mut Context<'_>, set: KeySet) {
+    pub fn schedule_scans(&mut self, ctx: &mut ReplicaContext<'_>, set: KeySet) {
         if !self.is_scan_scheduled && !self.queues[Queue::Scans as usize].is_empty() {
             self.is_scan_scheduled = true;
             ctx.pending.scans.enqueue(set);
@@ -181,14 +181,14 @@ impl RequestQueue {
     }
 
     /// Makes the write `ticket` wait for the commit of `op`.
-    pub fn await_commit(&mut self, op: Op, ticket: Ticket) {
+    pub fn await_commit(&mut self, op: Op, ticket: RequestHandle) {
         self.insert_commit_waiter(op, CommitWaiter::Write(ticket));
     }
 
     /// Delays an outcome that depends on the uncommitted entry `op`, or refuses the request.
     pub fn await_commit_unchanged(
         &mut self,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         op: Op,
         queued: QueuedRequest,
         outcome: Unchanged,
@@ -219,7 +219,7 @@ impl RequestQueue {
         Some(waiter)
     }
 
-    pub(super) fn on_client_gone(&mut self, link: LinkId) {
+    pub(super) fn on_client_disconnected(&mut self, link: LinkId) {
         self.extract(|queued| queued.ticket.link == link);
         self.commit_waiters
             .retain(|(_, it)| !matches!(it, CommitWaiter::Write(ticket) if ticket.link == link));

@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{Key, Op, Ticket};
+use tandem_protocol::types::{Key, Op, RequestHandle};
 
 use super::queue::QueuedRequest;
 use crate::effect::ReadToken;
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::primary::resync::ChunkRead;
 
 /// The purpose of a read. The type is kept small, because every `get` moves it several times.
@@ -16,7 +16,7 @@ use crate::replica::primary::resync::ChunkRead;
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum PendingRead {
     /// A client's read of one key.
-    Point { ticket: Ticket, kind: PointRead, deadline: Time, started_at: Op },
+    Point { ticket: RequestHandle, kind: PointRead, deadline: Time, started_at: Op },
     /// A client's range read.
     Scan { queued: Box<QueuedRequest>, started_at: Op },
     /// The current value for a conditional write.
@@ -49,7 +49,7 @@ impl PendingReads {
     }
 
     /// Registers a read, and returns the token for its `StoreRead`.
-    pub fn start(&mut self, ctx: &mut Context<'_>, read: PendingRead) -> ReadToken {
+    pub fn start(&mut self, ctx: &mut ReplicaContext<'_>, read: PendingRead) -> ReadToken {
         let token = ctx.counters.next_read();
         self.reads.push_back((token, read));
         token
@@ -71,7 +71,7 @@ impl PendingReads {
         !self.reads.iter().all(|(_, read)| is_resync(read))
     }
 
-    pub(super) fn into_tickets(self) -> impl Iterator<Item = Ticket> {
+    pub(super) fn into_tickets(self) -> impl Iterator<Item = RequestHandle> {
         self.reads.into_iter().filter_map(|(_, read)| match read {
             PendingRead::Point { ticket, .. } => Some(ticket),
             PendingRead::Scan { queued, .. } | PendingRead::Evaluation { queued, .. } => {

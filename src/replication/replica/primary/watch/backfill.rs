@@ -14,7 +14,7 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::{Member, Op};
 
 use super::send_retention;
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::primary::Primary;
 use crate::replica::primary::replicate::send_prepare;
 use crate::replica::state::{ReplicaState, WatchPage};
@@ -37,7 +37,7 @@ impl Primary {
     pub(in crate::replica::primary) fn share_watch_history(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         member: Member,
     ) {
         let Some(follower) = self.followers.get_mut(member) else { return };
@@ -57,7 +57,7 @@ impl Primary {
     pub(in crate::replica::primary) fn continue_backfill(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         member: Member,
         acknowledged: Time,
     ) {

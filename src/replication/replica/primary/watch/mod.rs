@@ -15,13 +15,13 @@ pub use waiting::WaitingWatches;
 
 use tandem_protocol::message::{Command, PeerMessage, Refusal, Reply};
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{Entry, LinkId, Position, Ticket};
+use tandem_protocol::types::{Entry, LinkId, Position, RequestHandle};
 
 use self::waiting::WatchRequest;
 use super::Primary;
 use super::requests::QueuedRequest;
 use super::scan::changes_forgotten;
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::state::{RETENTION, ReplicaState, WatchPage};
 
 /// How often a primary renews the retention of its followers' histories.
@@ -44,7 +44,7 @@ impl Primary {
     pub(super) fn on_watch(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
     ) {
         let Command::Watch { ref prefix, after, bytes_max, .. } = queued.request.command else {
@@ -85,7 +85,7 @@ impl Primary {
     pub(super) fn notify_watches(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         entry: &Entry,
     ) {
         if state.watch.is_none() {
@@ -100,7 +100,11 @@ impl Primary {
         }
     }
 
-    pub(super) fn reply_to_due_watches(&mut self, state: &ReplicaState, ctx: &mut Context<'_>) {
+    pub(super) fn reply_to_due_watches(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+    ) {
         for (prefix, request) in self.requests.watches.take_due() {
             let page = state.watch_page(ctx, request.after, &prefix, request.bytes_max);
             reply_with_page(state, ctx, request.ticket, page);
@@ -111,7 +115,7 @@ impl Primary {
     fn notify_progress(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         predicate: impl Fn(&WatchRequest) -> bool,
     ) {
         self.requests.watches.notify_progress(state.log.committed(), predicate);
@@ -124,7 +128,7 @@ impl Primary {
     pub(super) fn maintain_watches(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         has_history_expired: bool,
     ) {
         if has_history_expired {
@@ -147,7 +151,7 @@ impl Primary {
         }
     }
 
-    fn renew_follower_retention(&self, state: &mut ReplicaState, ctx: &mut Context<'_>) {
+    fn renew_follower_retention(&self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
         let Some(watch) = &mut state.watch else { return };
         watch.timers.last_renewal = ctx.now;
         for link in self.followers.values().filter_map(|follower| follower.link) {
@@ -157,7 +161,7 @@ impl Primary {
 }
 
 /// Asks a follower to keep a history for as long as this primary does.
-fn send_retention(state: &ReplicaState, ctx: &mut Context<'_>, link: LinkId) {
+fn send_retention(state: &ReplicaState, ctx: &mut ReplicaContext<'_>, link: LinkId) {
     if let Some(watch) = &state.watch {
         let (set, keep) = (state.set, watch.expires_at().since(ctx.now));
         ctx.send(link, set, PeerMessage::Watched { set, keep });
@@ -175,15 +179,19 @@ fn is_in_log(state: &ReplicaState, position: Position) -> bool {
 }
 
 /// Replies to a watch request that asks for the current position.
-pub fn reply_with_position(state: &ReplicaState, ctx: &mut Context<'_>, ticket: Ticket) {
+pub fn reply_with_position(
+    state: &ReplicaState,
+    ctx: &mut ReplicaContext<'_>,
+    ticket: RequestHandle,
+) {
     ctx.reply(ticket, Reply::Events { position: state.position(), events: Vec::new() });
 }
 
 /// Replies with a page, or rejects the request if the history does not cover its position.
 fn reply_with_page(
     state: &ReplicaState,
-    ctx: &mut Context<'_>,
-    ticket: Ticket,
+    ctx: &mut ReplicaContext<'_>,
+    ticket: RequestHandle,
     page: Option<WatchPage>,
 ) {
     let reply = match page {

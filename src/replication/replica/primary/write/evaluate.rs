@@ -3,15 +3,16 @@
 //! Evaluation has no side effects. A new write command needs an arm in `Evaluator::evaluate`.
 
 use tandem_protocol::message::{
-    Action, Command, Expect, KeyUpdate, Only, Present, Refusal, Rejection, Reply, Updated,
+    Action, Command, CurrentValue, Expect, KeyUpdate, Only, Refusal, Rejection, Reply,
+    UpdateOutcome,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{
-    Change, Key, Part, Position, Record, Revision, ServerId, Value, Written,
+    Change, Key, Position, Record, Revision, ServerId, TransactionChange, Value, Written,
 };
 
 use super::ttl::{check_ttl_allowed, put};
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::state::{Found, ReplicaState};
 
 /// The contents of a write's log entry.
@@ -75,7 +76,7 @@ impl From<Refusal> for NoWrite {
 /// The read-only inputs of an evaluation.
 pub struct Evaluator<'a> {
     pub state: &'a ReplicaState,
-    pub ctx: &'a Context<'a>,
+    pub ctx: &'a ReplicaContext<'a>,
     /// While a server is full, writes that add data are refused.
     pub full_server: Option<ServerId>,
 }
@@ -160,7 +161,7 @@ impl Evaluator<'_> {
             }
             self.check_space(&change, found)?;
             let (value, expiry) = (change.value().cloned(), change.expiry());
-            parts.push(Part { key: update.key.clone(), value, expiry });
+            parts.push(TransactionChange { key: update.key.clone(), value, expiry });
         }
         if let Some(first) = parts.first() {
             let key = first.key.clone();
@@ -188,19 +189,19 @@ impl Evaluator<'_> {
         }
         let expiry = self.state.latest_expiry(key);
         let present =
-            found.as_ref().map(|&(ref value, revision)| Present { value, revision, expiry });
+            found.as_ref().map(|&(ref value, revision)| CurrentValue { value, revision, expiry });
         let bytes_max = self.ctx.policy.sizes.value_bytes_max;
-        match update.apply(present, operand, self.ctx.ttl_time(), bytes_max as usize) {
-            Updated::Changed(change, written) => {
+        match update.evaluate(present, operand, self.ctx.ttl_time(), bytes_max as usize) {
+            UpdateOutcome::Changed(change, written) => {
                 if change.expiry().is_some() {
                     check_ttl_allowed(self.state, self.ctx, key)?;
                 }
                 Ok(Some((change, written)))
             }
-            Updated::Same => Ok(None),
-            Updated::Unmet => Err(mismatch(found).into()),
-            Updated::Rejected(reason) => Err(Unchanged::Rejected(reason).into()),
-            Updated::TooLong => Err(Refusal::ValueTooLarge { bytes_max }.into()),
+            UpdateOutcome::Unchanged => Ok(None),
+            UpdateOutcome::Unmet => Err(mismatch(found).into()),
+            UpdateOutcome::Rejected(reason) => Err(Unchanged::Rejected(reason).into()),
+            UpdateOutcome::TooLong => Err(Refusal::ValueTooLarge { bytes_max }.into()),
         }
     }
 

@@ -22,30 +22,30 @@ use std::rc::Rc;
 
 use tandem_protocol::message::{AckLevel, Command, Refusal, Reply, Request};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::space::Level;
-use tandem_protocol::types::{Change, Entry, Key, Op, Origin, ServerId, Ticket, Written};
+use tandem_protocol::space::SpaceLevel;
+use tandem_protocol::types::{Change, Entry, Key, Op, Origin, RequestHandle, ServerId, Written};
 
 use self::evaluate::{Evaluator, Mutation, NoWrite};
 use self::ttl::{check_ttl_allowed, put};
 use super::Primary;
 use super::requests::{PendingRead, QueuedRequest};
-use crate::dedup::Known;
+use crate::dedup::DedupLookup;
 use crate::effect::StoreRead;
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::state::{Found, ReplicaState};
 
 /// The client of a write, and when it wants its reply.
 #[derive(Clone, Copy, Debug)]
-struct Writer {
-    ticket: Ticket,
+struct WriteRequester {
+    ticket: RequestHandle,
     origin: Option<Origin>,
     ack_level: AckLevel,
 }
 
-impl Writer {
-    fn of(queued: &QueuedRequest) -> Writer {
+impl WriteRequester {
+    fn of(queued: &QueuedRequest) -> WriteRequester {
         let Request { origin, ack_level, .. } = queued.request;
-        Writer { ticket: queued.ticket, origin, ack_level }
+        WriteRequester { ticket: queued.ticket, origin, ack_level }
     }
 }
 
@@ -54,7 +54,7 @@ impl Primary {
     pub(super) fn start_write(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
     ) {
         let ticket = queued.ticket;
@@ -70,12 +70,14 @@ impl Primary {
             return self.requests.queue.await_commit(op, ticket);
         }
         match state.dedup.look_up(&origin, state.loss_epoch()) {
-            Known::New => self.execute_write(state, ctx, queued),
-            Known::Done(position, written) => {
+            DedupLookup::New => self.execute_write(state, ctx, queued),
+            DedupLookup::Done(position, written) => {
                 ctx.reply(ticket, Reply::committed(position, written))
             }
-            Known::Forgotten => ctx.reply(ticket, Reply::Forgotten { position: state.position() }),
-            Known::NoBase => {
+            DedupLookup::Forgotten => {
+                ctx.reply(ticket, Reply::Forgotten { position: state.position() })
+            }
+            DedupLookup::NoBase => {
                 ctx.refuse(ticket, Refusal::BaseNeeded { base: state.position().revision() })
             }
         }
@@ -84,7 +86,7 @@ impl Primary {
     fn execute_write(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         mut queued: QueuedRequest,
     ) {
         if queued.request.ack_level == AckLevel::Primary
@@ -106,7 +108,7 @@ impl Primary {
         {
             return ctx.refuse(queued.ticket, refusal);
         }
-        let writer = Writer::of(&queued);
+        let writer = WriteRequester::of(&queued);
         match queued.request.command {
             // A put needs the current value only if a server is full, to see whether it adds data.
             Command::Put { key, value } | Command::PutWithTtl { key, value, .. }
@@ -129,7 +131,7 @@ impl Primary {
     fn start_evaluation(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
     ) {
         let Some(key) = queued.request.command.key().cloned() else { return };
@@ -147,7 +149,7 @@ impl Primary {
     pub(super) fn finish_evaluation(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
         found: Found,
         read_at: Op,
@@ -162,7 +164,7 @@ impl Primary {
     fn resume_writes(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         blocked: VecDeque<QueuedRequest>,
     ) {
         for queued in blocked {
@@ -176,7 +178,7 @@ impl Primary {
     fn evaluate(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
         values: &[Found],
         read_at: Op,
@@ -184,7 +186,7 @@ impl Primary {
         let evaluator = Evaluator { state, ctx, full_server: self.full_server(ctx) };
         match evaluator.evaluate(&queued.request.command, values) {
             Ok(Mutation { key, change, written }) => {
-                self.append_write(state, ctx, Writer::of(&queued), key, change, written);
+                self.append_write(state, ctx, WriteRequester::of(&queued), key, change, written);
             }
             Err(NoWrite::Refused(refusal)) => ctx.refuse(queued.ticket, refusal),
             Err(NoWrite::Unchanged(outcome)) => {
@@ -198,7 +200,7 @@ impl Primary {
     fn reply_unchanged(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
         outcome: Unchanged,
         read_at: Op,
@@ -217,17 +219,18 @@ impl Primary {
     fn append_write(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
-        writer: Writer,
+        ctx: &mut ReplicaContext<'_>,
+        writer: WriteRequester,
         key: Key,
         change: Change,
         written: Written,
     ) {
         let (epoch, op) = (state.epoch(), self.next_op(state, ctx));
-        let entry = Entry { epoch, born: epoch, op, origin: writer.origin, key, change, written };
+        let entry =
+            Entry { epoch, first_epoch: epoch, op, origin: writer.origin, key, change, written };
         self.requests.uncommitted.insert(&entry);
         if writer.ack_level == AckLevel::Primary
-            && state.log.window_ops() < ctx.limits.early_ops_max
+            && state.log.window_ops() < ctx.limits.primary_only_ops_max
         {
             self.requests.primary_acks.push(op, writer.ticket);
         } else {
@@ -238,11 +241,11 @@ impl Primary {
     }
 
     /// A server that must store every write and is out of space, if there is one (rule 16).
-    fn full_server(&self, ctx: &Context<'_>) -> Option<ServerId> {
+    fn full_server(&self, ctx: &ReplicaContext<'_>) -> Option<ServerId> {
         if planted(Mutant::FullIgnored) {
             return None;
         }
-        if ctx.level >= Some(Level::Hard) {
+        if ctx.level >= Some(SpaceLevel::Hard) {
             Some(ctx.me.server)
         } else {
             self.followers.full_server()

@@ -18,16 +18,16 @@ use tandem_protocol::message::{AckLevel, OnPending, Refusal, Request};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{Entry, Key, Op};
 
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::primary::Primary;
 use crate::replica::primary::commit::write_reply;
 use crate::replica::state::{Found, ReplicaState};
 
 impl Primary {
     /// The op for the next write. A new primary first skips the ops that may have been lost.
-    pub(super) fn next_op(&mut self, state: &mut ReplicaState, ctx: &Context<'_>) -> Op {
+    pub(super) fn next_op(&mut self, state: &mut ReplicaState, ctx: &ReplicaContext<'_>) -> Op {
         if std::mem::take(&mut self.must_skip_ops) && !planted(Mutant::RevisionReused) {
-            for _ in 0..ctx.limits.early_ops_max {
+            for _ in 0..ctx.limits.primary_only_ops_max {
                 state.log.push(Rc::new(Entry::no_op(state.epoch(), state.log.prepared().next())));
             }
         }
@@ -38,10 +38,12 @@ impl Primary {
     pub(super) fn apply_key_rule(
         &self,
         state: &ReplicaState,
-        ctx: &Context<'_>,
+        ctx: &ReplicaContext<'_>,
         request: &mut Request,
     ) -> Result<(), Refusal> {
-        let Some(on_pending) = ctx.policy.key_rules.early(&request.command) else { return Ok(()) };
+        let Some(on_pending) = ctx.policy.key_rules.primary_only_rule(&request.command) else {
+            return Ok(());
+        };
         let previous = request.command.key().and_then(|key| state.log.last_change(key));
         let replicated = self.followers.required().map(|it| it.accepted).max();
         if previous.zip(replicated).is_some_and(|((op, _), replicated)| op > replicated)
@@ -60,12 +62,13 @@ impl Primary {
     pub(in crate::replica::primary) fn send_primary_acks(
         &mut self,
         state: &ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
     ) {
         if self.requests.primary_acks.is_empty() || !self.is_open() {
             return;
         }
-        let is_leased = self.has_lease(ctx.now, ctx.timing) || planted(Mutant::EarlyWithoutLease);
+        let is_leased =
+            self.has_lease(ctx.now, ctx.timing) || planted(Mutant::PrimaryOnlyWithoutLease);
         if !is_leased
             || self.followers.required().any(|it| it.is_stalled(ctx.now, ctx.timing.complain))
         {

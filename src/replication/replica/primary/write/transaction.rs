@@ -7,7 +7,7 @@ use tandem_protocol::message::{KeyUpdate, Refusal};
 use tandem_protocol::types::Op;
 
 use crate::effect::{ReadToken, StoreRead};
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::primary::Primary;
 use crate::replica::primary::requests::{PendingRead, QueuedRequest};
 use crate::replica::state::{Found, ReplicaState};
@@ -42,7 +42,7 @@ impl Primary {
     pub(super) fn start_transaction(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
     ) {
         let updates = queued.request.command.updates();
@@ -77,7 +77,7 @@ impl Primary {
     fn check_transaction(
         &self,
         state: &ReplicaState,
-        ctx: &Context<'_>,
+        ctx: &ReplicaContext<'_>,
         updates: &[KeyUpdate],
     ) -> Result<(), Refusal> {
         let spread = ctx.view.spread();
@@ -97,7 +97,7 @@ impl Primary {
     pub(in crate::replica::primary) fn on_transaction_read(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
         found: Found,
     ) {
@@ -117,7 +117,7 @@ impl Primary {
     fn finish_transaction(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
         transaction: PendingTransaction,
     ) {
         let PendingTransaction { queued, values, read_at } = transaction;

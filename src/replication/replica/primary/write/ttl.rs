@@ -9,7 +9,7 @@ use std::rc::Rc;
 use tandem_protocol::message::Refusal;
 use tandem_protocol::types::{Change, Entry, Expiry, Key, Value, Written};
 
-use crate::replica::Context;
+use crate::replica::ReplicaContext;
 use crate::replica::primary::Primary;
 use crate::replica::state::ReplicaState;
 
@@ -19,7 +19,7 @@ const EXPIRY_BATCH_MAX: usize = 512;
 /// Checks that `key` can be given a TTL: a clock is known, and the TTL table has space.
 pub fn check_ttl_allowed(
     state: &ReplicaState,
-    ctx: &Context<'_>,
+    ctx: &ReplicaContext<'_>,
     key: &[u8],
 ) -> Result<(), Refusal> {
     let bytes_max = ctx.limits.expiries_bytes_max;
@@ -27,13 +27,13 @@ pub fn check_ttl_allowed(
         return Err(Refusal::Busy);
     }
     if state.expiries.bytes() >= bytes_max as usize && state.expiries.of(key).is_none() {
-        return Err(Refusal::TooManyExpire { bytes_max });
+        return Err(Refusal::TooManyTtls { bytes_max });
     }
     Ok(())
 }
 
 /// The change that stores `value`, with a TTL that starts now.
-pub fn put(ctx: &Context<'_>, value: Value, ttl_ms: Option<u64>) -> Change {
+pub fn put(ctx: &ReplicaContext<'_>, value: Value, ttl_ms: Option<u64>) -> Change {
     match ttl_ms.zip(ctx.clock) {
         Some((ttl_ms, clock)) => {
             Change::Expiring(value, Expiry(clock.time.0.saturating_add(ttl_ms)))
@@ -48,7 +48,7 @@ impl Primary {
     pub(in crate::replica::primary) fn expire_keys(
         &mut self,
         state: &mut ReplicaState,
-        ctx: &mut Context<'_>,
+        ctx: &mut ReplicaContext<'_>,
     ) {
         let Some(clock) = ctx.clock.filter(|_| !state.expiries.is_empty()) else { return };
         if state.is_below_write_floor(ctx.limits) || !self.accepts_writes(state, ctx) {
@@ -71,7 +71,7 @@ impl Primary {
             let (change, written) = (Change::Delete, Written::Deleted);
             state.log.push(Rc::new(Entry {
                 epoch,
-                born: epoch,
+                first_epoch: epoch,
                 op,
                 origin: None,
                 key,

@@ -18,7 +18,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tandem_config::KEY_SETS;
 use tandem_local::stats::median;
 use tandem_local::throughput::{KeyDistribution, RunSettings, RunStats, WorkloadKind};
-use tandem_local::{Output, Plan};
+use tandem_local::{ClusterSpec, Output};
 
 use crate::BenchContext;
 use crate::harness::sut::{LoadShape, Peers, System, SystemsUnderTest};
@@ -172,9 +172,9 @@ impl RowKind {
 }
 
 impl Options {
-    fn plan(&self) -> Plan {
+    fn plan(&self) -> ClusterSpec {
         let (key_sets, durable) = (self.key_sets, self.durable);
-        Plan { name: "bench".to_owned(), key_sets, durable, ..Plan::default() }
+        ClusterSpec { name: "bench".to_owned(), key_sets, durable, ..ClusterSpec::default() }
     }
 
     fn loads(&self) -> Vec<LoadShape> {

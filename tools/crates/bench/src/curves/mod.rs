@@ -12,7 +12,7 @@ use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 use tandem_config::KEY_SETS;
 use tandem_local::throughput::{KeyDistribution, RunSettings, WorkloadKind};
-use tandem_local::{Output, Plan, resident};
+use tandem_local::{ClusterSpec, Output, resident};
 
 use crate::BenchContext;
 use crate::harness::sut::{self, LoadShape, Peers, System, SystemsUnderTest};
@@ -123,7 +123,7 @@ pub struct Point {
 
 /// The settings of one point.
 struct PointSettings {
-    plan: Plan,
+    plan: ClusterSpec,
     keys: u64,
     value_bytes: usize,
     shape: LoadShape,
@@ -133,7 +133,11 @@ struct PointSettings {
 impl PointSettings {
     fn of(axis: Axis, at: u64) -> PointSettings {
         let mut setting = PointSettings {
-            plan: Plan { name: "bench".to_owned(), key_sets: KEY_SETS, ..Plan::in_memory() },
+            plan: ClusterSpec {
+                name: "bench".to_owned(),
+                key_sets: KEY_SETS,
+                ..ClusterSpec::in_memory()
+            },
             keys: KEYS,
             value_bytes: VALUE_BYTES,
             shape: SHAPE,

@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::Args;
 use tandem_local::stats::{median, thousandth};
 use tandem_local::throughput::{KeyDistribution, RunSettings, WorkloadKind};
-use tandem_local::{ClusterPaths, Plan};
+use tandem_local::{ClusterPaths, ClusterSpec};
 
 use crate::BenchContext;
 use crate::harness::sut::{LoadShape, Peers, System, SystemsUnderTest};
@@ -65,7 +65,7 @@ impl AbRounds {
 ///
 /// # Errors
 /// The cluster does not start, or a write failed.
-pub fn start(bench: &BenchContext, plan: &Plan) -> Result<SystemsUnderTest> {
+pub fn start(bench: &BenchContext, plan: &ClusterSpec) -> Result<SystemsUnderTest> {
     let sut = SystemsUnderTest::start(bench, plan, KEYS, VALUE_BYTES, Peers::None)?;
     sut.fill()?;
     Ok(sut)

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use tandem_config::KEY_SETS;
-use tandem_local::Plan;
+use tandem_local::ClusterSpec;
 
 /// The number of rounds and the cluster's size.
 #[derive(Args, Clone, Copy, Debug)]
@@ -28,7 +28,12 @@ impl SeriesOptions {
 
     /// The plan of a cluster; with `spawn` the metaserver starts the servers.
     #[must_use]
-    pub fn plan(self, spawn: bool) -> Plan {
-        Plan { name: "bench".to_owned(), key_sets: self.key_sets, spawn, ..Plan::in_memory() }
+    pub fn plan(self, spawn: bool) -> ClusterSpec {
+        ClusterSpec {
+            name: "bench".to_owned(),
+            key_sets: self.key_sets,
+            spawn,
+            ..ClusterSpec::in_memory()
+        }
     }
 }

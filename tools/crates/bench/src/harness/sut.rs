@@ -10,7 +10,7 @@ use tandem_client::{ReadFrom, Session, WriteTo};
 use tandem_local::throughput::{
     self, KeyDistribution, OpGenerator, RunSettings, RunStats, WorkloadKind,
 };
-use tandem_local::{CLIENT, Plan, Role, Testbed, on_this_thread, ports, wait};
+use tandem_local::{CLIENT, ClusterSpec, Role, Testbed, on_this_thread, ports, wait};
 use tandem_os::clock;
 
 use crate::BenchContext;
@@ -129,7 +129,7 @@ impl SystemsUnderTest {
     /// A system does not start.
     pub fn start(
         bench: &BenchContext,
-        plan: &Plan,
+        plan: &ClusterSpec,
         keys: u64,
         value_bytes: usize,
         peers: Peers,

@@ -10,7 +10,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use tandem_config::KEY_SETS;
 use tandem_local::throughput::{KeyDistribution, RunSettings, RunStats, WorkloadKind, YcsbMix};
-use tandem_local::{Plan, Process, Role};
+use tandem_local::{ClusterSpec, Process, Role};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
@@ -71,12 +71,12 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
         "etcd is not installed: install {} (apt install {0})",
         etcd::PACKAGE
     );
-    let plan = Plan {
+    let plan = ClusterSpec {
         name: "bench".to_owned(),
         key_sets: KEY_SETS,
         durable: true,
         spawn: false,
-        ..Plan::default()
+        ..ClusterSpec::default()
     };
     let sut = SystemsUnderTest::start(bench, &plan, 1_000, 100, Peers::Etcd)?;
     sut.fill()?;

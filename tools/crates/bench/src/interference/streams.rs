@@ -17,18 +17,18 @@ use clap::Args;
 use serde_json::json;
 use tandem_config::{ClusterConfig, KEY_SETS};
 use tandem_local::stats::hundredth;
-use tandem_local::{Cluster, Output, Plan, on_this_thread};
+use tandem_local::{Cluster, ClusterSpec, Output, on_this_thread};
 use tandem_net::{
     Acceptor, CloseReason, Connection, Credentials, Endpoint, EndpointOptions, FrameHandler, Lane,
 };
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
-use tandem_protocol::message::{Hello, HelloAck, PeerMessage, Purpose};
+use tandem_protocol::message::{Hello, HelloAck, LinkPurpose, PeerMessage};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
-    ClusterId, Epoch, Incarnation, KeySet, Member, Op, Record, Revision, RunId, ServerId,
+    ClusterId, CopyRunId, Epoch, Incarnation, KeySet, Member, Op, Record, Revision, ServerId,
 };
-use tandem_protocol::wire::{self, Frame, HelloRefusal, Local};
+use tandem_protocol::wire::{self, Frame, HelloRefusal, LocalNode};
 use tandem_sim::rng::Rng;
 use tokio::net::UdpSocket;
 use tokio::task::spawn_local;
@@ -77,7 +77,8 @@ enum LinkFault {
 /// The link cannot be established, or closes.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
     // Only its certificates are used.
-    let cluster = Cluster::create(&bench.paths.binary, &bench.paths.folder, &Plan::in_memory())?;
+    let cluster =
+        Cluster::create(&bench.paths.binary, &bench.paths.folder, &ClusterSpec::in_memory())?;
     for (name, fault) in [("1 % loss", LinkFault::Loss), ("blocked key set", LinkFault::Blocked)] {
         for streams in [KEY_SETS, 2] {
             let delays = on_this_thread(measure(cluster.config(), options, fault, streams))?;
@@ -117,7 +118,7 @@ async fn measure(
     let acceptor = Rc::new(delays.clone());
     spawn_local(async move { receiver.serve(acceptor).await });
     let hello = Hello {
-        purpose: Purpose::Replication,
+        purpose: LinkPurpose::Replication,
         from: Some(SENDER),
         ..wire::client_hello(Some(RECEIVER))
     };
@@ -160,7 +161,7 @@ fn endpoint(config: &ClusterConfig, member: Member) -> Result<Endpoint> {
 fn large() -> PeerMessage {
     let value = Bytes::from(vec![0; 64 << 10]);
     let records = vec![Record { key: "k".into(), value, revision: Revision::default() }];
-    let (set, run, read_at) = (KeySet(0), RunId(1), Op(1));
+    let (set, run, read_at) = (KeySet(0), CopyRunId(1), Op(1));
     PeerMessage::CopyChunk { set, run, after: None, through: None, read_at, records }
 }
 
@@ -180,8 +181,8 @@ async fn relay(socket: UdpSocket, ends: [SocketAddr; 2]) -> Result<()> {
 struct Delays(Rc<RefCell<Vec<Span>>>);
 
 impl Acceptor for Delays {
-    fn judge(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
-        Local { cluster: ClusterId::default(), member: Some(RECEIVER) }.admit(hello)
+    fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
+        LocalNode { cluster: ClusterId::default(), member: Some(RECEIVER) }.admit(hello)
     }
 
     fn on_connection(&self, connection: Connection) {

@@ -9,7 +9,7 @@ use clap::Args;
 use serde_json::json;
 use tandem_client::{Client, block_on};
 use tandem_local::throughput::WorkloadKind;
-use tandem_local::{CLIENT, Output, Plan};
+use tandem_local::{CLIENT, ClusterSpec, Output};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
@@ -84,7 +84,7 @@ impl AclCluster {
 /// # Errors
 /// The cluster does not start, an operation failed, or a server does not load the rules.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
-    let plan = Plan { durable: false, ..Plan::default() };
+    let plan = ClusterSpec { durable: false, ..ClusterSpec::default() };
     let sut = ab::start(bench, &plan)?;
     let before = std::fs::read_to_string(sut.testbed.cluster.config().path())?;
     let acl = AclCluster { client: sut.testbed.connect()?, before, sut };

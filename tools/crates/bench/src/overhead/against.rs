@@ -8,7 +8,7 @@ use clap::Args;
 use serde_json::json;
 use tandem_config::KEY_SETS;
 use tandem_local::throughput::WorkloadKind;
-use tandem_local::{ClusterPaths, Output, Plan};
+use tandem_local::{ClusterPaths, ClusterSpec, Output};
 
 use crate::BenchContext;
 use crate::harness::ab::{self, AbRounds};
@@ -39,7 +39,7 @@ impl Options {
 /// # Errors
 /// A cluster does not start, or an operation failed.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
-    let plan = Plan { key_sets: options.key_sets, ..Plan::in_memory() };
+    let plan = ClusterSpec { key_sets: options.key_sets, ..ClusterSpec::in_memory() };
     let paths = ClusterPaths { binary: options.program.clone(), ..ab::other(&bench.paths) };
     let other = ab::start(&BenchContext { paths, ..bench.clone() }, &plan)?;
     let own = ab::start(bench, &plan)?;

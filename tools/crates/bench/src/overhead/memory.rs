@@ -7,7 +7,7 @@ use clap::Args;
 use serde_json::json;
 use tandem_config::KEY_SETS;
 use tandem_local::throughput::KEY_BYTES;
-use tandem_local::{Plan, resident};
+use tandem_local::{ClusterSpec, resident};
 
 use crate::BenchContext;
 use crate::harness::result::BenchResult;
@@ -50,7 +50,11 @@ impl Options {
 /// # Errors
 /// Redis is missing, a system does not start, or a write failed.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
-    let plan = Plan { name: "bench".to_owned(), key_sets: options.key_sets, ..Plan::in_memory() };
+    let plan = ClusterSpec {
+        name: "bench".to_owned(),
+        key_sets: options.key_sets,
+        ..ClusterSpec::in_memory()
+    };
     let replicas = u64::from(plan.replicas);
     let sut = SystemsUnderTest::start(bench, &plan, options.keys, options.value, Peers::Redis)?;
     let redis = sut.redis.as_ref().context("Redis was started")?;

@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use clap::Args;
 use serde_json::json;
 use tandem_local::throughput::WorkloadKind;
-use tandem_local::{Output, Plan, ports};
+use tandem_local::{ClusterSpec, Output, ports};
 
 use crate::BenchContext;
 use crate::harness::ab::{self, AbRounds};
@@ -50,9 +50,9 @@ fn scrape(port: u16) -> Result<()> {
 /// # Errors
 /// The cluster does not start, a scrape failed, or an operation failed.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
-    let first = ports::row(4)?;
+    let first = ports::consecutive(4)?;
     let section = format!("\n[metrics]\nlisten = \"127.0.0.1:{first}\"");
-    let plan = Plan { durable: false, settings: vec![section], ..Plan::default() };
+    let plan = ClusterSpec { durable: false, settings: vec![section], ..ClusterSpec::default() };
     let sut = ab::start(bench, &plan)?;
     for (name, work) in [("get", WorkloadKind::Get), ("put", WorkloadKind::Put)] {
         let once = |seed| options.rounds.measure(&sut, work, seed);

@@ -8,7 +8,7 @@ use clap::Args;
 use serde_json::json;
 use tandem_client::{Client, WatchEvent, WatchFrom};
 use tandem_local::throughput::WorkloadKind;
-use tandem_local::{Output, Plan};
+use tandem_local::{ClusterSpec, Output};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
@@ -43,10 +43,10 @@ impl Options {
 /// # Errors
 /// A cluster does not start, or an operation failed.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
-    let watched = ab::start(bench, &Plan::in_memory())?;
+    let watched = ab::start(bench, &ClusterSpec::in_memory())?;
     let other = ab::start(
         &BenchContext { paths: ab::other(&bench.paths), ..bench.clone() },
-        &Plan::in_memory(),
+        &ClusterSpec::in_memory(),
     )?;
     let client = watched.testbed.connect()?;
     let (over, is_over) = oneshot::channel();

@@ -11,7 +11,7 @@ use tandem_client::{Operation, block_on};
 use tandem_config::KEY_SETS;
 use tandem_local::testbed::member;
 use tandem_local::throughput::{KEY_BYTES, key};
-use tandem_local::{Plan, Testbed};
+use tandem_local::{ClusterSpec, Testbed};
 use tandem_os::clock;
 use tandem_protocol::placement;
 use tandem_protocol::status::{ServerStatus, Status};
@@ -68,13 +68,13 @@ struct DataVolume {
 /// # Errors
 /// The cluster does not start, or a write failed.
 pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
-    let plan = Plan {
+    let plan = ClusterSpec {
         name: "bench".to_owned(),
         key_sets: options.key_sets,
         durable: true,
         spawn: false,
         logs_each_key_set: true,
-        ..Plan::default()
+        ..ClusterSpec::default()
     };
     let mut sut = SystemsUnderTest::start(bench, &plan, options.keys, options.value, Peers::None)?;
     sut.fill()?;

@@ -27,7 +27,7 @@ use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{Hello, HelloAck};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ClusterId;
-use tandem_protocol::wire::{self, HelloRefusal, Local};
+use tandem_protocol::wire::{self, HelloRefusal, LocalNode};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
@@ -87,7 +87,7 @@ impl Echo {
         let endpoint = Endpoint::bind(any, credentials, EndpointOptions::default())?;
         let (expected, _) = identity(&self.config, EchoSide::Server)?;
         let connection = endpoint.dial(self.address, &expected, wire::client_hello(None)).await?;
-        let (mut send, mut recv) = connection.bare().open_bi().await?;
+        let (mut send, mut recv) = connection.quic().open_bi().await?;
         let chunk = Bytes::from(vec![b'b'; BULK_BYTES]);
         let begun = clock::now();
         while clock::now().since(begun) < Span::from(length) {
@@ -112,7 +112,7 @@ impl Echo {
         for _ in 0..count {
             let connection =
                 endpoint.dial(self.address, &expected, wire::client_hello(None)).await?;
-            let (send, recv) = connection.bare().open_bi().await?;
+            let (send, recv) = connection.quic().open_bi().await?;
             pipelines.push(EchoPipeline {
                 send,
                 recv,
@@ -188,16 +188,16 @@ struct AcceptAll {
 }
 
 impl Acceptor for AcceptAll {
-    fn judge(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
-        Local { cluster: ClusterId::default(), member: None }.admit(hello)
+    fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
+        LocalNode { cluster: ClusterId::default(), member: None }.admit(hello)
     }
 
     fn on_connection(&self, connection: Connection) {
         // The first stream carried the `Hello`.
-        connection.bare().set_max_concurrent_bi_streams(VarInt::from_u32(2));
+        connection.quic().set_max_concurrent_bi_streams(VarInt::from_u32(2));
         let sink = self.sink;
         tokio::task::spawn_local(async move {
-            while let Ok((send, recv)) = connection.bare().accept_bi().await {
+            while let Ok((send, recv)) = connection.quic().accept_bi().await {
                 // The task is not awaited: it exits when its connection closes.
                 if sink {
                     tokio::task::spawn_local(count(send, recv));

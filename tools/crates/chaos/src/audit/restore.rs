@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use tandem_client::{ScanOptions, Session, block_on};
 use tandem_history::Text;
-use tandem_local::{ADMIN, ClusterPaths, Plan, Testbed};
+use tandem_local::{ADMIN, ClusterPaths, ClusterSpec, Testbed};
 use tandem_protocol::time::Time;
 
 use super::archiver::timestamp;
@@ -21,7 +21,13 @@ pub fn restore(
     archive: &Path,
     time: Time,
 ) -> Result<Result<Snapshot, String>> {
-    let plan = Plan { servers: 1, replicas: 1, key_sets: 3, spawn: false, ..Plan::in_memory() };
+    let plan = ClusterSpec {
+        servers: 1,
+        replicas: 1,
+        key_sets: 3,
+        spawn: false,
+        ..ClusterSpec::in_memory()
+    };
     let testbed = Testbed::start(paths, &plan).context("starting a cluster for a restore")?;
     let mut command = testbed.cluster.client(ADMIN);
     command.args(["--timeout", "1m", "admin", "restore"]).arg(archive);

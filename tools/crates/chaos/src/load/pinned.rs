@@ -155,7 +155,7 @@ impl FrameHandler for ResponseHandler {
     }
 
     fn on_datagram(&mut self, _: Frame<'_>) -> Result<(), CloseReason> {
-        Err(CloseReason::Misbehaved("a client is sent no datagrams"))
+        Err(CloseReason::ProtocolViolation("a client is sent no datagrams"))
     }
 
     fn on_batch_end(&mut self) {}

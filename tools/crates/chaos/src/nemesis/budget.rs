@@ -12,7 +12,7 @@
 //! disk.
 
 use tandem_local::status;
-use tandem_protocol::records::Step;
+use tandem_protocol::records::RecoveryStep;
 use tandem_protocol::status::{ServerState, Status};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Configuration, ServerId};
@@ -30,14 +30,14 @@ const QUIET: Span = Span::from_millis(1_500);
 /// A description of what is missing.
 pub fn is_healthy(status: &Status) -> Result<(), String> {
     let lacking = status.sets.iter().filter(|it| !(it.open && it.redundant)).count();
-    let in_progress = status.recoveries.iter().filter(|it| it.step != Step::Done).count();
+    let in_progress = status.recoveries.iter().filter(|it| it.step != RecoveryStep::Done).count();
     let absent: Vec<String> = status
         .servers
         .iter()
         .filter(|it| it.state != ServerState::Up)
         .map(|it| format!("server {} {:?}", it.id.0, it.state))
         .collect();
-    if status::is_whole(status) && in_progress == 0 && absent.is_empty() {
+    if status::is_healthy(status) && in_progress == 0 && absent.is_empty() {
         return Ok(());
     }
     Err(format!(

@@ -14,7 +14,7 @@ use tandem_local::{CLIENT, Cluster};
 use tandem_net::{CloseReason, Credentials, Endpoint, EndpointOptions, HandshakeError};
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
-use tandem_protocol::message::{Hello, Purpose};
+use tandem_protocol::message::{Hello, LinkPurpose};
 use tandem_protocol::status::Status;
 use tandem_protocol::types::{ClusterId, Incarnation, Member, ServerId};
 use tandem_protocol::wire::{self, HelloRefusal};
@@ -74,7 +74,7 @@ impl AttackKind {
     /// Whether `target` refuses this kind at the handshake. The metaserver checks a server's
     /// cluster only at its registration.
     pub fn applies_to(self, target: &AttackTarget) -> bool {
-        self != AttackKind::OtherCluster || target.purpose != Purpose::Control
+        self != AttackKind::OtherCluster || target.purpose != LinkPurpose::Control
     }
 
     /// Whether `name` is the expected error.
@@ -100,7 +100,7 @@ pub struct AttackTarget {
     /// Its incarnation, if it is a server.
     pub member: Option<Member>,
     /// The purpose of a server's connection to it.
-    purpose: Purpose,
+    purpose: LinkPurpose,
 }
 
 impl AttackTarget {
@@ -119,21 +119,21 @@ impl AttackTarget {
                 address: server.advertise[0],
                 identity: config.server_identity(server.id),
                 member,
-                purpose: Purpose::Replication,
+                purpose: LinkPurpose::Replication,
             },
             AttackTarget {
                 name: "metaserver",
                 address: config.meta().client_advertise,
                 identity: config.meta_identity(),
                 member: None,
-                purpose: Purpose::Client,
+                purpose: LinkPurpose::Client,
             },
             AttackTarget {
                 name: "metaserver's port for servers",
                 address: config.meta().advertise,
                 identity: config.meta_identity(),
                 member: None,
-                purpose: Purpose::Control,
+                purpose: LinkPurpose::Control,
             },
         ])
     }
@@ -143,7 +143,7 @@ impl AttackTarget {
     /// # Errors
     /// The cluster lists no client.
     pub fn good_party(&self, config: &ClusterConfig) -> Result<Identity> {
-        if self.purpose == Purpose::Control {
+        if self.purpose == LinkPurpose::Control {
             return Ok(config.server_identity(ATTACKER.server));
         }
         config.client_or_admin(CLIENT).context("every plan lists this client")
@@ -152,7 +152,7 @@ impl AttackTarget {
     /// The `Hello` of that peer.
     pub fn good_hello(&self) -> Hello {
         let hello = Hello { to: self.member, ..wire::client_hello(None) };
-        if self.purpose == Purpose::Control {
+        if self.purpose == LinkPurpose::Control {
             return Hello { purpose: self.purpose, from: Some(ATTACKER), ..hello };
         }
         hello
@@ -207,15 +207,15 @@ fn hello(kind: AttackKind, target: &AttackTarget) -> Hello {
         AttackKind::ClientAsServer => Hello {
             // On the port for clients, the invalid connection is a client that claims to be a
             // server.
-            purpose: if target.purpose == Purpose::Client {
-                Purpose::Control
+            purpose: if target.purpose == LinkPurpose::Client {
+                LinkPurpose::Control
             } else {
                 target.purpose
             },
             from: None,
             ..server
         },
-        AttackKind::OtherCluster if target.purpose == Purpose::Client => {
+        AttackKind::OtherCluster if target.purpose == LinkPurpose::Client => {
             Hello { cluster: ClusterId([0xee; 16]), from: None, ..server }
         }
         AttackKind::OtherCluster => Hello { cluster: ClusterId([0xee; 16]), ..server },
@@ -252,7 +252,7 @@ fn credentials(
             issue_leaf(&authority(config)?, &server, validity)?
         }
         AttackKind::OtherName => misnamed(config)?,
-        AttackKind::OtherCluster if target.purpose != Purpose::Client => return own(&server),
+        AttackKind::OtherCluster if target.purpose != LinkPurpose::Client => return own(&server),
         AttackKind::OtherCluster
         | AttackKind::ClientAsServer
         | AttackKind::TruncatedHello
@@ -312,7 +312,7 @@ fn name(error: &HandshakeError) -> String {
         HandshakeError::Ended(reason) => closed(reason),
         HandshakeError::Wire(error) => format!("wire: {error}"),
         HandshakeError::TimedOut => "timed out".to_owned(),
-        HandshakeError::TurnedAway => "turned away".to_owned(),
+        HandshakeError::Rejected => "turned away".to_owned(),
         HandshakeError::NotStarted(text) => format!("not started: {text}"),
     }
 }
@@ -324,11 +324,11 @@ fn closed(reason: &CloseReason) -> String {
         CloseReason::ByPeer { code, text } => format!("closed ({code}): {text}"),
         CloseReason::Done
         | CloseReason::Shutdown
-        | CloseReason::Misbehaved(_)
+        | CloseReason::ProtocolViolation(_)
         | CloseReason::Wire(_)
         | CloseReason::SlowPeer { .. }
         | CloseReason::Refused(_)
-        | CloseReason::Party(_)
+        | CloseReason::Certificate(_)
         | CloseReason::StreamEnded
         | CloseReason::TimedOut
         | CloseReason::Restarted

@@ -17,7 +17,7 @@ use clap::Args;
 use serde_json::json;
 use tandem_client::block_on;
 use tandem_local::testbed::epochs;
-use tandem_local::{ClusterPaths, Plan, Testbed, bar, on_this_thread};
+use tandem_local::{ClusterPaths, ClusterSpec, Testbed, bar, on_this_thread};
 
 use self::handshakes::{AttackKind, AttackTarget};
 use self::memory::MemoryGrowth;
@@ -75,7 +75,7 @@ impl AttackResults {
 /// # Errors
 /// The cluster does not come up, or does not serve afterwards.
 pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
-    let testbed = Testbed::start(paths, &Plan::in_memory())?;
+    let testbed = Testbed::start(paths, &ClusterSpec::in_memory())?;
     let session = testbed.client.session();
     block_on(session.put("before", "here"))?;
     let before = testbed.until_healthy()?;

@@ -9,7 +9,7 @@ use anyhow::Result;
 use clap::Args;
 use tandem_local::stats::{MedianMax, ms};
 use tandem_local::testbed::HEALTH_TIMEOUT;
-use tandem_local::{ClusterPaths, KillResult, Plan, bar, kill};
+use tandem_local::{ClusterPaths, ClusterSpec, KillResult, bar, kill};
 
 use crate::fixture::{Fixture, Scale};
 use crate::report::DrillReport;
@@ -37,7 +37,7 @@ impl Options {
 /// A guarantee was violated, or the cluster does not recover.
 pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     let spawn = !options.no_spawn;
-    let plan = Plan { key_sets: options.scale.key_sets, spawn, ..Plan::in_memory() };
+    let plan = ClusterSpec { key_sets: options.scale.key_sets, spawn, ..ClusterSpec::in_memory() };
     let Fixture { mut testbed, load } = Fixture::start(paths, &plan, options.scale.clients)?;
     let bar = bar("kill", u64::from(options.rounds))?;
     let mut kills = Vec::new();

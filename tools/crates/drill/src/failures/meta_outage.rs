@@ -8,7 +8,7 @@ use indicatif::ProgressBar;
 use tandem_client::block_on;
 use tandem_local::stats::ms;
 use tandem_local::testbed::member;
-use tandem_local::{ClusterPaths, Plan, Role, Testbed, bar};
+use tandem_local::{ClusterPaths, ClusterSpec, Role, Testbed, bar};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
@@ -39,7 +39,7 @@ impl Options {
 /// # Errors
 /// A guarantee was violated, a client cannot connect, or the cluster does not recover afterwards.
 pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
-    let plan = Plan { key_sets: options.key_sets, ..Plan::in_memory() };
+    let plan = ClusterSpec { key_sets: options.key_sets, ..ClusterSpec::in_memory() };
     let Fixture { mut testbed, mut load } = Fixture::start(paths, &plan, options.clients)?;
     let servers = servers(&testbed)?;
     let _ = load.take_slowest();

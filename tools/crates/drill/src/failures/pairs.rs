@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use tandem_local::stats::{MedianMax, ms};
 use tandem_local::testbed::HEALTH_TIMEOUT;
-use tandem_local::{ClusterPaths, Plan, bar};
+use tandem_local::{ClusterPaths, ClusterSpec, bar};
 use tandem_os::clock;
 use tandem_protocol::types::ServerId;
 
@@ -35,7 +35,7 @@ impl Options {
 /// # Errors
 /// A guarantee was violated, or key sets do not become available again.
 pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
-    let plan = Plan { replicas: 3, ..options.scale.plan(options.servers) };
+    let plan = ClusterSpec { replicas: 3, ..options.scale.plan(options.servers) };
     let Fixture { mut testbed, load } = Fixture::start(paths, &plan, options.scale.clients)?;
     let pairs = options.pairs();
     let bar = bar("pairs", pairs.len() as u64)?;

@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use clap::Args;
 use tandem_client::{Answer, Fate, Operation, Session, WriteTo, block_on};
 use tandem_local::testbed::{HEALTH_TIMEOUT, member};
-use tandem_local::{ClusterPaths, Plan, Testbed, bar, wait};
+use tandem_local::{ClusterPaths, ClusterSpec, Testbed, bar, wait};
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::types::Position;
 
@@ -42,8 +42,10 @@ struct WriterState {
 /// # Errors
 /// The cluster does not recover, or an operation failed.
 pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
-    let mut testbed =
-        Testbed::start(paths, &Plan { durable: false, spawn: false, ..Plan::default() })?;
+    let mut testbed = Testbed::start(
+        paths,
+        &ClusterSpec { durable: false, spawn: false, ..ClusterSpec::default() },
+    )?;
     let reader = testbed.client.session();
     let writer = testbed.client.session().with_writes(WriteTo::Primary);
     let progress = bar("kills", options.kills.into())?;

@@ -7,7 +7,7 @@ use anyhow::Result;
 use clap::Args;
 use tandem_local::stats::{MedianMax, ms};
 use tandem_local::testbed::HEALTH_TIMEOUT;
-use tandem_local::{ClusterPaths, Plan, bar, status, wait};
+use tandem_local::{ClusterPaths, ClusterSpec, bar, status, wait};
 use tandem_protocol::status::Status;
 use tandem_protocol::types::ServerId;
 
@@ -37,7 +37,7 @@ impl Options {
 /// # Errors
 /// A guarantee was violated, or replicas are not recreated.
 pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
-    let plan = Plan {
+    let plan = ClusterSpec {
         replicas: options.replicas,
         settings: vec![REPLACE_AFTER.to_owned()],
         ..options.scale.plan(options.servers)
@@ -53,7 +53,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
             testbed.kill(victim)?;
             wait::until("full replication on the remaining servers", HEALTH_TIMEOUT, || {
                 let status = testbed.status()?;
-                let is_over = status::is_whole(&status) && !has_replica_on(&status, victim.id);
+                let is_over = status::is_healthy(&status) && !has_replica_on(&status, victim.id);
                 is_over.then_some(()).ok_or_else(|| format!("{:?}", status.servers))
             })
         })?;

@@ -7,7 +7,7 @@ use clap::Args;
 use tandem_client::{Operation, Session, block_on};
 use tandem_config::KEY_SETS;
 use tandem_local::svg::{Font, Page};
-use tandem_local::{ClusterPaths, Plan, Testbed, bar};
+use tandem_local::{ClusterPaths, ClusterSpec, Testbed, bar};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
@@ -47,7 +47,8 @@ struct Sample {
 /// The cluster does not start, or a request failed.
 pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     let settings = vec![ELASTIC.to_owned()];
-    let plan = Plan { servers: SERVERS, key_sets: KEY_SETS, settings, ..Plan::in_memory() };
+    let plan =
+        ClusterSpec { servers: SERVERS, key_sets: KEY_SETS, settings, ..ClusterSpec::in_memory() };
     let testbed = Testbed::start(paths, &plan)?;
     let session = testbed.client.session();
     let (mut report, mut samples, mut sent) = (DrillReport::default(), Vec::new(), 0);

@@ -8,7 +8,7 @@ use anyhow::Result;
 use clap::Args;
 use tandem_local::stats::ms;
 use tandem_local::testbed::HEALTH_TIMEOUT;
-use tandem_local::{ClusterPaths, Plan, ports, status, wait};
+use tandem_local::{ClusterPaths, ClusterSpec, ports, status, wait};
 use tandem_protocol::status::Status;
 use tandem_protocol::types::{KeySet, ServerId};
 
@@ -63,7 +63,7 @@ fn shares(placement: &Placement, servers: u16) -> (usize, usize) {
 /// A guarantee was violated, or key sets do not move.
 pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     let Options { from, to, scale } = options;
-    let plan = Plan { replicas: REPLICAS, spawn: true, ..scale.plan(*from) };
+    let plan = ClusterSpec { replicas: REPLICAS, spawn: true, ..scale.plan(*from) };
     let mut fixture = Fixture::start(paths, &plan, scale.clients)?;
     let few = std::fs::read_to_string(fixture.testbed.cluster.config().path())?;
     let all = few.clone() + &sections(from + 1..=*to)?;
@@ -80,7 +80,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
                 known = found;
                 let (fewest, most) = shares(&known, servers);
                 let listed = known.iter().all(|it| it.1.0 <= servers);
-                let is_over = listed && most - fewest <= SPREAD_MAX && status::is_whole(&status);
+                let is_over = listed && most - fewest <= SPREAD_MAX && status::is_healthy(&status);
                 if is_over { Ok(()) } else { Err(format!("{fewest} to {most} key sets")) }
             })
         })?;

@@ -46,7 +46,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
         testbed.until_progress(&load, PROGRESS)?;
         let with_meta = round % 2 == 0;
         let begun = clock::now();
-        testbed.cluster.terminate_those(|it| it != Role::Meta || with_meta, GRACE_PERIOD)?;
+        testbed.cluster.terminate_matching(|it| it != Role::Meta || with_meta, GRACE_PERIOD)?;
         let ended = clock::now();
         for server in testbed.cluster.config().clone().servers() {
             testbed.cluster.start_server(server.id)?;

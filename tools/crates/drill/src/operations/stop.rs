@@ -7,7 +7,7 @@ use anyhow::Result;
 use clap::Args;
 use tandem_local::stats::{MedianMax, ms};
 use tandem_local::testbed::HEALTH_TIMEOUT;
-use tandem_local::{ClusterPaths, Plan, RestartResult, Role, bar, restart};
+use tandem_local::{ClusterPaths, ClusterSpec, RestartResult, Role, bar, restart};
 use tandem_protocol::placement;
 
 use crate::fixture::{Fixture, Scale, busiest_server};
@@ -30,7 +30,8 @@ impl Options {
 /// # Errors
 /// A guarantee was violated, or the cluster does not regain full redundancy.
 pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
-    let plan = Plan { key_sets: options.scale.key_sets, spawn: false, ..Plan::in_memory() };
+    let plan =
+        ClusterSpec { key_sets: options.scale.key_sets, spawn: false, ..ClusterSpec::in_memory() };
     let Fixture { mut testbed, load } = Fixture::start(paths, &plan, options.scale.clients)?;
     let bar = bar("stop", u64::from(options.rounds))?;
     let (mut disturbed, mut undisturbed, mut stopping) = (Vec::new(), Vec::new(), Vec::new());

@@ -49,7 +49,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     let from = from.canonicalize().with_context(|| format!("finding {}", from.display()))?;
     let old = ClusterPaths { binary: from.clone(), folder: paths.folder.clone() };
     let mut testbed = Testbed::start(&old, &plan)?;
-    testbed.cluster.become_binary(&paths.binary);
+    testbed.cluster.set_binary(&paths.binary);
     fill(&testbed)?;
     let load = testbed.load(usize::from(options.scale.clients))?;
     let mut workloads = start_workloads(&testbed, &from, &paths.binary)?;

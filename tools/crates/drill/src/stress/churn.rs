@@ -7,7 +7,7 @@ use clap::Args;
 use tandem_client::{Operation, block_on};
 use tandem_config::KEY_SETS;
 use tandem_local::stats::{median, tenth};
-use tandem_local::{ClusterPaths, Plan, Testbed, bar, resident};
+use tandem_local::{ClusterPaths, ClusterSpec, Testbed, bar, resident};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
@@ -45,7 +45,7 @@ impl Options {
 /// # Errors
 /// The cluster does not start, a server exited, or an operation failed.
 pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
-    let plan = Plan { key_sets: KEY_SETS, durable: true, ..Plan::default() };
+    let plan = ClusterSpec { key_sets: KEY_SETS, durable: true, ..ClusterSpec::default() };
     let testbed = Testbed::start(paths, &plan)?;
     let servers = testbed.until_healthy()?.servers;
     let progress = bar("clients connect and disconnect", options.length.as_secs())?;

@@ -13,7 +13,7 @@ use tandem_client::{Client, Session, block_on};
 use tandem_disk::durable::runs_on_disk;
 use tandem_local::stats::ms;
 use tandem_local::testbed::epochs;
-use tandem_local::{ClusterPaths, Plan, Testbed, on_this_thread};
+use tandem_local::{ClusterPaths, ClusterSpec, Testbed, on_this_thread};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 
@@ -82,13 +82,13 @@ struct WriterStats {
 pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     let checkpoint_log =
         options.checkpoint_log.iter().map(|it| format!("checkpoint_log = \"{it}\""));
-    let plan = Plan {
+    let plan = ClusterSpec {
         servers: 2,
         workers: options.workers,
         spawn: false,
         durable: true,
         settings: checkpoint_log.collect(),
-        ..Plan::default()
+        ..ClusterSpec::default()
     };
     let mut testbed = Testbed::start(paths, &plan)?;
     let before = epochs(&testbed.until_healthy()?);

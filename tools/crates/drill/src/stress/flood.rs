@@ -15,7 +15,7 @@ use indicatif::ProgressBar;
 use tandem_config::ClusterConfig;
 use tandem_local::stats::ms;
 use tandem_local::testbed::epochs;
-use tandem_local::{CLIENT, ClusterPaths, Plan, bar, on_this_thread};
+use tandem_local::{CLIENT, ClusterPaths, ClusterSpec, bar, on_this_thread};
 use tandem_net::{
     CloseReason, Connection, Credentials, Endpoint, EndpointOptions, FrameHandler, Lane,
 };
@@ -54,7 +54,7 @@ impl Options {
 /// # Errors
 /// The cluster does not start, or a guarantee was violated.
 pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
-    let plan = Plan { key_sets: options.key_sets, ..Plan::in_memory() };
+    let plan = ClusterSpec { key_sets: options.key_sets, ..ClusterSpec::in_memory() };
     let Fixture { testbed, load } = Fixture::start(paths, &plan, 2)?;
     let before = testbed.until_healthy()?;
     let _ = load.take_slowest();

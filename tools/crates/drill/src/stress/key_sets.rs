@@ -7,7 +7,7 @@ use clap::Args;
 use serde_json::json;
 use tandem_local::stats::{hundredth, median, ms};
 use tandem_local::testbed::{HEALTH_TIMEOUT, member};
-use tandem_local::{ClusterPaths, Plan, Role, Testbed};
+use tandem_local::{ClusterPaths, ClusterSpec, Role, Testbed};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
@@ -40,8 +40,10 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     let mut report = DrillReport::default();
     for &servers in &options.servers {
         for &key_sets in &options.key_sets {
-            let mut testbed =
-                Testbed::start(paths, &Plan { servers, key_sets, ..Plan::in_memory() })?;
+            let mut testbed = Testbed::start(
+                paths,
+                &ClusterSpec { servers, key_sets, ..ClusterSpec::in_memory() },
+            )?;
             let (metaserver, server) = idle_cpu(&testbed)?;
             let victim = testbed.until_healthy()?.servers.swap_remove(0);
             let killed = clock::now();

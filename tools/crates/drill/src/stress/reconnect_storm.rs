@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use tandem_client::{CONNECTIONS_MAX, Client, ClientOptions, Session, block_on};
 use tandem_local::stats::{median, ms, tenth};
-use tandem_local::{CLIENT, ClusterPaths, Plan, Role, Testbed, wait};
+use tandem_local::{CLIENT, ClusterPaths, ClusterSpec, Role, Testbed, wait};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tandem_server::process::open_files;
@@ -125,7 +125,12 @@ impl ClientPopulation {
 pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     let network = options.cut.then(IsolatedNetwork::enter).transpose()?;
     open_files::raise();
-    let plan = Plan { key_sets: options.key_sets, spawn: false, durable: true, ..Plan::default() };
+    let plan = ClusterSpec {
+        key_sets: options.key_sets,
+        spawn: false,
+        durable: true,
+        ..ClusterSpec::default()
+    };
     let mut testbed = Testbed::start(paths, &plan)?;
     let settings = ClientOptions::from_config(testbed.cluster.config(), CLIENT)?;
     let settings = ClientOptions { timeout: options.patience, ..settings };
@@ -175,7 +180,7 @@ fn interrupt(
         network.cut(&ports, || std::thread::sleep(CUT))?;
     } else {
         newest = before.servers.iter().map(|it| it.incarnation).max();
-        testbed.cluster.kill_those(|it| matches!(it, Role::Server(_)))?;
+        testbed.cluster.kill_matching(|it| matches!(it, Role::Server(_)))?;
     }
     let restarted = clock::now();
     population.since.store((restarted + UNREAD).0, Ordering::Release);

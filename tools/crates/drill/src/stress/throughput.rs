@@ -9,7 +9,7 @@ use tandem_client::Client;
 use tandem_local::throughput::{
     self, KeyDistribution, OpGenerator, RunSettings, RunStats, WorkloadKind,
 };
-use tandem_local::{ClusterPaths, Plan, Testbed, on_this_thread};
+use tandem_local::{ClusterPaths, ClusterSpec, Testbed, on_this_thread};
 
 use crate::report::DrillReport;
 
@@ -45,7 +45,7 @@ impl Options {
 /// # Errors
 /// The cluster does not start.
 pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
-    let plan = Plan { key_sets: options.key_sets, ..Plan::in_memory() };
+    let plan = ClusterSpec { key_sets: options.key_sets, ..ClusterSpec::in_memory() };
     let testbed = Testbed::start(paths, &plan)?;
     let clients: Vec<Client> =
         (0..options.clients).map(|_| testbed.connect()).collect::<Result<_>>()?;

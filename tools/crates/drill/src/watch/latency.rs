@@ -16,7 +16,7 @@ use anyhow::{Context, Result, bail, ensure};
 use tandem_client::{Client, WatchEvent, WatchFrom, block_on};
 use tandem_local::stats::{MedianMax, ms};
 use tandem_local::testbed::HEALTH_TIMEOUT;
-use tandem_local::{ClusterPaths, Plan, Testbed, bar, keys_led_by};
+use tandem_local::{ClusterPaths, ClusterSpec, Testbed, bar, keys_led_by};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 
@@ -34,7 +34,8 @@ type Events = Receiver<(tandem_client::Result<WatchEvent>, Time)>;
 /// # Errors
 /// A write failed, or its event was not the next event.
 pub fn run(paths: &ClusterPaths, key_sets: u16, rounds: u16) -> Result<DrillReport> {
-    let mut testbed = Testbed::start(paths, &Plan { key_sets, spawn: false, ..Plan::in_memory() })?;
+    let mut testbed =
+        Testbed::start(paths, &ClusterSpec { key_sets, spawn: false, ..ClusterSpec::in_memory() })?;
     let (writer, watcher) = (testbed.connect()?, testbed.connect()?);
     let events = watch(&watcher)?;
     let (mut latencies, mut failovers) = (Vec::new(), Vec::new());

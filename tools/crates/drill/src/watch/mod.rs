@@ -16,7 +16,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::Args;
 use tandem_client::{Client, ClientOptions, Operation, WatchEvent, WatchFrom, block_on};
 use tandem_local::testbed::HEALTH_TIMEOUT;
-use tandem_local::{CLIENT, ClusterPaths, Plan, Testbed, bar, on_this_thread};
+use tandem_local::{CLIENT, ClusterPaths, ClusterSpec, Testbed, bar, on_this_thread};
 use tandem_os::clock;
 use tandem_protocol::status::ServerStatus;
 use tandem_protocol::time::{Span, Time};
@@ -82,7 +82,8 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     if options.latency {
         return latency::run(paths, options.scale.key_sets, options.rounds);
     }
-    let plan = Plan { key_sets: options.scale.key_sets, durable: false, ..Plan::default() };
+    let plan =
+        ClusterSpec { key_sets: options.scale.key_sets, durable: false, ..ClusterSpec::default() };
     let mut testbed = Testbed::start(paths, &plan)?;
     let shared = Arc::new(WatchProgress::default());
     let watching = watch(&testbed, &shared)?;

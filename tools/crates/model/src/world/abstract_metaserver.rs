@@ -16,7 +16,7 @@ use tandem_protocol::mutants::Mutant;
 use tandem_protocol::types::{
     ClusterId, Configuration, Epoch, Incarnation, LossEpoch, Member, ServerId, ViewVersion,
 };
-use tandem_protocol::view::{Resignation, ServerEntry, SetEntry, SetState, Update, View};
+use tandem_protocol::view::{Resignation, ServerEntry, SetEntry, SetState, View, ViewUpdate};
 
 use super::checker::SET;
 
@@ -124,14 +124,14 @@ impl AbstractMetaserver {
 
     /// The full state, for a server that reconnects.
     #[must_use]
-    pub fn greeting(&self) -> Update {
-        Update { resigned: self.resigned.iter().copied().collect(), ..self.view().as_update() }
+    pub fn greeting(&self) -> ViewUpdate {
+        ViewUpdate { resigned: self.resigned.iter().copied().collect(), ..self.view().as_update() }
     }
 
     /// An update with the configuration.
     #[must_use]
-    pub fn configuration_update(&self) -> Update {
-        Update { sets: vec![self.set_entry()], ..Update::default() }
+    pub fn configuration_update(&self) -> ViewUpdate {
+        ViewUpdate { sets: vec![self.set_entry()], ..ViewUpdate::default() }
     }
 
     /// Installs the next epoch with these members.
@@ -198,7 +198,7 @@ impl AbstractMetaserver {
     pub fn receive_resignation(&mut self, resignation: Resignation) -> Option<ToServer> {
         self.pending_resignations.remove(&resignation);
         let resigned = vec![resignation];
-        let update = Update { resigned, ..Update::default() };
+        let update = ViewUpdate { resigned, ..ViewUpdate::default() };
         self.resigned.insert(resignation).then_some(ToServer::Update(update))
     }
 

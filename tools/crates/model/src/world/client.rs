@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 use tandem_protocol::message::{Command, Request};
-use tandem_protocol::types::Ticket;
+use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{LinkId, Origin, RequestNumber, Revision, SessionId};
 
 use crate::spec::{ClientWrite, WriteKind};
@@ -17,7 +17,7 @@ use crate::world::checker::KEY;
 const CLIENT_LINKS: u64 = 1 << 20;
 
 /// The ticket of all reads.
-pub const READER: Ticket = Ticket { link: LinkId(CLIENT_LINKS - 1), request: 0 };
+pub const READER: RequestHandle = RequestHandle { link: LinkId(CLIENT_LINKS - 1), request: 0 };
 
 /// The progress of a client's write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
@@ -90,12 +90,12 @@ fn request(operation: Command, origin: Option<Origin>) -> Request {
 
 /// The ticket of an attempt.
 #[must_use]
-pub fn ticket(client: usize, attempt: u8) -> Ticket {
-    Ticket { link: LinkId(CLIENT_LINKS + client as u64), request: u64::from(attempt) }
+pub fn ticket(client: usize, attempt: u8) -> RequestHandle {
+    RequestHandle { link: LinkId(CLIENT_LINKS + client as u64), request: u64::from(attempt) }
 }
 
 /// The client of a ticket; none for a read.
 #[must_use]
-pub fn client_of(ticket: Ticket) -> Option<usize> {
+pub fn client_of(ticket: RequestHandle) -> Option<usize> {
     usize::try_from(ticket.link.0.checked_sub(CLIENT_LINKS)?).ok()
 }

@@ -58,8 +58,10 @@ fn message(it: &PeerMessage) -> String {
             "what watches were told".to_owned()
         }
         PeerMessage::Clock { now, of } => format!("it is {} by the clock of {of}", now.0),
-        PeerMessage::AskPoint { sets, .. } => format!("how far are {} sets committed?", sets.len()),
-        PeerMessage::Point { sets, .. } => {
+        PeerMessage::ReadIndexRequest { sets, .. } => {
+            format!("how far are {} sets committed?", sets.len())
+        }
+        PeerMessage::ReadIndex { sets, .. } => {
             let points: Vec<_> = sets.iter().map(|it| it.2.to_string()).collect();
             format!("committed are {}", points.join(", "))
         }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use tandem_protocol::message::{PeerMessage, ToServer};
 use tandem_protocol::mutants::Mutant;
 use tandem_protocol::types::{Incarnation, LinkId, Member};
-use tandem_protocol::view::{ServerEntry, Update};
+use tandem_protocol::view::{ServerEntry, ViewUpdate};
 use tandem_replication::effect::WorkerInput;
 use tandem_sim::network::Side;
 use tandem_sim::oracle::Fact;
@@ -162,8 +162,8 @@ impl ModelWorld {
             | PeerMessage::Watched { .. }
             | PeerMessage::LegacyBackfill { .. }
             | PeerMessage::Backfill { .. }
-            | PeerMessage::AskPoint { .. }
-            | PeerMessage::Point { .. } => false,
+            | PeerMessage::ReadIndexRequest { .. }
+            | PeerMessage::ReadIndex { .. } => false,
         }
     }
 
@@ -260,7 +260,7 @@ impl ModelWorld {
             incarnation: recovered.incarnation,
             workers: Vec::new(),
         }];
-        self.broadcast(&ToServer::Update(Update { servers, ..Update::default() }));
+        self.broadcast(&ToServer::Update(ViewUpdate { servers, ..ViewUpdate::default() }));
         let now = &self.abstract_meta.configuration;
         if inherits && now.contains(predecessor) {
             let stand_in = |it: Member| if it == predecessor { recovered } else { it };
@@ -274,7 +274,7 @@ impl ModelWorld {
         debug_assert!(self.slots[index_of(member.server)].node.is_none(), "only the dead are");
         Rc::make_mut(&mut self.abstract_meta).dead.insert(member);
         let dead = vec![member];
-        self.broadcast(&ToServer::Update(Update { dead, ..Update::default() }));
+        self.broadcast(&ToServer::Update(ViewUpdate { dead, ..ViewUpdate::default() }));
         true
     }
 }

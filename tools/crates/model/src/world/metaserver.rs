@@ -11,13 +11,13 @@ use std::hash::{Hash, Hasher};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 
-use tandem_metaserver::effect::{MetaEffect, MetaInput, MetaNote};
-use tandem_metaserver::{MetaServer, MetaSettings};
+use tandem_metaserver::effect::{MetaEffect, MetaEvent, MetaInput};
+use tandem_metaserver::{MetaOptions, MetaServer};
 use tandem_protocol::Machine;
 use tandem_protocol::message::{Registration, ToMeta};
 use tandem_protocol::records::MetaRecord;
-use tandem_protocol::settings::Elastic;
-use tandem_protocol::space::Thresholds;
+use tandem_protocol::settings::ElasticSettings;
+use tandem_protocol::space::SpaceThresholds;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{ClusterId, Epoch, LinkId, Member, WorkerId};
 use tandem_replication::effect::WorkerInput;
@@ -46,15 +46,15 @@ pub struct ProductionMetaserver {
     links_made: u64,
 }
 
-fn settings(spec: &WorldSpec) -> MetaSettings {
-    MetaSettings {
+fn settings(spec: &WorldSpec) -> MetaOptions {
+    MetaOptions {
         durable: false,
-        thresholds: Thresholds::default(),
+        thresholds: SpaceThresholds::default(),
         timing: spec.timing(),
         servers: (0..spec.servers).map(|server| (server_id(server), false)).collect(),
         zones: BTreeMap::new(),
         everywhere: false,
-        elastic: Elastic::default(),
+        elastic: ElasticSettings::default(),
         key_sets: 1,
         copies: spec.members as u16,
         min_write_copies: 1,
@@ -220,7 +220,7 @@ impl ModelWorld {
                     self.cut_control(server);
                 }
             }
-            MetaEffect::Note { note: MetaNote::Misbehaved { reason, .. } } => {
+            MetaEffect::Note { note: MetaEvent::ProtocolViolation { reason, .. } } => {
                 self.record(&Fact::Accused { process: Process(0), reason });
             }
             // An echo only shows a server that its metaserver is alive.

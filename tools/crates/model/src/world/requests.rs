@@ -2,7 +2,7 @@
 
 use tandem_protocol::message::Reply;
 use tandem_protocol::time::Span;
-use tandem_protocol::types::Ticket;
+use tandem_protocol::types::RequestHandle;
 use tandem_replication::effect::WorkerInput;
 use tandem_sim::Process;
 use tandem_sim::oracle::{Fact, OperationEnd, OperationId};
@@ -70,7 +70,7 @@ impl ModelWorld {
         &mut self,
         server: usize,
         process: Process,
-        ticket: Ticket,
+        ticket: RequestHandle,
         answer: &Reply,
     ) {
         let request = self.node_mut(server).and_then(|it| it.unanswered.remove(&ticket));
@@ -123,7 +123,7 @@ impl ModelWorld {
     }
 
     /// Drops the attempts at a process that has ended: they get no answers.
-    pub(super) fn forget_attempts(&mut self, tickets: impl Iterator<Item = Ticket>) {
+    pub(super) fn forget_attempts(&mut self, tickets: impl Iterator<Item = RequestHandle>) {
         for ticket in tickets {
             if let Some(client) = client::client_of(ticket) {
                 self.clients[client].open -= 1;

@@ -15,15 +15,15 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 use tandem_protocol::Machine;
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{PeerMessage, Reply, Request, ToMeta, ToServer};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::Ticket;
+use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{ClusterId, Epoch, Incarnation, Member, WorkerId};
 use tandem_protocol::view::Resignation;
-use tandem_replication::effect::{Note, StoreEffect, StoreRead, WorkerEffect, WorkerInput};
-use tandem_replication::replica::explore::Explored;
-use tandem_replication::worker::{Start, Worker, WorkerSettings};
+use tandem_replication::effect::{StoreEffect, StoreRead, WorkerEffect, WorkerEvent, WorkerInput};
+use tandem_replication::replica::explore::ModelAssumptions;
+use tandem_replication::worker::{Worker, WorkerSettings, WorkerStart};
 use tandem_sim::Process;
 use tandem_sim::oracle::Fact;
 use tandem_sim::storage::server_disk::{DurableReplica, ServerDisk};
@@ -46,7 +46,7 @@ pub struct ModelServer {
     pub server_disk: Option<ServerDisk>,
     /// Peers that it wants a link to.
     pub wanted: BTreeSet<Member>,
-    pub unanswered: BTreeMap<Ticket, Request>,
+    pub unanswered: BTreeMap<RequestHandle, Request>,
     pub viewed: Epoch,
     /// Reads that its store has not completed.
     pub reading: VecDeque<WorkerInput>,
@@ -94,8 +94,8 @@ impl ModelServer {
                         let found = self.engine.get(set, &key);
                         inputs.push_back(WorkerInput::ReadDone { set, token, key, found });
                     }
-                    WorkerEffect::Reply { ticket: READER, answer: Reply::Refused(_) } => {}
-                    WorkerEffect::Reply { ticket: READER, answer: it } => answer = Some(it),
+                    WorkerEffect::Reply { ticket: READER, reply: Reply::Refused(_) } => {}
+                    WorkerEffect::Reply { ticket: READER, reply: it } => answer = Some(it),
                     _ => {}
                 }
             }
@@ -112,7 +112,13 @@ impl ModelWorld {
         let cluster = ClusterId::default();
         let replicas: Vec<_> = server_disk.iter().flat_map(ServerDisk::replicas).collect();
         let process = self.next_process();
-        self.put(server, process, member, Start::Attached { member, cluster, view }, server_disk);
+        self.put(
+            server,
+            process,
+            member,
+            WorkerStart::Attached { member, cluster, view },
+            server_disk,
+        );
         for DurableReplica { set, applied, newest, log } in replicas {
             self.record(&Fact::Inherited { process, set, applied, newest, log: &log });
         }
@@ -128,7 +134,7 @@ impl ModelWorld {
         let process = self.next_process();
         let registration = ModelWorld::registration(server, process);
         let member = Member { server: registration.server, incarnation: Incarnation(0) };
-        self.put(server, process, member, Start::Register(registration), None);
+        self.put(server, process, member, WorkerStart::Register(registration), None);
         self.wake(server);
     }
 
@@ -137,7 +143,7 @@ impl ModelWorld {
         server: usize,
         process: Process,
         member: Member,
-        start: Start,
+        start: WorkerStart,
         server_disk: Option<ServerDisk>,
     ) {
         let limits = self.limits();
@@ -173,10 +179,10 @@ impl ModelWorld {
         self.record(&Fact::Started { process, server: member.server });
     }
 
-    fn limits(&self) -> Limits {
+    fn limits(&self) -> ServerLimits {
         let dedup_records_max = self.spec.dedup_records_max;
         // These worlds have no primary-only writes, so new primaries need not skip ops.
-        Limits { dedup_records_max, early_ops_max: 0, ..Limits::default() }
+        ServerLimits { dedup_records_max, primary_only_ops_max: 0, ..ServerLimits::default() }
     }
 
     /// A server handles its expired timers.
@@ -210,8 +216,8 @@ impl ModelWorld {
             // The abstract metaserver sends no probes, and deadlines that are `NEVER` in `spec`
             // never expire.
             let reading = !node.reading.is_empty();
-            let explored = Explored { never: Span(1 << 39), questions, reading };
-            node.worker.forget_needless(now, explored);
+            let explored = ModelAssumptions { never: Span(1 << 39), questions, reading };
+            node.worker.canonicalize(now, explored);
             if let Err(panic) = handled {
                 let message = format!("s{}: {}", server + 1, panic_message(&*panic));
                 return self.violated(ModelViolation { property: "assertion", message });
@@ -260,7 +266,7 @@ impl ModelWorld {
             WorkerEffect::Deposed { .. } => {
                 self.end(server);
             }
-            WorkerEffect::Reply { ticket, answer } => {
+            WorkerEffect::Reply { ticket, reply: answer } => {
                 self.reply(server, process, ticket, &answer);
             }
             WorkerEffect::ViewChanged { view } => {
@@ -271,22 +277,28 @@ impl ModelWorld {
                     self.record(&Fact::Viewed { process, set: SET, epoch });
                 }
             }
-            WorkerEffect::Note { note: Note::Opened { set, epoch } } => {
+            WorkerEffect::Note { note: WorkerEvent::Opened { set, epoch } } => {
                 self.record(&Fact::Opened { process, set, epoch });
             }
-            WorkerEffect::Note { note: Note::Misbehaved { .. } | Note::Paused { .. } }
-            | WorkerEffect::Note { note: Note::Resigned { .. } | Note::Adopted { .. } }
-            | WorkerEffect::Note { note: Note::RunStarted { .. } | Note::RunEnded { .. } }
+            WorkerEffect::Note {
+                note: WorkerEvent::ProtocolViolation { .. } | WorkerEvent::Paused { .. },
+            }
+            | WorkerEffect::Note {
+                note: WorkerEvent::Resigned { .. } | WorkerEvent::Adopted { .. },
+            }
+            | WorkerEffect::Note {
+                note: WorkerEvent::ResyncStarted { .. } | WorkerEvent::ResyncEnded { .. },
+            }
             | WorkerEffect::Note {
                 note:
-                    Note::Unheeded { .. }
-                    | Note::Delayed { .. }
-                    | Note::Disowned { .. }
-                    | Note::Kept { .. },
+                    WorkerEvent::MetaserverIgnored { .. }
+                    | WorkerEvent::Delayed { .. }
+                    | WorkerEvent::DataInvalidated { .. }
+                    | WorkerEvent::Kept { .. },
             }
-            | WorkerEffect::GrowOlder { .. }
+            | WorkerEffect::AdvanceDiskGeneration { .. }
             | WorkerEffect::MayExit
-            | WorkerEffect::HeldUp { .. } => {}
+            | WorkerEffect::StopDelayed { .. } => {}
             WorkerEffect::Read(read) => {
                 self.node_mut(server).into_iter().for_each(|it| it.read(read.clone(), inputs));
             }
@@ -315,33 +327,33 @@ impl ModelWorld {
                 }
             }
             ToMeta::Register(_)
-            | ToMeta::Enroll { .. }
-            | ToMeta::EnrollWith { .. }
-            | ToMeta::Aged { .. }
-            | ToMeta::OldCopies { .. }
-            | ToMeta::Kept { .. }
+            | ToMeta::RegisterWithDisk { .. }
+            | ToMeta::RegisterWithSets { .. }
+            | ToMeta::DiskGeneration { .. }
+            | ToMeta::StaleReplicas { .. }
+            | ToMeta::StaleReplicaKept { .. }
             | ToMeta::Heartbeat { .. }
             | ToMeta::ProbeAnswer { .. }
             | ToMeta::RemovalConfirmed { .. }
-            | ToMeta::Complaint { .. }
+            | ToMeta::FollowerUnresponsive { .. }
             | ToMeta::Leaving
             | ToMeta::Left
             | ToMeta::Space(_)
             | ToMeta::RequestRemoval { .. }
             | ToMeta::StateReport(_)
-            | ToMeta::Quiet
+            | ToMeta::Quiesced
             | ToMeta::Halted
             | ToMeta::Credentials(_)
-            | ToMeta::Stored(_)
+            | ToMeta::QuotaUsage(_)
             | ToMeta::Load(_)
             | ToMeta::SetSizes(_)
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }
             | ToMeta::Sealed { .. }
-            | ToMeta::OldCopyKept(_)
+            | ToMeta::StaleReplicaLossEpoch(_)
             | ToMeta::Idle { .. }
             | ToMeta::Settings(_)
-            | ToMeta::Takes { .. } => {}
+            | ToMeta::SizeLimits { .. } => {}
         }
     }
 

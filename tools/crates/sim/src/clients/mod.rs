@@ -237,7 +237,7 @@ impl Machine for Pinned {
                 self.link = None;
                 self.give_up(|call| call.sent.is_some(), effects);
             }
-            SessionInput::Answer { attempt, answer, .. } => {
+            SessionInput::Reply { attempt, answer, .. } => {
                 self.on_answer(attempt, answer, effects);
             }
             SessionInput::Revoked => self.give_up(|call| call.sent.is_none(), effects),

@@ -282,7 +282,7 @@ impl Machine for Repeater {
                 }
             }
             SessionInput::LinkDown { link } => self.links.retain(|_, it| *it != Some(link)),
-            SessionInput::Answer { attempt, answer, .. } => {
+            SessionInput::Reply { attempt, answer, .. } => {
                 self.on_answer(now, attempt, answer, effects);
             }
         }
@@ -349,7 +349,7 @@ mod tests {
         let answer = Reply::committed(position, Written::Stored);
         let attempt = AttemptId(1);
         let at = Time(0) + Span::from_millis(351);
-        it.handle(at, SessionInput::Answer { link, attempt, answer }, &mut effects);
+        it.handle(at, SessionInput::Reply { link, attempt, answer }, &mut effects);
         run(&mut it, &mut effects, 5_000);
         assert!(sent(&effects).iter().all(|(_, number)| *number == RequestNumber(1)));
         let ends = effects.iter().filter(|it| matches!(it, SessionEffect::Complete { .. }));

@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{Command, Reply, Request};
 use tandem_protocol::session::{CallId, Outcome, SessionInput};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet, Record};
-use tandem_protocol::watch::{self, QueryId, Scope, Start, WatchPosition, Watcher};
+use tandem_protocol::watch::{self, QueryId, Scope, WatchPosition, WatchStart, Watcher};
 
 use crate::oracle::{Fact, OperationId, WatchStep};
 use crate::stats::counts::Count;
@@ -65,9 +65,7 @@ impl WatchClient {
     fn on_outcome(&mut self, now: Time, call: WatchCall, outcome: Outcome) -> bool {
         match (call, outcome, &mut self.scan) {
             (WatchCall::Query(id), Outcome::Done(answer), _) => {
-                self.watcher
-                    .on_answer(now, id, answer)
-                    .expect("servers answer a watch with a page");
+                self.watcher.on_reply(now, id, answer).expect("servers answer a watch with a page");
                 return true;
             }
             (WatchCall::Query(id), ..) => self.watcher.on_failure(id),
@@ -109,7 +107,7 @@ impl WatchClient {
 
 impl World {
     /// Adds a client that watches `scope`. `start` is `Now` or `State`.
-    pub fn add_watcher(&mut self, scope: Scope, start: Start, consumer: Consumer) -> ClientId {
+    pub fn add_watcher(&mut self, scope: Scope, start: WatchStart, consumer: Consumer) -> ClientId {
         let client = self.add_client(None, None);
         let mut watcher = Watcher::new(scope, start);
         watcher.attach(self.cluster, self.settings.key_sets.into());
@@ -176,16 +174,18 @@ impl World {
         self.send_queries(client);
     }
 
-    fn deliver(&mut self, client: ClientId, watcher: &Watcher, event: &watch::Event) {
+    fn deliver(&mut self, client: ClientId, watcher: &Watcher, event: &watch::WatcherEvent) {
         let start = watcher.position().key_sets();
         let (count, step) = match event {
-            watch::Event::Changed { change, .. } => {
+            watch::WatcherEvent::Changed { change, .. } => {
                 (Count::WatchEvents, WatchStep::Changed(change))
             }
-            watch::Event::Present(record) => (Count::WatchListedKeys, WatchStep::Listed(record)),
-            watch::Event::Restarted(_) => {
+            watch::WatcherEvent::Present(record) => {
+                (Count::WatchListedKeys, WatchStep::Listed(record))
+            }
+            watch::WatcherEvent::Restarted(_) => {
                 let is_ample = self.settings.limits.watch_history_bytes_max
-                    >= Limits::default().watch_history_bytes_max;
+                    >= ServerLimits::default().watch_history_bytes_max;
                 if self.is_checked
                     && is_ample
                     && !self.invariants.watches.has_lost_set(client, &self.truth)
@@ -219,7 +219,7 @@ impl World {
         };
         self.trace.log(self.events.now(), || format!("    c{} resumes {position:?}", client.0));
         self.counts.add(Count::WatchResumes, 1);
-        watch.watcher = Watcher::new(watch.watcher.scope().clone(), Start::Resume(position));
+        watch.watcher = Watcher::new(watch.watcher.scope().clone(), WatchStart::Resume(position));
         watch.watcher.attach(self.cluster, self.settings.key_sets.into());
         watch.calls.clear();
         watch.scan = None;

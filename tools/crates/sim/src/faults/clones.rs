@@ -5,9 +5,9 @@
 //! it learns that it is superseded, and the clone takes over its node.
 
 use tandem_metaserver::effect::MetaInput;
-use tandem_protocol::message::{Disk, Registration, ToMeta, ToServer};
+use tandem_protocol::message::{DiskIdentity, Registration, ToMeta, ToServer};
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{Incarnation, LinkId, Member, Place, ServerId, WorkerId};
+use tandem_protocol::types::{DirectoryId, Incarnation, LinkId, Member, ServerId, WorkerId};
 use tandem_replication::recovered_replica::RecoveredReplica;
 
 use crate::storage::server_disk::ServerDisk;
@@ -26,7 +26,7 @@ const SUPERSEDED: Span = Span::from_millis(300);
 pub struct ClonedServer {
     server: ServerId,
     server_disk: ServerDisk,
-    place: Place,
+    place: DirectoryId,
     admitted: bool,
 }
 
@@ -48,12 +48,12 @@ impl World {
             process,
         };
         server_disk.crash(&mut self.rng);
-        let disk = Disk { place, age: server_disk.age };
+        let disk = DiskIdentity { directory_id: place, generation: server_disk.age };
         let sets = server_disk.recovered_replica().iter().map(RecoveredReplica::stored).collect();
         self.clones.insert(link, ClonedServer { server, server_disk, place, admitted: false });
         let member = Member { server, incarnation: Incarnation(0) };
         self.deliver_to_meta(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
-        let message = ToMeta::EnrollWith { registration, disk, sets };
+        let message = ToMeta::RegisterWithSets { registration, disk, sets };
         self.deliver_to_meta(MetaInput::FromServer { link, message });
     }
 

@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_metaserver::effect::MetaInput;
 use tandem_protocol::message::ClusterRequest;
-use tandem_protocol::records::Step;
-use tandem_protocol::space::Level;
+use tandem_protocol::records::RecoveryStep;
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::Ticket;
+use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{KeySet, LinkId, LossEpoch, Member, ServerId};
 
 use super::world::{Event, World};
@@ -58,7 +58,7 @@ pub enum Fault {
     Mend(Node, Node),
     MendAll,
     /// Sets the disk usage level that the server measures.
-    Space(ServerId, Level),
+    Space(ServerId, SpaceLevel),
     /// An operator drains the server, or cancels the drain.
     Drain(ServerId, bool),
     /// An operator sets the number of replicas.
@@ -190,7 +190,7 @@ pub struct FaultState {
     /// Processes that were asked to stop.
     pub leaving: BTreeSet<Process>,
     /// The disk usage level of each server; empty if the world does not measure space.
-    pub levels: BTreeMap<ServerId, Level>,
+    pub levels: BTreeMap<ServerId, SpaceLevel>,
     /// The size of other files on a disk at level `Ok`, where it differs from the default.
     pub other_files: BTreeMap<ServerId, u64>,
     /// A fault beyond the budget was injected, and replication has not been complete since.
@@ -326,7 +326,7 @@ impl World {
     /// that number, unless the metaserver is down.
     pub fn ask_metaserver(&mut self, request: ClusterRequest) -> u64 {
         self.asked_last += 1;
-        let ticket = Ticket { link: LinkId(u64::MAX), request: self.asked_last };
+        let ticket = RequestHandle { link: LinkId(u64::MAX), request: self.asked_last };
         self.deliver_to_meta(MetaInput::Request { ticket, request, admin: true });
         self.asked_last
     }
@@ -348,9 +348,9 @@ impl World {
             self.set_crash_point(node, None);
         }
         let levels = self.fault_state.iter().flat_map(|fault_state| &fault_state.levels);
-        let full: Vec<_> = levels.filter(|it| *it.1 > Level::Ok).map(|it| *it.0).collect();
+        let full: Vec<_> = levels.filter(|it| *it.1 > SpaceLevel::Ok).map(|it| *it.0).collect();
         for server in full {
-            self.inject(Fault::Space(server, Level::Ok));
+            self.inject(Fault::Space(server, SpaceLevel::Ok));
         }
         self.inject(Fault::MendAll);
         self.end_clones();
@@ -415,12 +415,12 @@ impl World {
 
     /// The cells that a fault of `kind` hits now.
     fn cells(&self, kind: FaultCategory, victims: [Option<Node>; 2]) -> Vec<CoverageCell> {
-        let mut steps: Vec<Option<Step>> = self
+        let mut steps: Vec<Option<RecoveryStep>> = self
             .meta
             .disk
             .recoveries()
             .map(|recovery| recovery.step)
-            .filter(|&step| step != Step::Done)
+            .filter(|&step| step != RecoveryStep::Done)
             .map(Some)
             .collect();
         steps.sort_unstable();

@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 
 use tandem_metaserver::effect::MetaInput;
-use tandem_metaserver::rebuild::{Gap, Newcomer, Rebuild, RebuildSettings, Rebuilt};
+use tandem_metaserver::rebuild::{
+    Rebuild, RebuildBlocker, RebuildSettings, RebuiltState, RestartedServer,
+};
 use tandem_protocol::message::{ToMeta, ToServer};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Incarnation, LinkId, Member, ServerId, WorkerId};
@@ -67,7 +69,7 @@ impl World {
             copies: lost.copies,
             min_write_copies: self.settings.min_write_copies,
             without: lost.without.clone(),
-            calendar_ms: WALL_AHEAD_MS + self.meta.host.clock.read(now).0 / 1_000_000,
+            unix_ms: WALL_AHEAD_MS + self.meta.host.clock.read(now).0 / 1_000_000,
         });
         let (earlier, round_ends, links) = (None, now + ROUND, BTreeMap::new());
         lost.running = Some(RebuildProcess { number, reports, earlier, round_ends, links });
@@ -90,7 +92,7 @@ impl World {
                 if let Some(member) = process.links.remove(&link)
                     && !process.links.values().any(|it| *it == member)
                 {
-                    process.reports.on_gone(member, WorkerId(0));
+                    process.reports.on_disconnected(member, WorkerId(0));
                 }
             }
             MetaInput::FromServer { link, message } => {
@@ -120,7 +122,7 @@ impl World {
         let tick = Event::Tick { node: Node::Meta, process: process.number };
         if now >= process.round_ends && process.reports.silent().is_empty() {
             if process.earlier.as_ref().is_some_and(|it| process.reports.repeats(it)) {
-                let result = process.reports.judge();
+                let result = process.reports.evaluate();
                 self.trace.log(now, || format!("*** rebuild: {result:?}"));
                 self.kill(Node::Meta);
                 return match result {
@@ -138,7 +140,7 @@ impl World {
         self.events.schedule(now + POLL, tick);
     }
 
-    fn install(&mut self, rebuilt: Rebuilt) {
+    fn install(&mut self, rebuilt: RebuiltState) {
         self.lost_state = None;
         self.counts.add(Count::Rebuilds, 1);
         if !rebuilt.given_up.is_empty() {
@@ -150,23 +152,23 @@ impl World {
         self.forget_unused_loss_epochs();
     }
 
-    fn apply_remedy(&mut self, gap: &Gap) {
+    fn apply_remedy(&mut self, gap: &RebuildBlocker) {
         let Some(lost) = &mut self.lost_state else { return };
         match *gap {
-            Gap::StartedAnew { member, .. }
-            | Gap::OtherMemory { member, .. }
-            | Gap::Replaced { member, .. }
-            | Gap::NoCopy { member, .. } => lost.without.push(member.server),
-            Gap::CalledDead { member, .. } => self.kill(Node::Server(member.server)),
-            Gap::Copies { fewest, .. } => lost.copies = fewest as u16,
+            RebuildBlocker::RestartedEmpty { member, .. }
+            | RebuildBlocker::OtherData { member, .. }
+            | RebuildBlocker::Replaced { member, .. }
+            | RebuildBlocker::NoCopy { member, .. } => lost.without.push(member.server),
+            RebuildBlocker::DeclaredDead { member, .. } => self.kill(Node::Server(member.server)),
+            RebuildBlocker::Copies { fewest, .. } => lost.copies = fewest as u16,
             // The next run may succeed. If none does, the world never heals, which is a violation.
-            Gap::Nothing { .. }
-            | Gap::Clusters { .. }
-            | Gap::KeySets { .. }
-            | Gap::KeySetsSaid { .. }
-            | Gap::Silent { .. }
-            | Gap::Unknown { .. }
-            | Gap::Unsettled => {}
+            RebuildBlocker::Nothing { .. }
+            | RebuildBlocker::Clusters { .. }
+            | RebuildBlocker::KeySets { .. }
+            | RebuildBlocker::KeySetsConfigured { .. }
+            | RebuildBlocker::Silent { .. }
+            | RebuildBlocker::Unknown { .. }
+            | RebuildBlocker::Unsettled => {}
         }
     }
 }
@@ -182,16 +184,16 @@ impl RebuildProcess {
                 self.reports.on_settings(*held);
                 Ok(())
             }
-            ToMeta::Sealed { seal, .. } | ToMeta::OldCopyKept(seal) => {
+            ToMeta::Sealed { seal, .. } | ToMeta::StaleReplicaLossEpoch(seal) => {
                 self.reports.on_sealed(seal);
                 Ok(())
             }
-            ToMeta::Register(registration) | ToMeta::Enroll { registration, .. } => {
-                self.reports.on_newcomer(Newcomer { registration, memory: None })
+            ToMeta::Register(registration) | ToMeta::RegisterWithDisk { registration, .. } => {
+                self.reports.on_restarted_server(RestartedServer { registration, memory: None })
             }
-            ToMeta::EnrollWith { registration, disk, sets } => {
-                self.reports.on_newcomer(Newcomer { registration, memory: Some((disk, sets)) })
-            }
+            ToMeta::RegisterWithSets { registration, disk, sets } => self
+                .reports
+                .on_restarted_server(RestartedServer { registration, memory: Some((disk, sets)) }),
             _ => Ok(()),
         }
     }

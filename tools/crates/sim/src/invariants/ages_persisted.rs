@@ -48,7 +48,7 @@ mod tests {
     //! Method: one age, checked around its deadline.
 
     use tandem_protocol::records::DiskRow;
-    use tandem_protocol::types::{Age, Place};
+    use tandem_protocol::types::{DirectoryId, DiskGeneration};
 
     use super::*;
 
@@ -59,7 +59,8 @@ mod tests {
         let late = Time(1) + DELAY_MAX;
         assert!(unsaved.check(Time(0) + DELAY_MAX, &[]).is_ok());
         assert!(unsaved.check(late, &[]).is_err());
-        let row = DiskRow { server, place: Place::default(), age: Age(2) };
+        let row =
+            DiskRow { server, directory_id: DirectoryId::default(), generation: DiskGeneration(2) };
         let persist = MetaEffect::Persist { number: 1, records: vec![MetaRecord::Disk(row)] };
         assert!(unsaved.check(late, &[persist]).is_ok());
     }

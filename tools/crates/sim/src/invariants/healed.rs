@@ -5,7 +5,7 @@
 //! members are alive and act in the same configuration, and the primary would serve a read now. The
 //! metaserver has a link to every server, no link is half-open, and every recovery is complete.
 
-use tandem_protocol::records::Step;
+use tandem_protocol::records::RecoveryStep;
 use tandem_protocol::types::{KeySet, Member, ServerId};
 use tandem_protocol::view::SetState;
 
@@ -29,7 +29,7 @@ fn unfinished(world: &World) -> Option<String> {
     if let Some(link) = world.half_open() {
         return Some(format!("one end of link {} has not heard that it is down", link.0));
     }
-    let mut open = world.meta.disk.recoveries().filter(|it| it.step != Step::Done);
+    let mut open = world.meta.disk.recoveries().filter(|it| it.step != RecoveryStep::Done);
     open.next().map(|it| format!("recovery {} of {} is at {:?}", it.id.0, it.failed, it.step))
 }
 

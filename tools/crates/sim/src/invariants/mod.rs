@@ -169,7 +169,7 @@ pub(super) mod tests {
     pub fn entry(epoch: u64, op: u64, key: &'static str, value: &'static str) -> Rc<Entry> {
         Rc::new(Entry {
             epoch: Epoch(epoch),
-            born: Epoch(epoch),
+            first_epoch: Epoch(epoch),
             op: Op(op),
             origin: Some(origin(1, op)),
             key: Key::from_static(key.as_bytes()),

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use tandem_protocol::records::Outcome;
+use tandem_protocol::records::ExitKind;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::Member;
 
@@ -40,15 +40,15 @@ impl Invariant for TrueCauses {
                 self.unreported.remove(&member);
                 let has_finished = self.finished.contains(&member);
                 match outcome {
-                    Outcome::Stopped if !has_finished => {
+                    ExitKind::Stopped if !has_finished => {
                         return Err(format!("{member} did not finish, and is reported as stopped"));
                     }
-                    Outcome::Failed
+                    ExitKind::Failed
                         if self.only_crashes && (has_finished || truth.is_alive(member)) =>
                     {
                         return Err(format!("{member} did not crash, and is reported as failed"));
                     }
-                    Outcome::Stopped | Outcome::Failed => {}
+                    ExitKind::Stopped | ExitKind::Failed => {}
                 }
             }
             _ => {}
@@ -71,7 +71,7 @@ mod tests {
         let (process, old) = (Process(1), member(1, 1));
         let start = [Fact::OnlyCrashes, Fact::Registered { process, member: old }];
         let (finished, died) = (Fact::Finished { process }, Fact::Died { process });
-        let [stopped, failed] = [Outcome::Stopped, Outcome::Failed]
+        let [stopped, failed] = [ExitKind::Stopped, ExitKind::Failed]
             .map(|outcome| Fact::Reported { member: old, outcome });
         let successor = Fact::Registered { process: Process(2), member: member(1, 2) };
         for (facts, is_true) in [

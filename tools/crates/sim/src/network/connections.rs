@@ -4,10 +4,10 @@
 use std::rc::Rc;
 
 use tandem_metaserver::effect::MetaInput;
-use tandem_protocol::message::Purpose;
+use tandem_protocol::message::LinkPurpose;
 use tandem_protocol::session::{AttemptId, SessionInput};
 use tandem_protocol::time::Span;
-use tandem_protocol::types::Ticket;
+use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{Incarnation, KeySet, LinkId, Member, Revision, ServerId, WorkerId};
 use tandem_protocol::view::View;
 use tandem_replication::effect::WorkerInput;
@@ -143,9 +143,9 @@ impl World {
             return self.dial_failed(node, process, target);
         };
         let purpose = match target {
-            Target::Meta => Purpose::Control,
-            Target::Peer(_) => Purpose::Replication,
-            Target::Server(_) => Purpose::Client,
+            Target::Meta => LinkPurpose::Control,
+            Target::Peer(_) => LinkPurpose::Replication,
+            Target::Server(_) => LinkPurpose::Client,
         };
         let link = self.network.dial(purpose, (node, process), (to, acceptor));
         if let Some(wanted) = self.wanted_mut(node) {
@@ -229,14 +229,14 @@ impl World {
         }
         let member = self.member_at(dialler.node);
         let input = match purpose {
-            Purpose::Replication => {
+            LinkPurpose::Replication => {
                 Some(Input::Worker(WorkerInput::PeerAccepted { peer: member, link }))
             }
-            Purpose::Control => {
+            LinkPurpose::Control => {
                 let worker = WorkerId(0);
                 Some(Input::Meta(MetaInput::ServerUp { link, member, worker }))
             }
-            Purpose::Client | Purpose::Bulk => None,
+            LinkPurpose::Client | LinkPurpose::Bulk => None,
         };
         if let Some(input) = input {
             self.deliver_input(acceptor.node, acceptor.process, input);
@@ -283,7 +283,7 @@ impl World {
             }
         };
         if let Target::Peer(peer) = target {
-            let versed = Input::Worker(WorkerInput::PeerVersed { peer });
+            let versed = Input::Worker(WorkerInput::PeerSupportsTransactions { peer });
             self.deliver_input(dialler.node, dialler.process, versed);
         }
         self.deliver_input(dialler.node, dialler.process, input);
@@ -320,11 +320,13 @@ impl World {
         };
         let was_up = self.network.take_down(link, side);
         let input = match (purpose, side) {
-            (Purpose::Control, Side::Dialler) => Input::Worker(WorkerInput::MetaDown),
-            (Purpose::Control, Side::Acceptor) => Input::Meta(MetaInput::ServerDown { link }),
-            (Purpose::Client, Side::Dialler) => Input::Client(SessionInput::LinkDown { link }),
-            (Purpose::Client, Side::Acceptor) => Input::Worker(WorkerInput::ClientGone { link }),
-            (Purpose::Replication | Purpose::Bulk, _) => {
+            (LinkPurpose::Control, Side::Dialler) => Input::Worker(WorkerInput::MetaDown),
+            (LinkPurpose::Control, Side::Acceptor) => Input::Meta(MetaInput::ServerDown { link }),
+            (LinkPurpose::Client, Side::Dialler) => Input::Client(SessionInput::LinkDown { link }),
+            (LinkPurpose::Client, Side::Acceptor) => {
+                Input::Worker(WorkerInput::ClientDisconnected { link })
+            }
+            (LinkPurpose::Replication | LinkPurpose::Bulk, _) => {
                 Input::Worker(WorkerInput::PeerDown { link })
             }
         };
@@ -387,12 +389,12 @@ impl World {
             Payload::ToServer(message) => Input::Worker(WorkerInput::FromMeta(message)),
             Payload::ToMeta(message) => Input::Meta(MetaInput::FromServer { link, message }),
             Payload::Request { number, request } => {
-                let ticket = Ticket { link, request: number };
+                let ticket = RequestHandle { link, request: number };
                 Input::Worker(WorkerInput::Request { ticket, request })
             }
             Payload::Reply { number, answer } => {
                 let attempt = AttemptId(number);
-                Input::Client(SessionInput::Answer { link, attempt, answer })
+                Input::Client(SessionInput::Reply { link, attempt, answer })
             }
         };
         self.deliver_input(end.node, end.process, input);

@@ -14,7 +14,7 @@ mod connections;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use tandem_protocol::message::{PeerMessage, Purpose, Reply, Request, ToMeta, ToServer};
+use tandem_protocol::message::{LinkPurpose, PeerMessage, Reply, Request, ToMeta, ToServer};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, LinkId};
 
@@ -133,7 +133,7 @@ pub struct LaneQueue {
 /// A connection.
 #[derive(Clone, Debug)]
 pub struct Link {
-    pub purpose: Purpose,
+    pub purpose: LinkPurpose,
     ends: [LinkEnd; 2],
     /// Indexed by the receiving side.
     lanes: [BTreeMap<Channel, LaneQueue>; 2],
@@ -187,7 +187,7 @@ impl Network {
     /// A new connection attempt from `dialler` to `acceptor`.
     pub fn dial(
         &mut self,
-        purpose: Purpose,
+        purpose: LinkPurpose,
         dialler: (Node, Process),
         acceptor: (Node, Process),
     ) -> LinkId {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use tandem_protocol::message::{ChangeEvent, Command, Reply, Request};
-use tandem_protocol::records::Outcome;
+use tandem_protocol::records::ExitKind;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
     Configuration, Entry, Epoch, Key, KeySet, LossEpoch, Member, Op, Origin, Position, Record,
@@ -96,7 +96,7 @@ pub enum Fact<'a> {
     /// The metaserver's disk says why an incarnation is down.
     Reported {
         member: Member,
-        outcome: Outcome,
+        outcome: ExitKind,
     },
     /// From now on nothing is lost or delayed: the only faults are crashes.
     OnlyCrashes,
@@ -257,7 +257,7 @@ impl<'a> Fact<'a> {
             &StoreEffect::Rebase { set, at, .. } => Fact::Rebased { process, set, at },
             StoreEffect::DropTombstones { .. }
             | StoreEffect::Expire { .. }
-            | StoreEffect::Remember { .. }
+            | StoreEffect::Persist { .. }
             | StoreEffect::Settle => return None,
         })
     }

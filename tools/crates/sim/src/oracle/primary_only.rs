@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use tandem_protocol::message::{AckLevel, Command, Only, Reply, Request};
-use tandem_protocol::types::Ticket;
+use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{Entry, Key, KeySet, Op, Position, ServerId};
 use tandem_replication::effect::{StoreEffect, WorkerInput};
 
@@ -87,7 +87,7 @@ impl World {
     pub(crate) fn apply_key_rules(&self, server: ServerId, input: &mut WorkerInput) {
         let WorkerInput::Request { ticket, request } = input else { return };
         let rules = self.running(server).map(|it| it.worker.key_rules());
-        if rules.is_some_and(|it| it.early(&request.command).is_some())
+        if rules.is_some_and(|it| it.primary_only_rule(&request.command).is_some())
             && self.knows_key_rules(*ticket)
         {
             request.ack_level = AckLevel::Primary;
@@ -95,7 +95,7 @@ impl World {
     }
 
     /// Only sessions announce that they understand `[[keys]]`.
-    fn knows_key_rules(&self, ticket: Ticket) -> bool {
+    fn knows_key_rules(&self, ticket: RequestHandle) -> bool {
         let node = self.network.links.get(&ticket.link).map(|it| it.end(Side::Dialler).node);
         let Some(Node::Client(client)) = node else { return false };
         matches!(self.clients[&client].running.machine, ClientMachine::Session(_))
@@ -128,7 +128,7 @@ impl World {
         &mut self,
         server: ServerId,
         process: Process,
-        ticket: Ticket,
+        ticket: RequestHandle,
         answer: &Reply,
     ) {
         let request = self.running_mut(server).and_then(|it| it.abandoned.remove(&ticket));
@@ -200,7 +200,7 @@ mod tests {
     #[test]
     fn a_write_acknowledged_to_a_disconnected_client_may_be_read() {
         let mut settings = WorldSettings::quiet(2, 2, 1);
-        settings.limits.early_ops_max = 4;
+        settings.limits.primary_only_ops_max = 4;
         let mut world = World::new(settings, 1, Trace::default());
         world.start_all();
         assert!(world.run_until(TIMEOUT, |it| healed::obstacle(it).is_none()));

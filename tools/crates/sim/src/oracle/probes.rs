@@ -7,7 +7,7 @@
 
 use std::rc::Rc;
 
-use tandem_protocol::space::Level;
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::{Entry, Epoch, KeySet, Op, Revision, ServerId};
 use tandem_replication::effect::PageSize;
 use tandem_replication::replica::log::Log;
@@ -58,7 +58,7 @@ impl World {
     /// The windows of a full server's primaries, before it handles an input.
     pub(crate) fn windows_of_full(&self, server: ServerId) -> Vec<Window> {
         let running = self.running(server);
-        let full = running.filter(|it| it.worker.level() >= Some(Level::Hard));
+        let full = running.filter(|it| it.worker.level() >= Some(SpaceLevel::Hard));
         let replicas = full.into_iter().flat_map(|it| it.worker.replicas());
         let window = |log: &Log| log.window().cloned().collect();
         replicas

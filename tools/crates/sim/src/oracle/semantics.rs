@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::{
-    Action, Command, Expect, KeyUpdate, Only, Present, Rejection, Reply, Update, Updated,
+    Action, Command, CurrentValue, Expect, KeyUpdate, Only, Rejection, Reply, Update, UpdateOutcome,
 };
 use tandem_protocol::types::{Expiry, Key, Record, Revision, Value, Written};
 
@@ -102,11 +102,11 @@ fn evaluate(operation: &Command, state: &State) -> Option<Evaluation> {
     Some(match operation {
         Command::Transaction { updates } => return transaction(updates, state),
         Command::Update(it) => match updated(&it.update, &it.operand, found) {
-            Updated::Changed(change, written) => write(change.value(), written),
-            Updated::Same => Evaluation::Unchanged,
-            Updated::Unmet => mismatch,
-            Updated::TooLong => return None,
-            Updated::Rejected(reason) => Evaluation::Rejected(reason),
+            UpdateOutcome::Changed(change, written) => write(change.value(), written),
+            UpdateOutcome::Unchanged => Evaluation::Unchanged,
+            UpdateOutcome::Unmet => mismatch,
+            UpdateOutcome::TooLong => return None,
+            UpdateOutcome::Rejected(reason) => Evaluation::Rejected(reason),
         },
         Command::Delete { .. } if found.is_none() => Evaluation::Absent,
         Command::Cas { expect, .. } | Command::CasWithTtl { expect, .. }
@@ -139,11 +139,13 @@ fn transaction(updates: &[KeyUpdate], state: &State) -> Option<Evaluation> {
     for KeyUpdate { key, update, operand } in updates {
         let found = state.get(key);
         match updated(update, operand, found) {
-            Updated::Changed(change, _) => changes.push((key.clone(), change.value().cloned())),
-            Updated::Same => {}
-            Updated::Unmet => return Some(Evaluation::Mismatch(found.map(|it| it.1))),
-            Updated::TooLong => return None,
-            Updated::Rejected(reason) => return Some(Evaluation::Rejected(reason)),
+            UpdateOutcome::Changed(change, _) => {
+                changes.push((key.clone(), change.value().cloned()))
+            }
+            UpdateOutcome::Unchanged => {}
+            UpdateOutcome::Unmet => return Some(Evaluation::Mismatch(found.map(|it| it.1))),
+            UpdateOutcome::TooLong => return None,
+            UpdateOutcome::Rejected(reason) => return Some(Evaluation::Rejected(reason)),
         }
     }
     let reads: Vec<&Key> =
@@ -161,9 +163,10 @@ fn transaction(updates: &[KeyUpdate], state: &State) -> Option<Evaluation> {
     })
 }
 
-fn updated(update: &Update, operand: &Value, found: Option<&(Value, Revision)>) -> Updated {
-    let present = found.map(|&(ref value, revision)| Present { value, revision, expiry: None });
-    update.apply(present, operand, Expiry(0), usize::MAX)
+fn updated(update: &Update, operand: &Value, found: Option<&(Value, Revision)>) -> UpdateOutcome {
+    let present =
+        found.map(|&(ref value, revision)| CurrentValue { value, revision, expiry: None });
+    update.evaluate(present, operand, Expiry(0), usize::MAX)
 }
 
 fn holds(expect: &Expect, found: Option<&(Value, Revision)>) -> bool {

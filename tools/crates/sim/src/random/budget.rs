@@ -51,7 +51,7 @@ impl World {
     }
 
     fn may_lose(&self, victim: ServerId) -> bool {
-        let born = self.meta.disk.cluster().is_some_and(|row| row.born);
+        let born = self.meta.disk.cluster().is_some_and(|row| row.initialized);
         born && self.meta.disk.sets().all(|row| {
             let durable = row.configuration.as_ref();
             durable.is_some_and(|durable| {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use tandem_protocol::message::Command;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, ServerId};
-use tandem_protocol::watch::{Scope, Start};
+use tandem_protocol::watch::{Scope, WatchStart};
 
 use super::driver::RandomDriver;
 use super::options::one_of;
@@ -69,7 +69,7 @@ impl RandomDriver<'_> {
             1 => Scope::Prefix(key.slice(..2)),
             _ => Scope::Prefix(Key::new()),
         };
-        let start = if rng.chance(500_000) { Start::State } else { Start::Now };
+        let start = if rng.chance(500_000) { WatchStart::State } else { WatchStart::Now };
         let consumer = Consumer {
             pause_max: Span::from_millis(one_of(rng, [0, 5, 100, 1_000])),
             resume_ppm: one_of(rng, [0, 5_000, 50_000]),

@@ -61,7 +61,7 @@ impl RandomDriver<'_> {
     pub(super) fn revert_moves(&mut self) {
         // A rebuild during a move makes the operator raise the number of replicas, too.
         let copies = self.world.settings.copies;
-        let is_raised = self.world.meta.disk.cluster().is_some_and(|it| it.copies != copies);
+        let is_raised = self.world.meta.disk.cluster().is_some_and(|it| it.replicas != copies);
         if self.moves.is_none() && !is_raised {
             return;
         }

@@ -4,7 +4,7 @@
 //! Every seed draws its own probabilities (swarm testing), so that runs differ in kind and not only
 //! in detail. One run has no message loss and many kills; the next has pauses and slow disks.
 
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{KeyRules, OnPending};
 use tandem_protocol::time::Span;
 use tandem_protocol::timing::{DRIFT_PPM, Timing};
@@ -105,16 +105,16 @@ fn draw_timing(rng: &mut Rng) -> Timing {
 
 /// Each limit is the default or tiny, so that windows and queues fill, copies and scans take many
 /// pages, and duplicate records are forgotten.
-fn draw_limits(rng: &mut Rng, features: Features) -> Limits {
-    let usual = Limits::default();
+fn draw_limits(rng: &mut Rng, features: Features) -> ServerLimits {
+    let usual = ServerLimits::default();
     // Every failover skips this many ops, so the default would take most of a run's time.
     let early_ops_max =
-        if rng.chance(30_000) { usual.early_ops_max } else { one_of(rng, [1, 2, 4, 12]) };
+        if rng.chance(30_000) { usual.primary_only_ops_max } else { one_of(rng, [1, 2, 4, 12]) };
     let has_primary_only_writes =
         features.has(Feature::PrimaryOnly) || features.has(Feature::KeyRules);
     let history = usual.watch_history_bytes_max;
-    Limits {
-        early_ops_max: if has_primary_only_writes || rng.chance(200_000) {
+    ServerLimits {
+        primary_only_ops_max: if has_primary_only_writes || rng.chance(200_000) {
             early_ops_max
         } else {
             0

@@ -8,7 +8,7 @@
 //! replicas by those sizes (rule 36).
 
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
-use tandem_protocol::space::Level;
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::ServerId;
 
@@ -52,11 +52,11 @@ impl RandomDriver<'_> {
         space_faults.next = now + space_faults.rng.span(Span::ZERO, space_faults.gap_max);
         if !std::mem::replace(&mut space_faults.begun, true) {
             for server in servers {
-                self.world.inject(Fault::Space(server, Level::Ok));
+                self.world.inject(Fault::Space(server, SpaceLevel::Ok));
             }
             return;
         }
-        let levels = [Level::Ok, Level::Soft, Level::High, Level::Hard];
+        let levels = [SpaceLevel::Ok, SpaceLevel::Soft, SpaceLevel::High, SpaceLevel::Hard];
         let level = levels[space_faults.rng.weighted(&[5, 1, 4, 3])];
         if let Some(&server) = space_faults.rng.pick(&servers) {
             self.world.inject(Fault::Space(server, level));

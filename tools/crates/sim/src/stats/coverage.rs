@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use tandem_protocol::records::Step;
+use tandem_protocol::records::RecoveryStep;
 
 use crate::Node;
 use crate::faults::{CATEGORIES, FaultCategory};
@@ -59,29 +59,29 @@ impl VictimRole {
 }
 
 /// No recovery, and the four steps of one.
-pub const STEPS: [Option<Step>; 5] = [
+pub const STEPS: [Option<RecoveryStep>; 5] = [
     None,
-    Some(Step::Invalidate),
-    Some(Step::CopyPrimary),
-    Some(Step::CopySecondary),
-    Some(Step::Resume),
+    Some(RecoveryStep::Invalidate),
+    Some(RecoveryStep::CopyPrimary),
+    Some(RecoveryStep::CopySecondary),
+    Some(RecoveryStep::Resume),
 ];
 
 /// A step's name in reports.
 #[must_use]
-pub fn step_name(step: Option<Step>) -> &'static str {
+pub fn step_name(step: Option<RecoveryStep>) -> &'static str {
     match step {
         None => "quiet",
-        Some(Step::Invalidate) => "invalidate",
-        Some(Step::CopyPrimary) => "copy-primary",
-        Some(Step::CopySecondary) => "copy-secondary",
-        Some(Step::Resume) => "resume",
-        Some(Step::Done) => "done",
+        Some(RecoveryStep::Invalidate) => "invalidate",
+        Some(RecoveryStep::CopyPrimary) => "copy-primary",
+        Some(RecoveryStep::CopySecondary) => "copy-secondary",
+        Some(RecoveryStep::Resume) => "resume",
+        Some(RecoveryStep::Done) => "done",
     }
 }
 
 /// A kind of fault, a victim and a step.
-pub type CoverageCell = (FaultCategory, VictimRole, Option<Step>);
+pub type CoverageCell = (FaultCategory, VictimRole, Option<RecoveryStep>);
 
 /// All cells, by kind, role and step.
 pub fn cells() -> impl Iterator<Item = CoverageCell> {
@@ -258,7 +258,7 @@ mod tests {
         for name in MILESTONES {
             coverage.milestone(name);
         }
-        let missing = (FaultCategory::Kill, VictimRole::Learner, Some(Step::Resume));
+        let missing = (FaultCategory::Kill, VictimRole::Learner, Some(RecoveryStep::Resume));
         let feasible = |cell: &CoverageCell| infeasible(*cell).is_none() && *cell != missing;
         coverage.fault(cells().filter(feasible));
         let gaps = coverage.gaps(1);

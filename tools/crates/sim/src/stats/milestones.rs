@@ -30,7 +30,7 @@ impl World {
 fn of_message_to_meta(from: Node, message: &ToMeta) -> Option<Milestone> {
     let at = |name, other| Some(Milestone::at(name, &[from, other]));
     match message {
-        ToMeta::Register(_) | ToMeta::Enroll { .. } | ToMeta::EnrollWith { .. } => {
+        ToMeta::Register(_) | ToMeta::RegisterWithDisk { .. } | ToMeta::RegisterWithSets { .. } => {
             at("registering", Node::Meta)
         }
         ToMeta::ProbeAnswer { .. } => at("probe answered", Node::Meta),
@@ -45,27 +45,27 @@ fn of_message_to_meta(from: Node, message: &ToMeta) -> Option<Milestone> {
         ToMeta::Left => at("left", Node::Meta),
         ToMeta::RequestRemoval { .. } => at("departing", Node::Meta),
         ToMeta::Heartbeat { .. }
-        | ToMeta::Complaint { .. }
+        | ToMeta::FollowerUnresponsive { .. }
         | ToMeta::Resigned { .. }
         | ToMeta::Leaving
         | ToMeta::Space(_)
-        | ToMeta::Aged { .. }
-        | ToMeta::OldCopies { .. }
-        | ToMeta::Kept { .. }
+        | ToMeta::DiskGeneration { .. }
+        | ToMeta::StaleReplicas { .. }
+        | ToMeta::StaleReplicaKept { .. }
         | ToMeta::StateReport(_)
-        | ToMeta::Quiet
+        | ToMeta::Quiesced
         | ToMeta::Halted
         | ToMeta::Credentials(_)
-        | ToMeta::Stored(_)
+        | ToMeta::QuotaUsage(_)
         | ToMeta::Load(_)
         | ToMeta::SetSizes(_)
         | ToMeta::LostWrite { .. }
         | ToMeta::Clock { .. }
         | ToMeta::Sealed { .. }
-        | ToMeta::OldCopyKept(_)
+        | ToMeta::StaleReplicaLossEpoch(_)
         | ToMeta::Settings(_)
         | ToMeta::Idle { .. }
-        | ToMeta::Takes { .. } => None,
+        | ToMeta::SizeLimits { .. } => None,
     }
 }
 
@@ -89,15 +89,15 @@ fn of_message_to_server(to: Node, message: &ToServer) -> Option<Milestone> {
         | ToServer::ReportState { .. }
         | ToServer::Quiesce
         | ToServer::Delayed(_)
-        | ToServer::TakeBack { .. }
-        | ToServer::Accept(_)
+        | ToServer::RecoverStaleReplica { .. }
+        | ToServer::SizeLimits(_)
         | ToServer::Access(_)
         | ToServer::OverQuota(_)
         | ToServer::Keys(_)
         | ToServer::Settings(_)
         | ToServer::Clock { .. }
         | ToServer::Seal { .. }
-        | ToServer::StartOver
+        | ToServer::Restart
         | ToServer::Halt => None,
     }
 }
@@ -110,7 +110,7 @@ fn of_replication(from: Node, to: Node, message: &PeerMessage) -> Option<Milesto
         PeerMessage::CopyChunk { through: None, .. } => at("last chunk sent"),
         PeerMessage::CopyChanges { through: None, .. } => at("last change sent"),
         PeerMessage::RunLost { .. } => at("run lost"),
-        PeerMessage::Point { .. } => at("point told"),
+        PeerMessage::ReadIndex { .. } => at("point told"),
         PeerMessage::CopyChunk { .. }
         | PeerMessage::CopyChanges { .. }
         | PeerMessage::RunBase { .. }
@@ -130,6 +130,6 @@ fn of_replication(from: Node, to: Node, message: &PeerMessage) -> Option<Milesto
         | PeerMessage::Watched { .. }
         | PeerMessage::LegacyBackfill { .. }
         | PeerMessage::Backfill { .. }
-        | PeerMessage::AskPoint { .. } => None,
+        | PeerMessage::ReadIndexRequest { .. } => None,
     }
 }

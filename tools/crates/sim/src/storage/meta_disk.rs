@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use tandem_protocol::records::{ClusterRow, MetaRecord, Recovery, RowKey, SetRow};
-use tandem_protocol::types::{Age, ClusterId, Epoch, KeySet, Place, ServerId};
+use tandem_protocol::types::{ClusterId, DirectoryId, DiskGeneration, Epoch, KeySet, ServerId};
 
 /// The metaserver's disk.
 #[derive(Clone, Debug, Default)]
@@ -92,9 +92,9 @@ impl MetaDisk {
 
     /// The persisted age of a server's disk.
     #[must_use]
-    pub fn age(&self, server: ServerId) -> Option<Age> {
+    pub fn age(&self, server: ServerId) -> Option<DiskGeneration> {
         match self.rows.get(&RowKey::Disk(server)) {
-            Some(MetaRecord::Disk(row)) => Some(row.age),
+            Some(MetaRecord::Disk(row)) => Some(row.generation),
             _ => None,
         }
     }
@@ -114,7 +114,7 @@ pub struct StateDirectory {
     pub cluster: Option<ClusterId>,
     pub highest_epoch: Epoch,
     /// Distinguishes this directory from the server's earlier ones.
-    pub place: Place,
+    pub place: DirectoryId,
 }
 
 #[cfg(test)]

@@ -12,8 +12,8 @@
 
 use std::collections::VecDeque;
 
-use tandem_protocol::limits::Limits;
-use tandem_protocol::types::{Age, Incarnation, KeySet, Op};
+use tandem_protocol::limits::ServerLimits;
+use tandem_protocol::types::{DiskGeneration, Incarnation, KeySet, Op};
 use tandem_replication::effect::StoreEffect;
 use tandem_replication::recovered_replica::RecoveredReplica;
 use tandem_store::MemoryEngine;
@@ -40,7 +40,7 @@ pub struct ServerDisk {
     /// The incarnation whose log it is; none before the first registration.
     pub incarnation: Option<Incarnation>,
     /// The age of the disk (rule 10).
-    pub age: Age,
+    pub age: DiskGeneration,
     durable: ReferenceStore,
     unsynced: VecDeque<StoreEffect>,
     /// Effects written so far, and how many of them are synced.
@@ -50,10 +50,10 @@ pub struct ServerDisk {
 
 impl ServerDisk {
     #[must_use]
-    pub fn new(key_sets: u16, limits: &Limits) -> ServerDisk {
+    pub fn new(key_sets: u16, limits: &ServerLimits) -> ServerDisk {
         ServerDisk {
             incarnation: None,
-            age: Age(0),
+            age: DiskGeneration(0),
             durable: ReferenceStore::new(key_sets, limits, TRAIL_BYTES_MAX),
             unsynced: VecDeque::new(),
             written: 0,
@@ -114,7 +114,8 @@ impl ServerDisk {
         self.durable.replicas().filter_map(|(set, kept)| {
             let committed = kept.committed();
             let prepared = kept.log().next_back().map_or(committed, |entry| entry.op);
-            let whole_from = kept.persistent_state().whole_from.filter(|&from| from <= prepared)?;
+            let whole_from =
+                kept.persistent_state().complete_at.filter(|&from| from <= prepared)?;
             let log = kept.log().map(|entry| (entry.op, fingerprint(entry)));
             Some(DurableReplica { set, applied: committed, newest: whole_from, log: log.collect() })
         })
@@ -137,7 +138,7 @@ mod tests {
 
     #[test]
     fn synced_effects_are_recovered() {
-        let mut server_disk = ServerDisk::new(1, &Limits::default());
+        let mut server_disk = ServerDisk::new(1, &ServerLimits::default());
         server_disk.write(&append(1));
         let second = server_disk.write(&append(2));
         server_disk.sync(second);
@@ -161,7 +162,7 @@ mod tests {
     fn a_crash_keeps_a_prefix() {
         let mut kept = Vec::new();
         for seed in 0..50 {
-            let mut server_disk = ServerDisk::new(1, &Limits::default());
+            let mut server_disk = ServerDisk::new(1, &ServerLimits::default());
             for op in 1..=3 {
                 server_disk.write(&append(op));
             }

@@ -4,7 +4,7 @@
 //! One key set has much more than all others together. Other files occupy most of every disk, and
 //! determine its level.
 
-use tandem_protocol::space::{DataSize, Level, Space};
+use tandem_protocol::space::{DataSize, SpaceLevel, SpaceUsage};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, ServerId};
 use tandem_replication::effect::WorkerInput;
@@ -52,16 +52,20 @@ impl World {
         let held = replicas.filter(|it| it.is_primary() || it.is_secondary() || it.is_learner());
         let data: DataSize = held.filter_map(|it| self.size_at(server, it.set())).sum();
         let percent = match level {
-            Level::Ok => {
+            SpaceLevel::Ok => {
                 (fault_state.other_files.get(&server).unwrap_or(&OTHER_FILES) + data.footprint())
                     / PERCENT
             }
-            Level::Soft => 86,
-            Level::High => 92,
-            Level::Hard => 97,
+            SpaceLevel::Soft => 86,
+            SpaceLevel::High => 92,
+            SpaceLevel::Hard => 97,
         };
-        let space =
-            Space { level, used: percent * PERCENT, capacity: 100 * PERCENT, ..Space::default() };
+        let space = SpaceUsage {
+            level,
+            used: percent * PERCENT,
+            capacity: 100 * PERCENT,
+            ..SpaceUsage::default()
+        };
         let process = running.number;
         let before = self.running_mut(server).and_then(|it| it.space.replace(space));
         if before.is_none() {

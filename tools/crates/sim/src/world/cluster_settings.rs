@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use tandem_metaserver::effect::MetaInput;
-use tandem_metaserver::rebuild::Rebuilt;
+use tandem_metaserver::rebuild::RebuiltState;
 use tandem_protocol::message::{CertificateId, ClusterRequest, SettingsRequest};
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::settings::Scaling;
@@ -177,7 +177,7 @@ impl World {
     }
 
     /// A rebuild must recover the newest version on the servers that it has heard.
-    pub(crate) fn settings_rebuilt(&mut self, rebuilt: &Rebuilt) {
+    pub(crate) fn settings_rebuilt(&mut self, rebuilt: &RebuiltState) {
         let Some(it) = &mut self.cluster_settings else { return };
         let recovered = rebuilt.records.iter().find_map(|record| match record {
             MetaRecord::Settings(row) => Some(row.current.version),

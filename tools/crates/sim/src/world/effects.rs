@@ -3,16 +3,16 @@
 //! A store completes either synchronously, or later and in order, depending on the settings. A
 //! process with a planned crash dies between two effects.
 
-use tandem_metaserver::effect::{MetaEffect, MetaInput, MetaNote};
+use tandem_metaserver::effect::{MetaEffect, MetaEvent, MetaInput};
 use tandem_protocol::Machine;
 use tandem_protocol::message::{PeerMessage, Refusal, Reply, ToMeta};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::session::{SessionEffect, SessionInput};
 use tandem_protocol::time::Span;
-use tandem_protocol::types::Ticket;
+use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{KeySet, LinkId, ServerId};
 use tandem_protocol::view::View;
-use tandem_replication::effect::{Lane, Note, StoreEffect, WorkerEffect, WorkerInput};
+use tandem_replication::effect::{Lane, StoreEffect, WorkerEffect, WorkerEvent, WorkerInput};
 use tandem_replication::replica::Replica;
 
 use super::node::Target;
@@ -83,7 +83,7 @@ impl World {
                 running.unanswered.extend(sent.map(|request| (*ticket, request)));
                 self.record(Fact::Requested { process });
             }
-            WorkerInput::ClientGone { link } => {
+            WorkerInput::ClientDisconnected { link } => {
                 let gone = running.unanswered.extract_if(.., |ticket, _| ticket.link == *link);
                 let gone: Vec<_> = gone.collect();
                 let requests = gone.len();
@@ -107,13 +107,13 @@ impl World {
                 self.send_peer(node, link, lane, message);
             }
             WorkerEffect::SendMeta { message } => {
-                if let ToMeta::Kept { set, loss_epoch } = message {
+                if let ToMeta::StaleReplicaKept { set, loss_epoch } = message {
                     self.kept_for_recovery(process, set, loss_epoch);
                 }
                 if let ToMeta::Left = message {
                     self.record(Fact::Finished { process });
                 }
-                if let ToMeta::Sealed { seal, .. } | ToMeta::OldCopyKept(seal) = message {
+                if let ToMeta::Sealed { seal, .. } | ToMeta::StaleReplicaLossEpoch(seal) = message {
                     self.note_seal(seal);
                 }
                 if let Some(link) = self.meta_link(server) {
@@ -125,7 +125,9 @@ impl World {
                     self.send_datagram(link, node, Payload::ToMeta(message));
                 }
             }
-            WorkerEffect::Reply { ticket, answer } => self.reply(server, process, ticket, answer),
+            WorkerEffect::Reply { ticket, reply: answer } => {
+                self.reply(server, process, ticket, answer)
+            }
             WorkerEffect::Registered { member, cluster, view, .. } => {
                 if let Some(it) = self.servers.get_mut(&server) {
                     it.directory.cluster = Some(cluster);
@@ -150,8 +152,8 @@ impl World {
             }
             WorkerEffect::MayExit => self.kill(node),
             // No simulated administrator stops the whole cluster.
-            WorkerEffect::HeldUp { .. } => {}
-            WorkerEffect::GrowOlder { .. } => self.advance_age(server),
+            WorkerEffect::StopDelayed { .. } => {}
+            WorkerEffect::AdvanceDiskGeneration { .. } => self.advance_age(server),
             WorkerEffect::Note { note } => self.worker_noted(server, process, note),
             WorkerEffect::Read(read) => {
                 let done = self.running(server).map(|it| it.engine.read(read));
@@ -174,7 +176,7 @@ impl World {
         self.running(server)?.wanted.get(&Target::Meta).copied().flatten()
     }
 
-    fn reply(&mut self, server: ServerId, process: Process, ticket: Ticket, answer: Reply) {
+    fn reply(&mut self, server: ServerId, process: Process, ticket: RequestHandle, answer: Reply) {
         let request = self.running_mut(server).and_then(|it| it.unanswered.remove(&ticket));
         let Some(request) = request else {
             return self.record_abandoned_reply(server, process, ticket, &answer);
@@ -212,27 +214,27 @@ impl World {
         }
     }
 
-    fn worker_noted(&mut self, server: ServerId, process: Process, note: Note) {
+    fn worker_noted(&mut self, server: ServerId, process: Process, note: WorkerEvent) {
         let node = Node::Server(server);
         let milestone = match note {
-            Note::Opened { set, epoch } => {
+            WorkerEvent::Opened { set, epoch } => {
                 self.record(Fact::Opened { process, set, epoch });
                 self.probe_rival_primaries(set, epoch);
                 Milestone::at("opened", &[node])
             }
-            Note::Paused { .. } => Milestone::at("paused", &[node]),
-            Note::Resigned { .. } => Milestone::at("resigned", &[node]),
-            Note::Adopted { .. } => Milestone::at("adopted", &[node]),
-            Note::RunStarted { learner, .. } => {
+            WorkerEvent::Paused { .. } => Milestone::at("paused", &[node]),
+            WorkerEvent::Resigned { .. } => Milestone::at("resigned", &[node]),
+            WorkerEvent::Adopted { .. } => Milestone::at("adopted", &[node]),
+            WorkerEvent::ResyncStarted { learner, .. } => {
                 Milestone::at("run started", &[node, Node::Server(learner.server)])
             }
-            Note::RunEnded { learner, .. } => {
+            WorkerEvent::ResyncEnded { learner, .. } => {
                 Milestone::at("run ended", &[node, Node::Server(learner.server)])
             }
-            Note::Unheeded { .. } | Note::Delayed { .. } => return,
-            Note::Disowned { .. } => Milestone::at("disowned", &[node]),
-            Note::Kept { .. } => Milestone::at("kept", &[node]),
-            Note::Misbehaved { reason, .. } => {
+            WorkerEvent::MetaserverIgnored { .. } | WorkerEvent::Delayed { .. } => return,
+            WorkerEvent::DataInvalidated { .. } => Milestone::at("disowned", &[node]),
+            WorkerEvent::Kept { .. } => Milestone::at("kept", &[node]),
+            WorkerEvent::ProtocolViolation { reason, .. } => {
                 self.record(Fact::Accused { process, reason });
                 return;
             }
@@ -268,7 +270,7 @@ impl World {
         server_disk.sync_all();
         server_disk.age.0 += 1;
         let age = server_disk.age;
-        self.complete(server, WorkerInput::Aged { age, asked: true });
+        self.complete(server, WorkerInput::DiskGenerationSynced { age, asked: true });
     }
 
     /// Delivers the completion of a store effect to the worker, immediately or after a delay.
@@ -384,58 +386,60 @@ impl World {
         }
     }
 
-    fn meta_noted(&mut self, process: Process, note: MetaNote) {
+    fn meta_noted(&mut self, process: Process, note: MetaEvent) {
         let server = Node::Server;
         let milestone = match note {
-            MetaNote::Registered { member } => {
+            MetaEvent::Registered { member } => {
                 Milestone::at("registered", &[server(member.server)])
             }
-            MetaNote::Suspected { member } => Milestone::at("suspected", &[server(member.server)]),
-            MetaNote::Heard { .. }
-            | MetaNote::Decided { .. }
-            | MetaNote::SettingsChanged { .. }
-            | MetaNote::SettingsRejected { .. }
-            | MetaNote::SettingsFileIgnored { .. }
-            | MetaNote::LostWrite { .. }
-            | MetaNote::Failed { .. }
-            | MetaNote::Born { .. }
-            | MetaNote::Unfit { .. }
-            | MetaNote::NeverIssued { .. }
-            | MetaNote::Delayed { .. }
-            | MetaNote::WentBack { .. }
-            | MetaNote::TakenBack { .. }
-            | MetaNote::Raised { .. }
-            | MetaNote::Outdated { .. }
-            | MetaNote::StaysOutdated { .. }
-            | MetaNote::CaughtUp { .. }
-            | MetaNote::StopEntered { .. } => return,
-            MetaNote::Dead { member } | MetaNote::Stopped { member } => {
+            MetaEvent::Suspected { member } => Milestone::at("suspected", &[server(member.server)]),
+            MetaEvent::SuspicionCleared { .. }
+            | MetaEvent::Decided { .. }
+            | MetaEvent::SettingsChanged { .. }
+            | MetaEvent::SettingsRejected { .. }
+            | MetaEvent::SettingsFileIgnored { .. }
+            | MetaEvent::LostWrite { .. }
+            | MetaEvent::Failed { .. }
+            | MetaEvent::Initialized { .. }
+            | MetaEvent::Unfit { .. }
+            | MetaEvent::NeverIssued { .. }
+            | MetaEvent::Delayed { .. }
+            | MetaEvent::RolledBack { .. }
+            | MetaEvent::TakenBack { .. }
+            | MetaEvent::Raised { .. }
+            | MetaEvent::Outdated { .. }
+            | MetaEvent::StaysOutdated { .. }
+            | MetaEvent::CaughtUp { .. }
+            | MetaEvent::StopEntered { .. } => return,
+            MetaEvent::Dead { member } | MetaEvent::Stopped { member } => {
                 Milestone::at("dead", &[server(member.server)])
             }
-            MetaNote::Promoted { primary, .. } => {
+            MetaEvent::Promoted { primary, .. } => {
                 Milestone::at("promoted", &[server(primary.server)])
             }
-            MetaNote::Removed { member, .. } => Milestone::at("removed", &[server(member.server)]),
-            MetaNote::LetGo { member, .. } => Milestone::at("let go", &[server(member.server)]),
-            MetaNote::Added { member, .. } => Milestone::at("added", &[server(member.server)]),
-            MetaNote::HandedOver { to, .. } => Milestone::at("handed over", &[server(to.server)]),
-            MetaNote::Moving { from, to, .. } => {
+            MetaEvent::Removed { member, .. } => Milestone::at("removed", &[server(member.server)]),
+            MetaEvent::SurplusRemoved { member, .. } => {
+                Milestone::at("let go", &[server(member.server)])
+            }
+            MetaEvent::Added { member, .. } => Milestone::at("added", &[server(member.server)]),
+            MetaEvent::HandedOver { to, .. } => Milestone::at("handed over", &[server(to.server)]),
+            MetaEvent::Moving { from, to, .. } => {
                 Milestone::at("moving", &[server(from), server(to)])
             }
-            MetaNote::Replaced { server: gone, .. } | MetaNote::Vacated { server: gone, .. } => {
+            MetaEvent::Replaced { server: gone, .. } | MetaEvent::Vacated { server: gone, .. } => {
                 Milestone::at("replaced", &[server(gone)])
             }
-            MetaNote::Lost { .. } => Milestone::at("lost", &[]),
-            MetaNote::RecoveryStarted { .. } | MetaNote::PlannedStarted { .. } => {
+            MetaEvent::Lost { .. } => Milestone::at("lost", &[]),
+            MetaEvent::RecoveryStarted { .. } | MetaEvent::PlannedStarted { .. } => {
                 Milestone::at("recovery started", &[Node::Meta])
             }
-            MetaNote::RecoveryStep { .. } => Milestone::at("recovery step", &[Node::Meta]),
-            MetaNote::RecoveryDone { .. } => Milestone::at("recovery done", &[Node::Meta]),
-            MetaNote::Misbehaved { reason, .. } => {
+            MetaEvent::RecoveryStep { .. } => Milestone::at("recovery step", &[Node::Meta]),
+            MetaEvent::RecoveryDone { .. } => Milestone::at("recovery done", &[Node::Meta]),
+            MetaEvent::ProtocolViolation { reason, .. } => {
                 self.record(Fact::Accused { process, reason });
                 return;
             }
-            MetaNote::Gone { set, .. } => {
+            MetaEvent::WritesLost { set, .. } => {
                 self.record(Fact::LossReported { set });
                 return;
             }

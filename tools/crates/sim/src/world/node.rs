@@ -11,9 +11,9 @@ use tandem_metaserver::effect::{MetaEffect, MetaInput};
 use tandem_protocol::Machine;
 use tandem_protocol::message::{ClusterAnswer, Request, ToMeta};
 use tandem_protocol::session::SessionInput;
-use tandem_protocol::space::Space;
+use tandem_protocol::space::SpaceUsage;
 use tandem_protocol::time::Time;
-use tandem_protocol::types::Ticket;
+use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{LinkId, Member};
 use tandem_protocol::view::View;
 use tandem_replication::effect::WorkerInput;
@@ -90,9 +90,9 @@ pub struct ServerProcess {
     pub view: View,
     pub wanted: Wanted,
     /// Unanswered requests, as their clients sent them.
-    pub unanswered: BTreeMap<Ticket, Request>,
+    pub unanswered: BTreeMap<RequestHandle, Request>,
     /// Unanswered writes whose clients have disconnected. The worker may still acknowledge them.
-    pub abandoned: BTreeMap<Ticket, Request>,
+    pub abandoned: BTreeMap<RequestHandle, Request>,
     pub uncommitted: Uncommitted,
     /// Completions that are due before anything else.
     pub completions: VecDeque<WorkerInput>,
@@ -101,7 +101,7 @@ pub struct ServerProcess {
     /// For each delayed completion, the last disk write that it makes durable.
     pub syncs: VecDeque<u64>,
     /// The last measurement of its disk.
-    pub space: Option<Space>,
+    pub space: Option<SpaceUsage>,
     pub triggers: ProcessTriggers,
 }
 
@@ -148,11 +148,12 @@ impl MetaProcess {
         input: MetaInput,
         effects: &mut Vec<MetaEffect>,
     ) -> Result<(), String> {
-        let is_age = matches!(input, MetaInput::FromServer { message: ToMeta::Aged { .. }, .. });
-        let before: Option<Vec<_>> = is_age.then(|| self.machine.disk_ages().collect());
+        let is_age =
+            matches!(input, MetaInput::FromServer { message: ToMeta::DiskGeneration { .. }, .. });
+        let before: Option<Vec<_>> = is_age.then(|| self.machine.disk_generations().collect());
         self.machine.handle(now, input, effects);
         if let Some(before) = before {
-            let raised = self.machine.disk_ages().filter(|it| !before.contains(it));
+            let raised = self.machine.disk_generations().filter(|it| !before.contains(it));
             raised.for_each(|(server, _)| self.unsaved_ages.raised(now, server));
         }
         self.unsaved_ages.check(now, effects)

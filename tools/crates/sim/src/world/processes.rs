@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
 
 use tandem_metaserver::effect::MetaInput;
-use tandem_metaserver::{MetaServer, MetaSettings};
-use tandem_protocol::limits::Limits;
-use tandem_protocol::message::{Disk, Registration, ToServer};
+use tandem_metaserver::{MetaOptions, MetaServer};
+use tandem_protocol::limits::ServerLimits;
+use tandem_protocol::message::{DiskIdentity, Registration, ToServer};
 use tandem_protocol::records::MetaRecord;
-use tandem_protocol::settings::Elastic;
-use tandem_protocol::space::Thresholds;
+use tandem_protocol::settings::ElasticSettings;
+use tandem_protocol::space::SpaceThresholds;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Epoch, KeySet, ServerId, WorkerId};
 use tandem_protocol::view::{SetState, View};
 use tandem_replication::effect::WorkerInput;
 use tandem_replication::recovered_replica::RecoveredReplica;
-use tandem_replication::worker::{Start, Worker, WorkerSettings};
+use tandem_replication::worker::{Worker, WorkerSettings, WorkerStart};
 use tandem_store::MemoryEngine;
 
 use super::node::{Input, MetaProcess, ProcessTriggers, ServerProcess, Target};
@@ -70,7 +70,10 @@ impl World {
             node.server_disk.get_or_insert_with(|| ServerDisk::new(key_sets, &limits));
         }
         let place = node.directory.place;
-        let disk = node.server_disk.as_ref().map(|it| Disk { place, age: it.age });
+        let disk = node
+            .server_disk
+            .as_ref()
+            .map(|it| DiskIdentity { directory_id: place, generation: it.age });
         let server_disk = node.server_disk.as_ref().filter(|it| it.incarnation.is_some());
         let registration = Registration {
             server,
@@ -80,7 +83,7 @@ impl World {
             inherits: server_disk.and_then(|it| it.incarnation),
             process: number.0,
         };
-        let start = Start::Register(registration);
+        let start = WorkerStart::Register(registration);
         let recovered_replica = server_disk.map(ServerDisk::recovered_replica).unwrap_or_default();
         let engine = server_disk.map(ServerDisk::store);
         let replicas: Vec<_> = server_disk.iter().flat_map(|it| it.replicas()).collect();
@@ -140,25 +143,25 @@ impl World {
 
     /// The limits of servers.
     #[must_use]
-    pub fn limits(&self) -> Limits {
-        Limits { min_write_copies: self.settings.min_write_copies, ..self.settings.limits }
+    pub fn limits(&self) -> ServerLimits {
+        ServerLimits { min_write_copies: self.settings.min_write_copies, ..self.settings.limits }
     }
 
     fn start_meta(&mut self) {
         let number = self.next_process();
         let servers = self.servers.keys().map(|&server| (server, self.settings.spawn)).collect();
-        let settings = MetaSettings {
+        let settings = MetaOptions {
             timing: self.settings.timing,
             servers,
             zones: BTreeMap::new(),
             everywhere: false,
-            elastic: Elastic::default(),
+            elastic: ElasticSettings::default(),
             key_sets: self.settings.key_sets,
             copies: self.settings.copies,
             min_write_copies: self.settings.min_write_copies,
-            copies_max: self.settings.limits.copies_max(),
+            copies_max: self.settings.limits.concurrent_copies_max(),
             durable: self.settings.durable,
-            thresholds: Thresholds::default(),
+            thresholds: SpaceThresholds::default(),
             replace_after: self.settings.replace_after,
             new_cluster: self.cluster,
             wall_ahead_ms: WALL_AHEAD_MS,

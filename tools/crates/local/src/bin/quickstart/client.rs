@@ -30,7 +30,7 @@ impl DemoClient {
     /// # Errors
     /// The metaserver does not answer.
     pub async fn status(&self) -> Result<Status> {
-        status::ask(&self.client).await
+        status::fetch(&self.client).await
     }
 
     /// The value of a key, none if it is absent.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, Result};
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
-use tandem_local::status::is_whole;
+use tandem_local::status::is_healthy;
 use tandem_local::{Cluster, Role};
 use tandem_os::clock;
 use tandem_protocol::placement;
@@ -80,7 +80,7 @@ async fn until_healthy(data: &DemoClient) -> Result<Status> {
     loop {
         // Errors are expected while the metaserver starts.
         if let Ok(status) = data.status().await
-            && is_whole(&status)
+            && is_healthy(&status)
         {
             return Ok(status);
         }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::Parser;
-use tandem_local::{Cluster, Plan};
+use tandem_local::{Cluster, ClusterSpec};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The time limit of the demonstration, excluding the build.
@@ -99,7 +99,8 @@ fn create(binary: &Path, folder: &Path) -> Result<Cluster> {
     for stale in ["state", "logs"].map(|name| folder.join(name)).iter().filter(|it| it.exists()) {
         std::fs::remove_dir_all(stale).with_context(|| format!("removing {}", stale.display()))?;
     }
-    let plan = Plan { name: "quickstart".to_owned(), durable: true, ..Plan::default() };
+    let plan =
+        ClusterSpec { name: "quickstart".to_owned(), durable: true, ..ClusterSpec::default() };
     Cluster::create(binary, folder, &plan)
 }
 

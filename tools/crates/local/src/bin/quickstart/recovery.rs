@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use tandem_local::status::is_whole;
-use tandem_protocol::records::{Recovery, Step};
+use tandem_local::status::is_healthy;
+use tandem_protocol::records::{Recovery, RecoveryStep};
 use tandem_protocol::types::Member;
 
 use crate::client::DemoClient;
@@ -34,7 +34,7 @@ pub async fn follow(data: &DemoClient, failed: Member) -> Result<()> {
                 println!("     {name:<15} {took_ms:>5} ms   {description}");
                 shown += 1;
             }
-            if shown == STEPS.len() && is_whole(&status) {
+            if shown == STEPS.len() && is_healthy(&status) {
                 return Ok(());
             }
         }
@@ -45,11 +45,11 @@ pub async fn follow(data: &DemoClient, failed: Member) -> Result<()> {
 /// When step `index` completed, in milliseconds since the start of the recovery.
 fn completed_ms(recovery: &Recovery, index: usize) -> Option<u64> {
     let completed = match recovery.step {
-        Step::Invalidate => 0,
-        Step::CopyPrimary => 1,
-        Step::CopySecondary => 2,
-        Step::Resume => 3,
-        Step::Done => 4,
+        RecoveryStep::Invalidate => 0,
+        RecoveryStep::CopyPrimary => 1,
+        RecoveryStep::CopySecondary => 2,
+        RecoveryStep::Resume => 3,
+        RecoveryStep::Done => 4,
     };
     if index < completed { recovery.took_ms[index] } else { None }
 }
@@ -68,12 +68,12 @@ mod tests {
             failed: Member::default(),
             primary_of: Vec::new(),
             secondary_of: Vec::new(),
-            step: Step::CopyPrimary,
+            step: RecoveryStep::CopyPrimary,
             took_ms: [Some(5), None, None, None],
             dropped: 0,
         };
         assert_eq!((completed_ms(&recovery, 0), completed_ms(&recovery, 1)), (Some(5), None));
-        recovery.step = Step::Done;
+        recovery.step = RecoveryStep::Done;
         recovery.took_ms = [Some(5), Some(6), Some(7), Some(8)];
         assert_eq!((completed_ms(&recovery, 3), completed_ms(&recovery, 4)), (Some(8), None));
     }

@@ -1,25 +1,29 @@
 //! Cases of the TTL clock. The metaserver has fake servers around it.
 
-use tandem_metaserver::stage::{Cluster, settings};
-use tandem_protocol::message::{Disk, ToMeta, ToServer};
+use tandem_metaserver::harness::{MetaHarness, settings};
+use tandem_protocol::message::{DiskIdentity, ToMeta, ToServer};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Expiry, Incarnation, ServerId};
 
 use super::ensure;
 
-fn report_clock(cluster: &mut Cluster) {
-    cluster.say(1, ToMeta::Clock { now: Expiry(5_000_000), origin: Incarnation(1) });
+fn report_clock(cluster: &mut MetaHarness) {
+    cluster.send(1, ToMeta::Clock { now: Expiry(5_000_000), origin: Incarnation(1) });
 }
 
 /// A process of server 2 registers with a disk.
-fn enroll(cluster: &mut Cluster) {
+fn enroll(cluster: &mut MetaHarness) {
     let server = ServerId(2);
     let registration = cluster.registration(server, 200);
-    let disk = Disk::default();
-    cluster.start_with(server, 200, ToMeta::Enroll { registration, disk, logs: Vec::new() });
+    let disk = DiskIdentity::default();
+    cluster.start_with(
+        server,
+        200,
+        ToMeta::RegisterWithDisk { registration, disk, logs: Vec::new() },
+    );
 }
 
-fn has_clock_before_identity(cluster: &mut Cluster) -> Result<(), String> {
+fn has_clock_before_identity(cluster: &mut MetaHarness) -> Result<(), String> {
     let link = cluster.fake(2).link;
     let mut sent = cluster.sent.iter().filter(|it| it.0 == link).map(|it| &it.1);
     let first = sent.find(|it| matches!(it, ToServer::Clock { .. } | ToServer::Registered { .. }));
@@ -44,8 +48,8 @@ pub fn metaserver_restarts_too() -> Result<(), String> {
     has_clock_before_identity(&mut cluster)
 }
 
-fn only_server_1() -> Cluster {
-    let mut cluster = Cluster::empty(settings(2, 1, 2));
+fn only_server_1() -> MetaHarness {
+    let mut cluster = MetaHarness::empty(settings(2, 1, 2));
     cluster.start(ServerId(1));
     cluster.run(Span::from_millis(1_000));
     cluster

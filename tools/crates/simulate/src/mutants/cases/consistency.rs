@@ -1,54 +1,54 @@
 //! Cases of follower reads, confirmed reads, primary-only writes and transactions. The test plays
 //! the other server.
 
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
     Action, KeyUpdate, Lifetime, OnPending, Only, PeerMessage, Reply, Update,
 };
 use tandem_protocol::time::Time;
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{Epoch, Key, Op, Value};
-use tandem_replication::worker::stage::{SET, Stage, configuration, entry, open_primary};
+use tandem_replication::worker::harness::{SET, WorkerHarness, configuration, entry, open_primary};
 
 use super::ensure;
 
 /// A read index request arrives after the lease. Another primary may have committed more since.
 pub fn read_index_after_the_lease() -> Result<(), String> {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     stage.now += Timing::default().lease;
     let sets = vec![(SET, Epoch(1))];
-    stage.peer(10, PeerMessage::AskPoint { asked: Time(5), sets });
-    let is_sent = stage.sent().any(|it| matches!(it, PeerMessage::Point { .. }));
+    stage.peer(10, PeerMessage::ReadIndexRequest { asked: Time(5), sets });
+    let is_sent = stage.sent().any(|it| matches!(it, PeerMessage::ReadIndex { .. }));
     ensure(!is_sent, "tells its committed point after its lease")
 }
 
 /// Another primary may have taken over, and will never have this write.
 pub fn primary_ack_after_the_lease() -> Result<(), String> {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     stage.now += Timing::default().lease;
-    let write = stage.put_early("lost");
+    let write = stage.put_primary_only("lost");
     ensure(stage.answer(write).is_none(), "answers a write alone after its lease")
 }
 
 /// The machine was paused together with its clock, so its lease seems valid.
 pub fn confirmed_on_a_frozen_clock() -> Result<(), String> {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     let read = stage.read_confirmed();
     ensure(stage.answer(read).is_none(), "answers a confirmed read without its secondary")
 }
 
 /// A failover would lose two writes of one key.
 pub fn second_primary_only_write() -> Result<(), String> {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     stage.rule_all_keys(OnPending::Wait);
-    stage.put_early("1");
-    let write = stage.put_early("2");
+    stage.put_primary_only("1");
+    let write = stage.put_primary_only("2");
     ensure(stage.answer(write).is_none(), "answers two writes of a key that no other copy has")
 }
 
 /// One key of a transaction fails its condition.
 pub fn half_a_transaction() -> Result<(), String> {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     let update = |key: &'static str, only, action| KeyUpdate {
         key: Key::from_static(key.as_bytes()),
         update: Update { only, action },
@@ -63,8 +63,8 @@ pub fn half_a_transaction() -> Result<(), String> {
 }
 
 /// Server 1 follows server 2, and has committed op 1.
-fn follower() -> Stage {
-    let mut stage = Stage::new(Limits::default());
+fn follower() -> WorkerHarness {
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.learn(configuration(1, 2, &[1]), &[]);
     stage.accept(2, 20);
     let first = stage.new_epoch(configuration(1, 2, &[1]), 0, 0);
@@ -76,15 +76,15 @@ fn follower() -> Stage {
 }
 
 /// Delivers the primary's reply to a read index request.
-fn answer(stage: &mut Stage, point: u64) {
+fn answer(stage: &mut WorkerHarness, point: u64) {
     let asked = stage.now;
-    stage.peer(20, PeerMessage::Point { asked, sets: vec![(SET, Epoch(1), Op(point))] });
+    stage.peer(20, PeerMessage::ReadIndex { asked, sets: vec![(SET, Epoch(1), Op(point))] });
 }
 
 /// The datagram with the read index overtakes the writes.
 pub fn read_index_not_reached() -> Result<(), String> {
     let mut stage = follower();
-    let read = stage.read_near(0, 0);
+    let read = stage.follower_read(0, 0);
     answer(&mut stage, 2);
     ensure(stage.answer(read).is_none(), "answers without a write that was acknowledged")
 }
@@ -92,7 +92,7 @@ pub fn read_index_not_reached() -> Result<(), String> {
 /// The client has read a newer state from another replica.
 pub fn older_than_seen() -> Result<(), String> {
     let mut stage = follower();
-    let read = stage.read_near(0, 2);
+    let read = stage.follower_read(0, 2);
     answer(&mut stage, 1);
     ensure(stage.answer(read).is_none(), "answers with less than the client has seen")
 }

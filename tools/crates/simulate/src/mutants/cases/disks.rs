@@ -4,10 +4,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use tandem_metaserver::effect::MetaInput;
 use tandem_protocol::Machine;
-use tandem_protocol::message::{Command, Disk, LogEnd, Registration, ToMeta};
+use tandem_protocol::message::{Command, DiskIdentity, LogEnd, Registration, ToMeta};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
-    Age, Epoch, Incarnation, Key, LinkId, Member, Op, Place, ServerId, Value, WorkerId,
+    DirectoryId, DiskGeneration, Epoch, Incarnation, Key, LinkId, Member, Op, ServerId, Value,
+    WorkerId,
 };
 use tandem_sim::clients::workload::keys_for;
 use tandem_sim::faults::Fault;
@@ -77,9 +78,12 @@ fn enroll(
         inherits: Some(inherits),
         process: 77,
     };
-    let disk = Disk { place: Place([place; 16]), age: Age(1 << 40) };
+    let disk = DiskIdentity {
+        directory_id: DirectoryId([place; 16]),
+        generation: DiskGeneration(1 << 40),
+    };
     let logs = vec![LogEnd { set: SET, epoch: Epoch(1), op: Op(op) }];
-    let message = ToMeta::Enroll { registration, disk, logs };
+    let message = ToMeta::RegisterWithDisk { registration, disk, logs };
     meta.machine.handle(now, MetaInput::FromServer { link, message }, &mut Vec::new());
     Ok(())
 }

@@ -1,25 +1,25 @@
 //! Cases of one member: its promises, its data and its answers. The test plays its peers.
 
 use bytes::Bytes;
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
-    ChangeKind, Command, Expect, LeaseAsk, PeerMessage, Refusal, Reply, ToMeta, ToServer,
+    ChangeKind, Command, Expect, LeaseRequest, PeerMessage, Refusal, Reply, ToMeta, ToServer,
 };
-use tandem_protocol::space::Level;
+use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::Span;
 use tandem_protocol::timing::Timing;
-use tandem_protocol::types::{Epoch, LogId, Op, RecoveryId, RunId};
+use tandem_protocol::types::{CopyRunId, Epoch, LogId, Op, RecoveryId};
 use tandem_replication::effect::{StoreEffect, StoreRead, WorkerEffect, WorkerInput};
-use tandem_replication::worker::stage::{
-    SET, Stage, configuration, entry, member, open_primary, settings,
+use tandem_replication::worker::harness::{
+    SET, WorkerHarness, configuration, entry, member, open_primary, settings,
 };
 use tandem_replication::worker::{Worker, WorkerSettings};
 
 use super::ensure;
 
 /// Server 1 follows server 2, on its link 20, in epoch 1.
-fn follower_of_2(secondaries: &[u16]) -> Stage {
-    let mut stage = Stage::new(Limits::default());
+fn follower_of_2(secondaries: &[u16]) -> WorkerHarness {
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.accept(2, 20);
     let first = stage.new_epoch(configuration(1, 2, secondaries), 0, 0);
     stage.peer(20, first);
@@ -27,7 +27,7 @@ fn follower_of_2(secondaries: &[u16]) -> Stage {
     stage
 }
 
-fn prepared(stage: &Stage) -> Op {
+fn prepared(stage: &WorkerHarness) -> Op {
     stage.worker.replica(SET).map_or(Op(0), |it| it.log().prepared())
 }
 
@@ -44,9 +44,9 @@ pub fn fast_clock() -> Result<(), String> {
 
 /// The older of two primaries holds the longer promise.
 pub fn two_earlier_primaries() -> Result<(), String> {
-    let mut stage = Stage::new(Limits::default());
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.accept(2, 20);
-    let ask = LeaseAsk { sent: stage.now, lease: Span::from_millis(1_000) };
+    let ask = LeaseRequest { sent: stage.now, lease: Span::from_millis(1_000) };
     let (committed, prepared) = (Op(0), Op(0));
     let configuration_1 = configuration(1, 2, &[1, 3]);
     stage.peer(
@@ -56,7 +56,7 @@ pub fn two_earlier_primaries() -> Result<(), String> {
             configuration: configuration_1,
             committed,
             prepared,
-            ask,
+            lease_request: ask,
         },
     );
     stage.settle();
@@ -72,7 +72,7 @@ pub fn two_earlier_primaries() -> Result<(), String> {
 
 /// A delayed resignation from epoch 1 arrives while the same server is primary again, in epoch 3.
 pub fn stale_resignation() -> Result<(), String> {
-    let mut stage = Stage::new(Limits::default());
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.accept(2, 20);
     let first = stage.new_epoch(configuration(3, 2, &[1]), 0, 0);
     stage.peer(20, first);
@@ -122,7 +122,7 @@ pub fn writes_of_an_older_epoch() -> Result<(), String> {
 
 /// A condition fails because of a write that is not committed, and may never be.
 pub fn condition_on_the_window() -> Result<(), String> {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     stage.put("not acknowledged by the secondary");
     let cas = Command::Cas {
         key: Bytes::from_static(b"k"),
@@ -135,21 +135,21 @@ pub fn condition_on_the_window() -> Result<(), String> {
 
 /// A copy was cancelled and another one started; a chunk of the first is still in flight.
 pub fn chunk_of_another_run() -> Result<(), String> {
-    let mut stage = Stage::new(Limits::default());
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.learn(configuration(1, 2, &[3]), &[]);
     stage.accept(2, 20);
     let start = PeerMessage::RunStart {
         set: SET,
-        run: RunId(2),
+        run: CopyRunId(2),
         configuration: configuration(1, 2, &[3]),
         committed: Op(5),
         dedup: Default::default(),
-        ask: stage.ask(),
+        lease_request: stage.ask(),
     };
     stage.peer(20, start);
     let (after, through, read_at, records) = (None, None, Op(3), Vec::new());
     let chunk =
-        PeerMessage::CopyChunk { set: SET, run: RunId(1), after, through, read_at, records };
+        PeerMessage::CopyChunk { set: SET, run: CopyRunId(1), after, through, read_at, records };
     stage.peer(20, chunk);
     let stored = stage
         .effects
@@ -160,7 +160,7 @@ pub fn chunk_of_another_run() -> Result<(), String> {
 
 /// A learner returns that was alone in another epoch, and has another write at op 1.
 pub fn learner_of_another_history() -> Result<(), String> {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     stage.put("x");
     let ack = stage.ack(1, 1);
     stage.peer(10, ack);
@@ -185,7 +185,7 @@ pub fn learner_of_another_history() -> Result<(), String> {
 /// A primary of an older epoch, in which this member's predecessor was a member, starts a copy to
 /// this member.
 pub fn copy_run_to_a_member() -> Result<(), String> {
-    let mut stage = Stage::new(Limits::default());
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.accept(3, 30);
     let first = stage.new_epoch(configuration(2, 3, &[1]), 0, 0);
     stage.peer(30, first);
@@ -195,11 +195,11 @@ pub fn copy_run_to_a_member() -> Result<(), String> {
     stage.accept(2, 20);
     let start = PeerMessage::RunStart {
         set: SET,
-        run: RunId(1),
+        run: CopyRunId(1),
         configuration: configuration(1, 2, &[3]),
         committed: Op(0),
         dedup: Default::default(),
-        ask: stage.ask(),
+        lease_request: stage.ask(),
     };
     stage.peer(20, start);
     ensure(prepared(&stage) == Op(2), "a member's copy was wiped by a copy run")
@@ -209,7 +209,7 @@ pub fn copy_run_to_a_member() -> Result<(), String> {
 /// change. A secondary had dropped a write for the other primary, and its acknowledgement of that
 /// write arrives late.
 pub fn acknowledgement_of_an_older_epoch() -> Result<(), String> {
-    let mut stage = Stage::new(Limits::default());
+    let mut stage = WorkerHarness::new(ServerLimits::default());
     stage.input(WorkerInput::MetaUp);
     stage.learn(configuration(1, 1, &[2, 3]), &[]);
     for (peer, link) in [(2, 20), (3, 30)] {
@@ -230,7 +230,7 @@ pub fn acknowledgement_of_an_older_epoch() -> Result<(), String> {
 /// A primary loses its role to another server and gets it back, but only learns of the second
 /// change. Its learner had discarded its data for the other primary.
 pub fn run_of_before_the_other_primary() -> Result<(), String> {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     let (recovery, learner) = (RecoveryId(1), member(3));
     let order = ToServer::Copy { recovery, learner, sets: vec![(SET, Epoch(1))] };
     stage.input(WorkerInput::FromMeta(order));
@@ -266,8 +266,8 @@ pub fn run_of_before_the_other_primary() -> Result<(), String> {
 
 /// A full secondary has reported its state; then a write of a new key arrives.
 pub fn full_secondary() -> Result<(), String> {
-    let mut stage = open_primary(Limits::default());
-    stage.peer(10, PeerMessage::Space { set: SET, level: Level::Hard });
+    let mut stage = open_primary(ServerLimits::default());
+    stage.peer(10, PeerMessage::Space { set: SET, level: SpaceLevel::Hard });
     let request = stage.put("x");
     let refused = Reply::Refused(Refusal::Full { server: member(2).server });
     ensure(stage.answer(request) == Some(&refused), "a full secondary was sent what grows")
@@ -275,7 +275,7 @@ pub fn full_secondary() -> Result<(), String> {
 
 /// The lease ends while a page is being read.
 pub fn lease_over_while_reading() -> Result<(), String> {
-    let mut stage = open_primary(Limits::default());
+    let mut stage = open_primary(ServerLimits::default());
     let (prefix, after, items_max, bytes_max) = (Bytes::new(), None, 1, 1);
     let request = stage.request(Command::Scan {
         set: SET,
@@ -299,9 +299,9 @@ pub fn lease_over_while_reading() -> Result<(), String> {
 /// A member restarts with its disk, and becomes primary at once.
 pub fn promise_of_before_a_restart() -> Result<(), String> {
     let mut stage = follower_of_2(&[1]);
-    let holdings = stage.worker.holdings().ok_or("it has its identity")?;
+    let holdings = stage.worker.snapshot_replicas().ok_or("it has its identity")?;
     let recovered_replica = holdings.into_sets();
-    let recovered = WorkerSettings { recovered_replica, ..settings(Limits::default(), 1) };
+    let recovered = WorkerSettings { recovered_replica, ..settings(ServerLimits::default(), 1) };
     stage.worker = Worker::new(recovered, stage.now);
     stage.learn(configuration(2, 1, &[]), &[]);
     stage.settle();

@@ -3,7 +3,7 @@
 
 use tandem_metaserver::effect::MetaInput;
 use tandem_protocol::Machine;
-use tandem_protocol::message::{ChangeId, ChangeKind, Command, Purpose, ToMeta};
+use tandem_protocol::message::{ChangeId, ChangeKind, Command, LinkPurpose, ToMeta};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
     Configuration, Epoch, KeySet, LinkId, Member, Op, RecoveryId, ServerId, Value,
@@ -62,7 +62,7 @@ pub(super) fn node(member: Member) -> Node {
 fn control_link(world: &World, server: ServerId) -> Result<LinkId, String> {
     let links = world.network.links.iter().rev();
     let mut own = links.filter(|(_, link)| {
-        link.purpose == Purpose::Control && link.end(Side::Dialler).node == Node::Server(server)
+        link.purpose == LinkPurpose::Control && link.end(Side::Dialler).node == Node::Server(server)
     });
     own.next().map(|(&link, _)| link).ok_or_else(|| format!("{server} has no control link"))
 }

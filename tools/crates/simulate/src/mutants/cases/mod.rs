@@ -69,7 +69,7 @@ pub const ALL: &[Case] = &[
     },
     Case {
         name: "run-of-before",
-        against: Mutant::MissedEpochGoesOn,
+        against: Mutant::MissedEpochIgnored,
         check: "copy",
         run: member::run_of_before_the_other_primary,
     },
@@ -159,7 +159,7 @@ pub const ALL: &[Case] = &[
     },
     Case {
         name: "ages-without-other-changes",
-        against: Mutant::AgesStayInMemory,
+        against: Mutant::DiskGenerationNotPersisted,
         check: "ages-persisted",
         run: disks::old_disk_alone,
     },
@@ -177,7 +177,7 @@ pub const ALL: &[Case] = &[
     },
     Case {
         name: "early-after-the-lease",
-        against: Mutant::EarlyWithoutLease,
+        against: Mutant::PrimaryOnlyWithoutLease,
         check: "write",
         run: consistency::primary_ack_after_the_lease,
     },
@@ -261,13 +261,13 @@ pub const ALL: &[Case] = &[
     },
     Case {
         name: "point-after-the-lease",
-        against: Mutant::PointWithoutLease,
+        against: Mutant::ReadIndexWithoutLease,
         check: "read",
         run: consistency::read_index_after_the_lease,
     },
     Case {
         name: "point-not-reached",
-        against: Mutant::PointNotReached,
+        against: Mutant::ReadIndexNotReached,
         check: "read",
         run: consistency::read_index_not_reached,
     },

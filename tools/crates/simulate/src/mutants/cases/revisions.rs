@@ -1,12 +1,12 @@
 //! Cases of raised revisions and of fencing tokens.
 
-use tandem_metaserver::stage::{Cluster, settings};
-use tandem_protocol::limits::Limits;
+use tandem_metaserver::harness::{MetaHarness, settings};
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{ClusterRequest, Seal, ToMeta, ToServer};
 use tandem_protocol::token::fencing_token;
 use tandem_protocol::types::{Epoch, LossEpoch, Op, Revision};
 use tandem_replication::effect::{WorkerEffect, WorkerInput};
-use tandem_replication::worker::stage::{SET, open_primary};
+use tandem_replication::worker::harness::{SET, open_primary};
 
 use super::ensure;
 
@@ -14,17 +14,17 @@ const SEAL: Seal = Seal { set: SET, epoch: Epoch(1), loss_epoch: LossEpoch(16) }
 
 /// The secondary would drop its data in the new loss epoch.
 pub fn only_the_primary_is_sealed() -> Result<(), String> {
-    let mut cluster = Cluster::born(settings(2, 1, 2));
+    let mut cluster = MetaHarness::initialized(settings(2, 1, 2));
     cluster.ask(ClusterRequest::RaiseRevisions { floor: SEAL.loss_epoch });
     let before = cluster.configuration(0);
-    cluster.say(before.primary.server.0, ToMeta::Sealed { seal: SEAL, committed: Op(1) });
+    cluster.send(before.primary.server.0, ToMeta::Sealed { seal: SEAL, committed: Op(1) });
     ensure(cluster.configuration(0) == before, "makes a secondary drop acknowledged writes")
 }
 
 /// After a crash the replica would drop its data in the new loss epoch.
 pub fn seal_on_a_slow_disk() -> Result<(), String> {
-    let mut stage = open_primary(Limits::default());
-    stage.forgetful = true;
+    let mut stage = open_primary(ServerLimits::default());
+    stage.never_persists = true;
     stage.input(WorkerInput::FromMeta(ToServer::Seal { seal: SEAL, committed: None }));
     let is_report = |it| matches!(it, &WorkerEffect::SendMeta { message: ToMeta::Sealed { .. } });
     ensure(!stage.effects.iter().any(is_report), "reports a seal that is not durable")

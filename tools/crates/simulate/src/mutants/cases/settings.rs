@@ -1,6 +1,6 @@
 //! Cases of the cluster settings. The metaserver has fake servers around it.
 
-use tandem_metaserver::stage::{Cluster, settings};
+use tandem_metaserver::harness::{MetaHarness, settings};
 use tandem_protocol::message::ToMeta;
 use tandem_protocol::settings::SettingsFile;
 use tandem_protocol::time::Span;
@@ -10,15 +10,15 @@ use super::ensure;
 const LONG: Span = Span::from_millis(5_000);
 
 /// A cluster whose first file lists a client, and that file.
-fn with_client() -> (Cluster, SettingsFile) {
-    let mut cluster = Cluster::born(settings(2, 2, 2));
+fn with_client() -> (MetaHarness, SettingsFile) {
+    let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
     let mut file = cluster.file(&[1, 2]);
     file.settings.identities.insert("client/app".to_owned());
     cluster.read_file(file.clone());
     (cluster, file)
 }
 
-fn ensure_locked_out(mut cluster: Cluster) -> Result<(), String> {
+fn ensure_locked_out(mut cluster: MetaHarness) -> Result<(), String> {
     cluster.run(LONG);
     let current = cluster.meta.cluster_settings();
     ensure(current.is_some_and(|it| it.settings.identities.is_empty()), "restores a deleted client")
@@ -43,6 +43,6 @@ pub fn restored_state() -> Result<(), String> {
     cluster.disk = old;
     cluster.restart_meta();
     cluster.read_file(stale);
-    cluster.say(1, ToMeta::Settings(held));
+    cluster.send(1, ToMeta::Settings(held));
     ensure_locked_out(cluster)
 }

@@ -5,21 +5,21 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use tandem_protocol::Machine;
-use tandem_protocol::limits::Limits;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
-    AckLevel, Command, Consistency, KeyRules, KeyUpdate, LeaseAsk, OnPending, PeerMessage, Reply,
-    Request, ToServer,
+    AckLevel, Command, Consistency, KeyRules, KeyUpdate, LeaseRequest, OnPending, PeerMessage,
+    Reply, Request, ToServer,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
-use tandem_protocol::types::Ticket;
+use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{
     Change, ClusterId, Configuration, Entry, Epoch, Incarnation, KeySet, LinkId, LossEpoch, Member,
     Op, Origin, RequestNumber, Revision, ServerId, SessionId, WorkerId, Written,
 };
-use tandem_protocol::view::{SetEntry, SetState, Update, View};
+use tandem_protocol::view::{SetEntry, SetState, View, ViewUpdate};
 
-use super::{Start, Worker, WorkerSettings};
+use super::{Worker, WorkerSettings, WorkerStart};
 use crate::effect::{StoreEffect, StoreRead, WorkerEffect, WorkerInput};
 
 /// The worker's only key set.
@@ -44,7 +44,7 @@ pub fn configuration(epoch: u64, primary: u16, secondaries: &[u16]) -> Configura
 pub fn entry(epoch: u64, op: u64) -> Rc<Entry> {
     Rc::new(Entry {
         epoch: Epoch(epoch),
-        born: Epoch(epoch),
+        first_epoch: Epoch(epoch),
         op: Op(op),
         origin: None,
         key: Bytes::from_static(b"k"),
@@ -54,14 +54,14 @@ pub fn entry(epoch: u64, op: u64) -> Rc<Entry> {
 }
 
 /// The only worker of server 1.
-pub struct Stage {
+pub struct WorkerHarness {
     pub worker: Worker,
     pub now: Time,
     /// All effects of the worker so far.
     pub effects: Vec<WorkerEffect>,
     pub requests: u64,
     /// The store never completes a `Remember`.
-    pub forgetful: bool,
+    pub never_persists: bool,
     /// The store never completes an `Append`.
     pub hangs: bool,
     /// Jumps of `now` count as stalls of the worker.
@@ -69,7 +69,7 @@ pub struct Stage {
 }
 
 /// The settings of server 1's only worker, with `key_sets` key sets.
-pub fn settings(limits: Limits, key_sets: u16) -> WorkerSettings {
+pub fn settings(limits: ServerLimits, key_sets: u16) -> WorkerSettings {
     let cluster = ClusterId([1; 16]);
     let view = View::unborn(cluster, key_sets);
     WorkerSettings {
@@ -77,7 +77,7 @@ pub fn settings(limits: Limits, key_sets: u16) -> WorkerSettings {
         workers: 1,
         timing: Timing::default(),
         limits,
-        start: Start::Attached { member: member(1), cluster, view },
+        start: WorkerStart::Attached { member: member(1), cluster, view },
         recovered_replica: Vec::new(),
         disk: None,
         stored: Vec::new(),
@@ -85,20 +85,20 @@ pub fn settings(limits: Limits, key_sets: u16) -> WorkerSettings {
     }
 }
 
-impl Stage {
-    pub fn new(limits: Limits) -> Stage {
-        Stage::of(settings(limits, 1))
+impl WorkerHarness {
+    pub fn new(limits: ServerLimits) -> WorkerHarness {
+        WorkerHarness::of(settings(limits, 1))
     }
 
-    pub fn of(settings: WorkerSettings) -> Stage {
+    pub fn of(settings: WorkerSettings) -> WorkerHarness {
         let now = Time(1_000_000_000);
         let worker = Worker::new(settings, now);
-        Stage {
+        WorkerHarness {
             worker,
             now,
             effects: Vec::new(),
             requests: 0,
-            forgetful: false,
+            never_persists: false,
             hangs: false,
             stalls: false,
         }
@@ -119,11 +119,11 @@ impl Stage {
                         let through = entries.last().map_or(Op(0), |entry| entry.op);
                         inputs.push_back(WorkerInput::Appended { set: *set, through });
                     }
-                    WorkerEffect::Store(StoreEffect::Remember { set, number, .. })
-                        if !self.forgetful =>
+                    WorkerEffect::Store(StoreEffect::Persist { set, number, .. })
+                        if !self.never_persists =>
                     {
                         let (set, number) = (*set, *number);
-                        inputs.push_back(WorkerInput::Remembered { set, number });
+                        inputs.push_back(WorkerInput::Persisted { set, number });
                     }
                     WorkerEffect::Read(StoreRead::Get { set, token, key }) => {
                         let (set, token, key) = (*set, *token, key.clone());
@@ -143,14 +143,14 @@ impl Stage {
     }
 
     pub fn learn(&mut self, configuration: Configuration, dead: &[u16]) {
-        let update = Update {
+        let update = ViewUpdate {
             sets: vec![SetEntry {
                 set: SET,
                 configuration: Some(configuration),
                 state: SetState::Available,
             }],
             dead: dead.iter().map(|&it| member(it)).collect(),
-            ..Update::default()
+            ..ViewUpdate::default()
         };
         self.input(WorkerInput::FromMeta(ToServer::Update(update)));
     }
@@ -165,7 +165,7 @@ impl Stage {
 
     /// Connects to a peer that supports transactions.
     pub fn up(&mut self, peer: u16, link: u64) {
-        self.input(WorkerInput::PeerVersed { peer: member(peer) });
+        self.input(WorkerInput::PeerSupportsTransactions { peer: member(peer) });
         self.up_to_older(peer, link);
     }
 
@@ -174,8 +174,8 @@ impl Stage {
         self.input(WorkerInput::PeerUp { peer: member(peer), link: LinkId(link) });
     }
 
-    pub fn ask(&self) -> LeaseAsk {
-        LeaseAsk { sent: self.now, lease: Timing::default().lease }
+    pub fn ask(&self) -> LeaseRequest {
+        LeaseRequest { sent: self.now, lease: Timing::default().lease }
     }
 
     pub fn new_epoch(
@@ -185,12 +185,18 @@ impl Stage {
         prepared: u64,
     ) -> PeerMessage {
         let (committed, prepared) = (Op(committed), Op(prepared));
-        PeerMessage::NewEpoch { set: SET, configuration, committed, prepared, ask: self.ask() }
+        PeerMessage::NewEpoch {
+            set: SET,
+            configuration,
+            committed,
+            prepared,
+            lease_request: self.ask(),
+        }
     }
 
     pub fn prepare(&self, epoch: u64, entries: Vec<Rc<Entry>>, commit: u64) -> PeerMessage {
         let (epoch, commit) = (Epoch(epoch), Op(commit));
-        PeerMessage::Prepare { set: SET, epoch, entries, commit, ask: self.ask() }
+        PeerMessage::Prepare { set: SET, epoch, entries, commit, lease_request: self.ask() }
     }
 
     pub fn ack(&self, epoch: u64, accepted: u64) -> PeerMessage {
@@ -244,13 +250,13 @@ impl Stage {
     /// Sends a request without flushing the worker.
     pub fn send(&mut self, request: Request) -> u64 {
         self.requests += 1;
-        let ticket = Ticket { link: CLIENT, request: self.requests };
+        let ticket = RequestHandle { link: CLIENT, request: self.requests };
         self.input(WorkerInput::Request { ticket, request });
         self.requests
     }
 
     /// Sends a follower read for a session that has seen the op `seen`.
-    pub fn read_near(&mut self, age_ms: u64, seen: u64) -> u64 {
+    pub fn follower_read(&mut self, age_ms: u64, seen: u64) -> u64 {
         let seen = Revision { loss_epoch: LossEpoch(0), op: Op(seen) };
         let number = self.send(Request {
             consistency: Consistency::Follower { staleness_max: Span::from_millis(age_ms), seen },
@@ -268,7 +274,9 @@ impl Stage {
 
     pub fn answer(&self, request: u64) -> Option<&Reply> {
         self.effects.iter().find_map(|effect| match effect {
-            WorkerEffect::Reply { ticket, answer } if ticket.request == request => Some(answer),
+            WorkerEffect::Reply { ticket, reply: answer } if ticket.request == request => {
+                Some(answer)
+            }
             _ => None,
         })
     }
@@ -280,7 +288,7 @@ impl Stage {
     }
 
     /// Sends a put with primary-only acknowledgement.
-    pub fn put_early(&mut self, value: &str) -> u64 {
+    pub fn put_primary_only(&mut self, value: &str) -> u64 {
         let (key, value) = (Bytes::from_static(b"k"), Bytes::from(value.to_owned()));
         self.request_with(Command::Put { key, value }, AckLevel::Primary)
     }
@@ -292,8 +300,8 @@ impl Stage {
 }
 
 /// Server 1 as primary of epoch 1, open and with a lease from its secondary, server 2.
-pub fn open_primary(limits: Limits) -> Stage {
-    let mut stage = Stage::new(limits);
+pub fn open_primary(limits: ServerLimits) -> WorkerHarness {
+    let mut stage = WorkerHarness::new(limits);
     stage.input(WorkerInput::MetaUp);
     stage.learn(configuration(1, 1, &[2]), &[]);
     stage.up(2, 10);

@@ -3,32 +3,32 @@
 //!
 //! Time advances in steps of half a heartbeat. In each step, every server that is up sends a
 //! heartbeat that reflects its own view, and replies to the messages that it has received. For any
-//! other behavior, a test sets a field of `Fake` or sends a message itself.
+//! other behavior, a test sets a field of `FakeServer` or sends a message itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use tandem_protocol::Machine;
-use tandem_protocol::limits::COPIES_MAX;
+use tandem_protocol::limits::CONCURRENT_COPIES_MAX;
 use tandem_protocol::message::{
-    Activity, ChangeId, ChangeKind, ChangeRefusal, ClusterAnswer, ClusterRequest, Membership,
-    ProbeReport, Registration, ReplicaStateReport, SetReport, StateReport, ToMeta, ToServer,
+    ChangeId, ChangeKind, ChangeRefusal, ClusterAnswer, ClusterRequest, Membership, ProbeReport,
+    Registration, ReplicaActivity, ReplicaStateReport, SetReport, StateReport, ToMeta, ToServer,
 };
-use tandem_protocol::records::{MetaRecord, Recovery, Step};
-use tandem_protocol::settings::Elastic;
+use tandem_protocol::records::{MetaRecord, Recovery, RecoveryStep};
+use tandem_protocol::settings::ElasticSettings;
 use tandem_protocol::settings::{ClusterSettings, FileOrigin, SettingsFile};
-use tandem_protocol::space::Thresholds;
+use tandem_protocol::space::SpaceThresholds;
 use tandem_protocol::status::Status;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
-use tandem_protocol::types::Ticket;
+use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{
     ClusterId, Configuration, Epoch, Incarnation, KeySet, LinkId, Member, Op, ServerId, WorkerId,
 };
 use tandem_protocol::view::{SetEntry, View};
 
-use crate::effect::{MetaEffect, MetaInput, MetaNote};
-use crate::{MetaServer, MetaSettings};
+use crate::effect::{MetaEffect, MetaEvent, MetaInput};
+use crate::{MetaOptions, MetaServer};
 
 pub const CLUSTER: ClusterId = ClusterId([7; 16]);
 
@@ -36,14 +36,14 @@ pub const CLUSTER: ClusterId = ClusterId([7; 16]);
 const STEPS_MAX: usize = 2_000;
 
 /// A fake server.
-pub struct Fake {
+pub struct FakeServer {
     pub member: Member,
     pub link: LinkId,
     pub view: View,
     /// It sends heartbeats and replies to queries.
     pub up: bool,
     /// The suspected servers from which it still receives messages.
-    pub hears: BTreeSet<ServerId>,
+    pub receives_heartbeats: BTreeSet<ServerId>,
     /// The followers from which it receives nothing.
     pub misses: BTreeSet<ServerId>,
     /// Its last prepared op, in every key set.
@@ -61,8 +61,8 @@ pub struct Fake {
     number: u64,
 }
 
-pub struct Cluster {
-    pub settings: MetaSettings,
+pub struct MetaHarness {
+    pub settings: MetaOptions,
     pub meta: MetaServer,
     pub now: Time,
     /// Everything persisted, in order.
@@ -72,14 +72,14 @@ pub struct Cluster {
     pub slow_disk: bool,
     /// The number of transactions that were issued.
     pub persists: u64,
-    pub servers: BTreeMap<ServerId, Fake>,
+    pub servers: BTreeMap<ServerId, FakeServer>,
     /// Everything sent since the test last cleared it.
     pub sent: Vec<(LinkId, ToServer)>,
-    pub notes: Vec<MetaNote>,
+    pub notes: Vec<MetaEvent>,
     pub spawned: Vec<ServerId>,
     pub replies: Vec<ClusterAnswer>,
     /// Set by `MayExit`: the servers that may still run.
-    pub ended: Option<Vec<ServerId>>,
+    pub exited: Option<Vec<ServerId>>,
     pub link_last: u64,
     /// Measures the time that the metaserver takes.
     pub clock: Option<fn() -> Time>,
@@ -89,30 +89,30 @@ pub struct Cluster {
     process_last: u32,
 }
 
-pub fn settings(servers: u16, key_sets: u16, copies: u16) -> MetaSettings {
-    MetaSettings {
+pub fn settings(servers: u16, key_sets: u16, copies: u16) -> MetaOptions {
+    MetaOptions {
         durable: false,
-        thresholds: Thresholds::default(),
+        thresholds: SpaceThresholds::default(),
         timing: Timing::default(),
         servers: (1..=servers).map(|id| (ServerId(id), false)).collect(),
         zones: BTreeMap::new(),
         everywhere: false,
-        elastic: Elastic::default(),
+        elastic: ElasticSettings::default(),
         key_sets,
         copies,
         min_write_copies: 1,
-        copies_max: COPIES_MAX,
+        copies_max: CONCURRENT_COPIES_MAX,
         replace_after: Span::from_millis(10_000),
         new_cluster: CLUSTER,
         wall_ahead_ms: 1_795_000_000_000,
     }
 }
 
-impl Cluster {
+impl MetaHarness {
     /// A metaserver with an empty state and no servers.
-    pub fn empty(settings: MetaSettings) -> Cluster {
+    pub fn empty(settings: MetaOptions) -> MetaHarness {
         let now = Time(1_000_000_000);
-        Cluster {
+        MetaHarness {
             meta: MetaServer::new(settings.clone(), Vec::new(), now),
             settings,
             now,
@@ -125,7 +125,7 @@ impl Cluster {
             notes: Vec::new(),
             spawned: Vec::new(),
             replies: Vec::new(),
-            ended: None,
+            exited: None,
             link_last: 0,
             clock: None,
             counts_heartbeats: true,
@@ -135,8 +135,8 @@ impl Cluster {
     }
 
     /// An initialized cluster whose servers are all up and whose preferred primaries are open.
-    pub fn born(settings: MetaSettings) -> Cluster {
-        let mut cluster = Cluster::empty(settings);
+    pub fn initialized(settings: MetaOptions) -> MetaHarness {
+        let mut cluster = MetaHarness::empty(settings);
         for (server, _) in cluster.settings.servers.clone() {
             cluster.start(server);
         }
@@ -181,11 +181,11 @@ impl Cluster {
             | MetaEffect::ViewChanged { .. }
             | MetaEffect::SettingsChanged { .. } => {}
             MetaEffect::CloseLink { link, reason } => {
-                self.notes.push(MetaNote::Misbehaved { link, reason });
+                self.notes.push(MetaEvent::ProtocolViolation { link, reason });
             }
             MetaEffect::Reply { ticket: _, answer } => self.replies.push(answer),
             MetaEffect::Spawn { server } => self.spawned.push(server),
-            MetaEffect::MayExit { left } => self.ended = Some(left),
+            MetaEffect::MayExit { left } => self.exited = Some(left),
             MetaEffect::Note { note } => self.notes.push(note),
         }
     }
@@ -218,12 +218,12 @@ impl Cluster {
         }
     }
 
-    pub fn say(&mut self, server: u16, message: ToMeta) {
+    pub fn send(&mut self, server: u16, message: ToMeta) {
         let link = self.fake(server).link;
         self.input(MetaInput::FromServer { link, message });
     }
 
-    pub fn fake(&mut self, server: u16) -> &mut Fake {
+    pub fn fake(&mut self, server: u16) -> &mut FakeServer {
         self.servers.get_mut(&ServerId(server)).expect("the test started this server")
     }
 
@@ -259,12 +259,12 @@ impl Cluster {
     pub fn start_with(&mut self, server: ServerId, process: u32, registers: ToMeta) {
         let member = Member { server, incarnation: Incarnation(0) };
         let link = self.new_link();
-        let fake = Fake {
+        let fake = FakeServer {
             member,
             link,
             view: View::unborn(CLUSTER, self.settings.key_sets),
             up: true,
-            hears: BTreeSet::new(),
+            receives_heartbeats: BTreeSet::new(),
             misses: BTreeSet::new(),
             last_op: Op(0),
             serves: true,
@@ -327,7 +327,7 @@ impl Cluster {
         }
     }
 
-    pub fn until(&mut self, what: &str, condition: impl Fn(&mut Cluster) -> bool) {
+    pub fn until(&mut self, what: &str, condition: impl Fn(&mut MetaHarness) -> bool) {
         for _ in 0..STEPS_MAX {
             if condition(self) {
                 return;
@@ -338,13 +338,13 @@ impl Cluster {
     }
 
     pub fn ask(&mut self, request: ClusterRequest) -> ClusterAnswer {
-        let ticket = Ticket { link: LinkId(9_999), request: 1 };
+        let ticket = RequestHandle { link: LinkId(9_999), request: 1 };
         self.input(MetaInput::Request { ticket, request, admin: true });
         self.replies.pop().expect("a request is answered at once while nothing is being written")
     }
 
     /// An administrator allows, removes or forbids a server.
-    pub fn wish(&mut self, server: u16, wish: Membership) -> ClusterAnswer {
+    pub fn set_membership(&mut self, server: u16, wish: Membership) -> ClusterAnswer {
         self.ask(ClusterRequest::SetMembership { server: ServerId(server), membership: wish })
     }
 
@@ -366,7 +366,7 @@ impl Cluster {
     }
 
     /// The step that the newest recovery has reached, if there is one.
-    pub fn stands_at(&mut self) -> Option<Step> {
+    pub fn recovery_step(&mut self) -> Option<RecoveryStep> {
         self.status().recoveries.last().map(|it| it.step)
     }
 
@@ -381,7 +381,7 @@ impl Cluster {
         let epoch = self.configuration(set).epoch;
         let id = ChangeId { member: self.member(server), number };
         self.sent.clear();
-        self.say(server, ToMeta::Change { id, set: KeySet(set), epoch, kind });
+        self.send(server, ToMeta::Change { id, set: KeySet(set), epoch, kind });
         let mut outcomes = self.sent.iter().filter_map(|(_, message)| match message {
             ToServer::Changed { id: answered, outcome, .. } if *answered == id => Some(outcome),
             _ => None,
@@ -390,7 +390,7 @@ impl Cluster {
     }
 }
 
-impl Fake {
+impl FakeServer {
     fn take(&mut self, message: &ToServer) {
         match message {
             ToServer::Registered { member, view, .. } => {
@@ -414,9 +414,9 @@ impl Fake {
         for entry in &self.view.sets {
             let Some(configuration) = &entry.configuration else { continue };
             if configuration.primary == self.member && self.serves {
-                reports.push(report(entry.set, configuration.epoch, Activity::Open));
+                reports.push(report(entry.set, configuration.epoch, ReplicaActivity::Open));
             } else if configuration.secondaries.contains(&self.member) {
-                reports.push(report(entry.set, configuration.epoch, Activity::Secondary));
+                reports.push(report(entry.set, configuration.epoch, ReplicaActivity::Secondary));
             }
         }
         reports
@@ -425,8 +425,8 @@ impl Fake {
     fn state_report(&self, round: u64) -> StateReport {
         let replica = |entry: &SetEntry| {
             let named = entry.configuration.as_ref().is_some_and(|it| it.contains(self.member));
-            let activity = named.then_some(Activity::Secondary);
-            ReplicaStateReport { set: entry.set, activity, whole: named, proposed: None }
+            let activity = named.then_some(ReplicaActivity::Secondary);
+            ReplicaStateReport { set: entry.set, activity, is_complete: named, proposed: None }
         };
         StateReport {
             round,
@@ -454,7 +454,7 @@ impl Fake {
                 let report = |&(set, epoch): &(KeySet, Epoch)| ProbeReport {
                     set,
                     epoch,
-                    hears: self.hears.contains(&suspect.server),
+                    lease_may_be_held: self.receives_heartbeats.contains(&suspect.server),
                     last_epoch: Epoch(1),
                     last_op: self.last_op,
                 };
