@@ -1,6 +1,6 @@
 //! The handshake: version negotiation, and the validation of a `Hello`.
 //!
-//! A link is up only after two checks. `check_party` compares the `Hello` with the identity in the
+//! A link is up only after two checks. `check_identity` compares the `Hello` with the identity in the
 //! dialler's certificate, and `admit` compares it with the accepting side. A typed refusal is sent
 //! to the dialler.
 

@@ -2,7 +2,7 @@
 //!
 //! A replica is a `ReplicaState`, which outlasts roles and epochs, and a `Role` with the state that
 //! is valid only in that role. Each input is matched against the role once. The role's type then
-//! does the work, and receives the `ReplicaState` and the worker's `Context` as arguments.
+//! does the work, and receives the `ReplicaState` and a `ReplicaContext` as arguments.
 //!
 //! | module | job |
 //! |---|---|

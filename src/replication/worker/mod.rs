@@ -21,7 +21,7 @@
 //! | `PeerLinks`, `MetaLink`, `PeerTimeouts` | connections (`crate::links`) |
 //! | `ClockSync` | the TTL clock |
 //! | `WriteWindow` | flow control for writes |
-//! | `StorageReports` | disk usage, replica sizes and the disk's age |
+//! | `StorageReports` | disk usage, replica sizes and the disk generation |
 //! | `Shutdown` | the progress of a graceful stop |
 //! | `IdleState` | whether lease renewal is suspended |
 

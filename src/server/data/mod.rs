@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   main thread: state directory, signals, exit
-//!   worker 0 ... worker n: runtime, endpoint, Handle<Worker, ServerShell>
+//!   worker 0 ... worker n: runtime, endpoint, DriverHandle<Worker, WorkerRuntime>
 //! ```
 //!
 //! Worker 0 registers the process. The other workers start with the metaserver's answer. The

@@ -41,7 +41,7 @@ pub enum ArchiveRecord {
     Complete { at: u64, position: String },
 }
 
-/// The variant index of `Logged::Complete` in its encoding.
+/// The variant index of `ArchiveRecord::Complete` in its encoding.
 const COMPLETE_TAG: u8 = 1;
 
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
