@@ -152,7 +152,7 @@ pub struct CommandEntry {
     pub name: &'static str,
     pub syntax: Syntax,
     /// None in a list that is short enough for `--help` to print without headings.
-    pub listing: Option<Listing>,
+    pub heading: Option<&'static str>,
     pub subcommands: &'static [CommandEntry],
     augment: fn(clap::Command) -> clap::Command,
     /// None for a group of subcommands.
@@ -160,20 +160,6 @@ pub struct CommandEntry {
 }
 
 type Validate = fn(&ArgMatches, &Globals) -> Result<Task, clap::Error>;
-
-/// A heading in the list of commands in `--help`.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub struct Section {
-    pub position: u8,
-    pub heading: &'static str,
-}
-
-/// Where `--help` lists a command.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub struct Listing {
-    pub section: Section,
-    pub position: u8,
-}
 
 impl CommandEntry {
     pub const fn command<C: CliCommand>(name: &'static str) -> CommandEntry {
@@ -192,12 +178,12 @@ impl CommandEntry {
         subcommands: &'static [CommandEntry],
     ) -> CommandEntry {
         let (syntax, augment) = (Syntax::DEFAULT, A::augment_args);
-        CommandEntry { name, syntax, listing: None, subcommands, augment, validate: None }
+        CommandEntry { name, syntax, heading: None, subcommands, augment, validate: None }
     }
 
-    /// Lists the command at `position` within `section`.
-    pub const fn listed(self, section: Section, position: u8) -> CommandEntry {
-        CommandEntry { listing: Some(Listing { section, position }), ..self }
+    /// Lists the command under `heading` in the help.
+    pub const fn under(self, heading: &'static str) -> CommandEntry {
+        CommandEntry { heading: Some(heading), ..self }
     }
 
     /// The clap definition of the command and its subcommands.

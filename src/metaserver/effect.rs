@@ -30,7 +30,7 @@ pub enum MetaInput {
     },
     /// A request of a client. `admin` is whether its certificate is an administrator's.
     Request {
-        ticket: RequestHandle,
+        handle: RequestHandle,
         request: ClusterRequest,
         admin: bool,
     },
@@ -86,7 +86,7 @@ pub enum MetaEffect {
         reason: &'static str,
     },
     Reply {
-        ticket: RequestHandle,
+        handle: RequestHandle,
         answer: ClusterAnswer,
     },
     /// Start a process for `server`, which has `spawn = true`.

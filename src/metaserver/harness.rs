@@ -183,7 +183,7 @@ impl MetaHarness {
             MetaEffect::CloseLink { link, reason } => {
                 self.notes.push(MetaEvent::ProtocolViolation { link, reason });
             }
-            MetaEffect::Reply { ticket: _, answer } => self.replies.push(answer),
+            MetaEffect::Reply { handle: _, answer } => self.replies.push(answer),
             MetaEffect::Spawn { server } => self.spawned.push(server),
             MetaEffect::MayExit { left } => self.exited = Some(left),
             MetaEffect::Note { note } => self.notes.push(note),
@@ -338,8 +338,8 @@ impl MetaHarness {
     }
 
     pub fn ask(&mut self, request: ClusterRequest) -> ClusterAnswer {
-        let ticket = RequestHandle { link: LinkId(9_999), request: 1 };
-        self.input(MetaInput::Request { ticket, request, admin: true });
+        let handle = RequestHandle { link: LinkId(9_999), request: 1 };
+        self.input(MetaInput::Request { handle, request, admin: true });
         self.replies.pop().expect("a request is answered at once while nothing is being written")
     }
 

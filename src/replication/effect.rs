@@ -95,7 +95,7 @@ pub enum WorkerInput {
         link: LinkId,
     },
     Request {
-        ticket: RequestHandle,
+        handle: RequestHandle,
         request: Request,
     },
     /// The client has disconnected. Its queued requests are dropped, and its admitted writes still
@@ -164,10 +164,10 @@ pub enum WorkerInput {
     Stop,
     /// All store effects before `Settle` are durable.
     Settled,
-    /// The disk has this age, which covers everything that was durable before.
+    /// The disk has this generation, which covers everything that was durable before.
     DiskGenerationSynced {
-        age: DiskGeneration,
-        /// This worker requested the age, as opposed to another worker of the server.
+        generation: DiskGeneration,
+        /// This worker requested the generation, as opposed to another worker of the server.
         asked: bool,
     },
 }
@@ -214,15 +214,16 @@ pub enum WorkerEffect {
         message: ToMeta,
     },
     Reply {
-        ticket: RequestHandle,
+        handle: RequestHandle,
         reply: Reply,
     },
     Read(StoreRead),
     Store(StoreEffect),
-    /// Advance the age of this server's disk. Completes as `DiskGenerationSynced`.
+    /// Advance the generation of this server's disk. Completes as `DiskGenerationSynced`.
     AdvanceDiskGeneration {
-        /// The worker ends after this age. Worker 0 gets its final age after all other workers have
-        /// ended, because the age that it reports must cover their writes.
+        /// The worker ends after this generation. Worker 0 gets its final generation after all
+        /// other workers have ended, because the generation that it reports must cover their
+        /// writes.
         last: bool,
     },
     /// Worker 0 has registered the process, so the other workers may start.

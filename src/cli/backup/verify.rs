@@ -46,7 +46,7 @@ pub fn verify_backup(directory: &Path, manifest: &Manifest) -> Result<Content, C
 /// Checks the checksum of every block, and that every key belongs to this key set.
 fn check_set(
     directory: &Path,
-    spread: Partitioner,
+    partitioner: Partitioner,
     file: &SetFile,
 ) -> Result<Content, CommandError> {
     let (path, set) = (file.path(directory), KeySet(file.set));
@@ -55,7 +55,7 @@ fn check_set(
     let mut keys: BTreeMap<Key, (u64, u128)> = BTreeMap::new();
     let put = |keys: &mut BTreeMap<Key, (u64, u128)>, records: Vec<Record>| {
         for record in records {
-            if spread.key_set(&record.key) != set {
+            if partitioner.key_set(&record.key) != set {
                 return Err(corrupt("contains a key from another key set"));
             }
             let bytes = (record.key.len() + record.value.len()) as u64;
@@ -74,7 +74,7 @@ fn check_set(
                 }
             }
             BackupBlock::Ttls(ttls) => {
-                if ttls.iter().any(|(key, _)| spread.key_set(key) != set) {
+                if ttls.iter().any(|(key, _)| partitioner.key_set(key) != set) {
                     return Err(corrupt("contains a TTL for a key from another key set"));
                 }
             }

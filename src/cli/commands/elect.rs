@@ -33,7 +33,6 @@ use crate::signals::{self, Signals};
 pub struct Args {
     /// Name of the election, which is also the key that stores the leader.
     #[arg(value_name = "NAME")]
-    #[arg(id = "office")]
     election: OsString,
     /// Value to publish as the leader, such as a host name.
     #[arg(required_unless_present = "listen", conflicts_with = "listen")]

@@ -19,7 +19,7 @@ use crate::parser::{self, help};
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Output directory, such as ~/.local/share/man/man1.
-    #[arg(id = "folder", value_name = "DIR")]
+    #[arg(value_name = "DIR")]
     directory: PathBuf,
 }
 

@@ -29,37 +29,37 @@ mod version;
 mod wait;
 mod watch;
 
-use crate::command::{CommandEntry, Section};
+use crate::command::CommandEntry;
 
-const KEYS: Section = Section { position: 1, heading: "Keys" };
-const COORDINATION: Section = Section { position: 2, heading: "Coordination" };
-const TRANSFER: Section = Section { position: 3, heading: "Import and export" };
-const CLUSTER: Section = Section { position: 4, heading: "Cluster" };
-const SETUP: Section = Section { position: 5, heading: "Setup" };
+const KEYS: &str = "Keys";
+const COORDINATION: &str = "Coordination";
+const TRANSFER: &str = "Import and export";
+const CLUSTER: &str = "Cluster";
+const SETUP: &str = "Setup";
 
-/// The top-level commands, in the order in which shells complete them.
+/// The top-level commands, in the order of the help.
 pub const COMMANDS: &[CommandEntry] = &[
-    CommandEntry::command::<get::Args>("get").listed(KEYS, 1),
-    CommandEntry::command::<put::Args>("put").listed(KEYS, 2),
-    CommandEntry::command::<delete::Args>("delete").listed(KEYS, 3),
-    CommandEntry::command::<cas::Args>("cas").listed(KEYS, 4),
-    CommandEntry::command::<incr::Args>("incr").listed(KEYS, 5),
-    CommandEntry::command::<txn::Args>("txn").listed(KEYS, 7),
-    CommandEntry::command::<scan::Args>("scan").listed(KEYS, 8),
-    CommandEntry::command::<ttl::Args>("ttl").listed(KEYS, 6),
-    CommandEntry::command::<count::Args>("count").listed(KEYS, 9),
-    CommandEntry::command::<export::Args>("export").listed(TRANSFER, 2),
-    CommandEntry::command::<import::Args>("import").listed(TRANSFER, 1),
-    CommandEntry::group::<lease::Args>("lease", lease::COMMANDS).listed(COORDINATION, 2),
-    CommandEntry::command::<lock::Args>("lock").listed(COORDINATION, 3),
-    CommandEntry::command::<elect::Args>("elect").listed(COORDINATION, 4),
-    CommandEntry::command::<watch::Args>("watch").listed(COORDINATION, 1),
-    CommandEntry::command::<status::Args>("status").listed(CLUSTER, 1),
-    CommandEntry::command::<wait::Args>("wait").listed(CLUSTER, 2),
-    CommandEntry::group::<admin::Args>("admin", admin::COMMANDS).listed(CLUSTER, 3),
-    CommandEntry::command::<rebuild::Args>("rebuild").listed(CLUSTER, 4),
-    CommandEntry::command::<example_config::Args>("example-config").listed(SETUP, 1),
-    CommandEntry::command::<completions::Args>("completions").listed(SETUP, 2),
-    CommandEntry::command::<manual::Args>("manual").listed(SETUP, 3),
-    CommandEntry::command::<version::Args>("version").listed(SETUP, 4),
+    CommandEntry::command::<get::Args>("get").under(KEYS),
+    CommandEntry::command::<put::Args>("put").under(KEYS),
+    CommandEntry::command::<delete::Args>("delete").under(KEYS),
+    CommandEntry::command::<cas::Args>("cas").under(KEYS),
+    CommandEntry::command::<incr::Args>("incr").under(KEYS),
+    CommandEntry::command::<ttl::Args>("ttl").under(KEYS),
+    CommandEntry::command::<txn::Args>("txn").under(KEYS),
+    CommandEntry::command::<scan::Args>("scan").under(KEYS),
+    CommandEntry::command::<count::Args>("count").under(KEYS),
+    CommandEntry::command::<watch::Args>("watch").under(COORDINATION),
+    CommandEntry::group::<lease::Args>("lease", lease::COMMANDS).under(COORDINATION),
+    CommandEntry::command::<lock::Args>("lock").under(COORDINATION),
+    CommandEntry::command::<elect::Args>("elect").under(COORDINATION),
+    CommandEntry::command::<import::Args>("import").under(TRANSFER),
+    CommandEntry::command::<export::Args>("export").under(TRANSFER),
+    CommandEntry::command::<status::Args>("status").under(CLUSTER),
+    CommandEntry::command::<wait::Args>("wait").under(CLUSTER),
+    CommandEntry::group::<admin::Args>("admin", admin::COMMANDS).under(CLUSTER),
+    CommandEntry::command::<rebuild::Args>("rebuild").under(CLUSTER),
+    CommandEntry::command::<example_config::Args>("example-config").under(SETUP),
+    CommandEntry::command::<completions::Args>("completions").under(SETUP),
+    CommandEntry::command::<manual::Args>("manual").under(SETUP),
+    CommandEntry::command::<version::Args>("version").under(SETUP),
 ];

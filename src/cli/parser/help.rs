@@ -18,10 +18,9 @@ use crate::commands;
 
 /// The headings of `entries`, each with its commands. Empty if the entries have no sections.
 pub fn sections(entries: &[CommandEntry]) -> Vec<(&'static str, Vec<&'static str>)> {
-    let mut listed: Vec<_> = entries.iter().filter_map(|it| Some((it.listing?, it.name))).collect();
-    listed.sort_unstable();
-    let sections = listed.chunk_by(|a, b| a.0.section == b.0.section);
-    sections.map(|all| (all[0].0.section.heading, all.iter().map(|it| it.1).collect())).collect()
+    let listed: Vec<_> = entries.iter().filter_map(|it| Some((it.heading?, it.name))).collect();
+    let sections = listed.chunk_by(|a, b| a.0 == b.0);
+    sections.map(|all| (all[0].0, all.iter().map(|it| it.1).collect())).collect()
 }
 
 /// The command-line parser, with its help laid out for a terminal.
@@ -131,11 +130,13 @@ mod tests {
     }
 
     #[test]
-    fn either_all_commands_of_a_list_have_a_distinct_listing_or_none() {
+    fn the_commands_of_a_list_are_grouped_by_heading_or_have_none() {
         let mut pending = vec![commands::COMMANDS];
         while let Some(entries) = pending.pop() {
-            let listings: BTreeSet<_> = entries.iter().filter_map(|it| it.listing).collect();
-            assert!(listings.is_empty() || listings.len() == entries.len(), "{listings:?}");
+            let headings: BTreeSet<_> = entries.iter().map(|it| it.heading).collect();
+            let groups = entries.chunk_by(|a, b| a.heading == b.heading).count();
+            assert_eq!(groups, headings.len(), "a heading occurs twice: {headings:?}");
+            assert!(headings.len() <= 1 || !headings.contains(&None), "{headings:?}");
             pending.extend(entries.iter().map(|it| it.subcommands));
         }
     }

@@ -149,8 +149,8 @@ impl Session {
     /// # Errors
     /// Neither a server nor the metaserver responded within the timeout.
     pub async fn are_together(&self, keys: &[Key]) -> Result<bool> {
-        let spread = self.spread().await?;
-        let mut sets = keys.iter().map(|it| spread.key_set(it));
+        let partitioner = self.spread().await?;
+        let mut sets = keys.iter().map(|it| partitioner.key_set(it));
         let first = sets.next();
         Ok(sets.all(|it| Some(it) == first))
     }
@@ -365,9 +365,9 @@ impl Transaction {
     pub async fn commit(self) -> std::result::Result<Commit, CommitError> {
         let mut keys = self.keys.keys().chain(self.guards.keys());
         if let Some(one) = keys.next().filter(|_| self.keys.len() + self.guards.len() > 1) {
-            let spread = self.session.spread().await?;
-            let set = spread.key_set(one);
-            if let Some(other) = keys.find(|it| spread.key_set(it) != set) {
+            let partitioner = self.session.spread().await?;
+            let set = partitioner.key_set(one);
+            if let Some(other) = keys.find(|it| partitioner.key_set(it) != set) {
                 return Err(CommitError::Apart { one: one.clone(), other: other.clone() });
             }
         }

@@ -33,8 +33,8 @@ impl MetaServer {
                 false
             }
             MetaInput::FromServer { link, message } => self.on_message(now, link, message),
-            MetaInput::Request { ticket, request, admin } => {
-                self.on_request(now, ticket, request, admin)
+            MetaInput::Request { handle, request, admin } => {
+                self.on_request(now, handle, request, admin)
             }
             MetaInput::Persisted { number } => {
                 self.outbox.on_persisted(number);
@@ -125,8 +125,8 @@ impl MetaServer {
             }
 
             // The registry.
-            ToMeta::DiskGeneration { age } => {
-                registry::check_disk_age(cx.ledger, cx.outbox, link, member, age);
+            ToMeta::DiskGeneration { generation } => {
+                registry::check_disk_generation(cx.ledger, cx.outbox, link, member, generation);
                 false
             }
             ToMeta::Leaving => {
@@ -217,16 +217,16 @@ impl MetaServer {
         }
     }
 
-    /// During a stop, only the ages of disks change the ledger.
+    /// During a stop, only the generations of disks change the ledger.
     fn on_message_while_stopping(&mut self, link: LinkId, message: &ToMeta) {
         let Some((stop, peer)) = self.stop.as_mut().zip(self.registry.peer(link)) else { return };
         match *message {
             ToMeta::Quiesced => stop.on_quiet(link),
             ToMeta::Halted => stop.on_halted(peer),
-            ToMeta::DiskGeneration { age }
+            ToMeta::DiskGeneration { generation }
                 if self.ledger.is_live(peer.member) && self.catch_up.is_none() =>
             {
-                self.ledger.raise_age(peer.member.server, age);
+                self.ledger.raise_generation(peer.member.server, generation);
             }
             _ => {}
         }

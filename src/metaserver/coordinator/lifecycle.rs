@@ -42,7 +42,8 @@ impl MetaServer {
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.on_link_down(&self.registry, peer);
         }
-        // The server may be down, and then cannot repeat its disk's age to the next metaserver.
+        // The server may be down, and then cannot repeat its disk's generation to the next
+        // metaserver.
         self.ledger.release_generations();
     }
 

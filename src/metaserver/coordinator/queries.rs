@@ -51,7 +51,7 @@ impl MetaServer {
         self.placement.usage().size_of(&self.ledger, set)
     }
 
-    /// The latest age of each server's disk.
+    /// The latest generation of each server's disk.
     pub fn disk_generations(&self) -> impl Iterator<Item = (ServerId, DiskGeneration)> {
         self.ledger.disks().map(|row| (row.server, row.generation))
     }

@@ -22,17 +22,17 @@ impl MetaServer {
     pub(super) fn on_request(
         &mut self,
         now: Time,
-        ticket: RequestHandle,
+        handle: RequestHandle,
         request: ClusterRequest,
         is_admin: bool,
     ) -> bool {
         if is_admin && let ClusterRequest::StopCluster { accept_loss } = request {
             // The reply reveals no durable state, and must not wait for the disk.
             let answer = self.stop_cluster(now, accept_loss);
-            self.outbox.push_urgent(MetaEffect::Reply { ticket, answer });
+            self.outbox.push_urgent(MetaEffect::Reply { handle, answer });
             return true;
         }
-        if let Some(effect) = self.reply_if_degraded(now, ticket, &request, is_admin) {
+        if let Some(effect) = self.reply_if_degraded(now, handle, &request, is_admin) {
             self.outbox.push_urgent(effect);
             return false;
         }
@@ -40,7 +40,7 @@ impl MetaServer {
             Some(answer) => (answer, false),
             None => self.execute(now, request, is_admin),
         };
-        self.outbox.push(MetaEffect::Reply { ticket, answer });
+        self.outbox.push(MetaEffect::Reply { handle, answer });
         needs_pass
     }
 
@@ -48,7 +48,7 @@ impl MetaServer {
     fn reply_if_degraded(
         &self,
         now: Time,
-        ticket: RequestHandle,
+        handle: RequestHandle,
         request: &ClusterRequest,
         is_admin: bool,
     ) -> Option<MetaEffect> {
@@ -62,13 +62,13 @@ impl MetaServer {
             }
         } else if self.outbox.is_backlogged() {
             let reason = "the metaserver cannot write its state: try again later";
-            return Some(MetaEffect::CloseLink { link: ticket.link, reason });
+            return Some(MetaEffect::CloseLink { link: handle.link, reason });
         } else if self.catch_up.is_some() && *request != ClusterRequest::View {
             ClusterAnswer::Refused(ClusterRefusal::Outdated)
         } else {
             return None;
         };
-        Some(MetaEffect::Reply { ticket, answer })
+        Some(MetaEffect::Reply { handle, answer })
     }
 
     /// Executes a request that the `StatusReporter` does not answer. Returns the reply, and whether

@@ -39,10 +39,10 @@
 //!
 //! A disk with a replica and a later incarnation than C names belongs to a restarted process whose
 //! configuration no server remembers. A disk with an earlier incarnation is either current, because
-//! the later incarnation never wrote to it, or an old snapshot. The lost metaserver knew the ages
-//! of the disks, which distinguish the two. Without the ages, such a disk counts only together with
-//! another member: that member has every acknowledged write, and the longer log becomes the
-//! primary.
+//! the later incarnation never wrote to it, or an old snapshot. The lost metaserver knew the
+//! generations of the disks, which distinguish the two. Without the generations, such a disk counts
+//! only together with another member: that member has every acknowledged write, and the longer log
+//! becomes the primary.
 //!
 //! # Why all servers are asked twice
 //!

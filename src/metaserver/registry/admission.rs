@@ -12,10 +12,10 @@
 //! ```
 //!
 //! An incarnation number proves nothing by itself, because a snapshot of the disk has it too. So
-//! the ledger also stores each disk's location, and its age, a counter that grows while the disk is
-//! written to. A process that holds the lock of the same directory on the same running machine
-//! proves its predecessor dead. A process from any other location waits while the predecessor
-//! responds.
+//! the ledger also stores each disk's location, and its generation, a counter that grows while the
+//! disk is written to. A process that holds the lock of the same directory on the same running
+//! machine proves its predecessor dead. A process from any other location waits while the
+//! predecessor responds.
 
 use std::collections::BTreeSet;
 
@@ -134,12 +134,8 @@ impl Registry {
         link: LinkId,
     ) -> Option<PendingRegistration> {
         let pending = self.pending.remove(&link)?;
-        let DiskIdentity { directory_id: place, generation: age } = pending.disk;
-        ledger.put_disk(DiskRow {
-            server: pending.registration.server,
-            directory_id: place,
-            generation: age,
-        });
+        let DiskIdentity { directory_id, generation } = pending.disk;
+        ledger.put_disk(DiskRow { server: pending.registration.server, directory_id, generation });
         Some(pending)
     }
 
@@ -200,27 +196,25 @@ pub(crate) fn has_latest_data(latest: &ServerRow, inherits: Option<Incarnation>)
     inherits.is_some_and(is_equivalent) && !latest.fenced
 }
 
-/// Records the reported age of a server's disk. If the age has decreased, the machine was rolled
-/// back while it ran and would serve stale data, so the server is refused.
-pub(crate) fn check_disk_age(
+/// Records the reported generation of a server's disk. If the generation has decreased, the machine
+/// was rolled back while it ran and would serve stale data, so the server is refused.
+pub(crate) fn check_disk_generation(
     ledger: &mut Ledger,
     outbox: &mut Outbox,
     link: LinkId,
     member: Member,
-    age: DiskGeneration,
+    generation: DiskGeneration,
 ) {
     let server = member.server;
     match ledger.disk(server) {
         // After a rebuild, the location of a running server's disk is unknown.
-        None => ledger.put_disk(DiskRow {
-            server,
-            directory_id: DirectoryId::default(),
-            generation: age,
-        }),
-        Some(known) if age < known.generation => {
+        None => {
+            ledger.put_disk(DiskRow { server, directory_id: DirectoryId::default(), generation })
+        }
+        Some(known) if generation < known.generation => {
             refuse(outbox, link, server, RegistrationRefusal::Superseded);
             outbox.log(MetaEvent::RolledBack { member });
         }
-        Some(_) => ledger.raise_age(server, age),
+        Some(_) => ledger.raise_generation(server, generation),
     }
 }

@@ -25,7 +25,9 @@ use tandem_protocol::types::{LinkId, ServerId, WorkerId};
 
 use crate::state::{ByServer, Ledger};
 
-pub(crate) use admission::{Admission, PendingRegistration, check_disk_age, has_latest_data};
+pub(crate) use admission::{
+    Admission, PendingRegistration, check_disk_generation, has_latest_data,
+};
 pub(crate) use links::ControlLink;
 pub(crate) use registration::{mark_dead, on_leaving, refuse};
 

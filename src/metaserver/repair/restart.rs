@@ -107,8 +107,8 @@ impl Repair {
 
     /// The primary of `set` after `restarted` has taken its predecessor's place. A restarted
     /// primary regains its role only if no other member can have more writes, because a disk can be
-    /// slightly older than its age shows. Members that kept running have every acknowledged write.
-    /// Among restarted members, the one with the longest log has them.
+    /// slightly older than its generation shows. Members that kept running have every acknowledged
+    /// write. Among restarted members, the one with the longest log has them.
     fn primary_after_restart(
         &self,
         state: ClusterState,

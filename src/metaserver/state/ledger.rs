@@ -4,9 +4,9 @@
 //! in one transaction at the end of each handler. Decisions see the changed rows immediately; the
 //! outbox ensures that nothing is announced before it is durable.
 //!
-//! The ages of disks are the one exception (rule 10). Every busy server reports a new age each
-//! second, so those writes are batched: they join the next transaction, or share one every
-//! `GENERATIONS_INTERVAL`.
+//! The generations of disks are the one exception (rule 10). Every busy server reports a new
+//! generation each second, so those writes are batched: they join the next transaction, or share
+//! one every `GENERATIONS_INTERVAL`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,9 +30,9 @@ use crate::MetaOptions;
 /// ones.
 const FINISHED_MAX: usize = 32;
 
-/// The minimum interval between two transactions that contain only ages, and so the longest time
-/// for which an age is not persisted. It widens the window in which a rollback goes unnoticed after
-/// the metaserver and a server have crashed together.
+/// The minimum interval between two transactions that contain only generations, and so the longest
+/// time for which a generation is not persisted. It widens the window in which a rollback goes
+/// unnoticed after the metaserver and a server have crashed together.
 const GENERATIONS_INTERVAL: Span = Span::from_millis(5_000);
 
 #[derive(Clone, Debug, Default, Hash)]
@@ -52,9 +52,10 @@ pub(crate) struct Ledger {
     /// Every recovery below this one is finished.
     open_from: RecoveryId,
     dirty: BTreeSet<RowKey>,
-    /// Servers whose disk rows have a newer age than the persisted ones, and are not dirty yet.
+    /// Servers whose disk rows have a newer generation than the persisted ones, and are not dirty
+    /// yet.
     deferred_generations: BTreeSet<ServerId>,
-    /// The earliest time for a transaction that contains only ages.
+    /// The earliest time for a transaction that contains only generations.
     generations_due_at: Time,
     started_empty: bool,
     /// The rows on the disk, while the disk is full.
@@ -224,22 +225,23 @@ impl Ledger {
         self.disks.values()
     }
 
-    /// Raises the age of a server's disk, without marking its row as dirty.
-    pub(crate) fn raise_age(&mut self, id: ServerId, age: DiskGeneration) {
-        if let Some(row) = self.disks.get_mut(&id).filter(|row| row.generation < age) {
-            row.generation = age;
+    /// Raises the generation of a server's disk, without marking its row as dirty.
+    pub(crate) fn raise_generation(&mut self, id: ServerId, generation: DiskGeneration) {
+        if let Some(row) = self.disks.get_mut(&id).filter(|row| row.generation < generation) {
+            row.generation = generation;
             self.deferred_generations.insert(id);
         }
     }
 
-    /// When the deferred ages have to be persisted, if there are any.
+    /// When the deferred generations have to be persisted, if there are any.
     pub(crate) fn generations_deadline(&self) -> Option<Time> {
         let is_pending =
             !self.deferred_generations.is_empty() && !planted(Mutant::DiskGenerationNotPersisted);
         is_pending.then_some(self.generations_due_at)
     }
 
-    /// Adds the deferred ages to the current transaction, if they are due or other rows are dirty.
+    /// Adds the deferred generations to the current transaction, if they are due or other rows are
+    /// dirty.
     pub(crate) fn release_generations_if_due(&mut self, now: Time) {
         let is_due = self.generations_deadline().is_some_and(|at| at <= now);
         if is_due || (!self.deferred_generations.is_empty() && !self.dirty.is_empty()) {
@@ -248,7 +250,7 @@ impl Ledger {
         }
     }
 
-    /// Marks the rows that `raise_age` has changed as dirty.
+    /// Marks the rows that `raise_generation` has changed as dirty.
     pub(crate) fn release_generations(&mut self) {
         self.dirty
             .extend(std::mem::take(&mut self.deferred_generations).into_iter().map(RowKey::Disk));

@@ -198,9 +198,9 @@ fn a_server_that_starts_during_a_stop_is_stopped_and_not_registered() {
 fn a_stop_needs_an_administrator_and_durable_servers_or_consent() {
     let mut cluster = MetaHarness::initialized(settings(2, 2, 2));
     assert_eq!(cluster.ask(STOP), ClusterAnswer::Refused(ClusterRefusal::WouldLoseAll));
-    let ticket = RequestHandle { link: LinkId(9_999), request: 2 };
+    let handle = RequestHandle { link: LinkId(9_999), request: 2 };
     let request = ClusterRequest::StopCluster { accept_loss: true };
-    let asked = MetaInput::Request { ticket, request: request.clone(), admin: false };
+    let asked = MetaInput::Request { handle, request: request.clone(), admin: false };
     cluster.input(asked);
     assert_eq!(
         cluster.replies.pop(),

@@ -37,14 +37,14 @@ pub(super) fn enroll(
     cluster.start_with(server, process, ToMeta::RegisterWithDisk { registration, disk, logs });
 }
 
-/// Two durable servers that both hold the only key set. Their disks have age 5.
+/// Two durable servers that both hold the only key set. Their disks have generation 5.
 pub(super) fn pair() -> MetaHarness {
     let mut cluster = MetaHarness::empty(MetaOptions { durable: true, ..settings(2, 1, 2) });
     enroll(&mut cluster, 1, None, (HERE, 1), 0);
     enroll(&mut cluster, 2, None, (HERE, 1), 0);
     cluster.until("the key set is open", |it| it.status().sets.iter().all(|set| set.open));
     for id in [1, 2] {
-        cluster.send(id, ToMeta::DiskGeneration { age: DiskGeneration(5) });
+        cluster.send(id, ToMeta::DiskGeneration { generation: DiskGeneration(5) });
     }
     cluster
 }
@@ -190,7 +190,7 @@ fn an_empty_disk_does_not_replace_the_only_replica() {
 fn a_rolled_back_process_has_to_restart() {
     let mut cluster = pair();
     cluster.sent.clear();
-    cluster.send(1, ToMeta::DiskGeneration { age: DiskGeneration(4) });
+    cluster.send(1, ToMeta::DiskGeneration { generation: DiskGeneration(4) });
     assert!(matches!(cluster.sent[..], [(_, ToServer::RegistrationRefused(_))]));
 }
 

@@ -18,12 +18,12 @@ fn nothing_is_announced_before_it_is_durable() {
     cluster.fake(1).up = false;
     cluster.slow_disk = true;
     cluster.sent.clear();
-    let ticket = RequestHandle { link: LinkId(9_999), request: 1 };
+    let handle = RequestHandle { link: LinkId(9_999), request: 1 };
     let request = ClusterRequest::FenceAlive { member: dead };
-    cluster.input(MetaInput::Request { ticket, request, admin: true });
+    cluster.input(MetaInput::Request { handle, request, admin: true });
     assert!(!cluster.writing.is_empty(), "a proof of death is written down");
-    let ticket = RequestHandle { link: LinkId(9_998), request: 1 };
-    cluster.input(MetaInput::Request { ticket, request: ClusterRequest::View, admin: false });
+    let handle = RequestHandle { link: LinkId(9_998), request: 1 };
+    cluster.input(MetaInput::Request { handle, request: ClusterRequest::View, admin: false });
     for _ in 0..10 {
         cluster.step();
         assert!(cluster.sent.is_empty() && cluster.replies.is_empty());

@@ -116,7 +116,7 @@ fn the_loss_epoch_of_an_aborted_recover_is_never_reused() {
 #[test]
 fn lost_writes_are_reported_until_an_administrator_accepts_them() {
     let (mut cluster, members) = down();
-    // The disk was rolled back by less than a second, which its age does not show.
+    // The disk was rolled back by less than a second, which its generation does not show.
     enroll(&mut cluster, 1, Some(members[0]), (HERE, 5), 7);
     cluster.fake(1).last_op = Op(7);
     cluster.ask(ClusterRequest::FenceAlive { member: members[1] });

@@ -1,8 +1,7 @@
-//! Tests of the metaserver's state machine, with the fake disk and fake servers of `stage`.
+//! Tests of the metaserver's state machine, with the fake disk and fake servers of `harness`.
 
 use crate::harness as cluster;
 
-mod ages;
 mod causes;
 mod clock;
 mod cluster_stop;
@@ -12,6 +11,7 @@ mod durability;
 mod elastic;
 mod failures;
 mod full_disk;
+mod generations;
 mod losses;
 mod membership;
 mod offload;

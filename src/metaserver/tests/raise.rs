@@ -89,8 +89,8 @@ fn a_lost_key_set_is_reopened_above_every_seal() {
 #[test]
 fn other_clients_and_loss_epochs_without_tokens_are_refused() {
     let mut cluster = MetaHarness::initialized(settings(2, 1, 2));
-    let ticket = RequestHandle { link: LinkId(9_999), request: 1 };
-    cluster.input(MetaInput::Request { ticket, request: RAISE, admin: false });
+    let handle = RequestHandle { link: LinkId(9_999), request: 1 };
+    cluster.input(MetaInput::Request { handle, request: RAISE, admin: false });
     assert_eq!(cluster.replies, [ClusterAnswer::Refused(ClusterRefusal::NotAdministrator)]);
     let floor = LossEpoch(u32::MAX);
     let refused = ClusterAnswer::Refused(ClusterRefusal::LossEpochTooHigh(floor));

@@ -304,11 +304,11 @@ impl Command {
     /// Returns the command's key set.
     #[must_use]
     #[inline]
-    pub fn set_in(&self, spread: Partitioner) -> KeySet {
+    pub fn set_in(&self, partitioner: Partitioner) -> KeySet {
         match self.footprint() {
             Footprint::Range { set, .. } => set,
             // Every server refuses a transaction without keys.
-            _ => spread.key_set(self.key().map_or(&[][..], |key| key)),
+            _ => partitioner.key_set(self.key().map_or(&[][..], |key| key)),
         }
     }
 }

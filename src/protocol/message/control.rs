@@ -167,7 +167,7 @@ pub enum ToMeta {
     /// The server has persisted a new disk generation. All earlier acknowledgements belong to older
     /// generations.
     DiskGeneration {
-        age: DiskGeneration,
+        generation: DiskGeneration,
     },
     /// This server's stale replicas, from which lost key sets can be recovered. Requires
     /// `FEATURE_LOSSES`.

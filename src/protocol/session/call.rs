@@ -144,14 +144,14 @@ impl Call {
 
     /// Returns the call's key set, or `None` before the first view.
     #[inline]
-    pub(super) fn key_set(&self, spread: Partitioner) -> Option<KeySet> {
+    pub(super) fn key_set(&self, partitioner: Partitioner) -> Option<KeySet> {
         let known = self.set;
-        known.or_else(|| (spread.count > 0).then(|| self.request.command.set_in(spread)))
+        known.or_else(|| (partitioner.count > 0).then(|| self.request.command.set_in(partitioner)))
     }
 
     /// Like `key_set`, and caches the result.
-    pub(super) fn resolve_key_set(&mut self, spread: Partitioner) -> Option<KeySet> {
-        self.set = self.key_set(spread);
+    pub(super) fn resolve_key_set(&mut self, partitioner: Partitioner) -> Option<KeySet> {
+        self.set = self.key_set(partitioner);
         self.set
     }
 

@@ -263,9 +263,9 @@ impl SessionMachine {
 
     /// Reroutes the calls of a key set whose configuration has changed.
     pub(super) fn reroute_set(&mut self, now: Time, set: KeySet, host: &mut impl SessionHost) {
-        let spread = self.routes.spread();
+        let partitioner = self.routes.spread();
         let waiting = self.calls.ids_where(|call| {
-            call.key_set(spread) == Some(set)
+            call.key_set(partitioner) == Some(set)
                 && !matches!(call.phase, Phase::BackingOff { from: None })
         });
         self.reroute(now, waiting, host);
@@ -301,12 +301,12 @@ impl SessionMachine {
 
     /// Refuses the calls to lost key sets, because no server remains to refuse them.
     fn refuse_lost(&mut self, host: &mut impl SessionHost) {
-        let (spread, view) = (self.routes.spread(), self.routes.view());
+        let (partitioner, view) = (self.routes.spread(), self.routes.view());
         if view.sets.iter().all(|entry| entry.state != SetState::Lost) {
             return;
         }
         let lost = |set| view.set(set).is_some_and(|it| it.state == SetState::Lost);
-        for id in self.calls.ids_where(|call| call.key_set(spread).is_some_and(lost)) {
+        for id in self.calls.ids_where(|call| call.key_set(partitioner).is_some_and(lost)) {
             self.refuse(id, Refusal::Lost, host);
         }
     }

@@ -137,7 +137,7 @@ enum Step {
 pub struct Watcher {
     scope: Scope,
     cluster: ClusterId,
-    spread: Partitioner,
+    partitioner: Partitioner,
     has_precise_times: bool,
     phase: Phase,
     /// The positions from which changes are delivered after the listing.
@@ -161,7 +161,7 @@ impl Watcher {
         Watcher {
             scope,
             cluster: ClusterId::default(),
-            spread: Partitioner::from(1),
+            partitioner: Partitioner::from(1),
             has_precise_times: false,
             phase: Phase::Detached(start),
             start: BTreeMap::new(),
@@ -215,15 +215,15 @@ impl Watcher {
     }
 
     /// Starts the watch on this cluster. Later calls do nothing.
-    pub fn attach(&mut self, cluster: ClusterId, spread: Partitioner) {
+    pub fn attach(&mut self, cluster: ClusterId, partitioner: Partitioner) {
         let Phase::Detached(start) = &self.phase else { return };
-        (self.cluster, self.spread) = (cluster, spread);
+        (self.cluster, self.partitioner) = (cluster, partitioner);
         match start {
             WatchStart::Now => self.read_positions(None, None),
             WatchStart::State => self.read_positions(Some(Listing::default()), None),
             WatchStart::Resume(position) => {
                 let mut position = position.clone();
-                match position.adopt(self.source(), &self.scope.key_sets(spread)) {
+                match position.adopt(self.source(), &self.scope.key_sets(partitioner)) {
                     Ok(()) => self.start_from(position, None),
                     Err(reason) => self.restart(reason),
                 }
@@ -242,7 +242,7 @@ impl Watcher {
     }
 
     fn read_positions(&mut self, listing: Option<Listing>, restart: Option<RestartReason>) {
-        let sets = self.scope.key_sets(self.spread).into_iter();
+        let sets = self.scope.key_sets(self.partitioner).into_iter();
         self.unsent = sets.map(|set| (set, QueryKind::CurrentPosition)).collect();
         let next = WatchPosition { source: Some(self.source()), listing, ..Default::default() };
         self.phase = Phase::Starting { next, sets: self.unsent.len(), restart };
@@ -282,7 +282,7 @@ impl Watcher {
         if let Some(record) = record {
             listing.after = Some(record.key.clone());
             // A newer value comes with the changes, after the changes that preceded it.
-            let start = self.start.get(&self.spread.key_set(&record.key));
+            let start = self.start.get(&self.partitioner.key_set(&record.key));
             if start.is_some_and(|it| record.revision <= it.revision()) {
                 self.steps.push_back(Step::Present(record));
             }

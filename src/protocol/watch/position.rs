@@ -39,10 +39,10 @@ impl Scope {
 
     /// The key sets that can hold a key of the scope.
     #[must_use]
-    pub fn key_sets(&self, spread: Partitioner) -> Vec<KeySet> {
+    pub fn key_sets(&self, partitioner: Partitioner) -> Vec<KeySet> {
         match self {
-            Scope::Key(key) => vec![spread.key_set(key)],
-            Scope::Prefix(_) => (0..spread.count).map(KeySet).collect(),
+            Scope::Key(key) => vec![partitioner.key_set(key)],
+            Scope::Prefix(_) => (0..partitioner.count).map(KeySet).collect(),
         }
     }
 }

@@ -1,8 +1,8 @@
 //! The handshake: version negotiation, and the validation of a `Hello`.
 //!
-//! A link is up only after two checks. `check_identity` compares the `Hello` with the identity in the
-//! dialler's certificate, and `admit` compares it with the accepting side. A typed refusal is sent
-//! to the dialler.
+//! A link is up only after two checks. `check_identity` compares the `Hello` with the identity in
+//! the dialler's certificate, and `admit` compares it with the accepting side. A typed refusal is
+//! sent to the dialler.
 
 use std::fmt;
 

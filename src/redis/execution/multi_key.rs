@@ -42,8 +42,8 @@ pub async fn run(
     // If a key is repeated, its last value wins.
     let distinct: HashMap<&Bytes, &KeyCommand> =
         key_commands.iter().map(|it| (&it.key, it)).collect();
-    let spread = server.spread().await?;
-    let groups = group(distinct.values().copied(), spread, server.options.value_bytes_max);
+    let partitioner = server.spread().await?;
+    let groups = group(distinct.values().copied(), partitioner, server.options.value_bytes_max);
     let mut replies: HashMap<&Bytes, Reply> = HashMap::with_capacity(distinct.len());
     let (mut rest, mut reply_bytes) = (&groups[..], 0);
     while !rest.is_empty() {
@@ -98,7 +98,7 @@ pub fn combine(mut errors: Vec<Reply>, changed: usize) -> Reply {
 /// Splits the keys into groups that each fit into one transaction.
 fn group<'a>(
     key_commands: impl Iterator<Item = &'a KeyCommand>,
-    spread: Partitioner,
+    partitioner: Partitioner,
     bytes_max: usize,
 ) -> Vec<Vec<&'a KeyCommand>> {
     let mut groups: Vec<Vec<&KeyCommand>> = Vec::new();
@@ -107,7 +107,7 @@ fn group<'a>(
     for key_command in key_commands {
         let value = if let KeyOp::Put(value, _) = &key_command.op { value.len() } else { 0 };
         let bytes = key_command.key.len() + value + UPDATE_OVERHEAD_BYTES;
-        let set = spread.key_set(&key_command.key);
+        let set = partitioner.key_set(&key_command.key);
         match open.get_mut(&set) {
             Some(&mut (index, ref mut size))
                 if *size + bytes <= bytes_max

@@ -73,7 +73,7 @@ pub struct RespServer {
     pub cursors: RefCell<Cursors>,
     pub key_locks: KeyLocks,
     /// The cluster's mapping of keys to key sets, which never changes.
-    spread: Cell<Option<Partitioner>>,
+    partitioner: Cell<Option<Partitioner>>,
     http_reported_at: Cell<Option<Time>>,
     pub since: Time,
     pub clients: Cell<usize>,
@@ -97,7 +97,7 @@ impl RespServer {
             options,
             cursors: RefCell::new(Cursors::new(random_number())),
             key_locks: KeyLocks::default(),
-            spread: Cell::new(None),
+            partitioner: Cell::new(None),
             http_reported_at: Cell::new(None),
             since: clock::now(),
             clients: Cell::new(0),
@@ -201,22 +201,23 @@ impl RespServer {
     /// # Errors
     /// Neither the metaserver nor a server is reachable.
     pub async fn spread(&self) -> Result<Partitioner, Reply> {
-        if let Some(spread) = self.spread.get() {
-            return Ok(spread);
+        if let Some(partitioner) = self.partitioner.get() {
+            return Ok(partitioner);
         }
         let view = self.client.view(self.options.timeout).await;
-        let spread = view.map_err(|reason| Reply::Error(format!("TRYAGAIN {reason}")))?.spread();
+        let partitioner =
+            view.map_err(|reason| Reply::Error(format!("TRYAGAIN {reason}")))?.spread();
         // A cluster that waits for its first servers has no key sets yet.
-        if spread.count == 0 {
+        if partitioner.count == 0 {
             return Err(Reply::error("TRYAGAIN the cluster has not created its key sets yet"));
         }
-        self.spread.set(Some(spread));
-        Ok(spread)
+        self.partitioner.set(Some(partitioner));
+        Ok(partitioner)
     }
 
     #[must_use]
     pub fn known_spread(&self) -> Option<Partitioner> {
-        self.spread.get()
+        self.partitioner.get()
     }
 
     /// # Errors

@@ -169,13 +169,13 @@ impl ReplicaContext<'_> {
         self.effects.push(WorkerEffect::SendMeta { message });
     }
 
-    pub(super) fn reply(&mut self, ticket: RequestHandle, answer: Reply) {
-        self.effects.push(WorkerEffect::Reply { ticket, reply: answer });
+    pub(super) fn reply(&mut self, handle: RequestHandle, answer: Reply) {
+        self.effects.push(WorkerEffect::Reply { handle, reply: answer });
     }
 
     /// Replies that the request failed without effect.
-    pub(super) fn refuse(&mut self, ticket: RequestHandle, refusal: Refusal) {
-        self.reply(ticket, Reply::Refused(refusal));
+    pub(super) fn refuse(&mut self, handle: RequestHandle, refusal: Refusal) {
+        self.reply(handle, Reply::Refused(refusal));
     }
 
     /// Closes the link of a peer that violated the protocol.

@@ -265,14 +265,14 @@ impl Replica {
     pub(crate) fn on_request(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        ticket: RequestHandle,
+        handle: RequestHandle,
         request: Request,
     ) {
         let state = &mut self.state;
         match &mut self.role {
-            Role::Primary(primary) => primary.on_request(state, ctx, ticket, request),
-            Role::Secondary(secondary) => secondary.on_request(state, ctx, ticket, request),
-            Role::Learner(_) | Role::Unassigned => state.redirect(ctx, ticket),
+            Role::Primary(primary) => primary.on_request(state, ctx, handle, request),
+            Role::Secondary(secondary) => secondary.on_request(state, ctx, handle, request),
+            Role::Learner(_) | Role::Unassigned => state.redirect(ctx, handle),
         }
     }
 

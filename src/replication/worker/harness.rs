@@ -250,8 +250,8 @@ impl WorkerHarness {
     /// Sends a request without flushing the worker.
     pub fn send(&mut self, request: Request) -> u64 {
         self.requests += 1;
-        let ticket = RequestHandle { link: CLIENT, request: self.requests };
-        self.input(WorkerInput::Request { ticket, request });
+        let handle = RequestHandle { link: CLIENT, request: self.requests };
+        self.input(WorkerInput::Request { handle, request });
         self.requests
     }
 
@@ -274,7 +274,7 @@ impl WorkerHarness {
 
     pub fn answer(&self, request: u64) -> Option<&Reply> {
         self.effects.iter().find_map(|effect| match effect {
-            WorkerEffect::Reply { ticket, reply: answer } if ticket.request == request => {
+            WorkerEffect::Reply { handle, reply: answer } if handle.request == request => {
                 Some(answer)
             }
             _ => None,
@@ -301,12 +301,12 @@ impl WorkerHarness {
 
 /// Server 1 as primary of epoch 1, open and with a lease from its secondary, server 2.
 pub fn open_primary(limits: ServerLimits) -> WorkerHarness {
-    let mut stage = WorkerHarness::new(limits);
-    stage.input(WorkerInput::MetaUp);
-    stage.learn(configuration(1, 1, &[2]), &[]);
-    stage.up(2, 10);
-    let ack = stage.ack(1, 0);
-    stage.peer(10, ack);
-    assert!(stage.is_open());
-    stage
+    let mut harness = WorkerHarness::new(limits);
+    harness.input(WorkerInput::MetaUp);
+    harness.learn(configuration(1, 1, &[2]), &[]);
+    harness.up(2, 10);
+    let ack = harness.ack(1, 0);
+    harness.peer(10, ack);
+    assert!(harness.is_open());
+    harness
 }

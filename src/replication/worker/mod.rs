@@ -359,11 +359,11 @@ impl Worker {
 
     fn on_disk_generation_synced(
         &mut self,
-        age: DiskGeneration,
+        generation: DiskGeneration,
         was_requested: bool,
         effects: &mut Vec<WorkerEffect>,
     ) {
-        let is_final = self.storage.on_disk_generation_synced(age, was_requested);
+        let is_final = self.storage.on_disk_generation_synced(generation, was_requested);
         if self.me.is_some() {
             self.storage.report_age(&self.meta, effects);
         }
@@ -413,8 +413,8 @@ impl Machine for Worker {
                 self.on_peer_message(now, link, message, effects);
             }
 
-            WorkerInput::Request { ticket, request } => {
-                self.on_request(now, ticket, request, effects);
+            WorkerInput::Request { handle, request } => {
+                self.on_request(now, handle, request, effects);
             }
             WorkerInput::ClientDisconnected { link } => self.replicas.on_client_disconnected(link),
 
@@ -447,8 +447,8 @@ impl Machine for Worker {
             WorkerInput::Settled => {
                 self.shutdown.on_flushed(now, &mut self.storage, &self.meta, effects);
             }
-            WorkerInput::DiskGenerationSynced { age, asked } => {
-                self.on_disk_generation_synced(age, asked, effects)
+            WorkerInput::DiskGenerationSynced { generation, asked } => {
+                self.on_disk_generation_synced(generation, asked, effects)
             }
             WorkerInput::Space { space } => self.on_space(now, space, effects),
             WorkerInput::Sizes { sizes } => {

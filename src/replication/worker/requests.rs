@@ -12,17 +12,17 @@ impl Worker {
     pub(super) fn on_request(
         &mut self,
         now: Time,
-        ticket: RequestHandle,
+        handle: RequestHandle,
         request: Request,
         effects: &mut Vec<WorkerEffect>,
     ) {
-        let refuse = |refusal| WorkerEffect::Reply { ticket, reply: Reply::Refused(refusal) };
+        let refuse = |refusal| WorkerEffect::Reply { handle, reply: Reply::Refused(refusal) };
         let set = match self.route(&request) {
             Ok(set) => set,
             Err(refusal) => return effects.push(refuse(refusal)),
         };
         let handled =
-            self.with_replica(set, now, effects, |it, ctx| it.on_request(ctx, ticket, request));
+            self.with_replica(set, now, effects, |it, ctx| it.on_request(ctx, handle, request));
         if handled.is_none() {
             let configuration = self.view().configuration(set).cloned();
             effects.push(refuse(Refusal::NotPrimary { configuration }));

@@ -5,7 +5,7 @@
 //! **halts**: it finishes its requests and exits without changing any configuration.
 //!
 //! ```text
-//!   Quiescing --ToServer::Halt--> Flushing --store synced--> FinalAge --age durable--> Ended
+//!   Quiescing --ToServer::Halt--> Flushing --store synced--> FinalGeneration --durable--> Ended
 //! ```
 //!
 //! A durable server whose roles no other server takes over, as when a whole host shuts down, stops
@@ -43,8 +43,8 @@ enum Halt {
     Quiescing { is_reported: bool },
     /// The store is syncing everything that it was given.
     Flushing,
-    /// The disk is getting its final age.
-    FinalAge,
+    /// The disk is getting its final generation.
+    FinalGeneration,
     /// The worker ignores all inputs.
     Ended,
 }
@@ -120,7 +120,7 @@ impl Shutdown {
 
     /// Syncs the store, and then ends the worker.
     pub fn halt(&mut self, effects: &mut Vec<WorkerEffect>) {
-        if !matches!(self.halt, Some(Halt::Flushing | Halt::FinalAge)) {
+        if !matches!(self.halt, Some(Halt::Flushing | Halt::FinalGeneration)) {
             self.halt = Some(Halt::Flushing);
             effects.push(StoreEffect::Settle.into());
         }
@@ -137,15 +137,15 @@ impl Shutdown {
         if self.halt != Some(Halt::Flushing) {
             return;
         }
-        self.halt = Some(Halt::FinalAge);
+        self.halt = Some(Halt::FinalGeneration);
         if !storage.request_final_age(now, effects) {
             self.end(meta, effects);
         }
     }
 
-    /// Every age that this worker requested is durable.
+    /// Every generation that this worker requested is durable.
     pub fn on_age_durable(&mut self, meta: &MetaLink, effects: &mut Vec<WorkerEffect>) {
-        if self.halt == Some(Halt::FinalAge) {
+        if self.halt == Some(Halt::FinalGeneration) {
             self.end(meta, effects);
         }
     }

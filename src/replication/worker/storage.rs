@@ -1,9 +1,9 @@
-//! Reports about this server's storage: free space, replica sizes and the disk's age.
+//! Reports about this server's storage: free space, replica sizes and the disk's generation.
 //!
-//! The **age** is a counter that grows while the disk is written to (rules 10 and 11). The
-//! metaserver stores the highest age that a server has reported, so it can detect a disk that was
-//! rolled back to a snapshot. An age does not cover later writes, so a planned stop takes a final
-//! one.
+//! The **generation** is a counter that grows while the disk is written to (rules 10 and 11). The
+//! metaserver stores the highest generation that a server has reported, so it can detect a disk
+//! that was rolled back to a snapshot. A generation does not cover later writes, so a planned stop
+//! takes a final one.
 //!
 //! A replica's size is reported when it changes, in each new epoch, and on each new link (rule 36).
 //! The metaserver therefore has the current primary's figures, and an idle worker sends nothing.
@@ -19,8 +19,8 @@ use super::replicas::Replicas;
 use crate::effect::WorkerEffect;
 use crate::links::MetaLink;
 
-/// How often the age advances while the disk is written to.
-const AGE_INTERVAL: Span = Span::from_millis(1_000);
+/// How often the generation advances while the disk is written to.
+const GENERATION_INTERVAL: Span = Span::from_millis(1_000);
 
 /// The last size of each member replica, and the epoch in which it was measured.
 type Sizes = BTreeMap<KeySet, (Epoch, DataSize)>;
@@ -28,14 +28,14 @@ type Sizes = BTreeMap<KeySet, (Epoch, DataSize)>;
 /// The storage measurements of one worker.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct StorageReports {
-    /// Only worker 0 reports the server's space and age. Over several links, an older age could
-    /// arrive after a newer one, which would look like a rollback.
+    /// Only worker 0 reports the server's space and generation. Over several links, an older
+    /// generation could arrive after a newer one, which would look like a rollback.
     reports_for_server: bool,
     /// `None` if space is not measured.
     space: Option<SpaceUsage>,
     sizes: Sizes,
     /// `None` with the in-memory engine.
-    age: Option<DiskGenerationTracker>,
+    generation: Option<DiskGenerationTracker>,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -58,18 +58,18 @@ impl DiskGenerationTracker {
 
 impl StorageReports {
     pub fn new(worker: WorkerId, disk: Option<DiskIdentity>) -> StorageReports {
-        let age = disk.map(|disk| DiskGenerationTracker {
+        let generation = disk.map(|disk| DiskGenerationTracker {
             disk,
             is_stale: false,
             last_request: Time(0),
             requests_in_flight: 0,
         });
         let reports_for_server = worker == WorkerId(0);
-        StorageReports { reports_for_server, space: None, sizes: Sizes::new(), age }
+        StorageReports { reports_for_server, space: None, sizes: Sizes::new(), generation }
     }
 
     pub fn disk(&self) -> Option<DiskIdentity> {
-        self.age.as_ref().map(|it| it.disk)
+        self.generation.as_ref().map(|it| it.disk)
     }
 
     pub fn level(&self) -> Option<SpaceLevel> {
@@ -119,35 +119,37 @@ impl StorageReports {
         }
     }
 
-    /// Requests a new age at most once per `AGE_INTERVAL`, and only after writes.
+    /// Requests a new generation at most once per `GENERATION_INTERVAL`, and only after writes.
     pub fn advance_age_if_due(&mut self, now: Time, wrote: bool, effects: &mut Vec<WorkerEffect>) {
-        let Some(age) = &mut self.age else { return };
-        age.is_stale |= wrote;
-        let is_due = age.requests_in_flight == 0 && now.since(age.last_request) >= AGE_INTERVAL;
-        if age.is_stale && is_due {
-            age.request(now, false, effects);
+        let Some(generation) = &mut self.generation else { return };
+        generation.is_stale |= wrote;
+        let is_due = generation.requests_in_flight == 0
+            && now.since(generation.last_request) >= GENERATION_INTERVAL;
+        if generation.is_stale && is_due {
+            generation.request(now, false, effects);
         }
     }
 
-    /// Requests the age that covers all writes of this worker. Returns false if there is no disk.
+    /// Requests the generation that covers all writes of this worker. Returns false if there is no
+    /// disk.
     pub fn request_final_age(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) -> bool {
-        let Some(age) = &mut self.age else { return false };
-        age.request(now, true, effects);
+        let Some(generation) = &mut self.generation else { return false };
+        generation.request(now, true, effects);
         true
     }
 
-    /// A new age is durable; another worker may have requested it. Returns whether all of this
-    /// worker's requests have completed.
+    /// A new generation is durable; another worker may have requested it. Returns whether all of
+    /// this worker's requests have completed.
     pub fn on_disk_generation_synced(&mut self, new: DiskGeneration, was_requested: bool) -> bool {
-        let Some(age) = &mut self.age else { return false };
-        age.disk.generation = age.disk.generation.max(new);
-        age.requests_in_flight -= u32::from(was_requested);
-        age.requests_in_flight == 0
+        let Some(generation) = &mut self.generation else { return false };
+        generation.disk.generation = generation.disk.generation.max(new);
+        generation.requests_in_flight -= u32::from(was_requested);
+        generation.requests_in_flight == 0
     }
 
     pub fn report_age(&self, meta: &MetaLink, effects: &mut Vec<WorkerEffect>) {
         if let Some(disk) = self.disk().filter(|_| self.reports_for_server) {
-            meta.send_if_up(ToMeta::DiskGeneration { age: disk.generation }, effects);
+            meta.send_if_up(ToMeta::DiskGeneration { generation: disk.generation }, effects);
         }
     }
 }

@@ -104,11 +104,11 @@ impl InputBatch {
         driver.settle();
     }
 
-    fn sort(&mut self, spread: Partitioner) {
+    fn sort(&mut self, partitioner: Partitioner) {
         self.order.clear();
         let mut group = 0;
         for (index, input) in self.inputs.iter().flatten().enumerate() {
-            let set = key_set(input, spread);
+            let set = key_set(input, partitioner);
             group += usize::from(set.is_none());
             self.order.push(SortKey::new(group, set, index));
             group += usize::from(set.is_none());
@@ -122,10 +122,10 @@ impl InputBatch {
     }
 }
 
-fn key_set(input: &WorkerInput, spread: Partitioner) -> Option<KeySet> {
+fn key_set(input: &WorkerInput, partitioner: Partitioner) -> Option<KeySet> {
     match input {
-        WorkerInput::Request { .. } if spread.count == 0 => None,
-        WorkerInput::Request { request, .. } => Some(request.command.set_in(spread)),
+        WorkerInput::Request { .. } if partitioner.count == 0 => None,
+        WorkerInput::Request { request, .. } => Some(request.command.set_in(partitioner)),
         WorkerInput::FromPeer { message, .. } => message.set(),
         _ => None,
     }

@@ -50,9 +50,9 @@ pub struct ServerContext {
     pub meta_identity: Identity,
     pub credentials: LiveCredentials,
     pub registration: Registration,
-    /// The identity and the age of a durable engine's disk.
+    /// The identity and the generation of a durable engine's disk.
     pub disk: Option<DiskIdentity>,
-    /// The Unix time in seconds at which the disk got its age.
+    /// The Unix time in seconds at which the disk got its generation.
     pub written: Option<i64>,
     /// See `EndpointOptions`.
     pub reset_seed: [u8; 32],

@@ -85,15 +85,15 @@ impl WorkerMetrics {
     }
 
     /// Counts a client's request.
-    pub fn on_request(&self, ticket: RequestHandle, request: &Request) {
+    pub fn on_request(&self, handle: RequestHandle, request: &Request) {
         let kind = request.command.name_index();
         add(&self.requests[kind], 1);
         if self.requests[kind].load(Relaxed).is_multiple_of(SAMPLE_EVERY) {
             let [link, request, since, operation] = &self.sample;
             let (now, begun) = (clock::now(), since.load(Relaxed));
             if begun == 0 || now.since(Time(begun)) > SAMPLE_TIMEOUT {
-                link.store(ticket.link.0, Relaxed);
-                request.store(ticket.request, Relaxed);
+                link.store(handle.link.0, Relaxed);
+                request.store(handle.request, Relaxed);
                 operation.store(kind as u64, Relaxed);
                 since.store(now.0, Relaxed);
             }
@@ -101,14 +101,14 @@ impl WorkerMetrics {
     }
 
     /// Counts a reply.
-    pub fn on_answer(&self, ticket: RequestHandle, answer: &Reply) {
+    pub fn on_answer(&self, handle: RequestHandle, answer: &Reply) {
         let kind = answer.name_index();
         add(&self.answers[kind], 1);
         let [link, request, since, operation] = &self.sample;
         let begun = since.load(Relaxed);
         if begun > 0
-            && request.load(Relaxed) == ticket.request
-            && link.load(Relaxed) == ticket.link.0
+            && request.load(Relaxed) == handle.request
+            && link.load(Relaxed) == handle.link.0
         {
             since.store(0, Relaxed);
             let latencies = &self.latencies.requests[operation.load(Relaxed) as usize];

@@ -78,10 +78,10 @@ pub(super) enum WorkerReport {
     MayExit {
         worker: WorkerId,
     },
-    /// The worker requests a new age for the disk, and waits for it.
+    /// The worker requests a new generation for the disk, and waits for it.
     AgeRequested {
         worker: WorkerId,
-        /// The worker ends after this age.
+        /// The worker ends after this generation.
         last: bool,
     },
     StopDelayed {
@@ -167,8 +167,8 @@ pub async fn run_here(
 struct MainThread {
     id: ServerId,
     state: StateDir,
-    /// The age of the server's disk.
-    age: DiskGeneration,
+    /// The generation of the server's disk.
+    generation: DiskGeneration,
     workers: Workers,
     /// The incarnation that wrote each worker's data, for the workers that have reported it.
     found: BTreeMap<WorkerId, Option<Incarnation>>,
@@ -177,7 +177,8 @@ struct MainThread {
     stored: Vec<StoredSet>,
     /// The number of workers that are still running.
     waiting: usize,
-    /// Worker 0 has flushed its data. It gets its final age once all other workers have ended.
+    /// Worker 0 has flushed its data. It gets its final generation once all other workers have
+    /// ended.
     wants_final_age: bool,
     stopping: bool,
     /// The process restarts in place once all workers have ended.
@@ -206,7 +207,7 @@ impl MainThread {
         };
         let state = context::lock(server)?;
         let context = Arc::new(ServerContext::new(config, server, &state, process)?);
-        let age = context.disk.map_or(DiskGeneration(0), |disk| disk.generation);
+        let generation = context.disk.map_or(DiskGeneration(0), |disk| disk.generation);
         let workers = Workers::start(&context, reports, start)?;
         let (found, waiting) = (BTreeMap::new(), server.workers.len());
         if let Some(address) = context.metrics_address {
@@ -220,7 +221,7 @@ impl MainThread {
         Ok(MainThread {
             id,
             state,
-            age,
+            generation,
             workers,
             found,
             inherits: None,
@@ -321,7 +322,7 @@ impl MainThread {
         Ok(self.waiting == 0)
     }
 
-    /// Gives worker 0 its final age if all other workers have ended.
+    /// Gives worker 0 its final generation if all other workers have ended.
     fn grant_final_age_if_due(&mut self) {
         if self.wants_final_age && self.waiting == 1 {
             self.wants_final_age = false;
@@ -329,20 +330,23 @@ impl MainThread {
         }
     }
 
-    /// Advances the disk's age. After a failure the server continues with the old age, which makes
-    /// a rollback of this disk harder to detect.
+    /// Advances the disk's generation. After a failure the server continues with the old
+    /// generation, which makes a rollback of this disk harder to detect.
     fn advance_age(&mut self, worker: WorkerId) {
-        let next = DiskGeneration(self.age.0 + 1);
+        let next = DiskGeneration(self.generation.0 + 1);
         match self.state.store_age(next, clock::wall_clock().unix_timestamp()) {
-            Ok(()) => self.age = next,
+            Ok(()) => self.generation = next,
             Err(error) => tracing::warn!(
                 "cannot write to the state directory: {error}; the server continues, but a \
                  rollback of this directory may go undetected. Check its space and permissions"
             ),
         }
-        let aged = |asked| thread::WorkerCommand::DiskGenerationSynced { age: self.age, asked };
+        let aged = |asked| thread::WorkerCommand::DiskGenerationSynced {
+            generation: self.generation,
+            asked,
+        };
         self.workers.send(worker, aged(true));
-        // Worker 0 reports the age to the metaserver.
+        // Worker 0 reports the generation to the metaserver.
         if worker != WorkerId(0) {
             self.workers.send(WorkerId(0), aged(false));
         }
@@ -527,7 +531,7 @@ fn watch_signals(reports: WorkerReports, watchdog: Watchdog) -> Result<()> {
 #[cfg(test)]
 mod tests {
     //! Goal: a server counts as recovered if and only if every worker has all the data that it
-    //! acknowledged, and the final age covers the writes of every worker.
+    //! acknowledged, and the final generation covers the writes of every worker.
     //! Method: made-up worker reports and state directory records.
 
     use super::*;
@@ -541,7 +545,7 @@ mod tests {
         let mut main = MainThread {
             id: ServerId(1),
             state: StateDir::lock(directory.path()).expect("no process has it"),
-            age: DiskGeneration(5),
+            generation: DiskGeneration(5),
             workers,
             found: BTreeMap::new(),
             inherits: None,
@@ -556,7 +560,9 @@ mod tests {
             let over = main.on_report(report).expect("nothing fails");
             let commands_sent = std::iter::from_fn(|| commands.try_recv().ok());
             let ages = commands_sent.map(|it| match it {
-                thread::WorkerCommand::DiskGenerationSynced { age, asked } => (age.0, asked),
+                thread::WorkerCommand::DiskGenerationSynced { generation, asked } => {
+                    (generation.0, asked)
+                }
                 thread::WorkerCommand::Stop => panic!("no signal was sent"),
             });
             (over, ages.collect::<Vec<_>>())

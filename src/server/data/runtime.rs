@@ -197,12 +197,12 @@ impl WorkerRuntime {
         let _ = self.reports.send(report);
     }
 
-    fn reply(&mut self, ticket: RequestHandle, answer: &Reply) {
-        self.metrics.on_answer(ticket, answer);
-        let Some(connection) = self.clients.get(&ticket.link) else { return };
+    fn reply(&mut self, handle: RequestHandle, answer: &Reply) {
+        self.metrics.on_answer(handle, answer);
+        let Some(connection) = self.clients.get(&handle.link) else { return };
         let is_behind = answer.has_data() && connection.queued_bytes() > ANSWERS_BYTES_MAX;
         let answer = if is_behind { &Reply::Refused(Refusal::Busy) } else { answer };
-        let request = ticket.request;
+        let request = handle.request;
         tracing::debug!(
             request = connection.request_name(request),
             outcome = answer.name(),
@@ -390,7 +390,7 @@ impl Runtime<Worker> for WorkerRuntime {
             WorkerEffect::SendPeer { link, lane, message } => self.send_peer(link, lane, &message),
             WorkerEffect::SendMeta { message } => self.send_meta(&message, false),
             WorkerEffect::SendMetaDatagram { message } => self.send_meta(&message, true),
-            WorkerEffect::Reply { ticket, reply: answer } => self.reply(ticket, &answer),
+            WorkerEffect::Reply { handle, reply: answer } => self.reply(handle, &answer),
             WorkerEffect::Registered { member, cluster, view, clock } => {
                 self.check_key_set_count(&view);
                 if self.failed {

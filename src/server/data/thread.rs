@@ -68,9 +68,9 @@ pub enum StartSignal {
 #[derive(Clone, Copy, Debug)]
 pub enum WorkerCommand {
     Stop,
-    /// The disk has a new age. `asked` is true if this worker requested it.
+    /// The disk has a new generation. `asked` is true if this worker requested it.
     DiskGenerationSynced {
-        age: DiskGeneration,
+        generation: DiskGeneration,
         asked: bool,
     },
 }
@@ -175,8 +175,8 @@ async fn serve(thread: WorkerThread) -> Result<()> {
             biased;
             Some(command) = commands.recv() => driver.submit(match command {
                 WorkerCommand::Stop => WorkerInput::Stop,
-                WorkerCommand::DiskGenerationSynced { age, asked } => {
-                    WorkerInput::DiskGenerationSynced { age, asked }
+                WorkerCommand::DiskGenerationSynced { generation, asked } => {
+                    WorkerInput::DiskGenerationSynced { generation, asked }
                 }
             }),
             _ = finished.recv() => break,

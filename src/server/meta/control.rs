@@ -222,13 +222,13 @@ fn on_request(driver: &Driver, pending: PendingRequest) {
         let _ = pending.reply.send(ClusterAnswer::Refused(ClusterRefusal::OlderServer(server)));
         return;
     }
-    let ticket = driver.with(|_, runtime| {
-        let ticket = RequestHandle { link: runtime.next_link(), request: 0 };
-        runtime.waiting.insert(ticket, pending.reply);
-        ticket
+    let handle = driver.with(|_, runtime| {
+        let handle = RequestHandle { link: runtime.next_link(), request: 0 };
+        runtime.waiting.insert(handle, pending.reply);
+        handle
     });
     let (request, admin) = (pending.request, pending.admin);
-    driver.submit(MetaInput::Request { ticket, request, admin });
+    driver.submit(MetaInput::Request { handle, request, admin });
 }
 
 /// Accepts the servers' control connections.

@@ -42,7 +42,7 @@ pub struct MetaRuntime {
     pub quotas: QuotaTracker,
     /// `[[keys]]` of the cluster settings, for older servers.
     key_rules: KeyRules,
-    /// The reply channels of pending client requests, by ticket.
+    /// The reply channels of pending client requests, by request handle.
     pub waiting: BTreeMap<RequestHandle, ReplySender>,
     /// Counts server heartbeat timeouts.
     heartbeat_timeouts: Arc<AtomicU64>,
@@ -166,8 +166,8 @@ impl Runtime<MetaServer> for MetaRuntime {
                     connection.close(CloseReason::ProtocolViolation(reason));
                 }
             }
-            MetaEffect::Reply { ticket, answer } => {
-                if let Some(reply) = self.waiting.remove(&ticket) {
+            MetaEffect::Reply { handle, answer } => {
+                if let Some(reply) = self.waiting.remove(&handle) {
                     // The client may be gone.
                     let _ = reply.send(answer);
                 }

@@ -6,7 +6,7 @@
 //!   cluster    the cluster's UUID, and the highest epoch seen in it
 //!   identity   the server ID, its latest incarnation, and the oldest incarnation whose data any
 //!              of its workers had at that time
-//!   age        a counter that grows while the directory is written to, so that a stale copy has
+//!   age        the disk generation, which grows during writes, so that a stale copy has
 //!              a lower value; and the time of its last update
 //!   workers    the number of workers among which the data is divided
 //!   settings   a server's copy of the cluster settings
@@ -169,11 +169,13 @@ impl StateDir {
         let own = ProcessRecord::own().text();
         persist::replace(&record, &own, FileAccess::All, SyncPolicy::Durable)
             .map_err(|error| failed(&record, error))?;
-        if let Some(place) = proof::lock_identity(&state.lock) {
+        if let Some(directory_id) = proof::lock_identity(&state.lock) {
             // Only network file systems need this text, and an empty file is safer than a partial
             // one.
-            let written =
-                state.lock.set_len(0).and_then(|()| (&state.lock).write_all(place.as_bytes()));
+            let written = state
+                .lock
+                .set_len(0)
+                .and_then(|()| (&state.lock).write_all(directory_id.as_bytes()));
             written.or_else(|_| state.lock.set_len(0)).map_err(|error| failed(path, error))?;
         }
         Ok(state)
@@ -233,28 +235,31 @@ impl StateDir {
         self.write(IDENTITY, &text)
     }
 
-    /// The age of this directory (rule 10).
+    /// The generation of this directory (rule 10).
     pub fn age(&self) -> Result<DiskGeneration, StateError> {
         Ok(self.read_generation()?.map(|it| it.0).unwrap_or_default())
     }
 
-    /// The Unix time in seconds at which the age was last stored, if known.
+    /// The Unix time in seconds at which the generation was last stored, if known.
     pub fn written(&self) -> Result<Option<i64>, StateError> {
         Ok(self.read_generation()?.and_then(|it| it.1))
     }
 
     fn read_generation(&self) -> Result<Option<(DiskGeneration, Option<i64>)>, StateError> {
         self.read(AGE, |text| {
-            if let Some([age, written]) = fields(text, ["age", "written"]) {
-                return Some((DiskGeneration(age.parse().ok()?), Some(written.parse().ok()?)));
+            if let Some([generation, written]) = fields(text, ["age", "written"]) {
+                return Some((
+                    DiskGeneration(generation.parse().ok()?),
+                    Some(written.parse().ok()?),
+                ));
             }
             Some((DiskGeneration(fields(text, ["age"])?[0].parse().ok()?), None))
         })
     }
 
-    /// Durably stores a new age. `written` is the current Unix time in seconds.
-    pub fn store_age(&self, age: DiskGeneration, written: i64) -> Result<(), StateError> {
-        self.write(AGE, &format!("age {}\nwritten {written}\n", age.0))
+    /// Durably stores a new generation. `written` is the current Unix time in seconds.
+    pub fn store_age(&self, generation: DiskGeneration, written: i64) -> Result<(), StateError> {
+        self.write(AGE, &format!("age {}\nwritten {written}\n", generation.0))
     }
 
     /// Identifies this directory on this machine, until the next reboot.

@@ -22,7 +22,7 @@ use crate::parser::globals::Globals;
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Destination directory, which must be empty or not exist yet.
-    #[arg(id = "folder", value_name = "DIR")]
+    #[arg(value_name = "DIR")]
     directory: PathBuf,
 }
 

@@ -45,7 +45,7 @@ const DENIED: &str = "refused: [access] does not allow it";
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Output directory.
-    #[arg(id = "folder", value_name = "DIR")]
+    #[arg(value_name = "DIR")]
     directory: PathBuf,
 }
 

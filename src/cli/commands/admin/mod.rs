@@ -26,7 +26,7 @@ mod verify_backup;
 
 use tandem_protocol::types::KeySet;
 
-use crate::command::{CommandEntry, Section};
+use crate::command::CommandEntry;
 
 /// Back up, scale, configure and repair the cluster.
 ///
@@ -35,36 +35,36 @@ use crate::command::{CommandEntry, Section};
 #[command(override_usage = "tandem admin [OPTIONS] <COMMAND>")]
 pub struct Args {}
 
-const BACKUPS: Section = Section { position: 1, heading: "Backup and restore" };
-const SERVERS: Section = Section { position: 2, heading: "Servers" };
-const PLACEMENT: Section = Section { position: 3, heading: "Replication and placement" };
-const SETTINGS: Section = Section { position: 4, heading: "Settings and security" };
-const MAINTENANCE: Section = Section { position: 5, heading: "Maintenance" };
-const DISASTER: Section = Section { position: 6, heading: "Disaster recovery (can lose data)" };
+const BACKUPS: &str = "Backup and restore";
+const SERVERS: &str = "Servers";
+const PLACEMENT: &str = "Replication and placement";
+const SETTINGS: &str = "Settings and security";
+const MAINTENANCE: &str = "Maintenance";
+const DISASTER: &str = "Disaster recovery (can lose data)";
 
 pub const COMMANDS: &[CommandEntry] = &[
-    CommandEntry::command::<revive::Args>("revive").listed(DISASTER, 4),
-    CommandEntry::command::<fence::Args>("fence").listed(DISASTER, 2),
-    CommandEntry::command::<recover::Args>("recover").listed(DISASTER, 3),
-    CommandEntry::command::<accept_loss::Args>("accept-loss").listed(DISASTER, 1),
-    CommandEntry::command::<replace::Args>("replace").listed(SERVERS, 3),
-    CommandEntry::command::<drain::Args>("drain").listed(SERVERS, 1),
-    CommandEntry::command::<rebalance::Args>("rebalance").listed(PLACEMENT, 1),
-    CommandEntry::command::<undrain::Args>("undrain").listed(SERVERS, 2),
-    CommandEntry::command::<remove::Args>("remove").listed(SERVERS, 4),
-    CommandEntry::group::<servers::Args>("servers", servers::COMMANDS).listed(SERVERS, 5),
-    CommandEntry::command::<move_primary::Args>("move-primary").listed(PLACEMENT, 2),
-    CommandEntry::command::<set::Args>("set").listed(PLACEMENT, 3),
-    CommandEntry::command::<restart::Args>("restart").listed(MAINTENANCE, 2),
-    CommandEntry::command::<stop_cluster::Args>("stop-cluster").listed(MAINTENANCE, 4),
-    CommandEntry::command::<backup::Args>("backup").listed(BACKUPS, 1),
-    CommandEntry::command::<archive::Args>("archive").listed(BACKUPS, 2),
-    CommandEntry::command::<restore::Args>("restore").listed(BACKUPS, 4),
-    CommandEntry::command::<verify_backup::Args>("verify-backup").listed(BACKUPS, 3),
-    CommandEntry::command::<debug_bundle::Args>("debug-bundle").listed(MAINTENANCE, 1),
-    CommandEntry::group::<config::Args>("config", config::COMMANDS).listed(SETTINGS, 1),
-    CommandEntry::command::<revoke::Args>("revoke").listed(SETTINGS, 2),
-    CommandEntry::group::<meta::Args>("meta", meta::COMMANDS).listed(MAINTENANCE, 3),
+    CommandEntry::command::<backup::Args>("backup").under(BACKUPS),
+    CommandEntry::command::<archive::Args>("archive").under(BACKUPS),
+    CommandEntry::command::<verify_backup::Args>("verify-backup").under(BACKUPS),
+    CommandEntry::command::<restore::Args>("restore").under(BACKUPS),
+    CommandEntry::command::<drain::Args>("drain").under(SERVERS),
+    CommandEntry::command::<undrain::Args>("undrain").under(SERVERS),
+    CommandEntry::command::<replace::Args>("replace").under(SERVERS),
+    CommandEntry::command::<remove::Args>("remove").under(SERVERS),
+    CommandEntry::group::<servers::Args>("servers", servers::COMMANDS).under(SERVERS),
+    CommandEntry::command::<rebalance::Args>("rebalance").under(PLACEMENT),
+    CommandEntry::command::<move_primary::Args>("move-primary").under(PLACEMENT),
+    CommandEntry::command::<set::Args>("set").under(PLACEMENT),
+    CommandEntry::group::<config::Args>("config", config::COMMANDS).under(SETTINGS),
+    CommandEntry::command::<revoke::Args>("revoke").under(SETTINGS),
+    CommandEntry::command::<debug_bundle::Args>("debug-bundle").under(MAINTENANCE),
+    CommandEntry::command::<restart::Args>("restart").under(MAINTENANCE),
+    CommandEntry::group::<meta::Args>("meta", meta::COMMANDS).under(MAINTENANCE),
+    CommandEntry::command::<stop_cluster::Args>("stop-cluster").under(MAINTENANCE),
+    CommandEntry::command::<accept_loss::Args>("accept-loss").under(DISASTER),
+    CommandEntry::command::<fence::Args>("fence").under(DISASTER),
+    CommandEntry::command::<recover::Args>("recover").under(DISASTER),
+    CommandEntry::command::<revive::Args>("revive").under(DISASTER),
 ];
 
 #[derive(Debug, clap::Args)]

@@ -23,7 +23,7 @@ use crate::parser::globals::Globals;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Backup or archive directory.
-    #[arg(id = "folder", value_name = "DIR")]
+    #[arg(value_name = "DIR")]
     directory: PathBuf,
 }
 

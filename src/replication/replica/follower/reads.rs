@@ -51,7 +51,7 @@ pub struct FollowerReads {
 /// A read that waits until the committed state is recent enough.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 struct WaitingRead {
-    ticket: RequestHandle,
+    handle: RequestHandle,
     key: Key,
     /// The newest op that the client's session has seen.
     seen: Op,
@@ -64,7 +64,7 @@ struct WaitingRead {
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 struct RunningRead {
     token: ReadToken,
-    ticket: RequestHandle,
+    handle: RequestHandle,
     /// The commit point when the read started.
     started_at: Op,
 }
@@ -79,21 +79,21 @@ impl FollowerReads {
         &mut self,
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        ticket: RequestHandle,
+        handle: RequestHandle,
         request: Request,
     ) {
         let (Command::Get { key }, Consistency::Follower { staleness_max, seen }) =
             (request.command, request.consistency)
         else {
-            return state.redirect(ctx, ticket);
+            return state.redirect(ctx, handle);
         };
         let is_overloaded = self.waiting.len() >= ctx.limits.queue_requests_max;
         let is_cut_off = self.redirect_until.is_some_and(|until| until > ctx.now);
         if is_overloaded || is_cut_off || seen.loss_epoch > state.loss_epoch() {
-            return state.redirect(ctx, ticket);
+            return state.redirect(ctx, handle);
         }
         let read = WaitingRead {
-            ticket,
+            handle,
             key,
             seen: if seen.loss_epoch < state.loss_epoch() { Op(0) } else { seen.op },
             current_as_of: Time(ctx.now.0.saturating_sub(staleness_max.0)),
@@ -140,7 +140,7 @@ impl FollowerReads {
             return false;
         }
         let token = ctx.counters.next_read();
-        self.running.push_back(RunningRead { token, ticket: read.ticket, started_at: committed });
+        self.running.push_back(RunningRead { token, handle: read.handle, started_at: committed });
         ctx.effect(StoreRead::Get { set: state.set, token, key: read.key });
         true
     }
@@ -177,7 +177,7 @@ impl FollowerReads {
         found: Found,
     ) {
         let index = self.running.binary_search_by_key(&token, |read| read.token);
-        let Some(RunningRead { ticket, started_at, .. }) =
+        let Some(RunningRead { handle, started_at, .. }) =
             index.ok().and_then(|it| self.running.remove(it))
         else {
             return;
@@ -185,11 +185,11 @@ impl FollowerReads {
         match found {
             Some((value, revision)) => {
                 let position = state.position_at(started_at.max(revision.op));
-                ctx.reply(ticket, Reply::Found { position, revision, value });
+                ctx.reply(handle, Reply::Found { position, revision, value });
             }
             // The key may have been deleted in the meantime, at an unknown op.
-            None if state.log.committed() > started_at => state.redirect(ctx, ticket),
-            None => ctx.reply(ticket, Reply::Absent { position: state.position_at(started_at) }),
+            None if state.log.committed() > started_at => state.redirect(ctx, handle),
+            None => ctx.reply(handle, Reply::Absent { position: state.position_at(started_at) }),
         }
     }
 
@@ -205,18 +205,18 @@ impl FollowerReads {
             self.redirect_until = Some(ctx.now + ctx.timing.queue);
         }
         for read in expired {
-            state.redirect(ctx, read.ticket);
+            state.redirect(ctx, read.handle);
         }
         self.start_ready(state, ctx);
     }
 
     pub fn on_client_disconnected(&mut self, link: LinkId) {
-        self.waiting.retain(|read| read.ticket.link != link);
-        self.running.retain(|read| read.ticket.link != link);
+        self.waiting.retain(|read| read.handle.link != link);
+        self.running.retain(|read| read.handle.link != link);
     }
 
-    pub(super) fn into_tickets(self) -> impl Iterator<Item = RequestHandle> {
-        let waiting = self.waiting.into_iter().map(|read| read.ticket);
-        waiting.chain(self.running.into_iter().map(|read| read.ticket))
+    pub(super) fn into_handles(self) -> impl Iterator<Item = RequestHandle> {
+        let waiting = self.waiting.into_iter().map(|read| read.handle);
+        waiting.chain(self.running.into_iter().map(|read| read.handle))
     }
 }

@@ -120,13 +120,13 @@ impl Secondary {
         &mut self,
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        ticket: RequestHandle,
+        handle: RequestHandle,
         request: Request,
     ) {
         if self.has_joined {
-            self.reads.on_request(state, ctx, ticket, request);
+            self.reads.on_request(state, ctx, handle, request);
         } else {
-            state.redirect(ctx, ticket);
+            state.redirect(ctx, handle);
         }
     }
 
@@ -154,7 +154,7 @@ impl Secondary {
 
     /// Redirects all follower reads to the primary, because this role or the process is ending.
     pub fn redirect_reads(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
-        std::mem::take(&mut self.reads).into_tickets().for_each(|it| state.redirect(ctx, it));
+        std::mem::take(&mut self.reads).into_handles().for_each(|it| state.redirect(ctx, it));
     }
 
     /// Prepares to be sealed at the primary's commit point. Returns false if the log is not there.

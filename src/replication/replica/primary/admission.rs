@@ -14,13 +14,13 @@ impl Primary {
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        ticket: RequestHandle,
+        handle: RequestHandle,
         request: Request,
     ) {
         if self.has_resigned() {
-            return state.redirect(ctx, ticket);
+            return state.redirect(ctx, handle);
         }
-        let queued = QueuedRequest::new(ctx, ticket, request);
+        let queued = QueuedRequest::new(ctx, handle, request);
         if matches!(queued.request.command, Command::Watch { .. }) {
             self.on_watch(state, ctx, queued);
         } else {
@@ -102,16 +102,16 @@ impl Primary {
             return;
         }
         for queued in self.requests.queue.extract(|it| it.deadline <= ctx.now) {
-            ctx.refuse(queued.ticket, Refusal::Busy);
+            ctx.refuse(queued.handle, Refusal::Busy);
         }
     }
 
     /// Refuses all watches and queued requests.
     pub fn refuse_queued(&mut self, ctx: &mut ReplicaContext<'_>) {
-        let watches = std::mem::take(&mut self.requests.watches).into_tickets();
-        let queued = self.requests.queue.extract(|_| true).into_iter().map(|it| it.ticket);
-        for ticket in watches.chain(queued) {
-            ctx.refuse(ticket, Refusal::Busy);
+        let watches = std::mem::take(&mut self.requests.watches).into_handles();
+        let queued = self.requests.queue.extract(|_| true).into_iter().map(|it| it.handle);
+        for handle in watches.chain(queued) {
+            ctx.refuse(handle, Refusal::Busy);
         }
     }
 

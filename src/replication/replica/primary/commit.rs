@@ -132,17 +132,17 @@ impl Primary {
         entry: &Entry,
     ) {
         self.requests.uncommitted.remove(entry);
-        if let Some(ticket) = self.requests.primary_acks.on_commit(entry) {
-            ctx.reply(ticket, write_reply(state, entry, AckLevel::Every));
+        if let Some(handle) = self.requests.primary_acks.on_commit(entry) {
+            ctx.reply(handle, write_reply(state, entry, AckLevel::Every));
         }
         while let Some(waiter) = self.requests.queue.pop_commit_waiter(entry.op) {
             match waiter {
-                CommitWaiter::Write(ticket) => {
-                    ctx.reply(ticket, write_reply(state, entry, AckLevel::Every))
+                CommitWaiter::Write(handle) => {
+                    ctx.reply(handle, write_reply(state, entry, AckLevel::Every))
                 }
                 CommitWaiter::Unchanged(queued, outcome) if self.has_lease(ctx.now, ctx.timing) => {
                     // This reply is a read, so its position has the current epoch.
-                    ctx.reply(queued.ticket, outcome.into_reply(state.position_at(entry.op)));
+                    ctx.reply(queued.handle, outcome.into_reply(state.position_at(entry.op)));
                 }
                 CommitWaiter::Unchanged(queued, _) => self.requests.queue.push(ctx, *queued),
             }

@@ -24,7 +24,7 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
     ) {
-        let QueuedRequest { ticket, deadline, .. } = queued;
+        let QueuedRequest { handle, deadline, .. } = queued;
         let (kind, key) = match queued.request.command {
             Command::Get { key } => (PointRead::Get, key),
             Command::GetWithTtl { key } => (PointRead::GetWithTtl, key),
@@ -33,9 +33,9 @@ impl Primary {
         };
         if let Some(found) = self.acknowledged_value(state, &key) {
             let reply = kind.reply(ctx, state.position(), found, || state.latest_expiry(&key));
-            return ctx.reply(ticket, reply);
+            return ctx.reply(handle, reply);
         }
-        let read = PendingRead::Point { ticket, kind, deadline, started_at: state.log.committed() };
+        let read = PendingRead::Point { handle, kind, deadline, started_at: state.log.committed() };
         let token = self.requests.reads.start(ctx, read);
         ctx.effect(StoreRead::Get { set: state.set, token, key });
     }
@@ -50,17 +50,17 @@ impl Primary {
         found: Found,
     ) {
         match self.requests.reads.finish(token) {
-            Some(PendingRead::Point { ticket, kind, started_at, .. })
+            Some(PendingRead::Point { handle, kind, started_at, .. })
                 if self.may_return_read(ctx) =>
             {
                 let position = state.position_at(started_at);
-                ctx.reply(ticket, kind.reply(ctx, position, found, || state.expiries.of(&key)));
+                ctx.reply(handle, kind.reply(ctx, position, found, || state.expiries.of(&key)));
             }
-            Some(PendingRead::Point { ticket, kind, deadline, .. }) => {
+            Some(PendingRead::Point { handle, kind, deadline, .. }) => {
                 let request = Request::new(kind.command(key));
                 self.requests
                     .queue
-                    .push(ctx, QueuedRequest { ticket, request, deadline, scan_started_at: None });
+                    .push(ctx, QueuedRequest { handle, request, deadline, scan_started_at: None });
             }
             Some(PendingRead::Evaluation { queued, started_at }) => {
                 self.finish_evaluation(state, ctx, *queued, found, started_at);

@@ -49,7 +49,7 @@ impl Primary {
             }
             Command::Changes { after, items_max, bytes_max, .. } => {
                 if after.loss_epoch != state.loss_epoch() || after.op > committed {
-                    return ctx.reply(queued.ticket, changes_forgotten(state.position()));
+                    return ctx.reply(queued.handle, changes_forgotten(state.position()));
                 }
                 let items_max = items_max.clamp(1, limits.changes_items_max);
                 let bytes_max = bytes_max.clamp(1, limits.page_bytes_max);
@@ -58,7 +58,7 @@ impl Primary {
                 ctx.effect(StoreRead::Changes { set, token, span, items_max, bytes_max });
             }
             // `on_watch` queues only a request for the current position.
-            Command::Watch { .. } => reply_with_position(state, ctx, queued.ticket),
+            Command::Watch { .. } => reply_with_position(state, ctx, queued.handle),
             command => unreachable!("{} is not a range read", command.name()),
         }
     }
@@ -99,7 +99,7 @@ impl Primary {
                     .on_page_sent(records.iter().map(|it| it.key.len() + it.value.len()).sum());
                 let position = state.position_at(started_at);
                 ctx.reply(
-                    queued.ticket,
+                    queued.handle,
                     Reply::Page { position, records, more: through.is_some() },
                 );
             }
@@ -124,7 +124,7 @@ impl Primary {
         started_at: Op,
         scanned_through: Option<Key>,
     ) {
-        let mut next = QueuedRequest::new(ctx, scan.ticket, scan.request);
+        let mut next = QueuedRequest::new(ctx, scan.handle, scan.request);
         next.scan_started_at = Some(started_at);
         if let Command::Scan { after, .. } = &mut next.request.command {
             *after = scanned_through;
@@ -148,11 +148,11 @@ impl Primary {
             Some(PendingRead::Scan { queued, started_at }) => {
                 let position = state.position_at(started_at);
                 let Some(Changes { records, mut deleted, through: ends }) = changes else {
-                    return ctx.reply(queued.ticket, changes_forgotten(position));
+                    return ctx.reply(queued.handle, changes_forgotten(position));
                 };
                 // A no-op entry deletes the empty key.
                 deleted.retain(|key| !key.is_empty());
-                ctx.reply(queued.ticket, Reply::Changes { position, ends, records, deleted });
+                ctx.reply(queued.handle, Reply::Changes { position, ends, records, deleted });
             }
             Some(PendingRead::DeltaChunk { chunk, after }) => {
                 self.send_delta_chunk(state, ctx, chunk, after, changes);

@@ -152,8 +152,8 @@ impl ReplicaState {
     }
 
     /// Refuses a request, and points its client to the primary.
-    pub fn redirect(&self, ctx: &mut ReplicaContext<'_>, ticket: RequestHandle) {
-        ctx.refuse(ticket, Refusal::NotPrimary { configuration: self.configuration.clone() });
+    pub fn redirect(&self, ctx: &mut ReplicaContext<'_>, handle: RequestHandle) {
+        ctx.refuse(handle, Refusal::NotPrimary { configuration: self.configuration.clone() });
     }
 
     /// Drops the promises that have expired, and those to primaries that are proven dead.

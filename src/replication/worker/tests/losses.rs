@@ -14,24 +14,24 @@ const TAKE_BACK: ToServer =
 /// The set was lost in epoch 2, whose only member was server 2.
 fn lost(whole_from: Option<Op>) -> WorkerHarness {
     let newest = configuration(2, 2, &[]);
-    let mut stage = come_back(recovered_replica(whole_from), newest.clone());
+    let mut harness = come_back(recovered_replica(whole_from), newest.clone());
     let entry = SetEntry { set: SET, configuration: Some(newest), state: SetState::Lost };
     let update = ViewUpdate { sets: vec![entry], dead: vec![member(2)], ..ViewUpdate::default() };
-    stage.input(WorkerInput::FromMeta(ToServer::Update(update)));
-    stage
+    harness.input(WorkerInput::FromMeta(ToServer::Update(update)));
+    harness
 }
 
-fn reopen(stage: &mut WorkerHarness) {
+fn reopen(harness: &mut WorkerHarness) {
     let loss_epoch = LossEpoch(1);
     let (epoch, primary, secondaries) = (Epoch(3), RECOVERED, Vec::new());
-    stage.learn(Configuration { loss_epoch, epoch, primary, secondaries }, &[]);
-    stage.now += Timing::default().grace;
-    stage.settle();
-    assert!(stage.is_open());
+    harness.learn(Configuration { loss_epoch, epoch, primary, secondaries }, &[]);
+    harness.now += Timing::default().grace;
+    harness.settle();
+    assert!(harness.is_open());
 }
 
-fn sent_to_meta(stage: &WorkerHarness) -> Vec<&ToMeta> {
-    let sent_to_meta = stage.effects.iter().filter_map(|effect| match effect {
+fn sent_to_meta(harness: &WorkerHarness) -> Vec<&ToMeta> {
+    let sent_to_meta = harness.effects.iter().filter_map(|effect| match effect {
         WorkerEffect::SendMeta { message } => Some(message),
         _ => None,
     });
@@ -40,65 +40,65 @@ fn sent_to_meta(stage: &WorkerHarness) -> Vec<&ToMeta> {
         .collect()
 }
 
-fn is_cleared(stage: &WorkerHarness) -> bool {
-    stage.effects.iter().any(|it| matches!(it, WorkerEffect::Store(StoreEffect::Clear { .. })))
+fn is_cleared(harness: &WorkerHarness) -> bool {
+    harness.effects.iter().any(|it| matches!(it, WorkerEffect::Store(StoreEffect::Clear { .. })))
 }
 
 #[test]
 fn a_recovered_old_copy_is_kept_and_served() {
-    let mut stage = lost(Some(Op(0)));
+    let mut harness = lost(Some(Op(0)));
     let end = LogEnd { set: SET, epoch: Epoch(1), op: Op(3) };
     let copies = vec![StaleReplica { end, written: None }];
-    assert_eq!(sent_to_meta(&stage), [&ToMeta::StaleReplicas { copies }]);
-    stage.effects.clear();
-    stage.never_persists = true;
+    assert_eq!(sent_to_meta(&harness), [&ToMeta::StaleReplicas { copies }]);
+    harness.effects.clear();
+    harness.never_persists = true;
     for _ in 0..2 {
-        stage.input(WorkerInput::FromMeta(TAKE_BACK));
+        harness.input(WorkerInput::FromMeta(TAKE_BACK));
     }
-    assert!(sent_to_meta(&stage).is_empty(), "a restart would forget it");
-    let numbers = stage.effects.iter().filter_map(|effect| match effect {
+    assert!(sent_to_meta(&harness).is_empty(), "a restart would forget it");
+    let numbers = harness.effects.iter().filter_map(|effect| match effect {
         WorkerEffect::Store(StoreEffect::Persist { number, .. }) => Some(*number),
         _ => None,
     });
     let number = numbers.last().expect("it is to be remembered");
-    stage.input(WorkerInput::Persisted { set: SET, number });
-    stage.never_persists = false;
-    stage.input(WorkerInput::FromMeta(TAKE_BACK));
+    harness.input(WorkerInput::Persisted { set: SET, number });
+    harness.never_persists = false;
+    harness.input(WorkerInput::FromMeta(TAKE_BACK));
     assert_eq!(
-        sent_to_meta(&stage),
+        sent_to_meta(&harness),
         [&ToMeta::StaleReplicaKept { set: SET, loss_epoch: LossEpoch(1) }]
     );
-    reopen(&mut stage);
-    assert!(!is_cleared(&stage));
-    assert_eq!(points(&stage), (Op(3), Op(3)));
+    reopen(&mut harness);
+    assert!(!is_cleared(&harness));
+    assert_eq!(points(&harness), (Op(3), Op(3)));
 }
 
 #[test]
 fn an_unrequested_old_copy_is_dropped_when_the_key_set_reopens() {
-    let mut stage = lost(Some(Op(0)));
-    assert!(!is_cleared(&stage), "until then it stays");
-    reopen(&mut stage);
-    assert!(is_cleared(&stage));
-    assert_eq!(points(&stage), (Op(0), Op(0)));
+    let mut harness = lost(Some(Op(0)));
+    assert!(!is_cleared(&harness), "until then it stays");
+    reopen(&mut harness);
+    assert!(is_cleared(&harness));
+    assert_eq!(points(&harness), (Op(0), Op(0)));
 }
 
 #[test]
 fn an_incomplete_copy_is_not_reported() {
-    let mut stage = lost(None);
-    stage.input(WorkerInput::FromMeta(TAKE_BACK));
-    stage.input(WorkerInput::FromMeta(TAKE_BACK));
-    assert!(sent_to_meta(&stage).is_empty());
+    let mut harness = lost(None);
+    harness.input(WorkerInput::FromMeta(TAKE_BACK));
+    harness.input(WorkerInput::FromMeta(TAKE_BACK));
+    assert!(sent_to_meta(&harness).is_empty());
 }
 
 #[test]
 fn the_configuration_of_a_lost_key_set_gives_no_role() {
-    let mut stage = open_primary(ServerLimits::default());
+    let mut harness = open_primary(ServerLimits::default());
     let (configuration, state) = (Some(configuration(2, 1, &[])), SetState::Lost);
     let sets = vec![SetEntry { set: SET, configuration, state }];
-    stage.input(WorkerInput::FromMeta(ToServer::Update(ViewUpdate {
+    harness.input(WorkerInput::FromMeta(ToServer::Update(ViewUpdate {
         sets,
         ..ViewUpdate::default()
     })));
-    let replica = stage.worker.replica(SET).expect("the only key set");
+    let replica = harness.worker.replica(SET).expect("the only key set");
     assert!(!replica.is_primary() && replica.old_copy().is_some());
 }

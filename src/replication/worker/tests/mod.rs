@@ -42,309 +42,310 @@ use crate::worker::harness::{
 
 /// A secondary that has acknowledged a write, and is promoted before the write commits.
 fn successor_with_a_write() -> WorkerHarness {
-    let mut stage = WorkerHarness::new(ServerLimits::default());
-    stage.learn(configuration(1, 9, &[1, 3]), &[]);
-    stage.accept(9, 20);
-    let first = stage.new_epoch(configuration(1, 9, &[1, 3]), 0, 0);
-    stage.peer(20, first);
-    let write = stage.prepare(1, vec![entry(1, 1)], 0);
-    stage.peer(20, write);
-    stage.settle();
-    assert_eq!(stage.acks().last(), Some(&(Epoch(1), Op(1))));
-    stage.learn(configuration(2, 1, &[3]), &[9]);
-    stage.up(3, 30);
-    stage.settle();
-    stage
+    let mut harness = WorkerHarness::new(ServerLimits::default());
+    harness.learn(configuration(1, 9, &[1, 3]), &[]);
+    harness.accept(9, 20);
+    let first = harness.new_epoch(configuration(1, 9, &[1, 3]), 0, 0);
+    harness.peer(20, first);
+    let write = harness.prepare(1, vec![entry(1, 1)], 0);
+    harness.peer(20, write);
+    harness.settle();
+    assert_eq!(harness.acks().last(), Some(&(Epoch(1), Op(1))));
+    harness.learn(configuration(2, 1, &[3]), &[9]);
+    harness.up(3, 30);
+    harness.settle();
+    harness
 }
 
 #[test]
 fn a_promoted_secondary_opens_only_after_its_window_is_committed() {
-    let mut stage = successor_with_a_write();
-    let ack = stage.ack(2, 0);
-    stage.peer(30, ack);
-    assert!(!stage.is_open(), "op 1 may have been acknowledged, and is not committed here");
-    let ack = stage.ack(2, 1);
-    stage.peer(30, ack);
-    assert!(stage.is_open());
+    let mut harness = successor_with_a_write();
+    let ack = harness.ack(2, 0);
+    harness.peer(30, ack);
+    assert!(!harness.is_open(), "op 1 may have been acknowledged, and is not committed here");
+    let ack = harness.ack(2, 1);
+    harness.peer(30, ack);
+    assert!(harness.is_open());
 }
 
 #[test]
 fn a_learners_stream_continues_across_an_epoch_change() {
-    let mut stage = WorkerHarness::new(ServerLimits::default());
-    stage.learn(configuration(5, 9, &[3]), &[]);
-    stage.accept(9, 20);
+    let mut harness = WorkerHarness::new(ServerLimits::default());
+    harness.learn(configuration(5, 9, &[3]), &[]);
+    harness.accept(9, 20);
     let start = PeerMessage::RunStart {
         set: SET,
         run: CopyRunId(1),
         configuration: configuration(5, 9, &[3]),
         committed: Op(99),
         dedup: Default::default(),
-        lease_request: stage.ask(),
+        lease_request: harness.ask(),
     };
-    stage.peer(20, start);
-    stage.learn(configuration(6, 9, &[]), &[3]);
-    let late = stage.prepare(5, vec![entry(5, 100)], 99);
-    stage.peer(20, late);
-    let first = stage.new_epoch(configuration(6, 9, &[]), 99, 100);
-    stage.peer(20, first);
-    stage.settle();
-    assert_eq!(stage.acks().last(), Some(&(Epoch(6), Op(100))));
+    harness.peer(20, start);
+    harness.learn(configuration(6, 9, &[]), &[3]);
+    let late = harness.prepare(5, vec![entry(5, 100)], 99);
+    harness.peer(20, late);
+    let first = harness.new_epoch(configuration(6, 9, &[]), 99, 100);
+    harness.peer(20, first);
+    harness.settle();
+    assert_eq!(harness.acks().last(), Some(&(Epoch(6), Op(100))));
 }
 
 #[test]
 fn below_the_write_floor_commits_stop_at_the_confirmed_op() {
-    let mut stage = open_primary(ServerLimits { min_write_copies: 2, ..ServerLimits::default() });
-    stage.now += Span::from_millis(1_000);
-    let first = stage.put("before the question");
+    let mut harness = open_primary(ServerLimits { min_write_copies: 2, ..ServerLimits::default() });
+    harness.now += Span::from_millis(1_000);
+    let first = harness.put("before the question");
     let sets = vec![(SET, Epoch(1))];
     let question = ToServer::ConfirmRemoval { nonce: 1, member: member(2), sets };
-    stage.input(WorkerInput::FromMeta(question));
-    let confirmed = stage.effects.iter().find_map(|effect| match effect {
+    harness.input(WorkerInput::FromMeta(question));
+    let confirmed = harness.effects.iter().find_map(|effect| match effect {
         WorkerEffect::SendMeta { message: ToMeta::RemovalConfirmed { sets, .. } } => Some(sets[0]),
         _ => None,
     });
     assert_eq!(confirmed, Some((SET, Epoch(1), Op(1))));
-    let second = stage.put("after the answer");
-    stage.learn(configuration(2, 1, &[]), &[]);
-    stage.settle();
-    assert!(matches!(stage.answer(first), Some(Reply::Written { .. })));
-    assert_eq!(stage.answer(second), None, "the removed member does not hold it");
+    let second = harness.put("after the answer");
+    harness.learn(configuration(2, 1, &[]), &[]);
+    harness.settle();
+    assert!(matches!(harness.answer(first), Some(Reply::Written { .. })));
+    assert_eq!(harness.answer(second), None, "the removed member does not hold it");
 }
 
 #[test]
 fn waiting_failed_conditions_count_against_the_queue_limit() {
-    let mut stage = open_primary(ServerLimits { queue_requests_max: 8, ..ServerLimits::default() });
-    stage.put("in the window, never acknowledged");
+    let mut harness =
+        open_primary(ServerLimits { queue_requests_max: 8, ..ServerLimits::default() });
+    harness.put("in the window, never acknowledged");
     let mut last = 0;
     for _ in 0..20 {
         let key = Bytes::from_static(b"k");
         let value = Some(Bytes::from_static(b"other"));
-        last = stage.request(Command::Cas { key, expect: Expect::Absent, value });
+        last = harness.request(Command::Cas { key, expect: Expect::Absent, value });
     }
-    assert_eq!(stage.answer(last), Some(&Reply::Refused(Refusal::Busy)));
+    assert_eq!(harness.answer(last), Some(&Reply::Refused(Refusal::Busy)));
 }
 
 #[test]
 fn a_disconnect_releases_the_queue_budget_of_the_clients_requests() {
-    let mut stage = open_primary(ServerLimits::default());
+    let mut harness = open_primary(ServerLimits::default());
     // The lease expires, so requests are queued.
-    stage.now += Span::from_millis(1_000);
-    stage.request(Command::Get { key: Bytes::from_static(b"k") });
-    assert!(stage.worker.replicas.memory().queued > 0);
-    stage.input(WorkerInput::ClientDisconnected { link: CLIENT });
-    assert_eq!(stage.worker.replicas.memory().queued, 0);
+    harness.now += Span::from_millis(1_000);
+    harness.request(Command::Get { key: Bytes::from_static(b"k") });
+    assert!(harness.worker.replicas.memory().queued > 0);
+    harness.input(WorkerInput::ClientDisconnected { link: CLIENT });
+    assert_eq!(harness.worker.replicas.memory().queued, 0);
 }
 
 #[test]
 fn an_excessive_lease_request_only_closes_the_link() {
-    let mut stage = WorkerHarness::new(ServerLimits::default());
-    stage.learn(configuration(1, 9, &[1]), &[]);
-    stage.accept(9, 20);
-    let ask = LeaseRequest { sent: stage.now, lease: Span(u64::MAX) };
+    let mut harness = WorkerHarness::new(ServerLimits::default());
+    harness.learn(configuration(1, 9, &[1]), &[]);
+    harness.accept(9, 20);
+    let ask = LeaseRequest { sent: harness.now, lease: Span(u64::MAX) };
     let (committed, prepared) = (Op(0), Op(0));
     let configuration = configuration(1, 9, &[1]);
-    stage.peer(
+    harness.peer(
         20,
         PeerMessage::NewEpoch { set: SET, configuration, committed, prepared, lease_request: ask },
     );
-    stage.peer(
+    harness.peer(
         20,
         PeerMessage::Beacon { number: 1, lease_request: ask, sets: vec![(SET, Epoch(1))] },
     );
-    stage.settle();
-    assert!(stage.acks().is_empty());
+    harness.settle();
+    assert!(harness.acks().is_empty());
     let closed = |it: &&WorkerEffect| matches!(it, WorkerEffect::CloseLink { .. });
-    assert_eq!(stage.effects.iter().filter(closed).count(), 2);
+    assert_eq!(harness.effects.iter().filter(closed).count(), 2);
 }
 
 #[test]
 fn a_beacon_of_an_older_epoch_is_answered_with_the_newer_configuration() {
-    let mut stage = WorkerHarness::new(ServerLimits::default());
-    stage.learn(configuration(2, 9, &[1]), &[]);
-    stage.accept(9, 20);
-    let ask = stage.ask();
-    stage.peer(
+    let mut harness = WorkerHarness::new(ServerLimits::default());
+    harness.learn(configuration(2, 9, &[1]), &[]);
+    harness.accept(9, 20);
+    let ask = harness.ask();
+    harness.peer(
         20,
         PeerMessage::Beacon { number: 1, lease_request: ask, sets: vec![(SET, Epoch(1))] },
     );
     let fenced = |it: &&PeerMessage| matches!(it, PeerMessage::Fenced { .. });
-    assert_eq!(stage.sent().filter(fenced).count(), 1);
+    assert_eq!(harness.sent().filter(fenced).count(), 1);
 }
 
 #[test]
 fn an_acknowledgement_from_an_earlier_resync_is_ignored() {
-    let mut stage = open_primary(ServerLimits::default());
-    let order = |stage: &mut WorkerHarness| {
+    let mut harness = open_primary(ServerLimits::default());
+    let order = |harness: &mut WorkerHarness| {
         let (recovery, sets) = (Default::default(), vec![(SET, Epoch(1))]);
         let copy = ToServer::Copy { recovery, learner: member(3), sets };
-        stage.input(WorkerInput::FromMeta(copy));
+        harness.input(WorkerInput::FromMeta(copy));
     };
-    order(&mut stage);
-    stage.up(3, 30);
-    let old = stage.ack(1, 0);
-    stage.now += Span::from_millis(100);
-    stage.input(WorkerInput::PeerDown { link: LinkId(30) });
-    stage.now += Span::from_millis(100);
-    stage.up(3, 31);
-    stage.settle();
-    let scans = |stage: &WorkerHarness| {
+    order(&mut harness);
+    harness.up(3, 30);
+    let old = harness.ack(1, 0);
+    harness.now += Span::from_millis(100);
+    harness.input(WorkerInput::PeerDown { link: LinkId(30) });
+    harness.now += Span::from_millis(100);
+    harness.up(3, 31);
+    harness.settle();
+    let scans = |harness: &WorkerHarness| {
         let scan = |it: &&WorkerEffect| matches!(it, WorkerEffect::Read(StoreRead::Range { .. }));
-        stage.effects.iter().filter(scan).count()
+        harness.effects.iter().filter(scan).count()
     };
-    stage.peer(31, old);
-    assert_eq!(scans(&stage), 0, "an old acknowledgement began the scan");
-    let new = stage.ack(1, 0);
-    stage.peer(31, new);
-    assert_eq!(scans(&stage), 1);
+    harness.peer(31, old);
+    assert_eq!(scans(&harness), 0, "an old acknowledgement began the scan");
+    let new = harness.ack(1, 0);
+    harness.peer(31, new);
+    assert_eq!(scans(&harness), 1);
 }
 
 #[test]
 fn only_resync_chunks_use_the_bulk_connection() {
-    let mut stage = open_primary(ServerLimits::default());
+    let mut harness = open_primary(ServerLimits::default());
     let (recovery, sets) = (Default::default(), vec![(SET, Epoch(1))]);
     let copy = ToServer::Copy { recovery, learner: member(3), sets };
-    stage.input(WorkerInput::FromMeta(copy));
-    stage.up(3, 30);
-    let ack = stage.ack(1, 0);
-    stage.peer(30, ack);
-    let token = stage.effects.iter().find_map(|effect| match effect {
+    harness.input(WorkerInput::FromMeta(copy));
+    harness.up(3, 30);
+    let ack = harness.ack(1, 0);
+    harness.peer(30, ack);
+    let token = harness.effects.iter().find_map(|effect| match effect {
         WorkerEffect::Read(StoreRead::Range { token, .. }) => Some(*token),
         _ => None,
     });
     let token = token.expect("the scan began");
     let (records, through) = (Vec::new(), None);
-    stage.input(WorkerInput::RangeDone { set: SET, token, records, through });
-    for effect in &stage.effects {
+    harness.input(WorkerInput::RangeDone { set: SET, token, records, through });
+    for effect in &harness.effects {
         if let WorkerEffect::SendPeer { lane, message, .. } = effect {
             let is_chunk = matches!(message, PeerMessage::CopyChunk { .. });
             assert_eq!(is_chunk, matches!(lane, Lane::Bulk(_)));
         }
     }
-    assert!(stage.sent().any(|it| matches!(it, PeerMessage::CopyChunk { .. })));
+    assert!(harness.sent().any(|it| matches!(it, PeerMessage::CopyChunk { .. })));
 }
 
 #[test]
 fn messages_on_a_superseded_link_are_ignored() {
-    let mut stage = WorkerHarness::new(ServerLimits::default());
-    stage.accept(2, 20);
-    let late = stage.new_epoch(configuration(1, 2, &[1]), 0, 0);
-    stage.accept(2, 21);
-    let first = stage.new_epoch(configuration(1, 2, &[1]), 0, 0);
-    stage.peer(21, first);
-    let write = stage.prepare(1, vec![entry(1, 1)], 0);
-    stage.peer(21, write);
-    stage.settle();
-    assert_eq!(stage.acks().last(), Some(&(Epoch(1), Op(1))));
-    stage.peer(20, late);
-    let write = stage.prepare(1, vec![entry(1, 2)], 0);
-    stage.peer(21, write);
-    stage.settle();
-    assert_eq!(stage.acks().last(), Some(&(Epoch(1), Op(2))), "the newer link goes on");
+    let mut harness = WorkerHarness::new(ServerLimits::default());
+    harness.accept(2, 20);
+    let late = harness.new_epoch(configuration(1, 2, &[1]), 0, 0);
+    harness.accept(2, 21);
+    let first = harness.new_epoch(configuration(1, 2, &[1]), 0, 0);
+    harness.peer(21, first);
+    let write = harness.prepare(1, vec![entry(1, 1)], 0);
+    harness.peer(21, write);
+    harness.settle();
+    assert_eq!(harness.acks().last(), Some(&(Epoch(1), Op(1))));
+    harness.peer(20, late);
+    let write = harness.prepare(1, vec![entry(1, 2)], 0);
+    harness.peer(21, write);
+    harness.settle();
+    assert_eq!(harness.acks().last(), Some(&(Epoch(1), Op(2))), "the newer link goes on");
 }
 
 #[test]
 fn a_proposed_learner_survives_a_new_link_together_with_a_new_epoch() {
-    let mut stage = WorkerHarness::new(ServerLimits::default());
-    stage.learn(configuration(5, 9, &[3]), &[]);
-    stage.accept(9, 20);
+    let mut harness = WorkerHarness::new(ServerLimits::default());
+    harness.learn(configuration(5, 9, &[3]), &[]);
+    harness.accept(9, 20);
     let start = PeerMessage::RunStart {
         set: SET,
         run: CopyRunId(1),
         configuration: configuration(5, 9, &[3]),
         committed: Op(99),
         dedup: Default::default(),
-        lease_request: stage.ask(),
+        lease_request: harness.ask(),
     };
-    stage.peer(20, start);
+    harness.peer(20, start);
     let (after, through, read_at, records) = (None, None, Op(99), Vec::new());
     let chunk =
         PeerMessage::CopyChunk { set: SET, run: CopyRunId(1), after, through, read_at, records };
-    stage.peer(20, chunk);
-    stage.input(WorkerInput::ChunkStored { set: SET, run: CopyRunId(1), through: None });
+    harness.peer(20, chunk);
+    harness.input(WorkerInput::ChunkStored { set: SET, run: CopyRunId(1), through: None });
     // The primary does not know of epoch 6 yet, and its link is a new one.
-    stage.learn(configuration(6, 9, &[3]), &[]);
-    stage.accept(9, 21);
-    let greeting = stage.new_epoch(configuration(5, 9, &[3]), 99, 100);
-    stage.peer(21, greeting);
-    let late = stage.prepare(5, vec![entry(5, 100)], 99);
-    stage.peer(21, late);
-    let first = stage.new_epoch(configuration(6, 9, &[3]), 99, 100);
-    stage.peer(21, first);
-    let next = stage.prepare(6, vec![entry(6, 101)], 100);
-    stage.peer(21, next);
-    stage.settle();
-    assert_eq!(stage.acks().last(), Some(&(Epoch(6), Op(101))));
+    harness.learn(configuration(6, 9, &[3]), &[]);
+    harness.accept(9, 21);
+    let greeting = harness.new_epoch(configuration(5, 9, &[3]), 99, 100);
+    harness.peer(21, greeting);
+    let late = harness.prepare(5, vec![entry(5, 100)], 99);
+    harness.peer(21, late);
+    let first = harness.new_epoch(configuration(6, 9, &[3]), 99, 100);
+    harness.peer(21, first);
+    let next = harness.prepare(6, vec![entry(6, 101)], 100);
+    harness.peer(21, next);
+    harness.settle();
+    assert_eq!(harness.acks().last(), Some(&(Epoch(6), Op(101))));
 }
 
 #[test]
 fn a_rejected_resync_also_ends_the_previous_one() {
-    let mut stage = WorkerHarness::new(ServerLimits::default());
-    stage.learn(configuration(5, 9, &[3]), &[]);
-    stage.accept(9, 20);
-    let start = |stage: &WorkerHarness, run, committed| PeerMessage::RunStart {
+    let mut harness = WorkerHarness::new(ServerLimits::default());
+    harness.learn(configuration(5, 9, &[3]), &[]);
+    harness.accept(9, 20);
+    let start = |harness: &WorkerHarness, run, committed| PeerMessage::RunStart {
         set: SET,
         run: CopyRunId(run),
         configuration: configuration(5, 9, &[3]),
         committed: Op(committed),
         dedup: Default::default(),
-        lease_request: stage.ask(),
+        lease_request: harness.ask(),
     };
-    let first = start(&stage, 1, 99);
-    stage.peer(20, first);
+    let first = start(&harness, 1, 99);
+    harness.peer(20, first);
     // The primary has aborted that resync and starts another. It does not know of epoch 6 yet.
-    stage.learn(configuration(6, 9, &[]), &[3]);
-    let second = start(&stage, 2, 104);
-    stage.peer(20, second);
-    let feed = stage.prepare(5, vec![entry(5, 105)], 104);
-    stage.peer(20, feed);
+    harness.learn(configuration(6, 9, &[]), &[3]);
+    let second = start(&harness, 2, 104);
+    harness.peer(20, second);
+    let feed = harness.prepare(5, vec![entry(5, 105)], 104);
+    harness.peer(20, feed);
     let closed = |it: &WorkerEffect| matches!(it, WorkerEffect::CloseLink { .. });
-    assert!(!stage.effects.iter().any(closed), "its primary is accused of a gap");
+    assert!(!harness.effects.iter().any(closed), "its primary is accused of a gap");
     let lost = PeerMessage::RunLost { set: SET, run: CopyRunId(2) };
-    assert!(stage.sent().any(|it| *it == lost), "its primary has to begin again");
+    assert!(harness.sent().any(|it| *it == lost), "its primary has to begin again");
 }
 
 #[test]
 fn a_primary_with_a_hung_disk_resigns_if_a_secondary_is_ahead() {
     for (others_move, resigns) in [(true, true), (false, false)] {
-        let mut stage = open_primary(ServerLimits::default());
-        stage.hangs = true;
-        stage.put("waits for two disks");
+        let mut harness = open_primary(ServerLimits::default());
+        harness.hangs = true;
+        harness.put("waits for two disks");
         if others_move {
-            let ack = stage.ack(1, 1);
-            stage.peer(10, ack);
+            let ack = harness.ack(1, 1);
+            harness.peer(10, ack);
         }
-        let resigned = |stage: &WorkerHarness| {
-            let notes = stage.effects.iter();
+        let resigned = |harness: &WorkerHarness| {
+            let notes = harness.effects.iter();
             notes
                 .filter(|it| {
                     matches!(it, WorkerEffect::Note { note: WorkerEvent::Resigned { .. } })
                 })
                 .count()
         };
-        let pass = |stage: &mut WorkerHarness, steps| {
+        let pass = |harness: &mut WorkerHarness, steps| {
             for _ in 0..steps {
-                stage.now += Span::from_millis(100);
+                harness.now += Span::from_millis(100);
                 // A message from the metaserver shows that it is reachable.
-                stage.learn(configuration(1, 1, &[2]), &[]);
-                stage.settle();
+                harness.learn(configuration(1, 1, &[2]), &[]);
+                harness.settle();
             }
         };
-        pass(&mut stage, 19);
-        assert_eq!(resigned(&stage), 0, "a disk may take a while");
-        pass(&mut stage, 2);
-        assert_eq!(resigned(&stage) > 0, resigns);
+        pass(&mut harness, 19);
+        assert_eq!(resigned(&harness), 0, "a disk may take a while");
+        pass(&mut harness, 2);
+        assert_eq!(resigned(&harness) > 0, resigns);
     }
 }
 
 #[test]
 fn a_stalled_worker_extends_its_timeouts() {
     let complains = |stalls| {
-        let mut stage = open_primary(ServerLimits::default());
-        stage.stalls = stalls;
-        stage.put("a write that is not acknowledged");
-        stage.now += Timing::default().complain.scaled(3, 2);
-        stage.settle();
-        stage.effects.iter().any(|effect| {
+        let mut harness = open_primary(ServerLimits::default());
+        harness.stalls = stalls;
+        harness.put("a write that is not acknowledged");
+        harness.now += Timing::default().complain.scaled(3, 2);
+        harness.settle();
+        harness.effects.iter().any(|effect| {
             matches!(
                 effect,
                 WorkerEffect::SendMeta { message: ToMeta::FollowerUnresponsive { .. } }

@@ -8,91 +8,91 @@ use tandem_protocol::types::Position;
 use super::*;
 
 /// The position in the reply to a write, if there is a reply.
-fn written(stage: &WorkerHarness, request: u64) -> Option<Position> {
-    match stage.answer(request) {
+fn written(harness: &WorkerHarness, request: u64) -> Option<Position> {
+    match harness.answer(request) {
         Some(&Reply::Written { position, .. }) => Some(position),
         _ => None,
     }
 }
 
-fn get(stage: &mut WorkerHarness) -> Option<Reply> {
-    let read = stage.request(Command::Get { key: Bytes::from_static(b"k") });
-    stage.answer(read).cloned()
+fn get(harness: &mut WorkerHarness) -> Option<Reply> {
+    let read = harness.request(Command::Get { key: Bytes::from_static(b"k") });
+    harness.answer(read).cloned()
 }
 
 #[test]
 fn a_write_is_acknowledged_before_the_secondaries_have_it() {
-    let mut stage = open_primary(ServerLimits::default());
-    let (early, usual) = (stage.put_primary_only("1"), stage.put("2"));
-    let position = written(&stage, early).expect("the own log has it");
-    assert_eq!((position.op, written(&stage, usual)), (Op(1), None));
-    let read = get(&mut stage);
+    let mut harness = open_primary(ServerLimits::default());
+    let (early, usual) = (harness.put_primary_only("1"), harness.put("2"));
+    let position = written(&harness, early).expect("the own log has it");
+    assert_eq!((position.op, written(&harness, usual)), (Op(1), None));
+    let read = get(&mut harness);
     let Some(Reply::Found { value, revision, .. }) = read else { panic!("{read:?}") };
     assert_eq!((&value[..], revision), (&b"1"[..], position.revision()), "op 2 is not answered");
-    assert_eq!(stage.worker.write_status(stage.now, SET, position), Some(WriteStatus::Pending));
-    let ack = stage.ack(1, 2);
-    stage.peer(10, ack);
-    assert_eq!(written(&stage, usual).map(|it| it.op), Some(Op(2)));
-    assert_eq!(stage.worker.write_status(stage.now, SET, position), Some(WriteStatus::Kept));
+    assert_eq!(harness.worker.write_status(harness.now, SET, position), Some(WriteStatus::Pending));
+    let ack = harness.ack(1, 2);
+    harness.peer(10, ack);
+    assert_eq!(written(&harness, usual).map(|it| it.op), Some(Op(2)));
+    assert_eq!(harness.worker.write_status(harness.now, SET, position), Some(WriteStatus::Kept));
 }
 
 #[test]
 fn the_acknowledgement_waits_for_the_primarys_log() {
-    let mut stage = open_primary(ServerLimits::default());
-    stage.hangs = true;
-    let early = stage.put_primary_only("1");
-    assert_eq!(written(&stage, early), None);
-    stage.input(WorkerInput::Appended { set: SET, through: Op(1) });
-    assert!(written(&stage, early).is_some());
+    let mut harness = open_primary(ServerLimits::default());
+    harness.hangs = true;
+    let early = harness.put_primary_only("1");
+    assert_eq!(written(&harness, early), None);
+    harness.input(WorkerInput::Appended { set: SET, through: Op(1) });
+    assert!(written(&harness, early).is_some());
 }
 
 #[test]
 fn a_primary_without_leases_acknowledges_nothing() {
-    let mut stage = open_primary(ServerLimits::default());
-    stage.now += Timing::default().lease;
-    let early = stage.put_primary_only("1");
-    assert_eq!(written(&stage, early), None);
-    let ack = stage.ack(1, 1);
-    stage.peer(10, ack);
-    assert!(written(&stage, early).is_some(), "all copies have it");
+    let mut harness = open_primary(ServerLimits::default());
+    harness.now += Timing::default().lease;
+    let early = harness.put_primary_only("1");
+    assert_eq!(written(&harness, early), None);
+    let ack = harness.ack(1, 1);
+    harness.peer(10, ack);
+    assert!(written(&harness, early).is_some(), "all copies have it");
 }
 
 #[test]
 fn a_failover_loses_a_bounded_number_of_writes() {
-    let mut stage = open_primary(ServerLimits::default());
-    let writes: Vec<u64> = (0..200).map(|_| stage.put_primary_only("1")).collect();
-    let answered = writes.iter().filter(|&&it| written(&stage, it).is_some()).count();
+    let mut harness = open_primary(ServerLimits::default());
+    let writes: Vec<u64> = (0..200).map(|_| harness.put_primary_only("1")).collect();
+    let answered = writes.iter().filter(|&&it| written(&harness, it).is_some()).count();
     assert_eq!(answered, ServerLimits::default().primary_only_ops_max);
 }
 
 #[test]
 fn a_later_primary_reports_which_writes_are_lost() {
-    let mut stage = successor_with_a_write();
-    let ack = stage.ack(2, 1);
-    stage.peer(30, ack);
-    let fate = |stage: &WorkerHarness, op| {
+    let mut harness = successor_with_a_write();
+    let ack = harness.ack(2, 1);
+    harness.peer(30, ack);
+    let fate = |harness: &WorkerHarness, op| {
         let write = Position { loss_epoch: LossEpoch(0), epoch: Epoch(1), op: Op(op) };
-        stage.worker.write_status(stage.now, SET, write)
+        harness.worker.write_status(harness.now, SET, write)
     };
     assert_eq!(
-        (fate(&stage, 1), fate(&stage, 2)),
+        (fate(&harness, 1), fate(&harness, 2)),
         (Some(WriteStatus::Kept), Some(WriteStatus::Lost))
     );
     // A no-op entry has its op now.
-    stage.put("other");
-    assert_eq!(fate(&stage, 2), Some(WriteStatus::Lost));
+    harness.put("other");
+    assert_eq!(fate(&harness, 2), Some(WriteStatus::Lost));
 }
 
 #[test]
 fn a_later_primary_does_not_reuse_the_revision_of_a_lost_write() {
     let skipped = ServerLimits::default().primary_only_ops_max as u64;
-    let mut stage = successor_with_a_write();
-    let ack = stage.ack(2, 1);
-    stage.peer(30, ack);
-    let (first, second) = (stage.put("first"), stage.put("second"));
-    let ack = stage.ack(2, skipped + 3);
-    stage.peer(30, ack);
-    let ops = [first, second].map(|it| written(&stage, it).map(|it| it.op.0));
+    let mut harness = successor_with_a_write();
+    let ack = harness.ack(2, 1);
+    harness.peer(30, ack);
+    let (first, second) = (harness.put("first"), harness.put("second"));
+    let ack = harness.ack(2, skipped + 3);
+    harness.peer(30, ack);
+    let ops = [first, second].map(|it| written(&harness, it).map(|it| it.op.0));
     assert_eq!(ops, [Some(skipped + 2), Some(skipped + 3)]);
 }
 
@@ -120,14 +120,14 @@ fn a_write_behind_a_pending_one_waits_or_is_refused() {
     for (on_pending, answer, ops) in
         [(OnPending::Wait, None, 2), (OnPending::Refuse, Some(&refused), 1)]
     {
-        let mut stage = open_primary(ServerLimits::default());
-        stage.rule_all_keys(on_pending);
-        let (first, second) = (stage.put_primary_only("1"), stage.put_primary_only("2"));
-        assert!(written(&stage, first).is_some());
-        assert_eq!(stage.answer(second), answer);
-        let ack = stage.ack(1, ops);
-        stage.peer(10, ack);
-        let third = stage.put_primary_only("3");
-        assert!(stage.answer(second).is_some() && written(&stage, third).is_some());
+        let mut harness = open_primary(ServerLimits::default());
+        harness.rule_all_keys(on_pending);
+        let (first, second) = (harness.put_primary_only("1"), harness.put_primary_only("2"));
+        assert!(written(&harness, first).is_some());
+        assert_eq!(harness.answer(second), answer);
+        let ack = harness.ack(1, ops);
+        harness.peer(10, ack);
+        let third = harness.put_primary_only("3");
+        assert!(harness.answer(second).is_some() && written(&harness, third).is_some());
     }
 }

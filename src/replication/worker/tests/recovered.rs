@@ -54,15 +54,15 @@ pub(super) fn come_back(
         stored: Vec::new(),
         written: None,
     };
-    let mut stage = WorkerHarness::of(settings);
-    stage.input(WorkerInput::MetaUp);
+    let mut harness = WorkerHarness::of(settings);
+    harness.input(WorkerInput::MetaUp);
     let mut view = View::unborn(ClusterId([1; 16]), 1);
     view.sets[0].configuration = Some(newest);
     view.sets[0].state = SetState::Available;
     let cluster = view.cluster;
     let answer = ToServer::Registered { member: RECOVERED, cluster, view };
-    stage.input(WorkerInput::FromMeta(answer));
-    stage
+    harness.input(WorkerInput::FromMeta(answer));
+    harness
 }
 
 /// Epoch 2, with the recovered server as primary or as secondary.
@@ -73,50 +73,50 @@ fn newest(recovered_leads: bool) -> Configuration {
     Configuration { loss_epoch: LossEpoch(0), epoch: Epoch(2), primary, secondaries }
 }
 
-pub(super) fn points(stage: &WorkerHarness) -> (Op, Op) {
-    let log = stage.worker.replica(SET).expect("the worker's only set").log();
+pub(super) fn points(harness: &WorkerHarness) -> (Op, Op) {
+    let log = harness.worker.replica(SET).expect("the worker's only set").log();
     (log.committed(), log.prepared())
 }
 
 #[test]
 fn a_recovered_primary_opens_with_its_whole_log_after_its_promise_expires() {
-    let mut stage = come_back(recovered_replica(Some(Op(0))), newest(true));
-    assert_eq!(points(&stage), (Op(1), Op(3)));
-    stage.up(3, 10);
-    let ack = stage.ack(2, 3);
-    stage.peer(10, ack);
-    stage.settle();
-    assert_eq!(points(&stage), (Op(3), Op(3)), "all of it is committed again");
-    assert!(!stage.is_open(), "it may have acknowledged server 2 the moment before it died");
-    stage.now += Timing::default().grace;
-    let ack = stage.ack(2, 3);
-    stage.peer(10, ack);
-    stage.settle();
-    assert!(stage.is_open());
-    let request = stage.put("after the return");
-    let ack = stage.ack(2, 4);
-    stage.peer(10, ack);
-    let answer = stage.answer(request);
+    let mut harness = come_back(recovered_replica(Some(Op(0))), newest(true));
+    assert_eq!(points(&harness), (Op(1), Op(3)));
+    harness.up(3, 10);
+    let ack = harness.ack(2, 3);
+    harness.peer(10, ack);
+    harness.settle();
+    assert_eq!(points(&harness), (Op(3), Op(3)), "all of it is committed again");
+    assert!(!harness.is_open(), "it may have acknowledged server 2 the moment before it died");
+    harness.now += Timing::default().grace;
+    let ack = harness.ack(2, 3);
+    harness.peer(10, ack);
+    harness.settle();
+    assert!(harness.is_open());
+    let request = harness.put("after the return");
+    let ack = harness.ack(2, 4);
+    harness.peer(10, ack);
+    let answer = harness.answer(request);
     assert!(matches!(answer, Some(Reply::Written { .. })), "{answer:?}");
 }
 
 #[test]
 fn a_recovered_secondary_resumes_following() {
-    let mut stage = come_back(recovered_replica(Some(Op(0))), newest(false));
-    stage.accept(3, 20);
-    let first = stage.new_epoch(newest(false), 1, 3);
-    stage.peer(20, first);
-    stage.settle();
-    assert_eq!(points(&stage), (Op(1), Op(3)));
-    assert_eq!(stage.acks(), [(Epoch(2), Op(1))], "only what was accepted in this epoch");
+    let mut harness = come_back(recovered_replica(Some(Op(0))), newest(false));
+    harness.accept(3, 20);
+    let first = harness.new_epoch(newest(false), 1, 3);
+    harness.peer(20, first);
+    harness.settle();
+    assert_eq!(points(&harness), (Op(1), Op(3)));
+    assert_eq!(harness.acks(), [(Epoch(2), Op(1))], "only what was accepted in this epoch");
 }
 
 #[test]
 fn a_recovered_member_rejects_a_resync() {
-    let mut stage = come_back(recovered_replica(Some(Op(0))), newest(false));
-    stage.accept(2, 20);
-    let ask = stage.ask();
-    stage.peer(
+    let mut harness = come_back(recovered_replica(Some(Op(0))), newest(false));
+    harness.accept(2, 20);
+    let ask = harness.ask();
+    harness.peer(
         20,
         PeerMessage::RunStart {
             set: SET,
@@ -127,39 +127,39 @@ fn a_recovered_member_rejects_a_resync() {
             lease_request: ask,
         },
     );
-    assert_eq!(points(&stage), (Op(1), Op(3)), "nothing is wiped");
-    assert!(stage.sent().any(|it| matches!(it, PeerMessage::Fenced { .. })));
+    assert_eq!(points(&harness), (Op(1), Op(3)), "nothing is wiped");
+    assert!(harness.sent().any(|it| matches!(it, PeerMessage::Fenced { .. })));
 }
 
 #[test]
 fn an_incomplete_copy_does_not_become_a_member() {
     for whole_from in [None, Some(Op(4))] {
-        let mut stage = come_back(recovered_replica(whole_from), newest(true));
-        stage.up(3, 10);
-        let ack = stage.ack(2, 3);
-        stage.peer(10, ack);
-        stage.now += Timing::default().grace;
-        stage.settle();
-        assert!(!stage.is_open(), "its copy from {whole_from:?} on ends at op 3");
+        let mut harness = come_back(recovered_replica(whole_from), newest(true));
+        harness.up(3, 10);
+        let ack = harness.ack(2, 3);
+        harness.peer(10, ack);
+        harness.now += Timing::default().grace;
+        harness.settle();
+        assert!(!harness.is_open(), "its copy from {whole_from:?} on ends at op 3");
     }
 }
 
 #[test]
 fn acknowledgements_wait_for_the_persistent_state() {
-    let mut stage = WorkerHarness::new(ServerLimits::default());
-    stage.input(WorkerInput::MetaUp);
-    stage.never_persists = true;
-    stage.accept(2, 20);
-    let first = stage.new_epoch(configuration(1, 2, &[1]), 0, 0);
-    stage.peer(20, first);
-    stage.settle();
-    assert_eq!(stage.acks(), [], "the disk does not know of server 2 yet");
-    let number = stage.effects.iter().rev().find_map(|effect| match effect {
+    let mut harness = WorkerHarness::new(ServerLimits::default());
+    harness.input(WorkerInput::MetaUp);
+    harness.never_persists = true;
+    harness.accept(2, 20);
+    let first = harness.new_epoch(configuration(1, 2, &[1]), 0, 0);
+    harness.peer(20, first);
+    harness.settle();
+    assert_eq!(harness.acks(), [], "the disk does not know of server 2 yet");
+    let number = harness.effects.iter().rev().find_map(|effect| match effect {
         WorkerEffect::Store(StoreEffect::Persist { number, .. }) => Some(*number),
         _ => None,
     });
     let number = number.expect("the engine is asked to remember");
-    stage.input(WorkerInput::Persisted { set: SET, number });
-    stage.settle();
-    assert_eq!(stage.acks(), [(Epoch(1), Op(0))]);
+    harness.input(WorkerInput::Persisted { set: SET, number });
+    harness.settle();
+    assert_eq!(harness.acks(), [(Epoch(1), Op(0))]);
 }

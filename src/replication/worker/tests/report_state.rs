@@ -11,10 +11,10 @@ use crate::effect::WorkerEffect;
 use crate::worker::harness::{SET, WorkerHarness, configuration, member, open_primary};
 use crate::worker::{Worker, WorkerInput, WorkerSettings, WorkerStart};
 
-fn state_report(stage: &mut WorkerHarness, round: u64) -> Option<StateReport> {
-    stage.effects.clear();
-    stage.input(WorkerInput::FromMeta(ToServer::ReportState { round }));
-    stage.effects.iter().find_map(|effect| match effect {
+fn state_report(harness: &mut WorkerHarness, round: u64) -> Option<StateReport> {
+    harness.effects.clear();
+    harness.input(WorkerInput::FromMeta(ToServer::ReportState { round }));
+    harness.effects.iter().find_map(|effect| match effect {
         WorkerEffect::SendMeta { message: ToMeta::StateReport(it) } => Some(StateReport::clone(it)),
         _ => None,
     })
@@ -22,36 +22,36 @@ fn state_report(stage: &mut WorkerHarness, round: u64) -> Option<StateReport> {
 
 #[test]
 fn a_server_survives_an_outdated_metaserver() {
-    let mut stage = open_primary(ServerLimits::default());
+    let mut harness = open_primary(ServerLimits::default());
     let deposed = |it: &WorkerHarness| {
         it.effects.iter().any(|effect| matches!(effect, WorkerEffect::Deposed { .. }))
     };
     let refuse = |it| WorkerInput::FromMeta(ToServer::RegistrationRefused(it));
-    stage.input(refuse(RegistrationRefusal::MetaserverEmpty));
-    stage.input(refuse(RegistrationRefusal::MetaserverOutdated));
-    assert!(!deposed(&stage) && stage.is_open());
-    let request = stage.put("still");
-    let ack = stage.ack(1, 1);
-    stage.peer(10, ack);
-    assert!(stage.answer(request).is_some(), "it serves");
-    stage.input(refuse(RegistrationRefusal::Superseded));
-    assert!(deposed(&stage));
+    harness.input(refuse(RegistrationRefusal::MetaserverEmpty));
+    harness.input(refuse(RegistrationRefusal::MetaserverOutdated));
+    assert!(!deposed(&harness) && harness.is_open());
+    let request = harness.put("still");
+    let ack = harness.ack(1, 1);
+    harness.peer(10, ack);
+    assert!(harness.answer(request).is_some(), "it serves");
+    harness.input(refuse(RegistrationRefusal::Superseded));
+    assert!(deposed(&harness));
 }
 
 #[test]
 fn a_primary_reports_its_configuration_and_its_proposal() {
-    let mut stage = open_primary(ServerLimits::default());
-    let said = state_report(&mut stage, 3).expect("it is registered");
-    assert_eq!((said.round, said.cluster), (3, stage.worker.view().cluster));
+    let mut harness = open_primary(ServerLimits::default());
+    let said = state_report(&mut harness, 3).expect("it is registered");
+    assert_eq!((said.round, said.cluster), (3, harness.worker.view().cluster));
     assert_eq!(said.sets[0].configuration, Some(configuration(1, 1, &[2])));
     let replica = said.replicas[0];
     assert_eq!((replica.set, replica.activity), (SET, Some(ReplicaActivity::Open)));
     assert!(replica.is_complete && replica.proposed.is_none());
     // The replica learns a new primary's configuration, which the view does not have.
-    stage.accept(2, 20);
-    let first = stage.new_epoch(configuration(4, 2, &[1]), 0, 0);
-    stage.peer(20, first);
-    let said = state_report(&mut stage, 4).expect("it is registered");
+    harness.accept(2, 20);
+    let first = harness.new_epoch(configuration(4, 2, &[1]), 0, 0);
+    harness.peer(20, first);
+    let said = state_report(&mut harness, 4).expect("it is registered");
     let known = said.sets[0].configuration.as_ref().map(|it| (it.epoch, it.primary));
     assert_eq!(known, Some((Epoch(4), member(2))));
     assert_eq!(said.replicas[0].activity, Some(ReplicaActivity::Secondary));
@@ -59,7 +59,7 @@ fn a_primary_reports_its_configuration_and_its_proposal() {
 
 #[test]
 fn an_unregistered_process_sends_no_report() {
-    let mut stage = open_primary(ServerLimits::default());
+    let mut harness = open_primary(ServerLimits::default());
     let registration = Registration {
         server: member(1).server,
         workers: Vec::new(),
@@ -79,6 +79,6 @@ fn an_unregistered_process_sends_no_report() {
         stored: Vec::new(),
         written: None,
     };
-    stage.worker = Worker::new(settings, stage.now);
-    assert_eq!(state_report(&mut stage, 1), None);
+    harness.worker = Worker::new(settings, harness.now);
+    assert_eq!(state_report(&mut harness, 1), None);
 }

@@ -20,9 +20,9 @@ fn scan(bytes_max: u32) -> Command {
 }
 
 /// The start keys of the store's reads, and the token of the newest read.
-fn range_reads(stage: &WorkerHarness) -> (Vec<Option<Key>>, Option<ReadToken>) {
+fn range_reads(harness: &WorkerHarness) -> (Vec<Option<Key>>, Option<ReadToken>) {
     let mut range_reads = (Vec::new(), None);
-    for effect in &stage.effects {
+    for effect in &harness.effects {
         if let WorkerEffect::Read(StoreRead::Range { after, token, .. }) = effect {
             range_reads.0.push(after.clone());
             range_reads.1 = Some(*token);
@@ -33,25 +33,25 @@ fn range_reads(stage: &WorkerHarness) -> (Vec<Option<Key>>, Option<ReadToken>) {
 
 #[test]
 fn a_scan_over_tombstones_continues_at_the_next_tick() {
-    let mut stage = open_primary(ServerLimits::default());
-    let request = stage.request(scan(1_000));
-    let found = |stage: &mut WorkerHarness, records, through: Option<&'static str>| {
-        let token = range_reads(stage).1.expect("the scan began");
+    let mut harness = open_primary(ServerLimits::default());
+    let request = harness.request(scan(1_000));
+    let found = |harness: &mut WorkerHarness, records, through: Option<&'static str>| {
+        let token = range_reads(harness).1.expect("the scan began");
         let through = through.map(Key::from);
-        stage.input(WorkerInput::RangeDone { set: SET, token, records, through });
+        harness.input(WorkerInput::RangeDone { set: SET, token, records, through });
     };
-    found(&mut stage, Vec::new(), Some("f"));
-    assert_eq!(range_reads(&stage).0, [None], "others have their turn first");
-    assert_eq!(stage.answer(request), None, "a client takes an empty page for the last one");
-    stage.settle();
-    assert_eq!(range_reads(&stage).0, [None, Some(Key::from("f"))]);
-    stage.put("written meanwhile");
-    let ack = stage.ack(1, 1);
-    stage.peer(10, ack);
+    found(&mut harness, Vec::new(), Some("f"));
+    assert_eq!(range_reads(&harness).0, [None], "others have their turn first");
+    assert_eq!(harness.answer(request), None, "a client takes an empty page for the last one");
+    harness.settle();
+    assert_eq!(range_reads(&harness).0, [None, Some(Key::from("f"))]);
+    harness.put("written meanwhile");
+    let ack = harness.ack(1, 1);
+    harness.peer(10, ack);
     let (key, value, revision) = (Key::from("p"), Value::from("v"), Revision::default());
     let record = Record { key, value, revision };
-    found(&mut stage, vec![record.clone()], Some("p"));
-    let answer = stage.answer(request).expect("there is something to tell");
+    found(&mut harness, vec![record.clone()], Some("p"));
+    let answer = harness.answer(request).expect("there is something to tell");
     let Reply::Page { position, records, more } = answer else { panic!("{answer:?}") };
     assert_eq!((records, more), (&vec![record], &true));
     assert_eq!(position.op, Op(0), "the first look saw nothing of what was written since");
@@ -59,14 +59,14 @@ fn a_scan_over_tombstones_continues_at_the_next_tick() {
 
 #[test]
 fn a_keys_only_scan_omits_values() {
-    let mut stage = open_primary(ServerLimits::default());
+    let mut harness = open_primary(ServerLimits::default());
     // Clients may request any size, including more than a throttled page holds.
     let page_max = 48 << 10;
     let asked = [1_000, 1 << 31, u32::MAX].map(|bytes_max| (bytes_max, false));
     for (bytes_max, alone) in asked.into_iter().chain([(1_000, true), (u32::MAX, true)]) {
-        stage.effects.clear();
+        harness.effects.clear();
         let (prefix, keys_only) = (Key::new(), alone);
-        stage.request(Command::Scan {
+        harness.request(Command::Scan {
             set: SET,
             prefix,
             after: None,
@@ -74,8 +74,8 @@ fn a_keys_only_scan_omits_values() {
             bytes_max,
             keys_only,
         });
-        stage.settle();
-        let size = stage.effects.iter().find_map(|effect| match effect {
+        harness.settle();
+        let size = harness.effects.iter().find_map(|effect| match effect {
             WorkerEffect::Read(StoreRead::Range { size, .. }) => Some(*size),
             _ => None,
         });
@@ -86,13 +86,13 @@ fn a_keys_only_scan_omits_values() {
 
 #[test]
 fn pages_wait_for_their_turn() {
-    let mut stage = open_primary(ServerLimits::default());
-    let scans: Vec<_> = (0..3).map(|_| stage.send(Request::new(scan(1_000)))).collect();
-    assert_eq!(range_reads(&stage).0.len(), 1, "a worker reads one page a turn");
-    stage.send(Request::new(Command::Get { key: Key::from("k") }));
+    let mut harness = open_primary(ServerLimits::default());
+    let scans: Vec<_> = (0..3).map(|_| harness.send(Request::new(scan(1_000)))).collect();
+    assert_eq!(range_reads(&harness).0.len(), 1, "a worker reads one page a turn");
+    harness.send(Request::new(Command::Get { key: Key::from("k") }));
     let is_get =
         |effect: &WorkerEffect| matches!(effect, WorkerEffect::Read(StoreRead::Get { .. }));
-    assert!(stage.effects.iter().any(is_get), "a read does not wait for pages");
-    stage.settle();
-    assert_eq!(range_reads(&stage).0.len(), scans.len());
+    assert!(harness.effects.iter().any(is_get), "a read does not wait for pages");
+    harness.settle();
+    assert_eq!(range_reads(&harness).0.len(), scans.len());
 }

@@ -7,10 +7,10 @@ use tandem_protocol::space::DataSize;
 use super::*;
 
 /// The key counts that the worker reports because of `input`.
-fn reported(stage: &mut WorkerHarness, input: WorkerInput) -> Vec<u64> {
-    stage.effects.clear();
-    stage.input(input);
-    let sizes = stage.effects.iter().filter_map(|effect| match effect {
+fn reported(harness: &mut WorkerHarness, input: WorkerInput) -> Vec<u64> {
+    harness.effects.clear();
+    harness.input(input);
+    let sizes = harness.effects.iter().filter_map(|effect| match effect {
         WorkerEffect::SendMeta { message: ToMeta::SetSizes(sizes) } => Some(sizes),
         _ => None,
     });
@@ -23,17 +23,17 @@ fn measured(keys: u64) -> WorkerInput {
 
 #[test]
 fn a_member_reports_only_sizes_that_the_metaserver_may_lack() {
-    let mut stage = WorkerHarness::new(ServerLimits::default());
-    stage.input(WorkerInput::MetaUp);
-    assert_eq!(reported(&mut stage, measured(1)), [0; 0], "it is not a member");
-    let mut stage = successor_with_a_write();
-    stage.input(WorkerInput::MetaUp);
-    assert_eq!(reported(&mut stage, measured(1)), [1]);
-    assert_eq!(reported(&mut stage, measured(1)), [0; 0]);
-    assert_eq!(reported(&mut stage, measured(2)), [2]);
-    stage.learn(configuration(3, 1, &[]), &[3]);
-    assert_eq!(reported(&mut stage, measured(2)), [2], "a new epoch");
-    stage.input(WorkerInput::MetaDown);
-    assert_eq!(reported(&mut stage, measured(3)), [0; 0]);
-    assert_eq!(reported(&mut stage, WorkerInput::MetaUp), [3]);
+    let mut harness = WorkerHarness::new(ServerLimits::default());
+    harness.input(WorkerInput::MetaUp);
+    assert_eq!(reported(&mut harness, measured(1)), [0; 0], "it is not a member");
+    let mut harness = successor_with_a_write();
+    harness.input(WorkerInput::MetaUp);
+    assert_eq!(reported(&mut harness, measured(1)), [1]);
+    assert_eq!(reported(&mut harness, measured(1)), [0; 0]);
+    assert_eq!(reported(&mut harness, measured(2)), [2]);
+    harness.learn(configuration(3, 1, &[]), &[3]);
+    assert_eq!(reported(&mut harness, measured(2)), [2], "a new epoch");
+    harness.input(WorkerInput::MetaDown);
+    assert_eq!(reported(&mut harness, measured(3)), [0; 0]);
+    assert_eq!(reported(&mut harness, WorkerInput::MetaUp), [3]);
 }

@@ -8,14 +8,14 @@ use super::*;
 
 const WALL: u64 = 1_795_000_000_000;
 
-fn put_for(stage: &mut WorkerHarness, key: &'static str, ttl_ms: u64) -> u64 {
+fn put_for(harness: &mut WorkerHarness, key: &'static str, ttl_ms: u64) -> u64 {
     let (key, value) = (Bytes::from_static(key.as_bytes()), Bytes::from_static(b"v"));
-    stage.request(Command::PutWithTtl { key, value, ttl_ms })
+    harness.request(Command::PutWithTtl { key, value, ttl_ms })
 }
 
 /// The deletes that were sent to the secondary, by key.
-fn deleted(stage: &WorkerHarness) -> Vec<Bytes> {
-    let entries = stage.sent().filter_map(|message| match message {
+fn deleted(harness: &WorkerHarness) -> Vec<Bytes> {
+    let entries = harness.sent().filter_map(|message| match message {
         PeerMessage::Prepare { entries, .. } => Some(entries),
         _ => None,
     });
@@ -23,69 +23,69 @@ fn deleted(stage: &WorkerHarness) -> Vec<Bytes> {
     deletes.map(|it| it.key.clone()).collect()
 }
 
-fn wall_clock(stage: &mut WorkerHarness, later_ms: u64) {
+fn wall_clock(harness: &mut WorkerHarness, later_ms: u64) {
     let ahead_ms = WALL + later_ms;
-    stage.worker.clock.forget();
-    stage.input(WorkerInput::WallClock { ahead_ms });
-    stage.now += Span::from_millis(60);
-    stage.settle();
+    harness.worker.clock.forget();
+    harness.input(WorkerInput::WallClock { ahead_ms });
+    harness.now += Span::from_millis(60);
+    harness.settle();
 }
 
 #[test]
 fn a_key_is_deleted_when_its_ttl_expires() {
-    let mut stage =
+    let mut harness =
         open_primary(ServerLimits { expiries_bytes_max: 64, ..ServerLimits::default() });
-    let early = put_for(&mut stage, "a", 1_000);
-    assert_eq!(stage.answer(early), Some(&Reply::Refused(Refusal::Busy)), "no wall clock yet");
-    wall_clock(&mut stage, 0);
-    put_for(&mut stage, "a", 10_000);
-    put_for(&mut stage, "k", 10_000);
+    let early = put_for(&mut harness, "a", 1_000);
+    assert_eq!(harness.answer(early), Some(&Reply::Refused(Refusal::Busy)), "no wall clock yet");
+    wall_clock(&mut harness, 0);
+    put_for(&mut harness, "a", 10_000);
+    put_for(&mut harness, "k", 10_000);
     let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"for good"));
-    stage.request(Command::Put { key, value });
-    let ack = stage.ack(1, 3);
-    stage.peer(10, ack);
-    wall_clock(&mut stage, 9_000);
-    assert_eq!(deleted(&stage), Vec::<Bytes>::new());
-    wall_clock(&mut stage, 12_000);
-    assert_eq!(deleted(&stage), ["a"]);
+    harness.request(Command::Put { key, value });
+    let ack = harness.ack(1, 3);
+    harness.peer(10, ack);
+    wall_clock(&mut harness, 9_000);
+    assert_eq!(deleted(&harness), Vec::<Bytes>::new());
+    wall_clock(&mut harness, 12_000);
+    assert_eq!(deleted(&harness), ["a"]);
     // The delete is in flight, and is not written twice.
-    wall_clock(&mut stage, 13_000);
-    assert_eq!(deleted(&stage), ["a"]);
-    let ack = stage.ack(1, 4);
-    stage.peer(10, ack);
-    wall_clock(&mut stage, 14_000);
-    assert_eq!(deleted(&stage), ["a"]);
+    wall_clock(&mut harness, 13_000);
+    assert_eq!(deleted(&harness), ["a"]);
+    let ack = harness.ack(1, 4);
+    harness.peer(10, ack);
+    wall_clock(&mut harness, 14_000);
+    assert_eq!(deleted(&harness), ["a"]);
 }
 
 #[test]
 fn the_ttl_table_is_bounded_and_a_zero_ttl_is_refused() {
-    let mut stage =
+    let mut harness =
         open_primary(ServerLimits { expiries_bytes_max: 17, ..ServerLimits::default() });
-    wall_clock(&mut stage, 0);
-    let lifeless = put_for(&mut stage, "a", 0);
-    assert_eq!(stage.answer(lifeless), Some(&Reply::Refused(Refusal::Malformed)));
-    put_for(&mut stage, "a", 10_000);
-    let ack = stage.ack(1, 1);
-    stage.peer(10, ack);
-    let second = put_for(&mut stage, "b", 10_000);
+    wall_clock(&mut harness, 0);
+    let lifeless = put_for(&mut harness, "a", 0);
+    assert_eq!(harness.answer(lifeless), Some(&Reply::Refused(Refusal::Malformed)));
+    put_for(&mut harness, "a", 10_000);
+    let ack = harness.ack(1, 1);
+    harness.peer(10, ack);
+    let second = put_for(&mut harness, "b", 10_000);
     let full = Refusal::TooManyTtls { bytes_max: 17 };
-    assert_eq!(stage.answer(second), Some(&Reply::Refused(full)));
-    let again = put_for(&mut stage, "a", 20_000);
-    assert_eq!(stage.answer(again), None, "the same key may have another time");
+    assert_eq!(harness.answer(second), Some(&Reply::Refused(full)));
+    let again = put_for(&mut harness, "a", 20_000);
+    assert_eq!(harness.answer(again), None, "the same key may have another time");
 }
 
 #[test]
 fn a_learner_receives_the_ttl_table() {
-    let mut stage = open_primary(ServerLimits::default());
-    wall_clock(&mut stage, 0);
-    put_for(&mut stage, "a", 10_000);
-    let ack = stage.ack(1, 1);
-    stage.peer(10, ack);
+    let mut harness = open_primary(ServerLimits::default());
+    wall_clock(&mut harness, 0);
+    put_for(&mut harness, "a", 10_000);
+    let ack = harness.ack(1, 1);
+    harness.peer(10, ack);
     let (recovery, sets) = (Default::default(), vec![(SET, Epoch(1))]);
     let copy = ToServer::Copy { recovery, learner: member(3), sets };
-    stage.input(WorkerInput::FromMeta(copy));
-    stage.up(3, 30);
-    let told = stage.sent().find_map(|message| match message {
+    harness.input(WorkerInput::FromMeta(copy));
+    harness.up(3, 30);
+    let told = harness.sent().find_map(|message| match message {
         PeerMessage::RunExpiries { keys, .. } => Some(keys.clone()),
         _ => None,
     });
@@ -95,53 +95,53 @@ fn a_learner_receives_the_ttl_table() {
 
 #[test]
 fn changing_the_wall_clock_changes_no_ttl() {
-    let mut stage = open_primary(ServerLimits::default());
-    wall_clock(&mut stage, 0);
-    put_for(&mut stage, "lock", 3_600_000);
-    let ack = stage.ack(1, 1);
-    stage.peer(10, ack);
-    stage.input(WorkerInput::WallClock { ahead_ms: WALL + 7_200_000 });
-    stage.now += Span::from_millis(60);
-    stage.settle();
-    assert_eq!(deleted(&stage), Vec::<Bytes>::new());
+    let mut harness = open_primary(ServerLimits::default());
+    wall_clock(&mut harness, 0);
+    put_for(&mut harness, "lock", 3_600_000);
+    let ack = harness.ack(1, 1);
+    harness.peer(10, ack);
+    harness.input(WorkerInput::WallClock { ahead_ms: WALL + 7_200_000 });
+    harness.now += Span::from_millis(60);
+    harness.settle();
+    assert_eq!(deleted(&harness), Vec::<Bytes>::new());
 }
 
 #[test]
 fn the_clock_of_the_older_process_wins() {
     // This is incarnation 1, and its secondary incarnation 2.
     for (of, follows) in [(Incarnation(0), true), (Incarnation(2), false)] {
-        let mut stage = open_primary(ServerLimits::default());
-        wall_clock(&mut stage, 0);
-        put_for(&mut stage, "lock", 3_600_000);
-        let ack = stage.ack(1, 1);
-        stage.peer(10, ack);
-        let now = Expiry(WALL + stage.now.0 / 1_000_000 + 7_200_000);
-        stage.peer(10, PeerMessage::Clock { now, of });
-        stage.now += Span::from_millis(60);
-        stage.settle();
-        assert_eq!(deleted(&stage).len(), usize::from(follows), "{of}");
+        let mut harness = open_primary(ServerLimits::default());
+        wall_clock(&mut harness, 0);
+        put_for(&mut harness, "lock", 3_600_000);
+        let ack = harness.ack(1, 1);
+        harness.peer(10, ack);
+        let now = Expiry(WALL + harness.now.0 / 1_000_000 + 7_200_000);
+        harness.peer(10, PeerMessage::Clock { now, of });
+        harness.now += Span::from_millis(60);
+        harness.settle();
+        assert_eq!(deleted(&harness).len(), usize::from(follows), "{of}");
     }
 }
 
 #[test]
 fn only_a_persistent_lead_sets_the_clock_back() {
-    let mut stage = open_primary(ServerLimits::default());
-    wall_clock(&mut stage, 0);
-    stage.accept(0, 20);
+    let mut harness = open_primary(ServerLimits::default());
+    wall_clock(&mut harness, 0);
+    harness.accept(0, 20);
     for (late, set_back) in [(40, 0), (0, 0), (3_000, 0), (9, 0), (500, 0), (20, 9)] {
-        stage.now += Span::from_millis(60_000);
-        let time = WALL + stage.now.0 / 1_000_000;
-        stage.peer(20, PeerMessage::Clock { now: Expiry(time - late), of: Incarnation(0) });
-        let read = stage.worker.clock.read(stage.now, member(1)).map(|it| it.time);
+        harness.now += Span::from_millis(60_000);
+        let time = WALL + harness.now.0 / 1_000_000;
+        harness.peer(20, PeerMessage::Clock { now: Expiry(time - late), of: Incarnation(0) });
+        let read = harness.worker.clock.read(harness.now, member(1)).map(|it| it.time);
         assert_eq!(read, Some(Expiry(time - set_back)), "after one that is {late} ms late");
     }
 }
 
 #[test]
 fn clock_readings_precede_all_other_messages_of_an_epoch() {
-    let clocks_first = |stage: &WorkerHarness, what: fn(&PeerMessage) -> bool| {
-        let told = stage.sent().position(|it| matches!(it, PeerMessage::Clock { .. }));
-        told.is_some() && told < stage.sent().position(what)
+    let clocks_first = |harness: &WorkerHarness, what: fn(&PeerMessage) -> bool| {
+        let told = harness.sent().position(|it| matches!(it, PeerMessage::Clock { .. }));
+        told.is_some() && told < harness.sent().position(what)
     };
     let mut primary = WorkerHarness::new(ServerLimits::default());
     primary.input(WorkerInput::WallClock { ahead_ms: WALL });
@@ -160,9 +160,9 @@ fn clock_readings_precede_all_other_messages_of_an_epoch() {
 
 #[test]
 fn a_maximal_clock_reading_does_not_overflow() {
-    let mut stage = open_primary(ServerLimits::default());
-    wall_clock(&mut stage, 0);
-    stage.peer(10, PeerMessage::Clock { now: Expiry(u64::MAX), of: Incarnation(0) });
-    stage.now += Span::from_millis(60_000);
-    stage.settle();
+    let mut harness = open_primary(ServerLimits::default());
+    wall_clock(&mut harness, 0);
+    harness.peer(10, PeerMessage::Clock { now: Expiry(u64::MAX), of: Incarnation(0) });
+    harness.now += Span::from_millis(60_000);
+    harness.settle();
 }

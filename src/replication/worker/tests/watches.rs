@@ -17,19 +17,19 @@ fn limits() -> ServerLimits {
 }
 
 fn watch_from(
-    stage: &mut WorkerHarness,
+    harness: &mut WorkerHarness,
     set: KeySet,
     prefix: &'static str,
     op: Option<u64>,
 ) -> u64 {
     let from = op.map(|op| Position { epoch: Epoch(1), op: Op(op), ..Position::default() });
     let (prefix, bytes_max) = (prefix.into(), u32::MAX);
-    stage.send(Request::new(Command::Watch { set, prefix, after: from, bytes_max }))
+    harness.send(Request::new(Command::Watch { set, prefix, after: from, bytes_max }))
 }
 
 /// The ops in a watch's reply and the op that it reaches, or `None` if it was rejected.
-fn delivered(stage: &WorkerHarness, request: u64) -> Option<(Vec<u64>, u64)> {
-    match stage.answer(request) {
+fn delivered(harness: &WorkerHarness, request: u64) -> Option<(Vec<u64>, u64)> {
+    match harness.answer(request) {
         Some(Reply::Events { position, events, .. }) => {
             Some((events.iter().map(|it| it.revision.op.0).collect(), position.op.0))
         }
@@ -38,124 +38,124 @@ fn delivered(stage: &WorkerHarness, request: u64) -> Option<(Vec<u64>, u64)> {
     }
 }
 
-fn put(stage: &mut WorkerHarness, key: impl Into<Bytes>) {
-    stage.request(Command::Put { key: key.into(), value: vec![0; 1_000].into() });
+fn put(harness: &mut WorkerHarness, key: impl Into<Bytes>) {
+    harness.request(Command::Put { key: key.into(), value: vec![0; 1_000].into() });
 }
 
-fn acknowledge(stage: &mut WorkerHarness, op: u64) {
-    let ack = stage.ack(1, op);
-    stage.peer(10, ack);
-    stage.settle();
+fn acknowledge(harness: &mut WorkerHarness, op: u64) {
+    let ack = harness.ack(1, op);
+    harness.peer(10, ack);
+    harness.settle();
 }
 
 #[test]
 fn a_burst_larger_than_the_budget_does_not_hide_a_change() {
-    let mut stage = open_primary(limits());
-    let waiting = watch_from(&mut stage, SET, "state", Some(0));
-    put(&mut stage, "state");
-    (0..30).for_each(|_| put(&mut stage, "other"));
-    acknowledge(&mut stage, 31);
-    assert_eq!(delivered(&stage, waiting), Some((vec![1], 31)));
-    let late = watch_from(&mut stage, SET, "state", Some(0));
-    assert_eq!(delivered(&stage, late), None);
-    assert!(stage.worker.replicas.memory().watch_history <= BUDGET);
+    let mut harness = open_primary(limits());
+    let waiting = watch_from(&mut harness, SET, "state", Some(0));
+    put(&mut harness, "state");
+    (0..30).for_each(|_| put(&mut harness, "other"));
+    acknowledge(&mut harness, 31);
+    assert_eq!(delivered(&harness, waiting), Some((vec![1], 31)));
+    let late = watch_from(&mut harness, SET, "state", Some(0));
+    assert_eq!(delivered(&harness, late), None);
+    assert!(harness.worker.replicas.memory().watch_history <= BUDGET);
 }
 
 #[test]
 fn key_sets_share_the_budget_and_the_oldest_changes_are_evicted_first() {
-    let mut stage = WorkerHarness::of(settings(limits(), 64));
+    let mut harness = WorkerHarness::of(settings(limits(), 64));
     let entry = |set| SetEntry {
         set: KeySet(set),
         configuration: Some(configuration(1, 1, &[])),
         state: SetState::Available,
     };
     let update = ViewUpdate { sets: (0..64).map(entry).collect(), ..ViewUpdate::default() };
-    stage.input(WorkerInput::FromMeta(ToServer::Update(update)));
-    let sets = ["a", "b"].map(|key| stage.worker.view().spread().key_set(key.as_bytes()));
+    harness.input(WorkerInput::FromMeta(ToServer::Update(update)));
+    let sets = ["a", "b"].map(|key| harness.worker.view().spread().key_set(key.as_bytes()));
     assert_ne!(sets[0], sets[1]);
     for (key, set) in ["a", "b"].into_iter().zip(sets) {
-        watch_from(&mut stage, set, "", None);
-        (0..9).for_each(|_| put(&mut stage, key));
-        let request = watch_from(&mut stage, set, "", Some(0));
-        assert_eq!(delivered(&stage, request), Some(((1..=9).collect(), 9)));
-        stage.now += Span::from_millis(1);
+        watch_from(&mut harness, set, "", None);
+        (0..9).for_each(|_| put(&mut harness, key));
+        let request = watch_from(&mut harness, set, "", Some(0));
+        assert_eq!(delivered(&harness, request), Some(((1..=9).collect(), 9)));
+        harness.now += Span::from_millis(1);
     }
-    let request = watch_from(&mut stage, sets[0], "", Some(0));
-    assert_eq!(delivered(&stage, request), None);
+    let request = watch_from(&mut harness, sets[0], "", Some(0));
+    assert_eq!(delivered(&harness, request), None);
 }
 
 #[test]
 fn an_idle_watch_gets_a_new_position_before_its_old_one_is_evicted() {
-    let mut stage = open_primary(limits());
-    let waiting = watch_from(&mut stage, SET, "state", Some(0));
-    (0..4).for_each(|_| put(&mut stage, "other"));
-    stage.now += Timing::default().heartbeat;
-    acknowledge(&mut stage, 4);
-    assert_eq!(delivered(&stage, waiting), Some((vec![], 4)));
+    let mut harness = open_primary(limits());
+    let waiting = watch_from(&mut harness, SET, "state", Some(0));
+    (0..4).for_each(|_| put(&mut harness, "other"));
+    harness.now += Timing::default().heartbeat;
+    acknowledge(&mut harness, 4);
+    assert_eq!(delivered(&harness, waiting), Some((vec![], 4)));
 }
 
 #[test]
 fn a_primary_without_its_leases_reports_no_position() {
-    let mut stage = open_primary(limits());
-    stage.now += Timing::default().lease;
-    let request = watch_from(&mut stage, SET, "", None);
-    stage.settle();
-    assert_eq!(stage.answer(request), None, "another primary may have committed more");
-    stage.now += Timing::default().heartbeat;
-    acknowledge(&mut stage, 0);
-    assert_eq!(delivered(&stage, request), Some((vec![], 0)));
+    let mut harness = open_primary(limits());
+    harness.now += Timing::default().lease;
+    let request = watch_from(&mut harness, SET, "", None);
+    harness.settle();
+    assert_eq!(harness.answer(request), None, "another primary may have committed more");
+    harness.now += Timing::default().heartbeat;
+    acknowledge(&mut harness, 0);
+    assert_eq!(delivered(&harness, request), Some((vec![], 0)));
 }
 
 #[test]
 fn a_watch_skips_no_op_entries() {
-    let mut stage = successor_with_a_write();
-    let ack = stage.ack(2, 1);
-    stage.peer(30, ack);
-    let waiting = watch_from(&mut stage, SET, "", Some(1));
-    stage.put("first");
-    let ack = stage.ack(2, 5);
-    stage.peer(30, ack);
-    stage.settle();
-    assert_eq!(delivered(&stage, waiting), Some((vec![], 5)));
+    let mut harness = successor_with_a_write();
+    let ack = harness.ack(2, 1);
+    harness.peer(30, ack);
+    let waiting = watch_from(&mut harness, SET, "", Some(1));
+    harness.put("first");
+    let ack = harness.ack(2, 5);
+    harness.peer(30, ack);
+    harness.settle();
+    assert_eq!(delivered(&harness, waiting), Some((vec![], 5)));
 }
 
 #[test]
 fn a_change_keeps_its_time_across_a_failover() {
-    let mut stage = WorkerHarness::new(limits());
-    stage.learn(configuration(1, 9, &[1]), &[]);
-    stage.accept(9, 20);
+    let mut harness = WorkerHarness::new(limits());
+    harness.learn(configuration(1, 9, &[1]), &[]);
+    harness.accept(9, 20);
     let keep = Span::from_millis(60_000);
-    let first = stage.new_epoch(configuration(1, 9, &[1]), 0, 0);
-    let write = stage.prepare(1, vec![entry(1, 1)], 0);
+    let first = harness.new_epoch(configuration(1, 9, &[1]), 0, 0);
+    let write = harness.prepare(1, vec![entry(1, 1)], 0);
     for message in [first, PeerMessage::Watched { set: SET, keep }, write] {
-        stage.peer(20, message);
+        harness.peer(20, message);
     }
-    stage.now += Span::from_millis(3_000);
-    stage.learn(configuration(2, 1, &[]), &[9]);
-    stage.settle();
-    let request = watch_from(&mut stage, SET, "", Some(0));
-    let Some(Reply::Events { events, .. }) = stage.answer(request) else { panic!("a page") };
+    harness.now += Span::from_millis(3_000);
+    harness.learn(configuration(2, 1, &[]), &[9]);
+    harness.settle();
+    let request = watch_from(&mut harness, SET, "", Some(0));
+    let Some(Reply::Events { events, .. }) = harness.answer(request) else { panic!("a page") };
     let ages: Vec<_> = events.iter().map(|it| it.age_ms).collect();
     assert_eq!(ages, [3_000]);
 }
 
 #[test]
 fn a_primary_that_returns_in_its_own_failover_is_sent_the_history() {
-    let mut stage = WorkerHarness::new(limits());
-    stage.learn(configuration(1, 9, &[1]), &[]);
-    stage.accept(9, 20);
+    let mut harness = WorkerHarness::new(limits());
+    harness.learn(configuration(1, 9, &[1]), &[]);
+    harness.accept(9, 20);
     let keep = Span::from_millis(60_000);
-    let first = stage.new_epoch(configuration(1, 9, &[1]), 0, 0);
-    let write = stage.prepare(1, vec![entry(1, 1)], 1);
+    let first = harness.new_epoch(configuration(1, 9, &[1]), 0, 0);
+    let write = harness.prepare(1, vec![entry(1, 1)], 1);
     for message in [first, PeerMessage::Watched { set: SET, keep }, write] {
-        stage.peer(20, message);
+        harness.peer(20, message);
     }
     // Member 2 represents the next process of member 9.
-    stage.learn(configuration(2, 1, &[2]), &[9]);
-    stage.up(2, 10);
-    let ack = stage.ack(2, 1);
-    stage.peer(10, ack);
-    assert!(stage.sent().any(|it| matches!(it, PeerMessage::Backfill { through: Op(1), .. })));
+    harness.learn(configuration(2, 1, &[2]), &[9]);
+    harness.up(2, 10);
+    let ack = harness.ack(2, 1);
+    harness.peer(10, ack);
+    assert!(harness.sent().any(|it| matches!(it, PeerMessage::Backfill { through: Op(1), .. })));
 }
 
 #[test]
@@ -177,12 +177,12 @@ fn a_learner_is_sent_the_whole_history_one_page_at_a_time() {
     }
 
     // A learner receives these pages, and then becomes primary.
-    let mut stage = WorkerHarness::new(limits());
-    stage.learn(configuration(1, 9, &[]), &[]);
-    stage.accept(9, 20);
-    let (set, run, ask) = (SET, CopyRunId(1), stage.ask());
+    let mut harness = WorkerHarness::new(limits());
+    harness.learn(configuration(1, 9, &[]), &[]);
+    harness.accept(9, 20);
+    let (set, run, ask) = (SET, CopyRunId(1), harness.ask());
     let (old, committed, dedup) = (configuration(1, 9, &[]), Op(8), Default::default());
-    stage.peer(
+    harness.peer(
         20,
         PeerMessage::RunStart {
             set,
@@ -193,11 +193,11 @@ fn a_learner_is_sent_the_whole_history_one_page_at_a_time() {
             lease_request: ask,
         },
     );
-    stage.peer(20, PeerMessage::Watched { set, keep: Span::from_millis(60_000) });
-    primary.sent().filter(is_page).for_each(|page| stage.peer(20, page.clone()));
-    stage.input(WorkerInput::ChunkStored { set, run, through: None });
-    stage.learn(configuration(2, 9, &[1]), &[]);
-    stage.learn(configuration(3, 1, &[]), &[9]);
-    let request = watch_from(&mut stage, SET, "", Some(0));
-    assert_eq!(delivered(&stage, request), Some(((1..=8).collect(), 8)));
+    harness.peer(20, PeerMessage::Watched { set, keep: Span::from_millis(60_000) });
+    primary.sent().filter(is_page).for_each(|page| harness.peer(20, page.clone()));
+    harness.input(WorkerInput::ChunkStored { set, run, through: None });
+    harness.learn(configuration(2, 9, &[1]), &[]);
+    harness.learn(configuration(3, 1, &[]), &[9]);
+    let request = watch_from(&mut harness, SET, "", Some(0));
+    assert_eq!(delivered(&harness, request), Some(((1..=8).collect(), 8)));
 }

@@ -12,7 +12,7 @@ const SETS: [KeySet; 2] = [KeySet(0), KeySet(1)];
 
 /// A primary of both key sets, whose secondary has link 10.
 fn primary_of_two() -> WorkerHarness {
-    let mut stage = WorkerHarness::new(ServerLimits::default());
+    let mut harness = WorkerHarness::new(ServerLimits::default());
     let view = View::unborn(ClusterId([1; 16]), 2);
     let start = WorkerStart::Attached { member: member(1), cluster: ClusterId([1; 16]), view };
     let settings = WorkerSettings {
@@ -26,49 +26,49 @@ fn primary_of_two() -> WorkerHarness {
         stored: Vec::new(),
         written: None,
     };
-    stage.worker = Worker::new(settings, stage.now);
-    stage.input(WorkerInput::MetaUp);
+    harness.worker = Worker::new(settings, harness.now);
+    harness.input(WorkerInput::MetaUp);
     let entry = |set| SetEntry {
         set,
         configuration: Some(configuration(1, 1, &[2])),
         state: SetState::Available,
     };
     let update = ViewUpdate { sets: SETS.map(entry).to_vec(), ..ViewUpdate::default() };
-    stage.input(WorkerInput::FromMeta(ToServer::Update(update)));
-    stage.up(2, 10);
-    SETS.iter().for_each(|&set| acknowledge(&mut stage, set, 0));
-    stage
+    harness.input(WorkerInput::FromMeta(ToServer::Update(update)));
+    harness.up(2, 10);
+    SETS.iter().for_each(|&set| acknowledge(&mut harness, set, 0));
+    harness
 }
 
-fn acknowledge(stage: &mut WorkerHarness, set: KeySet, op: u64) {
-    let (epoch, accepted, sent) = (Epoch(1), Op(op), stage.now);
-    stage.peer(10, PeerMessage::Ack { set, epoch, accepted, sent });
-    stage.settle();
+fn acknowledge(harness: &mut WorkerHarness, set: KeySet, op: u64) {
+    let (epoch, accepted, sent) = (Epoch(1), Op(op), harness.now);
+    harness.peer(10, PeerMessage::Ack { set, epoch, accepted, sent });
+    harness.settle();
 }
 
 /// A write so large that two of them fill the initial window.
-fn put(stage: &mut WorkerHarness, set: KeySet) {
-    let keys = (stage.requests * 100..).map(|number| Bytes::from(format!("key {number}")));
+fn put(harness: &mut WorkerHarness, set: KeySet) {
+    let keys = (harness.requests * 100..).map(|number| Bytes::from(format!("key {number}")));
     let key = keys.into_iter().find(|key| placement::key_set(key, 2) == set);
     let (key, value) = (key.expect("one of many"), Bytes::from(vec![0; 600 << 10]));
-    stage.request(Command::Put { key, value });
+    harness.request(Command::Put { key, value });
 }
 
-fn prepared(stage: &WorkerHarness, set: KeySet) -> u64 {
-    stage.worker.replica(set).map_or(0, |it| it.log().prepared().0)
+fn prepared(harness: &WorkerHarness, set: KeySet) -> u64 {
+    harness.worker.replica(set).map_or(0, |it| it.log().prepared().0)
 }
 
 #[test]
 fn a_busy_key_set_does_not_starve_the_others() {
-    let mut stage = primary_of_two();
-    (0..9).for_each(|_| put(&mut stage, SETS[0]));
-    put(&mut stage, SETS[1]);
-    assert_eq!(SETS.map(|set| prepared(&stage, set)), [2, 0], "there is room for two");
-    acknowledge(&mut stage, SETS[0], 1);
-    acknowledge(&mut stage, SETS[0], 2);
-    assert_eq!(prepared(&stage, SETS[1]), 1, "it has its turn");
+    let mut harness = primary_of_two();
+    (0..9).for_each(|_| put(&mut harness, SETS[0]));
+    put(&mut harness, SETS[1]);
+    assert_eq!(SETS.map(|set| prepared(&harness, set)), [2, 0], "there is room for two");
+    acknowledge(&mut harness, SETS[0], 1);
+    acknowledge(&mut harness, SETS[0], 2);
+    assert_eq!(prepared(&harness, SETS[1]), 1, "it has its turn");
     for op in 3..=9 {
-        acknowledge(&mut stage, SETS[0], op);
+        acknowledge(&mut harness, SETS[0], op);
     }
-    assert_eq!(prepared(&stage, SETS[0]), 9, "and the other has the rest");
+    assert_eq!(prepared(&harness, SETS[0]), 9, "and the other has the rest");
 }

@@ -287,10 +287,10 @@ impl ClientReader {
     }
 
     /// Refuses a request before it reaches a replica.
-    fn refuse(&self, ticket: RequestHandle, refusal: Refusal) {
+    fn refuse(&self, handle: RequestHandle, refusal: Refusal) {
         let reply = Reply::Refused(refusal);
-        self.metrics.on_answer(ticket, &reply);
-        self.send(ticket.request, &reply);
+        self.metrics.on_answer(handle, &reply);
+        self.send(handle.request, &reply);
     }
 }
 
@@ -302,12 +302,12 @@ impl FrameHandler for ClientReader {
         if frame.kind == Kind::ClusterRequest {
             return self.answer(frame);
         }
-        let ticket = RequestHandle { link: self.link, request: frame.request };
+        let handle = RequestHandle { link: self.link, request: frame.request };
         let mut request =
             match codec::decode_request(&self.connection, frame).map_err(CloseReason::Wire)? {
                 Ok(request) => request,
                 Err(refusal) => {
-                    self.refuse(ticket, refusal);
+                    self.refuse(handle, refusal);
                     return Ok(());
                 }
             };
@@ -318,14 +318,14 @@ impl FrameHandler for ClientReader {
         {
             request.ack_level = AckLevel::Primary;
         }
-        self.metrics.on_request(ticket, &request);
+        self.metrics.on_request(handle, &request);
         tracing::debug!(request = self.connection.request_name(frame.request),
             operation = request.command.name(), from = %self.connection.identity(), "received");
         if let Err(refusal) = self.authorizer.check(&self.connection, &request) {
-            self.refuse(ticket, refusal);
+            self.refuse(handle, refusal);
             return Ok(());
         }
-        self.batch.push(WorkerInput::Request { ticket, request });
+        self.batch.push(WorkerInput::Request { handle, request });
         Ok(())
     }
 

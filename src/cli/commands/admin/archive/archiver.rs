@@ -92,7 +92,7 @@ pub fn run(
             policy,
             started: Now::read(),
             cluster: view.cluster.to_string(),
-            spread: view.spread(),
+            partitioner: view.spread(),
             threads,
             done,
             outcomes,
@@ -154,7 +154,7 @@ struct Archiver<'scope, 'env> {
     policy: RetentionPolicy,
     started: Now,
     cluster: String,
-    spread: Partitioner,
+    partitioner: Partitioner,
     threads: &'scope Scope<'scope, 'env>,
     done: mpsc::UnboundedSender<Outcome>,
     outcomes: mpsc::UnboundedReceiver<Outcome>,
@@ -179,7 +179,7 @@ impl Archiver<'_, '_> {
             (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         inherited::disable_default_termination();
         let session = self.context.session();
-        let interval = Span::from_millis(MARK_INTERVAL_MS.max(self.spread.count.into()));
+        let interval = Span::from_millis(MARK_INTERVAL_MS.max(self.partitioner.count.into()));
         let mut watch = watch_all(&session, self.resume()?);
         let mut marking = Box::pin(mark(&session, Duration::ZERO));
         let mut awaited: Option<Mark> = None;
@@ -217,7 +217,7 @@ impl Archiver<'_, '_> {
                 event = next_event(&mut watch) => match event? {
                     None => {}
                     Some(WatchEvent::Changed { key, value, revision, at, lifetime }) => {
-                        let set = self.spread.key_set(&key);
+                        let set = self.partitioner.key_set(&key);
                         let ttl = lifetime;
                         self.append(&CommittedChange { set, key, value, revision, at, ttl })?;
                     }

@@ -36,7 +36,7 @@ use crate::parser::values;
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Archive directory.
-    #[arg(id = "folder", value_name = "DIR")]
+    #[arg(value_name = "DIR")]
     directory: PathBuf,
     /// Retention period: how far back a restore can go.
     #[arg(long, value_name = "TIME", default_value = "7d")]

@@ -55,7 +55,7 @@ const RATE_UNDER_LOAD: u64 = 8 << 20;
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Backup or archive directory.
-    #[arg(id = "folder", value_name = "DIR")]
+    #[arg(value_name = "DIR")]
     directory: PathBuf,
     /// Restore only keys that start with PREFIX. May be repeated [default: all keys]
     #[arg(long = "prefix", value_name = "PREFIX")]

@@ -88,7 +88,10 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("to_meta.stored", Message::ToMeta(ToMeta::QuotaUsage([("app".to_owned(), 300)].into()))),
         ("to_server.over_quota", Message::ToServer(ToServer::OverQuota(["app".to_owned()].into()))),
         ("to_server.start_over", Message::ToServer(ToServer::Restart)),
-        ("to_meta.aged", Message::ToMeta(ToMeta::DiskGeneration { age: DiskGeneration(300) })),
+        (
+            "to_meta.aged",
+            Message::ToMeta(ToMeta::DiskGeneration { generation: DiskGeneration(300) }),
+        ),
         ("to_server.delayed.alive", delayed(RegistrationDelay::Alive { member: member(2) })),
         ("to_server.delayed.needed", delayed(RegistrationDelay::Needed { member: member(2) })),
         (

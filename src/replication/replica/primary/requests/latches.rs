@@ -38,7 +38,7 @@ impl KeyLatches {
             Some(waiting) if waiting.len() < ctx.limits.queue_requests_max => {
                 waiting.push_back(queued)
             }
-            _ => ctx.refuse(queued.ticket, Refusal::Busy),
+            _ => ctx.refuse(queued.handle, Refusal::Busy),
         }
     }
 

@@ -65,16 +65,16 @@ impl Requests {
         let (queued, waiters) = self.queue.into_parts();
         let transactions = self.transactions.into_iter().map(PendingTransaction::into_request);
         let waiting = self.latches.into_waiting().chain(transactions).chain(queued);
-        let tickets = self.watches.into_tickets().chain(self.reads.into_tickets());
-        for ticket in tickets.chain(waiting.map(|queued| queued.ticket)) {
-            state.redirect(ctx, ticket);
+        let handles = self.watches.into_handles().chain(self.reads.into_handles());
+        for handle in handles.chain(waiting.map(|queued| queued.handle)) {
+            state.redirect(ctx, handle);
         }
-        for waiter in waiters.chain(self.primary_acks.into_tickets().map(CommitWaiter::Write)) {
+        for waiter in waiters.chain(self.primary_acks.into_handles().map(CommitWaiter::Write)) {
             match waiter {
-                CommitWaiter::Write(ticket) => {
-                    ctx.reply(ticket, Reply::Moved { configuration: state.configuration.clone() });
+                CommitWaiter::Write(handle) => {
+                    ctx.reply(handle, Reply::Moved { configuration: state.configuration.clone() });
                 }
-                CommitWaiter::Unchanged(queued, _) => state.redirect(ctx, queued.ticket),
+                CommitWaiter::Unchanged(queued, _) => state.redirect(ctx, queued.handle),
             }
         }
     }

@@ -19,8 +19,8 @@ impl PrimaryAcks {
         self.waiting.is_empty()
     }
 
-    pub fn push(&mut self, op: Op, ticket: RequestHandle) {
-        self.waiting.push_back((op, ticket));
+    pub fn push(&mut self, op: Op, handle: RequestHandle) {
+        self.waiting.push_back((op, handle));
     }
 
     /// Removes the next waiting write with an op up to `through`.
@@ -38,7 +38,7 @@ impl PrimaryAcks {
         self.acknowledged.get(key).copied()
     }
 
-    /// Forgets a committed entry. Returns its ticket if it has not been acknowledged.
+    /// Forgets a committed entry. Returns its request handle if it has not been acknowledged.
     pub fn on_commit(&mut self, entry: &Entry) -> Option<RequestHandle> {
         if self.acknowledged.is_empty() && self.waiting.is_empty() {
             return None;
@@ -48,14 +48,14 @@ impl PrimaryAcks {
                 self.acknowledged.remove(key);
             }
         }
-        self.pop(entry.op).map(|(_, ticket)| ticket)
+        self.pop(entry.op).map(|(_, handle)| handle)
     }
 
     pub(super) fn on_client_disconnected(&mut self, link: LinkId) {
-        self.waiting.retain(|(_, ticket)| ticket.link != link);
+        self.waiting.retain(|(_, handle)| handle.link != link);
     }
 
-    pub(super) fn into_tickets(self) -> impl Iterator<Item = RequestHandle> {
-        self.waiting.into_iter().map(|(_, ticket)| ticket)
+    pub(super) fn into_handles(self) -> impl Iterator<Item = RequestHandle> {
+        self.waiting.into_iter().map(|(_, handle)| handle)
     }
 }

@@ -16,7 +16,7 @@ use crate::replica::primary::write::Unchanged;
 /// A request that has had no effect yet.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct QueuedRequest {
-    pub ticket: RequestHandle,
+    pub handle: RequestHandle,
     pub request: Request,
     /// The request is refused if it is still queued at this time.
     pub deadline: Time,
@@ -62,9 +62,9 @@ pub struct RequestQueue {
 }
 
 impl QueuedRequest {
-    pub fn new(ctx: &ReplicaContext<'_>, ticket: RequestHandle, request: Request) -> QueuedRequest {
+    pub fn new(ctx: &ReplicaContext<'_>, handle: RequestHandle, request: Request) -> QueuedRequest {
         QueuedRequest {
-            ticket,
+            handle,
             request,
             deadline: ctx.now + ctx.timing.queue,
             scan_started_at: None,
@@ -116,7 +116,7 @@ impl RequestQueue {
     /// Queues a request, or refuses it with `Busy`.
     pub fn push(&mut self, ctx: &mut ReplicaContext<'_>, queued: QueuedRequest) {
         if !self.can_hold(ctx, &queued) {
-            return ctx.refuse(queued.ticket, Refusal::Busy);
+            return ctx.refuse(queued.handle, Refusal::Busy);
         }
         self.bytes += queued.bytes();
         let scanned = match queued.request.command.footprint() {
@@ -180,9 +180,9 @@ impl RequestQueue {
         extracted
     }
 
-    /// Makes the write `ticket` wait for the commit of `op`.
-    pub fn await_commit(&mut self, op: Op, ticket: RequestHandle) {
-        self.insert_commit_waiter(op, CommitWaiter::Write(ticket));
+    /// Makes the write `handle` wait for the commit of `op`.
+    pub fn await_commit(&mut self, op: Op, handle: RequestHandle) {
+        self.insert_commit_waiter(op, CommitWaiter::Write(handle));
     }
 
     /// Delays an outcome that depends on the uncommitted entry `op`, or refuses the request.
@@ -194,7 +194,7 @@ impl RequestQueue {
         outcome: Unchanged,
     ) {
         if !self.can_hold(ctx, &queued) {
-            return ctx.refuse(queued.ticket, Refusal::Busy);
+            return ctx.refuse(queued.handle, Refusal::Busy);
         }
         self.bytes += queued.bytes() + outcome.bytes();
         self.unchanged += 1;
@@ -220,9 +220,9 @@ impl RequestQueue {
     }
 
     pub(super) fn on_client_disconnected(&mut self, link: LinkId) {
-        self.extract(|queued| queued.ticket.link == link);
+        self.extract(|queued| queued.handle.link == link);
         self.commit_waiters
-            .retain(|(_, it)| !matches!(it, CommitWaiter::Write(ticket) if ticket.link == link));
+            .retain(|(_, it)| !matches!(it, CommitWaiter::Write(handle) if handle.link == link));
     }
 
     /// The requests that wait for admission, and those that wait for a commit.

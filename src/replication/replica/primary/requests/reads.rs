@@ -16,7 +16,7 @@ use crate::replica::primary::resync::ChunkRead;
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum PendingRead {
     /// A client's read of one key.
-    Point { ticket: RequestHandle, kind: PointRead, deadline: Time, started_at: Op },
+    Point { handle: RequestHandle, kind: PointRead, deadline: Time, started_at: Op },
     /// A client's range read.
     Scan { queued: Box<QueuedRequest>, started_at: Op },
     /// The current value for a conditional write.
@@ -71,11 +71,11 @@ impl PendingReads {
         !self.reads.iter().all(|(_, read)| is_resync(read))
     }
 
-    pub(super) fn into_tickets(self) -> impl Iterator<Item = RequestHandle> {
+    pub(super) fn into_handles(self) -> impl Iterator<Item = RequestHandle> {
         self.reads.into_iter().filter_map(|(_, read)| match read {
-            PendingRead::Point { ticket, .. } => Some(ticket),
+            PendingRead::Point { handle, .. } => Some(handle),
             PendingRead::Scan { queued, .. } | PendingRead::Evaluation { queued, .. } => {
-                Some(queued.ticket)
+                Some(queued.handle)
             }
             PendingRead::TransactionKey
             | PendingRead::RangeChunk { .. }

@@ -50,7 +50,7 @@ impl Primary {
         let Command::Watch { ref prefix, after, bytes_max, .. } = queued.request.command else {
             return;
         };
-        let ticket = queued.ticket;
+        let handle = queued.handle;
         let is_first_watch = state.watch.is_none();
         state.retain_watch_history(ctx, RETENTION);
         if is_first_watch {
@@ -59,7 +59,7 @@ impl Primary {
         let Some(from) = after else {
             // The current position is a linearizable read: that of a deposed primary is stale.
             return match self.serves_reads(ctx.now, ctx.timing) {
-                true => reply_with_position(state, ctx, ticket),
+                true => reply_with_position(state, ctx, handle),
                 false => self.requests.queue.push(ctx, queued),
             };
         };
@@ -71,13 +71,13 @@ impl Primary {
             page.events.is_empty() && (!prefix.is_empty() || page.through <= from.op)
         };
         let Some(&WatchPage { through, .. }) = page.as_ref().filter(is_empty) else {
-            return reply_with_page(state, ctx, ticket, page);
+            return reply_with_page(state, ctx, handle, page);
         };
         if self.requests.watches.count() >= WAITING_MAX {
-            return ctx.refuse(ticket, Refusal::Busy);
+            return ctx.refuse(handle, Refusal::Busy);
         }
         let request =
-            WatchRequest { ticket, bytes_max, after: through, deadline: ctx.now + POLL_TIMEOUT };
+            WatchRequest { handle, bytes_max, after: through, deadline: ctx.now + POLL_TIMEOUT };
         self.requests.watches.add(prefix.clone(), request);
     }
 
@@ -107,7 +107,7 @@ impl Primary {
     ) {
         for (prefix, request) in self.requests.watches.take_due() {
             let page = state.watch_page(ctx, request.after, &prefix, request.bytes_max);
-            reply_with_page(state, ctx, request.ticket, page);
+            reply_with_page(state, ctx, request.handle, page);
         }
     }
 
@@ -182,16 +182,16 @@ fn is_in_log(state: &ReplicaState, position: Position) -> bool {
 pub fn reply_with_position(
     state: &ReplicaState,
     ctx: &mut ReplicaContext<'_>,
-    ticket: RequestHandle,
+    handle: RequestHandle,
 ) {
-    ctx.reply(ticket, Reply::Events { position: state.position(), events: Vec::new() });
+    ctx.reply(handle, Reply::Events { position: state.position(), events: Vec::new() });
 }
 
 /// Replies with a page, or rejects the request if the history does not cover its position.
 fn reply_with_page(
     state: &ReplicaState,
     ctx: &mut ReplicaContext<'_>,
-    ticket: RequestHandle,
+    handle: RequestHandle,
     page: Option<WatchPage>,
 ) {
     let reply = match page {
@@ -200,5 +200,5 @@ fn reply_with_page(
         }
         None => changes_forgotten(state.position()),
     };
-    ctx.reply(ticket, reply);
+    ctx.reply(handle, reply);
 }

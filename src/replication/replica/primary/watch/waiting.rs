@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// A watch request that has not been answered.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct WatchRequest {
-    pub ticket: RequestHandle,
+    pub handle: RequestHandle,
     pub bytes_max: usize,
     /// The client has every matching change up to this op.
     pub after: Op,
@@ -132,14 +132,14 @@ impl WaitingWatches {
 
     /// Drops the requests of a client that has disconnected.
     pub fn on_client_disconnected(&mut self, link: LinkId) {
-        self.due.retain(|(_, it)| it.ticket.link != link);
-        self.extract(|it| it.ticket.link == link);
+        self.due.retain(|(_, it)| it.handle.link != link);
+        self.extract(|it| it.handle.link == link);
     }
 
-    /// The tickets of all requests.
-    pub fn into_tickets(self) -> impl Iterator<Item = RequestHandle> {
+    /// The handles of all requests.
+    pub fn into_handles(self) -> impl Iterator<Item = RequestHandle> {
         let waiting = self.waiting.into_values().flatten();
-        waiting.chain(self.due.into_iter().map(|(_, it)| it)).map(|it| it.ticket)
+        waiting.chain(self.due.into_iter().map(|(_, it)| it)).map(|it| it.handle)
     }
 
     /// Removes and returns the waiting requests that match `predicate`.
@@ -183,8 +183,8 @@ mod tests {
     #[test]
     fn a_change_matches_exactly_the_prefixes_of_its_key() {
         let all = ["abc", "aba", "ab", "aa", "b", "a", ""];
-        let ticket = RequestHandle { link: LinkId(1), request: 1 };
-        let request = WatchRequest { ticket, bytes_max: 1, after: Op(0), deadline: Time(0) };
+        let handle = RequestHandle { link: LinkId(1), request: 1 };
+        let request = WatchRequest { handle, bytes_max: 1, after: Op(0), deadline: Time(0) };
         for subset in 0..1_u32 << all.len() {
             let chosen = (0..).zip(all).filter(|(bit, _)| subset >> bit & 1 == 1);
             let prefixes: Vec<Key> = chosen.map(|(_, it)| Key::from(it)).collect();

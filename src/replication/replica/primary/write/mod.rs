@@ -37,7 +37,7 @@ use crate::replica::state::{Found, ReplicaState};
 /// The client of a write, and when it wants its reply.
 #[derive(Clone, Copy, Debug)]
 struct WriteRequester {
-    ticket: RequestHandle,
+    handle: RequestHandle,
     origin: Option<Origin>,
     ack_level: AckLevel,
 }
@@ -45,7 +45,7 @@ struct WriteRequester {
 impl WriteRequester {
     fn of(queued: &QueuedRequest) -> WriteRequester {
         let Request { origin, ack_level, .. } = queued.request;
-        WriteRequester { ticket: queued.ticket, origin, ack_level }
+        WriteRequester { handle: queued.handle, origin, ack_level }
     }
 }
 
@@ -57,28 +57,28 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
     ) {
-        let ticket = queued.ticket;
+        let handle = queued.handle;
         if state.is_below_write_floor(ctx.limits) {
             let (copies, floor) = (state.member_count() as u16, ctx.limits.min_write_copies);
-            return ctx.refuse(ticket, Refusal::BelowWriteFloor { copies, floor });
+            return ctx.refuse(handle, Refusal::BelowWriteFloor { copies, floor });
         }
         let Some(origin) = queued.request.origin else {
-            return ctx.refuse(ticket, Refusal::Malformed);
+            return ctx.refuse(handle, Refusal::Malformed);
         };
         let first_attempt = self.requests.uncommitted.find(&origin);
         if let Some(op) = first_attempt.filter(|_| !planted(Mutant::RetryTwice)) {
-            return self.requests.queue.await_commit(op, ticket);
+            return self.requests.queue.await_commit(op, handle);
         }
         match state.dedup.look_up(&origin, state.loss_epoch()) {
             DedupLookup::New => self.execute_write(state, ctx, queued),
             DedupLookup::Done(position, written) => {
-                ctx.reply(ticket, Reply::committed(position, written))
+                ctx.reply(handle, Reply::committed(position, written))
             }
             DedupLookup::Forgotten => {
-                ctx.reply(ticket, Reply::Forgotten { position: state.position() })
+                ctx.reply(handle, Reply::Forgotten { position: state.position() })
             }
             DedupLookup::NoBase => {
-                ctx.refuse(ticket, Refusal::BaseNeeded { base: state.position().revision() })
+                ctx.refuse(handle, Refusal::BaseNeeded { base: state.position().revision() })
             }
         }
     }
@@ -92,7 +92,7 @@ impl Primary {
         if queued.request.ack_level == AckLevel::Primary
             && let Err(refusal) = self.apply_key_rule(state, ctx, &mut queued.request)
         {
-            return ctx.refuse(queued.ticket, refusal);
+            return ctx.refuse(queued.handle, refusal);
         }
         let command = &queued.request.command;
         if matches!(command, Command::Transaction { .. }) {
@@ -106,7 +106,7 @@ impl Primary {
         if ttl_ms.is_some()
             && let Err(refusal) = check_ttl_allowed(state, ctx, key)
         {
-            return ctx.refuse(queued.ticket, refusal);
+            return ctx.refuse(queued.handle, refusal);
         }
         let writer = WriteRequester::of(&queued);
         match queued.request.command {
@@ -188,7 +188,7 @@ impl Primary {
             Ok(Mutation { key, change, written }) => {
                 self.append_write(state, ctx, WriteRequester::of(&queued), key, change, written);
             }
-            Err(NoWrite::Refused(refusal)) => ctx.refuse(queued.ticket, refusal),
+            Err(NoWrite::Refused(refusal)) => ctx.refuse(queued.handle, refusal),
             Err(NoWrite::Unchanged(outcome)) => {
                 self.reply_unchanged(state, ctx, queued, outcome, read_at)
             }
@@ -209,7 +209,7 @@ impl Primary {
         if read_at > committed && !planted(Mutant::ConditionOnUncommitted) {
             self.requests.queue.await_commit_unchanged(ctx, read_at, queued, outcome);
         } else if self.serves_reads(ctx.now, ctx.timing) {
-            ctx.reply(queued.ticket, outcome.into_reply(state.position_at(read_at.max(committed))));
+            ctx.reply(queued.handle, outcome.into_reply(state.position_at(read_at.max(committed))));
         } else {
             self.requests.queue.push(ctx, queued);
         }
@@ -232,9 +232,9 @@ impl Primary {
         if writer.ack_level == AckLevel::Primary
             && state.log.window_ops() < ctx.limits.primary_only_ops_max
         {
-            self.requests.primary_acks.push(op, writer.ticket);
+            self.requests.primary_acks.push(op, writer.handle);
         } else {
-            self.requests.queue.await_commit(op, writer.ticket);
+            self.requests.queue.await_commit(op, writer.handle);
         }
         state.log.push(Rc::new(entry));
         state.mark_dirty(ctx);

@@ -74,10 +74,10 @@ impl Primary {
         {
             return;
         }
-        while let Some((op, ticket)) = self.requests.primary_acks.pop(state.log.appended()) {
+        while let Some((op, handle)) = self.requests.primary_acks.pop(state.log.appended()) {
             let Some(entry) = state.log.uncommitted(op) else { continue };
             self.requests.primary_acks.on_acknowledged(entry);
-            ctx.reply(ticket, write_reply(state, entry, AckLevel::Primary));
+            ctx.reply(handle, write_reply(state, entry, AckLevel::Primary));
         }
     }
 

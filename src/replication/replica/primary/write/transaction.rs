@@ -47,7 +47,7 @@ impl Primary {
     ) {
         let updates = queued.request.command.updates();
         if let Err(refusal) = self.check_transaction(state, ctx, updates) {
-            return ctx.refuse(queued.ticket, refusal);
+            return ctx.refuse(queued.handle, refusal);
         }
         if let Some(update) = updates.iter().find(|it| self.requests.latches.is_latched(&it.key)) {
             let key = update.key.clone();
@@ -80,8 +80,8 @@ impl Primary {
         ctx: &ReplicaContext<'_>,
         updates: &[KeyUpdate],
     ) -> Result<(), Refusal> {
-        let spread = ctx.view.spread();
-        if updates.iter().any(|update| spread.key_set(&update.key) != state.set) {
+        let partitioner = ctx.view.spread();
+        if updates.iter().any(|update| partitioner.key_set(&update.key) != state.set) {
             return Err(Refusal::Malformed);
         }
         let mut streaming = self.followers.iter().filter(|(_, it)| it.is_streaming());

@@ -16,7 +16,7 @@ use crate::world::checker::KEY;
 /// The first link id of clients, far above the ids of links between servers.
 const CLIENT_LINKS: u64 = 1 << 20;
 
-/// The ticket of all reads.
+/// The request handle of all reads.
 pub const READER: RequestHandle = RequestHandle { link: LinkId(CLIENT_LINKS - 1), request: 0 };
 
 /// The progress of a client's write.
@@ -88,14 +88,14 @@ fn request(operation: Command, origin: Option<Origin>) -> Request {
     Request { origin, ..Request::new(operation) }
 }
 
-/// The ticket of an attempt.
+/// The request handle of an attempt.
 #[must_use]
-pub fn ticket(client: usize, attempt: u8) -> RequestHandle {
+pub fn handle(client: usize, attempt: u8) -> RequestHandle {
     RequestHandle { link: LinkId(CLIENT_LINKS + client as u64), request: u64::from(attempt) }
 }
 
-/// The client of a ticket; none for a read.
+/// The client of a request handle; none for a read.
 #[must_use]
-pub fn client_of(ticket: RequestHandle) -> Option<usize> {
-    usize::try_from(ticket.link.0.checked_sub(CLIENT_LINKS)?).ok()
+pub fn client_of(handle: RequestHandle) -> Option<usize> {
+    usize::try_from(handle.link.0.checked_sub(CLIENT_LINKS)?).ok()
 }

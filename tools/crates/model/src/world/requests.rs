@@ -39,11 +39,11 @@ impl ModelWorld {
             let command = &operation;
             self.record(&Fact::Invoked { by, operation: operation_id, set: SET, age_max, command });
         }
-        let ticket = client::ticket(client, self.clients[client].left);
+        let handle = client::handle(client, self.clients[client].left);
         self.clients[client].left -= 1;
         self.clients[client].open += 1;
         let before = self.clients[client];
-        self.feed(server, WorkerInput::Request { ticket, request: client::write(client, kind) });
+        self.feed(server, WorkerInput::Request { handle, request: client::write(client, kind) });
         let after = self.clients[client];
         let refused = after.open < before.open && after.unsure == before.unsure;
         !(refused && after.progress == WriteProgress::Begun) || self.violation.is_some()
@@ -53,7 +53,7 @@ impl ModelWorld {
     pub(super) fn read_slowly(&mut self, server: usize) -> bool {
         self.slow_reads -= 1;
         let request = client::read();
-        self.feed(server, WorkerInput::Request { ticket: READER, request });
+        self.feed(server, WorkerInput::Request { handle: READER, request });
         let waits = self.node(server).is_some_and(|it| it.unanswered.contains_key(&READER));
         waits || self.violation.is_some()
     }
@@ -70,16 +70,16 @@ impl ModelWorld {
         &mut self,
         server: usize,
         process: Process,
-        ticket: RequestHandle,
+        handle: RequestHandle,
         answer: &Reply,
     ) {
-        let request = self.node_mut(server).and_then(|it| it.unanswered.remove(&ticket));
+        let request = self.node_mut(server).and_then(|it| it.unanswered.remove(&handle));
         let Some(request) = request else { return };
         self.record(&Fact::Answered { process, set: SET, request: &request, answer });
-        if ticket == READER {
+        if handle == READER {
             return self.check_slow_read(server, answer);
         }
-        let Some(index) = client::client_of(ticket) else { return };
+        let Some(index) = client::client_of(handle) else { return };
         let operation = OperationId(index as u64);
         let write = Some(client::write_id(index));
         let client = &mut self.clients[index];
@@ -123,9 +123,9 @@ impl ModelWorld {
     }
 
     /// Drops the attempts at a process that has ended: they get no answers.
-    pub(super) fn forget_attempts(&mut self, tickets: impl Iterator<Item = RequestHandle>) {
-        for ticket in tickets {
-            if let Some(client) = client::client_of(ticket) {
+    pub(super) fn forget_attempts(&mut self, handles: impl Iterator<Item = RequestHandle>) {
+        for handle in handles {
+            if let Some(client) = client::client_of(handle) {
                 self.clients[client].open -= 1;
                 self.clients[client].unsure = true;
             }

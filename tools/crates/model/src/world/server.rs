@@ -83,7 +83,7 @@ impl ModelServer {
             return None;
         }
         let mut worker = self.worker.clone();
-        let mut inputs = VecDeque::from([WorkerInput::Request { ticket: READER, request: read() }]);
+        let mut inputs = VecDeque::from([WorkerInput::Request { handle: READER, request: read() }]);
         let mut answer = None;
         while let Some(input) = inputs.pop_front() {
             let mut effects = Vec::new();
@@ -94,8 +94,8 @@ impl ModelServer {
                         let found = self.engine.get(set, &key);
                         inputs.push_back(WorkerInput::ReadDone { set, token, key, found });
                     }
-                    WorkerEffect::Reply { ticket: READER, reply: Reply::Refused(_) } => {}
-                    WorkerEffect::Reply { ticket: READER, reply: it } => answer = Some(it),
+                    WorkerEffect::Reply { handle: READER, reply: Reply::Refused(_) } => {}
+                    WorkerEffect::Reply { handle: READER, reply: it } => answer = Some(it),
                     _ => {}
                 }
             }
@@ -200,12 +200,12 @@ impl ModelWorld {
             if self.violation.is_some() {
                 return;
             }
-            if let WorkerInput::Request { ticket, request } = &input {
+            if let WorkerInput::Request { handle, request } = &input {
                 let process = self.node(server).map(|it| it.process).unwrap_or_default();
                 self.record(&Fact::Requested { process });
-                let (ticket, request) = (*ticket, request.clone());
+                let (handle, request) = (*handle, request.clone());
                 if let Some(node) = self.node_mut(server) {
-                    node.unanswered.insert(ticket, request);
+                    node.unanswered.insert(handle, request);
                 }
             }
             let Some(node) = self.node_mut(server) else { return };
@@ -266,8 +266,8 @@ impl ModelWorld {
             WorkerEffect::Deposed { .. } => {
                 self.end(server);
             }
-            WorkerEffect::Reply { ticket, reply: answer } => {
-                self.reply(server, process, ticket, &answer);
+            WorkerEffect::Reply { handle, reply: answer } => {
+                self.reply(server, process, handle, &answer);
             }
             WorkerEffect::ViewChanged { view } => {
                 let Some(epoch) = view.configuration(SET).map(|it| it.epoch) else { return };

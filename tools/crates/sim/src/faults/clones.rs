@@ -26,7 +26,7 @@ const SUPERSEDED: Span = Span::from_millis(300);
 pub struct ClonedServer {
     server: ServerId,
     server_disk: ServerDisk,
-    place: DirectoryId,
+    directory_id: DirectoryId,
     admitted: bool,
 }
 
@@ -37,8 +37,8 @@ impl World {
         let link = LinkId(FIRST_LINK + u64::from(process));
         let Some(node) = self.servers.get(&server) else { return };
         let Some(mut server_disk) = node.image.clone() else { return };
-        let (directory, mut place) = (&node.directory, node.directory.place);
-        place.0[1] = place.0[1].wrapping_add(1);
+        let (directory, mut directory_id) = (&node.directory, node.directory.directory_id);
+        directory_id.0[1] = directory_id.0[1].wrapping_add(1);
         let registration = Registration {
             server,
             workers: vec![address(server)],
@@ -48,9 +48,10 @@ impl World {
             process,
         };
         server_disk.crash(&mut self.rng);
-        let disk = DiskIdentity { directory_id: place, generation: server_disk.age };
+        let disk = DiskIdentity { directory_id, generation: server_disk.generation };
         let sets = server_disk.recovered_replica().iter().map(RecoveredReplica::stored).collect();
-        self.clones.insert(link, ClonedServer { server, server_disk, place, admitted: false });
+        self.clones
+            .insert(link, ClonedServer { server, server_disk, directory_id, admitted: false });
         let member = Member { server, incarnation: Incarnation(0) };
         self.deliver_to_meta(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
         let message = ToMeta::RegisterWithSets { registration, disk, sets };
@@ -81,7 +82,8 @@ impl World {
 
     /// An admitted clone takes over its server's node.
     pub(crate) fn supersede(&mut self, link: LinkId) {
-        let Some(ClonedServer { server, server_disk, place, .. }) = self.clones.remove(&link)
+        let Some(ClonedServer { server, server_disk, directory_id, .. }) =
+            self.clones.remove(&link)
         else {
             return;
         };
@@ -89,7 +91,7 @@ impl World {
         let Some(node) = self.servers.get_mut(&server) else { return };
         // The original disk still exists, and may be started again.
         node.image = node.server_disk.replace(server_disk);
-        node.directory.place = place;
+        node.directory.directory_id = directory_id;
         self.clones_admitted += 1;
         self.start(Node::Server(server));
     }

@@ -326,8 +326,8 @@ impl World {
     /// that number, unless the metaserver is down.
     pub fn ask_metaserver(&mut self, request: ClusterRequest) -> u64 {
         self.asked_last += 1;
-        let ticket = RequestHandle { link: LinkId(u64::MAX), request: self.asked_last };
-        self.deliver_to_meta(MetaInput::Request { ticket, request, admin: true });
+        let handle = RequestHandle { link: LinkId(u64::MAX), request: self.asked_last };
+        self.deliver_to_meta(MetaInput::Request { handle, request, admin: true });
         self.asked_last
     }
 

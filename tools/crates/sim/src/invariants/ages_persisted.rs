@@ -1,7 +1,8 @@
-//! The metaserver persists every disk age within 5 s by its own clock (rule 10).
+//! The metaserver persists every disk generation within 5 s by its own clock (rule 10).
 //!
-//! The fault budget rolls a disk back only behind a persisted age. This check keeps that budget
-//! honest: a metaserver that persisted ages late would otherwise only be spared rollbacks.
+//! The fault budget rolls a disk back only behind a persisted generation. This check keeps that
+//! budget honest: a metaserver that persisted generations late would otherwise only be spared
+//! rollbacks.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +13,12 @@ use tandem_protocol::types::ServerId;
 
 const DELAY_MAX: Span = Span::from_millis(5_000);
 
-/// For each server, the time since which a metaserver process has had an unpersisted age.
+/// For each server, the time since which a metaserver process has had an unpersisted generation.
 #[derive(Clone, Debug, Default)]
 pub struct UnsavedAges(BTreeMap<ServerId, Time>);
 
 impl UnsavedAges {
-    /// The metaserver has accepted a newer age of `server`.
+    /// The metaserver has accepted a newer generation of `server`.
     pub fn raised(&mut self, now: Time, server: ServerId) {
         self.0.entry(server).or_insert(now);
     }
@@ -25,7 +26,7 @@ impl UnsavedAges {
     /// Checks the effects of one input.
     ///
     /// # Errors
-    /// An age is overdue.
+    /// A generation is overdue.
     pub fn check(&mut self, now: Time, effects: &[MetaEffect]) -> Result<(), String> {
         for effect in effects {
             let MetaEffect::Persist { records, .. } = effect else { continue };
@@ -44,8 +45,9 @@ impl UnsavedAges {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: the check fails for an overdue age, and passes once the age is persisted.
-    //! Method: one age, checked around its deadline.
+    //! Goal: the check fails for an overdue generation, and passes once the generation is
+    //! persisted.
+    //! Method: one generation, checked around its deadline.
 
     use tandem_protocol::records::DiskRow;
     use tandem_protocol::types::{DirectoryId, DiskGeneration};

@@ -389,8 +389,8 @@ impl World {
             Payload::ToServer(message) => Input::Worker(WorkerInput::FromMeta(message)),
             Payload::ToMeta(message) => Input::Meta(MetaInput::FromServer { link, message }),
             Payload::Request { number, request } => {
-                let ticket = RequestHandle { link, request: number };
-                Input::Worker(WorkerInput::Request { ticket, request })
+                let handle = RequestHandle { link, request: number };
+                Input::Worker(WorkerInput::Request { handle, request })
             }
             Payload::Reply { number, answer } => {
                 let attempt = AttemptId(number);

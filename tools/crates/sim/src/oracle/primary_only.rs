@@ -85,18 +85,18 @@ impl World {
 
     /// Applies the `[[keys]]` rules to a request, as a server's connection handler does.
     pub(crate) fn apply_key_rules(&self, server: ServerId, input: &mut WorkerInput) {
-        let WorkerInput::Request { ticket, request } = input else { return };
+        let WorkerInput::Request { handle, request } = input else { return };
         let rules = self.running(server).map(|it| it.worker.key_rules());
         if rules.is_some_and(|it| it.primary_only_rule(&request.command).is_some())
-            && self.knows_key_rules(*ticket)
+            && self.knows_key_rules(*handle)
         {
             request.ack_level = AckLevel::Primary;
         }
     }
 
     /// Only sessions announce that they understand `[[keys]]`.
-    fn knows_key_rules(&self, ticket: RequestHandle) -> bool {
-        let node = self.network.links.get(&ticket.link).map(|it| it.end(Side::Dialler).node);
+    fn knows_key_rules(&self, handle: RequestHandle) -> bool {
+        let node = self.network.links.get(&handle.link).map(|it| it.end(Side::Dialler).node);
         let Some(Node::Client(client)) = node else { return false };
         matches!(self.clients[&client].running.machine, ClientMachine::Session(_))
     }
@@ -128,10 +128,10 @@ impl World {
         &mut self,
         server: ServerId,
         process: Process,
-        ticket: RequestHandle,
+        handle: RequestHandle,
         answer: &Reply,
     ) {
-        let request = self.running_mut(server).and_then(|it| it.abandoned.remove(&ticket));
+        let request = self.running_mut(server).and_then(|it| it.abandoned.remove(&handle));
         let Some(request) = request else { return };
         let set = request.command.key_set(self.settings.key_sets);
         if let Some((position, entry)) = self.track_primary_ack(server, &request, answer) {

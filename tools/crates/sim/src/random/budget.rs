@@ -61,17 +61,17 @@ impl World {
         })
     }
 
-    /// Whether a server has an image whose age shows that it is old.
+    /// Whether a server has an image whose generation shows that it is old.
     fn has_old_image(&self, server: ServerId) -> bool {
         let image = self.servers.get(&server).and_then(|node| node.image.as_ref());
-        image.is_some_and(|image| Some(image.age) < self.meta.disk.age(server))
+        image.is_some_and(|image| Some(image.generation) < self.meta.disk.age(server))
     }
 
-    /// Whether the victim has an image whose age shows that it is old, and every key set has
+    /// Whether the victim has an image whose generation shows that it is old, and every key set has
     /// another member whose disk has all writes that it acknowledged. That member's server may be
     /// down.
     ///
-    /// A rollback to after the last persisted age exceeds every budget, because it cannot be
+    /// A rollback to after the last persisted generation exceeds every budget, because it cannot be
     /// detected.
     fn may_put_back(&self, victim: ServerId) -> bool {
         if !self.has_old_image(victim) {

@@ -1,5 +1,5 @@
 //! Diverging histories: after a power cut, one server continues alone from a disk that lacks the
-//! last committed writes, although it has the newest age.
+//! last committed writes, although it has the newest generation.
 //!
 //! This exceeds every budget: acknowledged writes are lost undetectably. So it happens after the
 //! run's other checks, and only convergence is checked afterwards: once the cluster has healed,
@@ -67,7 +67,8 @@ impl RandomDriver<'_> {
         self.world.kill(Node::Meta);
         servers.iter().for_each(|&it| self.world.kill(Node::Server(it)));
         if let Some(node) = self.world.servers.get_mut(&alone) {
-            image.age = node.server_disk.as_ref().map_or(image.age, |it| it.age);
+            image.generation =
+                node.server_disk.as_ref().map_or(image.generation, |it| it.generation);
             node.server_disk = Some(image);
         }
         let back = self.world.now() + ALONE + WRITE_TIMEOUT;

@@ -90,7 +90,7 @@ impl MetaDisk {
         })
     }
 
-    /// The persisted age of a server's disk.
+    /// The persisted generation of a server's disk.
     #[must_use]
     pub fn age(&self, server: ServerId) -> Option<DiskGeneration> {
         match self.rows.get(&RowKey::Disk(server)) {
@@ -114,7 +114,7 @@ pub struct StateDirectory {
     pub cluster: Option<ClusterId>,
     pub highest_epoch: Epoch,
     /// Distinguishes this directory from the server's earlier ones.
-    pub place: DirectoryId,
+    pub directory_id: DirectoryId,
 }
 
 #[cfg(test)]

@@ -39,8 +39,8 @@ pub struct DurableReplica {
 pub struct ServerDisk {
     /// The incarnation whose log it is; none before the first registration.
     pub incarnation: Option<Incarnation>,
-    /// The age of the disk (rule 10).
-    pub age: DiskGeneration,
+    /// The generation of the disk (rule 10).
+    pub generation: DiskGeneration,
     durable: ReferenceStore,
     unsynced: VecDeque<StoreEffect>,
     /// Effects written so far, and how many of them are synced.
@@ -53,7 +53,7 @@ impl ServerDisk {
     pub fn new(key_sets: u16, limits: &ServerLimits) -> ServerDisk {
         ServerDisk {
             incarnation: None,
-            age: DiskGeneration(0),
+            generation: DiskGeneration(0),
             durable: ReferenceStore::new(key_sets, limits, TRAIL_BYTES_MAX),
             unsynced: VecDeque::new(),
             written: 0,

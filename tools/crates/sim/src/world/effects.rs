@@ -79,12 +79,12 @@ impl World {
         self.apply_key_rules(server, input);
         let Some(running) = self.running_mut(server) else { return };
         match input {
-            WorkerInput::Request { ticket, .. } => {
-                running.unanswered.extend(sent.map(|request| (*ticket, request)));
+            WorkerInput::Request { handle, .. } => {
+                running.unanswered.extend(sent.map(|request| (*handle, request)));
                 self.record(Fact::Requested { process });
             }
             WorkerInput::ClientDisconnected { link } => {
-                let gone = running.unanswered.extract_if(.., |ticket, _| ticket.link == *link);
+                let gone = running.unanswered.extract_if(.., |handle, _| handle.link == *link);
                 let gone: Vec<_> = gone.collect();
                 let requests = gone.len();
                 running.abandoned.extend(gone.into_iter().filter(|it| it.1.command.is_write()));
@@ -125,8 +125,8 @@ impl World {
                     self.send_datagram(link, node, Payload::ToMeta(message));
                 }
             }
-            WorkerEffect::Reply { ticket, reply: answer } => {
-                self.reply(server, process, ticket, answer)
+            WorkerEffect::Reply { handle, reply: answer } => {
+                self.reply(server, process, handle, answer)
             }
             WorkerEffect::Registered { member, cluster, view, .. } => {
                 if let Some(it) = self.servers.get_mut(&server) {
@@ -176,10 +176,10 @@ impl World {
         self.running(server)?.wanted.get(&Target::Meta).copied().flatten()
     }
 
-    fn reply(&mut self, server: ServerId, process: Process, ticket: RequestHandle, answer: Reply) {
-        let request = self.running_mut(server).and_then(|it| it.unanswered.remove(&ticket));
+    fn reply(&mut self, server: ServerId, process: Process, handle: RequestHandle, answer: Reply) {
+        let request = self.running_mut(server).and_then(|it| it.unanswered.remove(&handle));
         let Some(request) = request else {
-            return self.record_abandoned_reply(server, process, ticket, &answer);
+            return self.record_abandoned_reply(server, process, handle, &answer);
         };
         let set = request.command.key_set(self.settings.key_sets);
         let is_follower_read = request.consistency.is_follower() && answer.position().is_some();
@@ -190,8 +190,8 @@ impl World {
             self.counts.add(Count::WritesRefusedForSpace, 1);
         }
         self.record_reply(server, process, &request, &answer);
-        let payload = Payload::Reply { number: ticket.request, answer };
-        self.send(ticket.link, Node::Server(server), Channel::Control, payload);
+        let payload = Payload::Reply { number: handle.request, answer };
+        self.send(handle.link, Node::Server(server), Channel::Control, payload);
     }
 
     fn is_secondary(&self, server: ServerId, set: KeySet) -> bool {
@@ -260,7 +260,7 @@ impl World {
         done.into_iter().for_each(|done| self.complete(server, done));
     }
 
-    /// Syncs the disk, and then increments its age.
+    /// Syncs the disk, and then increments its generation.
     fn advance_age(&mut self, server: ServerId) {
         let Some(server_disk) =
             self.servers.get_mut(&server).and_then(|it| it.server_disk.as_mut())
@@ -268,9 +268,9 @@ impl World {
             return;
         };
         server_disk.sync_all();
-        server_disk.age.0 += 1;
-        let age = server_disk.age;
-        self.complete(server, WorkerInput::DiskGenerationSynced { age, asked: true });
+        server_disk.generation.0 += 1;
+        let generation = server_disk.generation;
+        self.complete(server, WorkerInput::DiskGenerationSynced { generation, asked: true });
     }
 
     /// Delivers the completion of a store effect to the worker, immediately or after a delay.
@@ -363,8 +363,8 @@ impl World {
                 self.send_datagram(link, node, Payload::ToServer(message));
             }
             MetaEffect::CloseLink { link, .. } => self.close(link, node),
-            MetaEffect::Reply { ticket, answer } => {
-                self.meta.answers.insert(ticket.request, answer);
+            MetaEffect::Reply { handle, answer } => {
+                self.meta.answers.insert(handle.request, answer);
             }
             MetaEffect::Spawn { server } => {
                 let at = self.now() + Span::from_millis(20);

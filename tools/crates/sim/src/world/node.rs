@@ -141,7 +141,7 @@ impl MetaProcess {
     /// Passes an input to the state machine.
     ///
     /// # Errors
-    /// The age of a disk was not persisted in time.
+    /// The generation of a disk was not persisted in time.
     pub fn handle(
         &mut self,
         now: Time,

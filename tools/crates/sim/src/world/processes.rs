@@ -69,11 +69,11 @@ impl World {
         if durable {
             node.server_disk.get_or_insert_with(|| ServerDisk::new(key_sets, &limits));
         }
-        let place = node.directory.place;
+        let directory_id = node.directory.directory_id;
         let disk = node
             .server_disk
             .as_ref()
-            .map(|it| DiskIdentity { directory_id: place, generation: it.age });
+            .map(|it| DiskIdentity { directory_id, generation: it.generation });
         let server_disk = node.server_disk.as_ref().filter(|it| it.incarnation.is_some());
         let registration = Registration {
             server,
@@ -265,7 +265,7 @@ impl World {
             it.server_disk = Some(image);
             self.counts.add(Count::DisksPutBack, 1);
             // The disk is in another directory now, or the machine was restarted.
-            it.directory.place.0[0] = it.directory.place.0[0].wrapping_add(1);
+            it.directory.directory_id.0[0] = it.directory.directory_id.0[0].wrapping_add(1);
         }
     }
 

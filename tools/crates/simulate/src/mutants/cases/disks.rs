@@ -61,10 +61,10 @@ fn enroll(
     world: &mut World,
     server: ServerId,
     inherits: Incarnation,
-    place: u8,
+    directory_id: u8,
     op: u64,
 ) -> Result<(), String> {
-    let link = LinkId(1 << 40 | u64::from(server.0) << 8 | u64::from(place));
+    let link = LinkId(1 << 40 | u64::from(server.0) << 8 | u64::from(directory_id));
     let now = world.meta.host.clock.read(world.now());
     let meta = world.meta.running.as_mut().ok_or("the metaserver is down")?;
     let member = Member { server, incarnation: Incarnation(0) };
@@ -79,7 +79,7 @@ fn enroll(
         process: 77,
     };
     let disk = DiskIdentity {
-        directory_id: DirectoryId([place; 16]),
+        directory_id: DirectoryId([directory_id; 16]),
         generation: DiskGeneration(1 << 40),
     };
     let logs = vec![LogEnd { set: SET, epoch: Epoch(1), op: Op(op) }];

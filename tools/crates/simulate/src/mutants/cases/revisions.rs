@@ -23,11 +23,11 @@ pub fn only_the_primary_is_sealed() -> Result<(), String> {
 
 /// After a crash the replica would drop its data in the new loss epoch.
 pub fn seal_on_a_slow_disk() -> Result<(), String> {
-    let mut stage = open_primary(ServerLimits::default());
-    stage.never_persists = true;
-    stage.input(WorkerInput::FromMeta(ToServer::Seal { seal: SEAL, committed: None }));
+    let mut harness = open_primary(ServerLimits::default());
+    harness.never_persists = true;
+    harness.input(WorkerInput::FromMeta(ToServer::Seal { seal: SEAL, committed: None }));
     let is_report = |it| matches!(it, &WorkerEffect::SendMeta { message: ToMeta::Sealed { .. } });
-    ensure(!stage.effects.iter().any(is_report), "reports a seal that is not durable")
+    ensure(!harness.effects.iter().any(is_report), "reports a seal that is not durable")
 }
 
 /// Each rebuild by a released version has raised the loss epoch by 1,000,001.

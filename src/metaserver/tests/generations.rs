@@ -1,6 +1,7 @@
-//! Goal: the ages of disks cause at most one transaction every 5 s, however many servers are busy,
-//! and a rollback is still detected within the limits of rule 10.
-//! Method: fake durable servers report ages in virtual time, and the harness counts transactions.
+//! Goal: the generations of disks cause at most one transaction every 5 s, however many servers are
+//! busy, and a rollback is still detected within the limits of rule 10.
+//! Method: fake durable servers report generations in virtual time, and the harness counts
+//! transactions.
 
 use tandem_protocol::message::{ClusterRequest, ToMeta};
 use tandem_protocol::records::MetaRecord;
@@ -21,12 +22,12 @@ fn durable_age(cluster: &MetaHarness, id: u16) -> Option<DiskGeneration> {
     })
 }
 
-/// A pair whose second server has reported age 6, which is not durable yet.
+/// A pair whose second server has reported generation 6, which is not durable yet.
 fn with_deferred_age() -> MetaHarness {
     let mut cluster = pair();
     cluster.run(INTERVAL + INTERVAL);
-    cluster.send(1, ToMeta::DiskGeneration { age: DiskGeneration(6) });
-    cluster.send(2, ToMeta::DiskGeneration { age: DiskGeneration(6) });
+    cluster.send(1, ToMeta::DiskGeneration { generation: DiskGeneration(6) });
+    cluster.send(2, ToMeta::DiskGeneration { generation: DiskGeneration(6) });
     assert_eq!(
         [1, 2].map(|id| durable_age(&cluster, id)),
         [Some(DiskGeneration(6)), Some(DiskGeneration(5))]
@@ -34,10 +35,10 @@ fn with_deferred_age() -> MetaHarness {
     cluster
 }
 
-/// Whether server 2 is accepted as a replica when it returns with a disk of this age.
-fn counts_as_replica(cluster: &mut MetaHarness, age: u64) -> bool {
+/// Whether server 2 is accepted as a replica when it returns with a disk of this generation.
+fn counts_as_replica(cluster: &mut MetaHarness, generation: u64) -> bool {
     let before = cluster.member(2);
-    enroll(cluster, 2, Some(before), (HERE, age), 0);
+    enroll(cluster, 2, Some(before), (HERE, generation), 0);
     is_registered(cluster, 2) && cluster.configuration(0).contains(cluster.member(2))
 }
 
@@ -49,14 +50,16 @@ fn the_transaction_rate_is_independent_of_the_number_of_servers() {
         (1..=servers).for_each(|id| enroll(&mut cluster, id, None, (HERE, 1), 0));
         cluster.run(INTERVAL + INTERVAL);
         cluster.persists = 0;
-        for age in 2..62 {
+        for generation in 2..62 {
             for id in 1..=servers {
-                cluster.send(id, ToMeta::DiskGeneration { age: DiskGeneration(age) });
-                assert!(durable_age(&cluster, id) >= Some(DiskGeneration(age.saturating_sub(5))));
+                cluster.send(id, ToMeta::DiskGeneration { generation: DiskGeneration(generation) });
+                assert!(
+                    durable_age(&cluster, id) >= Some(DiskGeneration(generation.saturating_sub(5)))
+                );
                 cluster.run(Span::from_millis(1_000 / u64::from(servers)));
             }
         }
-        // The first age is persisted at once, and then one batch every 5 s of this minute.
+        // The first generation is persisted at once, and then one batch every 5 s of this minute.
         assert_eq!(cluster.persists, 13, "{servers} servers");
         cluster.run(INTERVAL + INTERVAL + INTERVAL);
         assert_eq!(cluster.persists, 13, "an idle cluster writes nothing");
@@ -97,7 +100,7 @@ fn a_planned_stop_persists_the_last_ages() {
     cluster.ask(ClusterRequest::StopCluster { accept_loss: false });
     [1, 2].into_iter().for_each(|id| cluster.send(id, ToMeta::Quiesced));
     for id in [1, 2] {
-        cluster.send(id, ToMeta::DiskGeneration { age: DiskGeneration(7) });
+        cluster.send(id, ToMeta::DiskGeneration { generation: DiskGeneration(7) });
         cluster.send(id, ToMeta::Halted);
         cluster.fake(id).up = false;
         let link = cluster.fake(id).link;
