@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-/// Small pieces of memory that come and go by the hundred thousand are what a server is made of.
+/// A server makes very many small, short-lived allocations, which mimalloc handles faster than the
+/// system allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -115,7 +115,7 @@ pub fn connect(
 
 /// Prints `failure`, with its root cause if the client knows one.
 fn report_failure(client: &Client, failure: CommandError) -> Exit {
-    // If the client stopped by itself, the failed operation was only the first to notice.
+    // If the client stopped on its own, the failed operation was only the first to notice.
     if client.has_stopped() {
         let reason = block_on(client.stopped());
         return CommandError { message: format!("{reason}; {}", failure.message), ..failure }

@@ -332,7 +332,7 @@ fn a_broken_connection_disturbs_its_own_sessions_only() {
     block_on(sessions[0].put("a", "1")).expect("the retry succeeds");
     let after = links_of(&cluster, &sessions);
     assert_ne!(before[0], after[0], "its own is dialled again");
-    assert_eq!((before[1], before[3]), (after[1], after[3]), "the other goes on");
+    assert_eq!((before[1], before[3]), (after[1], after[3]), "the other is unaffected");
     assert_eq!(after[0], after[2], "and is shared as before");
     assert_eq!(cluster.state().server_dials(), 3);
 }
@@ -380,7 +380,7 @@ fn ended(pipeline: &mut Pipeline) -> BTreeMap<u64, Result<Answer>> {
     while pipeline.in_flight() > 0 {
         block_on(pipeline.next_batch(&mut batch));
         for (tag, result) in batch.drain(..) {
-            assert!(all.insert(tag, result).is_none(), "an operation ends once");
+            assert!(all.insert(tag, result).is_none(), "an operation completes once");
         }
     }
     all
@@ -426,7 +426,7 @@ fn pipelined_operations_beyond_the_limit_are_refused() {
     let all = ended(&mut pipeline);
     let outstanding_max = 8;
     for (tag, result) in all {
-        let error = result.expect_err("nobody answers");
+        let error = result.expect_err("there is no reply");
         if tag < outstanding_max {
             assert!(!error.is_surely_not_done(), "{tag}: {error}");
         } else {
@@ -474,9 +474,9 @@ fn a_pipeline_may_be_dropped_with_operations_in_flight() {
         pipeline.submit(put(100 + number), 1);
     }
     let read = block_on(session.get("3")).expect("the session still works");
-    assert!(read.item.is_some(), "what has left is done");
+    assert!(read.item.is_some(), "a request that was sent is applied");
     let read = block_on(session.get("103")).expect("the session still works");
-    assert!(read.item.is_none(), "what has not left is not");
+    assert!(read.item.is_none(), "a request that was not sent is not applied");
 }
 
 #[test]
@@ -485,9 +485,9 @@ fn a_timeout_fails_reads_and_leaves_writes_unknown() {
     cluster.state().silent = true;
     let client = cluster.client();
     let session = client.session().with_timeout(Duration::from_millis(50));
-    let read = block_on(session.get("a")).expect_err("nobody answers");
+    let read = block_on(session.get("a")).expect_err("there is no reply");
     assert!(read.is_surely_not_done(), "{read}");
-    let write = block_on(session.put("a", "1")).expect_err("nobody answers");
+    let write = block_on(session.put("a", "1")).expect_err("there is no reply");
     assert!(!write.is_surely_not_done(), "{write}");
     assert!(write.to_string().starts_with("put \"a\" has an unknown outcome"));
 }

@@ -57,7 +57,7 @@ impl AddressBook {
     }
 
     /// The listed name to dial instead of `advertised`, if server `id` advertises a loopback
-    /// address. That address is what the name means on the server's machine, not on this one.
+    /// address. The name resolves to that address only on the server's own machine.
     #[doc(hidden)]
     pub fn name_for_loopback(&self, id: ServerId, advertised: SocketAddr) -> Option<Address> {
         if !advertised.ip().is_loopback() {

@@ -190,7 +190,7 @@ mod tests {
     fn several_metaservers_are_read() {
         let config =
             parse("store = \"etcd\"", &format!("{ETCD}{STANDBY}")).expect("the file is valid");
-        let etcd = config.etcd().expect("there is one");
+        let etcd = config.etcd().expect("one exists");
         assert_eq!(etcd.endpoints, ["http://10.0.0.5:2379", "https://b.example:79"]);
         assert_eq!(etcd.prefix, "/tandem/");
         assert_eq!(etcd.ca.as_deref(), Some("/etc/tandem/e.pem".as_ref()));

@@ -1,6 +1,6 @@
 //! The arguments that components receive from the coordinator.
 //!
-//! [`ClusterState`] is a read-only view that combines the ledger (what was decided), the registry
+//! [`ClusterState`] is a read-only view that combines the ledger (durable decisions), the registry
 //! (which servers belong to the cluster and are connected) and the failure detector (which servers
 //! are responsive). [`Context`] adds write access to the ledger and the outbox, and to nothing
 //! else: only a component's own methods can change its state.

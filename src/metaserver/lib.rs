@@ -8,7 +8,7 @@
 //!
 //! Two ideas shape it. First, nothing is announced before it is durable (rule 4). Second, it is a
 //! reconciliation loop: each pass compares the durable configurations and targets with the servers'
-//! reports, and takes the next step. So a restart in any step resumes by itself.
+//! reports, and takes the next step. So a restart in any step resumes automatically.
 //!
 //! Safety depends only on the compare-and-set of epochs and on proofs of death. Suspicions, which
 //! depend on clocks, only determine when the metaserver asks.

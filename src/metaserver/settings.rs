@@ -249,7 +249,7 @@ impl SettingsSync {
             || self.unsubscribed(ledger).any(|it| now < detector.first_report_deadline(ledger, it))
     }
 
-    /// Whether `file` is older than the one that it replaces, and has superseded settings.
+    /// Whether `file` is older than the file that it replaces, and has superseded settings.
     fn is_old_copy(&self, ledger: &Ledger, file: &SettingsFile) -> bool {
         let (Some(last), Some(row)) = (&self.file, ledger.settings()) else { return false };
         file.origin.modified_ms < last.origin.modified_ms

@@ -76,7 +76,7 @@ impl StatusReporter<'_> {
         }
     }
 
-    /// The target replicas that are missing or down, grouped by server and by what happens next.
+    /// The target replicas that are missing or down, grouped by server and by the next action.
     fn shortages(&self) -> Vec<ReplicaShortage> {
         let mut found: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let is_served =

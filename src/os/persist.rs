@@ -250,7 +250,7 @@ mod tests {
         let end = data_end(&reader).expect("a file has an end");
         assert!((last..2 * last).contains(&end), "{end}: the file system knows of no holes");
         let renewed = renew(std::slice::from_ref(&path));
-        std::fs::remove_file(&path).expect("made above");
+        std::fs::remove_file(&path).expect("created above");
         renewed.expect("it is read as far as it was written");
         for (text, offset) in [(b"first", 0), (b"later", last)] {
             let mut found = [0; 5];

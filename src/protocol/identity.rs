@@ -3,8 +3,8 @@
 //!
 //! The identity is the only URI among a certificate's subject alternative names. The certificate
 //! also has the constant DNS name `NODE_NAME`, because TLS libraries compare only DNS names and
-//! addresses. That name identifies nobody. Every identity has one canonical spelling, so identities
-//! can be compared as strings.
+//! addresses. That name does not identify a peer. Every identity has one canonical spelling, so
+//! identities can be compared as strings.
 
 use std::fmt;
 use std::str::FromStr;
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_says_what_to_write_instead() {
+    fn a_refusal_suggests_an_alternative() {
         let error = Identity::new("demo", IdentityRole::Server, "x").expect_err("no number");
         assert_eq!(error.to_string(), "invalid server ID \"x\"; use a number from 1 to 65535");
     }

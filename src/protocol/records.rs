@@ -77,7 +77,7 @@ pub struct SettingsRow {
     pub current: VersionedSettings,
     /// None after a rebuild.
     pub baseline: Option<Baseline>,
-    /// Hashes of the latest earlier settings and baselines, to recognise an old copy of a file.
+    /// Hashes of the latest earlier settings and baselines, to recognise a stale file.
     pub history: Vec<u64>,
 }
 

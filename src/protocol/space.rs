@@ -92,7 +92,7 @@ impl SpaceUsage {
     }
 }
 
-/// An allowance for what an engine stores with each key: its revision and index entries.
+/// An allowance for an engine's overhead per key: the revision and the index entries.
 const KEY_OVERHEAD_BYTES: u64 = 64;
 
 /// An amount of data, without deleted keys.
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_ends_one_percent_below_its_threshold() {
+    fn a_level_clears_one_percent_below_its_threshold() {
         let level = |used, before| SpaceThresholds::default().level(used, 1_000, before);
         assert_eq!(level(940, SpaceLevel::Hard), SpaceLevel::Hard);
         assert_eq!(level(939, SpaceLevel::Hard), SpaceLevel::High);

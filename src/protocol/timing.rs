@@ -37,8 +37,8 @@ pub struct Timing {
     pub queue: Span,
     /// Twice the maximum reconnect backoff.
     pub reconnect: Span,
-    /// If a graceful stop takes this long, the server reports what blocks it, and continues to
-    /// serve.
+    /// If a graceful stop takes this long, the server reports the blocking key sets, and continues
+    /// to serve.
     pub stop: Span,
 }
 
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_is_cut_to_what_its_grace_covers() {
+    fn a_lease_is_capped_by_its_grace_period() {
         for grace in [1, 2, 3, 154, 187, 188, 200, 3_600_000].map(Span::from_millis) {
             let asked = Timing::new(Span::from_millis(50), Span::from_millis(150), grace);
             let used = asked.covered();

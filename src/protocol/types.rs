@@ -196,7 +196,7 @@ pub struct Revision {
     pub op: Op,
 }
 
-/// Where in a key set's history an answer was computed.
+/// The point in a key set's history at which a reply was computed.
 #[derive(
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]

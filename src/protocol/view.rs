@@ -29,7 +29,7 @@ pub enum SetState {
     Lost,
 }
 
-/// What servers and clients know of a server.
+/// A server's entry in the view.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct ServerEntry {
     pub id: ServerId,
@@ -54,7 +54,7 @@ impl ServerEntry {
     }
 }
 
-/// What servers and clients know of a key set.
+/// A key set's entry in the view.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct SetEntry {
     pub set: KeySet,

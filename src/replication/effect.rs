@@ -136,7 +136,7 @@ pub enum WorkerInput {
         run: CopyRunId,
         through: Option<Key>,
     },
-    /// The `Remember` with this number is durable.
+    /// The `Persist` with this number is durable.
     Persisted {
         set: KeySet,
         number: u64,
@@ -221,8 +221,8 @@ pub enum WorkerEffect {
     Store(StoreEffect),
     /// Advance the generation of this server's disk. Completes as `DiskGenerationSynced`.
     AdvanceDiskGeneration {
-        /// The worker ends after this generation. Worker 0 gets its final generation after all
-        /// other workers have ended, because the generation that it reports must cover their
+        /// The worker exits after this generation. Worker 0 gets its final generation after all
+        /// other workers have exited, because the generation that it reports must cover their
         /// writes.
         last: bool,
     },

@@ -110,13 +110,13 @@ impl Promises {
         }
     }
 
-    /// Drops the promises that have ended, and all promises to proven dead primaries.
+    /// Drops the promises that have expired, and all promises to proven dead primaries.
     pub fn release(&mut self, now: Time, is_dead: impl Fn(Member) -> bool) {
         self.by_primary.retain(|&primary, made| made.bound_until > now && !is_dead(primary));
         self.persisted.retain(|&primary, _| !is_dead(primary));
     }
 
-    /// When the last promise to a primary other than `me` ends. `None` if all have ended.
+    /// When the last promise to a primary other than `me` ends. `None` if all have expired.
     #[must_use]
     pub fn bound_until(&self, me: Member, now: Time) -> Option<Time> {
         let others = self.by_primary.iter().filter(|&(&primary, _)| primary != me);

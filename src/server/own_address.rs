@@ -20,7 +20,7 @@ use tandem_protocol::time::Span;
 const RESOLVE_TIMEOUT: Span = Span::from_millis(10_000);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What `cluster.toml` reveals about hosts outside the loopback network.
+/// The hosts outside the loopback network, according to `cluster.toml`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum OtherHosts {
     /// Every process is at a loopback address.

@@ -313,7 +313,7 @@ impl Script {
         }
     }
 
-    /// The check after a transcript: what the clients saw is linearizable.
+    /// Checks that the clients' history is linearizable, after a transcript has run.
     fn finish(&self) -> Result<(), String> {
         self.world.invariants.linearizable.finish(&self.world.truth)
     }

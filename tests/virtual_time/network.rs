@@ -188,7 +188,7 @@ impl Net {
         self.state().link_profile = link_profile;
     }
 
-    /// Drops what `from` sends to `to`, until the link is mended.
+    /// Drops the packets from `from` to `to`, until the link is restored.
     pub fn cut(&self, from: Node, to: Node) {
         self.state().cuts.insert((from, to));
     }

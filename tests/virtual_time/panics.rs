@@ -30,7 +30,7 @@ impl PanicCounter {
     /// # Panics
     /// If a task panicked.
     pub fn assert_none(&self) {
-        assert_eq!(SEEN.get(), self.before, "a task panicked; its words are above");
+        assert_eq!(SEEN.get(), self.before, "a task panicked; its message is above");
     }
 }
 

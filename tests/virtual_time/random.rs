@@ -179,7 +179,7 @@ fn random_world(seed: u64) -> (RunResult, Vec<Fault>, RequestTally) {
         let tally = load.finish(&world, &clients[0]).await;
         outcome = Some((struck, tally));
     });
-    let (struck, tally) = outcome.expect("the world ran to its end");
+    let (struck, tally) = outcome.expect("the simulation completed");
     (ran, struck, tally)
 }
 

@@ -125,7 +125,7 @@ pub fn run(settings: Settings, test: impl AsyncFnOnce(Rc<World>)) -> RunResult {
         ran = Some(RunResult { trace: net.trace(), lasted: clock::now().since(begun) });
     });
     panics.assert_none();
-    ran.expect("the world ran to its end")
+    ran.expect("the simulation completed")
 }
 
 /// Plants the mutant that the environment names, to show that a check finds it.

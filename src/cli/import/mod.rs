@@ -45,7 +45,7 @@ pub enum Layout {
     Verbatim,
 }
 
-/// What to do with a key that has an etcd lease or a Consul session, whose TTL is not exported.
+/// The policy for a key that has an etcd lease or a Consul session, whose TTL is not exported.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Leased {
     /// Report the key as not stored. As a permanent key, a lock would be held forever.

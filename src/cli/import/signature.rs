@@ -1,10 +1,12 @@
-//! Recognizes binary files by their magic numbers, to say what they are and what to import instead.
+//! Recognizes binary files by their magic numbers, so that an error can name the format and an
+//! alternative.
 
 /// The magic number of bbolt, after the 16-byte header of its first page.
 const BBOLT: &[u8] = &[0xed, 0xda, 0x0c, 0xed];
 
-/// What to do with Redis's files. Replaying an append-only file through a sidecar would lose data:
-/// it may use several databases, transactions across key sets, and a base file in RDB format.
+/// The advice for Redis's persistence files. Replaying an append-only file through a sidecar would
+/// lose data: it may use several databases, transactions across key sets, and a base file in RDB
+/// format.
 pub const REDIS_ADVICE: &str = "which import cannot read: load it into Redis, and export \
     the keys as JSON lines such as {\"key\": \"a\", \"value\": \"1\", \"ttl\": 60}";
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// About 31 years. Some tools write a Unix timestamp into a field called `ttl`.
 const TTL_MAX: Duration = Duration::from_secs(1_000_000_000);
 
-/// What the name of a field or column says about its content.
+/// The kind of TTL that the name of a field or column implies.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum TtlField {
     Seconds,

@@ -25,7 +25,7 @@ const LAST_ANSWER: Duration = Duration::from_secs(1);
 
 const TOO_SLOW: &str = "the cluster answered too slowly to hold the lock with this --ttl";
 
-/// What an attempt to acquire the lock found.
+/// The result of an attempt to acquire the lock.
 enum Attempt {
     Acquired(Box<Lock>),
     /// The key exists; false if it has no TTL.
@@ -34,7 +34,7 @@ enum Attempt {
     },
     /// The key changed during the attempt.
     Retry,
-    /// The lock was acquired, but the answers came too late to use it.
+    /// The lock was acquired, but the replies arrived too late to use it.
     TooSlow,
 }
 
@@ -97,7 +97,7 @@ async fn attempt(
     let LockRequest { name, ttl, .. } = request;
     let is_unknown = match session.try_lock(name.clone(), value.clone(), *ttl).await {
         Ok(Some(mut lock)) => {
-            // A slow answer has used up part of the validity.
+            // A slow reply has used up part of the validity.
             if clock::now() >= Schedule::of(&lock).renew && !renew_late(&mut lock).await? {
                 return Ok(Attempt::TooSlow);
             }

@@ -88,7 +88,7 @@ mod tests {
     use super::*;
     use crate::repl::lexer::split;
 
-    /// Options that select what a command does, and therefore have no default.
+    /// Options that select a command's mode, and therefore have no default.
     const SELECTORS: [&str; 7] = ["id", "resp", "prefix", "file", "expect", "revision", "state"];
 
     fn all_commands() -> Vec<Command> {

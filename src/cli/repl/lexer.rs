@@ -168,7 +168,7 @@ impl<'a> Lexer<'a> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: input means what it means in bash, or is refused; a completed key is that key.
+    //! Goal: input has the same meaning as in bash, or is refused; a completed key is that key.
     //! Method: a table of inputs and their commands; a round trip of awkward keys.
 
     use std::os::unix::ffi::OsStrExt;

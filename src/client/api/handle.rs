@@ -467,7 +467,7 @@ impl Session {
         let mut rest = (0..).zip(commands).peekable();
         let mut pipeline = self.command_pipeline();
         let mut ended = Vec::new();
-        // The permits for what this batch has in flight. They are returned even if the future is
+        // The permits for this batch's requests in flight. They are returned even if the future is
         // dropped.
         let mut held = batch_permits.try_acquire_many(0).expect("the semaphore is never closed");
         loop {

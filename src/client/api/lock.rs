@@ -1,7 +1,7 @@
 //! Locks: a key with a TTL that one client creates, renews and deletes.
 //!
 //! A holder is identified by the key's revision, never by its value: only the client that received
-//! the answer to the key's last write can renew or release the lock. Servers know nothing of locks.
+//! the reply to the key's last write can renew or release the lock. Servers know nothing of locks.
 
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
 //! TTL renewals that are conditional on a key's revision, for locks and leases.
 //!
-//! A renewal gives its key a new revision, and only the renewal's answer proves that this revision
+//! A renewal gives its key a new revision, and only the renewal's reply proves that this revision
 //! is the owner's: another owner may have stored the same value. An unanswered renewal therefore
 //! stays in flight when its caller times out or drops its future. The session retries it as the
-//! same request, which servers deduplicate, and a later call collects the answer.
+//! same request, which servers deduplicate, and a later call collects the reply.
 
 use std::time::Duration;
 

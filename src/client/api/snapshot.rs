@@ -1,6 +1,6 @@
 //! Reads a key set as of one revision, without blocking writes.
 //!
-//! `progress` decides what to read, and this file sends the requests.
+//! `progress` chooses the next read, and this file sends the requests.
 
 mod progress;
 #[cfg(test)]

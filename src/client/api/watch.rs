@@ -227,7 +227,7 @@ impl Watch {
         }
     }
 
-    /// Feeds the watcher what it needs next.
+    /// Supplies the watcher's next input.
     async fn step(&mut self) -> Result<()> {
         if !self.watcher.is_attached() {
             let view = self.session.view("watch").await?;
@@ -262,7 +262,7 @@ impl Watch {
         }
     }
 
-    /// Submits the watcher's queries, and waits for at least one answer.
+    /// Submits the watcher's queries, and waits for at least one reply.
     async fn query(&mut self) -> Result<()> {
         let now = clock::now();
         while self.queries.in_flight() < self.queries_max

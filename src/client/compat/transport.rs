@@ -6,7 +6,7 @@ use tandem_protocol::wire::compat::{self, Fallback};
 
 use super::{Answer, Request};
 
-/// Attempt numbers stay below the bit that old servers set in the ID of an answer.
+/// Attempt numbers stay below the bit that old servers set in the ID of a reply.
 pub(crate) const ATTEMPTS_MAX: u64 = compat::EARLY_BY_RULE;
 
 /// Converts a request for a custom transport, which does not report its server's features.

@@ -15,7 +15,7 @@ use super::transport::Endpoint;
 pub(crate) struct Resolver {
     /// The configuration file, which is reloaded when it changes.
     pub(crate) book: Option<Arc<AddressBook>>,
-    /// The endpoints that stand for an entry of `book`.
+    /// The endpoints that correspond to an entry of `book`.
     pub(crate) listed: Vec<(Endpoint, Party)>,
     /// All metaservers, for a client without `book`. Only the active one responds.
     pub(crate) metaservers: Vec<Endpoint>,
@@ -39,7 +39,8 @@ impl Resolver {
         Resolver { book, listed: listed_endpoints(config).collect(), metaservers: Vec::new() }
     }
 
-    /// Returns the current address of `endpoint`, or those of all metaservers if it is one.
+    /// Returns the current address of `endpoint`. For a metaserver, returns the addresses of all
+    /// metaservers.
     pub(crate) fn find(&self, endpoint: &Endpoint) -> Vec<Address> {
         let entry = self.listed.iter().find(|(it, _)| it == endpoint).zip(self.book.as_ref());
         let found = entry.map(|(&(_, party), book)| book.find_all(party)).unwrap_or_default();
@@ -76,8 +77,8 @@ mod tests {
 
     #[test]
     fn a_server_that_moves_in_the_file_is_not_where_it_was() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("cluster.toml");
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("cluster.toml");
         let list = |address: &str| {
             let text = format!(
                 "[cluster]\nname = \"moves\"\nreplicas = 1\n[meta]\nlisten = \"127.0.0.1:4\"\n\

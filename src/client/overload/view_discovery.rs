@@ -15,8 +15,8 @@
 //! expensive. The client still dials for a view if its links are useless: they do not respond,
 //! their views are stale, or their servers are full or unreachable.
 //!
-//! This machine chooses whom to query. A session backs off by itself when a view has arrived but
-//! has not helped its calls.
+//! This machine chooses whom to query. A session backs off automatically when a view has arrived
+//! but has not helped its calls.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,6 @@
 //! Failover notifications for a client with watches (rule 24).
 //!
-//! A watch request may wait for a long time, so a missing answer does not show that its primary is
+//! A watch request may wait for a long time, so a missing reply does not show that its primary is
 //! gone. The client therefore keeps a long poll (`ClusterRequest::AwaitFailover`) at a few servers,
 //! which answer with their view as soon as a key set has lost its primary. It polls one server more
 //! than a key set has replicas: the view that reports a failover may still name the failed server,

@@ -40,7 +40,7 @@ impl ConsistencyOptions {
     }
 }
 
-/// What a session is opened for.
+/// The purpose of a session.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum SessionUse {
     Operations,

@@ -56,7 +56,7 @@ fn only_a_response_resets_the_reported_wait() {
         };
         let (client, body) = Client::start_local(&options(), 1, transport).expect("good options");
         spawn_local(body);
-        let overload = receiver.recv().expect("the transport was made");
+        let overload = receiver.recv().expect("the transport was created");
         let dial_mode = |ms| {
             let now = Time(0) + Span::from_millis(ms);
             let mut overload = overload.borrow_mut();
@@ -66,7 +66,7 @@ fn only_a_response_resets_the_reported_wait() {
         let queued = |ms| DialMode::Queued { waited: Span::from_millis(ms) };
         assert_eq!(dial_mode(0), queued(20_000), "the bonus of a new client");
         let hasty = client.session().with_timeout(Duration::from_millis(20));
-        hasty.get("a").await.expect_err("no answer comes");
+        hasty.get("a").await.expect_err("no reply arrives");
         assert_eq!(dial_mode(3_000), queued(23_000));
         cluster.state().silent = false;
         client.session().get("a").await.expect("the mock cluster replies");
@@ -86,7 +86,7 @@ fn dropping_the_event_loop_fails_operations_in_flight() {
             yield_now().await;
         }
         running.abort();
-        let error = write.await.expect_err("nobody answers any more");
+        let error = write.await.expect_err("there are no more replies");
         assert_eq!(error, Error::Closed { what: "put \"a\"".to_owned(), sent: true });
     });
 }

@@ -183,7 +183,7 @@ impl AsyncReads {
         self.lookup = Some(DiskRead { base: self.store.base.clone(), query });
     }
 
-    /// Runs a read without blocking. Returns its answer, or the query that missed.
+    /// Runs a read without blocking. Returns its result, or the query that missed.
     fn attempt(
         &self,
         layers: &Layers,

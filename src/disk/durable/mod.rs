@@ -281,7 +281,7 @@ impl DurableEngine {
         LogRecord::Identity(incarnation).encode(&mut self.batch);
     }
 
-    /// Answers a read if that needs no asynchronous disk read. Otherwise the answer comes from
+    /// Serves a read if that needs no asynchronous disk read. Otherwise the result comes from
     /// `on_disk_read`.
     ///
     /// # Errors

@@ -9,8 +9,8 @@
 //! | `requests` | routes the requests of clients and administrators |
 //! | `queries` | read-only access for the driver and the simulator |
 //!
-//! Components never call each other's mutating methods. They return what happened, and the
-//! coordinator passes it on.
+//! Components never call each other's mutating methods. They return an outcome, and the coordinator
+//! passes it on.
 //!
 //! Invariant: every input ends with one announcement and one flush of the outbox, so all rows that
 //! an input changes are persisted in one transaction.
@@ -61,7 +61,7 @@ use crate::{MetaOptions, repair};
 ///
 /// Before the first `Tick`, the driver must deliver `ProcessStarted` for every spawned process that
 /// still runs, and `ProcessExited` for every one that has certainly exited; `registered` identifies
-/// these processes. If the driver cannot tell, it delivers neither until it can. It answers each
+/// these processes. If the driver cannot determine this yet, it delays both inputs. It answers each
 /// `Spawn` with `ProcessStarted`, or with `ProcessExited` for process 0 if the spawn failed.
 #[derive(Clone, Debug, Hash)]
 pub struct MetaServer {
@@ -92,7 +92,7 @@ impl MetaServer {
     #[must_use]
     pub fn new(options: MetaOptions, records: Vec<MetaRecord>, now: Time) -> MetaServer {
         assert!(!options.servers.is_empty(), "a cluster has at least one server");
-        assert!(options.key_sets > 0 && options.copies > 0, "a cluster has sets and copies");
+        assert!(options.key_sets > 0 && options.copies > 0, "a cluster has key sets and replicas");
         let ledger = Ledger::load(&options, records);
         let mut meta = MetaServer {
             outbox: Outbox::default(),

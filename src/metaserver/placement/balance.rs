@@ -32,7 +32,7 @@ pub(super) struct Balancer {
     pinned: BTreeSet<KeySet>,
 }
 
-/// What a rebalance evens out.
+/// The quantity that a rebalance equalizes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
 pub(super) enum BalanceGoal {
     Counts,

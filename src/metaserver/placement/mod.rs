@@ -76,7 +76,7 @@ pub(crate) struct Placement {
     decisions: VecDeque<(Time, ElasticDecision)>,
 }
 
-/// What one placement pass works on.
+/// The state of one placement pass.
 struct PlacementPass<'a> {
     cx: MetaContext<'a>,
     /// A changed target puts its key set on the agenda, and some changes cause a sweep.

@@ -2,7 +2,7 @@
 //!
 //! The other servers are **spares**: they run but hold nothing, like drained servers. One server is
 //! activated or retired at a time. The hold time until the next step starts when all moves have
-//! ended.
+//! completed.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

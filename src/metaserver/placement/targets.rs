@@ -113,7 +113,8 @@ impl Placement {
         }
     }
 
-    /// Replaces the `vacating` servers in the target of `set`. Returns those that it could replace.
+    /// Replaces the `vacating` servers in the target of `set`. Returns the servers that were
+    /// replaced.
     fn reassign_in(
         &self,
         cx: &mut MetaContext,

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   ReportState --> StateReport from each worker of a running server --+
-//!   EnrollWith: the disk of a restarted server ------------------------+--> judge --> rows or gaps
+//!   RegisterWithSets: the disk of a restarted server ------------------+--> evaluate --> rows/gaps
 //! ```
 //!
 //! # Why the reports are sufficient
@@ -53,8 +53,8 @@
 //! # What an administrator may give up (`without`)
 //!
 //! If a member's data is gone, the other members hold every acknowledged write, unless that member
-//! continued alone. No server can tell whether it did. So its key sets are LOST, and `admin
-//! recover` continues from the other replicas under a new loss epoch.
+//! continued alone. No server knows whether it did. So its key sets are LOST, and `admin recover`
+//! continues from the other replicas under a new loss epoch.
 //!
 //! A key set that is LOST in its newest report stays LOST: its members are proven dead, and if it
 //! had been reopened, its new members would know.

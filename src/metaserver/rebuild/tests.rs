@@ -59,7 +59,7 @@ fn state_report(server: u16, known: Configuration) -> StateReport {
 fn healthy_reports() -> BTreeMap<u16, StateReport> {
     let known = || configuration(5, 1, &[2]);
     let mut reports: BTreeMap<_, _> = (1..=3).map(|it| (it, state_report(it, known()))).collect();
-    let spare = reports.get_mut(&3).expect("it is there");
+    let spare = reports.get_mut(&3).expect("it exists");
     spare.replicas[0] =
         ReplicaStateReport { activity: None, is_complete: false, ..spare.replicas[0] };
     reports
@@ -133,7 +133,7 @@ fn rebuilt_counters_are_far_above_the_reported_ones() {
     let MetaRecord::Cluster(cluster) = &rebuilt.records[0] else { panic!("{rebuilt:?}") };
     assert_eq!((cluster.cluster, cluster.sets, cluster.replicas), (CLUSTER, 1, 2));
     assert!(cluster.initialized);
-    assert_eq!(cluster.incarnation_last, Incarnation(14 + JUMP), "server 4 is heard of");
+    assert_eq!(cluster.incarnation_last, Incarnation(14 + JUMP), "server 4 is known");
     assert_eq!(cluster.version, ViewVersion(43 + JUMP));
     let MetaRecord::Server(server) = &rebuilt.records[1] else { panic!("{rebuilt:?}") };
     assert_eq!((server.entry.clone(), server.process, server.dead), (entry(1), 901, false));
@@ -186,7 +186,7 @@ fn a_missing_server_blocks_the_rebuild() {
     // The same applies if one of its two workers did not respond.
     let mut reports = healthy_reports();
     let second = ([127, 0, 0, 1], 8_000).into();
-    reports.get_mut(&2).expect("it is there").servers[1].workers.push(second);
+    reports.get_mut(&2).expect("it exists").servers[1].workers.push(second);
     assert_eq!(
         evaluate(reports),
         Err(vec![RebuildBlocker::Silent { server: ServerId(2), sets: vec![SET] }])
@@ -196,7 +196,7 @@ fn a_missing_server_blocks_the_rebuild() {
 #[test]
 fn an_unlisted_member_of_the_newest_configuration_is_required() {
     let mut reports = healthy_reports();
-    reports.get_mut(&1).expect("it is there").sets[0] = set_entry(Some(configuration(6, 1, &[4])));
+    reports.get_mut(&1).expect("it exists").sets[0] = set_entry(Some(configuration(6, 1, &[4])));
     let rebuild = with_reports(reports);
     assert_eq!(rebuild.expected(), (1..=4).map(ServerId).collect::<Vec<_>>());
     assert_eq!(rebuild.silent(), [ServerId(4)]);
@@ -207,7 +207,7 @@ fn an_unlisted_member_of_the_newest_configuration_is_required() {
 #[test]
 fn a_member_without_its_data_does_not_count() {
     let mut reports = healthy_reports();
-    reports.get_mut(&2).expect("it is there").replicas[0].is_complete = false;
+    reports.get_mut(&2).expect("it exists").replicas[0].is_complete = false;
     assert_eq!(
         evaluate(reports),
         Err(vec![RebuildBlocker::NoCopy { member: member(2), sets: vec![SET] }])
@@ -231,7 +231,7 @@ fn disk_reports_are_sufficient() {
     let known = || configuration(5, 1, &[2]);
     let older = configuration(4, 2, &[1]);
     let all = || vec![recovered(1, known()), recovered(2, older.clone()), recovered(3, known())];
-    let rebuilt = started(all()).evaluate().expect("all memory is there");
+    let rebuilt = started(all()).evaluate().expect("no server has lost its data");
     assert_eq!(set_row(&rebuilt).configuration, Some(configuration(5 + JUMP, 1, &[2])));
     assert_eq!((rebuilt.cluster, rebuilt.sets), (CLUSTER, 1));
     assert_eq!(rebuilt.servers, [member(1), member(2), member(3)]);
@@ -287,7 +287,7 @@ fn a_recovered_server_counts_before_any_other_knows_its_incarnation() {
         newcomer
     });
     let rebuild = started(unheard.into_iter().chain([recovered(3, known())]).collect());
-    let rebuilt = rebuild.evaluate().expect("all memory is there");
+    let rebuilt = rebuild.evaluate().expect("no server has lost its data");
     let row = set_row(&rebuilt).configuration.as_ref().expect("it has one");
     assert!(row.members().all(|it| it.incarnation == later), "{row:?}");
 }
@@ -349,14 +349,14 @@ fn disks_and_cluster_toml_agree_on_the_number_of_key_sets() {
 fn a_different_or_dead_incarnation_does_not_count() {
     let later = Member { server: ServerId(2), incarnation: Incarnation(99) };
     let mut reports = healthy_reports();
-    let mut second = reports.remove(&2).expect("it is there");
+    let mut second = reports.remove(&2).expect("it exists");
     second.servers[1].incarnation = later.incarnation;
     let mut rebuild = with_reports(reports);
     rebuild.on_state_report(later, WorkerId(0), second).expect("the report is valid");
     let gap = RebuildBlocker::Replaced { member: member(2), by: later, sets: vec![SET] };
     assert_eq!(rebuild.evaluate(), Err(vec![gap]));
     let mut reports = healthy_reports();
-    reports.get_mut(&3).expect("it is there").dead.push(member(2));
+    reports.get_mut(&3).expect("it exists").dead.push(member(2));
     assert_eq!(
         evaluate(reports),
         Err(vec![RebuildBlocker::DeclaredDead { member: member(2), sets: vec![SET] }])
@@ -367,18 +367,18 @@ fn a_different_or_dead_incarnation_does_not_count() {
 fn a_proposed_learner_counts_as_a_member() {
     let proposing = || {
         let mut reports = healthy_reports();
-        reports.get_mut(&1).expect("it is there").replicas[0].proposed = Some(member(4));
+        reports.get_mut(&1).expect("it exists").replicas[0].proposed = Some(member(4));
         reports
     };
     let gap = RebuildBlocker::Silent { server: ServerId(4), sets: vec![SET] };
     assert_eq!(evaluate(proposing()), Err(vec![gap]));
     let mut reports = proposing();
     reports.insert(4, state_report(4, configuration(5, 1, &[2])));
-    let rebuilt = evaluate(reports).expect("the learner is there");
+    let rebuilt = evaluate(reports).expect("the learner has reported");
     assert_eq!(set_row(&rebuilt).configuration, Some(configuration(5 + JUMP, 1, &[2])));
     // Only the primary of the newest configuration proposes.
     let mut reports = healthy_reports();
-    reports.get_mut(&2).expect("it is there").replicas[0].proposed = Some(member(4));
+    reports.get_mut(&2).expect("it exists").replicas[0].proposed = Some(member(4));
     assert!(evaluate(reports).is_ok());
 }
 
@@ -387,11 +387,11 @@ fn the_newest_configuration_counts_even_from_a_non_member() {
     // Only server 3, which is not a member, knows that server 2 became the sole primary.
     let newest = configuration(9, 2, &[]);
     let mut reports = healthy_reports();
-    reports.get_mut(&3).expect("it is there").sets[0] = set_entry(Some(newest));
-    let rebuilt = evaluate(reports.clone()).expect("its only member is there");
+    reports.get_mut(&3).expect("it exists").sets[0] = set_entry(Some(newest));
+    let rebuilt = evaluate(reports.clone()).expect("its only member has reported");
     assert_eq!(set_row(&rebuilt).configuration, Some(configuration(9 + JUMP, 2, &[])));
     assert_eq!(set_row(&rebuilt).target, [ServerId(2)]);
-    reports.get_mut(&2).expect("it is there").replicas[0].is_complete = false;
+    reports.get_mut(&2).expect("it exists").replicas[0].is_complete = false;
     assert_eq!(
         evaluate(reports),
         Err(vec![RebuildBlocker::NoCopy { member: member(2), sets: vec![SET] }])
@@ -402,7 +402,7 @@ fn the_newest_configuration_counts_even_from_a_non_member() {
 fn servers_must_agree_on_cluster_key_sets_and_replicas() {
     let other = ClusterId([8; 16]);
     let mut reports = healthy_reports();
-    reports.get_mut(&3).expect("it is there").cluster = other;
+    reports.get_mut(&3).expect("it exists").cluster = other;
     let both = vec![(CLUSTER, vec![ServerId(1), ServerId(2)]), (other, vec![ServerId(3)])];
     assert_eq!(evaluate(reports), Err(vec![RebuildBlocker::Clusters { clusters: both }]));
     let mut rebuild = with_reports(healthy_reports());
@@ -414,7 +414,7 @@ fn servers_must_agree_on_cluster_key_sets_and_replicas() {
     assert!(matches!(gaps[..], [RebuildBlocker::Clusters { .. }]), "{gaps:?}");
     let mut reports = healthy_reports();
     let more = SetEntry { set: KeySet(1), ..set_entry(None) };
-    reports.get_mut(&3).expect("it is there").sets.push(more);
+    reports.get_mut(&3).expect("it exists").sets.push(more);
     let gaps = evaluate(reports).expect_err("they differ");
     assert!(matches!(gaps[..], [RebuildBlocker::KeySets { .. }]), "{gaps:?}");
     let copies = |it: u16| {
@@ -423,7 +423,7 @@ fn servers_must_agree_on_cluster_key_sets_and_replicas() {
         rebuild.evaluate()
     };
     assert_eq!(copies(1), Err(vec![RebuildBlocker::Copies { said: 1, fewest: 2 }]));
-    assert!(copies(3).is_ok(), "a copy may be missing");
+    assert!(copies(3).is_ok(), "a replica may be missing");
 }
 
 #[test]
@@ -434,7 +434,7 @@ fn uninitialized_and_unknown_key_sets_are_not_invented() {
     assert_eq!(evaluate(reports), Err(vec![nothing]));
     // If all servers have restarted and report nothing, their disks may still hold everything.
     let rebuild = started((1..=3).map(newcomer).collect());
-    let gaps = rebuild.evaluate().expect_err("nobody has a standing");
+    let gaps = rebuild.evaluate().expect_err("no server has a standing");
     let anew = (1..=3).map(ServerId).collect();
     assert_eq!(gaps, [RebuildBlocker::Nothing { silent: Vec::new(), restarted_empty: anew }]);
     assert!(!gaps[0].is_transient() && !gaps[0].to_string().contains("aside"), "{}", gaps[0]);
@@ -451,7 +451,7 @@ fn a_lost_key_set_stays_lost_and_requires_no_member() {
     let mut reports = healthy_reports();
     reports.values_mut().for_each(|it| it.sets[0] = lost.clone());
     // The newest view counts, although server 1 does not know of the loss.
-    reports.get_mut(&1).expect("it is there").sets[0].state = SetState::Available;
+    reports.get_mut(&1).expect("it exists").sets[0].state = SetState::Available;
     let rebuilt = evaluate(reports).expect("its members are proven dead");
     assert_eq!(set_row(&rebuilt).state, SetState::Lost);
     assert_eq!(set_row(&rebuilt).configuration, Some(configuration(5 + JUMP, 4, &[])));
@@ -482,7 +482,7 @@ fn a_restarted_server_does_not_become_a_member_of_a_lost_key_set() {
 fn disconnects_and_changed_reports_require_another_round() {
     let first = with_reports(healthy_reports());
     let mut again = first.again();
-    assert_eq!(again.silent().len(), 3, "a new round begins with nobody");
+    assert_eq!(again.silent().len(), 3, "a new round begins with no reports");
     let (me, old) = (member(1), state_report(1, configuration(5, 1, &[2])));
     again.on_state_report(me, WorkerId(0), old).expect("an answer of the first round");
     assert_eq!(again.silent().len(), 3);
@@ -498,7 +498,7 @@ fn disconnects_and_changed_reports_require_another_round() {
     };
     assert!(said(healthy_reports()).repeats(&first));
     let mut reports = healthy_reports();
-    reports.get_mut(&2).expect("it is there").sets[0] = set_entry(Some(configuration(6, 2, &[])));
+    reports.get_mut(&2).expect("it exists").sets[0] = set_entry(Some(configuration(6, 2, &[])));
     assert!(!said(reports).repeats(&first));
     let mut gone = said(healthy_reports());
     gone.on_disconnected(member(2), WorkerId(0));
@@ -532,7 +532,7 @@ fn key_sets_below_min_write_copies_are_reported() {
     reports.values_mut().for_each(|it| it.sets[0] = set_entry(Some(configuration(6, 1, &[]))));
     let mut rebuild = with_reports(reports);
     rebuild.settings.min_write_copies = 2;
-    let rebuilt = rebuild.evaluate().expect("its only member is there");
+    let rebuilt = rebuild.evaluate().expect("its only member has reported");
     assert_eq!(rebuilt.below_floor, [SET]);
     assert_eq!(set_row(&rebuilt).ex_member, None);
 }

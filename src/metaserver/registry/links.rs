@@ -74,7 +74,7 @@ impl Registry {
         self.worker_links.get_mut(&server).map(std::mem::take).unwrap_or_default().into_values()
     }
 
-    /// Stops routing messages to a dead server. A fenced process may still run, so it is told to
+    /// Stops routing messages to a dead server. A fenced process may still run, so it is ordered to
     /// exit.
     pub(crate) fn disconnect(&mut self, outbox: &mut Outbox, server: ServerId, is_fenced: bool) {
         for link in self.take_routes(server).filter(|_| is_fenced) {

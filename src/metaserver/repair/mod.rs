@@ -21,8 +21,8 @@
 //!
 //! The steps are not a script. Each pass compares the ledger with the servers' reports and does
 //! whatever is missing, and every message is retried until its effect is visible. So the state of
-//! [`Repair`] is only a cache of queries and timers, a restart during any step resumes by itself,
-//! and a lost message costs only time.
+//! [`Repair`] is only a cache of queries and timers, a restart during any step resumes
+//! automatically, and a lost message costs only time.
 //!
 //! Invariant: every change of a configuration goes through `Repair::install`, which advances the
 //! epoch and discards all queries and commands of the previous epoch.
@@ -151,7 +151,8 @@ impl Repair {
         has_resigned
     }
 
-    /// Forgets what the previous incarnation of `server` reported and was sent.
+    /// Discards the reports from the previous incarnation of `server`, and the record of commands
+    /// sent to it.
     pub(crate) fn on_registered(&mut self, server: ServerId) {
         self.stale_replicas.retain(|&(holder, _), _| holder != server);
         self.surplus_notices.forget(server);

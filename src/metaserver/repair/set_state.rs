@@ -1,6 +1,6 @@
 //! The volatile repair state of one key set: pending queries, commands and timers.
 //!
-//! None of it is needed after a restart. The ledger determines what has to be done, and the queries
+//! None of it is needed after a restart. The ledger determines the remaining work, and the queries
 //! are sent again.
 
 use std::collections::{BTreeMap, BTreeSet};

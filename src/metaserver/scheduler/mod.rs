@@ -46,7 +46,7 @@ struct IdleTimers {
     next_timeout: Time,
 }
 
-/// How an input affects scheduling, judged by its type alone.
+/// How an input affects scheduling, based only on its type.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct InputClass {
     pub(crate) is_tick: bool,

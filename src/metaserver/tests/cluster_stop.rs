@@ -92,7 +92,7 @@ fn a_stop_changes_no_key_set() {
         end(&mut cluster, server);
     }
     assert_eq!(report(&mut cluster).phase, StopPhase::Over);
-    assert_eq!(cluster.exited, None, "whoever asked has to hear of it");
+    assert_eq!(cluster.exited, None, "the requester must be notified");
     cluster.run(Span::from_millis(10_000));
     assert_eq!(cluster.exited, Some(Vec::new()));
     only_deaths(&cluster, before);
@@ -144,7 +144,7 @@ fn a_disconnected_server_is_awaited_and_then_reported() {
         cluster.send(server, ToMeta::Quiesced);
         end(&mut cluster, server);
     }
-    // A server whose link broke reconnects, is told to exit, and does.
+    // A server whose link broke reconnects, receives the exit command, and exits.
     assert_eq!(report(&mut cluster).phase, StopPhase::Ending);
     let (link, member) = (cluster.new_link(), cluster.member(3));
     cluster.fake(3).link = link;
@@ -152,7 +152,7 @@ fn a_disconnected_server_is_awaited_and_then_reported() {
     assert!(was_sent(&cluster, 3, &ToServer::Halt));
     cluster.input(MetaInput::ServerDown { link });
     cluster.run(Span::from_millis(3_000));
-    assert_eq!(cluster.exited, Some(vec![ServerId(3)]), "nobody knows whether it runs");
+    assert_eq!(cluster.exited, Some(vec![ServerId(3)]), "it is unknown whether it runs");
 }
 
 #[test]

@@ -112,7 +112,7 @@ fn handovers_wait_for_the_copies_and_are_bounded() {
             _ => 0,
         });
         let ordered: usize = orders.sum();
-        assert!(!copying || ordered == 0, "handed over before the copies are there");
+        assert!(!copying || ordered == 0, "handed over before the copies completed");
         most = most.max(ordered);
         cluster.step();
     }

@@ -100,7 +100,7 @@ fn a_cloned_disk_waits_while_the_original_may_hold_a_lease() {
         }
         enroll(&mut cluster, first, Some(original), (ELSEWHERE, 4), 0);
         cluster.run(Span::from_millis(3_000));
-        assert!(!is_registered(&cluster, first), "its primary would answer reads beside another");
+        assert!(!is_registered(&cluster, first), "two primaries would serve reads");
         cluster.fake(second).serves = true;
         cluster.until("the copy is let in", |it| is_registered(it, first));
     }
@@ -116,7 +116,7 @@ fn a_moved_disk_is_admitted_once_the_old_process_times_out() {
     enroll(&mut cluster, 2, Some(members[1]), (ELSEWHERE, 5), 0);
     cluster.until("the moved disk is taken", |it| is_registered(it, 2));
     let moved = cluster.member(2);
-    assert!(cluster.configuration(0).contains(moved), "nobody else has what it holds");
+    assert!(cluster.configuration(0).contains(moved), "no other server has its data");
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn a_rolled_back_disk_does_not_count_and_waits_for_the_latest() {
     cluster.run(Span::from_millis(1_000));
     enroll(&mut cluster, 1, Some(members[0]), (ELSEWHERE, 4), 7);
     cluster.run(Span::from_millis(10_000));
-    assert!(!is_registered(&cluster, 1), "it would serve what was true once");
+    assert!(!is_registered(&cluster, 1), "it would serve stale data");
     let needed = MetaEvent::Delayed {
         server: ServerId(1),
         delay: RegistrationDelay::Needed { member: members[0] },
@@ -296,7 +296,7 @@ fn an_incarnation_that_was_never_issued_proves_the_state_outdated() {
     let asked = |(it, message): &(_, ToServer)| {
         *it == link && matches!(message, ToServer::ReportState { .. })
     };
-    assert!(older.sent.iter().any(asked), "it is asked what it knows");
+    assert!(older.sent.iter().any(asked), "it is asked for its state");
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Goal: the number of active servers and the primaries follow a sustained load, and converge; a
-//! dry run changes nothing, and predicts what its command does.
+//! dry run changes nothing, and predicts the effect of its command.
 //! Method: fake servers report a load for each key set every second.
 
 use tandem_protocol::message::{

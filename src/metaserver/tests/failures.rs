@@ -24,7 +24,7 @@ fn cluster() -> MetaHarness {
 }
 
 #[test]
-fn promotion_waits_while_a_member_hears_the_primary() {
+fn promotion_waits_while_a_member_reaches_the_primary() {
     let mut cluster = cluster();
     cluster.fake(1).up = false;
     cluster.fake(2).receives_heartbeats.insert(ServerId(1));
@@ -192,7 +192,7 @@ fn a_complaint_is_only_a_reason_to_ask() {
     let complaint = ToMeta::FollowerUnresponsive { member, sets: vec![(KeySet(0), Epoch(1))] };
     cluster.send(1, complaint);
     cluster.run(Span::from_millis(500));
-    assert!(cluster.configuration(0).contains(member), "the metaserver hears it");
+    assert!(cluster.configuration(0).contains(member), "the metaserver receives its heartbeats");
     complain(&mut cluster, member);
     cluster.until("2 is removed", |it| !it.configuration(0).contains(member));
     // Both servers are alive, so the removed one should rejoin. The copy commands cost no epochs.
@@ -307,7 +307,7 @@ fn a_server_that_is_often_late_gets_a_longer_timeout() {
     };
     assert!(is_suspected(&mut cluster, 400));
     assert!(!is_suspected(&mut cluster, 400), "it has been as late before");
-    assert!(is_suspected(&mut cluster, 3_000), "patience has an end");
+    assert!(is_suspected(&mut cluster, 3_000), "the timeout is bounded");
 }
 
 #[test]
@@ -317,7 +317,7 @@ fn an_overdue_server_with_a_closed_port_is_suspected_at_once() {
     let member = cluster.member(1);
     cluster.input(MetaInput::Refused { member });
     cluster.run(Span::from_millis(100));
-    assert_eq!(cluster.status().servers[0].state, ServerState::Up, "it is heard");
+    assert_eq!(cluster.status().servers[0].state, ServerState::Up, "it is responsive");
     cluster.fake(1).up = false;
     cluster.run(Span::from_millis(150));
     assert_eq!(cluster.status().servers[0].state, ServerState::Up);

@@ -1,5 +1,5 @@
 //! Goal: a metaserver whose disk is full takes no step, reports only durable state, refuses every
-//! change, and resumes by itself when there is space.
+//! change, and resumes automatically when there is space.
 //! Method: a server dies while the disk accepts no writes.
 
 use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, ToMeta};

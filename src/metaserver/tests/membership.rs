@@ -11,7 +11,7 @@ use super::targets::{is_settled, share};
 
 const NEW: ServerId = ServerId(7);
 
-/// The number of listed servers and the new server's replica count, once all moves have ended.
+/// The number of listed servers and the new server's replica count, once all moves have completed.
 fn settled(cluster: &mut MetaHarness) -> (usize, usize) {
     cluster.restart_meta();
     cluster.run(Span::from_millis(20_000));

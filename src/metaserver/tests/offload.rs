@@ -18,7 +18,7 @@ struct Measured {
     cluster: MetaHarness,
     capacities: Vec<u64>,
     levels: Vec<SpaceLevel>,
-    /// The first server's used bytes, regardless of what it gives up.
+    /// The first server's used bytes, regardless of the replicas that move away.
     stuck_at: Option<u64>,
     /// Each `NotInTarget` notice, as a server and a key set.
     notified: Vec<(ServerId, KeySet)>,
@@ -121,7 +121,10 @@ fn only_the_necessary_key_sets_move_and_none_returns() {
     measured.until("the first server has room", |it| it.level(1) < SpaceLevel::High);
     measured.until("all is whole", Measured::is_settled);
     assert_eq!((measured.held(1).len(), measured.moves()), (6, 2));
-    assert_eq!(measured.copies_min, 2, "the new copy comes before the old one goes");
+    assert_eq!(
+        measured.copies_min, 2,
+        "the new replica is added before the old replica is removed"
+    );
     let before = measured.cluster.status().sets;
     measured.run(400);
     assert_eq!(measured.cluster.status().sets, before, "nothing moves any more");
@@ -130,7 +133,7 @@ fn only_the_necessary_key_sets_move_and_none_returns() {
 #[test]
 fn a_primary_hands_over_before_it_is_removed() {
     let mut measured = Measured::born(4, 1, &[150, 10_000, 10_000, 10_000]);
-    assert_eq!(measured.held(1), [0], "as the only copy");
+    assert_eq!(measured.held(1), [0], "as the only replica");
     measured.capacities[0] = 100;
     measured.until("the first server holds nothing", |it| it.held(1).is_empty());
     measured.until("all is whole", Measured::is_settled);
@@ -157,19 +160,19 @@ fn receivers_below_the_soft_threshold_are_preferred() {
     assert_eq!((measured.held(2).len(), measured.held(3).len()), (8, 9));
     let mut tight = Measured::born(12, 2, &[850, 1_020, 850]);
     tight.until("all is whole below", |it| it.level(2) == SpaceLevel::Soft && it.is_settled());
-    assert_eq!(tight.held(2).len(), 9, "where there is no other, that will do");
+    assert_eq!(tight.held(2).len(), 9, "it is accepted if there is no alternative");
 }
 
 #[test]
 fn moves_are_limited_until_their_space_is_freed() {
     let mut measured = Measured::born(48, 2, &[10_000, 100_000, 100_000]);
-    // The server stays full, regardless of what it gives up.
+    // The server stays full, regardless of the replicas that move away.
     measured.stuck_at = Some(9_900);
     measured.until("sets move", |it| it.moves() > 0);
     measured.run(350);
-    assert_eq!((measured.moves(), measured.held(1).len()), (4, 28), "who knows where it goes");
+    assert_eq!((measured.moves(), measured.held(1).len()), (4, 28), "its destination is unknown");
     measured.run(200);
-    assert_eq!((measured.moves(), measured.held(1).len()), (7, 25), "it goes on, but slowly");
+    assert_eq!((measured.moves(), measured.held(1).len()), (7, 25), "it continues slowly");
 }
 
 #[test]
@@ -210,11 +213,11 @@ fn no_replica_is_removed_while_a_target_server_is_suspected() {
         status.iter().find(|it| it.configuration.as_ref().is_some_and(|it| it.copies() == 3));
     let moved = moved.and_then(|it| it.configuration.clone()).expect("a move");
     let silent = moved.secondaries.iter().find(|it| it.server != ServerId(1));
-    measured.cluster.fake(silent.expect("the new copy").server.0).up = false;
+    measured.cluster.fake(silent.expect("the new replica").server.0).up = false;
     measured.run(20);
     measured.cluster.fake(1).departs = true;
     measured.run(100);
-    assert_eq!(measured.held(1).len(), 8, "it is the second copy");
+    assert_eq!(measured.held(1).len(), 8, "it is the second replica");
 }
 
 #[test]

@@ -226,7 +226,7 @@ fn a_crash_before_the_registration_reply_keeps_recovery_possible() {
     let recovered = restart_with_data(&mut cluster, 63, known);
     assert!(cluster.configuration(0).contains(recovered));
     let stale = restart_with_data(&mut cluster, 64, memory);
-    assert!(!cluster.configuration(0).contains(stale), "{stale} has an older memory");
+    assert!(!cluster.configuration(0).contains(stale), "{stale} has older state");
     let again = restart_with_data(&mut cluster, 65, memory);
     assert!(!cluster.configuration(0).contains(again), "repeating it proves nothing");
 }

@@ -87,7 +87,7 @@ fn a_restored_file_is_not_an_edit_but_new_content_with_an_old_time_is() {
     cluster.read_file(file(&cluster, (1, 5), &["a", "b", "d"]));
     assert_eq!(clients(&cluster), (3, "a c d".to_owned()));
     cluster.read_file(file(&cluster, (1, 30), &["a", "b"]));
-    assert_eq!(clients(&cluster), (4, "a c".to_owned()), "an edit may go back");
+    assert_eq!(clients(&cluster), (4, "a c".to_owned()), "an edit may revert a change");
 }
 
 #[test]

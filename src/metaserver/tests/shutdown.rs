@@ -65,7 +65,7 @@ fn a_secondary_stays_until_its_primary_confirms() {
     let other = 3 - primary;
     cluster.send(other, ToMeta::Leaving);
     cluster.run(Span::from_millis(150));
-    assert!(!holds_nothing(&mut cluster, other), "it has the last copy");
+    assert!(!holds_nothing(&mut cluster, other), "it has the last replica");
 }
 
 fn spawning() -> MetaOptions {

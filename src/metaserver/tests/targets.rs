@@ -61,7 +61,7 @@ fn survivors_replace_each_dead_server_until_there_are_too_few() {
     for dead in 1..=4 {
         kill(&mut cluster, dead);
         cluster.run(Span::from_millis(5_000));
-        assert_eq!(replaced(&cluster), usize::from(dead) - 1, "it may come back");
+        assert_eq!(replaced(&cluster), usize::from(dead) - 1, "it may return");
         cluster.until("all is whole", is_settled);
         // Primaries are rebalanced a few at a time.
         cluster.run(Span::from_millis(5_000));
@@ -161,7 +161,7 @@ fn an_unlisted_server_serves_until_its_replicas_have_moved() {
         cluster.step();
     }
     assert_eq!((share(&mut cluster, 1), fewest), ((0, 0), 2));
-    assert_eq!(state(&mut cluster), None, "nobody needs it any more");
+    assert_eq!(state(&mut cluster), None, "it is no longer needed");
     assert!(is_settled(&mut cluster));
     assert_even(&mut cluster, &[2, 3, 4]);
 }
@@ -176,7 +176,7 @@ fn a_drained_server_is_emptied_and_gets_its_share_again() {
     assert_eq!(drain(&mut cluster, 9, true), unknown);
     assert_eq!(drain(&mut cluster, 1, true), ClusterAnswer::Moving { left: 12 });
     let needed = ClusterAnswer::Refused(ClusterRefusal::Needed(ServerId(2)));
-    assert_eq!(drain(&mut cluster, 2, true), needed, "two copies need two servers");
+    assert_eq!(drain(&mut cluster, 2, true), needed, "two replicas need two servers");
     cluster.restart_meta();
     cluster.until("it is empty", |cluster| share(cluster, 1).1 == 0 && is_settled(cluster));
     assert_eq!(drain(&mut cluster, 1, true), ClusterAnswer::Moving { left: 0 });
@@ -245,7 +245,11 @@ fn replicas_in_a_shared_zone_are_dropped_first() {
         let two = |set: &u16| it.configuration(*set).copies() == 2;
         let left: Vec<u16> = (0..12).filter(two).collect();
         let zone_conflicts = zone_conflicts(it);
-        assert_eq!(zone_conflicts, 12 - left.len(), "the copies that are left are apart");
+        assert_eq!(
+            zone_conflicts,
+            12 - left.len(),
+            "the remaining replicas are in different zones"
+        );
         left.len() == 12
     });
 }

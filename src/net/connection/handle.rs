@@ -209,7 +209,7 @@ impl Connection {
         &self.shared.hello
     }
 
-    /// The answer to the `Hello`.
+    /// The reply to the `Hello`.
     #[must_use]
     pub fn ack(&self) -> &HelloAck {
         &self.shared.ack

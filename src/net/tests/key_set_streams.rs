@@ -63,7 +63,11 @@ fn a_full_stream_does_not_block_others() {
         for _ in 0..MEBIBYTES {
             assert_eq!(wire::decode_peer(&next(&mut full, Kind::Peer).await), Ok(chunk()));
         }
-        assert_eq!(run_of(&next(&mut full, Kind::Peer).await), 7, "what came while it was full");
+        assert_eq!(
+            run_of(&next(&mut full, Kind::Peer).await),
+            7,
+            "the message that arrived while it was full"
+        );
         assert_eq!(pair.dialled.queued_bytes(), 0);
     });
 }

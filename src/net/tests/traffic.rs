@@ -360,11 +360,11 @@ fn a_restart_is_noticed_at_once() {
         let dialled = dialler.dial(address, &identity(SERVER_1), hello()).await.expect("accepted");
         let mut events = tap(dialled);
         crash.send(()).expect("it runs");
-        thread.join().expect("it ends");
+        thread.join().expect("it finishes");
         let (_, crash, thread) = crashable_server(address, server);
         assert_eq!(end(&mut events).await, CloseReason::Restarted);
         crash.send(()).expect("it runs");
-        thread.join().expect("it ends");
+        thread.join().expect("it finishes");
     });
 }
 
@@ -390,13 +390,13 @@ fn a_thousand_connections_notice_a_restart_at_once() {
             connections.extend(dials.join_all().await.into_iter().map(tap));
         }
         crash.send(()).expect("it runs");
-        thread.join().expect("it ends");
+        thread.join().expect("it finishes");
         let (_, crash, thread) = crashable_server(address, server);
         for (number, events) in connections.iter_mut().enumerate() {
             // Without a stateless reset, the reason would be a timeout.
             assert_eq!(end(events).await, CloseReason::Restarted, "connection {number}");
         }
         crash.send(()).expect("it runs");
-        thread.join().expect("it ends");
+        thread.join().expect("it finishes");
     });
 }

@@ -78,14 +78,14 @@ sections! {
     /// Key sets that have lost data.
     2 "losses" losses: Vec<SetLoss>,
     3 "lost_early_writes" lost_writes: Vec<LostWrites>,
-    /// Missing replicas, and what happens next.
+    /// Missing replicas, and the next action for each.
     4 "shortages" shortages: Vec<ReplicaShortage>,
     /// The usage of the servers that measure it.
     5 "space" spaces: Vec<(ServerId, SpaceUsage)>,
     /// The metaserver's own disk.
     6 "metaserver" metaserver_space: Option<MetaserverSpace>,
     7 "certificates" certificates: Option<CredentialsReport>,
-    /// Servers that the metaserver started and that have not come back.
+    /// Servers that the metaserver started and that have not restarted.
     8 "ended_processes" process_exits: Vec<ProcessExit>,
     /// How long each server may be silent before it is suspected.
     9 "failure_timeouts" failure_timeouts: Vec<(ServerId, Span)>,

@@ -54,7 +54,7 @@ impl fmt::Display for CertificateIdError {
 
 impl std::error::Error for CertificateIdError {}
 
-/// What is known about a revoked certificate. Enforcement uses only the certificate's ID.
+/// The details of a revoked certificate. Enforcement uses only the certificate's ID.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct RevokedCertificate {
     /// The holder, spelled by `Revocations::holder`. None if the certificate was revoked by ID.

@@ -33,7 +33,7 @@ pub struct SettingsReport {
     pub unsubscribed: Vec<ServerId>,
 }
 
-/// What `status` shows about the settings. Every client can read it.
+/// The summary of the settings in `status`. Every client can read it.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct SettingsStatus {
     pub version: u64,

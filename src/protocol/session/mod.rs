@@ -145,7 +145,7 @@ pub enum Failure {
     UnexpectedReply,
 }
 
-/// The stage that an operation had reached when it timed out.
+/// The phase that an operation had reached when it timed out.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub enum Waiting {
     /// Looking for the key set's primary.
@@ -237,7 +237,7 @@ impl SessionMachine {
         self.calls.len()
     }
 
-    /// What operation `call` is waiting for; none if it is not in flight.
+    /// The phase of operation `call`, or `None` if it is not in flight.
     #[must_use]
     pub fn waiting(&self, call: CallId) -> Option<Waiting> {
         self.calls.get(call).map(|it| it.phase.waiting())

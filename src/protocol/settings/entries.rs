@@ -55,7 +55,7 @@ impl ClusterSettings {
         lines
     }
 
-    /// What has to change to turn these settings into `other`.
+    /// The changes that turn these settings into `other`.
     #[must_use]
     pub fn difference(&self, other: &ClusterSettings) -> SettingsDiff {
         if self == other {

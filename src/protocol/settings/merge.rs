@@ -115,7 +115,7 @@ impl<'a, K: Clone + Ord, V: Clone + Eq> Sides<&'a BTreeMap<K, V>> {
 #[cfg(test)]
 mod tests {
     //! Goal: an edit of a current file gives exactly that file, and an edit of a stale file changes
-    //! only what it touches. Method: all triples of a few settings, and directed cases.
+    //! only the edited settings. Method: all triples of a few settings, and directed cases.
 
     use super::*;
     use crate::types::ServerId;

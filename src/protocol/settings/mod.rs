@@ -98,7 +98,7 @@ impl VersionedSettings {
         VersionedSettings { cluster: self.cluster, version: self.version, settings, revocations }
     }
 
-    /// Checks what a valid file guarantees, but a merge or a request does not.
+    /// Checks the limits that a valid file satisfies, but that a merge or a request may exceed.
     ///
     /// # Errors
     /// The first limit that is exceeded.

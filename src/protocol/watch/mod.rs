@@ -50,7 +50,7 @@ pub enum WatchStart {
     Resume(WatchPosition),
 }
 
-/// What a watch delivers.
+/// An event that a watch delivers.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum WatcherEvent {
     /// A committed change. Its age and its remaining TTL are as of `served_at`, or slightly before.
@@ -174,8 +174,8 @@ impl Watcher {
         }
     }
 
-    /// Makes `served_at` accurate even if an answer is delayed. A change after a pause then takes
-    /// one more round trip.
+    /// Makes `served_at` accurate even if a reply is delayed. A change after a pause then takes one
+    /// more round trip.
     pub fn use_precise_times(&mut self) {
         self.has_precise_times = true;
     }
@@ -313,7 +313,7 @@ impl Watcher {
         self.unsent.extend(self.in_flight.remove(&id).map(|it| (it.set, it.kind)));
     }
 
-    /// The answer to a query, which the host received at `now`.
+    /// Handles the reply to a query, which the host received at `now`.
     ///
     /// # Errors
     /// The server misbehaved. `next_query` returns the query again.
@@ -435,7 +435,7 @@ impl Watcher {
 
 impl Page {
     /// Tightens `served_at` with a later page that starts with the same change. The change has aged
-    /// by exactly the time between the two reads, so the probe's request and its answer bound
+    /// by exactly the time between the two reads, so the probe's request and its reply bound
     /// `served_at` from both sides. Returns the lower bound if another probe is needed.
     fn calibrate(&mut self, later: &Page, sent_at: Time, earliest: Option<Time>) -> Option<Time> {
         let (own, other) = self.changes.first().zip(later.changes.first())?;
@@ -449,8 +449,8 @@ impl Page {
         if self.served_at <= lower + ROUND_TRIP_MAX {
             return None;
         }
-        // Requests are small, and answers queue behind large values. If two requests agree, it is
-        // the answers that were delayed.
+        // Requests are small, whereas replies queue behind large values. If two requests agree, the
+        // delay was in the replies.
         if earliest.is_some_and(|it| lower <= it.min(bound) + ONE_WAY_MAX) {
             self.served_at = lower + ONE_WAY_MAX;
             return None;

@@ -1,4 +1,5 @@
-//! The position of a watch: exactly what it has delivered, so that another watch can resume it.
+//! The position of a watch: the exact extent of its delivered events, so that another watch can
+//! resume it.
 
 use std::collections::BTreeMap;
 

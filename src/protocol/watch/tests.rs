@@ -203,7 +203,7 @@ fn a_malformed_page_is_an_error_and_is_asked_for_again() {
 }
 
 /// The time of a change that is committed at 1 s, after queries with these times of sending and
-/// receiving, and these ages in their answers. All in milliseconds.
+/// receiving, and these ages in their replies. All in milliseconds.
 fn precise_time(queries: &[(u64, u64, u32)]) -> u64 {
     let at = |ms| Time(0) + Span::from_millis(ms);
     let mut cluster = Cluster::default();

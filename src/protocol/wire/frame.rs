@@ -36,7 +36,7 @@ pub const HEAD_BYTES: usize = LENGTH_BYTES + FIXED_BYTES;
 #[derive(Clone, Copy, Debug)]
 pub struct Frame<'a> {
     pub kind: Kind,
-    /// Matches an answer to its request; 0 in kinds without answers.
+    /// Matches a reply to its request; 0 in kinds without replies.
     pub request: u64,
     pub body: &'a [u8],
     /// The buffer that contains `body`.

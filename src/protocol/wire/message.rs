@@ -33,7 +33,7 @@ macro_rules! plain {
     };
 }
 
-/// Defines the two functions for a kind that matches answers to requests by their id.
+/// Defines the two functions for a kind that matches replies to requests by their id.
 macro_rules! numbered {
     ($kind:ident, $message:ty, $encode:ident, $decode:ident) => {
         /// Appends one frame of request `id`.

@@ -94,7 +94,8 @@ impl Subscriptions {
     /// Subscribes. Every change after the reply is delivered.
     ///
     /// # Errors
-    /// The name is no channel of keys, there are too many, or the cluster refuses the watch.
+    /// The name is not a keyspace channel, there are too many subscriptions, or the cluster refuses
+    /// the watch.
     pub async fn add(
         &mut self,
         server: &Rc<RespServer>,

@@ -25,7 +25,8 @@ use crate::server::RespServer;
 /// The maximum number of keys in concurrent groups. A session allows twice as many operations.
 const KEYS_IN_FLIGHT_MAX: usize = 2 * TRANSACTION_KEYS_MAX;
 
-/// An upper bound on what a key adds to an encoded transaction, besides its name and value.
+/// An upper bound on the bytes that a key adds to an encoded transaction, besides its name and
+/// value.
 const UPDATE_OVERHEAD_BYTES: usize = 24;
 
 /// Runs per-key commands that all have the same kind of operation.
@@ -227,7 +228,7 @@ async fn read(
         .collect()
 }
 
-/// Runs one operation per key concurrently, and returns the answers in order.
+/// Runs one operation per key concurrently, and returns the results in order.
 pub async fn submit_all<'a>(
     session: &Session,
     ops: impl IntoIterator<Item = (&'a Bytes, &'a KeyOp)>,

@@ -41,7 +41,7 @@ pub struct Program {
     pub writes: Writes,
 }
 
-/// What a script's `#!lua` line says about writes.
+/// The write mode that a script's `#!lua` line declares.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Writes {
     /// The script has no such line.

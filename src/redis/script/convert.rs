@@ -7,7 +7,7 @@ use super::budget::{BYTES_MAX, Limit, REPLY_DEPTH_MAX};
 use super::native::{Call, Host, as_number, truncate, until_nul};
 use crate::resp::reply::{Reply, RespVersion};
 
-/// What one element of a reply costs besides its text, including spare capacity of its list.
+/// The overhead of one reply element in addition to its text, including spare capacity of its list.
 const ELEMENT_BYTES: usize = 64;
 
 /// Longer error messages are truncated.

@@ -18,7 +18,7 @@ use crate::resp::reply::{Reply, RespVersion};
 /// Commands that are refused by name, because planning them can have side effects.
 const SCRIPTING: &[&str] = &["eval", "eval_ro", "evalsha", "evalsha_ro", "function", "script"];
 
-/// What every attempt of a script starts with, so that each attempt uses the same keys.
+/// The initial state of every attempt of a script, so that each attempt uses the same keys.
 #[derive(Clone)]
 pub struct Inputs {
     is_read_only: bool,

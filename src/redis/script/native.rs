@@ -12,7 +12,7 @@ use super::budget::{Budget, Limit, Tier};
 use super::execution::Execution;
 use super::failure::position;
 
-/// What the native functions of one interpreter share.
+/// The state that the native functions of one interpreter share.
 pub struct Host {
     pub budget: Budget,
     execution: RefCell<Option<Execution>>,

@@ -36,7 +36,7 @@ struct MatchPosition {
     item: usize,
 }
 
-/// What to try or undo when the rest of the pattern does not match.
+/// The backtracking step to take when the rest of the pattern does not match.
 enum Choice {
     /// `*`, `+` and `?`: give back one character, down to the offset `shortest`.
     Shorter {

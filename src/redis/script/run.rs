@@ -73,7 +73,7 @@ pub async fn run(script: &Script, transaction: &mut Transaction) -> Result<Reply
 impl Run<'_> {
     async fn attempts(&mut self, transaction: &mut Transaction) -> Result<Reply, Aborted> {
         let script = self.script;
-        // Undeclared keys stay out of the caller's transaction until the script has ended.
+        // Undeclared keys stay out of the caller's transaction until the script has finished.
         let mut base = transaction.clone();
         let mut undeclared = Undeclared::default();
         let (mut tier, mut restarts) = (Tier::SMALL, 0);

@@ -51,7 +51,7 @@ pub struct Replica {
 /// The role of a replica, with the state that is valid only in that role.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 enum Role {
-    /// Neither a member nor a learner. The replica may still hold an old copy of the data.
+    /// Neither a member nor a learner. The replica may still hold stale data.
     Unassigned,
     Primary(Box<Primary>),
     Secondary(Secondary),

@@ -250,7 +250,7 @@ impl Replica {
         self.state.seal_report()
     }
 
-    /// The report of an old copy that `keep_for` has moved past the loss epoch of `lost`.
+    /// The report of a stale replica that `keep_for` has moved past the loss epoch of `lost`.
     pub(crate) fn kept_report(&self, lost: &Configuration) -> Option<ToMeta> {
         let seal =
             Seal { set: self.set(), epoch: self.epoch(), loss_epoch: self.state.loss_epoch() };

@@ -212,7 +212,7 @@ impl Replica {
         state.report_seal(ctx);
     }
 
-    /// Keeps the old copy of a key set that was lost in `epoch`, so that a configuration of
+    /// Keeps the stale replica of a key set that was lost in `epoch`, so that a configuration of
     /// `loss_epoch` does not clear it (rule 12). Returns true once that decision is durable.
     pub(crate) fn keep_for(
         &mut self,

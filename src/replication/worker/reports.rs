@@ -20,7 +20,7 @@ impl Worker {
         self.meta.send_heartbeat(&reports, self.limits.datagram_sets_max, effects);
     }
 
-    /// Reports this worker's old copies of the lost key sets among `sets` (rule 12).
+    /// Reports this worker's stale replicas of the lost key sets among `sets` (rule 12).
     pub(super) fn report_old_copies(&self, sets: &[SetEntry], effects: &mut Vec<WorkerEffect>) {
         let copies: Vec<StaleReplica> = sets
             .iter()

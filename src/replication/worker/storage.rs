@@ -6,7 +6,7 @@
 //! takes a final one.
 //!
 //! A replica's size is reported when it changes, in each new epoch, and on each new link (rule 36).
-//! The metaserver therefore has the current primary's figures, and an idle worker sends nothing.
+//! The metaserver therefore has the current primary's sizes, and an idle worker sends nothing.
 
 use std::collections::BTreeMap;
 

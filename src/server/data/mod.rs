@@ -5,8 +5,8 @@
 //!   worker 0 ... worker n: runtime, endpoint, DriverHandle<Worker, WorkerRuntime>
 //! ```
 //!
-//! Worker 0 registers the process. The other workers start with the metaserver's answer. The
-//! process ends once every worker may exit, or at once if the metaserver refuses it.
+//! Worker 0 registers the process. The other workers start with the metaserver's reply. The process
+//! exits once every worker has stopped, or immediately if the metaserver refuses it.
 
 mod access;
 mod batch;
@@ -81,7 +81,7 @@ pub(super) enum WorkerReport {
     /// The worker requests a new generation for the disk, and waits for it.
     AgeRequested {
         worker: WorkerId,
-        /// The worker ends after this generation.
+        /// The worker exits after this generation.
         last: bool,
     },
     StopDelayed {
@@ -108,7 +108,7 @@ pub(super) enum WorkerReport {
 /// Runs one server until it may exit.
 ///
 /// # Errors
-/// The server cannot start, or the metaserver refuses it. The message says what to do.
+/// The server cannot start, or the metaserver refuses it. The message includes the remedy.
 pub fn run(config: &ClusterConfig, id: ServerId) -> Result<()> {
     open_files::raise();
     process::record_executable();
@@ -135,7 +135,7 @@ pub fn run(config: &ClusterConfig, id: ServerId) -> Result<()> {
 }
 
 /// Test builds only: like `run`, but within the current `LocalSet` and as process number `process`.
-/// A message on `stop` stands for a signal. Dropping the `LocalSet` kills the server.
+/// A message on `stop` simulates a signal. Dropping the `LocalSet` kills the server.
 ///
 /// # Errors
 /// As for `run`.
@@ -178,10 +178,10 @@ struct MainThread {
     /// The number of workers that are still running.
     waiting: usize,
     /// Worker 0 has flushed its data. It gets its final generation once all other workers have
-    /// ended.
+    /// exited.
     wants_final_age: bool,
     stopping: bool,
-    /// The process restarts in place once all workers have ended.
+    /// The process restarts in place once all workers have exited.
     is_restarting: bool,
     watchdog: Watchdog,
 }
@@ -322,7 +322,7 @@ impl MainThread {
         Ok(self.waiting == 0)
     }
 
-    /// Gives worker 0 its final generation if all other workers have ended.
+    /// Gives worker 0 its final generation if all other workers have exited.
     fn grant_final_age_if_due(&mut self) {
         if self.wants_final_age && self.waiting == 1 {
             self.wants_final_age = false;
@@ -458,19 +458,19 @@ impl Workers {
 
     fn register(&mut self, inherits: Option<Incarnation>, stored: Vec<StoredSet>) {
         if let Some(register) = self.register.take() {
-            // A worker that failed has reported it.
+            // If the worker has failed, it has already reported the error.
             let _ = register.send(thread::Recovered { inherits, stored });
         }
     }
 
     fn attach(&mut self, identity: &thread::ProcessIdentity) {
         for start in self.starts.drain(..) {
-            // A worker that failed has reported it.
+            // If the worker has failed, it has already reported the error.
             let _ = start.send(identity.clone());
         }
     }
 
-    /// Ends the workers that still wait for an identity, and returns their number.
+    /// Cancels the workers that still wait for an identity, and returns their number.
     fn cancel_unstarted(&mut self) -> usize {
         std::mem::take(&mut self.starts).len()
     }
@@ -483,7 +483,7 @@ impl Workers {
 
     fn send(&self, worker: WorkerId, command: thread::WorkerCommand) {
         if let Some(commands) = self.commands.get(usize::from(worker.0)) {
-            // A worker that failed has reported it.
+            // If the worker has failed, it has already reported the error.
             let _ = commands.send(command);
         }
     }
@@ -502,7 +502,7 @@ fn watch_signals(reports: WorkerReports, watchdog: Watchdog) -> Result<()> {
     inherited::disable_default_termination();
     std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
         runtime.block_on(async {
-            // Some children may have ended before this thread listened for SIGCHLD.
+            // Some children may have exited before this thread listened for SIGCHLD.
             inherited::reap_children();
             let mut feeding = std::pin::pin!(watchdog.feed());
             loop {
@@ -532,13 +532,13 @@ fn watch_signals(reports: WorkerReports, watchdog: Watchdog) -> Result<()> {
 mod tests {
     //! Goal: a server counts as recovered if and only if every worker has all the data that it
     //! acknowledged, and the final generation covers the writes of every worker.
-    //! Method: made-up worker reports and state directory records.
+    //! Method: synthetic worker reports and state directory records.
 
     use super::*;
 
     #[test]
     fn the_final_age_is_granted_after_all_other_workers_have_ended() {
-        let directory = tempfile::tempdir().expect("a folder");
+        let directory = tempfile::tempdir().expect("a directory");
         let mut workers = Workers { register: None, starts: Vec::new(), commands: Vec::new() };
         let (command, mut commands) = mpsc::unbounded_channel();
         workers.commands.push(command);

@@ -186,14 +186,14 @@ impl WorkerRuntime {
     pub fn prepare_restart(&self) {
         let reports = self.reports.clone();
         std::thread::spawn(move || {
-            // The main thread is gone only when the process ends.
+            // The main thread drops its receiver only when the process exits.
             let _ =
                 reports.send(WorkerReport::RestartRequested { version: process::check_restart() });
         });
     }
 
     pub fn report(&self, report: WorkerReport) {
-        // The main thread is gone only when the process ends.
+        // The main thread drops its receiver only when the process exits.
         let _ = self.reports.send(report);
     }
 

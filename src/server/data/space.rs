@@ -212,15 +212,15 @@ mod tests {
 
     #[test]
     fn the_fuller_of_capacity_and_file_system_counts() {
-        let all = gauge(Engine::Durable, None).measure(SpaceLevel::Ok).expect("a folder");
+        let all = gauge(Engine::Durable, None).measure(SpaceLevel::Ok).expect("a directory");
         assert_eq!(all.of, Resource::Disk);
         assert!(all.used > 0 && all.used <= all.capacity, "{all:?}");
-        let own = gauge(Engine::Durable, Some(1)).measure(SpaceLevel::Ok).expect("a folder");
+        let own = gauge(Engine::Durable, Some(1)).measure(SpaceLevel::Ok).expect("a directory");
         assert_eq!(
             (own.level, own.capacity),
             (SpaceLevel::Hard, 1),
             "its files are more than a byte"
         );
-        assert!(own.used < all.used, "{own:?} beside {all:?}");
+        assert!(own.used < all.used, "{own:?} compared with {all:?}");
     }
 }

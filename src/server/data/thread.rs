@@ -91,7 +91,7 @@ impl WorkerThread {
         let worker = self.worker;
         let served = net::run_on_thread(serve(self)).map_err(anyhow::Error::from);
         if let Err(error) = served.flatten() {
-            // The main thread is gone only when the process ends.
+            // The main thread drops its receiver only when the process exits.
             let _ = reported.send(WorkerReport::Failed { worker, error });
         }
     }
@@ -123,7 +123,7 @@ async fn serve(thread: WorkerThread) -> Result<()> {
     // The endpoint is bound before registration: a registered server listens (rule 11).
     let endpoint = Rc::new(Endpoint::bind(address, context.credentials.clone(), options)?);
     let mut stored_data = StoredData::open(&context, worker)?;
-    // The main thread is gone only when the process ends.
+    // The main thread drops its receiver only when the process exits.
     let _ = reports.send(WorkerReport::Recovered {
         worker,
         identity: stored_data.identity(),
@@ -185,7 +185,7 @@ async fn serve(thread: WorkerThread) -> Result<()> {
     // Replies may still be in flight, so the endpoint stays open a little longer.
     let _ = tokio::time::timeout(LAST_REPLIES, std::future::pending::<()>()).await;
     endpoint.shutdown().await;
-    // The main thread is gone only when the process ends.
+    // The main thread drops its receiver only when the process exits.
     let _ = reports.send(WorkerReport::MayExit { worker });
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Decides when a server that has started has received its replicas, for `/readyz`.
+//! Decides when a newly started server has received its replicas, for `/readyz`.
 //!
 //! Only the metaserver knows the placement. A server therefore waits for every key set that is
 //! short of replicas and has none here, and gives up when nothing is copied to it. The warm-up
@@ -8,7 +8,7 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Member;
 use tandem_protocol::view::{SetState, View};
 
-/// After this long without a copy, the missing replicas are taken to belong on other servers.
+/// After this long without a resync, the missing replicas are assumed to belong on other servers.
 const QUIET: Span = Span::from_millis(5_000);
 
 /// The key sets that have fewer than `replicas` live replicas, and none on `member`.
@@ -29,8 +29,8 @@ pub struct Warmup {
 }
 
 impl Warmup {
-    /// Takes a sample. `is_pending` says that a copy is running, or that none can start because
-    /// the metaserver is unreachable.
+    /// Takes a sample. `is_pending` means that a resync is in progress, or that no resync can start
+    /// because the metaserver is unreachable.
     pub fn sample(&mut self, now: Time, awaited: usize, is_pending: bool) {
         let unchanged = self.last.filter(|&(before, _)| before == awaited && !is_pending);
         let since = unchanged.map_or(now, |(_, since)| since);
@@ -46,7 +46,7 @@ impl Warmup {
 #[cfg(test)]
 mod tests {
     //! Goal: a warm-up lasts while replicas arrive, and always ends once they do not.
-    //! Method: views by hand, and samples on a clock by hand.
+    //! Method: hand-built views, and samples on a simulated clock.
 
     use tandem_protocol::types::ClusterId;
     use tandem_replication::worker::harness::configuration;

@@ -91,7 +91,7 @@ impl EtcdClient {
             let attempt = CallAttempt { endpoint, round, timeout_max };
             let error = match self.send_as_user(attempt, method, &body) {
                 Err(error @ CallError::Unavailable(_)) => unavailable.insert(error).clone(),
-                // The refusal is not final while an unavailable member may come back.
+                // The refusal is not final while an unavailable member may recover.
                 Err(error @ CallError::MemberRefused(_)) => unavailable.clone().unwrap_or(error),
                 outcome => return outcome,
             };

@@ -16,7 +16,7 @@ pub const KIND: u8 = 255;
 /// The TTL of a registration, which survives an etcd leader election.
 const TTL_SECONDS: u64 = 5;
 
-/// What a standby publishes about itself.
+/// The entry that a standby publishes about itself.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct StandbyRegistration {
     pub id: u16,

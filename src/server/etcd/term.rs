@@ -53,10 +53,10 @@ struct EtcdLease {
     end: Mutex<LeaseState>,
 }
 
-/// Whether a lease has ended, and the callback to run when it does.
+/// Whether a lease has expired, and the callback to run when it does.
 enum LeaseState {
     Active(Option<Box<dyn FnOnce(String) + Send>>),
-    /// The lease has ended for this reason.
+    /// The lease was lost for this reason.
     Ended(String),
 }
 

@@ -235,8 +235,7 @@ impl FrameHandler for ClientRequestReader {
         }
         let (connection, facts) = (self.connection.clone(), self.facts.clone());
         spawn_local(async move {
-            // No answer means that the metaserver is stopping. The client sees its connection
-            // close.
+            // No reply means that the metaserver is stopping. The client sees its connection close.
             if let Ok(mut response) = answered.await {
                 if let ClusterAnswer::Overview(overview) = &mut response {
                     facts.add_to(overview);

@@ -24,7 +24,7 @@ const MARKERS: [(&str, &str); 5] = [
 /// Files that are overwritten even if their content is not recognized.
 const OVERWRITTEN: [&str; 6] = [LOCK, PROCESS, SPAWNED, RESET_SEED, SETTINGS, LOG_BEFORE];
 
-/// What a worker's directory contains. `lost+found` is in the root of a mounted disk.
+/// The contents of a worker's directory. `lost+found` is in the root of a mounted disk.
 const WORKER_ENTRIES: [&str; 4] = ["log", "store", "damaged", "lost+found"];
 
 /// A file in `directory` that a process would destroy, if Tandem has never used the directory.

@@ -280,7 +280,7 @@ async fn a_free_lock_proves_the_death_of_its_last_holder() {
     let foreign = |result: Result<StateDir, DeathUnproven>| {
         matches!(result, Err(DeathUnproven::WrongDirectory { .. }))
     };
-    assert!(foreign(spawner.prove_dead(member(3), own)), "no server was ever there");
+    assert!(foreign(spawner.prove_dead(member(3), own)), "no server ever existed");
     assert!(!dir.exists(), "a check creates no directory");
 
     let held = StateDir::lock(&dir).expect("free");

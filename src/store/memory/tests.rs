@@ -288,7 +288,7 @@ fn a_late_chunk_neither_overwrites_nor_resurrects() {
 
     engine.drop_tombstones(SET);
     engine.store_chunk(SET, all, revision(6), &chunk);
-    assert!(engine.get(SET, b"deleted").is_some(), "the tombstone was what held it back");
+    assert!(engine.get(SET, b"deleted").is_some(), "only the tombstone blocked it");
 }
 
 #[test]

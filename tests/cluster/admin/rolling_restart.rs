@@ -38,7 +38,7 @@ fn check_rolling_restart(plan: &ClusterSpec) {
             .expect("the process stops gracefully");
         if !plan.spawn {
             let status = cluster.exit_status(Role::Server(server));
-            assert!(status.is_some_and(|it| it.success()), "it ended with {status:?}");
+            assert!(status.is_some_and(|it| it.success()), "it exited with {status:?}");
             cluster.start_server(server).expect("the binary starts");
         }
         wait::until("the server's next incarnation", RECOVERY_TIMEOUT, || {
@@ -150,7 +150,7 @@ fn a_server_keeps_running_if_its_new_binary_is_broken() {
     let client = client(&cluster);
     until_healthy(&client);
     let before = incarnation(&client, ServerId(1));
-    fs::remove_file(&program).expect("it is there");
+    fs::remove_file(&program).expect("it exists");
     fs::write(&program, "half a file").expect("there is free space");
     cluster.set_binary(Path::new(BINARY));
 

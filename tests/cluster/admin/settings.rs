@@ -1,7 +1,7 @@
 //! Cluster settings: stored with a version, and never undone by a stale file.
 //!
 //! Goal: a withdrawn permission stays withdrawn after a takeover, a restore of the metaserver's
-//! state and a rebuild; `admin config` and `status` show what is in effect.
+//! state and a rebuild; `admin config` and `status` show the effective settings.
 //! Method: real processes. Each later metaserver starts with the file from before the change.
 
 use std::fs;

@@ -108,12 +108,12 @@ fn check_stop_and_restart(plan: &ClusterSpec) {
     for role in roles {
         wait::until("the child's exit", RECOVERY_TIMEOUT, || {
             let status = cluster.exit_status(role).ok_or_else(|| format!("{role:?} runs"))?;
-            assert!(status.success(), "{role:?} ended with {status}");
+            assert!(status.success(), "{role:?} exited with {status}");
             Ok(())
         });
     }
     let ended = count(&cluster, &["status=\"exit status: 0\""]);
-    assert_eq!(ended, if plan.spawn { 3 } else { 0 }, "the metaserver saw other ends");
+    assert_eq!(ended, if plan.spawn { 3 } else { 0 }, "the metaserver saw other exits");
     assert_eq!(count_changes(&cluster), changes, "something was changed on the way down");
     cluster.start_all().expect("the binary starts");
     until_progress(&load, 100);
@@ -184,7 +184,7 @@ fn servers_that_are_stopped_together_keep_their_data() {
     for server in servers {
         wait::until("the server's exit", RECOVERY_TIMEOUT, || {
             let status = cluster.exit_status(server).ok_or_else(|| format!("{server:?} runs"))?;
-            assert!(status.success(), "{server:?} ended with {status}");
+            assert!(status.success(), "{server:?} exited with {status}");
             Ok(())
         });
     }

@@ -151,7 +151,7 @@ fn a_corrupt_or_incomplete_backup_is_rejected() {
     }
     flip(&file);
     done(&cluster, &["admin", "verify-backup", text(&directory)]);
-    std::fs::rename(directory.join("manifest.json"), directory.join("other")).expect("it is there");
+    std::fs::rename(directory.join("manifest.json"), directory.join("other")).expect("it exists");
     let (code, _, errors) = run(&cluster, &["admin", "verify-backup", text(&directory)]);
     assert!(code == 5 && errors.contains("not a complete backup"), "{code}: {errors}");
 }

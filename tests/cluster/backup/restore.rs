@@ -141,7 +141,7 @@ fn an_interrupted_restore_reports_its_progress_and_can_be_finished() {
             _ => Ok(()),
         });
         kill_process(Pid::from_child(&child), signal).expect("the restore is running");
-        let output = child.wait_with_output().expect("the restore ends");
+        let output = child.wait_with_output().expect("the restore finishes");
         let errors = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(code), "{errors}");
         let (_, rest) = errors.split_once("incomplete: ").expect("the progress is reported");

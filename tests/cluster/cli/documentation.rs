@@ -1,6 +1,6 @@
 //! The shell sessions in the README and the tutorial.
 //!
-//! Goal: every command works, and prints what the page shows.
+//! Goal: every command works, and prints the documented output.
 //! Method: the `console` blocks of a page run in one shell, in private network and PID namespaces.
 //! Numbers may differ, and `...` matches any lines or words. `.ci/run` covers the README's
 //! `tools/quickstart` and `tools/test`.

@@ -30,7 +30,7 @@ fn commands_are_typed_and_completed() {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
-        .expect("`script` is there (apt install bsdutils)");
+        .expect("`script` is installed (apt install bsdutils)");
     let mut keyboard = terminal.stdin.take().expect("a pipe");
     let mut screen = terminal.stdout.take().expect("a pipe");
     let shown = Arc::new(Mutex::new(String::new()));

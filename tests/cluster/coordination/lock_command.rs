@@ -220,7 +220,7 @@ fn a_command_is_stopped_when_its_key_is_replaced() {
 }
 
 #[test]
-fn a_contender_tries_once_or_says_why_it_waits() {
+fn a_contender_tries_once_or_reports_why_it_waits() {
     let fixture = Fixture::start();
     let once = |name| fixture.lock_with("", &[name, "--wait", "0s"], "exit 9");
     assert_eq!(once("free").exit_code(), Some(9));

@@ -44,7 +44,7 @@ impl Contest {
                 let mut lock = block_on(session.lock("the lock", holder, TTL)).expect("in time");
                 if lock.is_held() {
                     let before = inside.swap(number, Ordering::SeqCst);
-                    assert_eq!(before, 0, "{number} holds it beside {before}");
+                    assert_eq!(before, 0, "{number} and {before} both hold the lock");
                     tokens.lock().expect("no holder fails").push(lock.token());
                     inside.store(0, Ordering::SeqCst);
                 }

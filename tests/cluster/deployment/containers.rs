@@ -16,7 +16,7 @@ use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
 
-/// `unshare` options for a new PID namespace. Each test decides what /proc shows.
+/// `unshare` options for a new PID namespace. Each test controls the contents of /proc.
 const PID_NAMESPACE: &str = "--pid --fork --kill-child";
 
 fn script(path: PathBuf, text: &str) -> PathBuf {

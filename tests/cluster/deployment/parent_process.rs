@@ -1,6 +1,6 @@
 //! Processes that inherit an unusual environment from their parent.
 //!
-//! Goal: the metaserver, servers and clients either work with what they inherit (signal
+//! Goal: the metaserver, servers and clients either work with their inherited environment (signal
 //! dispositions, streams, umask, limits, user, working directory, variables), or fail with a cause
 //! and a remedy. SIGTERM stops each of them gracefully.
 //! Method: a wrapper script changes one property and executes the binary. In one cluster the
@@ -69,7 +69,7 @@ fn assert_clean_exit(cluster: &mut TestCluster, role: Role) {
     let status = wait::until("the child's exit", RECOVERY_TIMEOUT, || {
         cluster.exit_status(role).ok_or_else(|| format!("{role:?} runs"))
     });
-    assert!(status.success(), "{role:?} ended with {status}");
+    assert!(status.success(), "{role:?} exited with {status}");
 }
 
 /// SIGTERM stops a waiting client, even if its parent ignored or blocked the signal.

@@ -118,7 +118,7 @@ fn the_compose_file_matches_its_cluster_configuration() {
     let addresses = config.addresses();
     service(&addresses.meta.advertise);
     for server in config.servers() {
-        assert!(!server.spawn, "it would end with the metaserver's container");
+        assert!(!server.spawn, "it would exit with the metaserver's container");
         let ours = service(&addresses.servers[&server.id].advertise[0]);
         assert!(ours.contains(&format!("\"--id\", \"{}\"", server.id.0)), "{ours}");
     }

@@ -106,7 +106,7 @@ impl Round {
             }
             let item = answer.expect("it was answered").item;
             let found = item.map(|it| String::from_utf8_lossy(&it.value).into_owned());
-            assert_eq!(found.as_ref(), Some(&value), "{key} is not what was written");
+            assert_eq!(found.as_ref(), Some(&value), "{key} differs from the written value");
         }
     }
 

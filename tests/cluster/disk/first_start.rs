@@ -66,7 +66,7 @@ impl Victim {
         ];
         let completes_before = self.has_started(self.start(&environment));
         assert!(self.has_started(self.start(&[])), "after a cut before change {cut}");
-        std::fs::remove_dir_all(&self.state).expect("it was made");
+        std::fs::remove_dir_all(&self.state).expect("it was created");
         completes_before
     }
 }
@@ -125,7 +125,7 @@ fn a_server_starts_after_every_crash_point() {
         });
         let servers: Vec<Victim> = servers.collect();
         check_every_crash_point(&cluster, &servers);
-        assert!(cluster.process(Role::Meta).is_ok(), "the metaserver is still there");
+        assert!(cluster.process(Role::Meta).is_ok(), "the metaserver is still running");
     });
 }
 

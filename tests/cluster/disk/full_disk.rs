@@ -118,7 +118,7 @@ fn above_the_highest_threshold_only_growing_writes_are_rejected() {
     isolated(|| {
         let (cluster, mut disk, client, session) = filled("320m");
         let before = epochs(&client);
-        assert!(!is_refused(&session, "while there is room"));
+        assert!(!is_refused(&session, "while there is space"));
         // A checkpoint may finish meanwhile and free the files that it replaced, so keep growing
         // the filler file.
         wait::until("the last threshold", RECOVERY_TIMEOUT, || {
@@ -161,7 +161,7 @@ fn above_the_highest_threshold_only_growing_writes_are_rejected() {
         });
         disk.give(u64::MAX);
         wait::until("free space, without intervention", RECOVERY_TIMEOUT, || {
-            let refused = is_refused(&session, "there is room again");
+            let refused = is_refused(&session, "space is free again");
             (!refused).then_some(()).ok_or_else(|| "it is refused".to_owned())
         });
         assert_eq!(epochs(&client), before, "a full server is not a failed one");

@@ -39,7 +39,7 @@ fn assert_same(found: &[Value], expected: &[Value]) {
     assert_eq!(found.len(), expected.len());
 }
 
-/// What the version printed before it stopped.
+/// The output of the released version before it stopped.
 fn expected(version: &str) -> Vec<Value> {
     json_lines(&output(Command::new("xz").arg("-dc").arg(kept(&format!("{version}.json.xz")))))
 }

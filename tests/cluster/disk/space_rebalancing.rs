@@ -60,7 +60,7 @@ fn store(session: &Session, number: u32) {
                 assert_eq!(server, SMALL);
                 Err("it is full".to_owned())
             }
-            Err(other) => panic!("only what grows is refused: {other}"),
+            Err(other) => panic!("only writes that grow the data are refused: {other}"),
         }
     });
 }

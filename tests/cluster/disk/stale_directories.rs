@@ -79,7 +79,7 @@ fn with_old_copy(cluster: &mut TestCluster, client: &Client) -> (PathBuf, PathBu
 }
 
 #[test]
-fn a_server_on_an_old_copy_of_its_disk_serves_no_old_value() {
+fn a_server_on_an_old_disk_snapshot_serves_no_stale_value() {
     let mut cluster = pair();
     let client = client(&cluster);
     let (state, night) = with_old_copy(&mut cluster, &client);
@@ -138,7 +138,7 @@ fn admin(cluster: &TestCluster, arguments: &[&str]) -> (Option<i32>, Value, Stri
 }
 
 #[test]
-fn a_lost_cluster_is_restored_from_an_old_copy_of_a_disk() {
+fn a_lost_cluster_is_restored_from_an_old_disk_snapshot() {
     let mut cluster = pair();
     let client = client(&cluster);
     let (state, night) = with_old_copy(&mut cluster, &client);
@@ -166,7 +166,7 @@ fn a_lost_cluster_is_restored_from_an_old_copy_of_a_disk() {
         let known = printed["sets"].as_array().map_or(0, Vec::len);
         if (code, known) == (Some(5), sets) { Ok(()) } else { Err(format!("{known}: {message}")) }
     });
-    // A restart of the server that holds the old copy changes nothing.
+    // A restart of the server that holds the stale directory changes nothing.
     cluster.kill(Role::Server(first)).expect("a running server");
     cluster.start_server(first).expect("the binary starts");
     wait::until("the way back", RECOVERY_TIMEOUT, || {

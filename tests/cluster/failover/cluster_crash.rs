@@ -74,6 +74,6 @@ fn a_server_with_a_corrupt_log_resyncs() {
     until_progress(&load, 200);
     until_healthy(&client);
     let aside = cluster.directory().join("state/server-1/worker-0.aside");
-    assert!(aside.exists(), "what is damaged is put aside");
+    assert!(aside.exists(), "corrupt data is moved aside");
     load.finish(&client).expect("no guarantee is violated");
 }

@@ -2,8 +2,8 @@
 //!
 //! Goal: after a restart the server's replicas equal the others, deletes included, and the transfer
 //! is a small fraction of a full resync. A server that lost its log gets a full resync.
-//! Method: the primaries' logs show what was transferred. Finally all other servers stop, and every
-//! key is read from the server that rejoined.
+//! Method: the primaries' logs show the amount transferred. Finally all other servers stop, and
+//! every key is read from the server that rejoined.
 
 use std::collections::BTreeMap;
 
@@ -74,7 +74,7 @@ fn copied(cluster: &TestCluster) -> (u32, u32, u64) {
     sum
 }
 
-/// Kills the server, writes what it misses, restarts it, and returns what was copied.
+/// Kills the server, writes while it is down, restarts it, and returns the amount of data copied.
 fn miss_writes(
     cluster: &mut TestCluster,
     client: &Client,
@@ -107,7 +107,7 @@ fn miss_writes(
 }
 
 #[test]
-fn a_returning_server_gets_only_what_it_missed() {
+fn a_returning_server_receives_only_the_missed_writes() {
     let plan = ClusterSpec { spawn: false, ..ClusterSpec::default() };
     let mut cluster = TestCluster::start(&ClusterSpec { logs_each_key_set: true, ..plan });
     let client = client(&cluster);

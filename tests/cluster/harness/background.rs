@@ -19,7 +19,7 @@ pub struct Background {
     pub stderr: Stream,
 }
 
-/// What a process has written to one of its outputs.
+/// The captured standard output or standard error of a process.
 pub struct Stream {
     text: Arc<Mutex<String>>,
     /// The end of the last match of `until`.

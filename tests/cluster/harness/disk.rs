@@ -21,7 +21,7 @@ impl Disk {
     }
 
     pub fn file(at: &Path) -> File {
-        File::create(at.join("foreign")).expect("a file can be made on the small disk")
+        File::create(at.join("foreign")).expect("a file can be created on the small disk")
     }
 
     pub fn resize(&self, size: &str) {

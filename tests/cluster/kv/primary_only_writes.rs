@@ -39,7 +39,7 @@ fn the_status_of_a_primary_only_write_is_known_after_a_failover() {
             })
             .collect();
         cluster.kill(Role::Server(victim)).expect("a running server");
-        writers.into_iter().flat_map(|it| it.join().expect("a writer ends")).collect()
+        writers.into_iter().flat_map(|it| it.join().expect("a writer finishes")).collect()
     });
     assert!(written.len() > WRITERS * WRITES / 2, "most writes are answered");
     until_healthy(&client);

@@ -21,7 +21,7 @@ fn a_raised_limit_takes_effect_once_every_server_has_it() {
     let client = client(&cluster);
     until_healthy(&client);
     let path = cluster.config().path().to_path_buf();
-    let text = std::fs::read_to_string(&path).expect("it is there");
+    let text = std::fs::read_to_string(&path).expect("it exists");
     let raised = format!("{text}\n[limits]\nvalue_bytes_max = \"3MiB\"\n");
     std::fs::write(&path, raised).expect("the directory is writable");
     let value = cluster.directory().join("value");

@@ -62,7 +62,7 @@ fn until_gone(client: &Client) {
         if left == 0 { Ok(()) } else { Err(format!("{left} left")) }
     });
     wait::until("the expiry of the counter", RECOVERY_TIMEOUT, || {
-        if key_exists(client, "counter") { Err(String::from("it is there")) } else { Ok(()) }
+        if key_exists(client, "counter") { Err(String::from("it still exists")) } else { Ok(()) }
     });
     assert_eq!((count(client, "long "), count(client, "kept ")), (KEYS, KEYS));
 }

@@ -91,7 +91,7 @@ fn a_watch_delivers_every_change_once_and_in_order() {
     let seen = following.join().expect("it follows");
     for (writer, (stored, last)) in written.iter().enumerate() {
         let seen = seen.get(&key(writer)).cloned().unwrap_or_default();
-        assert!(seen.is_sorted_by(|a, b| a < b), "writer {writer}: a change came twice or late");
+        assert!(seen.is_sorted_by(|a, b| a < b), "writer {writer}: a change arrived twice or late");
         let missing: Vec<_> = stored.iter().filter(|it| !seen.contains(it)).collect();
         assert!(missing.is_empty(), "writer {writer} of {last}: never delivered: {missing:?}");
         assert!(stored.len() > 20, "writer {writer} did little: {stored:?}");

@@ -63,7 +63,7 @@ impl Setup {
         EtcdRows::open(self.cluster.config(), "a test", report).expect("a term")
     }
 
-    /// Ends the term of `rows`, and returns what the next metaserver reads.
+    /// Ends the term of `rows`, and returns the records that the next metaserver reads.
     fn stored(&self, rows: &EtcdRows) -> Vec<MetaRecord> {
         rows.term().resign();
         self.open().records()

@@ -39,7 +39,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// Attempts to leave the journal without space. Most succeed.
 const ATTEMPTS_MAX: usize = 10;
 
-/// What the metaserver logs when a commit starts and stops waiting for space.
+/// The metaserver's log messages when a commit starts and stops waiting for space.
 const WAITS: &str = "is full: free some space; failovers and configuration changes are blocked";
 const CONTINUES: &str = "can write its state again";
 
@@ -160,7 +160,7 @@ fn durable_epochs(cluster: &TestCluster) -> Vec<Epoch> {
     records.iter().filter_map(epoch).collect()
 }
 
-/// What the cluster reported while a recovery waited for space.
+/// The cluster's reports while a recovery waited for space.
 struct Reports {
     status: Status,
     durable_epochs: Vec<Epoch>,

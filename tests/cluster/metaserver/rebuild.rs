@@ -97,7 +97,7 @@ fn check_rebuild(plan: &ClusterSpec) {
     assert_eq!((code, &printed["rebuilt"]), (Some(0), &Value::Bool(true)), "{printed}");
     assert_eq!(printed["servers"].as_array().map(Vec::len), Some(3), "{printed}");
     let (code, _) = rebuild(&cluster, &[]);
-    assert_eq!(code, Some(5), "what is there is not rebuilt over");
+    assert_eq!(code, Some(5), "a rebuild does not overwrite existing state");
     until_progress(&load, 200);
     cluster.start_meta().expect("the binary starts");
     let status = until_healthy(&client);

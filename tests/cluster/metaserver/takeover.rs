@@ -106,7 +106,7 @@ fn a_standby_completes_an_interrupted_recovery() {
         wait::until("the metaserver's death", RECOVERY_TIMEOUT, || {
             if cluster.has_exited(role(1)) { Ok(()) } else { Err("it still runs".to_owned()) }
         });
-        cluster.disarm_meta_failpoint().expect("the mark is there");
+        cluster.disarm_meta_failpoint().expect("the marker exists");
         waits.push(until_responsive(&client));
         wait::until("the end of the recovery", RECOVERY_TIMEOUT, || {
             let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
@@ -163,10 +163,10 @@ fn a_paused_metaserver_changes_nothing_when_it_resumes() {
 #[test]
 fn the_state_moves_to_etcd_and_back() {
     let (mut cluster, _etcd) = create_cluster();
-    let text = std::fs::read_to_string(cluster.config().path()).expect("it is there");
+    let text = std::fs::read_to_string(cluster.config().path()).expect("it exists");
     let in_files = text.replace("store = \"etcd\"\n", "");
-    let (in_files, _) = in_files.split_once("\n[[standby]]").expect("there is one");
-    let etcd = &text[text.find("\n[etcd]").expect("there is one")..];
+    let (in_files, _) = in_files.split_once("\n[[standby]]").expect("one exists");
+    let etcd = &text[text.find("\n[etcd]").expect("one exists")..];
     let in_files = format!("{in_files}{etcd}");
     cluster.rewrite(&in_files).expect("a valid configuration");
     cluster.start_meta().expect("the process starts");

@@ -34,7 +34,7 @@ fn until(client: &Client, prefix: &str, is_allowed: bool) {
 }
 
 #[test]
-fn clients_can_do_only_what_the_rules_allow() {
+fn clients_are_limited_by_the_access_rules() {
     let mut cluster = TestCluster::start(&ClusterSpec::default());
     let client = client(&cluster);
     until_healthy(&client);

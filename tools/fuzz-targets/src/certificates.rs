@@ -45,7 +45,7 @@ fn as_files(data: &[u8]) {
     let file = FILE.get_or_init(|| {
         std::env::temp_dir().join(format!("tandem-fuzz-{}.pem", std::process::id()))
     });
-    std::fs::write(file, data).expect("the temporary folder is writable");
+    std::fs::write(file, data).expect("the temporary directory is writable");
     match Credentials::load(file, file, file) {
         Ok(credentials) => round_trip(credentials.identity()),
         Err(error) => assert!(!error.to_string().is_empty()),

@@ -20,7 +20,7 @@ pub fn parse(data: &[u8]) {
     }
 }
 
-/// Checks what every user of a configuration relies on.
+/// Checks the invariants that every user of a configuration relies on.
 fn check(config: &ClusterConfig) {
     assert!(config.key_sets() >= 1 && config.replicas() >= 1);
     assert!(config.min_write_copies() <= config.replicas());

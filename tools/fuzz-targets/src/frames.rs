@@ -19,7 +19,7 @@ pub fn stream(data: &[u8]) {
         state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
         1 + (state >> 27) as usize
     };
-    // The receive buffer holds what has arrived, and a frame shares its memory.
+    // The receive buffer holds the received bytes, and a frame shares its memory.
     let unfragmented = within(16 * data.len() + 4_096, || cut(data, || data.len().max(1)));
     assert_eq!(unfragmented, cut(data, &mut piece), "frames depend on how the bytes were cut");
     for frame in &unfragmented.0 {
@@ -63,7 +63,7 @@ pub fn message(data: &[u8]) {
     check_round_trip(&FrameBuf { kind, request, body: Bytes::copy_from_slice(body) });
 }
 
-/// Decodes a frame as its kind says; a decoded message is encoded and decoded again.
+/// Decodes a frame according to its kind; a decoded message is encoded and decoded again.
 fn check_round_trip(frame: &FrameBuf) {
     // A short body may claim a long list: serde reserves at most 1 MiB for it, in each of the
     // nested lists. Entries may be larger in memory than on the wire.
@@ -73,11 +73,11 @@ fn check_round_trip(frame: &FrameBuf) {
             let Ok(message) = within(bytes_max, || $decode(frame)) else { return };
             let mut buffer = BytesMut::new();
             let encoded = $encode(&mut buffer, &Limits::default(), &message);
-            assert_eq!(encoded, Ok(()), "what was decoded cannot be encoded: {message:?}");
+            assert_eq!(encoded, Ok(()), "a decoded message cannot be encoded: {message:?}");
             let bytes = buffer.clone();
             let again = Decoder::new(Limits::default()).next(&mut buffer);
-            let again = again.expect("an encoded frame is a frame").expect("and a whole one");
-            assert!(buffer.is_empty(), "an encoded frame goes on after its end");
+            let again = again.expect("an encoded frame is a frame").expect("the frame is complete");
+            assert!(buffer.is_empty(), "an encoded frame has trailing bytes");
             assert_eq!($decode(&again).as_ref(), Ok(&message));
             let mut twice = BytesMut::new();
             assert_eq!($encode(&mut twice, &Limits::default(), &message), Ok(()));

@@ -55,7 +55,7 @@ fn choose() -> Target {
 fuzz_target!(
     init: {
         if let Some(directory) = std::env::var_os("TANDEM_FUZZ_SEEDS") {
-            seeds::write(directory.as_ref()).expect("the folder for the seeds is writable");
+            seeds::write(directory.as_ref()).expect("the seed directory is writable");
         }
     },
     |data: &[u8]| TARGET.get_or_init(choose)(data)

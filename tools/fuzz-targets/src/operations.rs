@@ -12,7 +12,7 @@ pub fn records(data: &[u8]) {
     let mut records = of_text(data, Layout::Verbatim);
     let lines = (1..).zip(data.split(|&byte| byte == b'\n')).filter(|it| !it.1.is_empty());
     for (number, line) in lines {
-        match records.next().expect("every line is told of") {
+        match records.next().expect("every line yields a record") {
             Ok((key, value)) => assert_eq!([&key[..], b"\t", &value[..]].concat(), line),
             Err(message) => assert!(message.starts_with(&format!("line {number} ")), "{message}"),
         }

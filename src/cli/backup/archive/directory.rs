@@ -118,8 +118,8 @@ impl ArchiveDirectory {
     }
 }
 
-/// Fails unless the directory is empty, apart from what an archiver that was killed at its start
-/// leaves: an empty lock file, and beside it empty segment directories.
+/// Fails unless the directory is empty. An archiver that was killed at startup leaves an empty lock
+/// file and empty segment directories, and those are allowed.
 fn refuse_other_files(path: &Path) -> Result<(), CommandError> {
     let lock = fs::symlink_metadata(path.join(LOCK));
     let has_lock = lock.is_ok_and(|it| it.is_file() && it.len() == 0);

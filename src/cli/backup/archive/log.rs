@@ -84,7 +84,7 @@ impl ArchiveLogWriter {
         Ok(ArchiveLogWriter { out: BufWriter::new(file), offset: START, synced: START })
     }
 
-    /// Continues after the `Complete` record at `checkpoint`, and discards what follows it.
+    /// Continues after the `Complete` record at `checkpoint`, and truncates the rest of the file.
     pub fn reopen(path: &Path, checkpoint: Range<u64>) -> io::Result<ArchiveLogWriter> {
         let mut file = File::options().read(true).write(true).open(path)?;
         lock(&file)?;
@@ -122,7 +122,7 @@ impl ArchiveLogWriter {
         Ok(self.synced)
     }
 
-    /// Closes the file, and discards what follows `length`.
+    /// Truncates the file to `length`, and closes it.
     pub fn close(self, length: u64) -> io::Result<()> {
         let (file, _buffered) = self.out.into_parts();
         file.set_len(length)?;
@@ -142,7 +142,7 @@ pub enum ArchiveLogError {
 
 impl From<io::Error> for ArchiveLogError {
     fn from(error: io::Error) -> ArchiveLogError {
-        // An archiver truncates what follows its last checkpoint when it starts or stops.
+        // An archiver truncates the log to its last checkpoint when it starts or stops.
         if error.kind() == io::ErrorKind::UnexpectedEof {
             ArchiveLogError::Short
         } else {
@@ -283,7 +283,7 @@ impl ArchiveLogReader {
         };
         let length = (1 + fields.len() - text.len()) as u64 + u64::from(text_bytes);
         let end = offset + FRAME_BYTES as u64 + length;
-        // In the faulty record itself, the length may be what is corrupt.
+        // In the faulty record, the length field itself may be corrupt.
         let has_length = offset == self.offset || frame[..4] == length.to_le_bytes()[..4];
         Ok(has_length
             && end <= self.length

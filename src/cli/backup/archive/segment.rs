@@ -122,7 +122,7 @@ pub struct Segment {
     pub marker: Marker,
     /// The first recovery point, if it is known.
     pub taken_ms: Option<u64>,
-    /// What is wrong with `segment.json` or `based.json`.
+    /// A description of any corruption in `segment.json` or `based.json`.
     pub damage: Option<String>,
 }
 

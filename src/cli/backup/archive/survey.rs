@@ -85,7 +85,7 @@ impl SegmentScan<'_> {
         survey
     }
 
-    /// Notes damage. The first one is reported.
+    /// Records corruption. Only the first occurrence is reported.
     pub fn damage(&mut self, damage: String) {
         if !self.is_damaged() {
             self.end = SegmentEnd::Damaged(damage);
@@ -96,7 +96,7 @@ impl SegmentScan<'_> {
         matches!(self.end, SegmentEnd::Damaged(_))
     }
 
-    /// The damage or the torn tail, with what is still restorable.
+    /// Describes the corruption or the torn tail, and the range that is still restorable.
     pub fn problem(&self) -> Option<String> {
         let problem = match &self.end {
             SegmentEnd::Closed | SegmentEnd::Open | SegmentEnd::Unknown => return None,

@@ -113,7 +113,7 @@ fn lock(archive: &Path) -> ArchiveDirectory {
     ArchiveDirectory::lock(archive).unwrap_or_else(|failure| panic!("{}", failure.message))
 }
 
-/// Does what an archiver does at its start.
+/// Performs an archiver's startup steps.
 fn start(archive: &Path, since: u64) {
     let directory = lock(archive);
     retention::apply(&directory, T0 + since, &AtomicBool::new(false)).expect("readable");

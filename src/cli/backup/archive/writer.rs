@@ -1,4 +1,4 @@
-//! Writes one segment: batches changes, writes checkpoints, and records what is durable.
+//! Writes one segment: batches changes, writes checkpoints, and records the durable length.
 //!
 //! A checkpoint syncs the changes, then the `Complete` record, then the length in the metadata.
 //! So after a crash the log is at least as long as the metadata says.
@@ -130,7 +130,7 @@ impl SegmentWriter {
         self.log.append(&ArchiveRecord::Changes { set: KeySet(set), changes })
     }
 
-    /// Notes that the base backup is complete. It has no write that is later than `now`.
+    /// Records that the base backup is complete. The backup has no write that is later than `now`.
     pub fn end_base(&mut self, now: Now) {
         self.timeline.observe(now);
         self.base_end_ms = Some(self.timeline.at(now.monotonic) + 1);

@@ -131,7 +131,7 @@ struct Bundle<'a> {
 }
 
 impl Bundle<'_> {
-    /// Writes a part, or notes why it is missing.
+    /// Writes a part of the bundle, or records why it is missing.
     fn add(&mut self, name: &str, content: Result<Vec<u8>, String>) -> Result<(), CommandError> {
         match content {
             Ok(content) => {

@@ -138,7 +138,7 @@ fn spawn_in_new_group(command: &mut Command) -> io::Result<Child> {
     let mut leader = placeholder.process_group(0).spawn()?;
     // The group exists until its leader is reaped.
     let child = command.process_group(Pid::from_child(&leader).as_raw_pid()).spawn();
-    // If this fails, the placeholder exits by itself and `Job::reap` reaps it.
+    // If this fails, the placeholder exits on its own and `Job::reap` reaps it.
     let _ = leader.kill().and_then(|()| leader.wait());
     child
 }

@@ -141,11 +141,11 @@ mod tests {
         let mut keeper = SupervisorLink { pipe: end, supervisor: getpid(), command: None };
         let mut supervisor = KeeperLink { pipe, _writer: writer, deadline: None, command: None };
         for time in 0..=20_000 {
-            keeper.set_deadline(Some(Time(time))).expect("the pipe has room");
+            keeper.set_deadline(Some(Time(time))).expect("the pipe is not full");
         }
         assert_eq!(supervisor.deadline(), Some(Time(20_000)));
         assert_eq!(supervisor.deadline(), Some(Time(20_000)));
-        keeper.set_deadline(None).expect("the pipe has room");
+        keeper.set_deadline(None).expect("the pipe is not full");
         assert_eq!(supervisor.deadline(), None);
     }
 }

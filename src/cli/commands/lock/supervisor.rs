@@ -134,7 +134,7 @@ impl Supervisor {
     }
 }
 
-/// The exit for a keeper that has ended while no command was running.
+/// The exit for a keeper that has exited while no command was running.
 fn exit_without_command(keeper: ExitStatus) -> Exit {
     match keeper.signal().map(Signal::from_named_raw) {
         None => Exit::Command(exit_code(keeper)),

@@ -56,7 +56,7 @@ impl Etcd {
         Ok(())
     }
 
-    /// Reports what only the end of the input shows.
+    /// Reports the errors that can only be detected at the end of the input.
     pub fn finish(&self, out: &mut Output) -> Result<(), String> {
         if self.has_entries && !self.has_values {
             let message = "all values of the etcd export are empty: was it made with --keys-only?";

@@ -8,7 +8,7 @@
 //!   replicas record it only on request.
 //!
 //! ```text
-//!   Scan <-> CatchUp --> Settle --nothing was written since the last answer----> Done
+//!   Scan <-> CatchUp --> Settle --nothing was written since the last reply-----> Done
 //!                          |                                                      ^
 //!                       OpenLog --> Drain the trail --> Bound --> Replay the log -+
 //! ```
@@ -92,7 +92,7 @@ impl Cursor {
 
 pub(super) struct Progress {
     phase: Phase,
-    /// None before the first answer.
+    /// None before the first reply.
     cursor: Option<Cursor>,
     /// The last key of the last page.
     after: Option<Key>,
@@ -180,7 +180,7 @@ impl Progress {
                 self.cursor = Some(Cursor::Trail(Revision { op: ends, ..position.revision() }));
                 match phase {
                     Phase::Settle if after.op == position.op => self.phase = Phase::Done,
-                    // Values that wait for the disk may be newer than the answer's position.
+                    // Values that wait for the disk may be newer than the reply's position.
                     Phase::Settle if self.has_log => self.phase = Phase::OpenLog,
                     Phase::Settle if ends == position.op => self.phase = Phase::Done,
                     _ => {}

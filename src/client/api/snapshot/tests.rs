@@ -1,7 +1,7 @@
 //! Goal: a snapshot terminates under constant writes and equals the key set at its revision, also
 //! when it is advanced to a chosen revision.
 //! Method: a model of a primary with tiny pages, which commits seeded transactions before every
-//! answer and keeps all of its history to compare with.
+//! reply and keeps all of its history to compare with.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -25,10 +25,10 @@ type State = BTreeMap<Key, (Value, Revision)>;
 struct Primary {
     seed: u64,
     draws: u64,
-    /// Writes between two answers.
+    /// Writes between two replies.
     load: u64,
     transaction_keys_max: u64,
-    /// The most keys in an answer of the trail.
+    /// The maximum number of keys in a reply from the trail.
     trail_keys_max: usize,
     refuses_watches: bool,
     /// The keys of each op; false = deleted.
@@ -181,7 +181,7 @@ fn filled(mut primary: Primary) -> Primary {
 #[test]
 fn a_snapshot_is_exact_and_terminates_under_constant_writes() {
     for seed in 0..60 {
-        // Transactions of up to 20 keys do not always fit into an answer of the trail.
+        // Transactions of up to 20 keys do not always fit into one reply from the trail.
         let (load, transaction_keys_max) = (seed % 4, [1, 6, 20][seed as usize % 3]);
         let primary = Primary { seed, load, transaction_keys_max, ..Primary::default() };
         let mut primary = filled(Primary { trail_keys_max: 16, ..primary });

@@ -51,7 +51,7 @@ fn name_latest(part: &Path) {
         let is_complete =
             |it: &u64| fs::metadata(tree.join(format!("v{it}"))).is_ok_and(|file| file.len() > 0);
         if tree.join("current").exists() {
-            let latest = (0..9_u64).rfind(is_complete).expect("it was made before");
+            let latest = (0..9_u64).rfind(is_complete).expect("it was created earlier");
             let content = [&latest.to_le_bytes()[..], &[0; 17]].concat();
             fs::write(tree.join("current"), content).expect("the write succeeds");
         }
@@ -90,7 +90,7 @@ fn an_incompletely_created_store_is_created_again() {
                 let to = part
                     .join(file.strip_prefix(&complete).expect("the path is inside the directory"));
                 if file.is_dir() {
-                    fs::create_dir(&to).expect("it is not there");
+                    fs::create_dir(&to).expect("it does not exist");
                 } else if is_empty && index + 1 == count && !file.ends_with("current") {
                     let begun = if file.ends_with("version") { "FJL" } else { "" };
                     fs::write(&to, begun).expect("the write succeeds");

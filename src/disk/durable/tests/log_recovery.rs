@@ -104,8 +104,8 @@ fn files_of_a_later_version_are_refused_and_unchanged() {
         let disk = SimDisk::default();
         let directory = || Box::new(disk.clone());
         let mut log = Log::open(directory(), 1, FILE_BYTES, |_| Ok(())).expect("a new log opens");
-        log.append(b"known").expect("there is room");
-        log.append(if flags == 1 { b"later" } else { b"known" }).expect("there is room");
+        log.append(b"known").expect("the disk has space");
+        log.append(if flags == 1 { b"later" } else { b"known" }).expect("the disk has space");
         log.sync().expect("the sync succeeds");
         drop(log);
         let mut file = disk.open("0000000000000001.log").expect("the file exists");

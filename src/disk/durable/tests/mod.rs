@@ -155,7 +155,7 @@ fn corrupt_data_is_never_served() {
             Ok(opened) => {
                 assert!(
                     all.matches_recovered(&opened),
-                    "seed {seed}: {location} changed what is found"
+                    "seed {seed}: {location} changed the recovered state"
                 );
             }
         }
@@ -177,7 +177,7 @@ fn store_and_model_agree() {
         let (directory, store) = (Box::new(directory), Arc::new(store));
         let found = DurableEngine::open(directory, store, KEY_SETS, &limits, FILE_BYTES);
         let found = found.expect("the data is intact");
-        assert!(all.matches_recovered(&found), "a restart finds what was synced");
+        assert!(all.matches_recovered(&found), "a restart recovers the synced data");
         let RecoveredEngine { engine, log, .. } = found;
         let mut run = WorkerRun::of(engine, log);
         let mut generator = EffectGenerator::of(&all, KINDS);
@@ -218,7 +218,7 @@ fn a_full_disk_rejects_batches_atomically_and_loses_none() {
     assert!(matches!(log.cut(), Err(LogError::Full { .. })));
     disk.fill(false);
     taken.push(b"after the failure".to_vec());
-    log.append(b"after the failure").expect("there is room");
+    log.append(b"after the failure").expect("the disk has space");
     log.sync().expect("the disk is healthy");
     assert_eq!(open().1, taken, "every batch is replayed once, in order");
 }

@@ -83,7 +83,7 @@ impl Model {
     }
 }
 
-/// Generates what a replica of each key set would do next.
+/// Generates the next store effects that a replica of each key set would emit.
 pub struct EffectGenerator {
     sets: Vec<Progress>,
     numbers: u64,

@@ -183,7 +183,7 @@ impl Repair {
         let (primary, mut secondaries) = (configuration.primary, configuration.secondaries.clone());
         secondaries.retain(|it| !members.contains(it));
         // The secondaries' logs are prefixes of the primary's only once it has opened in this
-        // epoch. Before that, an op number does not identify what the removed member holds.
+        // epoch. Before that, an op number does not identify the removed member's data.
         let has_opened = self.epoch(set).has_opened;
         let new = self.install(cx, set, primary, secondaries);
         if new.copies() < usize::from(cx.options.min_write_copies)

@@ -44,7 +44,7 @@ fn a_follower_read_carries_the_newest_seen_revision() {
     let ended = harness.answer(&sent, absent(1, 9));
     assert_eq!(outcomes(&ended), [Outcome::Done(absent(1, 9))]);
     let next = only(sends(read(&mut harness)));
-    assert_eq!(next.request.consistency, follower(9), "a session never goes back");
+    assert_eq!(next.request.consistency, follower(9), "a session's reads are monotonic");
 }
 
 #[test]

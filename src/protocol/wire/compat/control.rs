@@ -64,7 +64,7 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
 
 /// Returns the form of `message` for a server with these features, or `None` if the server does not
 /// support it. Replication works without such messages: for example, a learner that does not report
-/// what it holds gets a full copy.
+/// its stale replica gets a full copy.
 #[must_use]
 #[inline]
 pub fn for_peer(features: u64, message: &PeerMessage) -> Option<Cow<'_, PeerMessage>> {
@@ -192,7 +192,7 @@ pub fn request_for(features: u64, request: &ClusterRequest) -> Option<Cow<'_, Cl
         {
             None
         }
-        // An older metaserver also fences members that it hears.
+        // An older metaserver also fences members that still send heartbeats.
         ClusterRequest::FenceAlive { member } if features & FEATURE_DISKS == 0 => {
             Some(Cow::Owned(ClusterRequest::Fence { member: *member }))
         }

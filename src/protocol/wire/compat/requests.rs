@@ -21,7 +21,7 @@ const WATCH: u64 = 5;
 /// The `bytes_max` of a keys-only scan. Version 0.1.0 clamps it to its limit and sends the values.
 pub const KEYS_ALONE: u32 = 0xb75e_41d3;
 
-/// What a client does with an update that needs `FEATURE_STRICT_UPDATES`, if the server lacks it.
+/// A client's fallback for an update that needs `FEATURE_STRICT_UPDATES`, if the server lacks it.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 pub enum Fallback {
     /// Refuses the update as unsupported.

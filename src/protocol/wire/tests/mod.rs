@@ -100,7 +100,7 @@ fn an_excessive_length_is_refused_after_five_bytes() {
         let length = u32::MAX as usize;
         let length_max = 9 + Limits::default().body_bytes_max(kind);
         assert_eq!(refused, WireError::TooLong { kind, length, length_max });
-        assert_eq!(buffer.capacity(), capacity, "memory was taken for a claim");
+        assert_eq!(buffer.capacity(), capacity, "memory was allocated for a claimed length");
     }
 }
 
@@ -213,7 +213,7 @@ fn peers_agree_on_the_newest_common_minor_version() {
     let older = local.admit(&of(0, VERSION_MIN - 1, 0)).expect_err("there is no common version");
     assert!(older == refused && older.to_string().contains("upgrade the older process"), "{older}");
     assert_eq!(local.admit(&of(VERSION_MAX + 1, VERSION_MAX + 3, 0)), Err(refused));
-    // A newer peer also speaks our version, and has unknown features. The answer has the common
+    // A newer peer also speaks our version, and has unknown features. The reply has the common
     // ones.
     let newer = local.admit(&of(VERSION_MIN, VERSION_MAX + 3, u64::MAX)).expect("a common one");
     assert_eq!((newer.version, newer.features), (VERSION_MAX, FEATURES));

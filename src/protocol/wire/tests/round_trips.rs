@@ -57,7 +57,7 @@ fn every_decoded_message_survives_a_round_trip() {
             let frame = FrameBuf { body: damaged(&mut rng, &sample.body), ..sample.clone() };
             let Ok(message) = Message::decode(&frame) else { continue };
             let mut buffer = BytesMut::new();
-            message.encode(&mut buffer, frame.request).expect("it came within the limits");
+            message.encode(&mut buffer, frame.request).expect("it arrived within the limits");
             let bytes = buffer.clone();
             let again = decoder.next(&mut buffer).expect("a good frame").expect("a complete frame");
             assert!(buffer.is_empty(), "seed {seed}: more than one frame for {message:?}");

@@ -141,7 +141,7 @@ impl Learner {
         prepare: Prepare,
     ) {
         let is_current = prepare.epoch == state.epoch() || planted(Mutant::OldEpochAccepted);
-        // The stream has no gap when this learner hears of a new epoch before its primary does.
+        // The stream has no gap when this learner learns of a new epoch before its primary does.
         let continues_stream = self.primary == sender.member && prepare.epoch < state.epoch();
         if !(is_current || continues_stream)
             || !self.upstream.append(state, ctx, sender, prepare.entries)

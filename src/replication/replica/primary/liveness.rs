@@ -1,8 +1,8 @@
 //! Failure detection at the primary (rules 7, 8 and 16).
 //!
-//! A primary never removes a follower by itself: it complains to the metaserver, and pauses until
-//! the follower replies or is removed. It resigns if it is cut off from both its followers and the
-//! metaserver, or if its own disk hangs.
+//! A primary never removes a follower unilaterally: it complains to the metaserver, and pauses
+//! until the follower replies or is removed. It resigns if it is cut off from both its followers
+//! and the metaserver, or if its own disk hangs.
 
 use tandem_protocol::message::ToMeta;
 use tandem_protocol::mutants::{Mutant, planted};

@@ -9,10 +9,10 @@
 //! The learner gets the replication stream, starting with the whole window, before the first chunk
 //! is read. Every write is therefore in a chunk or in the stream, and most are in both.
 //!
-//! A learner with an old copy names the writes that the copy is based on. If those writes are in
-//! the primary's history too, the resync is incremental: it sends only the current values of the
-//! keys that have changed since, as long as the store knows those keys. Otherwise it sends all
-//! records. Messages and notes call a resync a "run".
+//! A learner with a stale replica reports the writes that the replica is based on. If those writes
+//! are in the primary's history too, the resync is incremental: it sends only the current values of
+//! the keys that have changed since, as long as the store knows those keys. Otherwise it sends all
+//! records. Messages and events call a resync a "run".
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -373,8 +373,8 @@ impl Primary {
         self.followers.get_mut(learner)?.resync.as_mut()
     }
 
-    /// The learner has an old copy that is based on `writes`. The resync is incremental if all of
-    /// them are in this replica's history.
+    /// The learner has a stale replica that is based on `writes`. The resync is incremental if all
+    /// of them are in this replica's history.
     pub fn on_learner_base(
         &mut self,
         state: &ReplicaState,

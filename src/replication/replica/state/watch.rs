@@ -79,7 +79,7 @@ impl ReplicaState {
         watch.expires_at = expires_at;
     }
 
-    /// Drops the watch history if its retention has ended. Returns whether it did.
+    /// Drops the watch history if its retention has expired. Returns whether it did.
     pub fn expire_watch_history(&mut self, now: Time) -> bool {
         self.watch.take_if(|watch| watch.expires_at <= now).is_some()
     }

@@ -1,4 +1,4 @@
-//! Goal: a halting worker answers the requests that it has admitted, refuses all others, and ends
+//! Goal: a halting worker answers the requests that it has admitted, refuses all others, and exits
 //! only when its data is durable.
 //! Method: an open primary whose secondary acknowledges late.
 
@@ -62,13 +62,13 @@ fn quiescence_is_reported_again_to_a_new_metaserver() {
     order(&mut harness, ToServer::Quiesce);
     harness.effects.clear();
     pass(&mut harness);
-    assert!(!has_sent(&harness, &ToMeta::Quiesced), "it was said");
+    assert!(!has_sent(&harness, &ToMeta::Quiesced), "it was reported");
     order(&mut harness, ToServer::Quiesce);
     assert!(has_sent(&harness, &ToMeta::Quiesced));
 }
 
 #[test]
-fn the_worker_ends_when_its_data_is_durable() {
+fn the_worker_exits_when_its_data_is_durable() {
     let mut harness = open_primary(ServerLimits::default());
     harness.put("under way");
     order(&mut harness, ToServer::Halt);
@@ -91,7 +91,7 @@ fn the_worker_ends_when_its_data_is_durable() {
     assert_eq!(
         harness.effects,
         [],
-        "it is over, and whoever asks is told so by the end of its link"
+        "the worker has halted, and clients learn that when their link closes"
     );
 }
 
@@ -129,7 +129,7 @@ fn a_durable_server_halts_if_no_server_takes_over() {
     wait(&mut harness, 200);
     assert!(
         !harness.effects.contains(&WorkerEffect::Store(StoreEffect::Settle)),
-        "two writes are under way"
+        "two writes are in flight"
     );
     wait(&mut harness, 1_000);
     assert!(harness.effects.contains(&WorkerEffect::Store(StoreEffect::Settle)));

@@ -48,7 +48,7 @@ fn an_aborted_resync_does_not_delay_the_exit() {
     };
     harness.now += Span::from_millis(4_900);
     harness.settle();
-    assert!(!kept(&harness), "somebody may still take over");
+    assert!(!kept(&harness), "another server may still take over");
     learn(&mut harness, OTHER, configuration(2, 3, &[]));
     harness.settle();
     harness.now += Span::from_millis(200);

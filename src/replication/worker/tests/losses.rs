@@ -1,6 +1,7 @@
-//! Goal: a server keeps its old copy of a lost key set until the key set is reopened, and
+//! Goal: a server keeps its stale replica of a lost key set until the key set is reopened, and
 //! afterwards if the metaserver requested that. It confirms the request only once that is durable.
-//! Method: a recovered server whose key set is lost, and then reopened with or without its copy.
+//! Method: a recovered server whose key set is lost, and then reopened with or without that
+//! replica.
 
 use tandem_protocol::message::{LogEnd, StaleReplica};
 use tandem_protocol::view::{SetEntry, ViewUpdate};
@@ -45,7 +46,7 @@ fn is_cleared(harness: &WorkerHarness) -> bool {
 }
 
 #[test]
-fn a_recovered_old_copy_is_kept_and_served() {
+fn a_recovered_stale_replica_is_kept_and_served() {
     let mut harness = lost(Some(Op(0)));
     let end = LogEnd { set: SET, epoch: Epoch(1), op: Op(3) };
     let copies = vec![StaleReplica { end, written: None }];
@@ -74,7 +75,7 @@ fn a_recovered_old_copy_is_kept_and_served() {
 }
 
 #[test]
-fn an_unrequested_old_copy_is_dropped_when_the_key_set_reopens() {
+fn an_unrequested_stale_replica_is_dropped_when_the_key_set_reopens() {
     let mut harness = lost(Some(Op(0)));
     assert!(!is_cleared(&harness), "until then it stays");
     reopen(&mut harness);

@@ -240,7 +240,7 @@ fn messages_on_a_superseded_link_are_ignored() {
     let write = harness.prepare(1, vec![entry(1, 2)], 0);
     harness.peer(21, write);
     harness.settle();
-    assert_eq!(harness.acks().last(), Some(&(Epoch(1), Op(2))), "the newer link goes on");
+    assert_eq!(harness.acks().last(), Some(&(Epoch(1), Op(2))), "the newer link stays open");
 }
 
 #[test]
@@ -353,5 +353,5 @@ fn a_stalled_worker_extends_its_timeouts() {
         })
     };
     assert!(complains(false), "a follower is silent");
-    assert!(!complains(true), "its answers may have come while the worker was stopped");
+    assert!(!complains(true), "its replies may have arrived while the worker was stopped");
 }

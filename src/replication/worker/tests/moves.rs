@@ -53,7 +53,7 @@ fn a_non_member_drops_its_data_once() {
     let mut harness = secondary();
     harness.effects.clear();
     harness.learn(configuration(2, 9, &[3]), &[]);
-    assert!(!clears(&harness), "it may be asked to come back, and then has a base");
+    assert!(!clears(&harness), "it may rejoin, and then has a base");
     not_in_target(&mut harness, 1);
     assert!(!clears(&harness), "a word about an older epoch");
     not_in_target(&mut harness, 2);
@@ -68,7 +68,7 @@ fn a_non_member_drops_its_data_once() {
         panic!("a recovered replica knows that it is no copy: {remembered:?}");
     };
     not_in_target(&mut harness, 2);
-    assert!(!clears(&harness), "there is nothing any more");
+    assert!(!clears(&harness), "nothing is left");
     // The next resync is a full one.
     let start = PeerMessage::RunStart {
         set: SET,
@@ -82,7 +82,7 @@ fn a_non_member_drops_its_data_once() {
     harness.settle();
     assert!(!harness.sent().any(|it| matches!(it, PeerMessage::RunHolds { .. })));
     not_in_target(&mut harness, 2);
-    assert!(!clears(&harness) && !departs(&harness), "a copy is under way");
+    assert!(!clears(&harness) && !departs(&harness), "a copy is in progress");
 }
 
 #[test]

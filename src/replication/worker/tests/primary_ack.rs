@@ -54,7 +54,7 @@ fn a_primary_without_leases_acknowledges_nothing() {
     assert_eq!(written(&harness, early), None);
     let ack = harness.ack(1, 1);
     harness.peer(10, ack);
-    assert!(written(&harness, early).is_some(), "all copies have it");
+    assert!(written(&harness, early).is_some(), "all replicas have it");
 }
 
 #[test]

@@ -87,7 +87,7 @@ fn a_recovered_primary_opens_with_its_whole_log_after_its_promise_expires() {
     harness.peer(10, ack);
     harness.settle();
     assert_eq!(points(&harness), (Op(3), Op(3)), "all of it is committed again");
-    assert!(!harness.is_open(), "it may have acknowledged server 2 the moment before it died");
+    assert!(!harness.is_open(), "it may have acknowledged server 2 just before it died");
     harness.now += Timing::default().grace;
     let ack = harness.ack(2, 3);
     harness.peer(10, ack);
@@ -108,7 +108,7 @@ fn a_recovered_secondary_resumes_following() {
     harness.peer(20, first);
     harness.settle();
     assert_eq!(points(&harness), (Op(1), Op(3)));
-    assert_eq!(harness.acks(), [(Epoch(2), Op(1))], "only what was accepted in this epoch");
+    assert_eq!(harness.acks(), [(Epoch(2), Op(1))], "only the ops accepted in this epoch");
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn acknowledgements_wait_for_the_persistent_state() {
         WorkerEffect::Store(StoreEffect::Persist { number, .. }) => Some(*number),
         _ => None,
     });
-    let number = number.expect("the engine is asked to remember");
+    let number = number.expect("the engine is asked to persist the state");
     harness.input(WorkerInput::Persisted { set: SET, number });
     harness.settle();
     assert_eq!(harness.acks(), [(Epoch(1), Op(0))]);

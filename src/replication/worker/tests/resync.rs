@@ -83,7 +83,7 @@ fn the_same_history_allows_an_incremental_resync() {
 
 #[test]
 fn a_diverged_history_needs_a_full_resync() {
-    assert!(!is_incremental(learner_messages(1)), "it would be called whole, and differ");
+    assert!(!is_incremental(learner_messages(1)), "it would count as complete, but differ");
 }
 
 /// The writes that the learner reports as its base.
@@ -107,7 +107,11 @@ fn the_base_includes_the_writes_of_an_unfinished_resync() {
     let feed = harness.prepare(5, vec![entry(5, 4)], 4);
     harness.peer(20, feed);
     start_run(&mut harness, CopyRunId(RUN.0 + 2), 3);
-    assert_eq!(reported_base(&harness), None, "no chunk of this run would replace what op 4 wrote");
+    assert_eq!(
+        reported_base(&harness),
+        None,
+        "no chunk of this run would replace the write of op 4"
+    );
     assert!(
         harness
             .effects

@@ -51,10 +51,10 @@ fn a_scan_over_tombstones_continues_at_the_next_tick() {
     let (key, value, revision) = (Key::from("p"), Value::from("v"), Revision::default());
     let record = Record { key, value, revision };
     found(&mut harness, vec![record.clone()], Some("p"));
-    let answer = harness.answer(request).expect("there is something to tell");
+    let answer = harness.answer(request).expect("there are events to deliver");
     let Reply::Page { position, records, more } = answer else { panic!("{answer:?}") };
     assert_eq!((records, more), (&vec![record], &true));
-    assert_eq!(position.op, Op(0), "the first look saw nothing of what was written since");
+    assert_eq!(position.op, Op(0), "the first read saw none of the later writes");
 }
 
 #[test]

@@ -64,15 +64,15 @@ fn a_full_primary_refuses_only_writes_that_add_data() {
     let mut harness = open_primary(ServerLimits::default());
     assert!(admits(&mut harness, put("k", "four")) && admits(&mut harness, put("number", "8")));
     harness.input(measured(SpaceLevel::High));
-    assert!(admits(&mut harness, put("another", "while there is room")));
+    assert!(admits(&mut harness, put("another", "while there is space")));
     harness.input(measured(SpaceLevel::Hard));
     let refused = harness.put("much longer than four");
     assert_eq!(harness.answer(refused).cloned(), full(1));
     assert_only_growth_is_refused(&mut harness);
     let read = harness.request(Command::Get { key: Bytes::from_static(b"none") });
-    assert!(matches!(harness.answer(read), Some(Reply::Absent { .. })), "reads go on");
+    assert!(matches!(harness.answer(read), Some(Reply::Absent { .. })), "reads continue");
     harness.input(measured(SpaceLevel::High));
-    assert!(admits(&mut harness, put("another", "there is room again, and nobody had to say so")));
+    assert!(admits(&mut harness, put("another", "space is free again, without a notification")));
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn a_full_secondary_blocks_growth_and_is_not_suspected() {
     harness.input(question());
     assert!(!confirms(&harness), "it is full, not failed");
     says(&mut harness, SpaceLevel::Soft);
-    assert!(admits(&mut harness, put("another", "there is room again")));
+    assert!(admits(&mut harness, put("another", "space is free again")));
     for _ in 0..40 {
         harness.now += Span::from_millis(50);
         let sets = vec![(SET, Epoch(1), Op(0))];
@@ -111,7 +111,7 @@ fn a_full_secondary_blocks_growth_and_is_not_suspected() {
         harness.settle();
     }
     harness.input(question());
-    assert!(confirms(&harness), "with room it has no excuse");
+    assert!(confirms(&harness), "it confirms once space is free");
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn a_full_learner_blocks_growth_only_once_it_is_proposed() {
     };
     assert_eq!(reads(&harness), 0, "a full learner is sent no chunk");
     harness.peer(30, level(SpaceLevel::High));
-    assert_eq!(reads(&harness), 1, "the copy goes on by itself");
+    assert_eq!(reads(&harness), 1, "the copy resumes automatically");
     let token = harness.effects.iter().find_map(|it| match it {
         WorkerEffect::Read(StoreRead::Range { token, .. }) => Some(*token),
         _ => None,
@@ -186,7 +186,7 @@ fn a_follower_reports_its_level_once_per_epoch_and_on_change() {
     };
     harness.input(measured(SpaceLevel::Hard));
     harness.settle();
-    assert_eq!(levels(&harness), [SpaceLevel::Hard], "told once");
+    assert_eq!(levels(&harness), [SpaceLevel::Hard], "reported once");
     let next = harness.new_epoch(configuration(2, 9, &[1]), 0, 1);
     harness.peer(20, next);
     harness.settle();

@@ -151,7 +151,7 @@ fn a_transaction_sees_the_one_before_it() {
 }
 
 #[test]
-fn a_transaction_returns_what_it_reads_once_that_is_committed() {
+fn a_transaction_returns_its_reads_once_they_are_committed() {
     let mut harness = open_primary(ServerLimits::default());
     harness.put("v");
     let get = |key| update(key, Only::Always, Action::Get, "");

@@ -63,7 +63,7 @@ fn a_busy_key_set_does_not_starve_the_others() {
     let mut harness = primary_of_two();
     (0..9).for_each(|_| put(&mut harness, SETS[0]));
     put(&mut harness, SETS[1]);
-    assert_eq!(SETS.map(|set| prepared(&harness, set)), [2, 0], "there is room for two");
+    assert_eq!(SETS.map(|set| prepared(&harness, set)), [2, 0], "the window holds two writes");
     acknowledge(&mut harness, SETS[0], 1);
     acknowledge(&mut harness, SETS[0], 2);
     assert_eq!(prepared(&harness, SETS[1]), 1, "it has its turn");

@@ -186,7 +186,7 @@ fn report_sizes(connection: &Connection, context: &ServerContext) {
         let sent = connection.send(net::Lane::Control, |buffer, limits| {
             wire::encode_to_meta(buffer, limits, &message)
         });
-        // If the link has ended, it is dialled again.
+        // If the link has closed, it is dialled again.
         drop(sent);
     }
 }

@@ -2,7 +2,7 @@
 
 use tandem_protocol::time::{Span, Time};
 
-/// Dials fail for a shorter time than this whenever a peer restarts.
+/// A peer's restart causes dials to fail for less than this time.
 const FIRST_WARNING: Span = Span::from_millis(5_000);
 const WARNING_INTERVAL: Span = Span::from_millis(60_000);
 

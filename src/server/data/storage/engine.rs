@@ -216,7 +216,7 @@ mod tests {
 
     fn open(directory: &std::path::Path) -> RecoveredEngine {
         let opened = opening::open(directory, KEY_SETS, &ServerLimits::default(), FILE_BYTES, 32);
-        opened.expect("a folder of its own")
+        opened.expect("a private directory")
     }
 
     fn entry(op: u64) -> Rc<Entry> {
@@ -228,14 +228,14 @@ mod tests {
 
     #[test]
     fn a_checkpoint_waits_for_the_replicas() {
-        let directory = tempdir().expect("a folder");
+        let directory = tempdir().expect("a directory");
         let RecoveredEngine { mut engine, mut log, .. } = open(directory.path());
         engine.set_incarnation(Incarnation(1));
         for op in 1..=12 {
             let effect = StoreEffect::Append { set: KeySet(1), entries: vec![entry(op)] };
             engine.perform(effect).expect("it can be read");
             let batch = engine.next_batch().expect("something waits for it");
-            log.append(&batch.payload.joined()).expect("there is room");
+            log.append(&batch.payload.joined()).expect("the disk has space");
         }
         log.sync().expect("this disk refuses nothing");
         drop((engine, log));
@@ -276,7 +276,7 @@ mod tests {
         engine.set_low_on_space(true);
         assert!(wants(&engine), "the log is long enough");
         engine.checkpoint_if_due(&worker(WorkerStart::Register(registration)));
-        assert!(wants(&engine), "no replica has adopted what was found");
+        assert!(wants(&engine), "no replica has adopted the recovered data");
         let (cluster, member) = (ClusterId([1; 16]), Member { server, incarnation });
         let view = View::unborn(cluster, KEY_SETS);
         engine.checkpoint_if_due(&worker(WorkerStart::Attached { member, cluster, view }));

@@ -14,23 +14,23 @@ use super::engine::WorkerStorage;
 
 const PAGE: PageSize = PageSize::new(256, 64 << 10);
 
-/// The counts of one worker.
+/// The quota usage of one worker's key sets.
 #[derive(Default)]
 pub struct Usage {
-    /// Sorted.
+    /// The prefixes that have a quota, sorted.
     prefixes: Vec<Key>,
-    /// Their lengths: a key is looked up once for each.
+    /// The distinct lengths of the prefixes. A key is looked up once for each length.
     lengths: BTreeSet<usize>,
     sets: BTreeMap<KeySet, SetUsage>,
 }
 
-/// The count of one key set.
+/// The quota usage of one key set.
 #[derive(Default)]
 struct SetUsage {
-    /// The index of the prefix that is being scanned, and the last key of it that was counted.
+    /// The index of the prefix that is being scanned, and the last key counted under that prefix.
     scanning: usize,
     through: Option<Key>,
-    /// By the index of the prefix.
+    /// The bytes under each prefix, by the index of the prefix.
     bytes: BTreeMap<usize, u64>,
 }
 
@@ -49,7 +49,7 @@ impl Usage {
         }
     }
 
-    /// Counts the next page of `set`; false if all of it is counted.
+    /// Counts the next page of `set`. Returns false if the scan is complete.
     ///
     /// # Errors
     /// The disk cannot be read.
@@ -66,7 +66,7 @@ impl Usage {
         Ok(true)
     }
 
-    /// Has `engine` perform an effect, and corrects the counts.
+    /// Performs an effect on `engine`, and updates the counts.
     ///
     /// # Errors
     /// The disk cannot be read.
@@ -116,7 +116,7 @@ impl Usage {
         found.filter(move |&prefix| count.is_some_and(|it| it.has_passed(prefix, key)))
     }
 
-    /// The bytes under each prefix in these key sets, as far as they are counted.
+    /// The bytes under each prefix in these key sets, as counted so far.
     pub fn sums(&self, sets: impl Iterator<Item = KeySet>) -> BTreeMap<&Key, u64> {
         let mut sums = BTreeMap::new();
         for (&prefix, bytes) in sets.filter_map(|set| self.sets.get(&set)).flat_map(|it| &it.bytes)
@@ -164,7 +164,7 @@ mod tests {
                 usage.scan(&engine, set).expect("it is in memory");
             }
         }
-        assert!(!usage.scan(&engine, set).expect("it is in memory"), "the scan has ended");
+        assert!(!usage.scan(&engine, set).expect("it is in memory"), "the scan has completed");
         let sums = usage.sums([set].into_iter());
         for prefix in &prefixes {
             let under = stored.iter().filter(|(key, _)| key.starts_with(prefix));

@@ -1,17 +1,17 @@
-//! The threads of a durable engine: the log's writer, the merger of tables, and checkpoints.
+//! The threads of a durable engine: log writer (group commit), compaction and checkpoints.
 //!
 //! ```text
 //!   worker --batches--> writer: append all waiting batches, one sync --Synced--> worker
-//!                          +--> checkpoint: a thread while it lasts --Checkpointed--> worker
-//!                                  +--> merge: the tables that checkpoints left
+//!                          +--> checkpoint: on a temporary thread --Checkpointed--> worker
+//!                                  +--> merge: compact the checkpoints' tables
 //! ```
 //!
-//! On a full disk, work that needs more space waits and is retried. Until then nothing of it is
-//! written or acknowledged.
+//! On a full disk, work that needs more space waits and is retried. No part of that work is written
+//! or acknowledged in the meantime.
 //!
-//! If checkpoints do not keep up with the log, the writer delays each sync. The delay is too short
-//! for a follower to look stuck (`Timing::hold`), and primaries answer it by sending less at a time
-//! (`tandem_replication::worker::write_window`).
+//! If checkpoints do not keep up with the log, the writer applies backpressure by delaying each
+//! sync. The delay is too short for a follower to look stuck (`Timing::hold`), and primaries
+//! respond by shrinking their write window (`tandem_replication::worker::write_window`).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -32,14 +32,13 @@ pub(super) const FULL_RETRY: Duration = Duration::from_millis(250);
 
 /// A task for the writer of a worker's log.
 enum WriterTask {
-    /// Append this batch, and sync it after this delay or a longer one.
+    /// Append this batch, and sync it after at least this delay.
     Write(Batch, Duration),
     /// Append this batch, then cut the log and write this checkpoint.
     Checkpoint(Batch, Checkpoint),
     /// Begin a new log file, and write this checkpoint, which covers everything before that file.
     Cut(Checkpoint),
-    /// Remove the log's files below this number, and free the overlay that a checkpoint has
-    /// written.
+    /// Remove the log files below this number, and free the overlay that a checkpoint has written.
     Forget(u64, Option<Arc<Overlay>>),
 }
 
@@ -49,13 +48,13 @@ pub enum DiskEvent {
     Synced(u64),
     /// The checkpoint is durable, and covers the log before this file.
     Checkpointed(u64),
-    /// The rows that a read waits for.
+    /// The result of an asynchronous read.
     Found(DiskReadResult),
-    /// The state of the disk is unknown: the process must end.
+    /// The state of the disk is unknown, so the process must exit.
     Failed(Error),
 }
 
-/// The disk threads of one worker. They end when this is dropped.
+/// The disk threads of one worker. They exit when this handle is dropped.
 pub struct DiskThreads {
     work: mpsc::Sender<WriterTask>,
     events: queue::UnboundedSender<DiskEvent>,
@@ -64,8 +63,8 @@ pub struct DiskThreads {
 }
 
 impl DiskThreads {
-    /// Starts the writer of `log` and the thread that merges the tables of `base`. Both report
-    /// their outcomes on `events`. The writer notes in `syncs` how long batches take.
+    /// Starts the writer of `log` and the thread that compacts the tables of `base`. Both report
+    /// their results on `events`. The writer records the latency of each batch in `syncs`.
     pub fn start(
         log: Log,
         base: Arc<dyn BaseStore>,
@@ -89,7 +88,7 @@ impl DiskThreads {
         Ok(DiskThreads { work, events: teller, hold_max })
     }
 
-    /// `strain`: how long the sync is delayed, from 0 (not at all) to 1 (`hold_max`).
+    /// Queues a batch. `strain` sets the delay of its sync, from 0 (no delay) to 1 (`hold_max`).
     pub fn write(&self, batch: Batch, strain: f64) {
         self.ask(WriterTask::Write(batch, self.hold_max.mul_f64(strain)));
     }
@@ -98,7 +97,7 @@ impl DiskThreads {
         self.ask(WriterTask::Checkpoint(batch, checkpoint));
     }
 
-    /// Removes the log's files below `file`, and frees the memory of what a checkpoint has written.
+    /// Removes the log files below `file`, and frees the overlay that a checkpoint has written.
     pub fn forget_below(&self, file: u64, written: Option<Arc<Overlay>>) {
         self.ask(WriterTask::Forget(file, written));
     }
@@ -111,7 +110,7 @@ impl DiskThreads {
             let found = lookup
                 .read()
                 .map_or_else(|error| DiskEvent::Failed(error.into()), DiskEvent::Found);
-            // The worker is gone only when the process ends.
+            // The receiver is dropped only when the process exits.
             let _ = events.send(found);
         };
         std::thread::Builder::new()
@@ -122,7 +121,7 @@ impl DiskThreads {
     }
 
     fn ask(&self, work: WriterTask) {
-        // The writer ends only after it has reported why.
+        // The writer exits only after it has reported the error.
         let _ = self.work.send(work);
     }
 }
@@ -138,8 +137,8 @@ impl WriterTask {
     }
 }
 
-/// Merges tables at the start and after every checkpoint. For each checkpoint `awaited` receives
-/// whether it was made to free space.
+/// Compacts tables at startup and after every checkpoint. For each checkpoint, `awaited` receives
+/// whether its purpose was to free space.
 fn merge(
     base: &dyn BaseStore,
     awaited: &mpsc::Receiver<bool>,
@@ -149,7 +148,7 @@ fn merge(
     loop {
         let reclaimed = if reclaims { base.reclaim() } else { Ok(()) };
         if let Err(error) = reclaimed.and_then(|()| base.merge()) {
-            // The worker is gone only when the process ends.
+            // The receiver is dropped only when the process exits.
             let _ = events.send(DiskEvent::Failed(Error::from(error).context("compaction failed")));
             return;
         }
@@ -161,13 +160,13 @@ fn merge(
 struct Writer {
     log: Log,
     events: queue::UnboundedSender<DiskEvent>,
-    /// Wakes the thread that merges.
+    /// Wakes the compaction thread.
     merges: mpsc::Sender<bool>,
-    /// Work that is not done yet.
+    /// The pending tasks.
     waiting: VecDeque<WriterTask>,
-    /// The disk had no room for the first item of `waiting`.
+    /// The first task in `waiting` failed because the disk is full.
     full: bool,
-    /// How long batches took.
+    /// The latency of batches.
     syncs: LatencyHistogram,
 }
 
@@ -206,8 +205,8 @@ impl Writer {
         }
     }
 
-    /// Does the waiting work as far as there is room. Returns the number of the last batch that it
-    /// made durable, if any.
+    /// Runs the pending tasks until the disk is full. Returns the number of the last batch that
+    /// became durable, if any.
     fn work(&mut self) -> Result<Option<u64>> {
         if self.full {
             self.forget_first()?;
@@ -245,8 +244,7 @@ impl Writer {
         Ok(last)
     }
 
-    /// Does the log's part of one piece of work. Returns the number of the batch that it appended,
-    /// if any.
+    /// Performs the log operations of a task. Returns the number of the appended batch, if any.
     fn perform(&mut self, work: &WriterTask) -> Result<Option<u64>, LogError> {
         match work {
             WriterTask::Write(batch, _) | WriterTask::Checkpoint(batch, _) => {
@@ -292,8 +290,8 @@ impl Writer {
                     }
                 }
             };
-            // The worker is gone only when the process ends, and the merging thread only after it
-            // has reported why.
+            // The worker's receiver is dropped only when the process exits. The compaction thread
+            // exits only after it has reported its error.
             let _ = events.send(outcome);
             let _ = merges.send(checkpoint.reclaims());
         };

@@ -3,7 +3,7 @@
 //! Metaservers on one machine may share a metrics address, which then belongs to the active one.
 //! The active metaserver claims it by binding an abstract Unix socket that is named after the
 //! address. Like a TCP port, that name is private to a network namespace and is released when the
-//! process ends. A standby closes its listener while another process holds the claim.
+//! process exits. A standby closes its listener while another process holds the claim.
 
 use std::io;
 use std::net::SocketAddr;
@@ -49,7 +49,7 @@ impl HttpEndpoint {
         }
     }
 
-    /// Listens whenever this metaserver is entitled to the address, until the process ends.
+    /// Listens whenever this metaserver is entitled to the address, until the process exits.
     fn share_address(
         &self,
         address: SocketAddr,

@@ -134,7 +134,7 @@ fn stay_registered(
     }
 }
 
-/// Follows the registry, etcd's alarm and the `[[standby]]` sections until the process ends.
+/// Follows the registry, etcd's alarm and the `[[standby]]` sections until the process exits.
 fn follow(registry: &StandbyRegistry, config: &ClusterConfig, known: &Mutex<StandbyState>) {
     // `config` dates from the start of the process, so the first round always reloads.
     let (mut file, mut is_first, mut is_failing) = (ConfigFile::new(config), true, false);

@@ -181,7 +181,7 @@ fn peer_of(connection: &Connection) -> Option<(Member, WorkerId)> {
     Some((hello.from?, hello.from_worker))
 }
 
-/// Asks a registered server for its report. An unregistered server registers by itself.
+/// Asks a registered server for its report. An unregistered server registers automatically.
 fn request_report(connection: &Connection, round: u64) {
     if peer_of(connection).is_none_or(|(member, _)| member.incarnation == Incarnation(0)) {
         return;

@@ -1,5 +1,5 @@
 //! `--role meta rebuild`: rebuilds the metaserver's lost state from the servers' reports. If that
-//! is not safe, it writes nothing and reports what is missing.
+//! is not safe, it writes nothing and reports the gaps.
 
 mod collector;
 

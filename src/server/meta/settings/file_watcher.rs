@@ -1,5 +1,5 @@
 //! Watches the active metaserver's `cluster.toml`, and hands its cluster settings to the state
-//! machine, which decides what is an edit (rule 34).
+//! machine, which decides which differences are edits (rule 34).
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -33,7 +33,8 @@ pub struct FileWatcher {
     driver: Driver,
     metaserver: u64,
     file: Rc<RefCell<ConfigFile>>,
-    /// The spawner gets a new file first, because the machine may ask it for a new server at once.
+    /// The spawner gets a new file first, because the machine may ask it for a new server
+    /// immediately.
     spawner: mpsc::UnboundedSender<ClusterConfig>,
 }
 

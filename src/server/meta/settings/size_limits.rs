@@ -97,6 +97,10 @@ mod tests {
             (80, 2),
             "every connected server is notified"
         );
-        assert_eq!(report(&mut size_limits, 3, 5, 20, 80), (20, 3), "a lower limit counts at once");
+        assert_eq!(
+            report(&mut size_limits, 3, 5, 20, 80),
+            (20, 3),
+            "a lower limit applies immediately"
+        );
     }
 }

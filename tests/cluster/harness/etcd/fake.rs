@@ -112,7 +112,7 @@ impl FakeEtcd {
     }
 
     fn now(&self) -> &Keys {
-        self.revisions.last().expect("the first is there from the start")
+        self.revisions.last().expect("the first revision always exists")
     }
 
     fn change(&mut self, change: impl FnOnce(&mut Keys, usize)) {

@@ -60,7 +60,7 @@ pub fn add_ca(config: &ClusterConfig, validity: Duration) -> Result<()> {
     directory.write_key(&files.key, &new.pem().key)
 }
 
-/// Removes every CA except the one whose key exists, and returns the number removed.
+/// Removes every CA except the CA whose key exists, and returns the number removed.
 ///
 /// # Errors
 /// A certificate in the directory is still signed by another CA, or the key is missing.

@@ -241,7 +241,7 @@ impl ChaosCluster {
         client.with_context(|| format!("starting {node}"))
     }
 
-    /// Sends an administrator's requests to the metaserver, and waits for its answers.
+    /// Sends an administrator's requests to the metaserver, and waits for the replies.
     ///
     /// # Errors
     /// It does not answer.

@@ -52,7 +52,7 @@ pub struct RunTrace {
     pub baseline_end: Time,
     /// When the faults were healed.
     pub chaos_end: Time,
-    /// When the load was told to stop; operations in flight complete later.
+    /// When the load was signalled to stop. Operations in flight complete later.
     pub end: Time,
     pub grace: Span,
     pub faults: Vec<FaultRecord>,
@@ -240,8 +240,8 @@ fn inject_faults(
     Ok(None)
 }
 
-/// Creates the disk images for power cuts. Without them, returns a description of what cannot be
-/// tested.
+/// Creates the disk images for power cuts. Without them, returns a description of the checks that
+/// are skipped.
 fn disks_of(
     arguments: &Arguments,
     cluster: &ChaosCluster,

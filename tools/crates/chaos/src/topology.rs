@@ -73,10 +73,10 @@ fn is_root() -> bool {
 pub struct Topology;
 
 impl Topology {
-    /// Makes the network of `nodes`.
+    /// Creates the network of `nodes`.
     ///
     /// # Errors
-    /// `ip` fails; the message says what to do.
+    /// `ip` fails; the message includes the remedy.
     pub fn new(nodes: &[Node]) -> Result<Topology> {
         netns::prepare()?;
         ip(&format!("netns add {HUB}"))?;

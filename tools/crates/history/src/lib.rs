@@ -1,5 +1,4 @@
 //! Records histories of client operations and checks them for linearizability.
-//! answers.
 //!
 //! A history is a file of JSON lines, with one object for each operation:
 //!
@@ -9,13 +8,14 @@
 //! - `key`: a string
 //! - `arg`: for put the value, a string; for incr a number; for cas
 //!   `{"expect": E, "value": V or null}` with `E` one of `"absent"`, `{"value": V}` and
+//!   `{"revision": [LOSS, OP]}`; otherwise null
 //! - `lifetime_ms`: for put and cas, the value's TTL in milliseconds; omitted if there is none
-//!   itself; left out if the value stays
 //! - `result`: for get the value or null; for put true; for delete true, or false if the key was
 //!   absent; for cas true, or false if the comparison failed; for incr the new number, or null if
 //!   it was refused
 //! - `revision`: `[LOSS, OP]` of the value that was read or written, null if there is none
-//! - `position`: `[LOSS, EPOCH, OP]` at which the answer was computed, null if the store does not
+//! - `position`: `[LOSS, EPOCH, OP]` at which the reply was computed, null if the store does not
+//!   report it
 //! - `invoke_ns`: timestamp taken before the request is sent
 //! - `return_ns`: timestamp taken after the response is received, from the same clock; null if the
 //!   outcome is unknown

@@ -124,7 +124,7 @@ struct EndLine {
 /// Reads one line.
 ///
 /// # Errors
-/// The line is invalid; the error says why, and what to do.
+/// The line is invalid; the error names the cause and the remedy.
 pub fn read(text: &str) -> Result<Line, LineError> {
     let invalid = |error: serde_json::Error| {
         LineError(format!("{error}; see `tools/check-history --help` for the fields of a line"))

@@ -47,9 +47,9 @@ struct Arguments {
     file: Option<PathBuf>,
     /// The checker.
     ///
-    /// witness: replays the order that positions name; all kinds of operations, fast.
-    /// zones: by time alone; keys that are only put and read, each value put once; fast.
-    /// wgl: searches for an order; everything, slow where many operations overlap.
+    /// witness: replays the order of the reported positions; all operations, fast.
+    /// zones: uses only timestamps; read/write registers with unique values, fast.
+    /// wgl: searches for a linearization; all histories, slow under high concurrency.
     #[arg(long, value_enum, default_value = "all", verbatim_doc_comment)]
     checker: CheckerChoice,
     /// The cluster's number of key sets. The witness checker then requires one order of positions

@@ -68,7 +68,7 @@ fn candidates<'a>(operations: &[&'a Operation]) -> Vec<Candidate<'a>> {
         .collect()
 }
 
-/// What the operations of a key reveal about its values.
+/// The facts that the operations of a key reveal about its values.
 struct Observed<'a> {
     /// The number of writes that may have stored each value.
     writers: HashMap<&'a str, usize>,

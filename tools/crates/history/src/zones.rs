@@ -16,7 +16,7 @@ use crate::verdict::{KeyResult, Violation};
 
 /// A value, or the initial absence, with the operations on it.
 struct ValueCluster<'a> {
-    /// None for the initial absence, or if there is no put of the value.
+    /// `None` for the initial absence, or if no put wrote the value.
     put: Option<&'a Operation>,
     /// The earliest return, and its operation.
     ended: Option<(u64, &'a Operation)>,

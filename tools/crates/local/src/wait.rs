@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wait_ends_with_its_condition() {
+    fn a_wait_returns_when_its_condition_holds() {
         let mut polls = 0;
         let answer = until("the third poll", Duration::from_secs(60), || {
             polls += 1;

@@ -3,7 +3,7 @@
 //! State machines store readings of their clock, and the clock advances. Of a reading only its age
 //! matters, up to the longest span that any age is compared with. Of a deadline it only matters
 //! whether it has passed, or how far away it is. So this hasher treats every number from
-//! `CLOCK_START` up as a time on the current machine's clock, and hashes only what matters.
+//! `CLOCK_START` up as a time on the current machine's clock, and hashes only its relevant part.
 //!
 //! Readings and deadlines differ in their phase: clocks advance in whole units, and no span of a
 //! world's timing is a multiple of any unit (see `spec`).

@@ -35,19 +35,19 @@ const SECONDS_MAX: u64 = 900;
 const MUTANT_STATES_MAX: usize = 1_000_000;
 const MUTANT_SECONDS_MAX: u64 = 300;
 
-/// Explores every state of small worlds of Tandem's own machines: two or three servers, a
-/// metaserver that may do whatever a metaserver is allowed to, clients, faults.
+/// Explores every state of small worlds of Tandem's state machines: two or three servers, a
+/// nondeterministic metaserver, clients and faults.
 ///
-/// Nothing is drawn by chance, so there is no seed: a run finds the same states every time. A
-/// broken property is reported with a shortest path to it. Without options the worlds that a
-/// continuous integration can afford are explored; `--world all` adds the large ones.
+/// The search is deterministic, so there is no seed. A violation is reported with a shortest
+/// counterexample. By default, only the worlds that are small enough for CI are explored;
+/// `--world all` adds the large worlds.
 ///
-/// Exits 0 if every world was exhausted, or stopped by a bound that was asked for, and no property
+/// Exits 0 if every world was exhausted, or stopped by a requested bound, and no property
 /// was broken; with `--mutant` or `--mutants` if every planted bug that has a world was found.
 #[derive(Debug, Parser)]
 #[command(name = "tools/model")]
 struct Arguments {
-    /// Only this world; 'all' for every one.
+    /// Explores only this world; 'all' selects every world.
     #[arg(long)]
     world: Option<String>,
     /// Lists the worlds.
@@ -59,16 +59,16 @@ struct Arguments {
     /// Stops a world after this many seconds.
     #[arg(long)]
     seconds: Option<u64>,
-    /// Limits the ticks of the clock, in place of each world's own limit.
+    /// Limits the clock ticks, overriding each world's own limit.
     #[arg(long)]
     ticks: Option<u8>,
-    /// Plants this bug, and looks for it in the world that finds it, or in --world.
+    /// Plants this bug, and searches for it in the world that finds it, or in --world.
     #[arg(long, value_name = "NAME")]
     mutant: Option<String>,
     /// Plants every bug in turn, and shows which world finds it.
     #[arg(long)]
     mutants: bool,
-    /// The output: text, or JSON whose last line is the summary.
+    /// Output format: text, or JSON whose last line is the summary.
     #[arg(short, long, value_enum, default_value = "text")]
     output: Format,
 }
@@ -241,8 +241,8 @@ fn run_mutants(arguments: &Arguments) -> bool {
     let summary = json!({ "mutants": all, "looked_for": looked_for, "found": found });
     let argued = all - looked_for;
     let text = format!(
-        "mutants: {found} found of {looked_for} that have a world; {argued} are argued, and found \
-         by tools/mutants"
+        "mutants: {found} found of {looked_for} that have a world; {argued} are out of scope, and \
+         are found by tools/mutants"
     );
     arguments.print(&text, &summary);
     found == looked_for

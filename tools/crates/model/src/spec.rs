@@ -42,7 +42,7 @@ pub struct Budget {
     pub ticks: Option<u8>,
 }
 
-/// What a client writes, and how often it tries.
+/// A client's write, and its number of attempts.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientWrite {
     pub kind: WriteKind,

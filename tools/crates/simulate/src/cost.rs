@@ -21,7 +21,7 @@ const COPIES: u16 = 2;
 
 /// Prints a line for each number of servers.
 pub fn print() {
-    println!("  processor time of the metaserver, with {KEY_SETS} key sets of {COPIES} copies:");
+    println!("  CPU time of the metaserver, with {KEY_SETS} key sets of {COPIES} replicas:");
     for servers in SERVERS {
         let mut cluster = MetaHarness::initialized(settings(servers + 1, KEY_SETS, COPIES));
         cluster.clock = Some(clock::now);
@@ -42,7 +42,7 @@ pub fn print() {
         let join = cluster.take_spent();
         let ms = |span: Span| Duration::from(span).as_secs_f64() * 1e3;
         println!(
-            "    {servers:>4} servers: idle {:.1} ms a second, a death {:.0} ms, a join {:.0} ms",
+            "    {servers:>4} servers: idle {:.1} ms/s, failure {:.0} ms, join {:.0} ms",
             ms(idle),
             ms(death),
             ms(join)

@@ -38,19 +38,19 @@ const POWER_CUT_MAX: Span = Span::from_millis(10_000);
 /// The most inputs of a run, for each of its power cuts.
 const STEPS_MAX: u64 = 50_000;
 
-/// Runs seeded worlds of the production machines under faults of all kinds, and judges every
-/// answer, every lease, every configuration, and whether all is whole again in the end.
+/// Simulates the production state machines under seeded faults. Checks every reply, lease and
+/// configuration, and that the cluster is fully replicated again at the end.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "tools/simulate")]
 struct Arguments {
-    /// Where trace files go.
+    /// The directory for trace files.
     #[arg(long, hide = true)]
     folder: PathBuf,
-    /// Stop after that many failovers: promotions and removals of failed members.
+    /// Stop after this many failovers: promotions and removals of failed members.
     #[arg(long, default_value_t = 100_000)]
     failovers: u64,
-    /// Instead, stop after that many power cuts: every server and the metaserver gone at once, with
-    /// what was not synced. All servers are durable then.
+    /// Instead, stop after this many power cuts: all servers and the metaserver crash together, and
+    /// lose their unsynced data. All servers use the durable engine.
     #[arg(long, default_value_t = 0)]
     power_cuts: u64,
     /// Force these features in every world, in addition to those that its seed draws: `all`, or a
@@ -79,36 +79,37 @@ struct Arguments {
     /// The same as `--with idle`: faults and requests pause until workers become idle.
     #[arg(long)]
     idle: bool,
-    /// Instead, measure what a death and a join cost the metaserver, with 3 to 300 servers.
+    /// Instead, measure the metaserver's CPU time for a server failure and for a join, with 3 to
+    /// 300 servers.
     #[arg(long)]
     metaserver: bool,
-    /// The first seed; the next runs take the next ones. Without it a new one is drawn.
+    /// The first seed; later runs use consecutive seeds (default: random).
     #[arg(long)]
     seed: Option<u64>,
-    /// Failovers, or power cuts, of one seed's run: more of them spend less time on birth and
-    /// healing.
+    /// Failovers, or power cuts, per seed. Longer runs spend a smaller share of their time on
+    /// initialization and healing.
     #[arg(long, default_value_t = SimulationOptions::default().failovers)]
     length: u64,
-    /// Runs at a time; as many as there are cores unless told otherwise.
+    /// Number of parallel runs (default: the number of cores).
     #[arg(long)]
     jobs: Option<usize>,
-    /// Stop after that many seconds at the latest.
+    /// Stop after this many seconds at most.
     #[arg(long)]
     seconds: Option<u64>,
-    /// Demand that every feasible cell of the coverage table was hit that often; 20 from a million
-    /// failovers on, and 0 below.
+    /// Require this many hits in every feasible cell of the coverage table (default: 20 for a
+    /// million failovers or more, otherwise 0).
     #[arg(long)]
     least: Option<u64>,
-    /// Go on after a broken property, until that many seeds broke one.
+    /// Continue after a violation, until this many seeds have failed.
     #[arg(long, default_value_t = 1)]
     broken_max: usize,
-    /// The most runs to spend on reducing a failing run to fewer faults; 0 keeps it whole.
+    /// Maximum number of runs for shrinking a failing run to fewer faults; 0 disables shrinking.
     #[arg(long, default_value_t = 150)]
     shrink_runs: u32,
     /// Print a line for every seed.
     #[arg(long)]
     verbose: bool,
-    /// How the end is told: in words, or as one JSON object on the last line.
+    /// Summary format: text, or one JSON object on the last line.
     #[arg(short, long, value_enum, default_value = "text")]
     output: Output,
 }
@@ -189,7 +190,7 @@ fn run(arguments: Arguments) -> Result<bool> {
     let cores = thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let jobs = arguments.jobs.unwrap_or(cores).max(1);
     let options = arguments.options();
-    println!("seeds from {first}, {jobs} at a time, {} wanted", arguments.wanted());
+    println!("seeds from {first}, {jobs} at a time, until {}", arguments.wanted());
     let json = arguments.output == Output::Json;
     let shared = Shared {
         arguments,
@@ -260,7 +261,7 @@ fn keep_trace(
         let faults = shrunk.kept.iter().map(|&index| report.injected[index]);
         let begun = faults.filter(|(_, fault)| tandem_simulate::shrink::is_beginning(*fault));
         let begun: Vec<_> = begun.collect();
-        println!("  it takes {} of its {} faults:", begun.len(), shrunk.begun);
+        println!("  shrunk to {} of its {} faults:", begun.len(), shrunk.begun);
         for (at, fault) in begun.iter().take(30) {
             println!("    {:>10} us  {fault:?}", at.0 / 1_000);
         }

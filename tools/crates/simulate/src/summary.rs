@@ -111,8 +111,8 @@ impl Summary {
         let worlds = self.worlds.iter().map(|(it, worlds)| format!("{} {worlds}", it.name()));
         println!("seeds by feature: {}", worlds.collect::<Vec<_>>().join(", "));
         println!(
-            "{} seeds, {} of them twice; {} failovers, {} operations ({:.1} a failover), {} \
-             faults, {} epochs, {} inputs ({:.0} a failover), {:.1} hours of virtual time",
+            "{} seeds, {} of them run twice; {} failovers, {} operations ({:.1} per failover), {} \
+             faults, {} epochs, {} inputs ({:.0} per failover), {:.1} hours of virtual time",
             self.seeds,
             self.twice,
             self.failovers,
@@ -125,10 +125,10 @@ impl Summary {
             self.virtual_ms as f64 / 3_600_000.0,
         );
         if self.power_cuts > 0 {
-            println!("{} power cuts, {} a minute", self.power_cuts, a_minute(self.power_cuts));
+            println!("{} power cuts, {} per minute", self.power_cuts, a_minute(self.power_cuts));
         }
         println!(
-            "{:.1} s with {} jobs: a minute {} failovers, {} operations, {} inputs, {} seeds",
+            "{:.1} s with {} jobs, per minute: {} failovers, {} operations, {} inputs, {} seeds",
             elapsed_ms as f64 / 1_000.0,
             self.jobs,
             a_minute(self.failovers),
@@ -142,7 +142,7 @@ impl Summary {
         for gap in &self.gaps {
             println!("NOT COVERED: {gap}");
         }
-        let verdict = if self.holds() { "no property was broken" } else { "not all holds" };
+        let verdict = if self.holds() { "no property was broken" } else { "some checks failed" };
         println!("{verdict}");
         if json {
             println!("{}", self.to_json(elapsed_ms, a_minute(self.failovers)));

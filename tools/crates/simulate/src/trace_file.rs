@@ -151,7 +151,7 @@ pub fn read(path: &Path) -> Result<ReplaySpec> {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: reading a trace file returns what was written, and other files are refused.
+    //! Goal: reading a trace file returns the written content, and other files are refused.
     //! Method: write and read one in a temporary directory.
 
     use super::*;
@@ -173,10 +173,10 @@ mod tests {
             hash: 0xabc,
             violation: "it: broke".to_owned(),
         };
-        let path = write(&directory, &spec, "a line\n").expect("a folder of its own");
+        let path = write(&directory, &spec, "a line\n").expect("a private directory");
         assert_eq!(read(&path).expect("just written"), spec);
-        fs::write(&path, "something else\n").expect("the same folder");
+        fs::write(&path, "something else\n").expect("the same directory");
         assert!(read(&path).is_err());
-        fs::remove_dir_all(&directory).expect("made above");
+        fs::remove_dir_all(&directory).expect("created above");
     }
 }

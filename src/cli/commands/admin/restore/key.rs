@@ -1,7 +1,7 @@
 //! The restore of one key, as a state machine without I/O.
 //!
 //! ```text
-//!   Inspect --absent, or no TTL--> Write (compare-and-swap on what was seen) --> restored
+//!   Inspect --absent, or no TTL--> Write (conditional on absence or revision) --> restored
 //!      |  ^------ another client wrote first ------|  |
 //!      +--has a TTL--> Compare <--mismatch after an unknown outcome
 //! ```
@@ -198,7 +198,7 @@ fn written(expect: &Expect) -> RestoreOutcome {
 #[cfg(test)]
 mod tests {
     //! Goal: no race and no unknown outcome makes a restore overwrite a lock or a newer write.
-    //! Method: the answers of such races, by hand.
+    //! Method: hand-built replies for such races.
 
     use tandem_protocol::types::{Op, Position, Revision};
 

@@ -133,7 +133,7 @@ impl ClientTask for Restore {
         let selection = Selection { point: &point, prefixes: &self.prefixes };
         let target = Target::inspect(&session, &self.prefixes)?;
         let refusal = target.occupied.as_ref().filter(|_| !self.over).map(occupied);
-        // A dry run first shows what --over would do.
+        // A dry run first shows the effect of --over.
         let refusal = match refusal {
             Some(refusal) if !self.dry_run => return Err(refusal),
             refusal => refusal,

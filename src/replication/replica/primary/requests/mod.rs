@@ -7,7 +7,7 @@
 //!                   (while keys are read)         +-------> primary_acks -----> reply
 //! ```
 //!
-//! Every request is in exactly one of these places, so that it gets exactly one reply.
+//! Every request is in exactly one of these structures, so that it gets exactly one reply.
 
 mod latches;
 mod primary_acks;

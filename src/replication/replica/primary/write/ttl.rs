@@ -1,7 +1,7 @@
 //! Keys with a TTL: the primary deletes a key once the TTL clock has passed its expiry.
 //!
 //! Such a delete is an ordinary log entry without an origin. Readers see the value until the delete
-//! commits, and no follower expires a key by itself.
+//! commits, and no follower expires a key on its own.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;

@@ -113,7 +113,7 @@ pub struct Options {
     memory_keys: u64,
 }
 
-/// What a row measures.
+/// The measurement in a row.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 pub enum RowKind {
     /// Reads per second.

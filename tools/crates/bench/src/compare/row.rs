@@ -182,7 +182,7 @@ pub fn print_header(peer: &str, etcd: Option<&str>) {
     );
 }
 
-/// Prints what each system guarantees for the measured operations.
+/// Prints each system's guarantees for the measured operations.
 pub fn print_guarantees(peer: &str, etcd: Option<&str>, durable: bool) {
     let (where_to, replica) = if durable {
         ("on disk", "synced on the master, and sent to the replica")
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_says_who_did_not_keep_up() {
+    fn a_row_reports_which_side_fell_behind() {
         let open =
             OpenLoop { rate: 1_000.04, kept_up: true, peer_kept_up: false, limit_kept_up: true };
         let row = ComparisonRow { open: Some(open), ..row(RowKind::P99HalfLoad) };

@@ -66,7 +66,7 @@ impl Options {
     }
 }
 
-/// What the other client does.
+/// The workload of the other client.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
 enum Neighbour {
     /// The control: uses CPU but sends no requests.

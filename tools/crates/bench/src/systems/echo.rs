@@ -232,7 +232,7 @@ async fn count(mut send: SendStream, mut recv: RecvStream) -> Result<()> {
     }
     send.write_all(&sum.to_be_bytes()).await?;
     send.finish()?;
-    // The peer has read the answer when the stream stops.
+    // The peer has read the response when the stream stops.
     send.stopped().await?;
     Ok(())
 }

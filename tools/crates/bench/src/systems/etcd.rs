@@ -241,7 +241,7 @@ fn uri(path: &str) -> Result<Uri> {
     Ok(Uri::builder().scheme("https").authority(name).path_and_query(path).build()?)
 }
 
-/// Makes one call; returns the bytes of its answer.
+/// Makes one call, and returns the bytes of its response.
 async fn call(requests: SendRequest<Bytes>, uri: Uri, message: Bytes) -> Result<BytesMut> {
     let mut request = HttpRequest::new(());
     *request.method_mut() = Method::POST;

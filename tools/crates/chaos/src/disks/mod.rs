@@ -113,7 +113,7 @@ impl Disks {
         })
     }
 
-    /// The environment that makes a process sync as `sync_mode` says. Libraries that this run
+    /// The environment that makes a process sync according to `sync_mode`. Libraries that this run
     /// preloads itself come first, and take precedence.
     pub fn environment(&self, sync_mode: SyncMode) -> Vec<(String, OsString)> {
         let mut preload = std::env::var_os("LD_PRELOAD").unwrap_or_default();

@@ -134,10 +134,10 @@ async fn read_on(
     Ok(())
 }
 
-/// The current request, and the channel for its answer.
+/// The current request, and the channel for its reply.
 type PendingRead = Rc<RefCell<Option<(u64, oneshot::Sender<Reply>)>>>;
 
-/// Delivers answers to the waiting read; dropped at the end of the connection.
+/// Delivers replies to the waiting read; dropped at the end of the connection.
 struct ResponseHandler {
     waiting: PendingRead,
 }
@@ -145,7 +145,7 @@ struct ResponseHandler {
 impl FrameHandler for ResponseHandler {
     fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let answer = wire::decode_reply(frame).map_err(CloseReason::Wire)?;
-        // The outcome of a read whose answer comes too late is already unknown.
+        // The outcome of a read whose reply arrives too late is already unknown.
         if let Some((_, reply)) =
             self.waiting.borrow_mut().take_if(|(number, _)| *number == frame.request)
         {

@@ -61,7 +61,7 @@ impl KeyRequest {
         }
     }
 
-    /// Converts a server's answer to an outcome.
+    /// Converts a server's reply to an outcome.
     pub fn answered(&self, answer: Answer) -> Outcome {
         let answer = match answer {
             Answer::Found { position, revision, value } => {

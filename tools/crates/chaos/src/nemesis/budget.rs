@@ -27,7 +27,7 @@ const QUIET: Span = Span::from_millis(1_500);
 /// Checks that every key set is available and fully replicated, and that every server is up.
 ///
 /// # Errors
-/// A description of what is missing.
+/// A description of the unmet condition.
 pub fn is_healthy(status: &Status) -> Result<(), String> {
     let lacking = status.sets.iter().filter(|it| !(it.open && it.redundant)).count();
     let in_progress = status.recoveries.iter().filter(|it| it.step != RecoveryStep::Done).count();

@@ -66,7 +66,7 @@ pub struct LinkQueue {
 }
 
 impl LinkQueue {
-    /// Decides what happens to a packet of `bytes`.
+    /// Decides how to handle a packet of `bytes`.
     pub fn decide(
         &mut self,
         impairment: &Impairment,

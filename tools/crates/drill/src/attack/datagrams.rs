@@ -44,7 +44,7 @@ fn garbage(random: &mut Random, number: u64) -> Vec<u8> {
     let version = if number % 4 == 1 { 1_u32 } else { 0x0a1a_2a3a };
     bytes[0] = 0xc0 | (bytes[0] & 0x0f);
     bytes[1..5].copy_from_slice(&version.to_be_bytes());
-    // Two connection ids of eight bytes, no token, and the length of what follows.
+    // Two connection ids of eight bytes, no token, and the length of the payload.
     bytes[5] = 8;
     bytes[14] = 8;
     bytes[23] = 0;

@@ -20,7 +20,7 @@ use tandem_local::{CLIENT, wait};
 /// How long to wait for the workload or its watch to make progress.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What runs the transactions.
+/// The client that runs the transactions.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Writer {
     /// A new process, with new connections, for each transaction.

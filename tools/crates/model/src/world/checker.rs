@@ -72,7 +72,7 @@ impl SafetyChecker {
         Ok(())
     }
 
-    /// Checks the answer that a read would get from a server now.
+    /// Checks the reply that a read would get from a server now.
     pub fn check_read(&self, server: usize, answer: &Reply) -> Result<(), ModelViolation> {
         let (position, found) = match answer {
             Reply::Found { position, value, .. } => (*position, Some(value)),

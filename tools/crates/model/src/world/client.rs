@@ -1,9 +1,9 @@
 //! Clients: each has one write, and tries it at any server at any time, as often as its budget
 //! allows.
 //!
-//! Requests and answers arrive at once. A delay would only make operations overlap more, and so
-//! forbid less. A lost request is one that is never sent, and a lost answer is one that the client
-//! ignores: it tries again anyway.
+//! Requests and replies arrive without delay. A delay would only make operations overlap more, and
+//! so forbid less. A lost request is modelled as never sent, and a lost reply as ignored by the
+//! client, which retries anyway.
 
 use bytes::Bytes;
 use tandem_protocol::message::{Command, Request};
@@ -31,7 +31,7 @@ pub enum WriteProgress {
 #[derive(Clone, Copy, Debug, Hash)]
 pub struct ModelClient {
     pub progress: WriteProgress,
-    /// Attempts that the client may still make, and attempts without an answer.
+    /// Attempts that the client may still make, and attempts without a reply.
     pub left: u8,
     pub open: u8,
     /// A server may have accepted an attempt.

@@ -98,7 +98,7 @@ impl ModelLink {
         if !inbound.attached {
             return;
         }
-        // A second message about the same configuration is ignored. So one answer is enough for a
+        // A second message about the same configuration is ignored. So one reply is enough for a
         // primary that repeatedly contacts a server of a later epoch.
         let again = |it: &Rc<PeerMessage>| **it == message;
         if matches!(message, PeerMessage::Fenced { .. }) && inbound.stream.iter().any(again) {

@@ -299,7 +299,7 @@ impl ModelWorld {
         true
     }
 
-    /// The process ends, and a new one starts with the disk.
+    /// The process exits, and a new one starts with the disk.
     pub(super) fn restart_metaserver(&mut self) {
         for server in 0..self.slots.len() {
             self.cut_control(server);

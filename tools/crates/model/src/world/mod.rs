@@ -55,9 +55,9 @@ struct ServerSlot {
     server_disk: Option<Rc<ServerDisk>>,
     /// The fingerprint of the node at the current time.
     fingerprint: u64,
-    /// The answer that a read would get here, if any.
+    /// The reply that a read would get here, if any.
     answer: Option<Rc<Reply>>,
-    /// Fingerprint and answer belong to an earlier state.
+    /// The fingerprint and the reply belong to an earlier state.
     stale: bool,
 }
 
@@ -216,7 +216,7 @@ impl ModelWorld {
         Some(WorkerInput::PeerUp { peer, link })
     }
 
-    /// After a step, updates the answers that reads would get, and the changed fingerprints.
+    /// After a step, updates the replies that reads would get, and the changed fingerprints.
     fn refresh(&mut self) {
         for server in 0..self.slots.len() {
             if !std::mem::take(&mut self.slots[server].stale) {

@@ -1,4 +1,4 @@
-//! Clients' attempts at servers, and the servers' answers.
+//! Clients' attempts at servers, and the servers' replies.
 
 use tandem_protocol::message::Reply;
 use tandem_protocol::time::Span;
@@ -97,7 +97,7 @@ impl ModelWorld {
         self.give_up(index);
     }
 
-    /// Checks the answer to a slow read: it is correct, and no other server answers reads.
+    /// Checks that the reply to a slow read is correct, and that no other server serves reads.
     fn check_slow_read(&mut self, server: usize, answer: &Reply) {
         if let Err(violation) = self.checker.check_read(server, answer) {
             self.violated(violation);
@@ -122,7 +122,7 @@ impl ModelWorld {
         }
     }
 
-    /// Drops the attempts at a process that has ended: they get no answers.
+    /// Drops the attempts at a process that has exited. They get no replies.
     pub(super) fn forget_attempts(&mut self, handles: impl Iterator<Item = RequestHandle>) {
         for handle in handles {
             if let Some(client) = client::client_of(handle) {

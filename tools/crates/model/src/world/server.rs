@@ -76,7 +76,7 @@ impl ModelServer {
         self.worker.replica(SET).is_some_and(|it| it.is_primary())
     }
 
-    /// The answer that a read would get now, if any. Tried on a copy of the worker.
+    /// The reply that a read would get now, if any. Tried on a copy of the worker.
     #[must_use]
     pub fn answer(&self, now: Time) -> Option<Reply> {
         if !self.is_primary() {

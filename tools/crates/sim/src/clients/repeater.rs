@@ -302,7 +302,7 @@ impl Machine for Repeater {
 mod tests {
     //! Goal: a write is sent several times under one number, and never after it was reported as not
     //! done. A write that leaves no record is sent once.
-    //! Method: one call each, the answers given by hand.
+    //! Method: one call each, with hand-built replies.
 
     use tandem_protocol::types::{Epoch, Key, LossEpoch, Op, Position, Value, Written};
 

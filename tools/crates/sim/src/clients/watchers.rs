@@ -157,7 +157,7 @@ impl World {
         self.schedule_watcher(client, pause_min);
     }
 
-    /// The application takes the pending events, and the host sends what the watcher asks for.
+    /// The application takes the pending events, and the host sends the watcher's queries.
     pub(crate) fn run_watcher(&mut self, client: ClientId) {
         let Some(mut watch) = self.watchers.remove(&client) else { return };
         watch.is_scheduled = false;
@@ -256,7 +256,7 @@ impl World {
         }
     }
 
-    /// Notes what the next operation is for. It may complete while it is being submitted.
+    /// Records the purpose of the next operation, which may complete while it is being submitted.
     fn expect_call(&mut self, client: ClientId, call: WatchCall) {
         let id = OperationId(self.next_operation());
         if let Some(watch) = self.watchers.get_mut(&client) {

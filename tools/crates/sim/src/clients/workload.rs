@@ -158,7 +158,7 @@ impl Workload {
         }
     }
 
-    /// Remembers the revision in an answer, for a later `cas`.
+    /// Remembers the revision in a reply, for a later `cas`.
     pub(crate) fn remember(&mut self, operation: &Command, answer: &Reply) {
         let revision = match *answer {
             Reply::Found { revision, .. } | Reply::Mismatch { found: Some(revision), .. } => {

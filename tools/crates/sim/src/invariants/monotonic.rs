@@ -21,7 +21,7 @@ type StatePosition = (LossEpoch, Op);
 pub struct Monotonic {
     /// The newest state that each client has seen.
     seen: BTreeMap<(Process, KeySet), StatePosition>,
-    /// Operations in flight, with what their client had seen when they began.
+    /// Operations in flight, with the position that their client had seen when they began.
     pending: BTreeMap<OperationId, (Process, KeySet, StatePosition)>,
 }
 

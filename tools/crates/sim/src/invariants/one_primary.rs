@@ -59,7 +59,7 @@ impl Invariant for OnePrimary {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: an answer by a member that is not the epoch's primary is found.
+    //! Goal: a reply from a member that is not the epoch's primary is found.
     //! Method: two members, both answer a read in epoch 1.
 
     use super::super::tests::*;

@@ -65,7 +65,7 @@ impl Invariant for ReadExclusion {
 #[cfg(test)]
 mod tests {
     //! Goal: a stale read is found, a late acknowledgement is not blamed.
-    //! Method: an answer in epoch 2, then a read or an acknowledgement in epoch 1.
+    //! Method: a reply in epoch 2, then a read or an acknowledgement in epoch 1.
 
     use super::super::tests::*;
     use super::*;

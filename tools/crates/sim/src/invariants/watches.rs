@@ -28,7 +28,7 @@ impl std::hash::Hash for Watches {
     fn hash<H: std::hash::Hasher>(&self, _: &mut H) {}
 }
 
-/// What one watch has delivered since it last started.
+/// The events that one watch has delivered since it last started.
 #[derive(Clone, Debug)]
 struct Delivered {
     scope: Scope,
@@ -75,7 +75,8 @@ impl Invariant for Watches {
 }
 
 impl Watches {
-    /// What the watch of `client` has yet to deliver; none if it has caught up.
+    /// Describes the events that the watch of `client` has yet to deliver, or `None` if it has
+    /// caught up.
     #[must_use]
     pub fn lag(&self, client: ClientId, truth: &GroundTruth) -> Option<String> {
         let message = match self.current.get(&client) {

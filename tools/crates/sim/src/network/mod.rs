@@ -64,7 +64,7 @@ impl NetworkSettings {
     }
 }
 
-/// What a connection carries.
+/// The payload of a connection.
 #[derive(Clone, Debug, Hash)]
 pub enum Payload {
     Peer(PeerMessage),

@@ -43,7 +43,7 @@ pub enum OperationEnd<'a> {
     Unknown,
 }
 
-/// What a watch does, as its application sees it.
+/// A step of a watch, as its application sees it.
 #[derive(Clone, Copy, Debug)]
 pub enum WatchStep<'a> {
     /// It starts or restarts after these positions. With `lists`, the existing keys come first.
@@ -93,7 +93,7 @@ pub enum Fact<'a> {
     Finished {
         process: Process,
     },
-    /// The metaserver's disk says why an incarnation is down.
+    /// The metaserver's disk records why an incarnation is down.
     Reported {
         member: Member,
         outcome: ExitKind,
@@ -418,7 +418,7 @@ impl GroundTruth {
             Fact::Rebased { process, set, at } => {
                 let replica = self.replica(process, set);
                 replica.log.clear();
-                // The changes bring what was missing up to `at`. The feed has the rest.
+                // The backfill covers the gap up to `at`. The feed has the rest.
                 replica.run = Some(at);
                 replica.newest = replica.newest.max(at);
             }

@@ -67,8 +67,8 @@ impl Uncommitted {
 }
 
 impl World {
-    /// Whether `operation` may be acknowledged before its commit. `is_asked` says that its client
-    /// asked for that.
+    /// Whether `operation` may be acknowledged before its commit. `is_asked` means that its client
+    /// requested that.
     pub(crate) fn allows_primary_ack(&self, operation: &Command, is_asked: bool) -> bool {
         let rules = self.settings.key_rules.0.iter();
         let rule = operation.key().and_then(|key| {
@@ -101,7 +101,7 @@ impl World {
         matches!(self.clients[&client].running.machine, ClientMachine::Session(_))
     }
 
-    /// Adds a server's answer to the facts. `request` is as the client sent it.
+    /// Adds a server's reply to the facts. `request` is as the client sent it.
     pub(crate) fn record_reply(
         &mut self,
         server: ServerId,

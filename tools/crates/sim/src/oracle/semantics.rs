@@ -1,4 +1,4 @@
-//! The sequential specification: what each operation answers and changes in a given state.
+//! The sequential specification: each operation's reply and effect in a given state.
 //!
 //! The state has no TTLs. An expiry is a delete in the committed history, and the workload sets no
 //! condition on a TTL.

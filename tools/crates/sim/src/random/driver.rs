@@ -30,7 +30,7 @@ use crate::stats::coverage::Milestone;
 use crate::world::World;
 use crate::{ClientId, Node};
 
-/// How often the driver checks what is due.
+/// How often the driver checks for due actions.
 const POLL_INTERVAL: Span = Span::from_millis(4);
 
 /// How long a run continues after the last fault of a script, so that its effects show.

@@ -16,7 +16,7 @@ use crate::rng::Rng;
 use crate::world::clock::Rates;
 use crate::{WorldSettings, faults};
 
-/// How long a run is, and what is recorded of it.
+/// The length of a run, and the data that is recorded.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct SimulationOptions {
     /// The fault phase ends after this many failovers.

@@ -1,6 +1,6 @@
 //! Counters that show how much a run exercised each feature.
 
-/// What is counted. Client operations count only if they completed with a result.
+/// The counters. Client operations count only if they completed with a result.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum Count {
     /// Changes delivered to watchers.

@@ -247,8 +247,8 @@ impl fmt::Display for Coverage {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: `gaps` reports a feasible cell that was not hit, and an infeasible one that was.
-    //! Method: coverage that lacks one cell, then one that has an infeasible one.
+    //! Goal: `gaps` reports a feasible cell that was not hit, and an infeasible cell that was hit.
+    //! Method: coverage that lacks one cell, then coverage that includes an infeasible cell.
 
     use super::*;
 

@@ -1,4 +1,4 @@
-//! Statistics that show what a run exercised: fault coverage, milestones and feature counters.
+//! Statistics of a run: fault coverage, milestones and feature counters.
 
 pub mod counts;
 pub mod coverage;

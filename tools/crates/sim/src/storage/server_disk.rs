@@ -94,7 +94,7 @@ impl ServerDisk {
         self.written = self.synced;
     }
 
-    /// What the server's next process starts with.
+    /// The replicas that the server's next process recovers.
     #[must_use]
     pub fn recovered_replica(&self) -> Vec<RecoveredReplica> {
         self.durable.recovered_replicas().collect()
@@ -124,7 +124,7 @@ impl ServerDisk {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a restart recovers what was synced, in order, and nothing that was lost.
+    //! Goal: a restart recovers the synced effects, in order, and nothing that was lost.
     //! Method: effects by hand, some of them synced, then a crash.
 
     use super::*;

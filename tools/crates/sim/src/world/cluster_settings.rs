@@ -176,7 +176,7 @@ impl World {
         }
     }
 
-    /// A rebuild must recover the newest version on the servers that it has heard.
+    /// A rebuild must recover the newest version among the servers that have reported.
     pub(crate) fn settings_rebuilt(&mut self, rebuilt: &RebuiltState) {
         let Some(it) = &mut self.cluster_settings else { return };
         let recovered = rebuilt.records.iter().find_map(|record| match record {

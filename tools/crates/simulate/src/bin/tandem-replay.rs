@@ -22,31 +22,31 @@ const BEFORE_VIOLATION: Span = Span::from_millis(20);
 
 /// Steps through a run that tools/simulate found to break a property: every input of every
 /// machine, every effect, every fault, and the state of each node in tables. At a terminal it
-/// goes event by event; otherwise it prints everything that was asked for.
+/// pauses after each event; otherwise it prints the whole selected range.
 #[derive(Debug, Parser)]
 #[command(name = "tools/replay")]
 struct Arguments {
     /// A trace file that tools/simulate wrote.
     trace: PathBuf,
-    /// Show from this true time on, in milliseconds.
+    /// Show from this simulated time, in milliseconds.
     #[arg(long)]
     from: Option<u64>,
-    /// Show up to this true time, in milliseconds.
+    /// Show up to this simulated time, in milliseconds.
     #[arg(long)]
     to: Option<u64>,
-    /// Show the last so many milliseconds before the violation; 20 unless told otherwise.
+    /// Show this many milliseconds before the violation (default: 20).
     #[arg(long, conflicts_with_all = ["from", "to"])]
     around_violation: Option<u64>,
-    /// Show only lines that contain one of these.
+    /// Show only lines that contain one of these strings.
     #[arg(long)]
     grep: Vec<String>,
-    /// Show the state of every node at this true time, in milliseconds; may be given often.
+    /// Show the state of every node at this simulated time, in milliseconds; may be repeated.
     #[arg(long)]
     at: Vec<u64>,
-    /// Show the state of every node every so many milliseconds of what is shown.
+    /// Show the state of every node at this interval, in milliseconds.
     #[arg(long)]
     every: Option<u64>,
-    /// How it is shown: in words, or one JSON object a line, the last of them the summary.
+    /// Output format: text, or one JSON object per line with the summary last.
     #[arg(short, long, value_enum, default_value = "text")]
     output: Output,
 }
@@ -147,7 +147,7 @@ impl Viewer<'_> {
             return;
         }
         loop {
-            print!("(Enter: next, number: that many, s: state, r: run on, q: quit) ");
+            print!("(Enter: next, number: that many, s: state, r: resume, q: quit) ");
             let mut word = String::new();
             let flushed = std::io::stdout().flush().is_ok();
             if !flushed || std::io::stdin().lock().read_line(&mut word).unwrap_or(0) == 0 {

@@ -29,44 +29,44 @@ use crate::kills::Kills;
 use crate::report::MutantResult;
 use crate::search::{SearchLimits, replay, search};
 
-/// Plants protocol bugs in the production machines, one at a time, and demands that a check of
-/// the suite finds each.
+/// Plants protocol bugs in the production machines, one at a time, and requires that a check in
+/// the suite finds each bug.
 ///
 /// Without options the known kills are replayed, and a bug that its known kill does not find is
-/// searched for: quick, for every change. With --search every bug is searched for from scratch,
-/// from the first seed on: for nights.
+/// searched for. This is fast enough for every change. With --search, which suits nightly runs,
+/// every bug is searched for from the first seed.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "tools/mutants")]
 struct Arguments {
     /// The file of known kills.
     #[arg(long, hide = true)]
     kills: PathBuf,
-    /// Only these, by name; all of them unless told otherwise.
+    /// Test only these mutants, by name (default: all).
     #[arg(long, value_delimiter = ',')]
     mutant: Vec<String>,
-    /// Search for each bug from scratch instead of replaying what found it.
+    /// Search for each bug from scratch instead of replaying its known kill.
     #[arg(long)]
     search: bool,
     /// The first seed of the search.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Give up on a bug after that many seconds of search.
+    /// Give up on a bug after this many seconds of search.
     #[arg(long, default_value_t = 120)]
     seconds: u64,
-    /// Search in runs with that many power cuts each instead of the usual ones.
+    /// Search in runs with this many power cuts each, instead of the default runs.
     #[arg(long, default_value_t = 0, requires = "search", conflicts_with = "write")]
     power_cuts: u64,
-    /// Update the file of known kills with what was found. Without --search, only the bugs whose
-    /// known kill has moved are searched for.
+    /// Update the file of known kills with the results. Without --search, only the bugs whose known
+    /// kill has moved are searched for.
     #[arg(long)]
     write: bool,
-    /// Bugs looked for at a time; as many as there are cores unless told otherwise.
+    /// Number of mutants tested in parallel (default: the number of cores).
     #[arg(long)]
     jobs: Option<usize>,
-    /// List the bugs with the rule that each breaks, and stop.
+    /// List the bugs with the rule that each breaks, and exit.
     #[arg(long)]
     list: bool,
-    /// How the end is told: as a table, or as one JSON object on the last line.
+    /// Summary format: a table, or one JSON object on the last line.
     #[arg(short, long, value_enum, default_value = "text")]
     output: Output,
 }
@@ -83,7 +83,7 @@ fn main() -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
-            eprintln!("The mutants were not judged: {error:#}");
+            eprintln!("The mutants could not be tested: {error:#}");
             ExitCode::from(2)
         }
     }
@@ -126,7 +126,7 @@ fn test_all(arguments: &Arguments, mutants: &[Mutant], known: &Kills) -> Vec<Mut
         for _ in 0..jobs {
             scope.spawn(|| {
                 loop {
-                    let next = waiting.lock().expect("no judge panics").next();
+                    let next = waiting.lock().expect("no test thread panics").next();
                     let Some((index, mutant)) = next else { return };
                     let Arguments { seed: first, seconds, power_cuts, .. } = *arguments;
                     let limits = SearchLimits { first, seconds, power_cuts };
@@ -138,7 +138,7 @@ fn test_all(arguments: &Arguments, mutants: &[Mutant], known: &Kills) -> Vec<Mut
                             ..search(mutant, limits)
                         })
                     };
-                    rows.lock().expect("no judge panics").push((index, row));
+                    rows.lock().expect("no test thread panics").push((index, row));
                     bar.inc(1);
                 }
             });
@@ -146,7 +146,7 @@ fn test_all(arguments: &Arguments, mutants: &[Mutant], known: &Kills) -> Vec<Mut
     });
     let _ = std::panic::take_hook();
     bar.finish_and_clear();
-    let mut rows = rows.into_inner().expect("no judge panicked");
+    let mut rows = rows.into_inner().expect("no test thread panicked");
     rows.sort_by_key(|(index, _)| *index);
     rows.into_iter().map(|(_, row)| row).collect()
 }

@@ -37,8 +37,8 @@ const FAULTS: &[Option<HolderFault>] = &[
     Some(HolderFault::RepliesLost),
 ];
 
-/// What the command does while its worker runs: it waits even after a signal, dies at a signal, or
-/// exits at once.
+/// The command's behaviour while its worker runs: it waits even after a signal, dies at a signal,
+/// or exits at once.
 const PARENTS: &[&str] = &["waits", "dies", "detaches"];
 
 /// How long the worker takes to exit after a signal; none if it ignores signals.

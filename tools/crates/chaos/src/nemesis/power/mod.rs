@@ -62,7 +62,7 @@ pub struct PowerCutStats {
     pub checkpoints: u64,
 }
 
-/// What every cut destroys in addition to unsynced data.
+/// The damage that every power cut causes in addition to losing unsynced data.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ExtraDamage {
     /// The newest synced data: the run must fail.

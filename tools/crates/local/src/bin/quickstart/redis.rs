@@ -11,7 +11,7 @@ use tandem_local::{CLIENT, Cluster, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What `redis-cli SET greeting hello` and `redis-cli GET greeting` send and receive.
+/// The bytes that `redis-cli SET greeting hello` and `redis-cli GET greeting` send and receive.
 const SENT: &[u8] = b"SET greeting hello\r\nGET greeting\r\n";
 const RECEIVED: &[u8] = b"+OK\r\n$5\r\nhello\r\n";
 

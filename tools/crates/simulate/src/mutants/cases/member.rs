@@ -1,4 +1,4 @@
-//! Cases of one member: its promises, its data and its answers. The test plays its peers.
+//! Cases of one member: its promises, its data and its replies. The test plays its peers.
 
 use bytes::Bytes;
 use tandem_protocol::limits::ServerLimits;
