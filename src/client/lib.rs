@@ -1,7 +1,32 @@
 //! The Rust client for a Tandem cluster.
 //!
 //! Create one [`Client`] per process with [`Client::builder`], then run operations on a
-//! [`Session`]. The [crate documentation](crate) has a complete example.
+//! [`Session`]. The manual (`docs/rust.md` in the repository) has more examples.
+//!
+//! ```no_run
+//! use std::time::Duration;
+//!
+//! use tandem_client::{Client, ClusterConfig, block_on};
+//!
+//! fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     // "app" is the name of a [[client]] section in cluster.toml.
+//!     let config = ClusterConfig::load("cluster.toml")?;
+//!     let client = Client::builder(&config, "app")?.connect()?;
+//!     let session = client.session();
+//!
+//!     // The futures also run on Tokio or any other async runtime.
+//!     block_on(async {
+//!         session.put("greeting", "hello").await?;
+//!         if let Some(item) = session.get("greeting").await?.item {
+//!             println!("{:?} at revision {:?}", item.value, item.revision);
+//!         }
+//!         session.put_with_ttl("session/42", "alice", Duration::from_secs(30)).await?;
+//!         let visits = session.incr("visits", 1).await?;
+//!         println!("{} visits", visits.value);
+//!         Ok(())
+//!     })
+//! }
+//! ```
 //!
 //! | Task | Start with |
 //! |---|---|
@@ -92,23 +117,26 @@ pub use {
     tandem_config::{self as config, ClusterConfig, ConfigError},
 };
 
-/// The types inside a [`View`] and inside the responses to administrative requests.
+/// The types inside a [`View`], a [`ClusterConfig`] and the responses to administrative requests.
 pub mod cluster {
     #[doc(inline)]
     pub use tandem_protocol::message::{
-        CertificateValidity, CredentialsReport, ElasticAction, ElasticDecision, ElasticReport,
-        ElasticRequest, KeyTtls, LostWrites, Membership, MetaserverSpace, Move, MoveCommand,
-        Overview, ProcessExit, ReplicaShortage, ScalingReason, SetLoss, SettingsReport,
-        SettingsRequest, ShortageAction, StaleReplica, StopPhase, StopReport, StopState,
+        Access, CertificateValidity, CredentialsReport, ElasticAction, ElasticDecision,
+        ElasticReport, ElasticRequest, Grant, KeyRules, KeyTtls, LostWrites, Membership,
+        MetaserverSpace, Move, MoveCommand, OnPending, Overview, ProcessExit, ReplicaShortage,
+        ScalingReason, SetLoss, SettingsReport, SettingsRequest, ShortageAction, StaleReplica,
+        StopPhase, StopReport, StopState,
     };
     #[doc(inline)]
     pub use tandem_protocol::{
+        limits::ServerLimits,
         placement::Partitioner,
         records::LostOps,
-        settings::SettingsError,
-        space::{Resource, SpaceLevel, SpaceUsage},
+        settings::{ElasticSettings, Scaling, SettingsError},
+        space::{Resource, SpaceLevel, SpaceThresholds, SpaceUsage},
         status::{ServerState, ServerStatus, SetStatus, Status},
         time::Span,
+        timing::Timing,
         view::{ServerEntry, SetEntry, SetState},
     };
 }

@@ -118,7 +118,39 @@ pub fn start_logs() {
     }
 }
 
-/// Parses a level, or directives such as `net=debug`. `None` if any directive is invalid.
+/// Modules of the released single crate and their current log targets, most specific first.
+const RELEASED_TARGETS: &[(&str, &[&str])] = &[
+    ("roles::server", &["tandem_server::data"]),
+    ("roles::meta", &["tandem_server::meta"]),
+    ("roles::client", &["tandem_cli::"]),
+    ("roles::summary", &["tandem_server::summary"]),
+    ("roles", &["tandem_server", "tandem_cli::"]),
+    ("cli", &["tandem_cli::"]),
+    ("client", &["tandem_client"]),
+    ("config", &["tandem_config"]),
+    ("net", &["tandem_net"]),
+    ("redis", &["tandem_redis"]),
+    ("store", &["tandem_disk"]),
+    ("persist", &["tandem_os::persist"]),
+    ("driver", &["tandem_server::driver"]),
+    ("etcd", &["tandem_server::etcd"]),
+    ("metrics", &["tandem_server::metrics"]),
+    ("process", &["tandem_server::process"]),
+];
+
+/// Appends `level` to `target`, or to the current targets of a released module. A submodule selects
+/// its whole parent, because submodules have moved.
+fn directives(target: &str, level: &str) -> String {
+    let is_within = |module: &str| {
+        let rest = target.strip_prefix("tandem::").and_then(|it| it.strip_prefix(module));
+        rest.is_some_and(|it| it.is_empty() || it.starts_with("::"))
+    };
+    let current = RELEASED_TARGETS.iter().find(|it| is_within(it.0)).map(|it| it.1);
+    let directive = |target: &&str| format!("{target}{level}");
+    current.unwrap_or(&[target]).iter().map(directive).collect::<Vec<_>>().join(",")
+}
+
+/// Parses a level, or directives such as `tandem_net=debug`. `None` if any directive is invalid.
 fn parse_filter(spec: &str) -> Option<EnvFilter> {
     let level = |name: &str| {
         let name = name.trim();
@@ -130,8 +162,8 @@ fn parse_filter(spec: &str) -> Option<EnvFilter> {
     }
     let parts = spec.split(',').filter(|part| !part.trim().is_empty()).map(|part| {
         match part.rsplit_once('=') {
-            Some((target, name)) => Some(format!("{}={}", target.trim(), level(name)?)),
-            None if part.trim().starts_with("tandem") => Some(part.trim().to_owned()),
+            Some((target, name)) => Some(directives(target.trim(), &format!("={}", level(name)?))),
+            None if part.trim().starts_with("tandem") => Some(directives(part.trim(), "")),
             // Treating an unknown word as a module name would silence all other modules.
             None => level(part).map(|level| level.to_string()),
         }
@@ -263,6 +295,10 @@ mod tests {
             ("Error", Some("error")),
             ("off", Some("off")),
             ("info,tandem_net=verbose", Some("tandem_net=debug,info")),
+            ("info,tandem::net=debug", Some("tandem_net=debug,info")),
+            ("tandem::roles::meta::shell", Some("tandem_server::meta")),
+            ("tandem::client=off", Some("tandem_client=off")),
+            ("tandem::roles=info", Some("tandem_server=info,tandem_cli::=info")),
             ("", Some(DEFAULT_FILTER)),
             ("loud", None),
             ("tandem", Some("tandem")),

@@ -35,6 +35,12 @@ fields! {
 const _: fn(&ClusterConfig, &str) -> std::result::Result<ClientBuilder, ConnectError> =
     Client::builder;
 const _: fn(&ClusterConfig) -> &[config::ServerConfig] = ClusterConfig::servers;
+const _: fn(&ClusterConfig) -> cluster::Timing = ClusterConfig::timing;
+const _: fn(&ClusterConfig) -> &cluster::Access = ClusterConfig::access;
+const _: fn(&ClusterConfig) -> &cluster::KeyRules = ClusterConfig::key_rules;
+const _: fn(&ClusterConfig) -> cluster::ElasticSettings = ClusterConfig::elastic;
+const _: fn(&ClusterConfig) -> cluster::SpaceThresholds = ClusterConfig::thresholds;
+const _: fn(&ClusterConfig) -> cluster::ServerLimits = ClusterConfig::server_limits;
 const _: fn(&Client) -> Option<CertificateId> = Client::metaserver_certificate;
 const _: fn(&View) -> Partitioner = View::spread;
 const _: fn(&Events, LinkId, u64, ClusterAnswer) = Events::answer;

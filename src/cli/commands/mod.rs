@@ -1,7 +1,7 @@
 //! The commands: one module each, with its arguments, help text, validation and code.
 //!
-//! To add a command, create a module with an `Args` struct that implements `Command` (`count.rs` is
-//! a short example), and add an entry to `COMMANDS` here or in the group's `mod.rs`.
+//! To add a command, create a module with an `Args` struct that implements `CliCommand` (`count.rs`
+//! is a short example), and add an entry to `COMMANDS` here or in the group's `mod.rs`.
 
 mod admin;
 mod cas;

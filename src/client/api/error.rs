@@ -241,7 +241,7 @@ fn not_done(f: &mut fmt::Formatter<'_>, why: &NotDone) -> fmt::Result {
         NotDone::TooMany { outstanding_max } => write!(
             f,
             "the session is at its limit of {outstanding_max} operations in flight; wait for some \
-             to complete, or raise `ClientOptions::outstanding_max`"
+             to complete, or raise `outstanding_max`"
         ),
         NotDone::Misfit => f.write_str(UNEXPECTED_RESPONSE),
     }

@@ -84,7 +84,7 @@ impl fmt::Display for ConnectError {
             ),
             ConnectError::Connections { asked } => write!(
                 f,
-                "invalid number of connections per worker: {asked}; `ClientOptions::connections` \
+                "invalid number of connections per worker: {asked}; `connections` \
                  must be between 1 and {CONNECTIONS_MAX}"
             ),
             ConnectError::NotStarted { reason } => write!(f, "cannot start the client: {reason}"),

@@ -79,10 +79,17 @@ impl Client {
     }
 
     /// Creates a client, and the reader of its mailbox.
-    fn new(options: &ClientOptions, random: u128) -> Result<(Client, Reader), ConnectError> {
+    pub(crate) fn new(
+        options: &ClientOptions,
+        random: u128,
+    ) -> Result<(Client, Reader), ConnectError> {
         let asked = options.connections;
         if !(1..=CONNECTIONS_MAX).contains(&asked) {
             return Err(ConnectError::Connections { asked });
+        }
+        if options.outstanding_max == 0 {
+            let reason = "`outstanding_max` must be at least 1".to_owned();
+            return Err(ConnectError::NotStarted { reason });
         }
         let mailbox = Arc::new(Mailbox::default());
         let inbox = Reader(mailbox.clone());
@@ -91,7 +98,7 @@ impl Client {
             origin: random >> 32 << 32,
             sessions: AtomicU32::new(0),
             timeout: options.timeout.into(),
-            outstanding_max: options.outstanding_max,
+            outstanding_max: options.outstanding_max.min(tokio::sync::Semaphore::MAX_PERMITS),
             value_bytes_max: options.limits.value_bytes_max,
         };
         Ok((Client { shared: Arc::new(shared) }, inbox))

@@ -125,7 +125,7 @@ impl Session {
     /// contain the same `{tag}` are in the same key set.
     ///
     /// ```no_run
-    /// # use tandem::client::{Commit, CommitError, Ttl, Session};
+    /// # use tandem_client::{Commit, CommitError, Ttl, Session};
     /// # async fn example(session: Session) -> Result<(), CommitError> {
     /// loop {
     ///     let mut transaction = session.transaction();

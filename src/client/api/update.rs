@@ -47,7 +47,7 @@ impl Session {
     /// Servers of version 0.1.0 return [`Refusal::Unsupported`](crate::Refusal::Unsupported).
     ///
     /// ```no_run
-    /// # use tandem::client::{Action, Error, Only, Session, Update, UpdateAnswer};
+    /// # use tandem_client::{Action, Error, Only, Session, Update, UpdateAnswer};
     /// # async fn example(session: Session) -> Result<(), Error> {
     /// let append = Update { only: Only::Present, action: Action::Append };
     /// match session.update("log", &append, "one more line\n").await? {

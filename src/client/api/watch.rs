@@ -87,7 +87,7 @@ impl Session {
     /// [`Refusal::Unsupported`](crate::Refusal::Unsupported).
     ///
     /// ```no_run
-    /// # use tandem::client::{Error, Session, WatchEvent, WatchFrom};
+    /// # use tandem_client::{Error, Session, WatchEvent, WatchFrom};
     /// # async fn example(session: Session) -> Result<(), Error> {
     /// let mut watch = session.watch("config/", WatchFrom::State);
     /// loop {

@@ -24,7 +24,7 @@ pub type Ended = (u64, Result<Answer>);
 /// be applied.
 ///
 /// ```no_run
-/// # use tandem::client::{Operation, Session};
+/// # use tandem_client::{Operation, Session};
 /// # async fn example(session: Session) -> Result<(), crate::Error> {
 /// let mut pipeline = session.pipeline();
 /// for number in 0..100 {

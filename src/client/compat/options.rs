@@ -1,93 +1,51 @@
 //! Starts a client from `ClientOptions`.
 //!
 //! All fields of that struct are public and frozen, so it can carry only socket addresses, and not
-//! the configuration that they came from. `from_config` therefore resolves host names once, and
-//! appends the standby metaservers to `endpoints`. In the default layout, where `certs` is next to
-//! `cluster.toml`, `connect` also finds the file again, and then follows it as a builder's client
-//! does.
+//! the configuration that they came from. A released client nevertheless resolves host names at
+//! every dial, knows the standby metaservers and follows changes of the file. To preserve that,
+//! `from_config` leaves its `Resolver` in a table, where `connect` finds it by the endpoints.
+//! `Client::builder` passes the resolver directly, and never uses the table.
 
-use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::Arc;
+use std::sync::{Mutex, PoisonError};
 
-use tandem_config::{Address, AddressBook, ClusterConfig};
+use tandem_config::ClusterConfig;
 
-use crate::connect::addresses::{Resolver, listed_endpoints};
-use crate::{Client, ClientBuilder, ClientOptions, ConnectError, Endpoint};
+use crate::connect::addresses::Resolver;
+use crate::{Client, ClientBuilder, ClientOptions, ConnectError};
+
+/// One resolver for each distinct list of endpoints that `from_config` has returned, oldest first.
+static RESOLVERS: Mutex<Vec<Resolver>> = Mutex::new(Vec::new());
 
 impl ClientOptions {
-    /// Builds the options for the client or admin named `name` in `config`. This blocks while it
-    /// resolves the host names in the configuration.
-    ///
-    /// A client with these options notices later changes of DNS records or of the file only if the
-    /// file is `cluster.toml` in the parent directory of the certificates.
-    /// [`Client::builder`] has no such restriction.
+    /// Builds the options for the client or admin named `name` in `config`. New code should use
+    /// [`Client::builder`].
     ///
     /// # Errors
     /// [`ConnectError::UnknownName`] if the configuration does not define `name`.
     pub fn from_config(config: &ClusterConfig, name: &str) -> Result<ClientOptions, ConnectError> {
-        let mut options = ClientOptions::listed(config, name)?;
-        let book = AddressBook::new(config);
-        options.endpoints.clear();
-        for (Endpoint { identity, .. }, party) in listed_endpoints(config) {
-            let endpoint = |it: Address| {
-                let address = resolve(&it).into_iter().min_by_key(SocketAddr::is_ipv6);
-                Endpoint {
-                    identity: identity.clone(),
-                    address: address.unwrap_or(it.or_unspecified()),
-                }
-            };
-            options.endpoints.extend(book.find_all(party).into_iter().map(endpoint));
-        }
-        let first = options.endpoints.iter().find(|it| it.identity == options.metaserver.identity);
-        options.metaserver = first.expect("the metaserver is listed").clone();
+        let options = ClientOptions::listed(config, name)?;
+        let resolver = Resolver::of(config);
+        let mut resolvers = RESOLVERS.lock().unwrap_or_else(PoisonError::into_inner);
+        resolvers.retain(|it| it.listed != resolver.listed);
+        resolvers.push(resolver);
         Ok(options)
     }
 }
 
 impl From<ClientOptions> for ClientBuilder {
-    fn from(mut options: ClientOptions) -> ClientBuilder {
-        let mut resolver =
-            find_config(&options).map(|it| follow(&it, &options)).unwrap_or_default();
-        if options.endpoints.contains(&options.metaserver) {
-            // Dialling the metaserver races all of its addresses, so one endpoint is enough.
-            let first = &options.metaserver;
-            let is_standby = |it: &mut Endpoint| it.identity == first.identity && it != first;
-            let standbys = options.endpoints.extract_if(.., is_standby);
-            resolver.metaservers = std::iter::once(first.clone()).chain(standbys).collect();
-        }
+    fn from(options: ClientOptions) -> ClientBuilder {
+        let resolver = resolver_for(&options);
         ClientBuilder::new(options, resolver)
     }
 }
 
-/// Loads the `cluster.toml` whose `certs` directory contains the options' credentials.
-fn find_config(options: &ClientOptions) -> Option<ClusterConfig> {
-    [&options.authority, &options.certificate].into_iter().find_map(|file| {
-        let certs = file.parent()?;
-        let config = ClusterConfig::load(certs.parent()?.join("cluster.toml")).ok()?;
-        (config.name() == options.cluster && config.ca_file().parent() == Some(certs))
-            .then_some(config)
-    })
-}
-
-/// Binds the endpoints to the entries of `config`, except those that the application has changed.
-fn follow(config: &ClusterConfig, options: &ClientOptions) -> Resolver {
-    let book = AddressBook::new(config);
-    let mut listed = Vec::new();
-    for (entry, party) in listed_endpoints(config) {
-        let resolved = book.find(party).map(|it| resolve(&it)).unwrap_or_default();
-        let is_entry = |it: &&Endpoint| {
-            it.identity == entry.identity
-                && (it.address == entry.address || resolved.contains(&it.address))
-        };
-        let endpoints = options.endpoints.iter().chain([&options.metaserver]);
-        listed.extend(endpoints.filter(is_entry).map(|it| (it.clone(), party)));
-    }
-    Resolver { book: Some(Arc::new(book)), listed, metaservers: Vec::new() }
-}
-
-/// Returns no address for a name that does not resolve yet; dialling it reports the failure.
-fn resolve(address: &Address) -> Vec<SocketAddr> {
-    address.to_string().to_socket_addrs().map(Vec::from_iter).unwrap_or_default()
+/// Returns the latest resolver that has the most endpoints in common with `options`. The
+/// application may have changed or removed some of them.
+fn resolver_for(options: &ClientOptions) -> Resolver {
+    let is_used = |it: &&_| options.endpoints.contains(it) || options.metaserver == **it;
+    let shared = |it: &&Resolver| it.listed.iter().map(|it| &it.0).filter(is_used).count();
+    let resolvers = RESOLVERS.lock().unwrap_or_else(PoisonError::into_inner);
+    resolvers.iter().filter(|it| shared(it) > 0).max_by_key(shared).cloned().unwrap_or_default()
 }
 
 impl Client {
@@ -109,7 +67,7 @@ impl Client {
     /// the operations in flight with [`Error::Closed`](crate::Error::Closed).
     ///
     /// ```no_run
-    /// # use tandem::client::{Client, ClientOptions, ConnectError};
+    /// # use tandem_client::{Client, ClientOptions, ConnectError};
     /// # async fn example(options: ClientOptions) -> Result<(), Box<dyn std::error::Error>> {
     /// let (client, running) = Client::connect_local(options)?;
     /// tokio::task::spawn_local(running);
@@ -143,8 +101,10 @@ impl Client {
 #[cfg(test)]
 mod tests {
     //! Goal: options from a configuration keep its host names and respect the application's
-    //! changes.
-    //! Method: one configuration under its default file name and under another.
+    //! changes. Extreme limits cause no panic.
+    //! Method: one configuration under a file name that is not the default.
+
+    use tandem_config::Address;
 
     use super::*;
 
@@ -160,22 +120,28 @@ mod tests {
 
     /// The addresses that a client with these options dials for its metaserver.
     fn dialled(options: &ClientOptions) -> Vec<String> {
-        let resolver = find_config(options).map(|it| follow(&it, options)).unwrap_or_default();
-        resolver.find(&options.metaserver).iter().map(Address::to_string).collect()
+        resolver_for(options).find(&options.metaserver).iter().map(Address::to_string).collect()
     }
 
     #[test]
-    fn the_default_layout_keeps_host_names() {
+    fn options_keep_the_host_names_of_any_file() {
         let directory = tempfile::tempdir().expect("a directory");
-        let mut options = options(&directory, "cluster.toml");
+        let mut options = options(&directory, "production.toml");
+        assert_eq!(dialled(&options), ["localhost:5"]);
+        options.endpoints.clear();
         assert_eq!(dialled(&options), ["localhost:5"]);
         options.metaserver.address = ([127, 0, 0, 9], 5).into();
         assert_eq!(dialled(&options), ["127.0.0.9:5"], "the application's address has priority");
     }
 
     #[test]
-    fn another_layout_resolves_host_names_once() {
+    fn an_outstanding_max_of_zero_is_refused_and_a_huge_one_is_capped() {
         let directory = tempfile::tempdir().expect("a directory");
-        assert_eq!(dialled(&options(&directory, "production.toml")), ["127.0.0.1:5"]);
+        let options = options(&directory, "production.toml");
+        let client =
+            |outstanding_max| Client::new(&ClientOptions { outstanding_max, ..options.clone() }, 1);
+        assert!(matches!(client(0), Err(ConnectError::NotStarted { .. })));
+        let (client, _mailbox) = client(usize::MAX).expect("the limit is capped");
+        drop(client.session());
     }
 }

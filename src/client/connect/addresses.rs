@@ -17,8 +17,6 @@ pub(crate) struct Resolver {
     pub(crate) book: Option<Arc<AddressBook>>,
     /// The endpoints that correspond to an entry of `book`.
     pub(crate) listed: Vec<(Endpoint, Party)>,
-    /// All metaservers, for a client without `book`. Only the active one responds.
-    pub(crate) metaservers: Vec<Endpoint>,
 }
 
 /// Returns the first worker of each server of `config`, followed by the metaserver.
@@ -36,7 +34,7 @@ impl Resolver {
     /// Returns a resolver for `listed_endpoints(config)`.
     pub(crate) fn of(config: &ClusterConfig) -> Resolver {
         let book = Some(Arc::new(AddressBook::new(config)));
-        Resolver { book, listed: listed_endpoints(config).collect(), metaservers: Vec::new() }
+        Resolver { book, listed: listed_endpoints(config).collect() }
     }
 
     /// Returns the current address of `endpoint`. For a metaserver, returns the addresses of all
@@ -46,9 +44,6 @@ impl Resolver {
         let found = entry.map(|(&(_, party), book)| book.find_all(party)).unwrap_or_default();
         if !found.is_empty() {
             return found;
-        }
-        if self.metaservers.contains(endpoint) {
-            return self.metaservers.iter().map(|it| it.address.into()).collect();
         }
         // The endpoint comes from a view, or from the application.
         let mut same_peer = self.listed.iter().filter(|(it, _)| it.identity == endpoint.identity);

@@ -108,7 +108,7 @@ fn a_full_etcd_is_waited_for() {
     setup.etcd().rejections = Some((FULL, 1));
     let mut reported = Vec::new();
     let mut rows = setup.open_with(|news| reported.push(format!("{news:?}")));
-    assert_eq!(reported[0], "Trouble(Full)");
+    assert_eq!(reported[0], "Error(Full)");
 
     // etcd applies the transaction that raises the alarm.
     setup.etcd().failure_after_applying = Some(FULL);

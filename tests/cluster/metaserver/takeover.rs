@@ -102,6 +102,15 @@ fn a_standby_completes_an_interrupted_recovery() {
         until_progress(&load, 100);
         cluster.arm_meta_failpoint().expect("a mark for the metaserver");
         cluster.kill(Role::Server(server)).expect("a running server");
+        // A server that returns with its disk before it is suspected needs no recovery steps.
+        wait::until("the start of the recovery", RECOVERY_TIMEOUT, || {
+            if cluster.has_exited(role(1)) {
+                return Ok(());
+            }
+            let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
+            let has_started = status.recoveries.iter().any(|it| it.failed == victim);
+            if has_started { Ok(()) } else { Err(format!("{status:?}")) }
+        });
         cluster.start_server(server).expect("the process starts");
         wait::until("the metaserver's death", RECOVERY_TIMEOUT, || {
             if cluster.has_exited(role(1)) { Ok(()) } else { Err("it still runs".to_owned()) }

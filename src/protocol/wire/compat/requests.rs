@@ -50,7 +50,7 @@ pub fn downgrade_request(
             return Err(Refusal::Unsupported);
         }
     }
-    let (operation, opcode) = downgrade_command(command);
+    let (operation, opcode) = downgrade_command(command)?;
     let (read_level, expiry_ms) = match consistency {
         Consistency::Linearizable => (ReadLevel::Linearizable, opcode),
         _ if opcode.is_some() => return Err(Refusal::Unsupported),
@@ -65,8 +65,8 @@ pub fn downgrade_request(
 }
 
 /// Returns the operation that carries `command`, and its opcode if it needs one.
-fn downgrade_command(command: Command) -> (Operation, Option<u64>) {
-    match command {
+fn downgrade_command(command: Command) -> Result<(Operation, Option<u64>), Refusal> {
+    Ok(match command {
         Command::Get { key } => (Operation::Get { key }, None),
         Command::GetWithTtl { key } => (Operation::Get { key }, Some(GET_WITH_TTL)),
         Command::Stat { key } => (Operation::Get { key }, Some(STAT)),
@@ -98,7 +98,7 @@ fn downgrade_command(command: Command) -> (Operation, Option<u64>) {
             let after = after.as_ref().map(encoded);
             (Operation::Scan { set, prefix, after, items_max: u32::MAX, bytes_max }, Some(WATCH))
         }
-    }
+    })
 }
 
 /// Returns true if only servers with `FEATURE_STRICT_UPDATES` can decode the update.

@@ -137,6 +137,21 @@ fn a_disconnect_releases_the_queue_budget_of_the_clients_requests() {
 }
 
 #[test]
+fn a_queued_transaction_is_charged_for_its_decoded_updates() {
+    use tandem_protocol::message::{Action, KeyUpdate, Only, Update};
+
+    let mut harness = open_primary(ServerLimits::default());
+    // The lease expires, so requests are queued.
+    harness.now += Span::from_millis(1_000);
+    let update = Update { only: Only::Always, action: Action::Delete };
+    let delete =
+        |key: String| KeyUpdate { key: key.into(), update: update.clone(), operand: Bytes::new() };
+    let updates = (0..100).map(|number| delete(number.to_string())).collect();
+    harness.request(Command::Transaction { updates });
+    assert!(harness.worker.replicas.memory().queued > 100 * size_of::<KeyUpdate>());
+}
+
+#[test]
 fn an_excessive_lease_request_only_closes_the_link() {
     let mut harness = WorkerHarness::new(ServerLimits::default());
     harness.learn(configuration(1, 9, &[1]), &[]);

@@ -73,7 +73,8 @@ impl QueuedRequest {
 
     /// An estimate of the memory that the request takes.
     pub fn bytes(&self) -> usize {
-        64 + self.request.command.bytes()
+        let command = &self.request.command;
+        64 + command.bytes() + size_of_val(command.updates())
     }
 
     pub fn queue(&self) -> Queue {
