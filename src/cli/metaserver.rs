@@ -107,6 +107,7 @@ fn explain(refusal: ClusterRefusal) -> String {
             "the cluster is not created yet; the metaserver is waiting for the servers to register"
                 .to_owned()
         }
+        ClusterRefusal::TooLarge => "the request is too large to send".to_owned(),
         ClusterRefusal::Busy => "too many concurrent requests; retry later".to_owned(),
         ClusterRefusal::WouldLoseAll => {
             "with engine = \"memory\", stopping the cluster discards all data; take a backup \

@@ -21,7 +21,7 @@ use std::collections::BTreeSet;
 use tandem_protocol::message::{Registration, StateReport, ToServer};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{Epoch, Incarnation, KeySet, LinkId, Member};
+use tandem_protocol::types::{Epoch, KeySet, LinkId, Member};
 
 use crate::context::MetaContext;
 use crate::effect::MetaEvent;
@@ -71,7 +71,7 @@ impl CatchUp {
 
     /// Requests a report from a worker, if its server has an incarnation.
     pub(crate) fn request_report(&self, outbox: &mut Outbox, link: LinkId, peer: ControlLink) {
-        if peer.member.incarnation > Incarnation(0) {
+        if peer.member.is_registered() {
             outbox.send(link, ToServer::ReportState { round: self.current.round() });
         }
     }

@@ -102,7 +102,7 @@ pub enum MetaEffect {
     MayExit {
         left: Vec<ServerId>,
     },
-    Note {
+    Log {
         note: MetaEvent,
     },
     /// These cluster settings are durable.

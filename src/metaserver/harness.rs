@@ -23,7 +23,7 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{
-    ClusterId, Configuration, Epoch, Incarnation, KeySet, LinkId, Member, Op, ServerId, WorkerId,
+    ClusterId, Configuration, Epoch, KeySet, LinkId, Member, Op, ServerId, WorkerId,
 };
 use tandem_protocol::view::{SetEntry, View};
 
@@ -186,7 +186,7 @@ impl MetaHarness {
             MetaEffect::Reply { handle: _, answer } => self.replies.push(answer),
             MetaEffect::Spawn { server } => self.spawned.push(server),
             MetaEffect::MayExit { left } => self.exited = Some(left),
-            MetaEffect::Note { note } => self.notes.push(note),
+            MetaEffect::Log { note } => self.notes.push(note),
         }
     }
 
@@ -257,7 +257,7 @@ impl MetaHarness {
 
     /// Starts a process whose first message is `registers`.
     pub fn start_with(&mut self, server: ServerId, process: u32, registers: ToMeta) {
-        let member = Member { server, incarnation: Incarnation(0) };
+        let member = Member::unregistered(server);
         let link = self.new_link();
         let fake = FakeServer {
             member,
@@ -442,7 +442,7 @@ impl FakeServer {
 
     fn heartbeat(&mut self, messages: &mut Vec<(LinkId, ToMeta)>) {
         self.sequence += 1;
-        if self.member.incarnation > Incarnation(0) {
+        if self.member.is_registered() {
             let message = ToMeta::Heartbeat { sequence: self.sequence, sets: self.reports() };
             messages.push((self.link, message));
         }

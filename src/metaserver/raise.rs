@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, Seal, ToServer};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::records::{LossRow, SetRow};
+use tandem_protocol::records::{LossReservation, LossRow, SetRow};
 use tandem_protocol::token::fencing_token;
-use tandem_protocol::types::{KeySet, LossEpoch, Member, Op, Revision, ServerId};
+use tandem_protocol::types::{KeySet, LossEpoch, Member, Op, Revision};
 
 use crate::context::{MetaContext, saturating_u16};
 use crate::retry::Throttle;
@@ -115,8 +115,9 @@ impl RevisionRaise {
         // If the attempt is aborted, a sealed replica must still drop its data when the key set is
         // later reopened, so this loss epoch is never used for that.
         let loss = cx.ledger.loss(set);
-        if loss.offered.is_none_or(|(_, offered)| offered < loss_epoch) {
-            cx.ledger.put_loss(LossRow { offered: Some((ServerId(0), loss_epoch)), ..loss });
+        if loss.offered.is_none_or(|it| it.loss_epoch < loss_epoch) {
+            let offered = Some(LossReservation { server: None, loss_epoch });
+            cx.ledger.put_loss(LossRow { offered, ..loss });
         }
         let (sealed, resend) = (BTreeSet::new(), Throttle::default());
         self.attempts.insert(set, RaiseAttempt { seal, committed: None, sealed, resend });

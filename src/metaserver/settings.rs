@@ -72,7 +72,7 @@ impl SettingsSync {
             Ok(file) => file,
             Err(error) => return self.reject_file(cx, error),
         };
-        let is_old_copy = self.is_old_copy(cx.ledger, &file);
+        let is_outdated_file = self.is_outdated_file(cx.ledger, &file);
         let origin = file.origin;
         let is_first = self.file.replace(file.clone()).is_none();
         self.file_error = None;
@@ -90,7 +90,7 @@ impl SettingsSync {
                     it.origin.metaserver == origin.metaserver
                         && it.origin.modified_ms <= origin.modified_ms
                 });
-                let is_stale = if is_first { !follows_baseline } else { is_old_copy };
+                let is_stale = if is_first { !follows_baseline } else { is_outdated_file };
                 if is_stale {
                     self.store(cx.ledger, row.current);
                     self.log_ignored_file(cx);
@@ -250,7 +250,7 @@ impl SettingsSync {
     }
 
     /// Whether `file` is older than the file that it replaces, and has superseded settings.
-    fn is_old_copy(&self, ledger: &Ledger, file: &SettingsFile) -> bool {
+    fn is_outdated_file(&self, ledger: &Ledger, file: &SettingsFile) -> bool {
         let (Some(last), Some(row)) = (&self.file, ledger.settings()) else { return false };
         file.origin.modified_ms < last.origin.modified_ms
             && file.settings != last.settings

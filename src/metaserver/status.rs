@@ -114,7 +114,7 @@ impl StatusReporter<'_> {
 fn server_status(state: ClusterState, id: ServerId) -> ServerStatus {
     let mut status = ServerStatus {
         id,
-        incarnation: Incarnation(0),
+        incarnation: Incarnation::UNREGISTERED,
         state: ServerState::Expected,
         primary_of: 0,
         secondary_of: 0,

@@ -154,7 +154,7 @@ impl ClusterStop {
 
     fn enter(&mut self, cx: &mut MetaContext, phase: StopPhase) {
         (self.phase, self.phase_started) = (phase, cx.now);
-        cx.outbox.push_urgent(MetaEffect::Note { note: MetaEvent::StopEntered { phase } });
+        cx.outbox.push_urgent(MetaEffect::Log { note: MetaEvent::StopEntered { phase } });
     }
 
     fn send_command_to_all(&self, cx: &mut MetaContext) {

@@ -4,6 +4,7 @@
 //! A record contains the complete new value of one row, so replaying a batch is idempotent.
 
 use std::collections::BTreeMap;
+use std::hash::{Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
@@ -162,15 +163,52 @@ pub struct DiskRow {
     pub generation: DiskGeneration,
 }
 
+/// A reserved loss epoch. No other configuration gets it, so the replica of an abandoned recovery
+/// matches none.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
+#[serde(from = "StoredReservation", into = "StoredReservation")]
+pub struct LossReservation {
+    /// The server that was asked to keep its stale replica in this loss epoch. `None` if a rebuild
+    /// reserved the loss epoch, or it is reserved for sealed replicas (rule 31).
+    pub server: Option<ServerId>,
+    pub loss_epoch: LossEpoch,
+}
+
+/// The stored format of a `LossReservation`, which always names a server.
+#[derive(Hash, Serialize, Deserialize)]
+struct StoredReservation(ServerId, LossEpoch);
+
+impl StoredReservation {
+    /// Server IDs start at 1.
+    const NO_SERVER: ServerId = ServerId(0);
+}
+
+impl From<StoredReservation> for LossReservation {
+    fn from(StoredReservation(server, loss_epoch): StoredReservation) -> LossReservation {
+        let server = (server != StoredReservation::NO_SERVER).then_some(server);
+        LossReservation { server, loss_epoch }
+    }
+}
+
+impl From<LossReservation> for StoredReservation {
+    fn from(LossReservation { server, loss_epoch }: LossReservation) -> StoredReservation {
+        StoredReservation(server.unwrap_or(StoredReservation::NO_SERVER), loss_epoch)
+    }
+}
+
+/// Hashes the stored format, so that the simulator's trace hashes depend only on that.
+impl Hash for LossReservation {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        StoredReservation::from(*self).hash(hasher);
+    }
+}
+
 /// The data loss of a key set.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct LossRow {
     pub set: KeySet,
-    /// The server that was last asked to keep its stale replica, and the loss epoch reserved for
-    /// that. No other configuration gets this loss epoch, so the replica of an abandoned recovery
-    /// matches none. Server 0 means that the loss epoch is only reserved, by a rebuild or for
-    /// sealed replicas (rule 31).
-    pub offered: Option<(ServerId, LossEpoch)>,
+    /// The loss epoch that was last reserved.
+    pub offered: Option<LossReservation>,
     /// The last op of a lost key set that was reported as committed, or 0.
     pub committed: Op,
     /// Lost writes that no administrator has acknowledged yet.
@@ -257,7 +295,7 @@ impl CausesRow {
         self.planned
             .retain(|id, (member, _)| recoveries.get(id).is_some_and(|it| it.failed == *member));
         for it in recoveries.values() {
-            if it.failed.incarnation == Incarnation(0) {
+            if it.failed.is_placeholder() {
                 self.planned.entry(it.id).or_insert((it.failed, PlannedCause::Rebalance));
             } else if it.id > self.recovery_last {
                 self.outcomes.entry(it.failed).or_insert(ExitKind::Failed);
@@ -311,4 +349,23 @@ impl PlannedCause {
 pub enum ExitKind {
     Stopped,
     Failed,
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a reservation keeps its stored format.
+    //! Method: it is compared with the encoding of the pair that earlier versions store.
+
+    use super::*;
+
+    #[test]
+    fn a_reservation_is_stored_as_a_pair() {
+        let loss_epoch = LossEpoch(300);
+        for (server, stored) in [(None, ServerId(0)), (Some(ServerId(2)), ServerId(2))] {
+            let reservation = LossReservation { server, loss_epoch };
+            let bytes = postcard::to_extend(&(stored, loss_epoch), Vec::new()).expect("encodes");
+            assert_eq!(postcard::to_extend(&reservation, Vec::new()).expect("encodes"), bytes);
+            assert_eq!(postcard::from_bytes(&bytes), Ok(reservation));
+        }
+    }
 }

@@ -29,8 +29,7 @@ number!(
     /// One of a server's workers: a single-threaded runtime with its own port, from 0.
     WorkerId(u16), "w");
 number!(
-    /// Identifies one run of a server. The metaserver issues it at registration; 0 = not
-    /// registered.
+    /// Identifies one run of a server. The metaserver issues it at registration.
     Incarnation(u64), "i");
 number!(
     /// A shard, numbered from 0. Keys are assigned to key sets by hash.
@@ -67,6 +66,16 @@ number!(
 number!(
     /// Version of the metaserver's view; grows with every durable change.
     ViewVersion(u64), "v");
+
+impl Incarnation {
+    /// The incarnation of a server that has not registered. Issued incarnations start at 1.
+    pub const UNREGISTERED: Incarnation = Incarnation(0);
+}
+
+impl RequestNumber {
+    /// Precedes a session's first write. A write that carries it is malformed.
+    pub const NONE: RequestNumber = RequestNumber(0);
+}
 
 impl Epoch {
     #[must_use]
@@ -148,6 +157,32 @@ pub struct SessionId(pub u128);
 pub struct Member {
     pub server: ServerId,
     pub incarnation: Incarnation,
+}
+
+impl Member {
+    /// The sender in the handshake of a server that has not registered yet.
+    #[must_use]
+    pub fn unregistered(server: ServerId) -> Member {
+        Member { server, incarnation: Incarnation::UNREGISTERED }
+    }
+
+    #[must_use]
+    pub fn is_registered(self) -> bool {
+        self.incarnation != Incarnation::UNREGISTERED
+    }
+
+    /// The `Recovery::failed` of planned work that adds replicas to `server`. The stored format
+    /// requires a member there, so this is one that never holds a replica.
+    #[must_use]
+    pub fn placeholder(server: ServerId) -> Member {
+        Member::unregistered(server)
+    }
+
+    /// Whether this `Recovery::failed` is a [`Member::placeholder`].
+    #[must_use]
+    pub fn is_placeholder(self) -> bool {
+        !self.is_registered()
+    }
 }
 
 impl fmt::Display for Member {
@@ -337,7 +372,13 @@ impl Entry {
 
     #[must_use]
     pub fn is_no_op(&self) -> bool {
-        self.key.is_empty()
+        Entry::is_no_op_key(&self.key)
+    }
+
+    /// Whether a change of `key` comes from a no-op entry, for callers without the entry.
+    #[must_use]
+    pub fn is_no_op_key(key: &[u8]) -> bool {
+        key.is_empty()
     }
 
     /// Returns the entry's effect on each key that it changes.

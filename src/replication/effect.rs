@@ -248,7 +248,7 @@ pub enum WorkerEffect {
         sets: Vec<KeySet>,
     },
     /// An event for the log.
-    Note {
+    Log {
         note: WorkerEvent,
     },
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use tandem_client::WatchPosition;
-use tandem_protocol::types::{Key, KeySet, Record, Revision};
+use tandem_protocol::types::{Entry, Key, KeySet, Record, Revision};
 use tandem_server::print_stderr;
 
 use super::archive::directory;
@@ -297,9 +297,9 @@ impl ReplayCursor<'_> {
 }
 
 /// Whether a logged change is a write after the revision `base`. During a rolling upgrade, an
-/// earlier archiver may have logged the no-op entries of any key set, whose key is empty.
+/// earlier archiver may have logged the no-op entries of any key set.
 fn is_after(change: &ArchivedChange, base: Revision) -> bool {
-    change.revision > base && !change.key.is_empty()
+    change.revision > base && !Entry::is_no_op_key(&change.key)
 }
 
 /// The newest segment. If it is damaged, the user has to choose an earlier recovery point.

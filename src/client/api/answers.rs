@@ -87,15 +87,16 @@ static EVERY_KEY: bytes::Bytes = bytes::Bytes::new();
 pub(crate) struct ErrorContext {
     pub(crate) verb: &'static str,
     pub(crate) name: bytes::Bytes,
+    /// The number of further keys of a transaction, any of which may have caused the error.
+    pub(crate) other_keys: usize,
     pub(crate) is_write: bool,
 }
 
 impl ErrorContext {
     pub(crate) fn of(command: &Command) -> ErrorContext {
         let (verb, name) = match command {
-            Command::Get { key } | Command::GetWithTtl { key } | Command::Stat { key } => {
-                ("get", key)
-            }
+            Command::Get { key } | Command::GetWithTtl { key } => ("get", key),
+            Command::Stat { key } => ("stat", key),
             Command::Put { key, .. } | Command::PutWithTtl { key, .. } => ("put", key),
             Command::Delete { key } => ("delete", key),
             Command::Cas { key, .. } | Command::CasWithTtl { key, .. } => ("cas", key),
@@ -106,11 +107,20 @@ impl ErrorContext {
             Command::Scan { prefix, .. } => ("scan", prefix),
             Command::Changes { .. } => ("read changes under prefix", &EVERY_KEY),
         };
-        ErrorContext { verb, name: name.clone(), is_write: command.is_write() }
+        let other_keys = match command {
+            Command::Transaction { updates } => updates.len().saturating_sub(1),
+            _ => 0,
+        };
+        ErrorContext { verb, name: name.clone(), other_keys, is_write: command.is_write() }
     }
 
     pub(crate) fn what(&self) -> String {
-        describe(self.verb, &self.name)
+        let first = describe(self.verb, &self.name);
+        match self.other_keys {
+            0 => first,
+            1 => format!("{first} and 1 other key"),
+            count => format!("{first} and {count} other keys"),
+        }
     }
 
     /// Returns the reply of a successful operation. An outcome of `None` means that the client was

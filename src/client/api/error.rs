@@ -57,13 +57,15 @@ pub enum ErrorKind {
     EmptyKey,
     /// The key is longer than [`Error::size_limit`].
     KeyTooLarge,
-    /// The value or the transaction is larger than [`Error::size_limit`].
+    /// The value or the transaction is larger than [`Error::size_limit`], or the transaction has
+    /// too many keys.
     ValueTooLarge,
     /// The key set has too many keys with a TTL.
     TooManyTtls,
     /// The value to increment is not a 64-bit decimal integer.
     NotANumber,
-    /// The result of an increment would overflow a 64-bit integer.
+    /// The result of an increment would overflow a 64-bit integer, or the revision of a lock is too
+    /// high to have a fencing token.
     Overflow,
     /// The change history no longer reaches back to the requested position.
     HistoryCompacted,
@@ -300,7 +302,7 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
             write!(f, "the key is too large (the limit is {bytes_max} bytes)")
         }
         Refusal::ValueTooLarge { bytes_max } | Refusal::TransactionTooLarge { bytes_max } => {
-            write!(f, "the value is too large (the limit is {bytes_max} bytes)")
+            write!(f, "the transaction or value is too large (the limit is {bytes_max} bytes)")
         }
         Refusal::EmptyKey => f.write_str("the key is empty; keys must be at least 1 byte long"),
         Refusal::TooManyTtls { bytes_max } => write!(

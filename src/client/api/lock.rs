@@ -231,6 +231,7 @@ fn validity(ttl: Duration) -> Span {
 }
 
 /// The error for a lock whose revision has no fencing token. A smaller token would be unsafe.
+/// The released `Error` cannot grow, so this shares `Rejection::Overflow` with increments.
 fn token_overflow(Revision { loss_epoch, op }: Revision) -> Error {
     let what =
         format!("computing the lock's fencing token from revision {}.{}", loss_epoch.0, op.0);

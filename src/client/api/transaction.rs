@@ -14,8 +14,8 @@ use std::fmt;
 use futures_util::future::join_all;
 use tandem_os::clock;
 use tandem_protocol::message::{
-    Action, Command, CurrentValue, KeyUpdate, Only, Reply, TRANSACTION_KEYS_MAX, Ttl, Update,
-    UpdateOutcome,
+    Action, Command, CurrentValue, KeyUpdate, Only, Refusal, Reply, TRANSACTION_KEYS_MAX, Ttl,
+    Update, UpdateOutcome,
 };
 use tandem_protocol::session::{Ambiguity, Failure, Outcome};
 use tandem_protocol::text;
@@ -25,7 +25,7 @@ use super::answers::ErrorContext;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Session;
 use super::update::ReadWithTtl;
-use crate::compat::{NotDone, Refusal, Unknown};
+use crate::compat::{NotDone, Unknown};
 
 /// The most keys that `prefetch` reads concurrently.
 const PREFETCH_KEYS_MAX: usize = 256;
@@ -161,7 +161,8 @@ impl Session {
         let bytes_max = self.value_bytes_max() as u32;
         let what =
             format!("a transaction of more than {TRANSACTION_KEYS_MAX} keys or {bytes_max} bytes");
-        Error::NotDone { what, why: NotDone::Refused(Refusal::ValueTooLarge { bytes_max }) }
+        let why = Failure::Refused(Refusal::TransactionTooLarge { bytes_max });
+        Error::NotDone { what, why: why.into() }
     }
 
     /// Reads distinct keys of one key set atomically, and returns those that exist. Returns `None`
@@ -200,7 +201,12 @@ impl Session {
         }
         let Some(first) = updates.first() else { return Ok(Commit::Done { position: None }) };
         let is_write = updates.iter().any(|it| it.update.action != Action::Check);
-        let subject = ErrorContext { verb: "transaction on", name: first.key.clone(), is_write };
+        let subject = ErrorContext {
+            verb: "transaction on",
+            name: first.key.clone(),
+            other_keys: updates.len() - 1,
+            is_write,
+        };
         let command = match <[KeyUpdate; 1]>::try_from(updates) {
             Ok([update]) => Command::Update(Box::new(update)),
             Err(updates) => Command::Transaction { updates },
@@ -418,8 +424,7 @@ impl BufferedKey {
         let before = self.was.as_ref().and_then(|&(_, _, expiry)| expiry);
         match self.is {
             _ if !self.is_changed => (Action::Check, Value::new()),
-            // Unlike `Action::Delete`, a TTL of zero does not require the key to exist.
-            None if self.read_at.is_none() => (Action::Put(Ttl::Milliseconds(0)), Value::new()),
+            None if self.read_at.is_none() => (Action::UNCONDITIONAL_DELETE, Value::new()),
             None if self.was.is_none() => (Action::Check, Value::new()),
             None => (Action::Delete, Value::new()),
             Some((value, _, expiry)) => {

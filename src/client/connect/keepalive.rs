@@ -12,8 +12,7 @@ use tandem_protocol::message::ClusterRequest;
 use tandem_protocol::overload::OVERLOAD;
 use tandem_protocol::wire;
 
-/// The request ID of pings. No other request has it.
-pub(crate) const PING_ID: u64 = u64::MAX;
+use crate::connect::request_ids::PING_ID;
 
 /// Counts the requests and responses of a link, excluding pings and long polls.
 #[derive(Default)]

@@ -5,5 +5,6 @@ pub(crate) mod dialler;
 pub(crate) mod keepalive;
 pub(crate) mod pool;
 pub(crate) mod quic;
+pub(crate) mod request_ids;
 pub(crate) mod sockets;
 pub(crate) mod transport;

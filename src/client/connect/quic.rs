@@ -30,8 +30,8 @@ use super::transport::{Endpoint, Event, Events, Report, Transport};
 use crate::compat::{self, MetaRequest};
 use crate::connect::addresses::Resolver;
 use crate::connect::dialler::Dialler;
-use crate::connect::keepalive::{Keepalive, PING_ID};
-use crate::runtime::failover_polls::FAILOVER_POLL;
+use crate::connect::keepalive::Keepalive;
+use crate::connect::request_ids::{FAILOVER_POLL_ID, PING_ID};
 
 /// If a connection has more unsent bytes than this, further requests are refused as busy and
 /// retried.
@@ -269,7 +269,7 @@ impl Transport for QuicTransport {
             return refused(ClusterRefusal::Older);
         };
         // A long poll is not expected to be answered soon.
-        let is_awaited = id != FAILOVER_POLL;
+        let is_awaited = id != FAILOVER_POLL_ID;
         if is_awaited {
             self.unanswered.borrow_mut().entry(link).or_insert_with(clock::now);
         }
@@ -281,7 +281,7 @@ impl Transport for QuicTransport {
             Ok(()) | Err(SendError::Closed(_)) => {}
             Err(SendError::Frame(_) | SendError::DatagramTooLarge { .. }) => {
                 // Only a request with absurdly many key sets is that large.
-                refused(ClusterRefusal::NotMetaserver);
+                refused(ClusterRefusal::TooLarge);
             }
         }
     }
@@ -349,7 +349,7 @@ impl FrameHandler for ResponseHandler {
         if id == PING_ID {
             return Ok(());
         }
-        if id != FAILOVER_POLL {
+        if id != FAILOVER_POLL_ID {
             self.keepalive.on_answer();
         }
         match frame.kind {

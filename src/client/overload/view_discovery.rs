@@ -30,9 +30,6 @@ use crate::connect::transport::Endpoint;
 
 const POLICY: DiscoveryPolicy = OVERLOAD.discovery;
 
-/// The request ID of view queries. Other cluster requests have IDs from 1.
-pub(crate) const VIEW_QUERY_ID: u64 = 0;
-
 /// A search in progress.
 #[derive(Debug)]
 struct ViewSearch {

@@ -34,12 +34,13 @@ use crate::api::options::ClientOptions;
 use crate::api::pipeline::{ActivePipelines, Submitted};
 use crate::compat::transport::{ATTEMPTS_MAX, upgrade};
 use crate::connect::pool::{LinkStatus, LinkUser, Pool, SessionSlot};
+use crate::connect::request_ids::{FAILOVER_POLL_ID, VIEW_QUERY_ID};
 use crate::connect::transport::{Endpoint, Event, Events, Report, Transport};
 use crate::overload::batching::Batcher;
 use crate::overload::detector::{OverloadDetector, OverloadState};
-use crate::overload::view_discovery::{VIEW_QUERY_ID, ViewDiscovery};
+use crate::overload::view_discovery::ViewDiscovery;
 use crate::runtime::cluster_requests::{AskError, ClusterRequests};
-use crate::runtime::failover_polls::{FAILOVER_POLL, FailoverPolls};
+use crate::runtime::failover_polls::FailoverPolls;
 
 /// The low bits of a request's ID are the attempt, and the other bits are the session's slot.
 const ATTEMPT_BITS: u32 = 40;
@@ -409,7 +410,7 @@ impl<T: Transport> EventLoop<T> {
 
     fn on_answer(&mut self, now: Time, link: LinkId, id: u64, answer: ClusterAnswer) {
         match answer {
-            answer if id == FAILOVER_POLL => {
+            answer if id == FAILOVER_POLL_ID => {
                 self.failovers.on_answer(now, link, matches!(answer, ClusterAnswer::View(_)));
                 if let ClusterAnswer::View(view) = answer {
                     self.on_answer(now, link, VIEW_QUERY_ID, ClusterAnswer::View(view));

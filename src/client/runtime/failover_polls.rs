@@ -14,10 +14,8 @@ use tandem_protocol::types::{LinkId, Member, ServerId};
 use tandem_protocol::view::View;
 
 use crate::connect::pool::{LinkStatus, Pool};
+use crate::connect::request_ids::FAILOVER_POLL_ID;
 use crate::connect::transport::{Endpoint, Transport};
-
-/// The request id of the long polls. No other request has it.
-pub(crate) const FAILOVER_POLL: u64 = u64::MAX - 1;
 
 /// Polls start this long after a watch, so that a short one opens no connections for them.
 const START_DELAY: Span = Span::from_millis(100);
@@ -127,7 +125,7 @@ impl FailoverPolls {
                 LinkStatus::Dialling(link) => PollState::Dialling(link),
                 LinkStatus::Up(link) => {
                     let request = ClusterRequest::AwaitFailover { after: view.version };
-                    transport.request(link, FAILOVER_POLL, &request);
+                    transport.request(link, FAILOVER_POLL_ID, &request);
                     PollState::Sent(link)
                 }
             };

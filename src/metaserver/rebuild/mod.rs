@@ -239,7 +239,7 @@ impl Rebuild {
 
     /// Discards the report of a worker whose link has closed.
     pub fn on_disconnected(&mut self, member: Member, worker: WorkerId) {
-        if member.incarnation == Incarnation(0) {
+        if !member.is_registered() {
             self.newcomers.remove(&member.server);
             return;
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::records::{
-    ClusterRow, DiskRow, LossRow, MetaRecord, ServerRow, SetRow, SettingsRow,
+    ClusterRow, DiskRow, LossReservation, LossRow, MetaRecord, ServerRow, SetRow, SettingsRow,
 };
 use tandem_protocol::token::LOSS_EPOCH_JUMP;
 use tandem_protocol::types::{
@@ -29,7 +29,8 @@ impl Rebuild {
             return None;
         }
         let last = LossEpoch(highest.0.saturating_add(LOSS_EPOCH_JUMP));
-        Some(LossRow { set: row.set, offered: Some((ServerId(0), last)), ..LossRow::default() })
+        let offered = Some(LossReservation { server: None, loss_epoch: last });
+        Some(LossRow { set: row.set, offered, ..LossRow::default() })
     }
 
     /// All rows, with counters far above the reported ones.

@@ -153,7 +153,7 @@ fn a_sealed_loss_epoch_is_reserved() {
         .records
         .into_iter()
         .find_map(|it| if let MetaRecord::Loss(row) = it { row.offered } else { None });
-    assert!(reserved.is_some_and(|(_, it)| it >= LossEpoch(1_000)), "{reserved:?}");
+    assert!(reserved.is_some_and(|it| it.loss_epoch >= LossEpoch(1_000)), "{reserved:?}");
 }
 
 #[test]

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::RegistrationRefusal;
-use tandem_protocol::types::{Incarnation, KeySet, LinkId, Member, ServerId, WorkerId};
+use tandem_protocol::types::{KeySet, LinkId, Member, ServerId, WorkerId};
 
 use super::Registry;
 use super::registration::refuse;
@@ -37,7 +37,7 @@ impl Registry {
         is_outdated: bool,
     ) -> bool {
         let Some(peer @ ControlLink { member, .. }) = self.peer(link) else { return false };
-        if member.incarnation == Incarnation(0) {
+        if !member.is_registered() {
             return false;
         }
         if ledger.is_live(member) {
@@ -98,7 +98,7 @@ impl Registry {
     /// its incarnation over an older link, after it had opened this one. When it reconnects, its
     /// handshake names that incarnation.
     pub(crate) fn close_if_unregistered(&mut self, outbox: &mut Outbox, link: LinkId) {
-        if self.peer(link).is_some_and(|it| it.member.incarnation == Incarnation(0)) {
+        if self.peer(link).is_some_and(|it| !it.member.is_registered()) {
             self.links.remove(&link);
             let reason = "the server is not registered on this connection and must reconnect";
             outbox.push(MetaEffect::CloseLink { link, reason });

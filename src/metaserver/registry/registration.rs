@@ -35,7 +35,7 @@ impl Registry {
         let is_foreign = registration.cluster.is_some_and(|it| it != cluster.cluster);
         let server = registration.server;
         let is_superseded =
-            |it: ControlLink| it.member.incarnation != Incarnation(0) && !ledger.is_live(it.member);
+            |it: ControlLink| it.member.is_registered() && !ledger.is_live(it.member);
         if !self.is_listed(server) && !may_join(ledger, server) && ledger.replica_count(server) == 0
         {
             Some(RegistrationRefusal::UnknownServer)

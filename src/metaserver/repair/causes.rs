@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use tandem_protocol::message::{CausesReport, PlannedWork};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{ExitKind, PlannedCause, Recovery, RecoveryStep};
-use tandem_protocol::types::{Incarnation, KeySet, Member, RecoveryId};
+use tandem_protocol::types::{KeySet, Member, RecoveryId};
 
 use crate::context::{ClusterState, MetaContext};
 use crate::effect::MetaEvent;
@@ -19,7 +19,7 @@ use crate::state::Ledger;
 /// Records why `recovery` was opened for `member`, with `set` as its first key set.
 pub(super) fn classify(cx: &mut MetaContext, recovery: RecoveryId, member: Member, set: KeySet) {
     let is_leaving = cx.state().is_up(member) && cx.ledger.is_leaving(member.server);
-    let cause = if member.incarnation == Incarnation(0) {
+    let cause = if member.is_placeholder() {
         cause_of_move(cx.state(), set)
     } else if is_leaving || cx.ledger.has_stopped(member) {
         PlannedCause::Stop

@@ -4,7 +4,7 @@
 //! These copies use the slots that copy-primary leaves free. `learners` has the mechanism.
 
 use tandem_protocol::records::Recovery;
-use tandem_protocol::types::{Incarnation, KeySet, Member, ServerId};
+use tandem_protocol::types::{KeySet, Member};
 
 use super::batch::MessageBatch;
 use super::learners::CopyQueue;
@@ -31,13 +31,8 @@ impl Repair {
 /// target or a substitute, this records planned work.
 pub(super) fn ensure_recovery(cx: &mut MetaContext, set: KeySet, learner: Member) {
     if recovery::invalidated_in(cx.ledger, set).next().is_none() {
-        recovery::record(cx, placeholder(learner.server), set, Role::Secondary);
+        recovery::record(cx, Member::placeholder(learner.server), set, Role::Secondary);
     }
-}
-
-/// The `Recovery::failed` of planned work that adds replicas to `server`.
-pub(super) fn placeholder(server: ServerId) -> Member {
-    Member { server, incarnation: Incarnation(0) }
 }
 
 /// Whether every key set in which the failed member was a secondary has all of its replicas again.

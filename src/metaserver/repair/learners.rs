@@ -146,7 +146,7 @@ impl Repair {
         learner: Member,
         recovery: RecoveryId,
     ) -> bool {
-        let planned = copy_secondary::placeholder(learner.server);
+        let planned = Member::placeholder(learner.server);
         let is_wanted = self.epoch(set).copy.is_some_and(|it| it.subject == learner)
             || recovery::invalidated_in(ledger, set).next().is_some_and(|it| it.failed == planned)
             || ledger.target(set).contains(&learner.server);

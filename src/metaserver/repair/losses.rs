@@ -15,7 +15,7 @@
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ReplicaActivity, SetLoss, SetReport, StaleReplica, ToServer,
 };
-use tandem_protocol::records::{LossRow, LostOps, SetRow};
+use tandem_protocol::records::{LossReservation, LossRow, LostOps, SetRow};
 use tandem_protocol::types::{KeySet, LossEpoch, Member, Op, ServerId};
 use tandem_protocol::view::SetState;
 
@@ -133,7 +133,10 @@ impl Repair {
     ) -> ClusterAnswer {
         let loss = cx.ledger.loss(set);
         if !cx.ledger.is_lost(set) {
-            let current = cx.ledger.configuration(set).map(|it| (from, it.loss_epoch));
+            let current = cx
+                .ledger
+                .configuration(set)
+                .map(|it| LossReservation { server: Some(from), loss_epoch: it.loss_epoch });
             if current.is_some() && current == loss.offered {
                 return ClusterAnswer::TakingBack { done: true };
             }
@@ -144,7 +147,8 @@ impl Repair {
         };
         let take_back = &mut self.epoch_mut(set).take_back;
         if take_back.is_none_or(|(chosen, _)| chosen != member) {
-            let offered = Some((from, next_loss_epoch(cx.ledger, set)));
+            let loss_epoch = next_loss_epoch(cx.ledger, set);
+            let offered = Some(LossReservation { server: Some(from), loss_epoch });
             cx.ledger.put_loss(LossRow { offered, ..loss });
             *take_back = Some((member, Throttle::default()));
         }
@@ -156,7 +160,7 @@ impl Repair {
         let Some((member, resend)) = &mut self.epoch_mut(set).take_back else { return };
         let row = cx.ledger.set(set).filter(|row| row.state == SetState::Lost);
         if let Some(epoch) = row.and_then(|row| Some(row.configuration.as_ref()?.epoch))
-            && let Some((_, loss_epoch)) = cx.ledger.loss(set).offered
+            && let Some(LossReservation { loss_epoch, .. }) = cx.ledger.loss(set).offered
             && let Some(link) = cx.state().link_to(*member, set)
             && resend.allow(cx.now, cx.options.timing.retry)
         {
@@ -179,7 +183,7 @@ impl Repair {
         let LossRow { offered, committed, .. } = cx.ledger.loss(set);
         let is_expected = cx.ledger.is_lost(set)
             && self.epoch(set).take_back.is_some_and(|(chosen, _)| chosen == member)
-            && offered == Some((member.server, loss_epoch));
+            && offered == Some(LossReservation { server: Some(member.server), loss_epoch });
         if is_expected {
             self.reopen(cx, set, loss_epoch, &[member]);
             cx.outbox.log(MetaEvent::TakenBack { set, from, copy: replica.end, committed });
@@ -218,7 +222,7 @@ pub(crate) fn accept_loss(ledger: &mut Ledger, sets: &[KeySet]) -> ClusterAnswer
 fn next_loss_epoch(ledger: &Ledger, set: KeySet) -> LossEpoch {
     let configuration = ledger.set(set).and_then(|row| row.configuration.as_ref());
     let current = configuration.map_or(LossEpoch(0), |it| it.loss_epoch);
-    let reserved = ledger.loss(set).offered.map_or(LossEpoch(0), |it| it.1);
+    let reserved = ledger.loss(set).offered.map_or(LossEpoch(0), |it| it.loss_epoch);
     LossEpoch(current.max(reserved).0 + 1)
 }
 

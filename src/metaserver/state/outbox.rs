@@ -75,7 +75,7 @@ impl Outbox {
     }
 
     pub(crate) fn log(&mut self, note: MetaEvent) {
-        self.push(MetaEffect::Note { note });
+        self.push(MetaEffect::Log { note });
     }
 
     /// Logs a protocol violation and closes the link on which it occurred.

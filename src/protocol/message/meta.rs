@@ -18,7 +18,8 @@ pub enum ClusterRequest {
     View,
     /// Servers, key sets and recoveries. Metaserver only.
     Status,
-    /// Reopens lost key sets empty, in a new loss epoch. Administrators only.
+    /// Reopens lost key sets empty, in a new loss epoch. An empty `sets` means all lost key sets.
+    /// Administrators only.
     Revive { sets: Vec<KeySet> },
     /// Declares an incarnation dead without proof. Administrators only.
     Fence { member: Member },
@@ -38,7 +39,8 @@ pub enum ClusterRequest {
     /// Reopens a lost key set from the stale replica on `from`. Repeating the request returns
     /// whether that is done. Administrators only.
     TakeBack { set: KeySet, from: ServerId },
-    /// Acknowledges the data loss of these key sets, which clears the warning. Administrators only.
+    /// Acknowledges the data loss of these key sets, which clears the warning. An empty `sets`
+    /// means all key sets. Administrators only.
     AcceptLoss { sets: Vec<KeySet> },
     /// The missing replicas, and how they will be restored. Metaserver only.
     Shortages,
@@ -66,7 +68,7 @@ pub enum ClusterRequest {
     /// Restarts a server, if `member` is its latest incarnation. Administrators only.
     Restart { member: Member },
     /// Returns the metaserver's run ID, and restarts the metaserver if that ID equals `run`.
-    /// Administrators only.
+    /// See also [`ClusterRequest::QUERY_RUN`]. Administrators only.
     RestartSelf { run: Option<u64> },
     /// Metaserver only.
     Elastic(ElasticRequest),
@@ -102,6 +104,10 @@ pub enum RequestTarget {
 }
 
 impl ClusterRequest {
+    /// Asks for the metaserver's run ID, and restarts nothing. A metaserver that cannot restart
+    /// itself refuses it.
+    pub const QUERY_RUN: ClusterRequest = ClusterRequest::RestartSelf { run: None };
+
     /// Returns the process that serves the request. Other processes refuse it.
     #[must_use]
     pub fn target(&self) -> RequestTarget {
@@ -306,6 +312,8 @@ pub enum ClusterRefusal {
     /// Revisions of this loss epoch would have no fencing tokens.
     LossEpochTooHigh(LossEpoch),
     Settings(SettingsError),
+    /// The request does not fit in a frame. The client generates this refusal locally.
+    TooLarge,
 }
 
 /// The missing replicas of one server.
@@ -320,7 +328,7 @@ pub struct ReplicaShortage {
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct ProcessExit {
     pub server: ServerId,
-    /// The process ID, or 0 if the process could not be spawned.
+    /// The process ID, or [`ProcessExit::NOT_SPAWNED`].
     pub process: u32,
     /// The exit status, as text.
     pub status: String,
@@ -328,6 +336,11 @@ pub struct ProcessExit {
     pub words: String,
     /// The path of the log on the metaserver's machine.
     pub log: String,
+}
+
+impl ProcessExit {
+    /// The process ID that is reported for a server that could not be spawned.
+    pub const NOT_SPAWNED: u32 = 0;
 }
 
 /// How missing replicas will be restored.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Command, Footprint, KeyUpdate, Refusal, SizeLimits, TRANSACTION_KEYS_MAX};
 use crate::time::Span;
-use crate::types::{Key, Origin, Revision, Value};
+use crate::types::{Key, Origin, RequestNumber, Revision, Value};
 
 /// One attempt to execute a command.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -108,7 +108,7 @@ impl Request {
         {
             return Err(Refusal::Unsupported);
         }
-        let lacks_origin = self.origin.is_none_or(|it| it.number.0 == 0);
+        let lacks_origin = self.origin.is_none_or(|it| it.number == RequestNumber::NONE);
         if is_write && (lacks_origin || self.command.ttl_ms() == Some(0)) {
             return Err(Refusal::Malformed);
         }

@@ -70,6 +70,12 @@ pub enum Action {
     Get,
 }
 
+impl Action {
+    /// Deletes the key. Unlike [`Action::Delete`], it does not require the key to exist.
+    #[doc(hidden)]
+    pub const UNCONDITIONAL_DELETE: Action = Action::Put(Ttl::EXPIRED);
+}
+
 /// An update of one key in a transaction.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct KeyUpdate {
@@ -265,6 +271,10 @@ impl Only {
 }
 
 impl Ttl {
+    /// The TTL that has already run out: a write with it deletes the key.
+    #[doc(hidden)]
+    pub const EXPIRED: Ttl = Ttl::Milliseconds(0);
+
     /// Returns the new expiry time of a key whose current expiry time is `known`.
     fn end(self, known: Option<Expiry>, now: Expiry) -> Option<Expiry> {
         match self {
@@ -276,7 +286,7 @@ impl Ttl {
 
     fn store(self, value: Value, known: Option<Expiry>, now: Expiry) -> Change {
         match self.end(known, now) {
-            _ if self == Ttl::Milliseconds(0) => Change::Delete,
+            _ if self == Ttl::EXPIRED => Change::Delete,
             Some(expiry) => Change::Expiring(value, expiry),
             None => Change::Put(value),
         }

@@ -217,7 +217,7 @@ impl SessionMachine {
             timers: Timers::default(),
             attempts: SlotMap::default(),
             attempt_last: AttemptId(0),
-            number_last: RequestNumber(0),
+            number_last: RequestNumber::NONE,
             unanswered: UnansweredWrites::default(),
             orphaned_attempts: BTreeMap::new(),
             refresh: ViewRefresh::default(),

@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::message::{ChangeEvent, Command, Reply};
 use super::placement::Partitioner;
 use super::time::{Span, Time};
-use super::types::{ClusterId, KeySet, Position, Record};
+use super::types::{ClusterId, Entry, KeySet, Position, Record};
 pub use position::{Listing, RestartReason, Scope, WatchPosition};
 use position::{PartialTransaction, Source};
 
@@ -376,9 +376,9 @@ impl Watcher {
     }
 
     fn on_page(&mut self, set: KeySet, Page { mut changes, end, served_at }: Page) {
-        // Older servers include no-op entries, whose key is empty.
+        // Older servers include no-op entries.
         changes.retain(|it| {
-            !it.key.is_empty()
+            !Entry::is_no_op_key(&it.key)
                 && self.scope.contains(&it.key)
                 && !self.position.has_part(set, it.revision.op, &it.key)
         });

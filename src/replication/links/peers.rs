@@ -102,7 +102,7 @@ impl PeerLinks {
 impl Sender {
     /// Logs a protocol violation by this sender, and closes its link.
     pub(crate) fn disconnect(self, reason: &'static str, effects: &mut Vec<WorkerEffect>) {
-        effects.push(WorkerEffect::Note {
+        effects.push(WorkerEffect::Log {
             note: WorkerEvent::ProtocolViolation { peer: self.member, reason },
         });
         effects.push(WorkerEffect::CloseLink { link: self.link, reason });

@@ -157,7 +157,7 @@ impl ReplicaContext<'_> {
     }
 
     pub(super) fn note(&mut self, note: WorkerEvent) {
-        self.effects.push(WorkerEffect::Note { note });
+        self.effects.push(WorkerEffect::Log { note });
     }
 
     /// Sends `message` on the stream of `set`.

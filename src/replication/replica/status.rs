@@ -81,7 +81,7 @@ impl Replica {
 
     /// The end of the log, if this replica holds a complete copy. Reported for lost key sets.
     #[must_use]
-    pub fn old_copy(&self) -> Option<LogEnd> {
+    pub fn stale_log_end(&self) -> Option<LogEnd> {
         let (set, log) = (self.set(), self.log());
         self.state.is_complete().then(|| LogEnd {
             set,
@@ -224,7 +224,8 @@ impl Replica {
 
     /// Whether `suspect` may still hold a lease from this replica, and how far its log reaches.
     pub(crate) fn probe(&self, now: Time, suspect: Member) -> ProbeReport {
-        let (last_epoch, last_op) = self.old_copy().map(|it| (it.epoch, it.op)).unwrap_or_default();
+        let (last_epoch, last_op) =
+            self.stale_log_end().map(|it| (it.epoch, it.op)).unwrap_or_default();
         let hears = self.state.promises.hears(suspect, now);
         ProbeReport {
             set: self.set(),

@@ -37,7 +37,7 @@ impl Worker {
             }
             ToServer::RegistrationRefused(reason) => effects.push(on_refused(reason)),
             ToServer::Delayed(delay) => {
-                effects.push(WorkerEffect::Note { note: WorkerEvent::Delayed { delay } });
+                effects.push(WorkerEffect::Log { note: WorkerEvent::Delayed { delay } });
             }
 
             ToServer::Update(update) => self.on_view_update(now, &update, effects),
@@ -148,7 +148,7 @@ impl Worker {
         self.learn_configurations(now, &view.sets, effects);
         self.report_clock(now, effects);
         self.storage.report_space(&self.meta, effects);
-        self.report_old_copies(&view.sets, effects);
+        self.report_stale_replicas(&view.sets, effects);
     }
 
     fn on_view_update(&mut self, now: Time, update: &ViewUpdate, effects: &mut Vec<WorkerEffect>) {
@@ -162,7 +162,7 @@ impl Worker {
             });
         }
         self.learn_configurations(now, &update.sets, effects);
-        self.report_old_copies(&update.sets, effects);
+        self.report_stale_replicas(&update.sets, effects);
         if changes_servers(update) {
             // A proof of death ends the promises to that server.
             self.for_each_replica(now, effects, Replica::try_open);
@@ -208,7 +208,7 @@ impl Worker {
 fn on_refused(reason: RegistrationRefusal) -> WorkerEffect {
     match reason {
         RegistrationRefusal::MetaserverEmpty | RegistrationRefusal::MetaserverOutdated => {
-            WorkerEffect::Note { note: WorkerEvent::MetaserverIgnored { reason } }
+            WorkerEffect::Log { note: WorkerEvent::MetaserverIgnored { reason } }
         }
         RegistrationRefusal::UnknownServer
         | RegistrationRefusal::OtherCluster { .. }

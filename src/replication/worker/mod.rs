@@ -334,7 +334,7 @@ impl Worker {
         }
         let mut dirty = std::mem::take(&mut self.pending.dirty);
         if self.me.is_some() {
-            self.storage.advance_age_if_due(now, !dirty.is_empty(), effects);
+            self.storage.advance_disk_generation_if_due(now, !dirty.is_empty(), effects);
         }
         for set in dirty.drain(..) {
             self.with_replica(set, now, effects, Replica::flush);

@@ -21,11 +21,11 @@ impl Worker {
     }
 
     /// Reports this worker's stale replicas of the lost key sets among `sets` (rule 12).
-    pub(super) fn report_old_copies(&self, sets: &[SetEntry], effects: &mut Vec<WorkerEffect>) {
+    pub(super) fn report_stale_replicas(&self, sets: &[SetEntry], effects: &mut Vec<WorkerEffect>) {
         let copies: Vec<StaleReplica> = sets
             .iter()
             .filter(|entry| entry.state == SetState::Lost)
-            .filter_map(|entry| self.replica(entry.set)?.old_copy())
+            .filter_map(|entry| self.replica(entry.set)?.stale_log_end())
             .map(|end| StaleReplica { end, written: self.startup.last_write(end.set) })
             .collect();
         if !copies.is_empty() {

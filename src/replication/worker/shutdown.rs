@@ -224,7 +224,7 @@ impl Worker {
             return;
         }
         if !self.shutdown.is_halting() {
-            effects.push(WorkerEffect::Note { note: WorkerEvent::Kept { sets: memberships } });
+            effects.push(WorkerEffect::Log { note: WorkerEvent::Kept { sets: memberships } });
             self.quiesce(now, effects);
         }
         if stalled >= TAKEOVER_TIMEOUT + DRAIN_TIMEOUT || self.replicas.are_drained() {

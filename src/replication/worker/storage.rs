@@ -120,7 +120,12 @@ impl StorageReports {
     }
 
     /// Requests a new generation at most once per `GENERATION_INTERVAL`, and only after writes.
-    pub fn advance_age_if_due(&mut self, now: Time, wrote: bool, effects: &mut Vec<WorkerEffect>) {
+    pub fn advance_disk_generation_if_due(
+        &mut self,
+        now: Time,
+        wrote: bool,
+        effects: &mut Vec<WorkerEffect>,
+    ) {
         let Some(generation) = &mut self.generation else { return };
         generation.is_stale |= wrote;
         let is_due = generation.requests_in_flight == 0

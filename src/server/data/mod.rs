@@ -79,7 +79,7 @@ pub(super) enum WorkerReport {
         worker: WorkerId,
     },
     /// The worker requests a new generation for the disk, and waits for it.
-    AgeRequested {
+    DiskGenerationRequested {
         worker: WorkerId,
         /// The worker exits after this generation.
         last: bool,
@@ -179,7 +179,7 @@ struct MainThread {
     waiting: usize,
     /// Worker 0 has flushed its data. It gets its final generation once all other workers have
     /// exited.
-    wants_final_age: bool,
+    wants_final_disk_generation: bool,
     stopping: bool,
     /// The process restarts in place once all workers have exited.
     is_restarting: bool,
@@ -227,7 +227,7 @@ impl MainThread {
             inherits: None,
             stored: Vec::new(),
             waiting,
-            wants_final_age: false,
+            wants_final_disk_generation: false,
             stopping: false,
             is_restarting: false,
             watchdog,
@@ -275,11 +275,13 @@ impl MainThread {
                 self.waiting -= 1 + self.workers.cancel_unstarted();
                 self.grant_final_age_if_due();
             }
-            WorkerReport::AgeRequested { worker: WorkerId(0), last: true } => {
-                self.wants_final_age = true;
+            WorkerReport::DiskGenerationRequested { worker: WorkerId(0), last: true } => {
+                self.wants_final_disk_generation = true;
                 self.grant_final_age_if_due();
             }
-            WorkerReport::AgeRequested { worker, .. } => self.advance_age(worker),
+            WorkerReport::DiskGenerationRequested { worker, .. } => {
+                self.advance_disk_generation(worker)
+            }
             WorkerReport::StopDelayed { sets } => tracing::warn!(
                 sets = sets.len(),
                 "shutdown delayed: no other replica can take over these key sets; a second signal \
@@ -324,15 +326,15 @@ impl MainThread {
 
     /// Gives worker 0 its final generation if all other workers have exited.
     fn grant_final_age_if_due(&mut self) {
-        if self.wants_final_age && self.waiting == 1 {
-            self.wants_final_age = false;
-            self.advance_age(WorkerId(0));
+        if self.wants_final_disk_generation && self.waiting == 1 {
+            self.wants_final_disk_generation = false;
+            self.advance_disk_generation(WorkerId(0));
         }
     }
 
     /// Advances the disk's generation. After a failure the server continues with the old
     /// generation, which makes a rollback of this disk harder to detect.
-    fn advance_age(&mut self, worker: WorkerId) {
+    fn advance_disk_generation(&mut self, worker: WorkerId) {
         let next = DiskGeneration(self.generation.0 + 1);
         match self.state.store_age(next, clock::wall_clock().unix_timestamp()) {
             Ok(()) => self.generation = next,
@@ -341,14 +343,14 @@ impl MainThread {
                  rollback of this directory may go undetected. Check its space and permissions"
             ),
         }
-        let aged = |asked| thread::WorkerCommand::DiskGenerationSynced {
+        let synced = |asked| thread::WorkerCommand::DiskGenerationSynced {
             generation: self.generation,
             asked,
         };
-        self.workers.send(worker, aged(true));
+        self.workers.send(worker, synced(true));
         // Worker 0 reports the generation to the metaserver.
         if worker != WorkerId(0) {
-            self.workers.send(WorkerId(0), aged(false));
+            self.workers.send(WorkerId(0), synced(false));
         }
     }
 
@@ -551,7 +553,7 @@ mod tests {
             inherits: None,
             stored: Vec::new(),
             waiting: 3,
-            wants_final_age: false,
+            wants_final_disk_generation: false,
             stopping: false,
             is_restarting: false,
             watchdog: Watchdog::new(3),
@@ -567,11 +569,12 @@ mod tests {
             });
             (over, ages.collect::<Vec<_>>())
         };
-        let aged = |worker, last| WorkerReport::AgeRequested { worker: WorkerId(worker), last };
+        let requested =
+            |worker, last| WorkerReport::DiskGenerationRequested { worker: WorkerId(worker), last };
         let ended = |worker| WorkerReport::MayExit { worker: WorkerId(worker) };
-        assert_eq!(report(aged(0, false)), (false, vec![(6, true)]));
-        assert_eq!(report(aged(0, true)), (false, vec![]), "two others may still write");
-        assert_eq!(report(aged(1, true)), (false, vec![(7, false)]));
+        assert_eq!(report(requested(0, false)), (false, vec![(6, true)]));
+        assert_eq!(report(requested(0, true)), (false, vec![]), "two others may still write");
+        assert_eq!(report(requested(1, true)), (false, vec![(7, false)]));
         assert_eq!(report(ended(1)), (false, vec![]));
         assert_eq!(report(ended(2)), (false, vec![(8, true)]));
         assert_eq!(report(ended(0)), (true, vec![]));

@@ -401,14 +401,14 @@ impl Runtime<Worker> for WorkerRuntime {
                 self.report(WorkerReport::Registered { member, cluster, view, clock });
             }
             WorkerEffect::AdvanceDiskGeneration { last } => {
-                self.report(WorkerReport::AgeRequested { worker: self.worker, last });
+                self.report(WorkerReport::DiskGenerationRequested { worker: self.worker, last });
             }
             WorkerEffect::Deposed { reason } => self.report(WorkerReport::Deposed { reason }),
             WorkerEffect::ViewChanged { view } => self.on_view(view),
             // The receiver is gone only when the worker ends.
             WorkerEffect::MayExit => drop(self.done.send(())),
             WorkerEffect::StopDelayed { sets } => self.report(WorkerReport::StopDelayed { sets }),
-            WorkerEffect::Note { note } => log_note(note, &mut self.paused),
+            WorkerEffect::Log { note } => log_note(note, &mut self.paused),
         }
     }
 

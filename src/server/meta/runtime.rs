@@ -178,7 +178,7 @@ impl Runtime<MetaServer> for MetaRuntime {
             MetaEffect::MayExit { left } => drop(self.ends.send(left)),
             MetaEffect::ViewChanged { view } => self.view.store(Arc::new(view)),
             MetaEffect::SettingsChanged { settings } => self.enforce(&settings),
-            MetaEffect::Note { note } => {
+            MetaEffect::Log { note } => {
                 #[cfg(feature = "hooks")]
                 super::hooks::exit_at(&note);
                 if let MetaEvent::Suspected { .. } = note {

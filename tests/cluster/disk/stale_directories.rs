@@ -61,7 +61,7 @@ fn age(directory: &Path) -> String {
 
 /// Returns server 1's state directory and a copy of it that has the values "old". The cluster has
 /// since stored "new".
-fn with_old_copy(cluster: &mut TestCluster, client: &Client) -> (PathBuf, PathBuf) {
+fn with_stale_directory(cluster: &mut TestCluster, client: &Client) -> (PathBuf, PathBuf) {
     until_healthy(client);
     write(client, "old");
     let first = ServerId(1);
@@ -82,7 +82,7 @@ fn with_old_copy(cluster: &mut TestCluster, client: &Client) -> (PathBuf, PathBu
 fn a_server_on_an_old_disk_snapshot_serves_no_stale_value() {
     let mut cluster = pair();
     let client = client(&cluster);
-    let (state, night) = with_old_copy(&mut cluster, &client);
+    let (state, night) = with_stale_directory(&mut cluster, &client);
     cluster.kill_all().expect("the processes run");
     fs::remove_dir_all(&state).expect("the directory can be removed");
     fs::rename(&night, &state).expect("the directory can be put back");
@@ -141,7 +141,7 @@ fn admin(cluster: &TestCluster, arguments: &[&str]) -> (Option<i32>, Value, Stri
 fn a_lost_cluster_is_restored_from_an_old_disk_snapshot() {
     let mut cluster = pair();
     let client = client(&cluster);
-    let (state, night) = with_old_copy(&mut cluster, &client);
+    let (state, night) = with_stale_directory(&mut cluster, &client);
     let [first, second] = [1, 2].map(ServerId);
     let status = until_healthy(&client);
     cluster.kill_matching(|role| role != Role::Meta).expect("the processes run");

@@ -86,11 +86,7 @@ impl ClientTask for Args {
             return print_result(context, &chosen, has_meta, true);
         }
         // A metaserver that cannot restart itself refuses before any server is restarted.
-        let run = match metaserver::request(
-            context,
-            ClusterRequest::RestartSelf { run: None },
-            REQUEST_TIMEOUT,
-        )? {
+        let run = match metaserver::request(context, ClusterRequest::QUERY_RUN, REQUEST_TIMEOUT)? {
             ClusterAnswer::Runs { run } => run,
             _ => return metaserver::unexpected_response(),
         };

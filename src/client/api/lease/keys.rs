@@ -142,7 +142,7 @@ pub(super) async fn delete(session: &Session, claims: &[(Key, Claim)]) -> Result
                 Update { only: Only::Revision(revision), action: Action::Delete }
             }
             Claim::Legacy => {
-                let action = Action::Expire(Ttl::Milliseconds(0), When::Expiring);
+                let action = Action::Expire(Ttl::EXPIRED, When::Expiring);
                 Update { only: Only::Present, action }
             }
         };

@@ -15,8 +15,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tandem_os::clock;
+use tandem_protocol::message::Refusal;
 use tandem_protocol::message::{Action, Expect, Only, Ttl, Update, When};
-use tandem_protocol::session::Waiting;
+use tandem_protocol::session::{Ambiguity, Failure, Waiting};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, Revision, Value};
 
@@ -26,7 +27,7 @@ use super::handle::{ReadFrom, Session, WriteTo};
 use super::renewals::{expiry, new_revision, renewal};
 use super::scan::ScanOptions;
 use super::update::ReadWithTtl;
-use crate::compat::{NotDone, Refusal, Unknown};
+use crate::compat::{NotDone, Unknown};
 use keys::KeyRenewals;
 use record::{Claim, LeaseId, LeaseRecord};
 
@@ -171,7 +172,7 @@ impl Lease {
         if !self.record.has_room_for(&key, bytes_max) {
             let what = format!("{} to a lease whose key list is full", describe("attach", &key));
             let refusal = Refusal::ValueTooLarge { bytes_max: bytes_max as u32 };
-            return Err(Error::NotDone { what, why: NotDone::Refused(refusal) });
+            return Err(Error::NotDone { what, why: Failure::Refused(refusal).into() });
         }
         if !self.is_writable {
             keys::check_writable(&self.session, &[&key_of(&self.name)]).await?;
@@ -373,8 +374,8 @@ impl Lease {
         if clock::now() < deadline {
             return Ok(());
         }
-        let why = NotDone::Deadline { waiting: Waiting::Turn, refusal: Some(Refusal::Busy) };
-        Err(Error::NotDone { what: describe("update", &key_of(&self.name)), why })
+        let why = Failure::Deadline { waiting: Waiting::Turn, refusal: Some(Refusal::Busy) };
+        Err(Error::NotDone { what: describe("update", &key_of(&self.name)), why: why.into() })
     }
 }
 
@@ -387,7 +388,9 @@ fn partly_done(verb: &str, key: &Key, error: Error) -> Error {
         Error::NotDone { why: NotDone::Deadline { waiting, .. }, .. } => {
             Unknown::Deadline { waiting }
         }
-        Error::NotDone { why: NotDone::TooMany { .. }, .. } => Unknown::Refused(Refusal::Busy),
+        Error::NotDone { why: NotDone::TooMany { .. }, .. } => {
+            Ambiguity::Refused(Refusal::Busy).into()
+        }
         Error::NotDone { why: NotDone::Misfit, .. } | Error::Rejected { .. } => Unknown::Misfit,
         Error::Closed { .. } => return Error::Closed { what, sent: true },
     };

@@ -4,7 +4,7 @@
 //! (rule 2). The worker's `ScanScheduler` decides when the next page may start.
 
 use tandem_protocol::message::{Command, Rejection, Reply};
-use tandem_protocol::types::{Changes, Key, Op, Position, Record};
+use tandem_protocol::types::{Changes, Entry, Key, Op, Position, Record};
 
 use super::Primary;
 use super::requests::{PendingRead, Queue, QueuedRequest};
@@ -150,8 +150,7 @@ impl Primary {
                 let Some(Changes { records, mut deleted, through: ends }) = changes else {
                     return ctx.reply(queued.handle, changes_forgotten(position));
                 };
-                // A no-op entry deletes the empty key.
-                deleted.retain(|key| !key.is_empty());
+                deleted.retain(|key| !Entry::is_no_op_key(key));
                 ctx.reply(queued.handle, Reply::Changes { position, ends, records, deleted });
             }
             Some(PendingRead::DeltaChunk { chunk, after }) => {

@@ -169,7 +169,7 @@ impl WatchState {
             let committed_at = Time(ctx.now.0.saturating_sub(u64::from(age_ms) * 1_000_000));
             let expiry =
                 ttl_ms.zip(ctx.clock).map(|(ttl, clock)| Expiry(clock.time.0.saturating_add(ttl)));
-            if !key.is_empty() {
+            if !Entry::is_no_op_key(&key) {
                 older.push(
                     revision.op,
                     committed_at,

@@ -41,9 +41,8 @@ fn an_aborted_resync_does_not_delay_the_exit() {
     assert!(harness.worker.replica(OTHER).is_some_and(|it| it.is_learner()));
     harness.input(WorkerInput::Stop);
     let kept = |harness: &WorkerHarness| {
-        let is_kept = |it: &&WorkerEffect| {
-            matches!(it, WorkerEffect::Note { note: WorkerEvent::Kept { .. } })
-        };
+        let is_kept =
+            |it: &&WorkerEffect| matches!(it, WorkerEffect::Log { note: WorkerEvent::Kept { .. } });
         harness.effects.iter().any(|it| is_kept(&it))
     };
     harness.now += Span::from_millis(4_900);

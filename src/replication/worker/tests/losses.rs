@@ -101,5 +101,5 @@ fn the_configuration_of_a_lost_key_set_gives_no_role() {
         ..ViewUpdate::default()
     })));
     let replica = harness.worker.replica(SET).expect("the only key set");
-    assert!(!replica.is_primary() && replica.old_copy().is_some());
+    assert!(!replica.is_primary() && replica.stale_log_end().is_some());
 }

@@ -332,9 +332,7 @@ fn a_primary_with_a_hung_disk_resigns_if_a_secondary_is_ahead() {
         let resigned = |harness: &WorkerHarness| {
             let notes = harness.effects.iter();
             notes
-                .filter(|it| {
-                    matches!(it, WorkerEffect::Note { note: WorkerEvent::Resigned { .. } })
-                })
+                .filter(|it| matches!(it, WorkerEffect::Log { note: WorkerEvent::Resigned { .. } }))
                 .count()
         };
         let pass = |harness: &mut WorkerHarness, steps| {

@@ -15,7 +15,7 @@ use tandem_protocol::message::{
     FEATURE_CREDENTIALS, FEATURE_TRANSACTIONS, Hello, LinkPurpose, ToMeta, ToServer,
 };
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{ClusterId, Incarnation, Member, WorkerId};
+use tandem_protocol::types::{ClusterId, Member, WorkerId};
 use tandem_protocol::wire::{self, Frame, VERSION_MAX, VERSION_MIN};
 use tandem_replication::effect::WorkerInput;
 use tokio::sync::Notify;
@@ -105,8 +105,7 @@ pub async fn maintain_control_link(
     let mut reported_revocation = None;
     loop {
         let (member, cluster) = driver.with(|_, runtime| (runtime.member, runtime.view.cluster));
-        let unregistered = Member { server: context.server.id, incarnation: Incarnation(0) };
-        let from = member.unwrap_or(unregistered);
+        let from = member.unwrap_or(Member::unregistered(context.server.id));
         let cluster = match context.registration.cluster {
             Some(known) if cluster == ClusterId::default() => known,
             Some(_) | None => cluster,

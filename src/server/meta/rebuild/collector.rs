@@ -13,7 +13,7 @@ use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{Hello, HelloAck, Registration, ToMeta, ToServer};
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{Incarnation, LinkId, Member, ServerId, WorkerId};
+use tandem_protocol::types::{LinkId, Member, ServerId, WorkerId};
 use tandem_protocol::wire::{self, Frame, HelloRefusal, LocalNode};
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
@@ -183,7 +183,7 @@ fn peer_of(connection: &Connection) -> Option<(Member, WorkerId)> {
 
 /// Asks a registered server for its report. An unregistered server registers automatically.
 fn request_report(connection: &Connection, round: u64) {
-    if peer_of(connection).is_none_or(|(member, _)| member.incarnation == Incarnation(0)) {
+    if peer_of(connection).is_none_or(|(member, _)| !member.is_registered()) {
         return;
     }
     let message = ToServer::ReportState { round };

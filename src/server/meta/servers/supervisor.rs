@@ -177,7 +177,8 @@ impl ServerSupervisor {
     fn record_exit(&self, server: ServerId, process: u32, status: String) {
         let log = self.logs.get(&server).cloned().unwrap_or_default();
         // A process that never ran wrote nothing.
-        let words = if process == 0 { String::new() } else { last_log_line(&log) };
+        let has_run = process != ProcessExit::NOT_SPAWNED;
+        let words = if has_run { last_log_line(&log) } else { String::new() };
         let log = log.display().to_string();
         tracing::warn!(server = server.0, process, status, log, "server process exited: {words}");
         self.endings.on_end(ProcessExit { server, process, status, words, log });
@@ -190,8 +191,9 @@ impl ServerSupervisor {
                 self.driver.submit(MetaInput::ProcessStarted { server, process });
             }
             Err(error) => {
-                self.record_exit(server, 0, format!("failed to start: {error}"));
-                self.driver.submit(MetaInput::ProcessExited { server, process: 0 });
+                let process = ProcessExit::NOT_SPAWNED;
+                self.record_exit(server, process, format!("failed to start: {error}"));
+                self.driver.submit(MetaInput::ProcessExited { server, process });
             }
         }
     }

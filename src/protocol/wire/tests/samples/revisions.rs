@@ -15,5 +15,6 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ),
         ("meta_answer.older_server", refused(ClusterRefusal::OlderServer(ServerId(3)))),
         ("meta_answer.loss_epoch_too_high", refused(ClusterRefusal::LossEpochTooHigh(floor))),
+        ("meta_answer.too_large", refused(ClusterRefusal::TooLarge)),
     ]
 }

@@ -220,7 +220,7 @@ impl ModelWorld {
                     self.cut_control(server);
                 }
             }
-            MetaEffect::Note { note: MetaEvent::ProtocolViolation { reason, .. } } => {
+            MetaEffect::Log { note: MetaEvent::ProtocolViolation { reason, .. } } => {
                 self.record(&Fact::Accused { process: Process(0), reason });
             }
             // An echo only shows a server that its metaserver is alive.
@@ -230,7 +230,7 @@ impl ModelWorld {
             | MetaEffect::ViewChanged { .. }
             | MetaEffect::MayExit { .. }
             | MetaEffect::SettingsChanged { .. }
-            | MetaEffect::Note { .. } => {}
+            | MetaEffect::Log { .. } => {}
         }
     }
 

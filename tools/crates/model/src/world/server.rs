@@ -277,19 +277,19 @@ impl ModelWorld {
                     self.record(&Fact::Viewed { process, set: SET, epoch });
                 }
             }
-            WorkerEffect::Note { note: WorkerEvent::Opened { set, epoch } } => {
+            WorkerEffect::Log { note: WorkerEvent::Opened { set, epoch } } => {
                 self.record(&Fact::Opened { process, set, epoch });
             }
-            WorkerEffect::Note {
+            WorkerEffect::Log {
                 note: WorkerEvent::ProtocolViolation { .. } | WorkerEvent::Paused { .. },
             }
-            | WorkerEffect::Note {
+            | WorkerEffect::Log {
                 note: WorkerEvent::Resigned { .. } | WorkerEvent::Adopted { .. },
             }
-            | WorkerEffect::Note {
+            | WorkerEffect::Log {
                 note: WorkerEvent::ResyncStarted { .. } | WorkerEvent::ResyncEnded { .. },
             }
-            | WorkerEffect::Note {
+            | WorkerEffect::Log {
                 note:
                     WorkerEvent::MetaserverIgnored { .. }
                     | WorkerEvent::Delayed { .. }

@@ -155,7 +155,7 @@ impl World {
 
     /// The running servers that have a complete replica of `set`, however stale.
     pub(super) fn holders_of_old_replica(&self, set: KeySet) -> Vec<ServerId> {
-        let replica = |server| self.running(server)?.worker.replica(set)?.old_copy();
+        let replica = |server| self.running(server)?.worker.replica(set)?.stale_log_end();
         self.servers.keys().copied().filter(|&it| replica(it).is_some()).collect()
     }
 

@@ -153,8 +153,8 @@ impl World {
             WorkerEffect::MayExit => self.kill(node),
             // No simulated administrator stops the whole cluster.
             WorkerEffect::StopDelayed { .. } => {}
-            WorkerEffect::AdvanceDiskGeneration { .. } => self.advance_age(server),
-            WorkerEffect::Note { note } => self.worker_noted(server, process, note),
+            WorkerEffect::AdvanceDiskGeneration { .. } => self.advance_disk_generation(server),
+            WorkerEffect::Log { note } => self.worker_noted(server, process, note),
             WorkerEffect::Read(read) => {
                 let done = self.running(server).map(|it| it.engine.read(read));
                 done.into_iter().for_each(|done| self.complete(server, done));
@@ -261,7 +261,7 @@ impl World {
     }
 
     /// Syncs the disk, and then increments its generation.
-    fn advance_age(&mut self, server: ServerId) {
+    fn advance_disk_generation(&mut self, server: ServerId) {
         let Some(server_disk) =
             self.servers.get_mut(&server).and_then(|it| it.server_disk.as_mut())
         else {
@@ -381,8 +381,8 @@ impl World {
             // No simulated administrator stops the whole cluster.
             MetaEffect::MayExit { .. } => {}
             // A deposed metaserver's decisions are never persisted, so they have no effect.
-            MetaEffect::Note { .. } if node == Node::Deposed => {}
-            MetaEffect::Note { note } => self.meta_noted(process, note),
+            MetaEffect::Log { .. } if node == Node::Deposed => {}
+            MetaEffect::Log { note } => self.meta_noted(process, note),
         }
     }
 

@@ -1,0 +1,10 @@
+//! The reserved IDs of cluster requests. The application's requests are numbered from 1.
+
+/// Queries for the view.
+pub(crate) const VIEW_QUERY_ID: u64 = 0;
+
+/// Long polls for failovers.
+pub(crate) const FAILOVER_POLL_ID: u64 = u64::MAX - 1;
+
+/// Keepalive pings.
+pub(crate) const PING_ID: u64 = u64::MAX;
