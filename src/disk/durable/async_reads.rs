@@ -37,7 +37,7 @@ enum StoreQuery {
 
 #[derive(Clone)]
 enum QueryResult {
-    RecoveredEngine(Option<(Value, Revision)>),
+    Found(Option<(Value, Revision)>),
     Page(Page),
 }
 
@@ -57,7 +57,7 @@ impl DiskRead {
     /// The store cannot be read.
     pub fn read(self) -> Result<DiskReadResult, BaseError> {
         let answer = match &self.query {
-            StoreQuery::Get(set, key) => QueryResult::RecoveredEngine(self.base.get(*set, key)?),
+            StoreQuery::Get(set, key) => QueryResult::Found(self.base.get(*set, key)?),
             StoreQuery::Range(set, from, limit) => {
                 let from = from.as_ref().map(|key| &key[..]);
                 QueryResult::Page(self.base.range(*set, from, *limit)?)
@@ -203,7 +203,7 @@ impl AsyncReads {
 impl BaseStore for NonBlockingStore {
     fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseError> {
         match self.cached(StoreQuery::Get(set, Key::copy_from_slice(key)))? {
-            Some(QueryResult::RecoveredEngine(found)) => Ok(found),
+            Some(QueryResult::Found(found)) => Ok(found),
             Some(QueryResult::Page(_)) | None => self.base.get(set, key),
         }
     }
@@ -211,7 +211,7 @@ impl BaseStore for NonBlockingStore {
     fn range(&self, set: KeySet, from: Bound<&[u8]>, limit: ScanLimit) -> Result<Page, BaseError> {
         match self.cached(StoreQuery::Range(set, from.map(Key::copy_from_slice), limit))? {
             Some(QueryResult::Page(page)) => Ok(page),
-            Some(QueryResult::RecoveredEngine(_)) | None => self.base.range(set, from, limit),
+            Some(QueryResult::Found(_)) | None => self.base.range(set, from, limit),
         }
     }
 
