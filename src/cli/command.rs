@@ -1,7 +1,8 @@
 //! The interface between a command and the code that parses and runs it.
 //!
 //! A command's clap `Args` struct implements [`Command`], whose `validate` turns the arguments into
-//! a [`Task`]. Validation does no I/O, so a usage error is reported before anything happens.
+//! a [`ValidatedTask`]. Validation does no I/O, so a usage error is reported before anything
+//! happens.
 
 use std::fmt::Debug;
 use std::time::Duration;
@@ -11,23 +12,23 @@ use tandem_server::Exit;
 
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::parser::globals::{Globals, Role};
+use crate::parser::globals::{GlobalOptions, ProcessRole};
 use crate::parser::usage_error;
 
 /// The arguments of a command. The doc comments of the struct and its fields are the help text.
 pub trait CliCommand: clap::Args {
-    const SYNTAX: Syntax = Syntax::DEFAULT;
+    const SYNTAX: CommandSyntax = CommandSyntax::DEFAULT;
 
     /// Checks the constraints that clap cannot express, and decodes keys and values.
     ///
     /// # Errors
     /// A usage error. The message must not quote a value, which may be a secret.
-    fn validate(self, globals: &Globals) -> Result<Task, String>;
+    fn validate(self, globals: &GlobalOptions) -> Result<ValidatedTask, String>;
 }
 
 /// The properties of a command that the parser and the REPL need before validation.
 #[derive(Clone, Copy, Debug)]
-pub struct Syntax {
+pub struct CommandSyntax {
     /// Positional arguments are stored values, so error messages never quote them.
     pub takes_values: bool,
     /// `KEY --prefix` means `--prefix KEY`, as in etcdctl.
@@ -37,18 +38,18 @@ pub struct Syntax {
     /// Appended to the error for too many positional arguments.
     pub extra_argument_hint: &'static str,
     /// The values of `--role` that the command accepts.
-    pub roles: &'static [Role],
+    pub roles: &'static [ProcessRole],
     pub is_in_repl: bool,
     pub key_completion: KeyCompletion,
 }
 
-impl Syntax {
-    pub const DEFAULT: Syntax = Syntax {
+impl CommandSyntax {
+    pub const DEFAULT: CommandSyntax = CommandSyntax {
         takes_values: false,
         has_prefix_switch: false,
         empty_prefix_error: None,
         extra_argument_hint: "",
-        roles: &[Role::Client],
+        roles: &[ProcessRole::Client],
         is_in_repl: true,
         key_completion: KeyCompletion::None,
     };
@@ -64,7 +65,7 @@ pub enum KeyCompletion {
 
 /// A validated command line, by the resources that it needs.
 #[derive(Debug)]
-pub enum Task {
+pub enum ValidatedTask {
     /// Prints this text.
     Print(String),
     /// Runs with a client that the runner has connected.
@@ -75,17 +76,17 @@ pub enum Task {
     Process(Box<dyn LocalTask>),
 }
 
-impl Task {
-    pub fn client(task: impl ClientTask + 'static) -> Task {
-        Task::Client(Box::new(task))
+impl ValidatedTask {
+    pub fn client(task: impl ClientTask + 'static) -> ValidatedTask {
+        ValidatedTask::Client(Box::new(task))
     }
 
-    pub fn local(task: impl LocalTask + 'static) -> Task {
-        Task::Local(Box::new(task))
+    pub fn local(task: impl LocalTask + 'static) -> ValidatedTask {
+        ValidatedTask::Local(Box::new(task))
     }
 
-    pub fn process(task: impl LocalTask + 'static) -> Task {
-        Task::Process(Box::new(task))
+    pub fn process(task: impl LocalTask + 'static) -> ValidatedTask {
+        ValidatedTask::Process(Box::new(task))
     }
 }
 
@@ -100,7 +101,7 @@ pub trait ClientTask: Debug {
 
 /// A task for which the runner neither loads `cluster.toml` nor connects.
 pub trait LocalTask: Debug {
-    fn run(&self, globals: &Globals) -> Result<Exit, CommandError>;
+    fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError>;
 }
 
 /// How the runner sets up the process and the client for a [`ClientTask`].
@@ -108,7 +109,7 @@ pub trait LocalTask: Debug {
 pub struct TaskProfile {
     /// Without `--as`, the task runs as the first admin instead of the first client.
     pub needs_admin: bool,
-    pub workload: Workload,
+    pub workload: TaskWorkload,
     /// Replaces the usual default of `--timeout`.
     pub default_timeout: Option<Duration>,
     /// Print an early warning if the cluster does not respond.
@@ -121,7 +122,7 @@ pub struct TaskProfile {
 impl TaskProfile {
     pub const CLIENT: TaskProfile = TaskProfile {
         needs_admin: false,
-        workload: Workload::Brief,
+        workload: TaskWorkload::Brief,
         default_timeout: None,
         warns_if_unreachable: true,
         supervise: None,
@@ -130,12 +131,12 @@ impl TaskProfile {
     pub const ADMIN: TaskProfile = TaskProfile { needs_admin: true, ..TaskProfile::CLIENT };
 
     pub const SUSTAINED: TaskProfile =
-        TaskProfile { workload: Workload::Sustained, ..TaskProfile::CLIENT };
+        TaskProfile { workload: TaskWorkload::Sustained, ..TaskProfile::CLIENT };
 }
 
 /// The amount of work that a task does.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Workload {
+pub enum TaskWorkload {
     /// Sends a few requests and exits.
     Brief,
     /// Sends many requests, or runs until it is interrupted.
@@ -150,20 +151,20 @@ pub enum Workload {
 #[derive(Clone, Copy)]
 pub struct CommandEntry {
     pub name: &'static str,
-    pub syntax: Syntax,
+    pub syntax: CommandSyntax,
     /// None in a list that is short enough for `--help` to print without headings.
     pub heading: Option<&'static str>,
     pub subcommands: &'static [CommandEntry],
     augment: fn(clap::Command) -> clap::Command,
     /// None for a group of subcommands.
-    validate: Option<Validate>,
+    validate: Option<ValidateFn>,
 }
 
-type Validate = fn(&ArgMatches, &Globals) -> Result<Task, clap::Error>;
+type ValidateFn = fn(&ArgMatches, &GlobalOptions) -> Result<ValidatedTask, clap::Error>;
 
 impl CommandEntry {
     pub const fn command<C: CliCommand>(name: &'static str) -> CommandEntry {
-        let validate: Validate =
+        let validate: ValidateFn =
             |matches, globals| C::from_arg_matches(matches)?.validate(globals).map_err(usage_error);
         CommandEntry {
             syntax: C::SYNTAX,
@@ -177,7 +178,7 @@ impl CommandEntry {
         name: &'static str,
         subcommands: &'static [CommandEntry],
     ) -> CommandEntry {
-        let (syntax, augment) = (Syntax::DEFAULT, A::augment_args);
+        let (syntax, augment) = (CommandSyntax::DEFAULT, A::augment_args);
         CommandEntry { name, syntax, heading: None, subcommands, augment, validate: None }
     }
 
@@ -196,7 +197,11 @@ impl CommandEntry {
     }
 
     /// Validates the matches of this command, or of the subcommand that they select.
-    pub fn validate(&self, matches: &ArgMatches, globals: &Globals) -> Result<Task, clap::Error> {
+    pub fn validate(
+        &self,
+        matches: &ArgMatches,
+        globals: &GlobalOptions,
+    ) -> Result<ValidatedTask, clap::Error> {
         if let Some(validate) = self.validate {
             return validate(matches, globals);
         }

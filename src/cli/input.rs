@@ -14,26 +14,26 @@ use crate::parser::values;
 const INPUT_BYTES_MAX: u64 = 64 << 20;
 
 #[derive(Clone, Debug)]
-pub enum Input {
+pub enum ValueSource {
     Literal(Bytes),
     File(PathBuf),
     Stdin,
 }
 
-impl Input {
+impl ValueSource {
     /// Parses a `VALUE` argument, in which `-` means standard input.
-    pub fn parse(value: OsString) -> Result<Input, String> {
+    pub fn parse(value: OsString) -> Result<ValueSource, String> {
         if value == "-" {
-            return Ok(Input::Stdin);
+            return Ok(ValueSource::Stdin);
         }
-        values::bytes("VALUE", value).map(Input::Literal)
+        values::bytes("VALUE", value).map(ValueSource::Literal)
     }
 
     pub fn read(&self) -> Result<Bytes, CommandError> {
         let (name, from): (_, Box<dyn Read>) = match self {
-            Input::Literal(value) => return Ok(value.clone()),
-            Input::Stdin => ("standard input".to_owned(), Box::new(io::stdin())),
-            Input::File(path) => {
+            ValueSource::Literal(value) => return Ok(value.clone()),
+            ValueSource::Stdin => ("standard input".to_owned(), Box::new(io::stdin())),
+            ValueSource::File(path) => {
                 let name = path.display().to_string();
                 let file = std::fs::File::open(path);
                 (

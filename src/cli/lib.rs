@@ -47,7 +47,7 @@ use tandem_server::{finish_logs, log_panics, print_stderr};
 
 use crate::failure::CommandError;
 
-pub use import::{Layout, records};
+pub use import::{ImportTextFormat, records};
 
 /// The version with the commit, which only the binary knows.
 static VERSION: OnceLock<&str> = OnceLock::new();

@@ -7,26 +7,26 @@ use tandem_config::ClusterConfig;
 use tandem_server::process::{inherited, memory, open_files};
 use tandem_server::{Exit, print_stderr, start_logs_if_requested};
 
-use crate::command::{ClientTask, Task, TaskProfile, Workload};
+use crate::command::{ClientTask, TaskProfile, TaskWorkload, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output;
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::unreachable::UnreachableWarning;
 
 /// The default of `--timeout`. The runner adds the transfer time of the largest allowed value.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the task of this process's command line.
-pub fn run(task: &Task, globals: &Globals) -> Result<Exit, CommandError> {
+pub fn run(task: &ValidatedTask, globals: &GlobalOptions) -> Result<Exit, CommandError> {
     match task {
-        Task::Print(text) => Ok(output::flushed(text.as_bytes()).map(|()| Exit::Success)?),
-        Task::Process(task) => task.run(globals),
-        Task::Local(task) => {
+        ValidatedTask::Print(text) => Ok(output::flushed(text.as_bytes()).map(|()| Exit::Success)?),
+        ValidatedTask::Process(task) => task.run(globals),
+        ValidatedTask::Local(task) => {
             start_logs_if_requested();
             task.run(globals)
         }
-        Task::Client(task) => {
+        ValidatedTask::Client(task) => {
             let profile = task.profile();
             if let Some(exit) = profile.supervise.and_then(|supervise| supervise()) {
                 return Ok(exit);
@@ -47,7 +47,7 @@ pub fn run(task: &Task, globals: &Globals) -> Result<Exit, CommandError> {
 pub fn run_client(
     task: &dyn ClientTask,
     config: &ClusterConfig,
-    globals: &Globals,
+    globals: &GlobalOptions,
     connect: impl FnOnce(&str) -> Result<Client, ConnectError>,
     release: impl FnOnce(Client),
 ) -> Exit {
@@ -76,18 +76,18 @@ pub fn run_client(
     exit
 }
 
-fn prepare_process(workload: Workload) {
+fn prepare_process(workload: TaskWorkload) {
     open_files::raise();
-    if workload == Workload::Bulk {
+    if workload == TaskWorkload::Bulk {
         inherited::lower_priority();
     }
-    if matches!(workload, Workload::Bulk | Workload::TimelyBulk) {
+    if matches!(workload, TaskWorkload::Bulk | TaskWorkload::TimelyBulk) {
         memory::disable_huge_pages();
     }
 }
 
 /// The identity from `--as`, or else the first suitable identity in `cluster.toml`.
-pub fn identity(config: &ClusterConfig, globals: &Globals, profile: &TaskProfile) -> String {
+pub fn identity(config: &ClusterConfig, globals: &GlobalOptions, profile: &TaskProfile) -> String {
     let (role, names) = match profile.needs_admin {
         true => ("admin", config.admins()),
         false => ("client", config.clients()),
@@ -99,14 +99,14 @@ pub fn identity(config: &ClusterConfig, globals: &Globals, profile: &TaskProfile
 pub fn connect(
     config: &ClusterConfig,
     identity: &str,
-    globals: &Globals,
-    workload: Workload,
+    globals: &GlobalOptions,
+    workload: TaskWorkload,
 ) -> Result<Client, ConnectError> {
     let mut builder = Client::builder(config, identity)?;
     if let Some(timeout) = globals.timeout {
         builder = builder.timeout(timeout);
     }
-    if workload == Workload::Brief {
+    if workload == TaskWorkload::Brief {
         memory::disable_huge_pages();
         builder = builder.short_lived();
     }

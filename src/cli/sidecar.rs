@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail};
 use tandem_client::Client;
 use tandem_config::ClusterConfig;
 use tandem_net as net;
-use tandem_redis::{Listen, Options, RespServer, Socket};
+use tandem_redis::{ListenAddress, ListeningSocket, RespServer, SidecarOptions};
 use tandem_server::process::{inherited, notify, open_files};
 use tandem_server::{Exit, startup};
 use tokio::signal::unix::{SignalKind, signal};
@@ -15,7 +15,7 @@ use tokio::task::spawn_local;
 
 use crate::command::LocalTask;
 use crate::failure::CommandError;
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 
 const HEADING: &str = "Redis sidecar options";
 
@@ -58,11 +58,11 @@ pub struct Args {
 
 impl Args {
     /// Returns none without `--resp`.
-    pub fn validate(self) -> Result<Option<Sidecar>, String> {
+    pub fn validate(self) -> Result<Option<RunSidecarTask>, String> {
         let Some(address) = self.resp.as_deref().filter(|it| !it.is_empty()) else {
             return Ok(None);
         };
-        Ok(Some(Sidecar {
+        Ok(Some(RunSidecarTask {
             listen: listen_address(address)?,
             password_file: self.resp_password_file.filter(|it| !it.as_os_str().is_empty()),
             may_flush: self.resp_flush,
@@ -75,17 +75,17 @@ impl Args {
 }
 
 /// Parses a port, an address or the path of a Unix socket.
-fn listen_address(address: &str) -> Result<Listen, String> {
+fn listen_address(address: &str) -> Result<ListenAddress, String> {
     let address = address.trim();
     if let Some(path) = address.strip_prefix("unix:") {
-        return Ok(Listen::Unix(path.into()));
+        return Ok(ListenAddress::Unix(path.into()));
     }
     if address.parse::<u16>().is_ok() {
-        return Ok(Listen::Tcp(format!("127.0.0.1:{address}")));
+        return Ok(ListenAddress::Tcp(format!("127.0.0.1:{address}")));
     }
     match address.rsplit_once(':') {
         Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => {
-            Ok(Listen::Tcp(address.to_owned()))
+            Ok(ListenAddress::Tcp(address.to_owned()))
         }
         _ => Err(format!("--resp expects PORT, HOST:PORT or unix:PATH, not {address}")),
     }
@@ -99,8 +99,8 @@ fn size(text: &str) -> Result<usize, String> {
 }
 
 #[derive(Debug)]
-pub struct Sidecar {
-    listen: Listen,
+pub struct RunSidecarTask {
+    listen: ListenAddress,
     password_file: Option<PathBuf>,
     may_flush: bool,
     may_split: bool,
@@ -109,16 +109,16 @@ pub struct Sidecar {
     clients_max: usize,
 }
 
-impl LocalTask for Sidecar {
-    fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
+impl LocalTask for RunSidecarTask {
+    fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
         let serve = |config: &ClusterConfig| self.serve(config, globals).map(|()| Exit::Success);
         Ok(startup::run_stateful(&globals.config, serve))
     }
 }
 
-impl Sidecar {
+impl RunSidecarTask {
     /// Serves until SIGTERM or SIGINT. Fails if the cluster is re-created.
-    fn serve(&self, config: &ClusterConfig, globals: &Globals) -> anyhow::Result<()> {
+    fn serve(&self, config: &ClusterConfig, globals: &GlobalOptions) -> anyhow::Result<()> {
         open_files::raise();
         let first = config.clients().first().map(String::as_str);
         let identity = globals.identity.as_deref().or(first).unwrap_or("(any client)");
@@ -129,7 +129,7 @@ impl Sidecar {
         if password.is_none() {
             require_loopback(&self.listen)?;
         }
-        let serving = Options {
+        let serving = SidecarOptions {
             password,
             may_flush: self.may_flush,
             allow_split: self.may_split,
@@ -146,7 +146,7 @@ impl Sidecar {
             let (client, running) = builder.connect_local()?;
             spawn_local(running);
             let mut signals = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?];
-            let socket = Socket::open(&listen)
+            let socket = ListeningSocket::open(&listen)
                 .await
                 .with_context(|| format!("cannot listen on {}", describe(&listen)))?;
             tracing::info!(at = socket.address_text(), "listening for Redis clients");
@@ -166,10 +166,10 @@ impl Sidecar {
     }
 }
 
-fn describe(listen: &Listen) -> String {
+fn describe(listen: &ListenAddress) -> String {
     match listen {
-        Listen::Tcp(address) => address.clone(),
-        Listen::Unix(path) => format!("unix:{}", path.display()),
+        ListenAddress::Tcp(address) => address.clone(),
+        ListenAddress::Unix(path) => format!("unix:{}", path.display()),
     }
 }
 
@@ -183,8 +183,8 @@ fn read_password(path: &Path) -> anyhow::Result<Vec<u8>> {
 }
 
 /// Without a password, every peer that can reach the port has this client's permissions.
-fn require_loopback(listen: &Listen) -> anyhow::Result<()> {
-    let Listen::Tcp(address) = listen else { return Ok(()) };
+fn require_loopback(listen: &ListenAddress) -> anyhow::Result<()> {
+    let ListenAddress::Tcp(address) = listen else { return Ok(()) };
     let mut found =
         address.to_socket_addrs().with_context(|| format!("cannot resolve {address}"))?;
     if found.all(|it| it.ip().is_loopback()) {
@@ -206,11 +206,11 @@ mod tests {
 
     #[test]
     fn the_listen_address_has_three_forms() {
-        let local = Listen::Tcp("127.0.0.1:6379".to_owned());
+        let local = ListenAddress::Tcp("127.0.0.1:6379".to_owned());
         for (line, listen) in [
             ("--role client --resp 6379", local.clone()),
             ("--resp 127.0.0.1:6379", local),
-            ("--resp unix:/run/redis.sock", Listen::Unix("/run/redis.sock".into())),
+            ("--resp unix:/run/redis.sock", ListenAddress::Unix("/run/redis.sock".into())),
         ] {
             assert!(task(line).contains(&format!("Sidecar {{ listen: {listen:?},")), "{line}");
         }

@@ -20,7 +20,7 @@ pub fn runtime() -> io::Result<tokio::runtime::Runtime> {
 pub async fn until_interrupted(
     work: impl Future<Output = Result<(), CommandError>>,
 ) -> Result<(), CommandError> {
-    let mut signals = Signals::listen_to(vec![Signal::INT, Signal::TERM])?;
+    let mut signals = ShutdownSignals::listen_to(vec![Signal::INT, Signal::TERM])?;
     tokio::select! {
         biased;
         _ = signals.next() => Ok(()),
@@ -40,27 +40,27 @@ pub fn stop_signals_for_command() -> Vec<Signal> {
 }
 
 /// Receives the signals that ask this process to stop.
-pub struct Signals(Vec<(Signal, unix::Signal)>);
+pub struct ShutdownSignals(Vec<(Signal, unix::Signal)>);
 
-impl Signals {
+impl ShutdownSignals {
     /// For a process that runs no command: SIGINT counts even if it was ignored.
-    pub fn listen() -> io::Result<Signals> {
+    pub fn listen() -> io::Result<ShutdownSignals> {
         let mut signals = stop_signals_for_command();
         if !signals.contains(&Signal::INT) {
             signals.push(Signal::INT);
         }
-        Signals::listen_to(signals)
+        ShutdownSignals::listen_to(signals)
     }
 
-    pub fn listen_for_command() -> io::Result<Signals> {
-        Signals::listen_to(stop_signals_for_command())
+    pub fn listen_for_command() -> io::Result<ShutdownSignals> {
+        ShutdownSignals::listen_to(stop_signals_for_command())
     }
 
-    fn listen_to(signals: Vec<Signal>) -> io::Result<Signals> {
+    fn listen_to(signals: Vec<Signal>) -> io::Result<ShutdownSignals> {
         let listen = |it: Signal| Ok((it, unix::signal(SignalKind::from_raw(it.as_raw()))?));
         let streams = signals.into_iter().map(listen).collect::<io::Result<_>>()?;
         inherited::disable_default_termination();
-        Ok(Signals(streams))
+        Ok(ShutdownSignals(streams))
     }
 
     /// Waits for a signal. Dropping the future loses none.

@@ -12,7 +12,8 @@ use tandem_protocol::limits::{CONCURRENT_COPIES_MAX, KEY_BYTES_MAX, LARGE_BYTES,
 use tandem_protocol::message::{Command, Expect, LeaseRequest, PeerMessage, Reply, Request};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
-    Change, CopyRunId, Entry, Epoch, Key, KeySet, Op, Position, Record, Revision, Value, Written,
+    Change, CopyRunId, Epoch, Key, KeySet, Op, Position, Record, ReplicationLogEntry, Revision,
+    Value, Written,
 };
 use tandem_protocol::wire::{self, Kind};
 use tandem_server::data::ANSWERS_BYTES_MAX;
@@ -153,8 +154,8 @@ fn the_largest_messages_are_sent() {
     wire::encode_reply(&mut buffer, &wire, 1, &answer).expect("a page");
 }
 
-fn entry(key: &Key, value: &Value) -> Entry {
-    Entry {
+fn entry(key: &Key, value: &Value) -> ReplicationLogEntry {
+    ReplicationLogEntry {
         epoch: Epoch(1),
         first_epoch: Epoch(1),
         op: Op(1),

@@ -8,10 +8,10 @@ const NAME_BYTES_MAX: usize = 253;
 
 /// A host name or IP address with a port. Host names are resolved on each use.
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
-pub struct Address(Host);
+pub struct Address(IpOrHostAddress);
 
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
-enum Host {
+enum IpOrHostAddress {
     Ip(SocketAddr),
     Name { host: String, port: u16 },
 }
@@ -22,19 +22,19 @@ impl Address {
     pub fn parse(text: &str) -> Option<Address> {
         let text = text.trim();
         if let Ok(address) = text.parse() {
-            return Some(Address(Host::Ip(address)));
+            return Some(Address(IpOrHostAddress::Ip(address)));
         }
         let (host, port) = text.rsplit_once(':')?;
         let port = port.parse().ok()?;
         let host = host.trim_end_matches('.').to_ascii_lowercase();
-        is_name(&host).then_some(Address(Host::Name { host, port }))
+        is_name(&host).then_some(Address(IpOrHostAddress::Name { host, port }))
     }
 
     #[must_use]
     pub fn port(&self) -> u16 {
         match &self.0 {
-            Host::Ip(address) => address.port(),
-            Host::Name { port, .. } => *port,
+            IpOrHostAddress::Ip(address) => address.port(),
+            IpOrHostAddress::Name { port, .. } => *port,
         }
     }
 
@@ -42,8 +42,8 @@ impl Address {
     #[must_use]
     pub fn ip(&self) -> Option<SocketAddr> {
         match &self.0 {
-            Host::Ip(address) => Some(*address),
-            Host::Name { .. } => None,
+            IpOrHostAddress::Ip(address) => Some(*address),
+            IpOrHostAddress::Name { .. } => None,
         }
     }
 
@@ -51,15 +51,20 @@ impl Address {
     /// the loopback (RFC 6761).
     #[doc(hidden)]
     pub fn may_be_remote_name(&self) -> bool {
-        matches!(&self.0, Host::Name { host, .. } if host.rsplit('.').next() != Some("localhost"))
+        matches!(&self.0, IpOrHostAddress::Name { host, .. }
+            if host.rsplit('.').next() != Some("localhost"))
     }
 
     /// Returns the same host with a different port.
     #[must_use]
     pub fn at(&self, port: u16) -> Address {
         match &self.0 {
-            Host::Ip(address) => Address(Host::Ip(SocketAddr::new(address.ip(), port))),
-            Host::Name { host, .. } => Address(Host::Name { host: host.clone(), port }),
+            IpOrHostAddress::Ip(address) => {
+                Address(IpOrHostAddress::Ip(SocketAddr::new(address.ip(), port)))
+            }
+            IpOrHostAddress::Name { host, .. } => {
+                Address(IpOrHostAddress::Name { host: host.clone(), port })
+            }
         }
     }
 
@@ -73,15 +78,15 @@ impl Address {
 
 impl From<SocketAddr> for Address {
     fn from(address: SocketAddr) -> Address {
-        Address(Host::Ip(address))
+        Address(IpOrHostAddress::Ip(address))
     }
 }
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
-            Host::Ip(address) => address.fmt(f),
-            Host::Name { host, port } => write!(f, "{host}:{port}"),
+            IpOrHostAddress::Ip(address) => address.fmt(f),
+            IpOrHostAddress::Name { host, port } => write!(f, "{host}:{port}"),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tandem_protocol::types::ServerId;
 
-use super::{Address, ClusterConfig, ConfigFile};
+use super::{Address, ClusterConfig, ReloadableConfig};
 
 /// A process whose address can be looked up in an [`AddressBook`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -21,13 +21,13 @@ pub enum Party {
 /// The addresses in a `cluster.toml`. The file is reloaded when it changes.
 #[derive(Debug)]
 pub struct AddressBook {
-    file: Mutex<ConfigFile>,
+    file: Mutex<ReloadableConfig>,
 }
 
 impl AddressBook {
     #[must_use]
     pub fn new(config: &ClusterConfig) -> AddressBook {
-        AddressBook { file: Mutex::new(ConfigFile::new(config)) }
+        AddressBook { file: Mutex::new(ReloadableConfig::new(config)) }
     }
 
     /// The advertised address of `party`, or `None` if it is not listed. If the file has become
@@ -69,7 +69,7 @@ impl AddressBook {
     }
 
     /// The configuration, reloaded if the file has changed.
-    fn current(&self) -> MutexGuard<'_, ConfigFile> {
+    fn current(&self) -> MutexGuard<'_, ReloadableConfig> {
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         if file.has_changed() {
             // After an error, the previous addresses stay in use.

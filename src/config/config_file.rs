@@ -7,17 +7,17 @@ use super::ClusterConfig;
 
 /// The last valid content of a configuration file. Callers decide when to reload it.
 #[derive(Debug)]
-pub struct ConfigFile {
+pub struct ReloadableConfig {
     config: ClusterConfig,
     /// The stamp of the file when it was last read, whether or not it was valid.
-    stamp: Option<Stamp>,
+    stamp: Option<FileFingerprint>,
 }
 
-impl ConfigFile {
+impl ReloadableConfig {
     /// Assumes that `config` is the current content of its file.
     #[must_use]
-    pub fn new(config: &ClusterConfig) -> ConfigFile {
-        ConfigFile { stamp: Stamp::of(config.path()), config: config.clone() }
+    pub fn new(config: &ClusterConfig) -> ReloadableConfig {
+        ReloadableConfig { stamp: FileFingerprint::of(config.path()), config: config.clone() }
     }
 
     /// The last valid content.
@@ -35,7 +35,7 @@ impl ConfigFile {
     /// Whether the file has changed since it was last read.
     #[must_use]
     pub fn has_changed(&self) -> bool {
-        Stamp::of(self.config.path()) != self.stamp
+        FileFingerprint::of(self.config.path()) != self.stamp
     }
 
     /// Reads the file again.
@@ -43,7 +43,7 @@ impl ConfigFile {
     /// # Errors
     /// The file is missing, is invalid, or names another cluster. The previous content is kept.
     pub fn reload(&mut self) -> Result<(), String> {
-        self.stamp = Stamp::of(self.config.path());
+        self.stamp = FileFingerprint::of(self.config.path());
         let config = ClusterConfig::load(self.config.path()).map_err(|error| error.to_string())?;
         if config.name() != self.config.name() {
             let (path, name) = (config.path().display(), config.name());
@@ -57,7 +57,7 @@ impl ConfigFile {
 /// Differs after every change of a file's content. The modification time alone does not: `cp -p`
 /// and reproducible builds preserve it. No program can set the inode's change time.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Stamp {
+pub struct FileFingerprint {
     inode: (u64, u64),
     changed: (i64, i64),
     length: u64,
@@ -65,13 +65,13 @@ pub struct Stamp {
     modified_ms: u64,
 }
 
-impl Stamp {
+impl FileFingerprint {
     /// `None` if the file does not exist or is inaccessible.
-    pub fn of(path: &Path) -> Option<Stamp> {
+    pub fn of(path: &Path) -> Option<FileFingerprint> {
         let file = std::fs::metadata(path).ok()?;
         let modified =
             file.mtime().saturating_mul(1_000).saturating_add(file.mtime_nsec() / 1_000_000);
-        Some(Stamp {
+        Some(FileFingerprint {
             inode: (file.dev(), file.ino()),
             changed: (file.ctime(), file.ctime_nsec()),
             length: file.len(),

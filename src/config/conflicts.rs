@@ -62,7 +62,7 @@ struct UsedResources<'a> {
 impl<'a> UsedResources<'a> {
     /// Whether `process` may conflict with an earlier process.
     fn may_conflict(&self, process: &ProcessResources) -> bool {
-        let listens = |it: &Claim| {
+        let listens = |it: &AddressSetting| {
             let address = it.1.get_ref();
             let port = address.port();
             let shared = process.on_metaserver_host
@@ -116,7 +116,7 @@ fn check_pair(
     Ok(())
 }
 
-type Claim = (&'static str, Spanned<Address>);
+type AddressSetting = (&'static str, Spanned<Address>);
 
 /// Checks that the addresses of one process differ.
 fn check_within(source: ConfigSource<'_>, process: &ProcessResources) -> Result<(), ConfigError> {
@@ -132,7 +132,10 @@ fn check_within(source: ConfigSource<'_>, process: &ProcessResources) -> Result<
     Ok(())
 }
 
-fn pairs<'a>(a: &'a [Claim], b: &'a [Claim]) -> impl Iterator<Item = (&'a Claim, &'a Claim)> {
+fn pairs<'a>(
+    a: &'a [AddressSetting],
+    b: &'a [AddressSetting],
+) -> impl Iterator<Item = (&'a AddressSetting, &'a AddressSetting)> {
     a.iter().flat_map(move |a| b.iter().map(move |b| (a, b)))
 }
 
@@ -149,9 +152,9 @@ fn is_wildcard(address: &Address) -> bool {
 fn conflict_error(
     source: ConfigSource<'_>,
     process: &ProcessResources,
-    claim: &Claim,
+    claim: &AddressSetting,
     earlier: &ProcessResources,
-    taken: &Claim,
+    taken: &AddressSetting,
 ) -> ConfigError {
     source.error(
         &claim.1.span(),

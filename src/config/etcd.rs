@@ -49,7 +49,7 @@ pub struct Standby {
 
 /// The metaserver's store, and its standbys.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct Metaservers {
+pub(super) struct MetaFailoverConfig {
     /// Whether the metaserver's state is in etcd.
     pub in_etcd: bool,
     pub etcd: Option<Etcd>,
@@ -60,7 +60,7 @@ pub(super) fn metaservers(
     root: &TomlSection<'_>,
     meta: &TomlSection<'_>,
     processes: &mut Vec<ProcessResources>,
-) -> Result<Metaservers, ConfigError> {
+) -> Result<MetaFailoverConfig, ConfigError> {
     let etcd = etcd(root)?;
     let store = meta.text("store")?;
     let in_etcd = match store.as_ref().map(|it| *it.get_ref()) {
@@ -106,7 +106,7 @@ pub(super) fn metaservers(
         }
         standbys.push(standby);
     }
-    Ok(Metaservers { in_etcd, etcd, standbys })
+    Ok(MetaFailoverConfig { in_etcd, etcd, standbys })
 }
 
 fn standby(

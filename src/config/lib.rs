@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 pub use address::Address;
 pub use address_book::{AddressBook, Party};
 #[doc(hidden)]
-pub use config_file::{ConfigFile, Stamp};
+pub use config_file::{FileFingerprint, ReloadableConfig};
 pub use error::ConfigError;
 pub use etcd::{Etcd, Standby};
 pub use example::loopback_example;
@@ -88,7 +88,7 @@ pub struct ClusterConfig {
     limits: Limits,
     thresholds: SpaceThresholds,
     meta: MetaConfig,
-    metaservers: etcd::Metaservers,
+    metaservers: etcd::MetaFailoverConfig,
     servers: Vec<ServerConfig>,
     /// The zone name of each server that has one.
     zones: BTreeMap<ServerId, String>,

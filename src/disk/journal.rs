@@ -26,7 +26,7 @@ use tandem_protocol::records::MetaRecord;
 use self::backend::PreallocatedFile;
 pub use self::backend::release_reserve;
 use crate::durable::log::is_full;
-use crate::rows::{FORMAT, MetaStore, RowError, decode, encode, is_extension, row};
+use crate::rows::{FORMAT, MetaStore, RowDecodeError, decode, encode, is_extension, row};
 
 /// The file in the metaserver's state directory.
 const FILE: &str = "meta.redb";
@@ -62,7 +62,7 @@ pub struct Journal {
 
 /// An error from the metaserver's store.
 #[derive(Debug)]
-pub enum JournalError {
+pub enum MetaStoreError {
     /// Another process has the journal open.
     InUse { path: PathBuf },
     /// The file is corrupt.
@@ -84,49 +84,49 @@ pub enum JournalError {
     Io { path: PathBuf, detail: String },
 }
 
-impl fmt::Display for JournalError {
+impl fmt::Display for MetaStoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            JournalError::InUse { path } => write!(
+            MetaStoreError::InUse { path } => write!(
                 f,
                 "the metaserver's state in {} is in use by another process: stop that metaserver \
                  first, or configure a separate state directory",
                 path.display()
             ),
-            JournalError::Corrupt { path, detail } => write!(
+            MetaStoreError::Corrupt { path, detail } => write!(
                 f,
                 "the metaserver's state in {} is corrupt ({detail}): restore an intact copy of \
                  this file; never delete it while the cluster's servers hold data",
                 path.display()
             ),
-            JournalError::UnsupportedFormat { path, found } => write!(
+            MetaStoreError::UnsupportedFormat { path, found } => write!(
                 f,
                 "the metaserver's state in {} has format {found}, but this version reads format \
                  {FORMAT}: run the version of Tandem that wrote it",
                 path.display()
             ),
-            JournalError::Unknown { path, detail } => write!(
+            MetaStoreError::Unknown { path, detail } => write!(
                 f,
                 "the metaserver's state in {} was written by another version of Tandem, and this \
                  version cannot read it ({detail}): run that version; nothing was changed",
                 path.display()
             ),
-            JournalError::Full { path } => write!(
+            MetaStoreError::Full { path } => write!(
                 f,
                 "the disk that holds the metaserver's state in {} is full: free some space",
                 path.display()
             ),
-            JournalError::EtcdFull => f.write_str(
+            MetaStoreError::EtcdFull => f.write_str(
                 "etcd's database space is exceeded: compact and defragment etcd, then run \
                  `etcdctl alarm disarm`",
             ),
-            JournalError::Etcd { path, detail } => {
+            MetaStoreError::Etcd { path, detail } => {
                 write!(f, "cannot use the metaserver's state in {}: {detail}", path.display())
             }
-            JournalError::Deposed { reason } => {
+            MetaStoreError::Deposed { reason } => {
                 write!(f, "this metaserver is no longer active: {reason}")
             }
-            JournalError::Io { path, detail } => write!(
+            MetaStoreError::Io { path, detail } => write!(
                 f,
                 "cannot read or write the metaserver's state in {} ({detail}): check the disk, its \
                  free space and the permissions, then restart the metaserver",
@@ -136,7 +136,7 @@ impl fmt::Display for JournalError {
     }
 }
 
-impl std::error::Error for JournalError {}
+impl std::error::Error for MetaStoreError {}
 
 impl Journal {
     /// Whether there is a journal in `dir`.
@@ -155,7 +155,7 @@ impl Journal {
     ///
     /// # Errors
     /// An I/O error.
-    pub fn remove_migrated(&self) -> Result<(), JournalError> {
+    pub fn remove_migrated(&self) -> Result<(), MetaStoreError> {
         match fs::remove_file(self.dir.join(FILE_MIGRATED)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(io_error(&self.path, &error))
@@ -168,7 +168,7 @@ impl Journal {
     ///
     /// # Errors
     /// An I/O error.
-    pub fn mark_migrated(self) -> Result<(), JournalError> {
+    pub fn mark_migrated(self) -> Result<(), MetaStoreError> {
         let moved = self.dir.join(FILE_MIGRATED);
         fs::rename(&self.path, moved)
             .and_then(|()| persist::sync_directory(&self.dir))
@@ -177,7 +177,7 @@ impl Journal {
 
     /// Opens the journal in `dir`, creating it if necessary. Returns its records in the order
     /// cluster, servers, key sets, recoveries, disks, losses, each sorted by ID.
-    pub fn open(dir: &Path) -> Result<(Journal, Vec<MetaRecord>), JournalError> {
+    pub fn open(dir: &Path) -> Result<(Journal, Vec<MetaRecord>), MetaStoreError> {
         let path = dir.join(FILE);
         let lock = lock(dir, &path)?;
         if !path.try_exists().map_err(|error| io_error(&path, &error))? {
@@ -210,7 +210,7 @@ impl Journal {
 }
 
 impl MetaStore for Journal {
-    fn commit(&mut self, records: &[MetaRecord]) -> Result<(), JournalError> {
+    fn commit(&mut self, records: &[MetaRecord]) -> Result<(), MetaStoreError> {
         // After a failed write the database stays closed. Its file is in the same state as after a
         // crash.
         let database = match self.database.take() {
@@ -234,7 +234,7 @@ impl MetaStore for Journal {
         self.rows.values().cloned().collect()
     }
 
-    fn release_reserve(&self) -> Result<bool, JournalError> {
+    fn release_reserve(&self) -> Result<bool, MetaStoreError> {
         release_reserve(&self.dir).map_err(|error| io_error(&self.path, &error))
     }
 }
@@ -247,20 +247,20 @@ impl Drop for Journal {
     }
 }
 
-fn lock(dir: &Path, path: &Path) -> Result<File, JournalError> {
+fn lock(dir: &Path, path: &Path) -> Result<File, MetaStoreError> {
     let file = persist::create_directory(dir)
         .and_then(|()| File::options().create(true).append(true).open(dir.join(LOCK)))
         .map_err(|error| io_error(path, &error))?;
     match file.try_lock() {
         Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => Err(JournalError::InUse { path: path.to_owned() }),
+        Err(TryLockError::WouldBlock) => Err(MetaStoreError::InUse { path: path.to_owned() }),
         Err(TryLockError::Error(error)) => Err(io_error(path, &error)),
     }
 }
 
 /// Creates an empty journal under a temporary name and renames it. An empty file under the final
 /// name is therefore always corruption, and never an interrupted first start.
-fn create(dir: &Path, path: &Path) -> Result<(), JournalError> {
+fn create(dir: &Path, path: &Path) -> Result<(), MetaStoreError> {
     let new = dir.join(FILE_NEW);
     match fs::remove_file(&new) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -279,11 +279,11 @@ fn create(dir: &Path, path: &Path) -> Result<(), JournalError> {
 }
 
 /// Opens an existing journal. Rejects an empty file, which `redb` would treat as a new database.
-fn open_file(path: &Path) -> Result<Database, JournalError> {
+fn open_file(path: &Path) -> Result<Database, MetaStoreError> {
     let io_error = |error: io::Error| io_error(path, &error);
     if fs::metadata(path).map_err(io_error)?.len() == 0 {
         let detail = "the file is empty".to_owned();
-        return Err(JournalError::Corrupt { path: path.to_owned(), detail });
+        return Err(MetaStoreError::Corrupt { path: path.to_owned(), detail });
     }
     let file = PreallocatedFile::open(path).and_then(|file| {
         // An interrupted start may have left the file's name unsynced.
@@ -329,14 +329,14 @@ fn fill(transaction: &redb::WriteTransaction, records: &[MetaRecord]) -> Result<
     Ok(())
 }
 
-fn read(database: &Database, path: &Path) -> Result<Vec<MetaRecord>, JournalError> {
+fn read(database: &Database, path: &Path) -> Result<Vec<MetaRecord>, MetaStoreError> {
     let transaction = database.begin_read().map_err(|error| from_redb(path, error))?;
     let tables = transaction.list_tables().map_err(|error| from_redb(path, error))?;
     let known = [ROWS.name(), DISKS.name()];
     let mut unknown = tables.map(|it| it.name().to_owned()).filter(|it| !known.contains(&&**it));
     if let Some(table) = unknown.next() {
         let detail = format!("unknown table '{table}'");
-        return Err(JournalError::Unknown { path: path.to_owned(), detail });
+        return Err(MetaStoreError::Unknown { path: path.to_owned(), detail });
     }
     let mut records = Vec::new();
     for table in [ROWS, DISKS] {
@@ -365,42 +365,44 @@ fn read(database: &Database, path: &Path) -> Result<Vec<MetaRecord>, JournalErro
     Ok(records)
 }
 
-fn row_error(path: &Path, error: RowError) -> JournalError {
+fn row_error(path: &Path, error: RowDecodeError) -> MetaStoreError {
     let path = path.to_owned();
     match error {
-        RowError::Corrupt(detail) => JournalError::Corrupt { path, detail },
+        RowDecodeError::Corrupt(detail) => MetaStoreError::Corrupt { path, detail },
         // The file's checksums are valid, so another version of Tandem wrote this row.
-        RowError::Unknown(detail) => JournalError::Unknown { path, detail },
-        RowError::UnsupportedFormat(found) => JournalError::UnsupportedFormat { path, found },
+        RowDecodeError::Unknown(detail) => MetaStoreError::Unknown { path, detail },
+        RowDecodeError::UnsupportedFormat(found) => {
+            MetaStoreError::UnsupportedFormat { path, found }
+        }
     }
 }
 
-fn io_error(path: &Path, error: &io::Error) -> JournalError {
+fn io_error(path: &Path, error: &io::Error) -> MetaStoreError {
     if is_full(error) {
-        return JournalError::Full { path: path.to_owned() };
+        return MetaStoreError::Full { path: path.to_owned() };
     }
-    JournalError::Io { path: path.to_owned(), detail: error.to_string() }
+    MetaStoreError::Io { path: path.to_owned(), detail: error.to_string() }
 }
 
 /// Classifies a `redb` error by the action that an operator has to take.
-fn from_redb(path: &Path, error: impl Into<redb::Error>) -> JournalError {
+fn from_redb(path: &Path, error: impl Into<redb::Error>) -> MetaStoreError {
     let path = path.to_owned();
     match error.into() {
-        redb::Error::DatabaseAlreadyOpen => JournalError::InUse { path },
-        redb::Error::UpgradeRequired(found) => JournalError::UnsupportedFormat { path, found },
-        redb::Error::Io(error) if is_full(&error) => JournalError::Full { path },
+        redb::Error::DatabaseAlreadyOpen => MetaStoreError::InUse { path },
+        redb::Error::UpgradeRequired(found) => MetaStoreError::UnsupportedFormat { path, found },
+        redb::Error::Io(error) if is_full(&error) => MetaStoreError::Full { path },
         redb::Error::Io(error)
             if !matches!(
                 error.kind(),
                 io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
             ) =>
         {
-            JournalError::Io { path, detail: error.to_string() }
+            MetaStoreError::Io { path, detail: error.to_string() }
         }
         error @ (redb::Error::PreviousIo | redb::Error::LockPoisoned(_)) => {
-            JournalError::Io { path, detail: error.to_string() }
+            MetaStoreError::Io { path, detail: error.to_string() }
         }
-        error => JournalError::Corrupt { path, detail: error.to_string() },
+        error => MetaStoreError::Corrupt { path, detail: error.to_string() },
     }
 }
 

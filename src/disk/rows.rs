@@ -3,7 +3,7 @@
 
 use tandem_protocol::records::MetaRecord;
 
-use crate::journal::JournalError;
+use crate::journal::MetaStoreError;
 
 /// The version of the row encoding. Other versions are rejected.
 pub const FORMAT: u8 = 2;
@@ -26,7 +26,7 @@ pub trait MetaStore: Send {
     /// # Errors
     /// After `Full` or `EtcdFull`, nothing is lost and the same records can be retried. After any
     /// other error the store must not be used again.
-    fn commit(&mut self, records: &[MetaRecord]) -> Result<(), JournalError>;
+    fn commit(&mut self, records: &[MetaRecord]) -> Result<(), MetaStoreError>;
 
     /// All rows as of the last commit: cluster, servers, key sets, recoveries, disks, losses, each
     /// sorted by ID.
@@ -36,19 +36,19 @@ pub trait MetaStore: Send {
     ///
     /// # Errors
     /// An I/O error.
-    fn release_reserve(&self) -> Result<bool, JournalError> {
+    fn release_reserve(&self) -> Result<bool, MetaStoreError> {
         Ok(false)
     }
 
     /// Calls `callback` when this process loses the right to write, even if it is not writing.
-    fn on_deposed(&mut self, callback: Box<dyn FnOnce(JournalError) + Send>) {
+    fn on_deposed(&mut self, callback: Box<dyn FnOnce(MetaStoreError) + Send>) {
         drop(callback);
     }
 }
 
 /// An error from decoding a stored row.
 #[derive(Debug)]
-pub enum RowError {
+pub enum RowDecodeError {
     Corrupt(String),
     /// Another version of Tandem wrote the row.
     Unknown(String),
@@ -85,12 +85,12 @@ pub fn encode(record: &MetaRecord) -> Vec<u8> {
 ///
 /// # Errors
 /// The row is corrupt, or was written by another version.
-pub fn decode(key: (u8, u64), value: &[u8]) -> Result<MetaRecord, RowError> {
+pub fn decode(key: (u8, u64), value: &[u8]) -> Result<MetaRecord, RowDecodeError> {
     let row_is = |what: &str| format!("row {} of kind {} {what}", key.1, key.0);
-    let corrupt = |what| RowError::Corrupt(row_is(what));
+    let corrupt = |what| RowDecodeError::Corrupt(row_is(what));
     let (&format, encoded) = value.split_first().ok_or_else(|| corrupt("is empty"))?;
     if format != FORMAT {
-        return Err(RowError::UnsupportedFormat(format));
+        return Err(RowDecodeError::UnsupportedFormat(format));
     }
     match postcard::take_from_bytes::<MetaRecord>(encoded) {
         Ok((MetaRecord::RecoveryForgotten(_), _)) => {
@@ -98,7 +98,7 @@ pub fn decode(key: (u8, u64), value: &[u8]) -> Result<MetaRecord, RowError> {
         }
         Ok((record, [])) if row(&record) == key => Ok(record),
         Ok((_, [])) => Err(corrupt("contains the record of a different row")),
-        Ok((_, _)) => Err(RowError::Unknown(row_is("has trailing bytes"))),
-        Err(error) => Err(RowError::Unknown(row_is(&format!("cannot be decoded: {error}")))),
+        Ok((_, _)) => Err(RowDecodeError::Unknown(row_is("has trailing bytes"))),
+        Err(error) => Err(RowDecodeError::Unknown(row_is(&format!("cannot be decoded: {error}")))),
     }
 }

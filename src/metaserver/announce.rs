@@ -3,17 +3,17 @@
 use tandem_protocol::message::ToServer;
 use tandem_protocol::view::ViewUpdate;
 
-use crate::clock::ClockRelay;
+use crate::clock::TtlClockRelay;
 use crate::context::MetaContext;
 use crate::effect::MetaEffect;
 use crate::repair::Repair;
-use crate::state::{Greeting, Ledger};
+use crate::state::{InitialViewMessage, Ledger};
 
 /// Sends the view delta to every routed link, and the full view to new links. With `to_clients`,
 /// also publishes the view to clients if it has changed.
 pub(crate) fn announce(
     cx: &mut MetaContext,
-    clock: &ClockRelay,
+    clock: &TtlClockRelay,
     repair: &Repair,
     to_clients: bool,
 ) {
@@ -49,13 +49,13 @@ pub(crate) fn announce(
     cx.outbox.push_ahead(effects);
 }
 
-fn full_view(ledger: &Ledger, repair: &Repair, greeting: Greeting) -> ToServer {
+fn full_view(ledger: &Ledger, repair: &Repair, greeting: InitialViewMessage) -> ToServer {
     let view = ledger.view();
     match greeting {
-        Greeting::Registered(member) => {
+        InitialViewMessage::Registered(member) => {
             ToServer::Registered { member, cluster: view.cluster, view }
         }
-        Greeting::Update => ToServer::Update(ViewUpdate {
+        InitialViewMessage::Update => ToServer::Update(ViewUpdate {
             resigned: repair.resignations().collect(),
             ..view.as_update()
         }),

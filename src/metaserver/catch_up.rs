@@ -14,18 +14,20 @@
 //! Restarting servers wait until then. Anything that is missing is logged once. If the newer state
 //! reappears later, it is outdated by then, and catches up in the same way.
 //!
-//! Invariant: the metaserver makes no decision while a [`CatchUp`] exists.
+//! Invariant: the metaserver makes no decision while a [`OutdatedStateCatchUp`] exists.
 
 use std::collections::BTreeSet;
 
-use tandem_protocol::message::{Registration, StateReport, ToServer};
+use tandem_protocol::message::{Registration, ToServer, WorkerStateReport};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Epoch, KeySet, LinkId, Member};
 
 use crate::context::MetaContext;
 use crate::effect::MetaEvent;
-use crate::rebuild::{Rebuild, RebuildBlocker, RebuildSettings, RebuiltState, RestartedServer};
+use crate::rebuild::{
+    RebuildBlocker, RebuildRound, RebuildSettings, RebuiltState, RestartedServer,
+};
 use crate::registry::{ControlLink, PendingRegistration, Registry};
 use crate::state::{Ledger, Outbox};
 
@@ -34,21 +36,21 @@ const ROUND: Span = Span::from_millis(1_000);
 
 /// A catch-up in progress.
 #[derive(Clone, Debug, Hash)]
-pub(crate) struct CatchUp {
-    current: Rebuild,
+pub(crate) struct OutdatedStateCatchUp {
+    current: RebuildRound,
     /// The last round in which all servers reported.
-    previous: Option<Rebuild>,
+    previous: Option<RebuildRound>,
     round_ends: Time,
     /// The gaps that were last logged.
     logged_gaps: Vec<RebuildBlocker>,
 }
 
-impl CatchUp {
+impl OutdatedStateCatchUp {
     /// Starts the first round.
-    pub(crate) fn start(cx: &mut MetaContext) -> CatchUp {
+    pub(crate) fn start(cx: &mut MetaContext) -> OutdatedStateCatchUp {
         let live = cx.ledger.live_servers().map(|row| row.entry.id);
         let servers: BTreeSet<_> = cx.registry.listed().chain(live).collect();
-        let current = Rebuild::new(RebuildSettings {
+        let current = RebuildRound::new(RebuildSettings {
             servers: servers.into_iter().collect(),
             key_sets: cx.ledger.cluster().sets,
             copies: cx.ledger.cluster().replicas,
@@ -56,7 +58,7 @@ impl CatchUp {
             without: Vec::new(),
             unix_ms: cx.options.unix_ms(cx.now),
         });
-        let mut catch_up = CatchUp {
+        let mut catch_up = OutdatedStateCatchUp {
             current,
             previous: None,
             round_ends: cx.now + ROUND,
@@ -99,7 +101,7 @@ impl CatchUp {
         &mut self,
         cx: &mut MetaContext,
         link: LinkId,
-        report: StateReport,
+        report: WorkerStateReport,
     ) -> bool {
         let Some(ControlLink { member, worker }) = cx.registry.peer(link) else { return false };
         if let Err(reason) = self.current.on_state_report(member, worker, report) {

@@ -10,33 +10,33 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::ttl_clock::TtlClock;
 use tandem_protocol::types::{Expiry, Incarnation, LinkId, Member};
 
-use crate::context::{ClusterState, MetaContext};
+use crate::context::{ClusterStateRef, MetaContext};
 use crate::effect::MetaEffect;
 use crate::state::Ledger;
 
 #[derive(Clone, Debug, Hash)]
-pub(crate) struct ClockRelay {
+pub(crate) struct TtlClockRelay {
     /// `None` until a server reports the clock.
-    followed: Option<FollowedClock>,
+    followed: Option<ReferenceTtlClock>,
     /// The last incarnation that was issued before this metaserver started.
     incarnation_at_start: Incarnation,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
-struct FollowedClock {
+struct ReferenceTtlClock {
     clock: TtlClock,
     origin: Incarnation,
     /// The server process whose readings are followed.
     source: Member,
 }
 
-impl ClockRelay {
-    pub(crate) fn new(ledger: &Ledger) -> ClockRelay {
-        ClockRelay { followed: None, incarnation_at_start: ledger.cluster().incarnation_last }
+impl TtlClockRelay {
+    pub(crate) fn new(ledger: &Ledger) -> TtlClockRelay {
+        TtlClockRelay { followed: None, incarnation_at_start: ledger.cluster().incarnation_last }
     }
 
     /// Keeps following the clock of the relay that this one replaces.
-    pub(crate) fn take_over(&mut self, previous: ClockRelay) {
+    pub(crate) fn take_over(&mut self, previous: TtlClockRelay) {
         self.followed = previous.followed;
     }
 
@@ -61,7 +61,7 @@ impl ClockRelay {
         if takes_precedence {
             let mut clock = self.followed.map(|it| it.clock).unwrap_or_default();
             clock.follow(cx.now, time, origin);
-            self.followed = Some(FollowedClock { clock, origin, source });
+            self.followed = Some(ReferenceTtlClock { clock, origin, source });
         }
         if is_new_origin {
             cx.registry.links().for_each(|(link, _)| self.send_reading(cx, link));
@@ -72,7 +72,7 @@ impl ClockRelay {
 
     /// Sends the current reading to a registered worker, ahead of all messages in the outbox.
     pub(crate) fn send_reading(&self, cx: &mut MetaContext, link: LinkId) {
-        let Some(FollowedClock { clock, origin, source }) = self.followed else { return };
+        let Some(ReferenceTtlClock { clock, origin, source }) = self.followed else { return };
         if cx.registry.sender(cx.ledger, link).is_none() || planted(Mutant::ClockNotRelayed) {
             return;
         }
@@ -83,7 +83,7 @@ impl ClockRelay {
 
     /// Whether registrations must wait, because a server that survived this metaserver's restart
     /// may still report the clock.
-    pub(crate) fn awaits_survivor(&self, state: ClusterState) -> bool {
+    pub(crate) fn awaits_survivor(&self, state: ClusterStateRef) -> bool {
         let predates_start = |incarnation| incarnation <= self.incarnation_at_start;
         let has_clock = self.followed.is_some_and(|it| predates_start(it.origin));
         if has_clock || planted(Mutant::ClockNotAwaited) {

@@ -1,11 +1,11 @@
 //! The arguments that components receive from the coordinator.
 //!
-//! [`ClusterState`] is a read-only view that combines the ledger (durable decisions), the registry
-//! (which servers belong to the cluster and are connected) and the failure detector (which servers
-//! are responsive). [`Context`] adds write access to the ledger and the outbox, and to nothing
-//! else: only a component's own methods can change its state.
+//! [`ClusterStateRef`] is a read-only view that combines the ledger (durable decisions), the
+//! registry (which servers belong to the cluster and are connected) and the failure detector (which
+//! servers are responsive). [`Context`] adds write access to the ledger and the outbox, and to
+//! nothing else: only a component's own methods can change its state.
 
-use tandem_protocol::message::{ReplicaActivity, SetReport};
+use tandem_protocol::message::{ReplicaActivity, ReplicaHeartbeat};
 use tandem_protocol::records::SetRow;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, LinkId, Member, ServerId};
@@ -27,15 +27,15 @@ pub(crate) struct MetaContext<'a> {
 }
 
 impl MetaContext<'_> {
-    pub(crate) fn state(&self) -> ClusterState<'_> {
+    pub(crate) fn state(&self) -> ClusterStateRef<'_> {
         let MetaContext { now, options, registry, detector, .. } = *self;
-        ClusterState { now, options, ledger: self.ledger, registry, detector }
+        ClusterStateRef { now, options, ledger: self.ledger, registry, detector }
     }
 }
 
 /// A read-only view of the cluster at one point in time.
 #[derive(Clone, Copy)]
-pub(crate) struct ClusterState<'a> {
+pub(crate) struct ClusterStateRef<'a> {
     pub(crate) now: Time,
     pub(crate) options: &'a MetaOptions,
     pub(crate) ledger: &'a Ledger,
@@ -44,7 +44,7 @@ pub(crate) struct ClusterState<'a> {
 }
 
 /// Queries about servers.
-impl ClusterState<'_> {
+impl ClusterStateRef<'_> {
     /// Whether the failure detector's startup grace period is still running.
     pub(crate) fn in_grace_period(&self) -> bool {
         self.now < self.detector.grace_ends()
@@ -106,9 +106,9 @@ impl ClusterState<'_> {
 }
 
 /// Queries about key sets.
-impl ClusterState<'_> {
+impl ClusterStateRef<'_> {
     /// The latest heartbeat report of `member` on its replica of `set`, if it is recent.
-    pub(crate) fn report(&self, member: Member, set: KeySet) -> Option<SetReport> {
+    pub(crate) fn report(&self, member: Member, set: KeySet) -> Option<ReplicaHeartbeat> {
         self.detector.recent_report(self.now, self.ledger, member, set)
     }
 

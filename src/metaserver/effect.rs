@@ -1,8 +1,8 @@
 //! The metaserver's inputs and effects: the contract between the state machine and its drivers.
 
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRequest, ElasticDecision, LogEnd, RegistrationDelay, RegistrationRefusal,
-    StopPhase, ToMeta, ToServer,
+    ClusterAnswer, ClusterRequest, ElasticDecision, LogEnd, RegistrationDelayReason,
+    RegistrationRefusal, StopPhase, ToMeta, ToServer,
 };
 use tandem_protocol::records::{MetaRecord, PlannedCause};
 use tandem_protocol::settings::{SettingsDiff, SettingsFile, VersionedSettings};
@@ -246,7 +246,7 @@ pub enum MetaEvent {
     },
     Delayed {
         server: ServerId,
-        delay: RegistrationDelay,
+        delay: RegistrationDelayReason,
     },
     RolledBack {
         member: Member,
@@ -264,7 +264,7 @@ pub enum MetaEvent {
     },
     SettingsChanged {
         version: u64,
-        cause: SettingsCause,
+        cause: SettingsChangeSource,
         changes: SettingsDiff,
     },
     /// `cluster.toml` differs from the settings by `changes`, which are not an edit.
@@ -279,7 +279,7 @@ pub enum MetaEvent {
 
 /// The source of a change of the cluster settings.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
-pub enum SettingsCause {
+pub enum SettingsChangeSource {
     File,
     Apply,
     Revoke,

@@ -11,12 +11,13 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use tandem_protocol::Machine;
 use tandem_protocol::limits::CONCURRENT_COPIES_MAX;
 use tandem_protocol::message::{
-    ChangeId, ChangeKind, ChangeRefusal, ClusterAnswer, ClusterRequest, Membership, ProbeReport,
-    Registration, ReplicaActivity, ReplicaStateReport, SetReport, StateReport, ToMeta, ToServer,
+    ClusterAnswer, ClusterRequest, Membership, ProbeReport, ReconfigurationId, ReconfigurationKind,
+    ReconfigurationRefusal, Registration, ReplicaActivity, ReplicaHeartbeat, ReplicaStateReport,
+    ToMeta, ToServer, WorkerStateReport,
 };
 use tandem_protocol::records::{MetaRecord, Recovery, RecoveryStep};
 use tandem_protocol::settings::ElasticSettings;
-use tandem_protocol::settings::{ClusterSettings, FileOrigin, SettingsFile};
+use tandem_protocol::settings::{ClusterSettings, SettingsFile, SettingsFileOrigin};
 use tandem_protocol::space::SpaceThresholds;
 use tandem_protocol::status::Status;
 use tandem_protocol::time::{Span, Time};
@@ -198,7 +199,7 @@ impl MetaHarness {
             elastic: self.settings.elastic,
             ..ClusterSettings::default()
         };
-        SettingsFile { origin: FileOrigin::default(), settings, spawn: Default::default() }
+        SettingsFile { origin: SettingsFileOrigin::default(), settings, spawn: Default::default() }
     }
 
     pub fn read_file(&mut self, file: SettingsFile) {
@@ -376,10 +377,10 @@ impl MetaHarness {
         server: u16,
         set: u16,
         number: u64,
-        kind: ChangeKind,
-    ) -> Result<Configuration, ChangeRefusal> {
+        kind: ReconfigurationKind,
+    ) -> Result<Configuration, ReconfigurationRefusal> {
         let epoch = self.configuration(set).epoch;
-        let id = ChangeId { member: self.member(server), number };
+        let id = ReconfigurationId { member: self.member(server), number };
         self.sent.clear();
         self.send(server, ToMeta::Change { id, set: KeySet(set), epoch, kind });
         let mut outcomes = self.sent.iter().filter_map(|(_, message)| match message {
@@ -402,8 +403,8 @@ impl FakeServer {
         }
     }
 
-    fn reports(&self) -> Vec<SetReport> {
-        let report = |set, epoch, activity| SetReport {
+    fn reports(&self) -> Vec<ReplicaHeartbeat> {
+        let report = |set, epoch, activity| ReplicaHeartbeat {
             set,
             epoch,
             activity,
@@ -422,13 +423,13 @@ impl FakeServer {
         reports
     }
 
-    fn state_report(&self, round: u64) -> StateReport {
+    fn state_report(&self, round: u64) -> WorkerStateReport {
         let replica = |entry: &SetEntry| {
             let named = entry.configuration.as_ref().is_some_and(|it| it.contains(self.member));
             let activity = named.then_some(ReplicaActivity::Secondary);
             ReplicaStateReport { set: entry.set, activity, is_complete: named, proposed: None }
         };
-        StateReport {
+        WorkerStateReport {
             round,
             cluster: self.view.cluster,
             version: self.view.version,
@@ -492,14 +493,14 @@ impl FakeServer {
         }
         let (sets, kind) = match message {
             ToServer::Copy { recovery, learner, sets } => {
-                (sets, ChangeKind::Add { learner: *learner, recovery: *recovery })
+                (sets, ReconfigurationKind::Add { learner: *learner, recovery: *recovery })
             }
-            ToServer::HandOver { to, sets } => (sets, ChangeKind::HandOver { to: *to }),
+            ToServer::HandOver { to, sets } => (sets, ReconfigurationKind::HandOver { to: *to }),
             _ => return,
         };
         for &(set, epoch) in sets {
             self.number += 1;
-            let id = ChangeId { member: self.member, number: self.number };
+            let id = ReconfigurationId { member: self.member, number: self.number };
             messages.push((self.link, ToMeta::Change { id, set, epoch, kind }));
         }
     }

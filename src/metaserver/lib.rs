@@ -24,11 +24,12 @@
 //! | `placement/` | `Placement` | which servers should hold each key set |
 //! | `repair/` | `Repair` | invalidate, copy-primary, copy-secondary and resume; data loss |
 //! | `scheduler/` | `Scheduler` | when a pass runs, and which key sets it examines |
-//! | `spawner` | `Spawner` | the processes of servers that the metaserver starts |
+//! | `spawner` | `ServerSpawner` | the processes of servers that the metaserver starts |
 //! | `settings` | `SettingsSync` | versioned cluster settings and revocations |
-//! | `clock` | `ClockRelay` | the TTL clock |
+//! | `clock` | `TtlClockRelay` | the TTL clock |
 //! | `raise` | `RevisionRaise` | raising revisions before a restore |
-//! | `catch_up`, `rebuild/` | `CatchUp`, `Rebuild` | recovering outdated or lost state |
+//! | `catch_up` | `OutdatedStateCatchUp` | recovering outdated state |
+//! | `rebuild/` | `RebuildRound` | recovering lost state |
 //! | `stop` | `ClusterStop` | a planned stop of the whole cluster |
 //!
 //! `announce` and `status` have no state: they turn the components' state into updates and replies.

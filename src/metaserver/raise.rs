@@ -13,14 +13,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, Seal, ToServer};
+use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, KeySetSeal, ToServer};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{LossReservation, LossRow, SetRow};
 use tandem_protocol::token::fencing_token;
 use tandem_protocol::types::{KeySet, LossEpoch, Member, Op, Revision};
 
 use crate::context::{MetaContext, saturating_u16};
-use crate::retry::Throttle;
+use crate::retry::ResendThrottle;
 use crate::state::Ledger;
 
 /// The maximum number of key sets that are sealed concurrently. They stay unavailable if the
@@ -34,11 +34,11 @@ pub(crate) struct RevisionRaise {
 
 #[derive(Clone, Debug, Hash)]
 struct RaiseAttempt {
-    seal: Seal,
+    seal: KeySetSeal,
     /// The primary's commit point, once the primary is sealed.
     committed: Option<Op>,
     sealed: BTreeSet<Member>,
-    resend: Throttle,
+    resend: ResendThrottle,
 }
 
 impl RevisionRaise {
@@ -68,7 +68,7 @@ impl RevisionRaise {
         &mut self,
         cx: &mut MetaContext,
         member: Member,
-        seal: Seal,
+        seal: KeySetSeal,
         committed: Op,
     ) -> Option<LossEpoch> {
         self.drop_aborted(cx.ledger);
@@ -78,7 +78,7 @@ impl RevisionRaise {
             return None;
         }
         if member == configuration.primary && attempt.committed.is_none() {
-            (attempt.committed, attempt.resend) = (Some(committed), Throttle::default());
+            (attempt.committed, attempt.resend) = (Some(committed), ResendThrottle::default());
         }
         if attempt.committed != Some(committed) {
             return None;
@@ -111,7 +111,7 @@ impl RevisionRaise {
         if !is_healthy || self.attempts.contains_key(&set) {
             return;
         }
-        let seal = Seal { set, epoch: configuration.epoch, loss_epoch };
+        let seal = KeySetSeal { set, epoch: configuration.epoch, loss_epoch };
         // If the attempt is aborted, a sealed replica must still drop its data when the key set is
         // later reopened, so this loss epoch is never used for that.
         let loss = cx.ledger.loss(set);
@@ -119,7 +119,7 @@ impl RevisionRaise {
             let offered = Some(LossReservation { server: None, loss_epoch });
             cx.ledger.put_loss(LossRow { offered, ..loss });
         }
-        let (sealed, resend) = (BTreeSet::new(), Throttle::default());
+        let (sealed, resend) = (BTreeSet::new(), ResendThrottle::default());
         self.attempts.insert(set, RaiseAttempt { seal, committed: None, sealed, resend });
     }
 

@@ -9,11 +9,11 @@ const BACKOFF_FACTOR_MAX: u64 = 16;
 
 /// Limits a message to one transmission per interval.
 #[derive(Clone, Copy, Debug, Default, Hash)]
-pub(crate) struct Throttle {
+pub(crate) struct ResendThrottle {
     last_sent: Option<Time>,
 }
 
-impl Throttle {
+impl ResendThrottle {
     /// Whether the message may be sent now. If so, records the transmission.
     pub(crate) fn allow(&mut self, now: Time, interval: Span) -> bool {
         let is_allowed = self.last_sent.is_none_or(|at| now.since(at) >= interval);
@@ -53,7 +53,7 @@ impl RetriedCommand {
 
 /// Identifies one transmission of a query. The reply repeats the nonce, on the same link.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
-pub(crate) struct QueryId {
+pub(crate) struct QueryAttemptId {
     pub(crate) link: LinkId,
     pub(crate) nonce: u64,
 }
@@ -62,7 +62,7 @@ pub(crate) struct QueryId {
 /// `Timing::retry`, so a delayed reply has no effect.
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct RepeatedQuery<Reply> {
-    sent: Vec<(QueryId, Time)>,
+    sent: Vec<(QueryAttemptId, Time)>,
     reply: Option<(Time, Reply)>,
 }
 
@@ -77,7 +77,7 @@ impl<Reply: Copy> RepeatedQuery<Reply> {
     pub(crate) fn send_if_due(
         &mut self,
         now: Time,
-        id: QueryId,
+        id: QueryAttemptId,
         interval: Span,
         timing: &Timing,
     ) -> bool {
@@ -90,7 +90,7 @@ impl<Reply: Copy> RepeatedQuery<Reply> {
     }
 
     /// Whether `id` identifies a transmission that has not expired.
-    pub(crate) fn expects(&self, now: Time, id: QueryId, timing: &Timing) -> bool {
+    pub(crate) fn expects(&self, now: Time, id: QueryAttemptId, timing: &Timing) -> bool {
         self.sent.iter().any(|&(sent, at)| sent == id && now.since(at) <= timing.retry)
     }
 

@@ -21,14 +21,14 @@ use tandem_protocol::message::{
     SettingsReport, SettingsRequest, SettingsStatus, ToServer,
 };
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::records::{Baseline, SettingsRow};
+use tandem_protocol::records::{SettingsBaseline, SettingsRow};
 use tandem_protocol::settings::{
     ClusterSettings, ElasticSettings, SettingsDiff, SettingsError, SettingsFile, VersionedSettings,
 };
 use tandem_protocol::types::{LinkId, Member, ServerId};
 
-use crate::context::{ClusterState, MetaContext};
-use crate::effect::{MetaEffect, MetaEvent, SettingsCause};
+use crate::context::{ClusterStateRef, MetaContext};
+use crate::effect::{MetaEffect, MetaEvent, SettingsChangeSource};
 use crate::state::Ledger;
 
 /// How many earlier settings are remembered by their hash.
@@ -48,12 +48,12 @@ pub(crate) struct SettingsSync {
     is_confirmed: bool,
     /// The links that have reported a version. They receive every later one.
     subscribers: BTreeMap<LinkId, ServerId>,
-    /// The other components have not seen the current `Topology` yet.
+    /// The other components have not seen the current `TopologySettings` yet.
     is_topology_changed: bool,
 }
 
 /// The part of the cluster settings that configures the registry and placement.
-pub(crate) struct Topology {
+pub(crate) struct TopologySettings {
     /// Each server, with whether the metaserver spawns it.
     pub(crate) servers: Vec<(ServerId, bool)>,
     pub(crate) zones: BTreeMap<ServerId, u16>,
@@ -80,7 +80,7 @@ impl SettingsSync {
         match cx.ledger.settings().cloned() {
             None => self.import(cx, file.settings),
             Some(SettingsRow { current, .. }) if is_first && planted(Mutant::StaleFileApplies) => {
-                let baseline = Some(Baseline { origin, settings: None });
+                let baseline = Some(SettingsBaseline { origin, settings: None });
                 cx.ledger.put_settings(SettingsRow { current, baseline, history: Vec::new() });
             }
             Some(row) => {
@@ -134,19 +134,19 @@ impl SettingsSync {
             return ClusterAnswer::Refused(ClusterRefusal::Busy);
         };
         let change = match request {
-            SettingsRequest::Show => Ok((current.clone(), SettingsCause::Apply)),
+            SettingsRequest::Show => Ok((current.clone(), SettingsChangeSource::Apply)),
             SettingsRequest::Apply { expected, settings } => {
                 let next = current.with_settings(settings.normalized());
                 if next != current && expected != current.version {
                     Err(SettingsError::Conflict { version: current.version })
                 } else {
-                    Ok((next, SettingsCause::Apply))
+                    Ok((next, SettingsChangeSource::Apply))
                 }
             }
             SettingsRequest::Revoke { id, details } => {
                 let unix_seconds = cx.options.unix_ms(cx.now) / 1_000;
                 let next = with_revoked(&current, id, details, unix_seconds.cast_signed());
-                next.map(|next| (next, SettingsCause::Revoke))
+                next.map(|next| (next, SettingsChangeSource::Revoke))
             }
         };
         match change.and_then(|(next, cause)| next.validate().map(|()| (next, cause))) {
@@ -167,7 +167,7 @@ impl SettingsSync {
             self.is_confirmed = true;
             if current.version == 0 {
                 let provisional = current.clone();
-                self.commit(cx, provisional, SettingsCause::File);
+                self.commit(cx, provisional, SettingsChangeSource::File);
             }
         }
         let Some(edited) = self.edited_settings(cx.ledger) else { return };
@@ -181,7 +181,7 @@ impl SettingsSync {
         // The edit is consumed in the same transaction that applies it.
         self.store(cx.ledger, current);
         if is_changed {
-            self.commit(cx, edited, SettingsCause::File);
+            self.commit(cx, edited, SettingsChangeSource::File);
         }
     }
 
@@ -199,7 +199,7 @@ impl SettingsSync {
         &self,
         ledger: &Ledger,
         configured: &[(ServerId, bool)],
-    ) -> Option<Topology> {
+    ) -> Option<TopologySettings> {
         let settings = &ledger.current_settings()?.settings;
         let mut servers: BTreeSet<ServerId> = settings.servers.keys().copied().collect();
         // A server that a pending edit adds would exit if it were refused now.
@@ -210,7 +210,7 @@ impl SettingsSync {
             None => configured.contains(&(server, true)),
         };
         let servers = servers.into_iter().map(|server| (server, is_spawned(server))).collect();
-        Some(Topology { servers, zones: settings.zones(), elastic: settings.elastic })
+        Some(TopologySettings { servers, zones: settings.zones(), elastic: settings.elastic })
     }
 
     pub(crate) fn report(&self, ledger: &Ledger) -> ClusterAnswer {
@@ -222,7 +222,7 @@ impl SettingsSync {
     }
 
     /// `None` while the version may still turn out to be outdated.
-    pub(crate) fn confirmed_status(&self, state: ClusterState) -> Option<SettingsStatus> {
+    pub(crate) fn confirmed_status(&self, state: ClusterStateRef) -> Option<SettingsStatus> {
         let is_known = self.is_confirmed || !self.awaits_reports(state);
         state.ledger.settings().filter(|_| is_known).map(|_| self.status(state.ledger))
     }
@@ -243,8 +243,8 @@ impl SettingsSync {
     }
 
     /// Whether a server may still report a newer version.
-    fn awaits_reports(&self, state: ClusterState) -> bool {
-        let ClusterState { now, ledger, detector, .. } = state;
+    fn awaits_reports(&self, state: ClusterStateRef) -> bool {
+        let ClusterStateRef { now, ledger, detector, .. } = state;
         (ledger.live_servers().next().is_none() && state.in_grace_period())
             || self.unsubscribed(ledger).any(|it| now < detector.first_report_deadline(ledger, it))
     }
@@ -302,7 +302,7 @@ impl SettingsSync {
     /// Keeps the higher of two versions, and the revoked certificates of both.
     fn reconcile(&mut self, cx: &mut MetaContext, server: ServerId, held: VersionedSettings) {
         let Some(current) = cx.ledger.current_settings().cloned() else { return };
-        let cause = SettingsCause::Server(server);
+        let cause = SettingsChangeSource::Server(server);
         if held.version > current.version && !planted(Mutant::SettingsNotRecovered) {
             let mut next = held;
             if next.revocations.merge(&current.revocations) {
@@ -322,7 +322,12 @@ impl SettingsSync {
     }
 
     /// Makes `next` the next version, and keeps the baseline.
-    fn commit(&mut self, cx: &mut MetaContext, mut next: VersionedSettings, cause: SettingsCause) {
+    fn commit(
+        &mut self,
+        cx: &mut MetaContext,
+        mut next: VersionedSettings,
+        cause: SettingsChangeSource,
+    ) {
         let Some(row) = cx.ledger.settings().cloned() else { return };
         next.version = row.current.version.saturating_add(1);
         let baseline = row.baseline.as_ref().map(|it| it.origin).zip(row.baseline_settings());
@@ -342,7 +347,7 @@ impl SettingsSync {
         &mut self,
         cx: &mut MetaContext,
         before: &VersionedSettings,
-        cause: SettingsCause,
+        cause: SettingsChangeSource,
     ) {
         let Some(current) = cx.ledger.current_settings() else { return };
         let SettingsDiff { removed, mut added } = before.settings.difference(&current.settings);

@@ -11,7 +11,7 @@ use tandem_protocol::message::Registration;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::ServerId;
 
-use crate::context::{ClusterState, MetaContext};
+use crate::context::{ClusterStateRef, MetaContext};
 use crate::effect::MetaEffect;
 use crate::state::Ledger;
 
@@ -108,7 +108,7 @@ impl SpawnScheduler {
     }
 
     /// Whether a process is starting, or is waiting to be spawned.
-    pub(crate) fn is_busy(&self, state: ClusterState) -> bool {
+    pub(crate) fn is_busy(&self, state: ClusterStateRef) -> bool {
         self.servers.iter().any(|(&server, supervised)| match supervised.phase {
             SpawnPhase::Stopped { .. } => needs_process(state, server),
             SpawnPhase::Starting { .. } => true,
@@ -145,6 +145,6 @@ impl SpawnScheduler {
     }
 }
 
-fn needs_process(state: ClusterState, server: ServerId) -> bool {
+fn needs_process(state: ClusterStateRef, server: ServerId) -> bool {
     state.registry.spawned().any(|it| it == server) && state.ledger.live_member(server).is_none()
 }

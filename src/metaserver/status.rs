@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRequest, Overview, ReplicaActivity, ReplicaShortage, SetReport,
+    ClusterAnswer, ClusterRequest, Overview, ReplicaActivity, ReplicaHeartbeat, ReplicaShortage,
     ShortageAction,
 };
 use tandem_protocol::records::SetRow;
@@ -16,14 +16,14 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::{Incarnation, KeySet, ServerId};
 use tandem_protocol::view::SetState;
 
-use crate::context::{ClusterState, saturating_u16};
+use crate::context::{ClusterStateRef, saturating_u16};
 use crate::placement::Placement;
 use crate::repair::Repair;
 use crate::settings::SettingsSync;
 
 /// Read-only access to everything that a status reply shows.
 pub(crate) struct StatusReporter<'a> {
-    pub(crate) state: ClusterState<'a>,
+    pub(crate) state: ClusterStateRef<'a>,
     pub(crate) placement: &'a Placement,
     pub(crate) repair: &'a Repair,
     pub(crate) settings: &'a SettingsSync,
@@ -65,7 +65,7 @@ impl StatusReporter<'_> {
     }
 
     fn status(&self) -> Status {
-        let ClusterState { ledger, registry, .. } = self.state;
+        let ClusterStateRef { ledger, registry, .. } = self.state;
         let servers = registry.servers_in_use(ledger).into_iter();
         Status {
             cluster: ledger.cluster().cluster,
@@ -111,7 +111,7 @@ impl StatusReporter<'_> {
     }
 }
 
-fn server_status(state: ClusterState, id: ServerId) -> ServerStatus {
+fn server_status(state: ClusterStateRef, id: ServerId) -> ServerStatus {
     let mut status = ServerStatus {
         id,
         incarnation: Incarnation::UNREGISTERED,
@@ -138,12 +138,12 @@ fn server_status(state: ClusterState, id: ServerId) -> ServerStatus {
         status.primary_of += u16::from(configuration.primary == member);
         status.secondary_of += u16::from(configuration.secondaries.contains(&member));
     }
-    let is_learner = |it: &SetReport| matches!(it.activity, ReplicaActivity::Learner { .. });
+    let is_learner = |it: &ReplicaHeartbeat| matches!(it.activity, ReplicaActivity::Learner { .. });
     status.learner_of = saturating_u16(state.detector.last_reports(id).filter(is_learner).count());
     status
 }
 
-fn set_status(state: ClusterState, set: KeySet) -> SetStatus {
+fn set_status(state: ClusterStateRef, set: KeySet) -> SetStatus {
     let row = state.ledger.set(set).filter(|row| row.configuration.is_some());
     SetStatus {
         set,

@@ -20,7 +20,7 @@ use tandem_protocol::message::{StopPhase, StopReport, StopState, ToServer};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{LinkId, Member, ServerId, WorkerId};
 
-use crate::context::{ClusterState, MetaContext, saturating_u16};
+use crate::context::{ClusterStateRef, MetaContext, saturating_u16};
 use crate::effect::{MetaEffect, MetaEvent};
 use crate::registry::ControlLink;
 use crate::spawner::SpawnScheduler;
@@ -142,7 +142,7 @@ impl ClusterStop {
         Vec::new()
     }
 
-    pub(crate) fn report(&self, state: ClusterState, spawner: &SpawnScheduler) -> StopReport {
+    pub(crate) fn report(&self, state: ClusterStateRef, spawner: &SpawnScheduler) -> StopReport {
         let server = |id: ServerId| {
             let registered = state.ledger.server(id).map_or(0, |row| row.process);
             let process = spawner.running_process(id).unwrap_or(registered);
@@ -162,7 +162,7 @@ impl ClusterStop {
     }
 
     /// Whether a server without a link may still find this metaserver, or reconnect to it.
-    fn awaits_reconnect(&self, state: ClusterState) -> bool {
+    fn awaits_reconnect(&self, state: ClusterStateRef) -> bool {
         let timing = &state.options.timing;
         let since = self.last_disconnect.max(state.detector.grace_ends());
         state.now < since + timing.suspect + timing.reconnect
@@ -178,7 +178,7 @@ impl ClusterStop {
 
     fn server_state(
         &self,
-        state: ClusterState,
+        state: ClusterStateRef,
         spawner: &SpawnScheduler,
         server: ServerId,
     ) -> StopState {

@@ -22,13 +22,13 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use crate::admission::dial_mode::DialMode;
 use crate::admission::queue::{AdmissionQueue, HandshakePermit};
 use crate::connection::error::{CloseReason, HandshakeError};
-use crate::connection::handle::Connection;
+use crate::connection::handle::QuicConnection;
 use crate::connection::handshake::Handshake;
 use crate::connection::quic_config::{self, ConnectionProfile};
 use crate::socket::udp;
-use crate::tls::credentials::Credentials;
+use crate::tls::credentials::TlsCredentials;
 use crate::tls::reload::LiveCredentials;
-use crate::tls::verifier::RejectionRecorder;
+use crate::tls::verifier::CertificateRefusalSlot;
 
 /// The failed handshakes that are logged per second. Further failures are only counted.
 const FAILURES_LOGGED_MAX: u32 = 10;
@@ -99,7 +99,7 @@ pub trait Acceptor: 'static {
     fn authorize(&self, party: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal>;
 
     /// Takes an established connection. The acceptor must spawn its `run` to receive frames.
-    fn on_connection(&self, connection: Connection);
+    fn on_connection(&self, connection: QuicConnection);
 
     /// Whether handshakes may start. Until then, incoming attempts are queued.
     fn is_ready(&self) -> bool {
@@ -142,7 +142,7 @@ impl fmt::Display for BindError {
 impl std::error::Error for BindError {}
 
 /// One UDP port. An endpoint belongs to one thread.
-pub struct Endpoint {
+pub struct QuicEndpoint {
     quinn: quinn::Endpoint,
     credentials: LiveCredentials,
     options: Rc<EndpointOptions>,
@@ -150,7 +150,7 @@ pub struct Endpoint {
     accepted: quinn::ServerConfig,
 }
 
-impl Endpoint {
+impl QuicEndpoint {
     /// Listens on `address`; port 0 selects a free one. This needs a running runtime.
     ///
     /// # Errors
@@ -159,7 +159,7 @@ impl Endpoint {
         address: SocketAddr,
         credentials: impl Into<LiveCredentials>,
         options: EndpointOptions,
-    ) -> Result<Endpoint, BindError> {
+    ) -> Result<QuicEndpoint, BindError> {
         let failed = |cause| BindError { address, cause };
         let credentials = credentials.into();
         let initial = credentials.current();
@@ -175,7 +175,7 @@ impl Endpoint {
             socket.runtime,
         )
         .map_err(failed)?;
-        Ok(Endpoint { quinn, credentials, accepted, options: Rc::new(options) })
+        Ok(QuicEndpoint { quinn, credentials, accepted, options: Rc::new(options) })
     }
 
     /// The address on which the endpoint listens.
@@ -195,7 +195,7 @@ impl Endpoint {
         address: SocketAddr,
         expected: &Identity,
         hello: Hello,
-    ) -> Result<Connection, HandshakeError> {
+    ) -> Result<QuicConnection, HandshakeError> {
         self.dial_with(address, expected, hello, DialMode::Quick).await
     }
 
@@ -209,9 +209,9 @@ impl Endpoint {
         expected: &Identity,
         hello: Hello,
         mode: DialMode,
-    ) -> Result<Connection, HandshakeError> {
+    ) -> Result<QuicConnection, HandshakeError> {
         let credentials = self.credentials.current();
-        let rejections = RejectionRecorder::new(expected.to_string());
+        let rejections = CertificateRefusalSlot::new(expected.to_string());
         let not_started = |message: String| HandshakeError::NotStarted(message);
         let own = self.address().map_err(|error| not_started(error.to_string()))?;
         if !can_reach(own, address) {
@@ -288,7 +288,7 @@ impl Endpoint {
         let (remote, mode) = (remote_of(&incoming), DialMode::of(&incoming));
         let credentials = self.credentials.current();
         let cluster = &credentials.identity().cluster;
-        let rejections = RejectionRecorder::new(format!(
+        let rejections = CertificateRefusalSlot::new(format!(
             "an identity in cluster {cluster} (tandem://{cluster}/...)"
         ));
         let started = credentials
@@ -337,10 +337,10 @@ impl Endpoint {
 }
 
 fn server_config(
-    credentials: &Credentials,
+    credentials: &TlsCredentials,
     options: &EndpointOptions,
 ) -> io::Result<quinn::ServerConfig> {
-    let rejections = RejectionRecorder::new(String::new());
+    let rejections = CertificateRefusalSlot::new(String::new());
     let tls = credentials.server_config(rejections).map_err(io::Error::other)?;
     let tls = QuicServerConfig::try_from(tls).map_err(io::Error::other)?;
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(tls));

@@ -29,15 +29,15 @@ mod tls;
 
 pub use admission::dial_mode::DialMode;
 pub use connection::error::{CloseReason, HandshakeError};
-pub use connection::handle::{Connection, FrameHandler, Lane, SendError};
+pub use connection::handle::{FrameHandler, QuicConnection, SendError, StreamLane};
 pub use connection::quic_config::IDLE_TIMEOUT;
-pub use endpoint::{Acceptor, BindError, Endpoint, EndpointOptions};
+pub use endpoint::{Acceptor, BindError, EndpointOptions, QuicEndpoint};
 pub use resolve::dial_names;
 pub use resolve::look_up;
 #[cfg(feature = "hooks")]
 pub use socket::memory;
 pub use thread::run_on_thread;
 pub use tls::certificate::{CertificateFault, CertificateRefusal, PeerCertificate};
-pub use tls::credentials::{ALPN, Credentials, provider as crypto_provider};
+pub use tls::credentials::{ALPN, TlsCredentials, provider as crypto_provider};
 pub use tls::pem_files::CredentialsError;
 pub use tls::reload::{LiveCredentials, reload_credentials};

@@ -13,7 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::Hello;
 
-use super::{Connection, Endpoint, HandshakeError};
+use super::{HandshakeError, QuicConnection, QuicEndpoint};
 
 /// The "Connection Attempt Delay" that RFC 8305 recommends.
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -38,8 +38,8 @@ pub async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
 /// this side's certificate ends all attempts, so that a silent standby does not hide it.
 pub async fn dial_names(
     names: &[String],
-    dial: impl AsyncFn(SocketAddr) -> Result<Connection, HandshakeError>,
-) -> Result<Connection, HandshakeError> {
+    dial: impl AsyncFn(SocketAddr) -> Result<QuicConnection, HandshakeError>,
+) -> Result<QuicConnection, HandshakeError> {
     let dial = &dial;
     let attempts = names.iter().map(|name| {
         Box::pin(async move {
@@ -93,7 +93,7 @@ fn relevance(error: &HandshakeError) -> u8 {
     }
 }
 
-impl Endpoint {
+impl QuicEndpoint {
     /// Dials all `addresses` concurrently, and returns the first connection to `expected`. This
     /// finds the active process among standbys.
     ///
@@ -104,7 +104,7 @@ impl Endpoint {
         addresses: &[String],
         expected: &Identity,
         hello: Hello,
-    ) -> Result<Connection, HandshakeError> {
+    ) -> Result<QuicConnection, HandshakeError> {
         dial_names(addresses, async |it| self.dial(it, expected, hello.clone()).await).await
     }
 
@@ -117,7 +117,7 @@ impl Endpoint {
         address: &str,
         expected: &Identity,
         hello: Hello,
-    ) -> Result<Connection, HandshakeError> {
+    ) -> Result<QuicConnection, HandshakeError> {
         self.dial_any(&[address.to_owned()], expected, hello).await
     }
 }

@@ -57,7 +57,7 @@ pub fn wall_ahead_ms() -> u64 {
 /// Test builds only: while this guard exists, the thread's clock is its Tokio runtime's clock,
 /// which can be paused.
 #[cfg(feature = "hooks")]
-pub struct VirtualTime(PhantomData<Rc<()>>);
+pub struct VirtualClockGuard(PhantomData<Rc<()>>);
 
 #[cfg(feature = "hooks")]
 thread_local! {
@@ -66,17 +66,17 @@ thread_local! {
 }
 
 #[cfg(feature = "hooks")]
-impl VirtualTime {
+impl VirtualClockGuard {
     /// Starts virtual time at one hour after boot. Must be called within a Tokio runtime.
     #[must_use]
-    pub fn begin() -> VirtualTime {
+    pub fn begin() -> VirtualClockGuard {
         VIRTUAL_START.set(Some(runtime_now()));
-        VirtualTime(PhantomData)
+        VirtualClockGuard(PhantomData)
     }
 }
 
 #[cfg(feature = "hooks")]
-impl Drop for VirtualTime {
+impl Drop for VirtualClockGuard {
     fn drop(&mut self) {
         VIRTUAL_START.set(None);
     }

@@ -24,7 +24,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// The users that may read a file.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum FileAccess {
+pub enum FileReadPermission {
     /// The users that the process's umask allows.
     All,
     /// Only the user of this process, because the file contains a secret.
@@ -123,7 +123,12 @@ pub fn written(bytes: &[u8]) -> usize {
 ///
 /// # Errors
 /// An I/O error, or `path` is a directory. The old file is unchanged.
-pub fn replace(path: &Path, text: &str, access: FileAccess, lasting: SyncPolicy) -> io::Result<()> {
+pub fn replace(
+    path: &Path,
+    text: &str,
+    access: FileReadPermission,
+    lasting: SyncPolicy,
+) -> io::Result<()> {
     // Unlike a rename, an exchange would move a directory out of the way.
     if path.is_dir() {
         return Err(io::ErrorKind::IsADirectory.into());
@@ -164,13 +169,18 @@ fn spare(path: &Path) -> PathBuf {
 }
 
 /// Overwrites a file without truncating it first, so that its space is reused.
-fn write(path: &Path, text: &str, access: FileAccess, lasting: SyncPolicy) -> io::Result<()> {
+fn write(
+    path: &Path,
+    text: &str,
+    access: FileReadPermission,
+    lasting: SyncPolicy,
+) -> io::Result<()> {
     let mode = match access {
-        FileAccess::All => 0o666,
-        FileAccess::Owner => 0o600,
+        FileReadPermission::All => 0o666,
+        FileReadPermission::Owner => 0o600,
     };
     let file = File::options().write(true).create(true).truncate(false).mode(mode).open(path)?;
-    if access == FileAccess::Owner {
+    if access == FileReadPermission::Owner {
         // A file that a crash left behind may have another mode.
         file.set_permissions(Permissions::from_mode(mode))?;
     }

@@ -7,7 +7,7 @@ use super::time::Span;
 
 /// The overload policy of all clients and servers.
 pub const OVERLOAD: OverloadPolicy = OverloadPolicy {
-    admission: AdmissionPolicy {
+    admission: HandshakeAdmissionPolicy {
         window: 32,
         window_time: ms(250),
         quick_max: 64,
@@ -29,7 +29,7 @@ pub const OVERLOAD: OverloadPolicy = OverloadPolicy {
         backoff_max: ms(2_000),
         retry_time: ms(30_000),
     },
-    detection: DetectionPolicy {
+    detection: OverloadDetectionPolicy {
         storm_time: ms(8_000),
         storm_link_timeout: ms(4_000),
         storm_response_timeout: ms(1_000),
@@ -39,7 +39,7 @@ pub const OVERLOAD: OverloadPolicy = OverloadPolicy {
         link_lags: 24,
         response_lags: 8,
     },
-    discovery: DiscoveryPolicy {
+    discovery: ViewDiscoveryPolicy {
         hedge_min: ms(25),
         hedge_max: ms(400),
 
@@ -67,17 +67,17 @@ const _: () = OVERLOAD.assert_consistent();
 /// The parameters of overload control, by mechanism.
 #[derive(Clone, Copy, Debug)]
 pub struct OverloadPolicy {
-    pub admission: AdmissionPolicy,
+    pub admission: HandshakeAdmissionPolicy,
     pub dial: DialPolicy,
-    pub detection: DetectionPolicy,
-    pub discovery: DiscoveryPolicy,
+    pub detection: OverloadDetectionPolicy,
+    pub discovery: ViewDiscoveryPolicy,
     pub batching: BatchingPolicy,
     pub ping: PingPolicy,
 }
 
 /// How a server queues incoming handshakes.
 #[derive(Clone, Copy, Debug)]
-pub struct AdmissionPolicy {
+pub struct HandshakeAdmissionPolicy {
     /// The number of concurrent client handshakes. Without it, a storm takes 42% longer.
     pub window: usize,
     /// A handshake occupies the window for at most this long, so that dead diallers cannot block
@@ -135,7 +135,7 @@ pub struct DialPolicy {
 
 /// How a client detects overload, and how long it then waits before it suspects a failure.
 #[derive(Clone, Copy, Debug)]
-pub struct DetectionPolicy {
+pub struct OverloadDetectionPolicy {
     /// A client assumes a storm for this long after a rejected dial. A queued dial extends the
     /// storm; without that, 5,000 clients take 21% to 64% longer.
     pub storm_time: Span,
@@ -162,7 +162,7 @@ pub struct DetectionPolicy {
 /// timeout; without that, 5,000 clients take up to 63% longer. The last five parameters are the
 /// exceptions that keep a client from depending on a useless link.
 #[derive(Clone, Copy, Debug)]
-pub struct DiscoveryPolicy {
+pub struct ViewDiscoveryPolicy {
     /// Hedged requests: the next endpoint is queried after this delay, which doubles with each
     /// round over all endpoints. Without the doubling, a storm takes 17% longer.
     pub hedge_min: Span,

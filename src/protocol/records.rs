@@ -9,10 +9,10 @@ use std::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
 use crate::message::Membership;
-use crate::settings::{ClusterSettings, FileOrigin, VersionedSettings};
+use crate::settings::{ClusterSettings, SettingsFileOrigin, VersionedSettings};
 use crate::types::{
-    ClusterId, Configuration, DirectoryId, DiskGeneration, Incarnation, KeySet, LossEpoch, Member,
-    Op, RecoveryId, ServerId, ViewVersion,
+    ClusterId, Configuration, DiskGeneration, Incarnation, KeySet, LossEpoch, Member, Op,
+    RecoveryId, ServerId, StateDirectoryId, ViewVersion,
 };
 use crate::view::{ServerEntry, SetState};
 
@@ -32,7 +32,7 @@ pub enum MetaRecord {
     /// The time of the newest backup, in seconds since 1970.
     LastBackup(u64),
     Settings(Box<SettingsRow>),
-    Causes(CausesRow),
+    Causes(RecoveryCausesRow),
 }
 
 /// The primary key of a row. A record replaces the earlier record with the same key.
@@ -77,15 +77,15 @@ impl MetaRecord {
 pub struct SettingsRow {
     pub current: VersionedSettings,
     /// None after a rebuild.
-    pub baseline: Option<Baseline>,
+    pub baseline: Option<SettingsBaseline>,
     /// Hashes of the latest earlier settings and baselines, to recognise a stale file.
     pub history: Vec<u64>,
 }
 
 /// The file of the active metaserver, up to the last edit that was applied.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub struct Baseline {
-    pub origin: FileOrigin,
+pub struct SettingsBaseline {
+    pub origin: SettingsFileOrigin,
     /// None in the usual case that the file has the current settings.
     pub settings: Option<ClusterSettings>,
 }
@@ -94,9 +94,9 @@ impl SettingsRow {
     #[must_use]
     pub fn new(
         current: VersionedSettings,
-        baseline: Option<(FileOrigin, &ClusterSettings)>,
+        baseline: Option<(SettingsFileOrigin, &ClusterSettings)>,
     ) -> SettingsRow {
-        let baseline = baseline.map(|(origin, file)| Baseline {
+        let baseline = baseline.map(|(origin, file)| SettingsBaseline {
             origin,
             settings: (*file != current.settings).then(|| file.clone()),
         });
@@ -158,7 +158,7 @@ pub struct ServerRow {
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct DiskRow {
     pub server: ServerId,
-    pub directory_id: DirectoryId,
+    pub directory_id: StateDirectoryId,
     /// The newest disk generation that the server has reported.
     pub generation: DiskGeneration,
 }
@@ -248,8 +248,8 @@ pub enum RecoveryStep {
     Done,
 }
 
-/// A durable intent to restore the replicas of one incarnation, or to create new ones. `CausesRow`
-/// says whether the reason is a failure.
+/// A durable intent to restore the replicas of one incarnation, or to create new ones.
+/// `RecoveryCausesRow` says whether the reason is a failure.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct Recovery {
     pub id: RecoveryId,
@@ -270,7 +270,7 @@ pub struct Recovery {
 
 /// Which recoveries are planned work (rule 37). This is an extension row.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub struct CausesRow {
+pub struct RecoveryCausesRow {
     /// The newest recovery that this row accounts for. An earlier version opened any later one.
     pub recovery_last: RecoveryId,
     pub failures: u64,
@@ -282,7 +282,7 @@ pub struct CausesRow {
     pub outcomes: BTreeMap<Member, ExitKind>,
 }
 
-impl CausesRow {
+impl RecoveryCausesRow {
     /// `None` for a failure.
     pub fn cause_of(&self, recovery: RecoveryId) -> Option<PlannedCause> {
         self.planned.get(&recovery).map(|&(_, cause)| cause)
@@ -291,7 +291,7 @@ impl CausesRow {
     /// Accounts for the recoveries of a version that does not maintain this row. That version did
     /// not record graceful stops, so they count as failures.
     pub fn reconcile(&mut self, recoveries: &BTreeMap<RecoveryId, Recovery>) {
-        let is_upgrade = *self == CausesRow::default();
+        let is_upgrade = *self == RecoveryCausesRow::default();
         self.planned
             .retain(|id, (member, _)| recoveries.get(id).is_some_and(|it| it.failed == *member));
         for it in recoveries.values() {

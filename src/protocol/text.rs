@@ -15,21 +15,21 @@ const BOM: char = '\u{feff}';
 
 /// Displays bytes in escaped form; see the module documentation.
 #[derive(Clone, Copy, Debug)]
-pub struct Escaped<'a> {
+pub struct EscapedBytes<'a> {
     bytes: &'a [u8],
     always_quoted: bool,
 }
 
 /// Formats `bytes` as text that `read` converts back to the same bytes.
 #[must_use]
-pub fn escaped(bytes: &[u8]) -> Escaped<'_> {
-    Escaped { bytes, always_quoted: false }
+pub fn escaped(bytes: &[u8]) -> EscapedBytes<'_> {
+    EscapedBytes { bytes, always_quoted: false }
 }
 
 /// Like `shown`, but always quotes.
 #[must_use]
-pub fn quoted(bytes: &[u8]) -> Escaped<'_> {
-    Escaped { bytes, always_quoted: true }
+pub fn quoted(bytes: &[u8]) -> EscapedBytes<'_> {
+    EscapedBytes { bytes, always_quoted: true }
 }
 
 /// Formats `bytes` for use in a sentence: in double quotes, or in `$'...'` if it needs escaping.
@@ -39,7 +39,7 @@ pub fn in_quotes(bytes: &[u8]) -> String {
     if is_quoted(shown.as_bytes()) { shown } else { format!("\"{shown}\"") }
 }
 
-impl Display for Escaped<'_> {
+impl Display for EscapedBytes<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match std::str::from_utf8(self.bytes) {
             Ok(text) if !self.always_quoted && is_plain(text) => f.write_str(text),

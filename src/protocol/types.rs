@@ -140,7 +140,7 @@ impl fmt::Debug for ClusterId {
 #[derive(
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
-pub struct DirectoryId(pub [u8; 16]);
+pub struct StateDirectoryId(pub [u8; 16]);
 
 /// A client session: drawn at random by the client, unique in the cluster's life. Aligned like the
 /// other numbers, so that a struct that contains one has no padding.
@@ -264,7 +264,7 @@ impl fmt::Display for Position {
 #[derive(
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
-pub struct LogId {
+pub struct LogEntryId {
     pub epoch: Epoch,
     pub op: Op,
 }
@@ -349,7 +349,7 @@ pub enum Written {
 
 /// A prepared write.
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
-pub struct Entry {
+pub struct ReplicationLogEntry {
     /// The epoch in which it was last prepared.
     pub epoch: Epoch,
     /// The epoch in which it was first prepared, which is part of the reply's position.
@@ -361,18 +361,18 @@ pub struct Entry {
     pub written: Written,
 }
 
-impl Entry {
+impl ReplicationLogEntry {
     /// An entry that only consumes an op (rule 20). It deletes the empty key, which cannot exist,
     /// so replicas and logs of every version accept it without effect.
     #[must_use]
-    pub fn no_op(epoch: Epoch, op: Op) -> Entry {
+    pub fn no_op(epoch: Epoch, op: Op) -> ReplicationLogEntry {
         let (key, change, written) = (Key::new(), Change::Delete, Written::Deleted);
-        Entry { epoch, first_epoch: epoch, op, origin: None, key, change, written }
+        ReplicationLogEntry { epoch, first_epoch: epoch, op, origin: None, key, change, written }
     }
 
     #[must_use]
     pub fn is_no_op(&self) -> bool {
-        Entry::is_no_op_key(&self.key)
+        ReplicationLogEntry::is_no_op_key(&self.key)
     }
 
     /// Whether a change of `key` comes from a no-op entry, for callers without the entry.
@@ -412,14 +412,14 @@ impl Entry {
     }
 
     #[must_use]
-    pub fn id(&self) -> LogId {
-        LogId { epoch: self.first_epoch, op: self.op }
+    pub fn id(&self) -> LogEntryId {
+        LogEntryId { epoch: self.first_epoch, op: self.op }
     }
 }
 
 /// The current state of keys that changed.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-pub struct Changes {
+pub struct ChangedKeys {
     pub records: Vec<Record>,
     pub deleted: Vec<Key>,
     /// All changes up to this op are included.

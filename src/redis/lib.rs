@@ -23,5 +23,5 @@ mod resp;
 mod script;
 mod server;
 
-pub use server::listener::{Listen, Socket};
-pub use server::{Options, RespServer};
+pub use server::listener::{ListenAddress, ListeningSocket};
+pub use server::{RespServer, SidecarOptions};

@@ -16,13 +16,13 @@ use hashbrown::hash_table::Entry as Slot;
 use tandem_protocol::message::{DedupRecord, DedupSnapshot};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{
-    Entry, LossEpoch, Op, Origin, Position, RequestNumber, SessionId, Written,
+    LossEpoch, Op, Origin, Position, ReplicationLogEntry, RequestNumber, SessionId, Written,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The reply to one write.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
-struct Record {
+struct StoredReply {
     number: RequestNumber,
     position: Position,
     written: Written,
@@ -30,28 +30,28 @@ struct Record {
 
 /// One session's records in this key set: at least one.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-struct SessionRecords {
+struct SessionReplies {
     id: SessionId,
     answered_below: RequestNumber,
     /// The record with the lowest number.
-    first: Record,
+    first: StoredReply,
     /// The other records, by number.
-    rest: VecDeque<Record>,
+    rest: VecDeque<StoredReply>,
 }
 
 /// The deduplication table of one key set.
 #[derive(Clone, Debug, Default)]
 pub struct DedupTable {
     horizon: Op,
-    sessions: HashTable<SessionRecords>,
+    sessions: HashTable<SessionReplies>,
     records: usize,
     /// The next eviction candidates, oldest first. Some may already be gone. The list is rebuilt
     /// when it is empty.
-    oldest: VecDeque<Oldest>,
+    oldest: VecDeque<DedupEvictionEntry>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
-struct Oldest {
+struct DedupEvictionEntry {
     op: Op,
     session: SessionId,
     number: RequestNumber,
@@ -70,12 +70,12 @@ pub enum DedupLookup {
     NoBase,
 }
 
-impl SessionRecords {
-    fn records(&self) -> impl Iterator<Item = &Record> {
+impl SessionReplies {
+    fn records(&self) -> impl Iterator<Item = &StoredReply> {
         std::iter::once(&self.first).chain(&self.rest)
     }
 
-    fn record(&self, number: RequestNumber) -> Option<&Record> {
+    fn record(&self, number: RequestNumber) -> Option<&StoredReply> {
         if self.first.number == number {
             return Some(&self.first);
         }
@@ -85,7 +85,7 @@ impl SessionRecords {
 
     /// Inserts a record, and drops the records below `kept_from`. Returns the change in the number
     /// of records.
-    fn record_above(&mut self, kept_from: RequestNumber, record: Record) -> isize {
+    fn record_above(&mut self, kept_from: RequestNumber, record: StoredReply) -> isize {
         let mut more = 0;
         // Dropping comes first, so that the new record usually replaces the only old one.
         while self.first.number < kept_from {
@@ -107,7 +107,7 @@ impl SessionRecords {
     }
 
     /// Adds a record, or replaces the record of the same number. Returns whether it was added.
-    fn insert(&mut self, record: Record) -> bool {
+    fn insert(&mut self, record: StoredReply) -> bool {
         if record.number == self.first.number {
             self.first = record;
             return false;
@@ -134,7 +134,7 @@ fn hash(session: SessionId) -> u64 {
 }
 
 impl DedupTable {
-    fn session(&self, id: SessionId) -> Option<&SessionRecords> {
+    fn session(&self, id: SessionId) -> Option<&SessionReplies> {
         self.sessions.find(hash(id), |it| it.id == id)
     }
 
@@ -170,10 +170,15 @@ impl DedupTable {
     }
 
     /// Records a committed entry.
-    pub fn record(&mut self, entry: &Entry, loss_epoch: LossEpoch, records_max: usize) {
+    pub fn record(
+        &mut self,
+        entry: &ReplicationLogEntry,
+        loss_epoch: LossEpoch,
+        records_max: usize,
+    ) {
         let Some(origin) = entry.origin else { return };
         let position = Position { loss_epoch, epoch: entry.first_epoch, op: entry.op };
-        let record = Record { number: origin.number, position, written: entry.written };
+        let record = StoredReply { number: origin.number, position, written: entry.written };
         self.insert(origin.session, origin.answered_below, origin.number, record);
         while self.records > records_max {
             self.evict_oldest();
@@ -187,7 +192,7 @@ impl DedupTable {
         id: SessionId,
         answered_below: RequestNumber,
         kept_from: RequestNumber,
-        record: Record,
+        record: StoredReply,
     ) {
         if self.oldest.back().is_some_and(|it| record.position.op <= it.op) {
             // The new record is an eviction candidate, so the list must be rebuilt.
@@ -204,7 +209,7 @@ impl DedupTable {
             }
             Slot::Vacant(slot) => {
                 self.records += 1;
-                slot.insert(SessionRecords {
+                slot.insert(SessionReplies {
                     id,
                     answered_below,
                     first: record,
@@ -234,13 +239,13 @@ impl DedupTable {
     fn find_oldest(&mut self) {
         let all = self.sessions.iter().flat_map(|it| {
             let session = it.id;
-            it.records().map(move |&Record { number, position, .. }| Oldest {
+            it.records().map(move |&StoredReply { number, position, .. }| DedupEvictionEntry {
                 op: position.op,
                 session,
                 number,
             })
         });
-        let mut all: Vec<Oldest> = all.collect();
+        let mut all: Vec<DedupEvictionEntry> = all.collect();
         all.sort_unstable();
         all.truncate(self.records.div_ceil(4));
         all.shrink_to_fit();
@@ -253,7 +258,7 @@ impl DedupTable {
     }
 
     /// Drops one record, if it is still there.
-    fn evict(&mut self, Oldest { op, session, number }: Oldest) -> bool {
+    fn evict(&mut self, DedupEvictionEntry { op, session, number }: DedupEvictionEntry) -> bool {
         let found = self.sessions.find_entry(hash(session), |it| it.id == session);
         let Ok(mut slot) = found else { return false };
         let session = slot.get_mut();
@@ -274,8 +279,8 @@ impl DedupTable {
     }
 
     /// The sessions, ordered by id.
-    fn sorted(&self) -> Vec<&SessionRecords> {
-        let mut sessions: Vec<&SessionRecords> = self.sessions.iter().collect();
+    fn sorted(&self) -> Vec<&SessionReplies> {
+        let mut sessions: Vec<&SessionReplies> = self.sessions.iter().collect();
         sessions.sort_unstable_by_key(|it| it.id);
         sessions
     }
@@ -287,7 +292,7 @@ impl DedupTable {
             .sorted()
             .into_iter()
             .flat_map(|it| {
-                it.records().map(move |&Record { number, position, written }| DedupRecord {
+                it.records().map(move |&StoredReply { number, position, written }| DedupRecord {
                     session: it.id,
                     number,
                     answered_below: it.answered_below,
@@ -304,7 +309,7 @@ impl DedupTable {
     pub fn from_snapshot(snapshot: DedupSnapshot) -> DedupTable {
         let mut dedup = DedupTable { horizon: snapshot.horizon, ..DedupTable::default() };
         for DedupRecord { session, number, answered_below, position, written } in snapshot.records {
-            let record = Record { number, position, written };
+            let record = StoredReply { number, position, written };
             dedup.insert(session, answered_below, RequestNumber::default(), record);
         }
         dedup
@@ -359,8 +364,8 @@ mod tests {
         }
     }
 
-    fn entry(op: u64, origin: Origin) -> Entry {
-        Entry {
+    fn entry(op: u64, origin: Origin) -> ReplicationLogEntry {
+        ReplicationLogEntry {
             epoch: Epoch(1),
             first_epoch: Epoch(1),
             op: Op(op),
@@ -471,7 +476,7 @@ mod tests {
             }
         }
         let rest: usize = dedup.sessions.iter().map(|it| it.rest.capacity()).sum();
-        let bytes = dedup.sessions.allocation_size() + rest * size_of::<Record>();
+        let bytes = dedup.sessions.allocation_size() + rest * size_of::<StoredReply>();
         assert!(bytes <= 1_100 << 10, "{bytes} bytes");
     }
 }

@@ -7,15 +7,15 @@
 use std::rc::Rc;
 
 use tandem_protocol::message::{
-    DedupSnapshot, PeerMessage, RegistrationDelay, RegistrationRefusal, Reply, Request, ToMeta,
-    ToServer,
+    DedupSnapshot, PeerMessage, RegistrationDelayReason, RegistrationRefusal, Reply, Request,
+    ToMeta, ToServer,
 };
 use tandem_protocol::space::{DataSize, SpaceUsage};
 use tandem_protocol::time::Span;
 use tandem_protocol::ttl_clock::TtlClock;
 use tandem_protocol::types::{
-    Changes, ClusterId, CopyRunId, DiskGeneration, Entry, Expiry, Key, KeySet, LinkId, Member, Op,
-    Record, Revision, Value, WorkerId,
+    ChangedKeys, ClusterId, CopyRunId, DiskGeneration, Expiry, Key, KeySet, LinkId, Member, Op,
+    Record, ReplicationLogEntry, Revision, Value, WorkerId,
 };
 use tandem_protocol::types::{Epoch, RequestHandle};
 use tandem_protocol::view::View;
@@ -28,7 +28,7 @@ pub struct ReadToken(pub u64);
 
 /// The limits of one page of a range read.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
-pub struct PageSize {
+pub struct PageLimits {
     pub items_max: u32,
     /// Bytes of keys and values.
     pub bytes_max: u32,
@@ -36,13 +36,13 @@ pub struct PageSize {
     pub keys_only: bool,
 }
 
-impl PageSize {
+impl PageLimits {
     /// No limit: everything in one page.
-    pub const ALL: PageSize = PageSize::new(u32::MAX, u32::MAX);
+    pub const ALL: PageLimits = PageLimits::new(u32::MAX, u32::MAX);
 
     #[must_use]
-    pub const fn new(items_max: u32, bytes_max: u32) -> PageSize {
-        PageSize { items_max, bytes_max, keys_only: false }
+    pub const fn new(items_max: u32, bytes_max: u32) -> PageLimits {
+        PageLimits { items_max, bytes_max, keys_only: false }
     }
 
     /// The size of a record for the purposes of `bytes_max`.
@@ -123,7 +123,7 @@ pub enum WorkerInput {
     ChangesDone {
         set: KeySet,
         token: ReadToken,
-        found: Option<Changes>,
+        found: Option<ChangedKeys>,
     },
     /// All entries of `set` up to `through` are in the log, and are durable if the engine is.
     Appended {
@@ -174,7 +174,7 @@ pub enum WorkerInput {
 
 /// The transport of a message to a peer.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
-pub enum Lane {
+pub enum PeerChannel {
     /// The key set's own stream on this link.
     Set(KeySet),
     /// A datagram, which may be lost or reordered.
@@ -203,7 +203,7 @@ pub enum WorkerEffect {
     },
     SendPeer {
         link: LinkId,
-        lane: Lane,
+        lane: PeerChannel,
         message: PeerMessage,
     },
     SendMeta {
@@ -261,7 +261,7 @@ pub enum StoreRead {
     /// Read the records after the key `after` that start with `prefix`, in order. The read ends
     /// before a record that would exceed `size`, or when the engine has skipped too many
     /// tombstones. Completes as `RangeDone`.
-    Range { set: KeySet, token: ReadToken, prefix: Key, after: Option<Key>, size: PageSize },
+    Range { set: KeySet, token: ReadToken, prefix: Key, after: Option<Key>, size: PageLimits },
     /// Read the current state of the keys that the ops `span.0 + 1 ..= span.1` changed. The read
     /// ends before it exceeds a limit, but returns at least one key if there is any. Completes as
     /// `ChangesDone`.
@@ -273,13 +273,13 @@ pub enum StoreRead {
 pub enum StoreEffect {
     /// Append entries to the log, replacing everything from the first entry's op on. Completes as
     /// `Appended`.
-    Append { set: KeySet, entries: Vec<Rc<Entry>> },
+    Append { set: KeySet, entries: Vec<Rc<ReplicationLogEntry>> },
     /// Truncate the log after `through`.
     Cut { set: KeySet, through: Op },
     /// Apply a committed entry to the records. This is idempotent. During a resync,
     /// `keep_tombstone` is set: a delete leaves a tombstone, and an entry that is older than the
     /// key's revision is ignored.
-    Apply { set: KeySet, revision: Revision, entry: Rc<Entry>, keep_tombstone: bool },
+    Apply { set: KeySet, revision: Revision, entry: Rc<ReplicationLogEntry>, keep_tombstone: bool },
     /// Replace the range `after < key <= through` by `records`, except for keys whose record or
     /// tombstone is newer than `read_at`. `None` is an open end. Completes as `ChunkStored`.
     StoreChunk {
@@ -379,7 +379,7 @@ pub enum WorkerEvent {
         reason: RegistrationRefusal,
     },
     Delayed {
-        delay: RegistrationDelay,
+        delay: RegistrationDelayReason,
     },
     DataInvalidated {
         set: KeySet,

@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::types::{Entry, Expiry, Key};
+use tandem_protocol::types::{Expiry, Key, ReplicationLogEntry};
 
 /// The expiries of one key set, indexed by key and by time.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-pub struct Expiries {
+pub struct ExpiryIndex {
     by_key: BTreeMap<Key, Expiry>,
     by_time: BTreeSet<(Expiry, Key)>,
     bytes: usize,
@@ -19,7 +19,7 @@ pub struct Expiries {
 /// The accounted size of an expiry, in addition to its key.
 const EXPIRY_BYTES: usize = 16;
 
-impl Expiries {
+impl ExpiryIndex {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.by_key.is_empty()
@@ -38,7 +38,7 @@ impl Expiries {
     }
 
     /// Records a committed entry.
-    pub fn record(&mut self, entry: &Entry) {
+    pub fn record(&mut self, entry: &ReplicationLogEntry) {
         entry.changes().for_each(|it| self.set(it.key, it.expiry));
     }
 
@@ -72,8 +72,8 @@ impl Expiries {
 
     /// The table that a snapshot describes.
     #[must_use]
-    pub fn from_snapshot(snapshot: &[(Key, Expiry)]) -> Expiries {
-        let mut expiries = Expiries::default();
+    pub fn from_snapshot(snapshot: &[(Key, Expiry)]) -> ExpiryIndex {
+        let mut expiries = ExpiryIndex::default();
         expiries.extend(snapshot);
         expiries
     }
@@ -93,20 +93,20 @@ mod tests {
 
     use super::*;
 
-    fn entry(key: &'static str, change: Change) -> Entry {
+    fn entry(key: &'static str, change: Change) -> ReplicationLogEntry {
         let (epoch, op) = (Epoch(1), Op(1));
         let key = Key::from_static(key.as_bytes());
         let written = Written::Stored;
-        Entry { epoch, first_epoch: epoch, op, origin: None, key, change, written }
+        ReplicationLogEntry { epoch, first_epoch: epoch, op, origin: None, key, change, written }
     }
 
-    fn until(key: &'static str, expiry: u64) -> Entry {
+    fn until(key: &'static str, expiry: u64) -> ReplicationLogEntry {
         entry(key, Change::Expiring(Value::new(), Expiry(expiry)))
     }
 
     #[test]
     fn the_newest_write_determines_the_expiry() {
-        let mut expiries = Expiries::default();
+        let mut expiries = ExpiryIndex::default();
         expiries.record(&entry("a", Change::Put(Value::new())));
         assert!(expiries.is_empty());
         for write in [until("a", 30), until("b", 20), until("c", 10), until("a", 5)] {
@@ -117,11 +117,11 @@ mod tests {
         let due = |now| expiries.due(Expiry(now)).map(|key| key.to_vec()).collect::<Vec<_>>();
         assert_eq!(due(4), Vec::<Vec<u8>>::new());
         assert_eq!(due(10), [b"a".to_vec(), b"c".to_vec()]);
-        let mut copy = Expiries::from_snapshot(&expiries.snapshot());
+        let mut copy = ExpiryIndex::from_snapshot(&expiries.snapshot());
         assert_eq!(copy, expiries);
         copy.record(&entry("a", Change::Delete));
         copy.record(&entry("c", Change::Delete));
-        assert_eq!(copy, Expiries::default());
+        assert_eq!(copy, ExpiryIndex::default());
         assert_eq!(copy.bytes(), 0);
     }
 }

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 use tandem_protocol::message::DedupSnapshot;
-use tandem_protocol::types::{Epoch, LogId, Op};
+use tandem_protocol::types::{Epoch, LogEntryId, Op};
 
 /// The number of epochs that a history keeps. The oldest is dropped first.
 const EPOCHS_MAX: usize = 64;
@@ -21,7 +21,7 @@ const EPOCHS_MAX: usize = 64;
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct EpochHistory {
     /// The first known write of each epoch, ascending.
-    starts: VecDeque<LogId>,
+    starts: VecDeque<LogEntryId>,
 }
 
 impl EpochHistory {
@@ -30,12 +30,12 @@ impl EpochHistory {
     #[must_use]
     pub fn starting_at(at: Op, dedup: &DedupSnapshot) -> EpochHistory {
         let last = dedup.records.iter().find(|record| record.position.op == at);
-        let start = last.map(|record| LogId { epoch: record.position.epoch, op: at });
+        let start = last.map(|record| LogEntryId { epoch: record.position.epoch, op: at });
         EpochHistory { starts: start.into_iter().collect() }
     }
 
     /// Records the next committed write.
-    pub fn record(&mut self, write: LogId) {
+    pub fn record(&mut self, write: LogEntryId) {
         if self.starts.back().is_some_and(|last| last.epoch == write.epoch) {
             return;
         }
@@ -46,15 +46,16 @@ impl EpochHistory {
     }
 
     /// The first known write of each epoch.
-    pub fn starts(&self) -> impl Iterator<Item = LogId> + '_ {
+    pub fn starts(&self) -> impl Iterator<Item = LogEntryId> + '_ {
         self.starts.iter().copied()
     }
 
     /// Extends the history backwards, from a replica whose log is equal up to `committed`.
-    pub fn extend_backwards(&mut self, committed: Op, others: &[LogId]) {
+    pub fn extend_backwards(&mut self, committed: Op, others: &[LogEntryId]) {
         let own = self.starts.front().copied();
-        let is_older = |it: &&LogId| it.op <= committed && own.is_none_or(|own| it.op < own.op);
-        let mut older: VecDeque<LogId> = others.iter().filter(is_older).copied().collect();
+        let is_older =
+            |it: &&LogEntryId| it.op <= committed && own.is_none_or(|own| it.op < own.op);
+        let mut older: VecDeque<LogEntryId> = others.iter().filter(is_older).copied().collect();
         let ascends = older.iter().zip(older.iter().skip(1)).all(|(a, b)| a < b);
         if !ascends || older.back().zip(own).is_some_and(|(last, own)| last.epoch > own.epoch) {
             return;
@@ -90,7 +91,7 @@ mod tests {
         let mut history = EpochHistory::default();
         let epoch = |op: u64| Epoch(1 + op / 3);
         for op in 1..=1_000 {
-            history.record(LogId { epoch: epoch(op), op: Op(op) });
+            history.record(LogEntryId { epoch: epoch(op), op: Op(op) });
             for earlier in 1..=op {
                 let known = history.epoch_of(Op(earlier));
                 assert!(known.is_none_or(|it| it == epoch(earlier)), "op {earlier} of {op}");
@@ -106,17 +107,17 @@ mod tests {
     fn ops_before_a_resync_have_no_known_epoch() {
         let mut history = EpochHistory::starting_at(Op(9), &DedupSnapshot::default());
         assert_eq!(history.epoch_of(Op(9)), None);
-        history.record(LogId { epoch: Epoch(4), op: Op(10) });
+        history.record(LogEntryId { epoch: Epoch(4), op: Op(10) });
         assert_eq!((history.epoch_of(Op(9)), history.epoch_of(Op(10))), (None, Some(Epoch(4))));
     }
     #[test]
     fn a_resynced_replica_learns_the_older_epochs() {
-        let write = |epoch, op| LogId { epoch: Epoch(epoch), op: Op(op) };
+        let write = |epoch, op| LogEntryId { epoch: Epoch(epoch), op: Op(op) };
         let mut primary = EpochHistory::default();
         [(1, 1), (2, 5), (4, 9), (4, 10), (6, 12)]
             .into_iter()
             .for_each(|(epoch, op)| primary.record(write(epoch, op)));
-        let known: Vec<LogId> = primary.starts().collect();
+        let known: Vec<LogEntryId> = primary.starts().collect();
         // One replica knows the write at which its resync started, and the other knows nothing.
         for own in [vec![write(4, 10)], Vec::new()] {
             let mut copy = EpochHistory { starts: own.into() };

@@ -9,11 +9,11 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Epoch, Member};
 
-use super::members::Members;
+use super::members::MemberMap;
 
 /// The promise to one primary.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
-struct Promise {
+struct LeasePromise {
     /// The epoch of the last acknowledgement.
     epoch: Epoch,
     /// The latest end of the primary's lease, assuming no clock drift.
@@ -33,23 +33,23 @@ pub struct PersistedPromise {
 
 /// All promises of one replica, by primary.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-pub struct Promises {
-    by_primary: Members<Promise>,
+pub struct LeasePromises {
+    by_primary: MemberMap<LeasePromise>,
     /// Every primary that may have been acknowledged, however long ago. This survives a restart.
-    persisted: Members<PersistedPromise>,
+    persisted: MemberMap<PersistedPromise>,
 }
 
-impl Promises {
+impl LeasePromises {
     /// The promises after a restart at `now`. The time of the last acknowledgement is not stored,
     /// so the restart renews every persisted promise (rule 7).
     #[must_use]
-    pub fn inherited(persisted: &[PersistedPromise], now: Time) -> Promises {
-        let made = |record: &PersistedPromise| Promise {
+    pub fn inherited(persisted: &[PersistedPromise], now: Time) -> LeasePromises {
+        let made = |record: &PersistedPromise| LeasePromise {
             epoch: record.epoch,
             heard_until: now,
             bound_until: now + record.promise,
         };
-        Promises {
+        LeasePromises {
             by_primary: persisted.iter().map(|record| (record.primary, made(record))).collect(),
             persisted: persisted.iter().map(|record| (record.primary, *record)).collect(),
         }
@@ -89,7 +89,7 @@ impl Promises {
         if planted(Mutant::OpensAfterLatest) {
             self.by_primary.retain(|&other, _| other == primary);
         }
-        let made = self.by_primary.get_or_insert_with(primary, || Promise {
+        let made = self.by_primary.get_or_insert_with(primary, || LeasePromise {
             epoch,
             heard_until: now,
             bound_until: now,
@@ -101,7 +101,7 @@ impl Promises {
 
     /// Ends the promise to `primary`, which no longer serves in `epoch` or earlier.
     pub fn resign(&mut self, primary: Member, epoch: Epoch) {
-        let older = |made: &Promise| made.epoch <= epoch || planted(Mutant::AnyResignation);
+        let older = |made: &LeasePromise| made.epoch <= epoch || planted(Mutant::AnyResignation);
         if self.by_primary.get(&primary).is_some_and(older) {
             self.by_primary.remove(&primary);
         }
@@ -150,8 +150,8 @@ mod tests {
         Member { server: ServerId(server), incarnation: Incarnation(1) }
     }
 
-    fn bound(at: u64) -> Promises {
-        let mut promises = Promises::default();
+    fn bound(at: u64) -> LeasePromises {
+        let mut promises = LeasePromises::default();
         promises.promise(member(1), Epoch(3), Time(at), Span(150), Span(200));
         promises
     }

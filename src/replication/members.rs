@@ -4,18 +4,18 @@ use tandem_protocol::types::Member;
 
 /// A value for each of a few members.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub struct Members<T> {
+pub struct MemberMap<T> {
     /// Sorted by member.
     entries: Vec<(Member, T)>,
 }
 
-impl<T> Default for Members<T> {
-    fn default() -> Members<T> {
-        Members { entries: Vec::new() }
+impl<T> Default for MemberMap<T> {
+    fn default() -> MemberMap<T> {
+        MemberMap { entries: Vec::new() }
     }
 }
 
-impl<T> Members<T> {
+impl<T> MemberMap<T> {
     fn search(&self, member: &Member) -> Result<usize, usize> {
         let index = self.entries.iter().position(|(it, _)| it >= member);
         let index = index.unwrap_or(self.entries.len());
@@ -80,9 +80,9 @@ impl<T> Members<T> {
     }
 }
 
-impl<T> FromIterator<(Member, T)> for Members<T> {
-    fn from_iter<I: IntoIterator<Item = (Member, T)>>(entries: I) -> Members<T> {
-        let mut members = Members::default();
+impl<T> FromIterator<(Member, T)> for MemberMap<T> {
+    fn from_iter<I: IntoIterator<Item = (Member, T)>>(entries: I) -> MemberMap<T> {
+        let mut members = MemberMap::default();
         for (member, value) in entries {
             members.insert(member, value);
         }
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn members_are_kept_in_order() {
-        let mut members: Members<u32> = [(member(3), 30), (member(1), 10)].into_iter().collect();
+        let mut members: MemberMap<u32> = [(member(3), 30), (member(1), 10)].into_iter().collect();
         members.insert(member(2), 20);
         members.insert(member(3), 31);
         *members.get_or_insert_with(member(4), || 40) += 1;

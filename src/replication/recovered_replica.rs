@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use serde::{Deserialize, Serialize};
-use tandem_protocol::message::{DedupSnapshot, LogEnd, StoredSet};
-use tandem_protocol::types::{Configuration, Entry, Epoch, Expiry, Key, KeySet, Op};
+use tandem_protocol::message::{DedupSnapshot, LogEnd, StoredKeySetReport};
+use tandem_protocol::types::{Configuration, Epoch, Expiry, Key, KeySet, Op, ReplicationLogEntry};
 
 use super::history::EpochHistory;
 use super::lease::PersistedPromise;
@@ -31,7 +31,7 @@ pub struct RecoveredReplica {
     /// The deduplication table as of the commit point.
     pub dedup: DedupSnapshot,
     /// The log above the commit point, without gaps.
-    pub window: Vec<Rc<Entry>>,
+    pub window: Vec<Rc<ReplicationLogEntry>>,
     /// The TTL table as of the commit point. It is encoded after this struct, so that older rows
     /// can still be decoded.
     #[serde(skip)]
@@ -53,9 +53,9 @@ impl RecoveredReplica {
 
     /// The description of this key set in the server's registration.
     #[must_use]
-    pub fn stored(&self) -> StoredSet {
+    pub fn stored(&self) -> StoredKeySetReport {
         let configuration = self.persistent_state.configuration.clone();
-        StoredSet { set: self.set, configuration, end: self.log_end() }
+        StoredKeySetReport { set: self.set, configuration, end: self.log_end() }
     }
 
     /// Whether the window starts right after the commit point and has no gaps.

@@ -24,7 +24,7 @@ use tandem_protocol::time::Time;
 use tokio::sync::Notify;
 
 /// Performs a state machine's effects.
-pub trait Runtime<M: Machine> {
+pub trait EffectRuntime<M: Machine> {
     /// Performs one effect. Synchronous completions are appended to `inputs`. Asynchronous ones
     /// arrive later through the `DriverHandle`.
     fn perform(&mut self, effect: M::Effect, inputs: &mut VecDeque<M::Input>);
@@ -57,7 +57,7 @@ pub struct Driver<M: Machine, S> {
 /// A shared, single-threaded handle to a driver.
 pub struct DriverHandle<M: Machine, S> {
     driver: Rc<RefCell<Driver<M, S>>>,
-    timer: Rc<Timer>,
+    timer: Rc<DriverTimer>,
 }
 
 impl<M: Machine, S> Clone for DriverHandle<M, S> {
@@ -67,14 +67,14 @@ impl<M: Machine, S> Clone for DriverHandle<M, S> {
 }
 
 /// The state of the timer task, including its next wakeup.
-struct Timer {
+struct DriverTimer {
     armed: Cell<Option<Time>>,
     changed: Notify,
     /// Notified after the machine has handled its due work.
     settled: Notify,
 }
 
-impl<M: Tickable, S: Runtime<M>> Driver<M, S> {
+impl<M: Tickable, S: EffectRuntime<M>> Driver<M, S> {
     /// Handles `input`, and then all synchronous completions of its effects.
     fn process(&mut self, input: M::Input) {
         self.handle(input);
@@ -105,14 +105,14 @@ impl<M: Tickable, S: Runtime<M>> Driver<M, S> {
     }
 }
 
-impl<M: Tickable + 'static, S: Runtime<M> + 'static> DriverHandle<M, S> {
+impl<M: Tickable + 'static, S: EffectRuntime<M> + 'static> DriverHandle<M, S> {
     /// Creates a driver for `machine`. The caller must also spawn `run_timer`.
     pub fn new(machine: M, runtime: S) -> DriverHandle<M, S> {
         let (inputs, effects, now) = (VecDeque::new(), Vec::new(), clock::now());
         let driver = Driver { machine, runtime, inputs, effects, now };
         DriverHandle {
             driver: Rc::new(RefCell::new(driver)),
-            timer: Rc::new(Timer {
+            timer: Rc::new(DriverTimer {
                 armed: Cell::new(None),
                 changed: Notify::new(),
                 settled: Notify::new(),

@@ -89,7 +89,7 @@ pub struct TlsIdentity {
 }
 
 impl TlsIdentity {
-    fn contents(&self) -> Contents {
+    fn contents(&self) -> TlsFileContents {
         [&self.certificate, &self.key].map(|path| fs::read(path).ok())
     }
 
@@ -111,28 +111,31 @@ impl TlsIdentity {
 }
 
 /// The bytes of the certificate file and the key file. Modification times would miss `cp -p`.
-type Contents = [Option<Vec<u8>>; 2];
+type TlsFileContents = [Option<Vec<u8>>; 2];
 
 /// A TLS acceptor that reloads its files when they change, and keeps the last valid pair.
-pub struct ReloadingAcceptor {
+pub struct ReloadingTlsAcceptor {
     identity: TlsIdentity,
-    loaded: RefCell<Loaded>,
+    loaded: RefCell<LoadedTlsAcceptor>,
 }
 
-struct Loaded {
-    contents: Contents,
+struct LoadedTlsAcceptor {
+    contents: TlsFileContents,
     acceptor: TlsAcceptor,
     /// The last logged reason why newer files are not used.
     warned: Option<String>,
 }
 
-impl ReloadingAcceptor {
+impl ReloadingTlsAcceptor {
     /// # Errors
     /// A file is unreadable, or the key does not match the certificate.
-    pub fn new(identity: TlsIdentity) -> Result<ReloadingAcceptor, String> {
-        let loaded =
-            Loaded { contents: identity.contents(), acceptor: identity.load()?, warned: None };
-        Ok(ReloadingAcceptor { identity, loaded: RefCell::new(loaded) })
+    pub fn new(identity: TlsIdentity) -> Result<ReloadingTlsAcceptor, String> {
+        let loaded = LoadedTlsAcceptor {
+            contents: identity.contents(),
+            acceptor: identity.load()?,
+            warned: None,
+        };
+        Ok(ReloadingTlsAcceptor { identity, loaded: RefCell::new(loaded) })
     }
 
     /// Performs the TLS handshake.
@@ -150,7 +153,7 @@ impl ReloadingAcceptor {
             match self.identity.load() {
                 Ok(acceptor) => {
                     tracing::info!("reloaded the [metrics] certificate");
-                    *loaded = Loaded { contents, acceptor, warned: None };
+                    *loaded = LoadedTlsAcceptor { contents, acceptor, warned: None };
                 }
                 // A renewal may have replaced only one file so far. The next connection retries.
                 Err(error) if loaded.warned.as_ref() != Some(&error) => {
@@ -191,7 +194,7 @@ mod tests {
         write(&certificate, old.cert.pem());
         write(&key, old.signing_key.serialize_pem());
         let identity = TlsIdentity { certificate: certificate.clone(), key: key.clone() };
-        let acceptor = ReloadingAcceptor::new(identity).expect("a matching pair");
+        let acceptor = ReloadingTlsAcceptor::new(identity).expect("a matching pair");
         let first = acceptor.acceptor();
         let is_first = || Arc::ptr_eq(acceptor.acceptor().config(), first.config());
 

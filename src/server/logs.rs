@@ -35,12 +35,12 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 const WRITE_RETRY: Duration = Duration::from_millis(10);
 
 /// The queue, created on first use. It contains `None` if the writer thread failed to start.
-static LINES: OnceLock<Option<SyncSender<LogCommand>>> = OnceLock::new();
+static LINES: OnceLock<Option<SyncSender<LoggerMessage>>> = OnceLock::new();
 
 /// The number of lines dropped since the last report of dropped lines.
 static DROPPED: AtomicU64 = AtomicU64::new(0);
 
-enum LogCommand {
+enum LoggerMessage {
     Line(Vec<u8>),
     /// Acknowledged once all earlier lines have been written or dropped.
     Flush(SyncSender<()>),
@@ -105,7 +105,7 @@ pub fn start_logs() {
     });
     let logs = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(|| QueueWriter)
+        .with_writer(|| NonBlockingLogger)
         // This would panic if standard error cannot be written.
         .log_internal_errors(false)
         .with_ansi(io::IsTerminal::is_terminal(&io::stderr()))
@@ -186,7 +186,7 @@ pub fn print_stderr(message: impl Display) {
         format!("{message}\n")
     };
     // If standard error cannot be written, the line is lost.
-    let _ = QueueWriter.write_all(line.as_bytes());
+    let _ = NonBlockingLogger.write_all(line.as_bytes());
 }
 
 /// Waits up to `FLUSH_TIMEOUT` for the queued lines to be written.
@@ -194,7 +194,7 @@ pub fn finish_logs() {
     summary::flush();
     let Some(Some(lines)) = LINES.get() else { return };
     let (written, mark) = sync_channel(1);
-    if lines.try_send(LogCommand::Flush(written)).is_ok() {
+    if lines.try_send(LoggerMessage::Flush(written)).is_ok() {
         // The process exits even if this times out.
         let _ = mark.recv_timeout(FLUSH_TIMEOUT);
     }
@@ -219,12 +219,12 @@ fn on_panic(panic: &PanicHookInfo<'_>) {
 }
 
 /// Enqueues complete lines without blocking.
-struct QueueWriter;
+struct NonBlockingLogger;
 
-impl Write for QueueWriter {
+impl Write for NonBlockingLogger {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let Some(lines) = LINES.get_or_init(start_writer) else { return io::stderr().write(line) };
-        if lines.try_send(LogCommand::Line(line.to_vec())).is_err() {
+        if lines.try_send(LoggerMessage::Line(line.to_vec())).is_err() {
             DROPPED.fetch_add(1, Ordering::Relaxed);
         }
         Ok(line.len())
@@ -235,24 +235,24 @@ impl Write for QueueWriter {
     }
 }
 
-fn start_writer() -> Option<SyncSender<LogCommand>> {
+fn start_writer() -> Option<SyncSender<LoggerMessage>> {
     let (lines, entries) = sync_channel(LINES_MAX);
     let thread = std::thread::Builder::new().name("logs".to_owned());
     thread.spawn(|| write_all(entries)).ok().map(|_| lines)
 }
 
 /// The writer thread, which runs until the process exits.
-fn write_all(entries: Receiver<LogCommand>) {
+fn write_all(entries: Receiver<LoggerMessage>) {
     for entry in entries {
         match entry {
-            LogCommand::Line(line) => {
+            LoggerMessage::Line(line) => {
                 report_dropped();
                 if write(&line).is_err() {
                     DROPPED.fetch_add(1, Ordering::Relaxed);
                 }
             }
             // The process may have stopped waiting for this.
-            LogCommand::Flush(written) => drop(written.try_send(())),
+            LoggerMessage::Flush(written) => drop(written.try_send(())),
         }
     }
 }

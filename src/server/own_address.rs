@@ -22,7 +22,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The hosts outside the loopback network, according to `cluster.toml`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum OtherHosts {
+enum RouteToOtherHosts {
     /// Every process is at a loopback address.
     None,
     /// Some host is unresolvable or has no route at the moment.
@@ -32,15 +32,15 @@ enum OtherHosts {
 }
 
 /// Resolves the addresses of one process.
-pub(super) struct OwnAddresses<'a> {
+pub(super) struct OwnAddressResolver<'a> {
     config: &'a ClusterConfig,
     /// Only needed, and only looked up, if a name resolves to a loopback address.
-    others: OnceCell<OtherHosts>,
+    others: OnceCell<RouteToOtherHosts>,
 }
 
-impl OwnAddresses<'_> {
-    pub(super) fn new(config: &ClusterConfig) -> OwnAddresses<'_> {
-        OwnAddresses { config, others: OnceCell::new() }
+impl OwnAddressResolver<'_> {
+    pub(super) fn new(config: &ClusterConfig) -> OwnAddressResolver<'_> {
+        OwnAddressResolver { config, others: OnceCell::new() }
     }
 
     /// The socket address to bind for `address`.
@@ -53,9 +53,9 @@ impl OwnAddresses<'_> {
             return Ok(first);
         }
         let any = match self.others() {
-            OtherHosts::None => return Ok(first),
-            OtherHosts::Via(source) if source.is_ipv6() => wildcard(source),
-            OtherHosts::Via(_) | OtherHosts::Unreachable => wildcard(first.ip()),
+            RouteToOtherHosts::None => return Ok(first),
+            RouteToOtherHosts::Via(source) if source.is_ipv6() => wildcard(source),
+            RouteToOtherHosts::Via(_) | RouteToOtherHosts::Unreachable => wildcard(first.ip()),
         };
         let any = SocketAddr::new(any, first.port());
         tracing::info!(
@@ -80,9 +80,9 @@ impl OwnAddresses<'_> {
         }
         let bound = Some(listen.ip()).filter(|it| !it.is_unspecified());
         let ip = match (bound, self.others()) {
-            (Some(ip), _) | (None, OtherHosts::Via(ip)) => ip,
-            (None, OtherHosts::None) => return Ok(first),
-            (None, OtherHosts::Unreachable) => {
+            (Some(ip), _) | (None, RouteToOtherHosts::Via(ip)) => ip,
+            (None, RouteToOtherHosts::None) => return Ok(first),
+            (None, RouteToOtherHosts::Unreachable) => {
                 tracing::warn!(
                     "{address} resolves to {} here, and no other host of the cluster is reachable: \
                      only peers and clients whose cluster.toml lists this name can connect",
@@ -95,37 +95,37 @@ impl OwnAddresses<'_> {
         Ok(SocketAddr::new(ip, first.port()))
     }
 
-    fn others(&self) -> OtherHosts {
+    fn others(&self) -> RouteToOtherHosts {
         *self.others.get_or_init(|| other_hosts(self.config))
     }
 }
 
 /// Finds the route to the first host that is not on the loopback network, metaservers first.
-fn other_hosts(config: &ClusterConfig) -> OtherHosts {
+fn other_hosts(config: &ClusterConfig) -> RouteToOtherHosts {
     let addresses = config.addresses();
     let standbys = config.standbys().iter().map(|it| &it.addresses.advertise);
     let servers = addresses.servers.values().flat_map(|it| &it.advertise);
     let deadline = clock::now() + RESOLVE_TIMEOUT;
     let mut seen = BTreeSet::new();
-    let mut others = OtherHosts::None;
+    let mut others = RouteToOtherHosts::None;
     for address in std::iter::once(&addresses.meta.advertise).chain(standbys).chain(servers) {
         if !seen.insert(address.at(0)) {
             continue;
         }
         if clock::now() >= deadline {
-            return OtherHosts::Unreachable;
+            return RouteToOtherHosts::Unreachable;
         }
         let Ok(found) = address.to_string().to_socket_addrs() else {
-            others = OtherHosts::Unreachable;
+            others = RouteToOtherHosts::Unreachable;
             continue;
         };
         let mut remote: Vec<SocketAddr> = found.filter(|it| !it.ip().is_loopback()).collect();
         remote.sort_by_key(SocketAddr::is_ipv6);
         if let Some(source) = remote.iter().find_map(|&it| source_towards(it)) {
-            return OtherHosts::Via(source);
+            return RouteToOtherHosts::Via(source);
         }
         if !remote.is_empty() {
-            others = OtherHosts::Unreachable;
+            others = RouteToOtherHosts::Unreachable;
         }
     }
     others

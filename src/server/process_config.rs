@@ -11,12 +11,12 @@ use anyhow::{Context as _, Result, ensure};
 use tandem_config::{Address, ClusterConfig, CredentialFiles, MetaConfig, ServerConfig};
 use tandem_protocol::types::ServerId;
 
-use super::own_address::{OwnAddresses, look_up};
+use super::own_address::{OwnAddressResolver, look_up};
 use crate::https::TlsIdentity;
 
 /// Settings from flags or the environment that override `cluster.toml`.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Overrides {
+pub struct ConfigOverrides {
     /// The advertised addresses: one per worker, or a single host for all workers.
     pub advertise: Vec<String>,
     pub state: Option<PathBuf>,
@@ -30,7 +30,7 @@ pub struct Overrides {
 pub fn for_metaserver(
     config: &ClusterConfig,
     id: Option<u16>,
-    overrides: &Overrides,
+    overrides: &ConfigOverrides,
 ) -> Result<ClusterConfig> {
     let standby = config.standbys().iter().find(|it| Some(it.id) == id);
     ensure!(
@@ -44,7 +44,7 @@ pub fn for_metaserver(
         None => (&config.addresses().meta, config.meta()),
     };
     let config = config.with_metrics(metrics(config, 0)?);
-    let resolver = OwnAddresses::new(&config);
+    let resolver = OwnAddressResolver::new(&config);
     Ok(config.with_meta(MetaConfig {
         listen: resolver.listen(&addresses.listen)?,
         client_listen: resolver.listen(&addresses.client_listen)?,
@@ -61,7 +61,7 @@ pub fn for_metaserver(
 pub fn for_server(
     config: &ClusterConfig,
     id: ServerId,
-    overrides: &Overrides,
+    overrides: &ConfigOverrides,
 ) -> Result<ClusterConfig> {
     let (Some(server), Some(addresses)) = (config.server(id), config.addresses().servers.get(&id))
     else {
@@ -69,7 +69,7 @@ pub fn for_server(
     };
     let advertise = advertised(&overrides.advertise, &addresses.advertise)?;
     let config = config.with_metrics(metrics(config, id.0)?);
-    let resolver = OwnAddresses::new(&config);
+    let resolver = OwnAddressResolver::new(&config);
     let workers = addresses.workers.iter().map(|it| resolver.listen(it));
     let workers = workers.collect::<Result<Vec<_>>>()?;
     let advertise = advertise.iter().zip(&workers).map(|(it, &at)| resolver.advertise(it, at));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use tandem_config::ClusterConfig;
-use tandem_net::Credentials;
+use tandem_net::TlsCredentials;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::types::ServerId;
 
@@ -21,7 +21,11 @@ const RETRY: Duration = Duration::from_millis(500);
 
 /// Runs a metaserver until it is stopped.
 #[must_use]
-pub fn metaserver(path: &Path, id: Option<u16>, overrides: &process_config::Overrides) -> Exit {
+pub fn metaserver(
+    path: &Path,
+    id: Option<u16>,
+    overrides: &process_config::ConfigOverrides,
+) -> Exit {
     let run = |config: &ClusterConfig| {
         meta::run(&process_config::for_metaserver(config, id, overrides)?, id)
             .map(|()| Exit::Success)
@@ -50,7 +54,7 @@ pub fn metaserver(path: &Path, id: Option<u16>, overrides: &process_config::Over
 
 /// Runs a server until it is stopped.
 #[must_use]
-pub fn server(path: &Path, id: ServerId, overrides: &process_config::Overrides) -> Exit {
+pub fn server(path: &Path, id: ServerId, overrides: &process_config::ConfigOverrides) -> Exit {
     let run = |config: &ClusterConfig| {
         server::run(&process_config::for_server(config, id, overrides)?, id).map(|()| Exit::Success)
     };
@@ -100,7 +104,7 @@ fn run_logged(
 /// A running process tolerates a half-finished certificate renewal, but a new one cannot start.
 fn check_credentials(config: &ClusterConfig, identity: &Identity) -> Result<()> {
     let files = config.credential_files(identity);
-    Credentials::load(&config.ca_file(), &files.certificate, &files.key)?;
+    TlsCredentials::load(&config.ca_file(), &files.certificate, &files.key)?;
     Ok(())
 }
 

@@ -29,34 +29,34 @@ const LINES_MAX: usize = 256;
 /// A line lists at most this many ranges. Its count is always exact.
 const RANGES_MAX: usize = 32;
 
-static PENDING: Mutex<PendingSummary> =
-    Mutex::new(PendingSummary { lines: Vec::new(), timers: [false; 2] });
+static PENDING: Mutex<PendingLogSummary> =
+    Mutex::new(PendingLogSummary { lines: Vec::new(), timers: [false; 2] });
 
 #[derive(Debug, Default)]
-struct PendingSummary {
+struct PendingLogSummary {
     /// In the order of their first events.
-    lines: Vec<SummaryLine>,
+    lines: Vec<LogSummaryLine>,
     /// Whether a thread is waiting to log `lines`, after `WINDOW` and after `URGENT_WINDOW`.
     timers: [bool; 2],
 }
 
 #[derive(Debug)]
-struct SummaryLine {
+struct LogSummaryLine {
     level: Level,
     message: String,
     sets: BTreeSet<KeySet>,
 }
 
-impl PendingSummary {
+impl PendingLogSummary {
     fn add(&mut self, level: Level, set: KeySet, message: String) {
         match self.lines.iter_mut().find(|line| line.message == message) {
             Some(line) => line.sets.extend([set]),
-            None => self.lines.push(SummaryLine { level, message, sets: [set].into() }),
+            None => self.lines.push(LogSummaryLine { level, message, sets: [set].into() }),
         }
     }
 }
 
-impl SummaryLine {
+impl LogSummaryLine {
     fn log(&self) {
         let (message, count, sets) = (&self.message, self.sets.len(), ranges(&self.sets));
         match self.level {
@@ -94,10 +94,10 @@ pub fn record(level: Level, set: KeySet, message: String, details: Arguments<'_>
 pub fn flush() {
     // The lock is released before logging, because the panic hook also calls this function.
     let lines = std::mem::take(&mut pending().lines);
-    lines.iter().for_each(SummaryLine::log);
+    lines.iter().for_each(LogSummaryLine::log);
 }
 
-fn pending() -> MutexGuard<'static, PendingSummary> {
+fn pending() -> MutexGuard<'static, PendingLogSummary> {
     PENDING.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -129,12 +129,12 @@ mod tests {
 
     #[test]
     fn events_with_the_same_message_share_a_line() {
-        let mut summary = PendingSummary::default();
+        let mut summary = PendingLogSummary::default();
         for set in [12, 1, 0, 3, 2, 8, 1, u16::MAX] {
             summary.add(Level::INFO, KeySet(set), "removed s1.1".to_owned());
             summary.add(Level::INFO, KeySet(set % 2), "promoted s2.1".to_owned());
         }
-        let show = |line: &SummaryLine| {
+        let show = |line: &LogSummaryLine| {
             format!("{} {} {}", line.message, line.sets.len(), ranges(&line.sets))
         };
         let lines: Vec<String> = summary.lines.iter().map(show).collect();

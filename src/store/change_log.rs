@@ -13,7 +13,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use tandem_protocol::types::{Changes, Op, Record, Revision, Value};
+use tandem_protocol::types::{ChangedKeys, Op, Record, Revision, Value};
 
 /// The size limit of one key set's change log, in bytes of keys and length prefixes.
 pub const CHANGE_LOG_BYTES_MAX: usize = 128 << 10;
@@ -36,7 +36,7 @@ pub struct ChangeLog {
     /// The log contains all changes after this op, up to `newest`.
     known_from: Op,
     newest: Op,
-    blocks: VecDeque<KeyBlock>,
+    blocks: VecDeque<ChangeLogBlock>,
     /// Bytes in all blocks.
     bytes: usize,
     bytes_max: usize,
@@ -44,7 +44,7 @@ pub struct ChangeLog {
 
 /// Keys of consecutive writes.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-struct KeyBlock {
+struct ChangeLogBlock {
     /// The op of the last key.
     last: Op,
     count: u64,
@@ -52,7 +52,7 @@ struct KeyBlock {
     keys: Vec<u8>,
 }
 
-impl KeyBlock {
+impl ChangeLogBlock {
     /// The keys with their ops.
     fn keys(&self) -> impl Iterator<Item = (Op, &[u8])> {
         let mut rest = &self.keys[..];
@@ -93,7 +93,7 @@ impl ChangeLog {
         if bytes > self.bytes_max {
             return self.restart(op);
         }
-        let fits = |block: &KeyBlock| block.keys.len() + bytes <= self.bytes_max / BLOCKS;
+        let fits = |block: &ChangeLogBlock| block.keys.len() + bytes <= self.bytes_max / BLOCKS;
         if !self.blocks.back().is_some_and(fits) {
             let block = self.next_block(bytes);
             self.blocks.push_back(block);
@@ -114,8 +114,8 @@ impl ChangeLog {
 
     /// Returns an empty block. Evicts the oldest blocks until `bytes` more fit, and reuses the last
     /// evicted block's memory.
-    fn next_block(&mut self, bytes: usize) -> KeyBlock {
-        let mut free = KeyBlock::default();
+    fn next_block(&mut self, bytes: usize) -> ChangeLogBlock {
+        let mut free = ChangeLogBlock::default();
         while self.bytes + bytes.max(self.bytes_max / BLOCKS) > self.bytes_max
             && let Some(oldest) = self.blocks.pop_front()
         {
@@ -147,7 +147,7 @@ impl ChangeLog {
             return None;
         }
         let blocks = self.blocks.iter().skip_while(move |block| block.last <= after);
-        let keys = blocks.flat_map(KeyBlock::keys).skip_while(move |&(op, _)| op <= after);
+        let keys = blocks.flat_map(ChangeLogBlock::keys).skip_while(move |&(op, _)| op <= after);
         Some(keys.take_while(move |&(op, _)| op <= through))
     }
 
@@ -165,9 +165,9 @@ impl ChangeLog {
         items_max: u32,
         bytes_max: u32,
         mut read: impl FnMut(&[u8]) -> Result<Option<(Value, Revision)>, E>,
-    ) -> Result<Option<Changes>, E> {
+    ) -> Result<Option<ChangedKeys>, E> {
         let Some(changed) = self.changed(after, through) else { return Ok(None) };
-        let mut changes = Changes { through, ..Changes::default() };
+        let mut changes = ChangedKeys { through, ..ChangedKeys::default() };
         let mut seen: BTreeSet<&[u8]> = BTreeSet::new();
         let (mut bytes, mut largest) = (0_u64, 0);
         for (op, key) in changed {
@@ -217,7 +217,7 @@ mod tests {
 
     use super::*;
 
-    fn ask(change_log: &ChangeLog, after: u64, through: u64, items: u32) -> Option<Changes> {
+    fn ask(change_log: &ChangeLog, after: u64, through: u64, items: u32) -> Option<ChangedKeys> {
         let none = |_: &[u8]| Ok::<_, Infallible>(None);
         change_log.changes(Op(after), Op(through), items, u32::MAX, none).unwrap_or_default()
     }

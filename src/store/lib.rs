@@ -27,7 +27,7 @@ pub fn detach_value(value: &Value) -> Value {
 
 /// A page of a range read.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-pub struct Page {
+pub struct RangeReadPage {
     /// The records, in key order.
     pub records: Vec<Record>,
     /// The last key that this page covers, if the range may continue. `None` if the range is

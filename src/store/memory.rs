@@ -29,13 +29,14 @@ use bytes::Bytes;
 use hashbrown::HashTable;
 use tandem_protocol::space::DataSize;
 use tandem_protocol::types::{
-    Changes, Entry, Key, KeyChange, KeySet, LossEpoch, Op, Record, Revision, Value,
+    ChangedKeys, Key, KeyChange, KeySet, LossEpoch, Op, Record, ReplicationLogEntry, Revision,
+    Value,
 };
-use tandem_replication::effect::{PageSize, StoreEffect, StoreRead, WorkerInput};
+use tandem_replication::effect::{PageLimits, StoreEffect, StoreRead, WorkerInput};
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::sorted_index::{SlotKeys, SortedIndex};
-use super::{ChunkRange, Page, detach_value};
+use self::sorted_index::{SlotKeyLookup, SortedIndex};
+use super::{ChunkRange, RangeReadPage, detach_value};
 use crate::change_log::{CHANGE_LOG_BYTES_MAX, ChangeLog};
 
 /// Longer values are shared with their readers instead of copied.
@@ -44,12 +45,12 @@ const COPIED_BYTES_MAX: usize = 4 << 10;
 /// Records of key sets `0..count`, in memory.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct MemoryEngine {
-    sets: Vec<SetData>,
+    sets: Vec<InMemoryKeySet>,
 }
 
 /// The data of one key set.
 #[derive(Clone, Default)]
-struct SetData {
+struct InMemoryKeySet {
     table: HashTable<u32>,
     index: SortedIndex,
     slots: RecordSlab,
@@ -178,7 +179,7 @@ impl RecordSlab {
     }
 }
 
-impl SlotKeys for RecordSlab {
+impl SlotKeyLookup for RecordSlab {
     fn key(&self, slot: u32) -> &[u8] {
         self.get(slot).key()
     }
@@ -200,7 +201,8 @@ impl MemoryEngine {
     /// As `new`, with a different size limit for each key set's change log.
     #[must_use]
     pub fn with_change_log(count: u16, bytes_max: usize) -> MemoryEngine {
-        let empty = SetData { change_log: ChangeLog::new(bytes_max), ..SetData::default() };
+        let empty =
+            InMemoryKeySet { change_log: ChangeLog::new(bytes_max), ..InMemoryKeySet::default() };
         MemoryEngine { sets: vec![empty; usize::from(count)] }
     }
 
@@ -225,11 +227,11 @@ impl MemoryEngine {
         black_box(located.iter().map(body).fold(0, u8::wrapping_add));
     }
 
-    fn contents(&self, set: KeySet) -> &SetData {
+    fn contents(&self, set: KeySet) -> &InMemoryKeySet {
         &self.sets[usize::from(set.0)]
     }
 
-    fn contents_mut(&mut self, set: KeySet) -> &mut SetData {
+    fn contents_mut(&mut self, set: KeySet) -> &mut InMemoryKeySet {
         &mut self.sets[usize::from(set.0)]
     }
 }
@@ -246,7 +248,8 @@ impl MemoryEngine {
                 WorkerInput::ReadDone { set, token, key, found }
             }
             StoreRead::Range { set, token, prefix, after, size } => {
-                let Page { records, through } = self.range(set, &prefix, after.as_deref(), size);
+                let RangeReadPage { records, through } =
+                    self.range(set, &prefix, after.as_deref(), size);
                 WorkerInput::RangeDone { set, token, records, through }
             }
             StoreRead::Changes { set, token, span, items_max, bytes_max } => {
@@ -302,12 +305,18 @@ impl MemoryEngine {
     /// page but the last has at least one record, unless the engine had to skip too many
     /// tombstones.
     #[must_use]
-    pub fn range(&self, set: KeySet, prefix: &[u8], after: Option<&[u8]>, size: PageSize) -> Page {
+    pub fn range(
+        &self,
+        set: KeySet,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        size: PageLimits,
+    ) -> RangeReadPage {
         let from = match after {
             Some(after) if after >= prefix => Bound::Excluded(after),
             Some(_) | None => Bound::Included(prefix),
         };
-        let mut page = Page::default();
+        let mut page = RangeReadPage::default();
         let mut bytes = 0;
         let found = self.contents(set).from(from);
         for stored in found.take_while(|stored| stored.key().starts_with(prefix)) {
@@ -338,7 +347,7 @@ impl MemoryEngine {
         span: (Op, Op),
         items_max: u32,
         bytes_max: u32,
-    ) -> Option<Changes> {
+    ) -> Option<ChangedKeys> {
         let read = |key: &[u8]| Ok::<_, Infallible>(self.get(set, key));
         let Ok(changes) =
             self.contents(set).change_log.changes(span.0, span.1, items_max, bytes_max, read);
@@ -350,7 +359,13 @@ impl MemoryEngine {
     /// A learner sets `keep_tombstone` while a copy runs. A delete then leaves a tombstone with its
     /// revision, and an entry that is not newer than the key's record or tombstone changes nothing.
     /// Without `keep_tombstone` the entry is always applied.
-    pub fn apply(&mut self, set: KeySet, revision: Revision, entry: &Entry, keep_tombstone: bool) {
+    pub fn apply(
+        &mut self,
+        set: KeySet,
+        revision: Revision,
+        entry: &ReplicationLogEntry,
+        keep_tombstone: bool,
+    ) {
         let contents = self.contents_mut(set);
         contents.change_log.push(revision.op, entry.changes().map(|it| &it.key[..]));
         for KeyChange { key, value, .. } in entry.changes() {
@@ -426,7 +441,7 @@ impl MemoryEngine {
         let contents = self.contents_mut(set);
         contents.change_log.restart(at);
         let change_log = std::mem::take(&mut contents.change_log);
-        *contents = SetData { change_log, ..SetData::default() };
+        *contents = InMemoryKeySet { change_log, ..InMemoryKeySet::default() };
     }
 
     /// Drops the log of `set` and keeps its records; the log then starts after `at`.
@@ -447,7 +462,7 @@ impl MemoryEngine {
     }
 }
 
-impl SetData {
+impl InMemoryKeySet {
     fn find(&self, key: &[u8]) -> Option<&StoredRecord> {
         let is_it = |&slot: &u32| self.slots.get(slot).key() == key;
         self.table.find(hash(key), is_it).map(|&slot| self.slots.get(slot))
@@ -525,17 +540,17 @@ impl SetData {
     }
 }
 
-impl PartialEq for SetData {
-    fn eq(&self, other: &SetData) -> bool {
+impl PartialEq for InMemoryKeySet {
+    fn eq(&self, other: &InMemoryKeySet) -> bool {
         self.stats == other.stats
             && self.tombstones == other.tombstones
             && self.stored().eq(other.stored())
     }
 }
 
-impl Eq for SetData {}
+impl Eq for InMemoryKeySet {}
 
-impl Hash for SetData {
+impl Hash for InMemoryKeySet {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.stats.hash(state);
         self.tombstones.hash(state);
@@ -543,7 +558,7 @@ impl Hash for SetData {
     }
 }
 
-impl fmt::Debug for SetData {
+impl fmt::Debug for InMemoryKeySet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.stored()).entries(&self.tombstones).finish()
     }

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use tandem_protocol::message::DedupSnapshot;
-use tandem_protocol::types::{Entry, Epoch, Expiry, Key, KeySet, Op, Revision};
+use tandem_protocol::types::{Epoch, Expiry, Key, KeySet, Op, ReplicationLogEntry, Revision};
 use tandem_replication::dedup::DedupTable;
-use tandem_replication::expiries::Expiries;
+use tandem_replication::expiries::ExpiryIndex;
 use tandem_replication::history::EpochHistory;
 use tandem_replication::recovered_replica::{PersistentState, RecoveredReplica};
 
@@ -21,17 +21,17 @@ pub struct StoredReplica {
     committed: Op,
     committed_epoch: Epoch,
     dedup: DedupTable,
-    expiries: Expiries,
+    expiries: ExpiryIndex,
     history: EpochHistory,
     /// Entries above the commit point.
-    log: BTreeMap<Op, Rc<Entry>>,
+    log: BTreeMap<Op, Rc<ReplicationLogEntry>>,
 }
 
 impl StoredReplica {
     /// Restores the state that `recovered_replica` exported.
     #[must_use]
     pub fn from_recovered(recovered_replica: RecoveredReplica) -> StoredReplica {
-        let expiries = Expiries::from_snapshot(&recovered_replica.expiries);
+        let expiries = ExpiryIndex::from_snapshot(&recovered_replica.expiries);
         StoredReplica {
             expiries,
             history: recovered_replica.history,
@@ -44,7 +44,7 @@ impl StoredReplica {
     }
 
     /// Appends entries to the log, replacing any entries from the first one's op onwards.
-    pub fn append(&mut self, entries: Vec<Rc<Entry>>) {
+    pub fn append(&mut self, entries: Vec<Rc<ReplicationLogEntry>>) {
         if let Some(first) = entries.first() {
             self.log.split_off(&first.op);
         }
@@ -57,7 +57,12 @@ impl StoredReplica {
     }
 
     /// Commits the entry at `revision`.
-    pub fn commit(&mut self, entry: &Entry, revision: Revision, dedup_records_max: usize) {
+    pub fn commit(
+        &mut self,
+        entry: &ReplicationLogEntry,
+        revision: Revision,
+        dedup_records_max: usize,
+    ) {
         self.dedup.record(entry, revision.loss_epoch, dedup_records_max);
         self.expiries.record(entry);
         self.history.record(entry.id());
@@ -92,7 +97,7 @@ impl StoredReplica {
 
     /// The log entry for `op`, if it is above the commit point.
     #[must_use]
-    pub fn entry(&self, op: Op) -> Option<&Rc<Entry>> {
+    pub fn entry(&self, op: Op) -> Option<&Rc<ReplicationLogEntry>> {
         self.log.get(&op)
     }
 
@@ -107,7 +112,7 @@ impl StoredReplica {
     }
 
     /// The log above the commit point.
-    pub fn log(&self) -> impl DoubleEndedIterator<Item = &Rc<Entry>> {
+    pub fn log(&self) -> impl DoubleEndedIterator<Item = &Rc<ReplicationLogEntry>> {
         self.log.values()
     }
 

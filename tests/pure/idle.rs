@@ -2,7 +2,7 @@
 //! Method: count steps and measure virtual time in simulated worlds without random faults.
 
 use tandem_protocol::message::{Command, Reply};
-use tandem_protocol::session::Outcome;
+use tandem_protocol::session::SessionCallOutcome;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, ServerId};
 use tandem_sim::invariants::healed;
@@ -36,7 +36,7 @@ fn execute(world: &mut World, operation: Command) -> Reply {
     let operation = world.submit(client, operation, LONG);
     world.run(Span::from_millis(10));
     match world.clients[&client].running.outcomes.get(&operation) {
-        Some(Outcome::Done(answer)) => answer.clone(),
+        Some(SessionCallOutcome::Done(answer)) => answer.clone(),
         other => panic!("{other:?}"),
     }
 }

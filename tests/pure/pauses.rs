@@ -5,7 +5,7 @@
 //! The world's virtual clock measures each write.
 
 use tandem_protocol::message::Command;
-use tandem_protocol::session::Outcome;
+use tandem_protocol::session::SessionCallOutcome;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, ServerId, Value};
 use tandem_sim::clients::workload::key_in;
@@ -32,7 +32,7 @@ fn write(world: &mut World, client: ClientId, set: KeySet) -> Span {
         running.outcomes.get(&operation).cloned()
     };
     world.run_until(TIMEOUT, |world| known(world).is_some());
-    assert!(matches!(known(world), Some(Outcome::Done(_))), "{:?}", known(world));
+    assert!(matches!(known(world), Some(SessionCallOutcome::Done(_))), "{:?}", known(world));
     world.now().since(started)
 }
 

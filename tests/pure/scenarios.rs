@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 
 use tandem_protocol::message::{Command, Expect, Reply};
 use tandem_protocol::records::RecoveryStep;
-use tandem_protocol::session::{Failure, Outcome};
+use tandem_protocol::session::{NotDoneReason, SessionCallOutcome};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, Key, KeySet, ServerId, Value, Written};
 use tandem_sim::clients::workload::key_in;
@@ -77,9 +77,9 @@ fn notation(set: KeySet, configuration: &Configuration) -> String {
     format!("{set} {epoch} {{{primary},[{}]}}", secondaries.join(","))
 }
 
-fn outcome(outcome: &Outcome) -> String {
+fn outcome(outcome: &SessionCallOutcome) -> String {
     match outcome {
-        Outcome::Done(answer) => match answer {
+        SessionCallOutcome::Done(answer) => match answer {
             Reply::Found { value, .. } => String::from_utf8_lossy(value).into_owned(),
             Reply::Absent { .. } => "absent".to_owned(),
             Reply::Written { written, .. } => match written {
@@ -90,13 +90,13 @@ fn outcome(outcome: &Outcome) -> String {
             Reply::Mismatch { .. } => "mismatch".to_owned(),
             other => format!("{other:?}"),
         },
-        Outcome::NotDone(Failure::Refused(refusal)) => {
+        SessionCallOutcome::NotDone(NotDoneReason::Refused(refusal)) => {
             let words = format!("{refusal:?}");
             let name = words.split([' ', '{']).next().unwrap_or_default();
             format!("refused {name}")
         }
-        Outcome::NotDone(_) => "not done".to_owned(),
-        Outcome::Unknown(_) => "unknown".to_owned(),
+        SessionCallOutcome::NotDone(_) => "not done".to_owned(),
+        SessionCallOutcome::Unknown(_) => "unknown".to_owned(),
     }
 }
 

@@ -22,7 +22,7 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::version::TLS13;
 use tandem_local::CLIENT;
 use tandem_net::ALPN;
-use tandem_net::memory::{LocalRuntime, Network};
+use tandem_net::memory::{InMemoryNetwork, LocalRuntime};
 use tandem_protocol::identity::{Identity, NODE_NAME};
 use tandem_protocol::message::{HelloAck, Refusal, Reply};
 use tandem_protocol::types::ServerId;
@@ -168,7 +168,7 @@ async fn hostile_server(world: Rc<World>, id: ServerId, broken: Rc<Cell<usize>>)
             let Ok(connection) = incoming.await else { return };
             let Ok((mut send, mut recv)) = connection.accept_bi().await else { return };
             let mut received = BytesMut::new();
-            let decoder = wire::Decoder::new(Limits::default());
+            let decoder = wire::FrameDecoder::new(Limits::default());
             let hello = loop {
                 if let Ok(Some(frame)) = decoder.next(&mut received) {
                     break wire::decode_hello(&frame).expect("an honest dialler");

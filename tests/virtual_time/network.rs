@@ -12,7 +12,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
-use tandem_net::memory::{Network, Port};
+use tandem_net::memory::{InMemoryNetwork, InMemorySocket};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tandem_sim::Node;
@@ -88,7 +88,7 @@ impl Trace {
 
 /// A port, and the node that it belongs to.
 struct Bound {
-    port: Weak<Port>,
+    port: Weak<InMemorySocket>,
     node: Node,
 }
 
@@ -266,7 +266,7 @@ impl Net {
 
 impl State {
     /// The public address of `port`, and its node; none if its process has exited.
-    fn seen_at(&self, port: &Port) -> Option<(SocketAddr, Node)> {
+    fn seen_at(&self, port: &InMemorySocket) -> Option<(SocketAddr, Node)> {
         let bound_at = port.address();
         let seen = *self.moved.get(&bound_at).unwrap_or(&bound_at);
         let bound = self.ports.get(&seen)?;
@@ -284,8 +284,8 @@ impl State {
     }
 }
 
-impl Network for Net {
-    fn bind(self: Arc<Self>, address: SocketAddr) -> io::Result<Arc<Port>> {
+impl InMemoryNetwork for Net {
+    fn bind(self: Arc<Self>, address: SocketAddr) -> io::Result<Arc<InMemorySocket>> {
         let mut state = self.state();
         let mut bound = address;
         if address.ip().is_unspecified() {
@@ -302,7 +302,7 @@ impl Network for Net {
         for chunk in seed.chunks_mut(8) {
             chunk.copy_from_slice(&state.rng.next_u64().to_le_bytes());
         }
-        let port = Arc::new(Port::new(bound, seed, self.clone()));
+        let port = Arc::new(InMemorySocket::new(bound, seed, self.clone()));
         let entry = Bound { port: Arc::downgrade(&port), node: state.running };
         state.moved.remove(&bound);
         state.ports.insert(bound, entry);
@@ -310,7 +310,7 @@ impl Network for Net {
         Ok(port)
     }
 
-    fn carry(&self, port: &Port, to: SocketAddr, packet: Bytes) {
+    fn carry(&self, port: &InMemorySocket, to: SocketAddr, packet: Bytes) {
         let now = clock::now();
         let mut state = self.state();
         let Some((from, sender)) = state.seen_at(port) else { return };

@@ -19,12 +19,12 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use tandem::client::{Client, ClientOptions};
 use tandem::config::ClusterConfig;
 use tandem_local::{CLIENT, Cluster, ClusterSpec, Hosts};
-use tandem_net::memory::NetworkGuard;
-use tandem_os::clock::{self, VirtualTime};
+use tandem_net::memory::InMemoryNetworkGuard;
+use tandem_os::clock::{self, VirtualClockGuard};
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{ClusterId, Member, ServerId};
-use tandem_server::meta::{StateWriter, WriterEvent};
+use tandem_server::meta::{JournalEvent, JournalThreadHandle};
 use tandem_server::{data as server, meta};
 use tandem_sim::rng::Rng;
 use tandem_sim::storage::meta_disk::MetaDisk;
@@ -111,10 +111,10 @@ pub fn run(settings: Settings, test: impl AsyncFnOnce(Rc<World>)) -> RunResult {
         .expect("a runtime");
     let mut ran = None;
     LocalSet::new().block_on(&runtime, async {
-        let _time = VirtualTime::begin();
+        let _time = VirtualClockGuard::begin();
         let begun = clock::now();
         let net = Net::new(settings.seed, settings.link_profile, settings.keep_trace);
-        let _ground = NetworkGuard::on(net.clone());
+        let _ground = InMemoryNetworkGuard::on(net.clone());
         spawn_local(net.clone().run());
         let world = Rc::new(World::new(net.clone(), settings, &directory.path));
         world.start_meta();
@@ -182,7 +182,7 @@ impl World {
                     let finished = disk
                         .borrow_mut()
                         .finish()
-                        .map(|(number, _)| Ok(WriterEvent::Persisted(number)));
+                        .map(|(number, _)| Ok(JournalEvent::Persisted(number)));
                     // The metaserver that asked may have stopped.
                     finished.map(|number| confirm.send(number));
                 }
@@ -192,7 +192,7 @@ impl World {
                 &config,
                 cluster,
                 records,
-                StateWriter { batches, events: reported },
+                JournalThreadHandle { batches, events: reported },
                 stopped,
             )
             .await

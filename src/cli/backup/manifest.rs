@@ -20,7 +20,7 @@ const FORMAT: u32 = 1;
 
 /// One key set of a backup.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct SetFile {
+pub struct ManifestKeySet {
     pub set: u16,
     pub loss_epoch: u32,
     pub op: u64,
@@ -28,9 +28,9 @@ pub struct SetFile {
     pub bytes: u64,
 }
 
-impl SetFile {
-    pub fn new(set: KeySet, revision: Revision, bytes: u64) -> SetFile {
-        SetFile { set: set.0, loss_epoch: revision.loss_epoch.0, op: revision.op.0, bytes }
+impl ManifestKeySet {
+    pub fn new(set: KeySet, revision: Revision, bytes: u64) -> ManifestKeySet {
+        ManifestKeySet { set: set.0, loss_epoch: revision.loss_epoch.0, op: revision.op.0, bytes }
     }
 
     pub fn revision(&self) -> Revision {
@@ -56,29 +56,29 @@ pub fn is_backup_file(name: &str) -> bool {
 
 /// The contents of `manifest.json`.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub struct Manifest {
+pub struct BackupManifest {
     pub format: u32,
     /// The version of the binary that took the backup.
     pub version: String,
     /// The ID of the source cluster.
     pub cluster: String,
     pub key_sets: u16,
-    pub sets: Vec<SetFile>,
+    pub sets: Vec<ManifestKeySet>,
 }
 
 /// A manifest with its checksum.
 #[derive(Deserialize, Serialize)]
 struct ChecksummedManifest {
-    manifest: Manifest,
+    manifest: BackupManifest,
     xxh3: String,
 }
 
-impl Manifest {
-    pub fn new(cluster: String, mut sets: Vec<SetFile>) -> Manifest {
+impl BackupManifest {
+    pub fn new(cluster: String, mut sets: Vec<ManifestKeySet>) -> BackupManifest {
         sets.sort_by_key(|it| it.set);
         let key_sets = u16::try_from(sets.len()).unwrap_or(u16::MAX);
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        Manifest { format: FORMAT, version, cluster, key_sets, sets }
+        BackupManifest { format: FORMAT, version, cluster, key_sets, sets }
     }
 
     /// The source cluster's mapping of keys to key sets. See `ClusterId::has_tags`.
@@ -112,7 +112,7 @@ impl Manifest {
         above.parent().map_or(Ok(()), |above| File::open(above)?.sync_all())
     }
 
-    pub fn load(directory: &Path) -> Result<Manifest, CommandError> {
+    pub fn load(directory: &Path) -> Result<BackupManifest, CommandError> {
         let path = directory.join(NAME);
         let text = std::fs::read(&path).map_err(|error| {
             let directory = directory.display();

@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use tandem_client::WatchPosition;
-use tandem_protocol::types::{Entry, Key, KeySet, Record, Revision};
+use tandem_protocol::types::{Key, KeySet, Record, ReplicationLogEntry, Revision};
 use tandem_server::print_stderr;
 
 use super::archive::directory;
 use super::archive::log::{self, ArchiveRecord, ArchivedChange};
-use super::archive::segment::Segment;
+use super::archive::segment::ArchiveSegment;
 use super::archive::survey::{self, SegmentScan};
 use super::file::{BackupBlock, BackupFileReader};
-use super::manifest::{Manifest, SetFile};
+use super::manifest::{BackupManifest, ManifestKeySet};
 use super::{damaged, format_time};
 use crate::failure::CommandError;
 
@@ -24,35 +24,35 @@ use crate::failure::CommandError;
 pub struct RecoveryPoint {
     /// The directory of the backup, or of the base backup.
     pub directory: PathBuf,
-    pub manifest: Manifest,
+    pub manifest: BackupManifest,
     /// The newest known revision of each key set in the manifest's cluster.
     pub newest: Vec<Revision>,
     /// The highest loss epoch in the backup, or in any segment of the archive.
     pub loss_epoch_max: u32,
-    replay: Option<Replay>,
+    replay: Option<ArchiveReplayPlan>,
 }
 
 /// The changes to replay on top of a base backup, up to the time `at`.
-struct Replay {
+struct ArchiveReplayPlan {
     at: u64,
     /// When the base backup ended.
     taken_ms: u64,
     log: PathBuf,
-    sets: BTreeMap<KeySet, Prefix>,
+    sets: BTreeMap<KeySet, KeySetReplayRange>,
     /// Keeps a running archiver from deleting the segment.
     _pin: Option<std::fs::File>,
 }
 
 /// The changes of one key set that are restored.
 #[derive(Default)]
-struct Prefix {
+struct KeySetReplayRange {
     /// The offsets of their records in the log.
     offsets: Vec<u64>,
     /// The first revision that is not restored.
     end: Option<Revision>,
 }
 
-impl Prefix {
+impl KeySetReplayRange {
     fn end_before(&mut self, revision: Revision) {
         self.end = Some(self.end.map_or(revision, |end| end.min(revision)));
     }
@@ -72,7 +72,7 @@ impl RecoveryPoint {
         warn: &mut dyn FnMut(String),
     ) -> Result<RecoveryPoint, CommandError> {
         let Some(segments) = directory::segments(directory)? else {
-            let manifest = Manifest::load(directory)?;
+            let manifest = BackupManifest::load(directory)?;
             if at.is_some() {
                 let directory = directory.display();
                 let message = format!(
@@ -94,8 +94,10 @@ impl RecoveryPoint {
             return Err(no_recovery_point());
         };
         if at.is_none()
-            && let Some(other) =
-                segments.iter().filter_map(Segment::cluster).rfind(|it| *it != manifest.cluster)
+            && let Some(other) = segments
+                .iter()
+                .filter_map(ArchiveSegment::cluster)
+                .rfind(|it| *it != manifest.cluster)
         {
             warn(format!(
                 "restoring the latest recovery point, which belongs to cluster {}; the archive \
@@ -104,7 +106,7 @@ impl RecoveryPoint {
                 manifest.cluster
             ));
         }
-        let mut replay = Replay {
+        let mut replay = ArchiveReplayPlan {
             at: at.unwrap_or(range.to),
             taken_ms: range.from,
             log: survey.segment.log(),
@@ -122,14 +124,18 @@ impl RecoveryPoint {
             *newest = logged.revision().max(*newest);
         }
         // Later segments can be of a cluster that was itself restored from this archive.
-        let manifests = segments.iter().filter_map(|it| Manifest::load(&it.backup()).ok());
+        let manifests = segments.iter().filter_map(|it| BackupManifest::load(&it.backup()).ok());
         let loss_epochs = manifests.flat_map(|it| it.sets).map(|it| it.loss_epoch);
         point.loss_epoch_max = loss_epochs.fold(point.loss_epoch_max, u32::max);
         Ok(point)
     }
 
-    fn of(directory: PathBuf, manifest: Manifest, replay: Option<Replay>) -> RecoveryPoint {
-        let newest = manifest.sets.iter().map(SetFile::revision).collect();
+    fn of(
+        directory: PathBuf,
+        manifest: BackupManifest,
+        replay: Option<ArchiveReplayPlan>,
+    ) -> RecoveryPoint {
+        let newest = manifest.sets.iter().map(ManifestKeySet::revision).collect();
         let loss_epoch_max = manifest.sets.iter().map(|it| it.loss_epoch).max().unwrap_or(0);
         RecoveryPoint { directory, manifest, newest, loss_epoch_max, replay }
     }
@@ -140,7 +146,7 @@ impl RecoveryPoint {
     }
 
     /// The content of a key set.
-    pub fn source(&self, file: &SetFile) -> Result<BlockStream<'_>, CommandError> {
+    pub fn source(&self, file: &ManifestKeySet) -> Result<BlockStream<'_>, CommandError> {
         let set = KeySet(file.set);
         let base = BackupFileReader::open(file.path(&self.directory), set)?;
         let cursor = match &self.replay {
@@ -162,12 +168,12 @@ impl RecoveryPoint {
     }
 }
 
-impl Replay {
+impl ArchiveReplayPlan {
     /// Reads the log up to the checkpoint for whose time and end offset `is_last` holds. Every
     /// change after that checkpoint was committed after `self.at`.
     fn find_prefixes(
         &mut self,
-        manifest: &Manifest,
+        manifest: &BackupManifest,
         is_last: impl Fn(u64, u64) -> bool,
     ) -> Result<(), String> {
         let mut reader = log::ArchiveLogReader::open(&self.log)?;
@@ -210,7 +216,7 @@ impl Replay {
     }
 }
 
-/// The blocks of a key set, up to `Block::End`. An expired key appears as a delete.
+/// The blocks of a key set, up to `WatchHistoryBlock::End`. An expired key appears as a delete.
 pub struct BlockStream<'a> {
     base: Option<BackupFileReader>,
     cursor: Option<ReplayCursor<'a>>,
@@ -240,7 +246,7 @@ impl BlockStream<'_> {
 
 /// The changes of a key set after its base backup.
 struct ReplayCursor<'a> {
-    replay: &'a Replay,
+    replay: &'a ArchiveReplayPlan,
     log: log::ArchiveLogReader,
     offsets: std::slice::Iter<'a, u64>,
     /// The base backup has all changes up to this revision.
@@ -299,11 +305,11 @@ impl ReplayCursor<'_> {
 /// Whether a logged change is a write after the revision `base`. During a rolling upgrade, an
 /// earlier archiver may have logged the no-op entries of any key set.
 fn is_after(change: &ArchivedChange, base: Revision) -> bool {
-    change.revision > base && !Entry::is_no_op_key(&change.key)
+    change.revision > base && !ReplicationLogEntry::is_no_op_key(&change.key)
 }
 
 /// The newest segment. If it is damaged, the user has to choose an earlier recovery point.
-fn newest(segments: &[Segment]) -> Result<SegmentScan<'_>, CommandError> {
+fn newest(segments: &[ArchiveSegment]) -> Result<SegmentScan<'_>, CommandError> {
     let mut surveys = survey::all(segments).rev();
     let newest = surveys.next().ok_or_else(no_recovery_point)?;
     let Some(problem) = newest.problem().filter(|_| newest.is_damaged()) else { return Ok(newest) };
@@ -315,7 +321,7 @@ fn newest(segments: &[Segment]) -> Result<SegmentScan<'_>, CommandError> {
 }
 
 /// The newest segment that can restore `at`.
-fn containing(segments: &[Segment], at: u64) -> Result<SegmentScan<'_>, CommandError> {
+fn containing(segments: &[ArchiveSegment], at: u64) -> Result<SegmentScan<'_>, CommandError> {
     let candidates = segments.iter().rev().filter(|it| it.taken_ms.is_some_and(|from| from <= at));
     let contains = |it: &SegmentScan<'_>| it.range.is_some_and(|it| at <= it.to);
     if let Some(found) = candidates.map(SegmentScan::of).find(contains) {

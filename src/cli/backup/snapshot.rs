@@ -12,7 +12,7 @@ use tandem_server::Exit;
 use tandem_server::process::inherited;
 
 use super::file::{BackupBlock, BackupFileWriter};
-use super::manifest::{Manifest, SetFile, path_of};
+use super::manifest::{BackupManifest, ManifestKeySet, path_of};
 use super::{in_parallel, progress_bar, threads_under_load, ttls};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
@@ -24,7 +24,7 @@ pub fn take_backup(
     context: &CommandContext,
     directory: &Path,
     cancel: &AtomicBool,
-) -> Result<Manifest, CommandError> {
+) -> Result<BackupManifest, CommandError> {
     let session = context.session();
     let count = block_on(session.key_sets())?;
     let view = block_on(context.client.view(context.timeout));
@@ -48,7 +48,7 @@ pub fn take_backup(
     progress.finish_and_clear();
     result?;
     let files = files.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let manifest = Manifest::new(cluster.to_string(), files);
+    let manifest = BackupManifest::new(cluster.to_string(), files);
     manifest.store(directory).map_err(|error| CommandError::unwritable(directory, &error))?;
     Ok(manifest)
 }
@@ -78,7 +78,7 @@ struct BackupJob<'a> {
 }
 
 impl BackupJob<'_> {
-    fn write_key_set(&self, set: KeySet) -> Result<SetFile, CommandError> {
+    fn write_key_set(&self, set: KeySet) -> Result<ManifestKeySet, CommandError> {
         let BackupJob { context, session, directory, cancel } = self;
         let path = path_of(directory, set);
         let failed = |error: io::Error| CommandError::unwritable(&path, &error);
@@ -104,7 +104,7 @@ impl BackupJob<'_> {
                         };
                         if listed.as_of == revision {
                             let bytes = writer.end(revision, listed.keys).map_err(failed)?;
-                            return Ok(SetFile::new(set, revision, bytes));
+                            return Ok(ManifestKeySet::new(set, revision, bytes));
                         }
                         snapshot.advance_to(listed.as_of);
                         ttls = Some(listed);

@@ -9,7 +9,7 @@ use tandem_protocol::types::{Key, KeySet, Record};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::file::{BackupBlock, BackupFileReader};
-use super::manifest::{Manifest, SetFile};
+use super::manifest::{BackupManifest, ManifestKeySet};
 use super::{damaged, in_parallel, progress_bar};
 use crate::failure::CommandError;
 
@@ -17,7 +17,7 @@ const BAR: &str = "{bar:40} {bytes}/{total_bytes} read, {bytes_per_sec}, {eta} l
 
 /// A summary of the data in a backup. It does not depend on the number of key sets.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Content {
+pub struct BackupContentSummary {
     pub keys: u64,
     /// The total length of all keys and values.
     pub bytes: u64,
@@ -26,9 +26,12 @@ pub struct Content {
 }
 
 /// Checks every file of the backup in `directory`.
-pub fn verify_backup(directory: &Path, manifest: &Manifest) -> Result<Content, CommandError> {
+pub fn verify_backup(
+    directory: &Path,
+    manifest: &BackupManifest,
+) -> Result<BackupContentSummary, CommandError> {
     let progress = progress_bar(BAR, manifest.bytes());
-    let total = Mutex::new(Content::default());
+    let total = Mutex::new(BackupContentSummary::default());
     let result = in_parallel(super::cores(), &manifest.sets, |file| {
         let checked = check_set(directory, manifest.spread(), file);
         progress.inc(file.bytes);
@@ -47,8 +50,8 @@ pub fn verify_backup(directory: &Path, manifest: &Manifest) -> Result<Content, C
 fn check_set(
     directory: &Path,
     partitioner: Partitioner,
-    file: &SetFile,
-) -> Result<Content, CommandError> {
+    file: &ManifestKeySet,
+) -> Result<BackupContentSummary, CommandError> {
     let (path, set) = (file.path(directory), KeySet(file.set));
     let corrupt = |why: &str| damaged(format!("the backup is damaged: {} {why}", path.display()));
     let mut reader = BackupFileReader::open(path.clone(), set)?;
@@ -83,8 +86,11 @@ fn check_set(
                     return Err(corrupt("does not have the revision recorded in the manifest"));
                 }
                 reader.end()?;
-                let empty = Content { keys: keys.len() as u64, ..Content::default() };
-                return Ok(keys.values().fold(empty, |sum, &(bytes, hash)| Content {
+                let empty = BackupContentSummary {
+                    keys: keys.len() as u64,
+                    ..BackupContentSummary::default()
+                };
+                return Ok(keys.values().fold(empty, |sum, &(bytes, hash)| BackupContentSummary {
                     bytes: sum.bytes + bytes,
                     digest: sum.digest.wrapping_add(hash),
                     ..sum

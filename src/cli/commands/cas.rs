@@ -9,13 +9,13 @@ use tandem_protocol::message::Expect;
 use tandem_protocol::types::{Key, LossEpoch, Op, Revision};
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task};
+use crate::command::{CliCommand, ClientTask, CommandSyntax, KeyCompletion, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::input::Input;
+use crate::input::ValueSource;
 use crate::output;
-use crate::parser::globals::Globals;
-use crate::parser::options::{Acks, Ttl};
+use crate::parser::globals::GlobalOptions;
+use crate::parser::options::{AckModeArgs, TtlArgs};
 use crate::parser::values;
 
 /// Compare and swap: write or delete a key if a condition holds.
@@ -30,13 +30,13 @@ pub struct Args {
     /// Key to compare and write.
     key: OsString,
     #[command(flatten)]
-    expect: Expected,
+    expect: CasConditionArgs,
     #[command(flatten)]
-    new: NewValue,
+    new: CasNewValueArgs,
     #[command(flatten)]
-    ttl: Ttl,
+    ttl: TtlArgs,
     #[command(flatten)]
-    acks: Acks,
+    acks: AckModeArgs,
 }
 
 const EXAMPLES: &str = "\
@@ -47,7 +47,7 @@ Examples:
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-struct Expected {
+struct CasConditionArgs {
     /// Require that KEY has this value.
     #[arg(long, value_name = "VALUE")]
     expect: Option<OsString>,
@@ -61,7 +61,7 @@ struct Expected {
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-struct NewValue {
+struct CasNewValueArgs {
     /// New value, or - to read the value from standard input.
     value: Option<OsString>,
     /// Delete KEY instead of writing a value.
@@ -70,23 +70,27 @@ struct NewValue {
 }
 
 impl CliCommand for Args {
-    const SYNTAX: Syntax =
-        Syntax { takes_values: true, key_completion: KeyCompletion::First, ..Syntax::DEFAULT };
+    const SYNTAX: CommandSyntax = CommandSyntax {
+        takes_values: true,
+        key_completion: KeyCompletion::First,
+        ..CommandSyntax::DEFAULT
+    };
 
-    fn validate(self, _: &Globals) -> Result<Task, String> {
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let (ttl, to) = (self.ttl.ttl, self.acks.write_to());
         if self.new.delete && ttl.is_some() {
             return Err("--ttl cannot be used with --delete".to_owned());
         }
         let expect = match self.expect {
-            Expected { expect: Some(value), .. } => {
+            CasConditionArgs { expect: Some(value), .. } => {
                 Expect::Value(values::bytes("--expect", value)?)
             }
-            Expected { revision: Some(revision), .. } => Expect::Revision(revision),
-            Expected { .. } => Expect::Absent,
+            CasConditionArgs { revision: Some(revision), .. } => Expect::Revision(revision),
+            CasConditionArgs { .. } => Expect::Absent,
         };
-        let (key, value) = (values::key(self.key)?, self.new.value.map(Input::parse).transpose()?);
-        Ok(Task::client(Cas { key, expect, value, ttl, to }))
+        let (key, value) =
+            (values::key(self.key)?, self.new.value.map(ValueSource::parse).transpose()?);
+        Ok(ValidatedTask::client(CasTask { key, expect, value, ttl, to }))
     }
 }
 
@@ -100,18 +104,18 @@ fn revision(text: &str) -> Result<Revision, String> {
 
 /// Without a `value`, the key is deleted.
 #[derive(Debug)]
-pub(super) struct Cas {
+pub(super) struct CasTask {
     pub(super) key: Key,
     pub(super) expect: Expect,
-    pub(super) value: Option<Input>,
+    pub(super) value: Option<ValueSource>,
     pub(super) ttl: Option<Duration>,
     pub(super) to: WriteTo,
 }
 
-impl ClientTask for Cas {
+impl ClientTask for CasTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let (key, expect) = (self.key.clone(), self.expect.clone());
-        let value = self.value.as_ref().map(Input::read).transpose()?;
+        let value = self.value.as_ref().map(ValueSource::read).transpose()?;
         let session = context.session().with_writes(self.to);
         let answer = match (value, self.ttl) {
             (Some(value), Some(ttl)) => block_on(session.cas_for(key, expect, value, ttl))?,

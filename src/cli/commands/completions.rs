@@ -2,9 +2,9 @@
 
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, LocalTask, Syntax, Task};
+use crate::command::{CliCommand, CommandSyntax, LocalTask, ValidatedTask};
 use crate::failure::CommandError;
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::{output, parser};
 
 /// Print a shell completion script.
@@ -20,15 +20,15 @@ Examples:
   tandem completions bash > tandem.bash";
 
 impl CliCommand for Args {
-    const SYNTAX: Syntax = Syntax { is_in_repl: false, ..Syntax::DEFAULT };
+    const SYNTAX: CommandSyntax = CommandSyntax { is_in_repl: false, ..CommandSyntax::DEFAULT };
 
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::process(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::process(self))
     }
 }
 
 impl LocalTask for Args {
-    fn run(&self, _: &Globals) -> Result<Exit, CommandError> {
+    fn run(&self, _: &GlobalOptions) -> Result<Exit, CommandError> {
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut parser::definition(), "tandem", &mut script);
         output::flushed(&script)?;

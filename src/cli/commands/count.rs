@@ -5,34 +5,39 @@ use serde_json::json;
 use tandem_client::{ScanOptions, block_on};
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task, TaskProfile};
+use crate::command::{
+    CliCommand, ClientTask, CommandSyntax, KeyCompletion, TaskProfile, ValidatedTask,
+};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::parser::globals::Globals;
-use crate::parser::options::Prefix;
+use crate::parser::globals::GlobalOptions;
+use crate::parser::options::KeyPrefixArgs;
 
 /// Count all keys, or the keys with a prefix.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    prefix: Prefix,
+    prefix: KeyPrefixArgs,
 }
 
 impl CliCommand for Args {
-    const SYNTAX: Syntax =
-        Syntax { has_prefix_switch: true, key_completion: KeyCompletion::First, ..Syntax::DEFAULT };
+    const SYNTAX: CommandSyntax = CommandSyntax {
+        has_prefix_switch: true,
+        key_completion: KeyCompletion::First,
+        ..CommandSyntax::DEFAULT
+    };
 
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(Count { prefix: self.prefix.validate()? }))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(CountTask { prefix: self.prefix.validate()? }))
     }
 }
 
 #[derive(Debug)]
-struct Count {
+struct CountTask {
     prefix: Bytes,
 }
 
-impl ClientTask for Count {
+impl ClientTask for CountTask {
     fn profile(&self) -> TaskProfile {
         TaskProfile::SUSTAINED
     }

@@ -9,12 +9,14 @@ use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task, TaskProfile};
+use crate::command::{
+    CliCommand, ClientTask, CommandSyntax, KeyCompletion, TaskProfile, ValidatedTask,
+};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat, counted};
-use crate::parser::globals::Globals;
-use crate::parser::options::Acks;
+use crate::parser::globals::GlobalOptions;
+use crate::parser::options::AckModeArgs;
 use crate::parser::values;
 
 /// Delete keys by name or by prefix.
@@ -35,7 +37,7 @@ pub struct Args {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    acks: Acks,
+    acks: AckModeArgs,
 }
 
 const EXAMPLES: &str = "\
@@ -48,30 +50,32 @@ Examples:
 const EMPTY_PREFIX: &str = "the prefix is empty; to delete every key, write `delete --prefix ''`";
 
 impl CliCommand for Args {
-    const SYNTAX: Syntax = Syntax {
+    const SYNTAX: CommandSyntax = CommandSyntax {
         has_prefix_switch: true,
         empty_prefix_error: Some(EMPTY_PREFIX),
         key_completion: KeyCompletion::All,
-        ..Syntax::DEFAULT
+        ..CommandSyntax::DEFAULT
     };
 
-    fn validate(self, _: &Globals) -> Result<Task, String> {
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let (dry_run, to) = (self.dry_run, self.acks.write_to());
         let prefix = self.prefix.map(|it| values::bytes("--prefix", it)).transpose()?;
         Ok(match (values::keys(self.keys)?.as_slice(), prefix) {
-            ([key], None) if !dry_run => Task::client(Delete { key: key.clone(), to }),
-            (keys, prefix) => Task::client(DeleteMany { keys: keys.to_vec(), prefix, dry_run, to }),
+            ([key], None) if !dry_run => ValidatedTask::client(DeleteTask { key: key.clone(), to }),
+            (keys, prefix) => {
+                ValidatedTask::client(DeleteManyTask { keys: keys.to_vec(), prefix, dry_run, to })
+            }
         })
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Delete {
+pub(super) struct DeleteTask {
     pub(super) key: Key,
     pub(super) to: WriteTo,
 }
 
-impl ClientTask for Delete {
+impl ClientTask for DeleteTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let session = context.session().with_writes(self.to);
         let deleted = block_on(session.delete(self.key.clone()))?;
@@ -87,14 +91,14 @@ const BATCH_KEYS_MAX: usize = 1_024;
 
 /// Deletes `keys` and all keys with `prefix`. The deletes are not atomic.
 #[derive(Debug)]
-pub(super) struct DeleteMany {
+pub(super) struct DeleteManyTask {
     pub(super) keys: Vec<Key>,
     pub(super) prefix: Option<Bytes>,
     pub(super) dry_run: bool,
     pub(super) to: WriteTo,
 }
 
-impl ClientTask for DeleteMany {
+impl ClientTask for DeleteManyTask {
     fn profile(&self) -> TaskProfile {
         TaskProfile::SUSTAINED
     }

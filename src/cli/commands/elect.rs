@@ -11,16 +11,16 @@ use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::{Exit, print_stderr};
 
-use crate::command::{CliCommand, ClientTask, Syntax, Task, TaskProfile};
+use crate::command::{CliCommand, ClientTask, CommandSyntax, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::lock::LockRequest;
 use crate::lock::acquire::{acquire, is_timeout};
-use crate::lock::schedule::{Schedule, release, renew_when_due, sleep_until};
-use crate::parser::globals::Globals;
-use crate::parser::options::LockOptions;
+use crate::lock::schedule::{LockDeadlines, release, renew_when_due, sleep_until};
+use crate::parser::globals::GlobalOptions;
+use crate::parser::options::LockArgs;
 use crate::parser::values;
-use crate::signals::{self, Signals};
+use crate::signals::{self, ShutdownSignals};
 
 /// Campaign in a leader election, or observe the leader.
 ///
@@ -42,7 +42,7 @@ pub struct Args {
     #[arg(long)]
     listen: bool,
     #[command(flatten)]
-    options: LockOptions,
+    options: LockArgs,
 }
 
 const EXAMPLES: &str = "\
@@ -51,29 +51,32 @@ Examples:
   tandem elect scheduler --listen     # runs until Ctrl-C";
 
 impl CliCommand for Args {
-    const SYNTAX: Syntax = Syntax { is_in_repl: false, ..Syntax::DEFAULT };
+    const SYNTAX: CommandSyntax = CommandSyntax { is_in_repl: false, ..CommandSyntax::DEFAULT };
 
-    fn validate(self, _: &Globals) -> Result<Task, String> {
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let value = self.value.map(|it| values::bytes("VALUE", it)).transpose()?;
-        Ok(Task::client(Elect { lock: LockRequest::new(self.election, self.options)?, value }))
+        Ok(ValidatedTask::client(ElectTask {
+            lock: LockRequest::new(self.election, self.options)?,
+            value,
+        }))
     }
 }
 
 /// Campaigns with `value`, or only observes the election if there is no value.
 #[derive(Debug)]
-struct Elect {
+struct ElectTask {
     lock: LockRequest,
     value: Option<Bytes>,
 }
 
-impl ClientTask for Elect {
+impl ClientTask for ElectTask {
     fn profile(&self) -> TaskProfile {
         TaskProfile::SUSTAINED
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         signals::runtime()?.block_on(async {
-            let mut signals = Signals::listen()?;
+            let mut signals = ShutdownSignals::listen()?;
             match &self.value {
                 Some(value) => campaign(context, &self.lock, value, &mut signals).await,
                 None => tokio::select! {
@@ -91,7 +94,7 @@ async fn campaign(
     context: &CommandContext,
     request: &LockRequest,
     value: &Bytes,
-    signals: &mut Signals,
+    signals: &mut ShutdownSignals,
 ) -> Result<Exit, CommandError> {
     let mut lock = acquire(context, request, value, signals).await?;
     let shown = text::escaped(value).to_string();
@@ -101,7 +104,7 @@ async fn campaign(
         return Err(error.into());
     }
     let reason = loop {
-        let deadline = Schedule::of(&lock).kill;
+        let deadline = LockDeadlines::of(&lock).kill;
         tokio::select! {
             biased;
             _ = signals.next() => {
@@ -121,7 +124,7 @@ async fn campaign(
 /// Prints the leader, and then each change of leader and each vacancy.
 async fn observe(context: &CommandContext, name: &Key) -> Result<Infallible, CommandError> {
     let session = context.session();
-    let mut printer = Printer { context, leader: None };
+    let mut printer = LeaderPrinter { context, leader: None };
     let mut is_first = true;
     loop {
         // A watch does not report that a key is absent, so a read provides the initial state.
@@ -145,12 +148,12 @@ async fn observe(context: &CommandContext, name: &Key) -> Result<Infallible, Com
 }
 
 /// Prints a line whenever the leader differs from the last one.
-struct Printer<'a> {
+struct LeaderPrinter<'a> {
     context: &'a CommandContext,
     leader: Option<Bytes>,
 }
 
-impl Printer<'_> {
+impl LeaderPrinter<'_> {
     fn update(&mut self, leader: Option<Bytes>) -> io::Result<()> {
         if leader == self.leader {
             return Ok(());

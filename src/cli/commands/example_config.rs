@@ -2,8 +2,8 @@
 
 use tandem_config::loopback_example;
 
-use crate::command::{CliCommand, Task};
-use crate::parser::globals::Globals;
+use crate::command::{CliCommand, ValidatedTask};
+use crate::parser::globals::GlobalOptions;
 
 /// Print a cluster.toml for a single-machine cluster.
 #[derive(Debug, clap::Args)]
@@ -21,7 +21,7 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let Args { name, servers, port } = self;
         if u32::from(port) + u32::from(servers) + 1 > u32::from(u16::MAX) {
             let ports = u32::from(servers) + 2;
@@ -29,6 +29,6 @@ impl CliCommand for Args {
                 "--port {port} is too high: the cluster needs {ports} consecutive ports"
             ));
         }
-        Ok(Task::Print(loopback_example(&name, servers, port)))
+        Ok(ValidatedTask::Print(loopback_example(&name, servers, port)))
     }
 }

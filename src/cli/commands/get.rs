@@ -11,12 +11,14 @@ use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::{Exit, print_stderr};
 
-use super::scan::Scan;
-use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task, TaskProfile};
+use super::scan::ScanTask;
+use crate::command::{
+    CliCommand, ClientTask, CommandSyntax, KeyCompletion, TaskProfile, ValidatedTask,
+};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::parser::values;
 
 /// Print the value of one or more keys.
@@ -41,7 +43,7 @@ pub struct Args {
     #[arg(long)]
     keys_only: bool,
     #[command(flatten)]
-    reads: ReadOptions,
+    reads: ReadModeArgs,
 }
 
 const EXAMPLES: &str = "\
@@ -53,7 +55,7 @@ Examples:
   tandem get --prefix user/";
 
 #[derive(Debug, clap::Args)]
-struct ReadOptions {
+struct ReadModeArgs {
     /// Replica to read from. `any` allows follower reads. With `confirmed`, the primary first
     /// confirms its role with all replicas, so the read does not depend on clocks.
     #[arg(long, value_name = "MODE", value_enum, default_value = "primary")]
@@ -71,7 +73,7 @@ enum ReadMode {
     Confirmed,
 }
 
-impl ReadOptions {
+impl ReadModeArgs {
     fn validate(&self) -> Result<ReadFrom, String> {
         match (self.read, self.max_age) {
             (ReadMode::Any, age) => Ok(ReadFrom::Any { age_max: age.unwrap_or_default() }),
@@ -86,36 +88,39 @@ impl ReadOptions {
 }
 
 impl CliCommand for Args {
-    const SYNTAX: Syntax =
-        Syntax { has_prefix_switch: true, key_completion: KeyCompletion::All, ..Syntax::DEFAULT };
+    const SYNTAX: CommandSyntax = CommandSyntax {
+        has_prefix_switch: true,
+        key_completion: KeyCompletion::All,
+        ..CommandSyntax::DEFAULT
+    };
 
-    fn validate(self, _: &Globals) -> Result<Task, String> {
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let Args { keys, prefix, limit, keys_only, reads } = self;
         if let Some(prefix) = prefix {
             let prefix = values::bytes("--prefix", prefix)?;
-            return Ok(Task::client(Scan { prefix, limit, keys_only }));
+            return Ok(ValidatedTask::client(ScanTask { prefix, limit, keys_only }));
         }
         if limit.is_some() || keys_only {
             return Err("--limit and --keys-only require --prefix".to_owned());
         }
         let from = reads.validate()?;
         Ok(match values::keys(keys)?.as_slice() {
-            [key] => Task::client(Get { key: key.clone(), from }),
-            keys => Task::client(GetMany { keys: keys.to_vec(), from }),
+            [key] => ValidatedTask::client(GetTask { key: key.clone(), from }),
+            keys => ValidatedTask::client(GetManyTask { keys: keys.to_vec(), from }),
         })
     }
 }
 
 /// Prints the raw value of one key.
 #[derive(Debug)]
-pub(super) struct Get {
+pub(super) struct GetTask {
     pub(super) key: Key,
     pub(super) from: ReadFrom,
 }
 
-impl ClientTask for Get {
+impl ClientTask for GetTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let Get { ref key, from } = *self;
+        let GetTask { ref key, from } = *self;
         let started = clock::now();
         let read = block_on(context.session().with_reads(from).get(key.clone()))?;
         let exit = if read.item.is_some() { Exit::Success } else { Exit::NotFound };
@@ -163,12 +168,12 @@ const BATCH_KEYS_MAX: usize = 1_024;
 
 /// Prints a line for each key that exists. The reads are not atomic.
 #[derive(Debug)]
-pub(super) struct GetMany {
+pub(super) struct GetManyTask {
     pub(super) keys: Vec<Key>,
     pub(super) from: ReadFrom,
 }
 
-impl ClientTask for GetMany {
+impl ClientTask for GetManyTask {
     fn profile(&self) -> TaskProfile {
         TaskProfile::SUSTAINED
     }

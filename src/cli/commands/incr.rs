@@ -7,12 +7,12 @@ use tandem_client::{WriteTo, block_on};
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task};
+use crate::command::{CliCommand, ClientTask, CommandSyntax, KeyCompletion, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output;
-use crate::parser::globals::Globals;
-use crate::parser::options::Acks;
+use crate::parser::globals::GlobalOptions;
+use crate::parser::options::AckModeArgs;
 use crate::parser::values;
 
 /// Atomically increment an integer and print the result.
@@ -28,7 +28,7 @@ pub struct Args {
     #[arg(default_value = "1")]
     by: OsString,
     #[command(flatten)]
-    acks: Acks,
+    acks: AckModeArgs,
 }
 
 const EXAMPLES: &str = "\
@@ -37,26 +37,29 @@ Examples:
   tandem incr visits -5";
 
 impl CliCommand for Args {
-    const SYNTAX: Syntax =
-        Syntax { takes_values: true, key_completion: KeyCompletion::First, ..Syntax::DEFAULT };
+    const SYNTAX: CommandSyntax = CommandSyntax {
+        takes_values: true,
+        key_completion: KeyCompletion::First,
+        ..CommandSyntax::DEFAULT
+    };
 
-    fn validate(self, _: &Globals) -> Result<Task, String> {
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let key = values::key(self.key)?;
         let by = self.by.to_str().and_then(|it| it.trim().parse().ok());
         let by =
             by.ok_or_else(|| format!("BY must be an integer from {} to {}", i64::MIN, i64::MAX))?;
-        Ok(Task::client(Incr { key, by, to: self.acks.write_to() }))
+        Ok(ValidatedTask::client(IncrTask { key, by, to: self.acks.write_to() }))
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Incr {
+pub(super) struct IncrTask {
     pub(super) key: Key,
     pub(super) by: i64,
     pub(super) to: WriteTo,
 }
 
-impl ClientTask for Incr {
+impl ClientTask for IncrTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let session = context.session().with_writes(self.to);
         let count = block_on(session.incr(self.key.clone(), self.by))?;

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use clap_mangen::Man;
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, CommandEntry, LocalTask, Syntax, Task};
+use crate::command::{CliCommand, CommandEntry, CommandSyntax, LocalTask, ValidatedTask};
 use crate::failure::CommandError;
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::parser::{self, help};
 
 /// Write the man pages to a directory.
@@ -24,15 +24,15 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    const SYNTAX: Syntax = Syntax { is_in_repl: false, ..Syntax::DEFAULT };
+    const SYNTAX: CommandSyntax = CommandSyntax { is_in_repl: false, ..CommandSyntax::DEFAULT };
 
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::process(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::process(self))
     }
 }
 
 impl LocalTask for Args {
-    fn run(&self, _: &Globals) -> Result<Exit, CommandError> {
+    fn run(&self, _: &GlobalOptions) -> Result<Exit, CommandError> {
         write(&self.directory).map(|()| Exit::Success).map_err(|error| {
             CommandError::usage(format!("cannot write to {}: {error}", self.directory.display()))
         })

@@ -11,13 +11,13 @@ use tandem_protocol::types::Key;
 use tandem_server::Exit;
 
 use super::lease;
-use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task};
+use crate::command::{CliCommand, ClientTask, CommandSyntax, KeyCompletion, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::input::Input;
+use crate::input::ValueSource;
 use crate::output;
-use crate::parser::globals::Globals;
-use crate::parser::options::{Acks, Ttl};
+use crate::parser::globals::GlobalOptions;
+use crate::parser::options::{AckModeArgs, TtlArgs};
 use crate::parser::values;
 
 /// Set the value of a key.
@@ -29,14 +29,14 @@ pub struct Args {
     /// Key to write.
     key: OsString,
     #[command(flatten)]
-    source: Source,
+    source: ValueSourceArgs,
     #[command(flatten)]
-    ttl: Ttl,
+    ttl: TtlArgs,
     /// Attach the key to this lease, so that the key expires with the lease [default: no lease]
     #[arg(long, value_name = "NAME", conflicts_with_all = ["ttl", "ack"])]
     lease: Option<OsString>,
     #[command(flatten)]
-    acks: Acks,
+    acks: AckModeArgs,
 }
 
 const EXAMPLES: &str = "\
@@ -48,7 +48,7 @@ Examples:
 
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-struct Source {
+struct ValueSourceArgs {
     /// Value to store, or - to read the value from standard input.
     value: Option<OsString>,
     /// Read the value from FILE.
@@ -57,37 +57,44 @@ struct Source {
 }
 
 impl CliCommand for Args {
-    const SYNTAX: Syntax = Syntax {
+    const SYNTAX: CommandSyntax = CommandSyntax {
         takes_values: true,
         extra_argument_hint: "; for a TTL, use --ttl",
         key_completion: KeyCompletion::First,
-        ..Syntax::DEFAULT
+        ..CommandSyntax::DEFAULT
     };
 
-    fn validate(self, _: &Globals) -> Result<Task, String> {
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let key = values::key(self.key)?;
         let value = match self.source {
-            Source { file: Some(path), .. } => Input::File(path),
-            Source { value, .. } => Input::parse(value.unwrap_or_default())?,
+            ValueSourceArgs { file: Some(path), .. } => ValueSource::File(path),
+            ValueSourceArgs { value, .. } => ValueSource::parse(value.unwrap_or_default())?,
         };
         Ok(match self.lease {
-            Some(lease) => {
-                Task::client(PutWithLease { key, value, lease: values::bytes("--lease", lease)? })
-            }
-            None => Task::client(Put { key, value, ttl: self.ttl.ttl, to: self.acks.write_to() }),
+            Some(lease) => ValidatedTask::client(PutWithLeaseTask {
+                key,
+                value,
+                lease: values::bytes("--lease", lease)?,
+            }),
+            None => ValidatedTask::client(PutTask {
+                key,
+                value,
+                ttl: self.ttl.ttl,
+                to: self.acks.write_to(),
+            }),
         })
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Put {
+pub(super) struct PutTask {
     pub(super) key: Key,
-    pub(super) value: Input,
+    pub(super) value: ValueSource,
     pub(super) ttl: Option<Duration>,
     pub(super) to: WriteTo,
 }
 
-impl ClientTask for Put {
+impl ClientTask for PutTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let (key, value) = (self.key.clone(), self.value.read()?);
         let session = context.session().with_writes(self.to);
@@ -105,13 +112,13 @@ impl ClientTask for Put {
 
 /// Writes a key that expires with a lease.
 #[derive(Debug)]
-pub(super) struct PutWithLease {
+pub(super) struct PutWithLeaseTask {
     pub(super) key: Key,
-    pub(super) value: Input,
+    pub(super) value: ValueSource,
     pub(super) lease: Key,
 }
 
-impl ClientTask for PutWithLease {
+impl ClientTask for PutWithLeaseTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let (key, value, name) = (self.key.clone(), self.value.read()?, &self.lease);
         let Some(mut lease) = lease::find(context, name)? else { return Ok(Exit::NotFound) };

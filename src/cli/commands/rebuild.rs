@@ -11,10 +11,10 @@ use tandem_protocol::types::{KeySet, Member, ServerId};
 use tandem_server::meta::{self, REBUILD_WAIT};
 use tandem_server::{Exit, print_stderr, process_config, startup};
 
-use crate::command::{CliCommand, LocalTask, Syntax, Task};
+use crate::command::{CliCommand, CommandSyntax, LocalTask, ValidatedTask};
 use crate::failure::CommandError;
 use crate::output::OutputFormat;
-use crate::parser::globals::{Globals, Role};
+use crate::parser::globals::{GlobalOptions, ProcessRole};
 use crate::parser::values;
 
 /// Rebuild lost metaserver state from the servers (--role meta).
@@ -62,22 +62,25 @@ Exit codes:
   5  the rebuild was refused; nothing was written";
 
 impl CliCommand for Args {
-    const SYNTAX: Syntax =
-        Syntax { roles: &[Role::Client, Role::Meta], is_in_repl: false, ..Syntax::DEFAULT };
+    const SYNTAX: CommandSyntax = CommandSyntax {
+        roles: &[ProcessRole::Client, ProcessRole::Meta],
+        is_in_repl: false,
+        ..CommandSyntax::DEFAULT
+    };
 
-    fn validate(self, globals: &Globals) -> Result<Task, String> {
+    fn validate(self, globals: &GlobalOptions) -> Result<ValidatedTask, String> {
         // The client role is accepted up to here, for the sake of this message.
-        if globals.role != Role::Meta {
+        if globals.role != ProcessRole::Meta {
             return Err(
                 "rebuild runs as the metaserver; use `tandem --role meta rebuild`".to_owned()
             );
         }
-        Ok(Task::process(self))
+        Ok(ValidatedTask::process(self))
     }
 }
 
 impl LocalTask for Args {
-    fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
+    fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
         let mut overrides = globals.overrides.clone();
         overrides.state = self.state.clone().or(overrides.state);
         let wait = self.wait.unwrap_or(REBUILD_WAIT);
@@ -199,7 +202,7 @@ mod tests {
     //! Goal: a rebuild runs only in the metaserver role.
     //! Method: parse the command with each role.
 
-    use tandem_server::process_config::Overrides;
+    use tandem_server::process_config::ConfigOverrides;
 
     use super::*;
     use crate::parser::Invocation;
@@ -210,10 +213,10 @@ mod tests {
         let line = "--role meta rebuild --config c.toml --wait 5s --without 2,5 -o json";
         let Invocation { globals, task, .. } = parse_line(line).expect(line);
         let (wait, without) = (Some(Duration::from_secs(5)), vec![ServerId(2), ServerId(5)]);
-        let expected = Task::process(Args { wait, without, state: None });
+        let expected = ValidatedTask::process(Args { wait, without, state: None });
         assert_eq!(format!("{task:?}"), format!("{expected:?}"));
         assert_eq!((globals.config, globals.format), ("c.toml".into(), OutputFormat::Json));
-        assert_eq!(globals.overrides, Overrides::default());
+        assert_eq!(globals.overrides, ConfigOverrides::default());
         assert!(error("rebuild").contains("--role meta rebuild"));
         assert!(parse_line("--role server --id 1 rebuild").is_err());
     }

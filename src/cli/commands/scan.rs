@@ -7,12 +7,14 @@ use indicatif::ProgressBar;
 use tandem_client::{ScanOptions, block_on};
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task, TaskProfile};
+use crate::command::{
+    CliCommand, ClientTask, CommandSyntax, KeyCompletion, TaskProfile, ValidatedTask,
+};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output;
-use crate::parser::globals::Globals;
-use crate::parser::options::Prefix;
+use crate::parser::globals::GlobalOptions;
+use crate::parser::options::KeyPrefixArgs;
 
 /// List keys and values in key order.
 ///
@@ -22,7 +24,7 @@ use crate::parser::options::Prefix;
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
-    prefix: Prefix,
+    prefix: KeyPrefixArgs,
     /// Print at most N keys [default: no limit]
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
@@ -37,23 +39,26 @@ Examples:
   tandem scan --prefix user/ --keys-only";
 
 impl CliCommand for Args {
-    const SYNTAX: Syntax =
-        Syntax { has_prefix_switch: true, key_completion: KeyCompletion::First, ..Syntax::DEFAULT };
+    const SYNTAX: CommandSyntax = CommandSyntax {
+        has_prefix_switch: true,
+        key_completion: KeyCompletion::First,
+        ..CommandSyntax::DEFAULT
+    };
 
-    fn validate(self, _: &Globals) -> Result<Task, String> {
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let Args { prefix, limit, keys_only } = self;
-        Ok(Task::client(Scan { prefix: prefix.validate()?, limit, keys_only }))
+        Ok(ValidatedTask::client(ScanTask { prefix: prefix.validate()?, limit, keys_only }))
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Scan {
+pub(super) struct ScanTask {
     pub(super) prefix: Bytes,
     pub(super) limit: Option<u64>,
     pub(super) keys_only: bool,
 }
 
-impl ClientTask for Scan {
+impl ClientTask for ScanTask {
     fn profile(&self) -> TaskProfile {
         TaskProfile::SUSTAINED
     }
@@ -63,14 +68,14 @@ impl ClientTask for Scan {
     }
 }
 
-impl Scan {
+impl ScanTask {
     /// Prints a line for each key, and counts the keys in `progress`.
     pub(super) fn print(
         &self,
         context: &CommandContext,
         progress: &ProgressBar,
     ) -> Result<Exit, CommandError> {
-        let Scan { ref prefix, limit, keys_only } = *self;
+        let ScanTask { ref prefix, limit, keys_only } = *self;
         let mut left = limit.unwrap_or(u64::MAX);
         let page_items_max = ScanOptions::default().page_items_max;
         let page_items_max =

@@ -14,12 +14,12 @@ use tandem_server::Exit;
 use tandem_server::status::timestamp;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile, Workload};
+use crate::command::{CliCommand, ClientTask, TaskProfile, TaskWorkload, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::Globals;
-use crate::parser::options::Health;
+use crate::parser::globals::GlobalOptions;
+use crate::parser::options::HealthExitCodeArgs;
 use crate::parser::values;
 use crate::{signals, status};
 
@@ -50,7 +50,7 @@ pub struct Args {
     #[arg(value_parser = watch_interval)]
     watch: Option<Duration>,
     #[command(flatten)]
-    health: Health,
+    health: HealthExitCodeArgs,
 }
 
 const EXAMPLES: &str = "\
@@ -71,15 +71,19 @@ fn watch_interval(text: &str) -> Result<Duration, String> {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(self))
     }
 }
 
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
         TaskProfile {
-            workload: if self.watch.is_some() { Workload::Sustained } else { Workload::Brief },
+            workload: if self.watch.is_some() {
+                TaskWorkload::Sustained
+            } else {
+                TaskWorkload::Brief
+            },
             warns_if_unreachable: false,
             ..TaskProfile::CLIENT
         }
@@ -88,7 +92,8 @@ impl ClientTask for Args {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         if let Some(every) = self.watch {
             let terminal = io::stdout().is_terminal();
-            let screen = Screen { format: context.format, sets: self.sets, every, terminal };
+            let screen =
+                StatusWatchDisplay { format: context.format, sets: self.sets, every, terminal };
             signals::runtime()?.block_on(signals::until_interrupted(screen.refresh(context)))?;
             return Ok(Exit::Success);
         }
@@ -103,14 +108,14 @@ impl ClientTask for Args {
 
 /// The display of `--watch`.
 #[derive(Clone, Copy, Debug)]
-struct Screen {
+struct StatusWatchDisplay {
     format: OutputFormat,
     sets: bool,
     every: Duration,
     terminal: bool,
 }
 
-impl Screen {
+impl StatusWatchDisplay {
     /// Prints a frame at each interval, until the reader closes the pipe.
     async fn refresh(&self, context: &CommandContext) -> Result<(), CommandError> {
         let mut ticks = interval(self.every);
@@ -170,13 +175,14 @@ mod tests {
 
     fn frame(format: OutputFormat, terminal: bool, fetched: &Result<Overview, String>) -> String {
         let every = Duration::from_millis(500);
-        Screen { format, sets: false, every, terminal }.frame(fetched, "12:00:00")
+        StatusWatchDisplay { format, sets: false, every, terminal }.frame(fetched, "12:00:00")
     }
 
     #[test]
     fn the_interval_has_a_default_and_a_minimum() {
-        let status =
-            |sets, watch| client(Args { sets, watch, health: Health { exit_code: false } });
+        let status = |sets, watch| {
+            client(Args { sets, watch, health: HealthExitCodeArgs { exit_code: false } })
+        };
         assert_eq!(task("status"), status(false, None));
         assert_eq!(task("status --watch"), status(false, Some(Duration::from_secs(1))));
         let often = Some(Duration::from_millis(500));

@@ -10,63 +10,63 @@ use bytes::Bytes;
 use tandem_client::{ReadFrom, WriteTo};
 use tandem_protocol::message::Expect;
 use tandem_protocol::types::{Key, LossEpoch, Op, Revision, ServerId};
-use tandem_server::process_config::Overrides;
+use tandem_server::process_config::ConfigOverrides;
 
-use super::cas::Cas;
-use super::delete::Delete;
-use super::get::Get;
-use super::import::Import;
-use super::incr::Incr;
-use super::put::Put;
-use super::scan::Scan;
-use crate::command::Task;
+use super::cas::CasTask;
+use super::delete::DeleteTask;
+use super::get::GetTask;
+use super::import::ImportTask;
+use super::incr::IncrTask;
+use super::put::PutTask;
+use super::scan::ScanTask;
+use crate::command::ValidatedTask;
 use crate::daemon;
-use crate::import::{Layout, Leased};
-use crate::input::Input;
+use crate::import::{ImportTextFormat, LeasedKeyPolicy};
+use crate::input::ValueSource;
 use crate::output::OutputFormat;
-use crate::parser::globals::{Globals, Role};
+use crate::parser::globals::{GlobalOptions, ProcessRole};
 use crate::parser::testing::{client, error, parse_line, parse_words, task};
 use crate::parser::{self, Invocation};
 
 const TO: WriteTo = WriteTo::Every;
 
 fn get(key: impl Into<Key>) -> String {
-    client(Get { key: key.into(), from: ReadFrom::Primary })
+    client(GetTask { key: key.into(), from: ReadFrom::Primary })
 }
 
-fn put(key: &'static str, value: Input, ttl_seconds: Option<u64>) -> String {
-    client(Put { key: key.into(), value, ttl: ttl_seconds.map(Duration::from_secs), to: TO })
+fn put(key: &'static str, value: ValueSource, ttl_seconds: Option<u64>) -> String {
+    client(PutTask { key: key.into(), value, ttl: ttl_seconds.map(Duration::from_secs), to: TO })
 }
 
 fn delete(key: impl Into<Key>) -> String {
-    client(Delete { key: key.into(), to: TO })
+    client(DeleteTask { key: key.into(), to: TO })
 }
 
 fn cas(expect: Expect, value: Option<&'static str>) -> String {
-    client(Cas { key: "k".into(), expect, value: value.map(literal), ttl: None, to: TO })
+    client(CasTask { key: "k".into(), expect, value: value.map(literal), ttl: None, to: TO })
 }
 
 fn incr(key: impl Into<Key>, by: i64) -> String {
-    client(Incr { key: key.into(), by, to: TO })
+    client(IncrTask { key: key.into(), by, to: TO })
 }
 
 fn scan(prefix: impl Into<Bytes>, limit: Option<u64>) -> String {
-    client(Scan { prefix: prefix.into(), limit, keys_only: false })
+    client(ScanTask { prefix: prefix.into(), limit, keys_only: false })
 }
 
 fn import(path: &str, prefix: impl Into<Bytes>) -> String {
-    client(Import {
+    client(ImportTask {
         path: path.into(),
         prefix: prefix.into(),
         outstanding: 64,
-        layout: Layout::Detect,
+        layout: ImportTextFormat::Detect,
         encoding: None,
-        leased: Leased::Refuse,
+        leased: LeasedKeyPolicy::Refuse,
     })
 }
 
-fn literal(value: impl Into<Bytes>) -> Input {
-    Input::Literal(value.into())
+fn literal(value: impl Into<Bytes>) -> ValueSource {
+    ValueSource::Literal(value.into())
 }
 
 fn task_of_words(words: impl IntoIterator<Item = OsString>) -> String {
@@ -81,17 +81,17 @@ fn the_clap_definition_is_consistent() {
 #[test]
 fn each_role_requires_its_own_options() {
     for (line, id, expected) in [
-        ("--role meta --config c.toml", None, Task::process(daemon::Metaserver)),
+        ("--role meta --config c.toml", None, ValidatedTask::process(daemon::RunMetaserverTask)),
         (
             "--role server --config c.toml --id 2",
             Some(2),
-            Task::process(daemon::Server { id: ServerId(2) }),
+            ValidatedTask::process(daemon::RunServerTask { id: ServerId(2) }),
         ),
     ] {
         let Invocation { globals, task, .. } = parse_line(line).expect(line);
         assert_eq!(format!("{task:?}"), format!("{expected:?}"));
         assert_eq!((globals.config, globals.id), ("c.toml".into(), id));
-        assert_eq!(globals.overrides, Overrides::default());
+        assert_eq!(globals.overrides, ConfigOverrides::default());
     }
     assert!(error("--role server").contains("--id"));
     assert!(parse_line("--role server --id 0").is_err());
@@ -102,14 +102,14 @@ fn each_role_requires_its_own_options() {
 #[test]
 fn global_options_may_follow_the_command() {
     let line = "--role client get a --as app --timeout 2s -o json --config x.toml";
-    let expected = Globals {
+    let expected = GlobalOptions {
         config: "x.toml".into(),
         identity: Some("app".to_owned()),
         timeout: Some(Duration::from_secs(2)),
         format: OutputFormat::Json,
-        role: Role::Client,
+        role: ProcessRole::Client,
         id: None,
-        overrides: Overrides::default(),
+        overrides: ConfigOverrides::default(),
         loaded_config: None,
     };
     assert_eq!(parse_line(line).expect(line).globals, expected);
@@ -119,8 +119,8 @@ fn global_options_may_follow_the_command() {
 #[test]
 fn a_value_is_an_argument_a_file_or_standard_input() {
     assert_eq!(task("put k v"), put("k", literal("v"), None));
-    assert_eq!(task("put k -"), put("k", Input::Stdin, None));
-    assert_eq!(task("put k --file f"), put("k", Input::File("f".into()), None));
+    assert_eq!(task("put k -"), put("k", ValueSource::Stdin, None));
+    assert_eq!(task("put k --file f"), put("k", ValueSource::File("f".into()), None));
     assert!(parse_line("put k").is_err());
     assert!(parse_line("put k v --file f").is_err());
 }
@@ -275,7 +275,7 @@ fn etcdctl_and_redis_spellings_are_equivalent() {
         assert_eq!(parsed(familiar), parsed(original), "{familiar}");
     }
     assert_eq!(task("get -- --prefix"), get("--prefix"));
-    let version = Task::Print(format!("tandem {}\n", crate::version()));
+    let version = ValidatedTask::Print(format!("tandem {}\n", crate::version()));
     assert_eq!(task("version"), format!("{version:?}"));
 }
 

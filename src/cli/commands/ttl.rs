@@ -9,10 +9,10 @@ use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::{Exit, print_stderr};
 
-use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task};
+use crate::command::{CliCommand, ClientTask, CommandSyntax, KeyCompletion, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::parser::values;
 
 /// Print the remaining TTL of a key.
@@ -25,19 +25,20 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    const SYNTAX: Syntax = Syntax { key_completion: KeyCompletion::First, ..Syntax::DEFAULT };
+    const SYNTAX: CommandSyntax =
+        CommandSyntax { key_completion: KeyCompletion::First, ..CommandSyntax::DEFAULT };
 
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(PrintTtl { key: values::key(self.key)? }))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(PrintTtlTask { key: values::key(self.key)? }))
     }
 }
 
 #[derive(Debug)]
-struct PrintTtl {
+struct PrintTtlTask {
     key: Key,
 }
 
-impl ClientTask for PrintTtl {
+impl ClientTask for PrintTtlTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let measure = block_on(context.session().measure(self.key.clone()))?;
         if measure.length.is_none() {

@@ -12,11 +12,11 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, ClientTask, Task};
+use crate::command::{CliCommand, ClientTask, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 
 /// Run an atomic transaction on keys of one key set.
 ///
@@ -43,18 +43,18 @@ Transactions on several keys:
   tandem txn 'expect {7}state open' 'put {7}state paid' 'incr {7}version'";
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let steps = self.steps.iter().map(|it| TxnStep::parse(it.as_bytes()));
-        Ok(Task::client(Txn { steps: steps.collect::<Result<_, _>>()? }))
+        Ok(ValidatedTask::client(TxnTask { steps: steps.collect::<Result<_, _>>()? }))
     }
 }
 
 #[derive(Debug)]
-struct Txn {
+struct TxnTask {
     steps: Vec<TxnStep>,
 }
 
-impl ClientTask for Txn {
+impl ClientTask for TxnTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let steps = &self.steps;
         // A conflict with another client restarts the transaction, until the timeout expires.
@@ -106,7 +106,7 @@ enum TxnStep {
 }
 
 /// The result of a step.
-enum StepResult {
+enum TxnStepResult {
     Value(Option<Bytes>),
     Number(i64),
     Done,
@@ -148,16 +148,16 @@ impl TxnStep {
     async fn apply(
         &self,
         transaction: &mut Transaction,
-    ) -> Result<Option<StepResult>, CommandError> {
+    ) -> Result<Option<TxnStepResult>, CommandError> {
         Ok(Some(match self {
-            TxnStep::Get(key) => StepResult::Value(transaction.get(key.clone()).await?),
+            TxnStep::Get(key) => TxnStepResult::Value(transaction.get(key.clone()).await?),
             TxnStep::Put(key, value) => {
                 transaction.put(key.clone(), value.clone(), Lifetime::Endless).await?;
-                StepResult::Done
+                TxnStepResult::Done
             }
             TxnStep::Delete(key) => {
                 transaction.delete(key.clone()).await?;
-                StepResult::Done
+                TxnStepResult::Done
             }
             TxnStep::Incr(key, by) => {
                 let value = transaction.get(key.clone()).await?.unwrap_or(Bytes::from_static(b"0"));
@@ -171,10 +171,10 @@ impl TxnStep {
                     return Err(CommandError { exit: Exit::Refused, message });
                 };
                 transaction.put(key.clone(), sum.to_string(), Lifetime::Unchanged).await?;
-                StepResult::Number(sum)
+                TxnStepResult::Number(sum)
             }
             TxnStep::Expect(key, value) if transaction.get(key.clone()).await? == *value => {
-                StepResult::Done
+                TxnStepResult::Done
             }
             TxnStep::Expect(..) => return Ok(None),
         }))
@@ -217,13 +217,16 @@ fn print_failed_condition(context: &CommandContext, step: usize) -> Result<Exit,
     Ok(Exit::NotFound)
 }
 
-fn print_results(context: &CommandContext, results: &[StepResult]) -> Result<Exit, CommandError> {
+fn print_results(
+    context: &CommandContext,
+    results: &[TxnStepResult],
+) -> Result<Exit, CommandError> {
     if context.format == OutputFormat::Json {
-        let object = |it: &StepResult| match it {
-            StepResult::Value(Some(value)) => output::bytes_field("value", value).into(),
-            StepResult::Value(None) => json!({ "value": null }),
-            StepResult::Number(number) => json!({ "value": number }),
-            StepResult::Done => json!({}),
+        let object = |it: &TxnStepResult| match it {
+            TxnStepResult::Value(Some(value)) => output::bytes_field("value", value).into(),
+            TxnStepResult::Value(None) => json!({ "value": null }),
+            TxnStepResult::Number(number) => json!({ "value": number }),
+            TxnStepResult::Done => json!({}),
         };
         let objects: Vec<Value> = results.iter().map(object).collect();
         output::json(&json!({ "done": true, "results": objects }))?;
@@ -231,10 +234,10 @@ fn print_results(context: &CommandContext, results: &[StepResult]) -> Result<Exi
     }
     for it in results {
         match it {
-            StepResult::Value(Some(value)) => output::line(text::escaped(value))?,
-            StepResult::Value(None) => output::line("(no such key)")?,
-            StepResult::Number(number) => output::line(number)?,
-            StepResult::Done => {}
+            TxnStepResult::Value(Some(value)) => output::line(text::escaped(value))?,
+            TxnStepResult::Value(None) => output::line("(no such key)")?,
+            TxnStepResult::Number(number) => output::line(number)?,
+            TxnStepResult::Done => {}
         }
     }
     output::line("committed")?;
@@ -253,7 +256,7 @@ mod tests {
     fn each_argument_is_one_step() {
         let steps = vec![TxnStep::Get("a b".into()), TxnStep::Put("c".into(), "--text".into())];
         let parsed = parse_words(["txn", "get 'a b'", "put c --text"].map(OsString::from));
-        assert_eq!(format!("{:?}", parsed.expect("valid steps").task), client(Txn { steps }));
+        assert_eq!(format!("{:?}", parsed.expect("valid steps").task), client(TxnTask { steps }));
         assert!(parse_line("txn").is_err());
         assert!(error("txn frobnicate").contains("put KEY VALUE"));
     }

@@ -4,20 +4,22 @@ use std::env;
 
 use serde_json::json;
 
-use crate::command::{CliCommand, Syntax, Task};
+use crate::command::{CliCommand, CommandSyntax, ValidatedTask};
 use crate::output::OutputFormat;
-use crate::parser::globals::{Globals, Role};
+use crate::parser::globals::{GlobalOptions, ProcessRole};
 
 /// Print the version of this binary.
 #[derive(Debug, clap::Args)]
 pub struct Args {}
 
 impl CliCommand for Args {
-    const SYNTAX: Syntax =
-        Syntax { roles: &[Role::Client, Role::Meta, Role::Server], ..Syntax::DEFAULT };
+    const SYNTAX: CommandSyntax = CommandSyntax {
+        roles: &[ProcessRole::Client, ProcessRole::Meta, ProcessRole::Server],
+        ..CommandSyntax::DEFAULT
+    };
 
-    fn validate(self, globals: &Globals) -> Result<Task, String> {
-        Ok(Task::Print(match globals.format {
+    fn validate(self, globals: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::Print(match globals.format {
             OutputFormat::Table => format!("tandem {}\n", crate::version()),
             OutputFormat::Json => {
                 let commit = crate::version().split_once(" (");

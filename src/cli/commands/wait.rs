@@ -10,13 +10,13 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
 use tandem_protocol::time::Span;
 use tandem_server::{Exit, print_stderr};
 
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::Globals;
-use crate::parser::options::Health;
+use crate::parser::globals::GlobalOptions;
+use crate::parser::options::HealthExitCodeArgs;
 use crate::status::{self, shortages};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,7 +34,7 @@ pub struct Args {
     #[arg(long, required = true)]
     ready: bool,
     #[command(flatten)]
-    health: Health,
+    health: HealthExitCodeArgs,
 }
 
 const EXAMPLES: &str = "\
@@ -42,8 +42,8 @@ Examples:
   tandem wait --ready --timeout 1m";
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(self))
     }
 }
 

@@ -11,11 +11,13 @@ use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision, Value};
 use tandem_server::{Exit, print_stderr};
 
-use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task, TaskProfile};
+use crate::command::{
+    CliCommand, ClientTask, CommandSyntax, KeyCompletion, TaskProfile, ValidatedTask,
+};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::parser::values;
 use crate::signals;
 
@@ -61,37 +63,43 @@ Output:
   standard error. Discard the earlier events: all existing keys follow.";
 
 impl CliCommand for Args {
-    const SYNTAX: Syntax =
-        Syntax { has_prefix_switch: true, key_completion: KeyCompletion::First, ..Syntax::DEFAULT };
+    const SYNTAX: CommandSyntax = CommandSyntax {
+        has_prefix_switch: true,
+        key_completion: KeyCompletion::First,
+        ..CommandSyntax::DEFAULT
+    };
 
-    fn validate(self, _: &Globals) -> Result<Task, String> {
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let from = match self.from {
             Some(position) => WatchFrom::Position(position),
             None if self.state => WatchFrom::State,
             None => WatchFrom::Now,
         };
         let scope = match self.key {
-            Some(key) => Scope::Key(values::key(key)?),
-            None => Scope::Prefix(values::bytes("--prefix", self.prefix.unwrap_or_default())?),
+            Some(key) => WatchedKeyOrPrefix::Key(values::key(key)?),
+            None => WatchedKeyOrPrefix::Prefix(values::bytes(
+                "--prefix",
+                self.prefix.unwrap_or_default(),
+            )?),
         };
-        Ok(Task::client(PrintChanges { scope, from, limit: self.limit }))
+        Ok(ValidatedTask::client(WatchTask { scope, from, limit: self.limit }))
     }
 }
 
 #[derive(Debug)]
-enum Scope {
+enum WatchedKeyOrPrefix {
     Key(Key),
     Prefix(Bytes),
 }
 
 #[derive(Debug)]
-struct PrintChanges {
-    scope: Scope,
+struct WatchTask {
+    scope: WatchedKeyOrPrefix,
     from: WatchFrom,
     limit: Option<u64>,
 }
 
-impl ClientTask for PrintChanges {
+impl ClientTask for WatchTask {
     fn profile(&self) -> TaskProfile {
         TaskProfile::SUSTAINED
     }
@@ -99,8 +107,8 @@ impl ClientTask for PrintChanges {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let (session, from) = (context.session(), self.from.clone());
         let mut watch = match &self.scope {
-            Scope::Key(key) => session.watch_key(key.clone(), from),
-            Scope::Prefix(prefix) => session.watch(prefix.clone(), from),
+            WatchedKeyOrPrefix::Key(key) => session.watch_key(key.clone(), from),
+            WatchedKeyOrPrefix::Prefix(prefix) => session.watch(prefix.clone(), from),
         };
         let (limit, mut unprinted) = (self.limit.unwrap_or(u64::MAX), None);
         let runtime = signals::runtime()?;

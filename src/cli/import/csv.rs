@@ -4,7 +4,7 @@
 //! Here a quoted cell must be closed, and must end at its closing quote. A quote inside an unquoted
 //! cell, as in `24" monitor`, is unambiguous and is kept.
 
-use super::scanner::{Scanner, TOO_LONG};
+use super::scanner::{ImportTextScanner, TOO_LONG};
 use super::table::COLUMNS_MAX;
 
 /// The separators that are detected. The first is the default.
@@ -12,7 +12,7 @@ const SEPARATORS: [u8; 3] = *b",;\t";
 
 /// The cells of a row, of which the bytes `taken` have been consumed already.
 pub fn cells(
-    from: &mut Scanner<'_>,
+    from: &mut ImportTextScanner<'_>,
     separator: u8,
     mut taken: Vec<u8>,
 ) -> Result<Vec<Vec<u8>>, String> {
@@ -44,7 +44,7 @@ pub fn cells(
 }
 
 /// Reads a cell from its opening quote to its closing quote, and peeks at the next byte.
-fn quoted(from: &mut Scanner<'_>, cell: &mut Vec<u8>) -> Result<Option<u8>, String> {
+fn quoted(from: &mut ImportTextScanner<'_>, cell: &mut Vec<u8>) -> Result<Option<u8>, String> {
     from.take()?;
     loop {
         from.copy_until(cell, |byte| byte == b'"')?;

@@ -13,30 +13,33 @@ pub const HEAD_BYTES: usize = 16 << 10;
 pub const BUFFER_BYTES: usize = 8 << 10;
 
 /// An input, with a copy of its first bytes.
-pub struct Text<'a> {
+pub struct PeekedInput<'a> {
     pub head: Vec<u8>,
     /// The whole input, including the head.
     pub all: Box<dyn Read + 'a>,
 }
 
-impl<'a> Text<'a> {
+impl<'a> PeekedInput<'a> {
     /// Reads the head. A read error is returned by `all`, after the bytes that preceded it.
-    pub fn raw(mut from: impl Read + 'a) -> Text<'a> {
+    pub fn raw(mut from: impl Read + 'a) -> PeekedInput<'a> {
         let mut head = Vec::new();
         let rest: Box<dyn Read> = match (&mut from).take(HEAD_BYTES as u64).read_to_end(&mut head) {
             Ok(HEAD_BYTES) => Box::new(from),
             // A terminal would wait for a second end of file.
             Ok(_) => Box::new(io::empty()),
-            Err(error) => Box::new(Failed(error)),
+            Err(error) => Box::new(DeferredErrorReader(error)),
         };
-        Text { all: Box::new(Cursor::new(head.clone()).chain(rest)), head }
+        PeekedInput { all: Box::new(Cursor::new(head.clone()).chain(rest)), head }
     }
 
     /// Decodes the input according to its byte order mark, or else `encoding`, or else as UTF-8.
     ///
     /// # Errors
     /// The input is in a known binary format.
-    pub fn decoded(mut self, encoding: Option<&'static Encoding>) -> Result<Text<'a>, String> {
+    pub fn decoded(
+        mut self,
+        encoding: Option<&'static Encoding>,
+    ) -> Result<PeekedInput<'a>, String> {
         signature::refuse_binary(&self.head)?;
         let (encoding, mark) =
             Encoding::for_bom(&self.head).unwrap_or((encoding.unwrap_or(UTF_8), 0));
@@ -46,42 +49,42 @@ impl<'a> Text<'a> {
             self.head.drain(..mark);
             return Ok(self);
         }
-        Ok(Text::raw(Decoded::new(self.all, encoding)))
+        Ok(PeekedInput::raw(Utf8Transcoder::new(self.all, encoding)))
     }
 }
 
 /// Returns an error that occurred while reading ahead.
-struct Failed(io::Error);
+struct DeferredErrorReader(io::Error);
 
-impl Read for Failed {
+impl Read for DeferredErrorReader {
     fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
         Err(io::Error::new(self.0.kind(), self.0.to_string()))
     }
 }
 
 /// Transcodes to UTF-8. A malformed sequence is an error, never a replacement character.
-struct Decoded<R> {
+struct Utf8Transcoder<R> {
     from: BufReader<R>,
     decoder: Decoder,
     /// The decoder makes no progress without room for a whole character, so it never writes to the
     /// caller's buffer, which can be as small as one byte.
     output: Cursor<Vec<u8>>,
-    state: State,
+    state: TranscoderState,
 }
 
-enum State {
+enum TranscoderState {
     Reading,
     Ended,
     Malformed,
 }
 
-impl<R: Read> Decoded<R> {
-    fn new(from: R, encoding: &'static Encoding) -> Decoded<R> {
-        Decoded {
+impl<R: Read> Utf8Transcoder<R> {
+    fn new(from: R, encoding: &'static Encoding) -> Utf8Transcoder<R> {
+        Utf8Transcoder {
             from: BufReader::with_capacity(BUFFER_BYTES, from),
             decoder: encoding.new_decoder_without_bom_handling(),
             output: Cursor::default(),
-            state: State::Reading,
+            state: TranscoderState::Reading,
         }
     }
 
@@ -96,21 +99,21 @@ impl<R: Read> Decoded<R> {
         self.output.set_position(0);
         self.from.consume(read);
         self.state = match result {
-            DecoderResult::Malformed(..) => State::Malformed,
-            DecoderResult::InputEmpty if is_last => State::Ended,
-            DecoderResult::InputEmpty | DecoderResult::OutputFull => State::Reading,
+            DecoderResult::Malformed(..) => TranscoderState::Malformed,
+            DecoderResult::InputEmpty if is_last => TranscoderState::Ended,
+            DecoderResult::InputEmpty | DecoderResult::OutputFull => TranscoderState::Reading,
         };
         Ok(())
     }
 }
 
-impl<R: Read> Read for Decoded<R> {
+impl<R: Read> Read for Utf8Transcoder<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         while self.output.fill_buf()?.is_empty() {
             match self.state {
-                State::Reading => self.refill()?,
-                State::Ended => return Ok(0),
-                State::Malformed => {
+                TranscoderState::Reading => self.refill()?,
+                TranscoderState::Ended => return Ok(0),
+                TranscoderState::Malformed => {
                     let message = format!("is not valid {}", self.decoder.encoding().name());
                     return Err(io::Error::new(io::ErrorKind::InvalidData, message));
                 }

@@ -4,43 +4,49 @@ use bytes::Bytes;
 use encoding_rs::Encoding;
 use serde_json::{Map, Value};
 
-use super::decoding::Text;
+use super::decoding::PeekedInput;
 use super::header::is_header;
-use super::item::{self, Item, Items, Output, Reader, Record};
-use super::json::Json;
-use super::scanner::{LineEnds, Scanner, at};
-use super::table::{Dialect, QUOTED, Table, is_in_quotes};
-use super::{Layout, Leased, csv};
+use super::item::{
+    self, ImportFormatReader, ImportItem, ImportItemQueue, ImportItems, ImportRecord,
+};
+use super::json::JsonImportReader;
+use super::scanner::{ImportTextScanner, LineEnds, at};
+use super::table::{CsvOrTsvReader, QUOTED, TableDialect, is_in_quotes};
+use super::{ImportTextFormat, LeasedKeyPolicy, csv};
 
 /// The options for reading a text.
 #[derive(Clone, Copy)]
-pub struct ReadOptions {
-    pub layout: Layout,
+pub struct ImportReadOptions {
+    pub layout: ImportTextFormat,
     pub encoding: Option<&'static Encoding>,
-    pub leased: Leased,
+    pub leased: LeasedKeyPolicy,
     /// The maximum length of one record in the text.
     pub length_max: usize,
 }
 
 /// # Errors
 /// The start of the text shows that it cannot be imported with these options.
-pub fn items(text: Text<'_>, options: ReadOptions) -> Result<Items<'_>, String> {
-    let ReadOptions { layout, encoding, leased, length_max } = options;
-    if layout == Layout::Verbatim {
-        return Ok(item::items(Verbatim(Scanner::new(text.all, LineEnds::Feed, length_max))));
+pub fn items(text: PeekedInput<'_>, options: ImportReadOptions) -> Result<ImportItems<'_>, String> {
+    let ImportReadOptions { layout, encoding, leased, length_max } = options;
+    if layout == ImportTextFormat::Verbatim {
+        return Ok(item::items(VerbatimLineReader(ImportTextScanner::new(
+            text.all,
+            LineEnds::Feed,
+            length_max,
+        ))));
     }
-    let Text { head, all } = text.decoded(encoding)?;
-    let from = Scanner::new(all, LineEnds::Any, length_max);
+    let PeekedInput { head, all } = text.decoded(encoding)?;
+    let from = ImportTextScanner::new(all, LineEnds::Any, length_max);
     let dialect = match layout {
-        Layout::Csv(Some(separator)) => Dialect::Csv { separator },
-        Layout::Csv(None) => Dialect::Csv { separator: csv::separator_of(&head)? },
-        _ if is_json(&head) => return Ok(item::items(Json::new(from, leased))),
+        ImportTextFormat::Csv(Some(separator)) => TableDialect::Csv { separator },
+        ImportTextFormat::Csv(None) => TableDialect::Csv { separator: csv::separator_of(&head)? },
+        _ if is_json(&head) => return Ok(item::items(JsonImportReader::new(from, leased))),
         _ if is_quoted_table(&head) => {
             return Err(format!("it {QUOTED}, or --verbatim to store the quotes"));
         }
-        _ => Dialect::Tabs,
+        _ => TableDialect::Tabs,
     };
-    Ok(item::items(Table::new(from, dialect)))
+    Ok(item::items(CsvOrTsvReader::new(from, dialect)))
 }
 
 /// Whether `import` could mistake a line with this key and value for a header, a spreadsheet's row
@@ -86,16 +92,16 @@ fn is_quoted_table(head: &[u8]) -> bool {
 }
 
 /// Lines of a key, a tab and a value, whatever their bytes are.
-struct Verbatim<'a>(Scanner<'a>);
+struct VerbatimLineReader<'a>(ImportTextScanner<'a>);
 
-impl Reader for Verbatim<'_> {
-    fn advance(&mut self, out: &mut Output) -> Result<bool, String> {
+impl ImportFormatReader for VerbatimLineReader<'_> {
+    fn advance(&mut self, out: &mut ImportItemQueue) -> Result<bool, String> {
         let Some((number, line)) = self.0.next_line()? else { return Ok(false) };
         let tab = line.iter().position(|&byte| byte == b'\t');
         let tab = tab.ok_or_else(|| at(number, "has no tab: expected a key, a tab and a value"))?;
         let line = Bytes::from(line);
         let (key, value) = (line.slice(..tab), line.slice(tab + 1..));
-        out.push(Item::Record(Record { key, value, ttl: None }));
+        out.push(ImportItem::Record(ImportRecord { key, value, ttl: None }));
         Ok(true)
     }
 }

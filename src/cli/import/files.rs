@@ -7,7 +7,7 @@ use std::path::Path;
 use bytes::Bytes;
 use walkdir::{DirEntry, WalkDir};
 
-use super::item::{Item, Items, Record};
+use super::item::{ImportItem, ImportItems, ImportRecord};
 use super::signature::{REDIS_ADVICE, is_redis};
 
 /// The symbolic link that Kubernetes swaps to update a mounted ConfigMap. The visible files of the
@@ -26,16 +26,18 @@ pub fn refuse_redis(root: &Path) -> Result<(), String> {
 }
 
 /// Warns about the first Redis data file that is stored as a value.
-pub fn with_redis_warning(items: Items<'_>) -> Items<'_> {
+pub fn with_redis_warning(items: ImportItems<'_>) -> ImportItems<'_> {
     let mut has_warned = false;
     Box::new(items.flat_map(move |item| {
         let note = match &item {
-            Ok(Item::Record(Record { key, value, .. })) if !has_warned && is_redis(value) => {
+            Ok(ImportItem::Record(ImportRecord { key, value, .. }))
+                if !has_warned && is_redis(value) =>
+            {
                 has_warned = true;
                 let key = tandem_protocol::text::in_quotes(key);
                 let message =
                     format!("{key} is stored as one value; it is a Redis file, {REDIS_ADVICE}");
-                Some(Ok(Item::Note(message)))
+                Some(Ok(ImportItem::Note(message)))
             }
             _ => None,
         };
@@ -44,12 +46,12 @@ pub fn with_redis_warning(items: Items<'_>) -> Items<'_> {
 }
 
 /// The files below `root`, sorted by path. Symbolic links are followed. A file that is unreadable
-/// or longer than `length_max` bytes becomes an `Item::Missing`.
-pub fn items(root: &Path, length_max: usize) -> Items<'_> {
+/// or longer than `length_max` bytes becomes an `ImportItem::Missing`.
+pub fn items(root: &Path, length_max: usize) -> ImportItems<'_> {
     let entries = WalkDir::new(root).follow_links(true).sort_by_file_name().into_iter();
     let entries = entries.filter_entry(|entry| !is_kubernetes_internal(entry));
     Box::new(entries.filter_map(move |entry| {
-        let missing = |message: String| Some(Ok(Item::Missing(message)));
+        let missing = |message: String| Some(Ok(ImportItem::Missing(message)));
         let entry = match entry {
             Ok(entry) => entry,
             Err(error) => return missing(reason(&error)),
@@ -65,7 +67,7 @@ pub fn items(root: &Path, length_max: usize) -> Items<'_> {
         match read(path, length_max) {
             Ok(value) => {
                 let key = Bytes::copy_from_slice(key);
-                Some(Ok(Item::Record(Record { key, value, ttl: None })))
+                Some(Ok(ImportItem::Record(ImportRecord { key, value, ttl: None })))
             }
             Err(message) => missing(format!("cannot read {}: {message}", path.display())),
         }
@@ -135,10 +137,10 @@ mod tests {
         let (mut keys, mut missing) = (Vec::new(), Vec::new());
         for item in items(root, 4) {
             match item {
-                Ok(Item::Record(Record { key, value, .. })) => {
+                Ok(ImportItem::Record(ImportRecord { key, value, .. })) => {
                     keys.push(format!("{}={}", key.escape_ascii(), value.escape_ascii()));
                 }
-                Ok(Item::Note(message) | Item::Missing(message)) | Err(message) => {
+                Ok(ImportItem::Note(message) | ImportItem::Missing(message)) | Err(message) => {
                     missing.push(message)
                 }
             }

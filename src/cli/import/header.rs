@@ -1,29 +1,29 @@
 //! The header row of a table: which column is the key, the value and the TTL.
 
-use super::ttl::TtlField;
+use super::ttl::TtlFieldUnit;
 
 /// The positions of the columns, from 0.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Columns {
+pub struct ColumnPositions {
     pub key: usize,
     pub value: usize,
-    pub ttl: Option<(usize, TtlField)>,
+    pub ttl: Option<(usize, TtlFieldUnit)>,
 }
 
-impl Columns {
+impl ColumnPositions {
     /// The columns of a table without a header.
-    pub const DEFAULT: Columns = Columns { key: 0, value: 1, ttl: None };
+    pub const DEFAULT: ColumnPositions = ColumnPositions { key: 0, value: 1, ttl: None };
 
     /// None if the row does not name both a key column and a value column.
     ///
     /// # Errors
     /// The row also names a column that cannot be imported.
-    pub fn of_header(cells: &[String]) -> Option<Result<Columns, String>> {
+    pub fn of_header(cells: &[String]) -> Option<Result<ColumnPositions, String>> {
         let key = cells.iter().position(|cell| is_key(cell.as_bytes()))?;
         let value = cells.iter().position(|cell| is_value(cell.as_bytes()))?;
-        let mut columns = Columns { key, value, ttl: None };
+        let mut columns = ColumnPositions { key, value, ttl: None };
         for (index, cell) in cells.iter().enumerate() {
-            match TtlField::named(cell.trim()) {
+            match TtlFieldUnit::named(cell.trim()) {
                 _ if index == key || index == value => {}
                 Some(field) if columns.ttl.is_none() => columns.ttl = Some((index, field)),
                 Some(_) | None => {
@@ -52,7 +52,9 @@ impl Columns {
 
 /// Whether a cell is the name of a column.
 pub fn is_column_name(cell: &str) -> bool {
-    is_key(cell.as_bytes()) || is_value(cell.as_bytes()) || TtlField::named(cell.trim()).is_some()
+    is_key(cell.as_bytes())
+        || is_value(cell.as_bytes())
+        || TtlFieldUnit::named(cell.trim()).is_some()
 }
 
 /// Whether two cells are the names of the two columns, in either order.

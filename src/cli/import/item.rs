@@ -9,8 +9,8 @@ use bytes::Bytes;
 const TOPICS_MAX: usize = 20;
 
 #[derive(Debug, Eq, PartialEq)]
-pub enum Item {
-    Record(Record),
+pub enum ImportItem {
+    Record(ImportRecord),
     /// A warning that does not change the exit code.
     Note(String),
     /// Data that is not imported. The import continues, and fails at the end.
@@ -18,30 +18,30 @@ pub enum Item {
 }
 
 #[derive(Debug, Eq, PartialEq)]
-pub struct Record {
+pub struct ImportRecord {
     pub key: Bytes,
     pub value: Bytes,
     pub ttl: Option<Duration>,
 }
 
 /// An error is the last item.
-pub type Items<'a> = Box<dyn Iterator<Item = Result<Item, String>> + 'a>;
+pub type ImportItems<'a> = Box<dyn Iterator<Item = Result<ImportItem, String>> + 'a>;
 
 /// Reads one input format.
-pub trait Reader {
+pub trait ImportFormatReader {
     /// Reads the next row or object into `out`. Returns false at the end of the input.
-    fn advance(&mut self, out: &mut Output) -> Result<bool, String>;
+    fn advance(&mut self, out: &mut ImportItemQueue) -> Result<bool, String>;
 }
 
 /// The items that a reader has produced and the import has not yet consumed.
 #[derive(Default)]
-pub struct Output {
-    queue: VecDeque<Item>,
+pub struct ImportItemQueue {
+    queue: VecDeque<ImportItem>,
     topics: BTreeSet<String>,
 }
 
-impl Output {
-    pub fn push(&mut self, item: Item) {
+impl ImportItemQueue {
+    pub fn push(&mut self, item: ImportItem) {
         self.queue.push_back(item);
     }
 
@@ -49,13 +49,13 @@ impl Output {
     pub fn note_once(&mut self, topic: &str, message: impl FnOnce() -> String) {
         if self.topics.len() < TOPICS_MAX && !self.topics.contains(topic) {
             self.topics.insert(topic.to_owned());
-            self.push(Item::Note(message()));
+            self.push(ImportItem::Note(message()));
         }
     }
 }
 
-pub fn items<'a>(mut reader: impl Reader + 'a) -> Items<'a> {
-    let mut out = Output::default();
+pub fn items<'a>(mut reader: impl ImportFormatReader + 'a) -> ImportItems<'a> {
+    let mut out = ImportItemQueue::default();
     let mut state = Ok(true);
     Box::new(std::iter::from_fn(move || {
         while out.queue.is_empty() && state == Ok(true) {

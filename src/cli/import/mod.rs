@@ -27,16 +27,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use self::decoding::Text;
-use self::detect::ReadOptions;
-use self::item::{Item, Record};
+use self::decoding::PeekedInput;
+use self::detect::ImportReadOptions;
+use self::item::{ImportItem, ImportRecord};
 
 /// The bytes that a line may have in addition to its key and value.
 pub const LINE_OVERHEAD_BYTES: usize = 1 << 10;
 
 /// The format of a text input.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Layout {
+pub enum ImportTextFormat {
     /// TSV or JSON, detected from the first line.
     Detect,
     /// CSV with this separator, or with a detected separator.
@@ -47,7 +47,7 @@ pub enum Layout {
 
 /// The policy for a key that has an etcd lease or a Consul session, whose TTL is not exported.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub enum Leased {
+pub enum LeasedKeyPolicy {
     /// Report the key as not stored. As a permanent key, a lock would be held forever.
     #[default]
     Refuse,
@@ -61,15 +61,16 @@ pub enum Leased {
 /// Parses `text` into keys and values, for fuzz tests. The first error is the last item.
 pub fn records(
     text: &[u8],
-    layout: Layout,
+    layout: ImportTextFormat,
 ) -> impl Iterator<Item = Result<(Bytes, Bytes), String>> {
     let length_max = text.len() + LINE_OVERHEAD_BYTES;
-    let reading = ReadOptions { layout, encoding: None, leased: Leased::Keep, length_max };
-    let items = detect::items(Text::raw(text), reading);
+    let reading =
+        ImportReadOptions { layout, encoding: None, leased: LeasedKeyPolicy::Keep, length_max };
+    let items = detect::items(PeekedInput::raw(text), reading);
     let items = items.unwrap_or_else(|message| Box::new(std::iter::once(Err(message))));
     items.filter_map(|item| match item {
-        Ok(Item::Record(Record { key, value, .. })) => Some(Ok((key, value))),
-        Ok(Item::Note(_) | Item::Missing(_)) => None,
+        Ok(ImportItem::Record(ImportRecord { key, value, .. })) => Some(Ok((key, value))),
+        Ok(ImportItem::Note(_) | ImportItem::Missing(_)) => None,
         Err(message) => Some(Err(message)),
     })
 }

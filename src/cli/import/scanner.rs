@@ -28,7 +28,7 @@ pub enum LineEnds {
     Feed,
 }
 
-pub struct Scanner<'a> {
+pub struct ImportTextScanner<'a> {
     from: BufReader<Box<dyn Read + 'a>>,
     ends: LineEnds,
     line: u64,
@@ -38,10 +38,21 @@ pub struct Scanner<'a> {
     budget: usize,
 }
 
-impl<'a> Scanner<'a> {
-    pub fn new(from: Box<dyn Read + 'a>, ends: LineEnds, length_max: usize) -> Scanner<'a> {
+impl<'a> ImportTextScanner<'a> {
+    pub fn new(
+        from: Box<dyn Read + 'a>,
+        ends: LineEnds,
+        length_max: usize,
+    ) -> ImportTextScanner<'a> {
         let from = BufReader::with_capacity(BUFFER_BYTES, from);
-        Scanner { from, ends, line: 1, is_after_return: false, length_max, budget: length_max }
+        ImportTextScanner {
+            from,
+            ends,
+            line: 1,
+            is_after_return: false,
+            length_max,
+            budget: length_max,
+        }
     }
 
     /// The line of the next byte, from 1.

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use tandem_protocol::text;
 
 use super::csv;
-use super::header::{Columns, is_column_name};
-use super::item::{Item, Output, Reader, Record};
-use super::scanner::{RowStart, Scanner, at};
+use super::header::{ColumnPositions, is_column_name};
+use super::item::{ImportFormatReader, ImportItem, ImportItemQueue, ImportRecord};
+use super::scanner::{ImportTextScanner, RowStart, at};
 
 /// The width of the widest spreadsheets.
 pub const COLUMNS_MAX: usize = 16_384;
@@ -17,7 +17,7 @@ const TITLE_LINES: usize = 10;
 pub const QUOTED: &str = "uses CSV-style quoting: use --csv=tab";
 
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub enum Dialect {
+pub enum TableDialect {
     /// Double quotes have no meaning, and a value can contain tabs.
     Tabs,
     Csv {
@@ -25,7 +25,7 @@ pub enum Dialect {
     },
 }
 
-struct Row {
+struct ImportTableRow {
     line: u64,
     /// Whether the row is the first of a later file in a concatenation.
     follows_mark: bool,
@@ -34,15 +34,15 @@ struct Row {
     cells: Vec<String>,
 }
 
-pub struct Table<'a> {
-    from: Scanner<'a>,
-    dialect: Dialect,
-    header: Option<Columns>,
+pub struct CsvOrTsvReader<'a> {
+    from: ImportTextScanner<'a>,
+    dialect: TableDialect,
+    header: Option<ColumnPositions>,
     is_at_top: bool,
 }
 
-impl Reader for Table<'_> {
-    fn advance(&mut self, out: &mut Output) -> Result<bool, String> {
+impl ImportFormatReader for CsvOrTsvReader<'_> {
+    fn advance(&mut self, out: &mut ImportItemQueue) -> Result<bool, String> {
         // Rows of one cell at the top are a title if a header follows, and records otherwise.
         let mut title = Vec::new();
         let next = loop {
@@ -60,7 +60,7 @@ impl Reader for Table<'_> {
             let skipped =
                 if title.is_empty() { "skipped" } else { "skipped, with the title above" };
             let message = format!("is a header ({}): {skipped}", columns.names());
-            out.push(Item::Note(at(row.line, &message)));
+            out.push(ImportItem::Note(at(row.line, &message)));
             (self.header, self.is_at_top) = (Some(columns), false);
             return Ok(true);
         }
@@ -79,13 +79,13 @@ impl Reader for Table<'_> {
     }
 }
 
-impl<'a> Table<'a> {
-    pub fn new(from: Scanner<'a>, dialect: Dialect) -> Table<'a> {
-        Table { from, dialect, header: None, is_at_top: true }
+impl<'a> CsvOrTsvReader<'a> {
+    pub fn new(from: ImportTextScanner<'a>, dialect: TableDialect) -> CsvOrTsvReader<'a> {
+        CsvOrTsvReader { from, dialect, header: None, is_at_top: true }
     }
 
     /// The next row that is not blank.
-    fn next_row(&mut self) -> Result<Option<Row>, String> {
+    fn next_row(&mut self) -> Result<Option<ImportTableRow>, String> {
         let mut follows_mark = false;
         loop {
             let Some(RowStart { line, is_marked, mut taken }) = self.from.start_row()? else {
@@ -93,11 +93,11 @@ impl<'a> Table<'a> {
             };
             follows_mark |= is_marked;
             let cells: Vec<Vec<u8>> = match self.dialect {
-                Dialect::Tabs => {
+                TableDialect::Tabs => {
                     self.from.copy_until(&mut taken, |_| false).map_err(|it| at(line, &it))?;
                     taken.splitn(COLUMNS_MAX, |&byte| byte == b'\t').map(<[u8]>::to_vec).collect()
                 }
-                Dialect::Csv { separator } => {
+                TableDialect::Csv { separator } => {
                     let cells =
                         csv::cells(&mut self.from, separator, taken).map_err(|it| at(line, &it))?;
                     // Excel's hint, which `csv::separator_of` reads.
@@ -111,18 +111,22 @@ impl<'a> Table<'a> {
             let mut cells = cells.map_err(|message| at(line, message))?;
             while cells.len() > 2 && cells.pop_if(|cell| cell.is_empty()).is_some() {}
             if !cells.iter().all(|cell| cell.trim().is_empty()) {
-                return Ok(Some(Row { line, follows_mark, cells }));
+                return Ok(Some(ImportTableRow { line, follows_mark, cells }));
             }
         }
     }
 
     /// Concatenated files repeat their header. The order of the columns never changes.
-    fn as_header(&self, row: &Row) -> Option<Result<Columns, String>> {
-        match Columns::of_header(&row.cells)? {
+    fn as_header(&self, row: &ImportTableRow) -> Option<Result<ColumnPositions, String>> {
+        match ColumnPositions::of_header(&row.cells)? {
             columns if self.is_at_top => Some(columns),
-            Ok(columns) if columns == self.header.unwrap_or(Columns::DEFAULT) => Some(Ok(columns)),
+            Ok(columns) if columns == self.header.unwrap_or(ColumnPositions::DEFAULT) => {
+                Some(Ok(columns))
+            }
             // Earlier versions of `export` print the key "value" with the value "key" unquoted.
-            Ok(Columns { ttl: None, .. }) if self.header.is_none() && !row.follows_mark => None,
+            Ok(ColumnPositions { ttl: None, .. }) if self.header.is_none() && !row.follows_mark => {
+                None
+            }
             Ok(_) => {
                 Some(Err("is a header whose columns differ from the rows above: import each part \
                           separately, or write the key as $'...' if the row is data"
@@ -132,16 +136,23 @@ impl<'a> Table<'a> {
         }
     }
 
-    fn emit(&self, row: Row, out: &mut Output) -> Result<(), String> {
+    fn emit(&self, row: ImportTableRow, out: &mut ImportItemQueue) -> Result<(), String> {
         let line = row.line;
         let record = self.record(row, out).map_err(|message| at(line, &message))?;
-        out.push(Item::Record(record));
+        out.push(ImportItem::Record(record));
         Ok(())
     }
 
-    fn record(&self, Row { line, mut cells, .. }: Row, out: &mut Output) -> Result<Record, String> {
-        let columns = self.header.unwrap_or(Columns::DEFAULT);
-        if self.dialect == Dialect::Tabs && columns == Columns::DEFAULT && cells.len() > 2 {
+    fn record(
+        &self,
+        ImportTableRow { line, mut cells, .. }: ImportTableRow,
+        out: &mut ImportItemQueue,
+    ) -> Result<ImportRecord, String> {
+        let columns = self.header.unwrap_or(ColumnPositions::DEFAULT);
+        if self.dialect == TableDialect::Tabs
+            && columns == ColumnPositions::DEFAULT
+            && cells.len() > 2
+        {
             let message = "has more than two columns: everything after the first tab is the value";
             out.note_once("wide", || at(line, message));
             let value = cells.split_off(1).join("\t");
@@ -161,16 +172,18 @@ impl<'a> Table<'a> {
             return Err(message.to_owned());
         }
         let ttl = columns.ttl.map_or(Ok(None), |(index, field)| field.read(cell(index)))?;
-        Ok(Record { key: unescaped(key)?, value: unescaped(value)?, ttl })
+        Ok(ImportRecord { key: unescaped(key)?, value: unescaped(value)?, ttl })
     }
 
-    fn wrong_width(&self, cells: &[String], columns: Columns) -> String {
+    fn wrong_width(&self, cells: &[String], columns: ColumnPositions) -> String {
         match (cells, self.dialect) {
-            ([only], Dialect::Tabs) => {
+            ([only], TableDialect::Tabs) => {
                 let commas = if only.contains([',', ';']) { "; for commas use --csv" } else { "" };
                 format!("has no tab: expected a key, a tab and a value{commas}")
             }
-            ([_], Dialect::Csv { .. }) => "has one column: expected a key and a value".to_owned(),
+            ([_], TableDialect::Csv { .. }) => {
+                "has one column: expected a key and a value".to_owned()
+            }
             _ => format!("has {} columns: expected only {}", cells.len(), columns.names()),
         }
     }
@@ -181,35 +194,39 @@ impl<'a> Table<'a> {
         line: u64,
         key: &str,
         value: &str,
-        out: &mut Output,
+        out: &mut ImportItemQueue,
     ) -> Result<(), String> {
         match self.dialect {
-            Dialect::Tabs if text::is_csv_quoted(key) || text::is_csv_quoted(value) => {
+            TableDialect::Tabs if text::is_csv_quoted(key) || text::is_csv_quoted(value) => {
                 return Err(QUOTED.to_owned());
             }
-            Dialect::Tabs if is_in_quotes(key.as_bytes()) || is_in_quotes(value.as_bytes()) => {
+            TableDialect::Tabs
+                if is_in_quotes(key.as_bytes()) || is_in_quotes(value.as_bytes()) =>
+            {
                 let message =
                     "has a cell in double quotes, which are stored; --csv=tab removes them";
                 out.note_once("quotes", || at(line, message));
             }
-            Dialect::Csv { .. } if value != value.trim() => {
+            TableDialect::Csv { .. } if value != value.trim() => {
                 return Err("has a value with spaces around it: remove them, or write it as \
                             $' text'"
                     .to_owned());
             }
             // Two stray quotes can form a valid cell, from the start of one to the end of another.
-            Dialect::Csv { separator } if has_row(key, separator) || has_row(value, separator) => {
+            TableDialect::Csv { separator }
+                if has_row(key, separator) || has_row(value, separator) =>
+            {
                 let message = "has a quoted cell that spans several lines which look like rows; \
                                they are stored as one record";
                 out.note_once("rows", || at(line, message));
             }
-            Dialect::Tabs | Dialect::Csv { .. } => {}
+            TableDialect::Tabs | TableDialect::Csv { .. } => {}
         }
         Ok(())
     }
 }
 
-impl Row {
+impl ImportTableRow {
     fn is_lone(&self) -> bool {
         self.cells[1..].iter().all(String::is_empty)
     }

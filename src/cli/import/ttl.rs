@@ -7,20 +7,20 @@ const TTL_MAX: Duration = Duration::from_secs(1_000_000_000);
 
 /// The kind of TTL that the name of a field or column implies.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum TtlField {
+pub enum TtlFieldUnit {
     Seconds,
     Milliseconds,
     /// An expiry whose unit or origin is unknown. Ignoring it would make the key permanent.
     Unsupported,
 }
 
-impl TtlField {
-    pub fn named(name: &str) -> Option<TtlField> {
+impl TtlFieldUnit {
+    pub fn named(name: &str) -> Option<TtlFieldUnit> {
         match &name.to_ascii_lowercase().replace(['_', '-', ' '], "")[..] {
-            "ttl" | "ttlseconds" | "expiresin" => Some(TtlField::Seconds),
-            "ttlms" | "pttl" | "expiresinms" => Some(TtlField::Milliseconds),
+            "ttl" | "ttlseconds" | "expiresin" => Some(TtlFieldUnit::Seconds),
+            "ttlms" | "pttl" | "expiresinms" => Some(TtlFieldUnit::Milliseconds),
             "expire" | "expires" | "expiry" | "expiration" | "expireat" | "expiresat"
-            | "pexpireat" | "expiretime" => Some(TtlField::Unsupported),
+            | "pexpireat" | "expiretime" => Some(TtlFieldUnit::Unsupported),
             _ => None,
         }
     }
@@ -33,15 +33,15 @@ impl TtlField {
             return Ok(None);
         }
         let ttl = match (self, number) {
-            (TtlField::Unsupported, _) => {
+            (TtlFieldUnit::Unsupported, _) => {
                 return Err("has an expiry that import cannot read: replace it with ttl, the \
                             remaining seconds, or remove it"
                     .to_owned());
             }
             // `get -o json` prints this in the last millisecond of a key.
-            (TtlField::Milliseconds, Some(0.0)) => Some(Duration::from_millis(1)),
-            (TtlField::Milliseconds, Some(it)) => Duration::try_from_secs_f64(it / 1e3).ok(),
-            (TtlField::Seconds, Some(it)) => Duration::try_from_secs_f64(it).ok(),
+            (TtlFieldUnit::Milliseconds, Some(0.0)) => Some(Duration::from_millis(1)),
+            (TtlFieldUnit::Milliseconds, Some(it)) => Duration::try_from_secs_f64(it / 1e3).ok(),
+            (TtlFieldUnit::Seconds, Some(it)) => Duration::try_from_secs_f64(it).ok(),
             (_, None) => humantime::parse_duration(text).ok(),
         };
         // Rounds to the nearest millisecond: 0.3 has no exact binary representation.

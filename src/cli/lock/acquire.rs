@@ -12,10 +12,10 @@ use tandem_server::{Exit, print_stderr};
 use tokio::time::timeout;
 
 use super::LockRequest;
-use super::schedule::{Schedule, release, sleep_until};
+use super::schedule::{LockDeadlines, release, sleep_until};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::signals::Signals;
+use crate::signals::ShutdownSignals;
 
 /// A shorter wait for another holder is not reported.
 const QUIET_WAIT: Span = Span::from_millis(1_000);
@@ -26,7 +26,7 @@ const LAST_ANSWER: Duration = Duration::from_secs(1);
 const TOO_SLOW: &str = "the cluster answered too slowly to hold the lock with this --ttl";
 
 /// The result of an attempt to acquire the lock.
-enum Attempt {
+enum LockAttemptOutcome {
     Acquired(Box<Lock>),
     /// The key exists; false if it has no TTL.
     Taken {
@@ -44,19 +44,20 @@ pub async fn acquire(
     context: &CommandContext,
     request: &LockRequest,
     value: &Bytes,
-    signals: &mut Signals,
+    signals: &mut ShutdownSignals,
 ) -> Result<Lock, CommandError> {
     let interrupted = || CommandError { exit: Exit::Unavailable, message: String::new() };
     let session = context.session();
     let started = clock::now();
     let give_up = request.wait.map_or(Time(u64::MAX), |wait| started + Span::from(wait));
-    let mut waiter = Waiter { request, watch: None, report_at: Some(started + QUIET_WAIT) };
+    let mut waiter = LockWaiter { request, watch: None, report_at: Some(started + QUIET_WAIT) };
     loop {
         let mut attempt = pin!(attempt(&session, request, value));
         let outcome = tokio::select! {
             biased;
             _ = signals.next() => {
-                if let Ok(Ok(Attempt::Acquired(lock))) = timeout(LAST_ANSWER, attempt).await {
+                let outcome = timeout(LAST_ANSWER, attempt).await;
+                if let Ok(Ok(LockAttemptOutcome::Acquired(lock))) = outcome {
                     release(*lock).await;
                 }
                 return Err(interrupted());
@@ -65,14 +66,16 @@ pub async fn acquire(
         };
         let is_over = clock::now() >= give_up;
         let expires = match outcome {
-            Ok(Attempt::Acquired(lock)) => return Ok(*lock),
-            Ok(Attempt::Taken { expires }) if is_over => return Err(still_taken(request, expires)),
-            Ok(Attempt::Taken { expires }) => expires,
-            Ok(Attempt::Retry) => continue,
-            Ok(Attempt::TooSlow) if is_over => {
+            Ok(LockAttemptOutcome::Acquired(lock)) => return Ok(*lock),
+            Ok(LockAttemptOutcome::Taken { expires }) if is_over => {
+                return Err(still_taken(request, expires));
+            }
+            Ok(LockAttemptOutcome::Taken { expires }) => expires,
+            Ok(LockAttemptOutcome::Retry) => continue,
+            Ok(LockAttemptOutcome::TooSlow) if is_over => {
                 return Err(CommandError { exit: Exit::Unavailable, message: TOO_SLOW.to_owned() });
             }
-            Ok(Attempt::TooSlow) => {
+            Ok(LockAttemptOutcome::TooSlow) => {
                 print_stderr(format_args!("tandem: {TOO_SLOW}; retrying"));
                 continue;
             }
@@ -93,19 +96,19 @@ async fn attempt(
     session: &Session,
     request: &LockRequest,
     value: &Bytes,
-) -> Result<Attempt, Error> {
+) -> Result<LockAttemptOutcome, Error> {
     let LockRequest { name, ttl, .. } = request;
     let is_unknown = match session.try_lock(name.clone(), value.clone(), *ttl).await {
         Ok(Some(mut lock)) => {
             // A slow reply has used up part of the validity.
-            if clock::now() >= Schedule::of(&lock).renew && !renew_late(&mut lock).await? {
-                return Ok(Attempt::TooSlow);
+            if clock::now() >= LockDeadlines::of(&lock).renew && !renew_late(&mut lock).await? {
+                return Ok(LockAttemptOutcome::TooSlow);
             }
-            if clock::now() >= Schedule::of(&lock).terminate {
+            if clock::now() >= LockDeadlines::of(&lock).terminate {
                 release(lock).await;
-                return Ok(Attempt::TooSlow);
+                return Ok(LockAttemptOutcome::TooSlow);
             }
-            return Ok(Attempt::Acquired(Box::new(lock)));
+            return Ok(LockAttemptOutcome::Acquired(Box::new(lock)));
         }
         Ok(None) => false,
         // The key may be this process's own. It expires like that of any dead holder.
@@ -113,9 +116,9 @@ async fn attempt(
         Err(error) => return Err(error),
     };
     Ok(match session.measure(name.clone()).await? {
-        Measure { length: None, .. } if is_unknown => Attempt::TooSlow,
-        Measure { length: None, .. } => Attempt::Retry,
-        Measure { expires_in, .. } => Attempt::Taken { expires: expires_in.is_some() },
+        Measure { length: None, .. } if is_unknown => LockAttemptOutcome::TooSlow,
+        Measure { length: None, .. } => LockAttemptOutcome::Retry,
+        Measure { expires_in, .. } => LockAttemptOutcome::Taken { expires: expires_in.is_some() },
     })
 }
 
@@ -128,7 +131,7 @@ async fn renew_late(lock: &mut Lock) -> Result<bool, Error> {
 }
 
 /// The state of a contender between its attempts.
-struct Waiter<'a> {
+struct LockWaiter<'a> {
     request: &'a LockRequest,
     /// Started after the first attempt, so that a free lock needs no watch.
     watch: Option<Watch>,
@@ -136,7 +139,7 @@ struct Waiter<'a> {
     report_at: Option<Time>,
 }
 
-impl Waiter<'_> {
+impl LockWaiter<'_> {
     /// Returns when another attempt may succeed.
     async fn wait(&mut self, session: &Session, expires: bool) -> Result<(), Error> {
         let name = &self.request.name;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tandem_protocol::types::Key;
 
-use crate::parser::options::LockOptions;
+use crate::parser::options::LockArgs;
 use crate::parser::values;
 
 /// The lock to acquire.
@@ -21,7 +21,7 @@ pub struct LockRequest {
 }
 
 impl LockRequest {
-    pub fn new(name: OsString, options: LockOptions) -> Result<LockRequest, String> {
+    pub fn new(name: OsString, options: LockArgs) -> Result<LockRequest, String> {
         Ok(LockRequest { name: values::bytes("NAME", name)?, ttl: options.ttl, wait: options.wait })
     }
 }

@@ -21,7 +21,7 @@ const SLEEP_MAX: Span = Span::from_millis(250);
 
 /// The deadlines of a lock that is not renewed again.
 #[derive(Clone, Copy, Debug)]
-pub struct Schedule {
+pub struct LockDeadlines {
     pub renew: Time,
     pub terminate: Time,
     pub kill: Time,
@@ -29,10 +29,10 @@ pub struct Schedule {
     pub backstop: Time,
 }
 
-impl Schedule {
-    pub fn of(lock: &Lock) -> Schedule {
+impl LockDeadlines {
+    pub fn of(lock: &Lock) -> LockDeadlines {
         let at = |percent: u64| lock.valid_until() - lock.validity().scaled(100 - percent, 100);
-        Schedule { renew: at(15), terminate: at(60), kill: at(95), backstop: at(97) }
+        LockDeadlines { renew: at(15), terminate: at(60), kill: at(95), backstop: at(97) }
     }
 
     /// The time between SIGTERM and SIGKILL.
@@ -50,7 +50,7 @@ pub async fn sleep_until(time: Time) {
 /// Renews the lock when that is due, and retries until the cluster answers. Returns false if the
 /// lock is lost. The future may be dropped at any point.
 pub async fn renew_when_due(lock: &mut Lock) -> bool {
-    sleep_until(Schedule::of(lock).renew).await;
+    sleep_until(LockDeadlines::of(lock).renew).await;
     let mut is_reported = false;
     loop {
         match lock.renew().await {

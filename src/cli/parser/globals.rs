@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use tandem_config::ClusterConfig;
-use tandem_server::process_config::Overrides;
+use tandem_server::process_config::ConfigOverrides;
 
 use super::values::{self, MaybeEmpty};
 use crate::failure::CommandError;
@@ -43,7 +43,7 @@ pub struct Args {
 
     /// Run as a metaserver, a server or a client.
     #[arg(long, value_enum, default_value = "client", help_heading = DAEMON)]
-    role: Role,
+    role: ProcessRole,
 
     /// ID of this server, or of this metaserver if there are several.
     #[arg(long, value_name = "N", env = "TANDEM_ID")]
@@ -62,7 +62,7 @@ pub struct Args {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
-pub enum Role {
+pub enum ProcessRole {
     Meta,
     Server,
     Client,
@@ -71,38 +71,38 @@ pub enum Role {
 /// The values of [`Args`]. An empty value counts as unset, because orchestrators leave environment
 /// variables empty instead of removing them.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Globals {
+pub struct GlobalOptions {
     pub config: PathBuf,
     /// The value of `--as`.
     pub identity: Option<String>,
     pub timeout: Option<Duration>,
     pub format: OutputFormat,
-    pub role: Role,
+    pub role: ProcessRole,
     pub id: Option<u16>,
     /// The values of `--advertise` and `--state`, which override `cluster.toml`.
-    pub overrides: Overrides,
+    pub overrides: ConfigOverrides,
     /// The file as the interactive shell loaded it at startup, which its commands keep using.
     pub loaded_config: Option<ClusterConfig>,
 }
 
-impl From<Args> for Globals {
-    fn from(args: Args) -> Globals {
+impl From<Args> for GlobalOptions {
+    fn from(args: Args) -> GlobalOptions {
         let path = |it: OsString| (!it.is_empty()).then(|| PathBuf::from(it));
         let advertise = args.advertise.into_iter().filter(|it| !it.is_empty()).collect();
-        Globals {
+        GlobalOptions {
             config: path(args.config).unwrap_or_else(|| DEFAULT_CONFIG.into()),
             identity: args.name.filter(|it| !it.is_empty()),
             timeout: args.timeout.and_then(|it| it.0),
             format: args.output,
             role: args.role,
             id: args.id.and_then(|it| it.0),
-            overrides: Overrides { advertise, state: args.state.and_then(path) },
+            overrides: ConfigOverrides { advertise, state: args.state.and_then(path) },
             loaded_config: None,
         }
     }
 }
 
-impl Globals {
+impl GlobalOptions {
     pub fn load_config(&self) -> Result<ClusterConfig, CommandError> {
         if let Some(config) = &self.loaded_config {
             return Ok(config.clone());

@@ -20,9 +20,9 @@ use std::io::{self, IsTerminal};
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser};
 
-use self::globals::{Globals, Role};
-use crate::command::{CommandEntry, Syntax, Task};
-use crate::repl::Repl;
+use self::globals::{GlobalOptions, ProcessRole};
+use crate::command::{CommandEntry, CommandSyntax, ValidatedTask};
+use crate::repl::ReplTask;
 use crate::{commands, daemon, sidecar};
 
 /// A strongly consistent, replicated key-value store.
@@ -76,10 +76,10 @@ Exit codes:
 /// A validated command line.
 #[derive(Debug)]
 pub struct Invocation {
-    pub globals: Globals,
+    pub globals: GlobalOptions,
     /// The syntax of the top-level command, or the default without a command.
-    pub syntax: Syntax,
-    pub task: Task,
+    pub syntax: CommandSyntax,
+    pub task: ValidatedTask,
 }
 
 /// The clap definition of the binary and all of its commands.
@@ -95,12 +95,14 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, cl
     let matches = environment::command_for(&arguments).try_get_matches_from(arguments)?;
     let args = Args::from_arg_matches(&matches)?;
     let sidecar = args.sidecar.validate().map_err(usage_error)?;
-    let globals = Globals::from(args.globals);
+    let globals = GlobalOptions::from(args.globals);
     let selected = CommandEntry::selected(commands::COMMANDS, &matches);
     let rejected = |message: &str| Err(usage_error(message.to_owned()));
     let task = match (selected, sidecar) {
         (None, None) => task_of_role(&globals).map_err(usage_error),
-        (None, Some(sidecar)) if globals.role == Role::Client => Ok(Task::process(sidecar)),
+        (None, Some(sidecar)) if globals.role == ProcessRole::Client => {
+            Ok(ValidatedTask::process(sidecar))
+        }
         (_, Some(_)) => {
             rejected("--resp runs the Redis sidecar; it takes no command and no other --role")
         }
@@ -109,17 +111,17 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, cl
         }
         (Some((entry, matches)), None) => entry.validate(matches, &globals),
     }?;
-    let syntax = selected.map_or(Syntax::DEFAULT, |(entry, _)| entry.syntax);
+    let syntax = selected.map_or(CommandSyntax::DEFAULT, |(entry, _)| entry.syntax);
     Ok(Invocation { globals, syntax, task })
 }
 
 /// The task of a command line that has no command.
-fn task_of_role(globals: &Globals) -> Result<Task, String> {
+fn task_of_role(globals: &GlobalOptions) -> Result<ValidatedTask, String> {
     match globals.role {
-        Role::Meta => Ok(Task::process(daemon::Metaserver)),
-        Role::Server => daemon::Server::validate(globals),
-        Role::Client if io::stdin().is_terminal() => Ok(Task::process(Repl)),
-        Role::Client => {
+        ProcessRole::Meta => Ok(ValidatedTask::process(daemon::RunMetaserverTask)),
+        ProcessRole::Server => daemon::RunServerTask::validate(globals),
+        ProcessRole::Client if io::stdin().is_terminal() => Ok(ValidatedTask::process(ReplTask)),
+        ProcessRole::Client => {
             Err("no command given, and the interactive shell requires a terminal; see `tandem \
                  --help`"
                 .to_owned())

@@ -18,11 +18,11 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use clap::{Arg, Command};
 use tandem_protocol::text;
 
-use crate::command::{CommandEntry, Syntax};
+use crate::command::{CommandEntry, CommandSyntax};
 use crate::commands;
 
 /// The classification of a single word, without its neighbours.
-enum Word<'a> {
+enum ArgumentKind<'a> {
     /// An option that takes no value, or has its value attached.
     Flag,
     /// An option whose value is the next word.
@@ -45,7 +45,7 @@ pub fn normalize(
     let mut words = words.into_iter().peekable();
     let mut normalized: Vec<OsString> = words.next().into_iter().collect();
     let mut command = command;
-    let (mut entries, mut syntax) = (commands::COMMANDS, Syntax::DEFAULT);
+    let (mut entries, mut syntax) = (commands::COMMANDS, CommandSyntax::DEFAULT);
     let mut values = Vec::new();
     let (mut is_mistyped, mut has_separator) = (false, false);
     let mut bare_prefix = None;
@@ -59,7 +59,7 @@ pub fn normalize(
             break;
         }
         match classify(command, &word) {
-            Word::Value if command.has_subcommands() => {
+            ArgumentKind::Value if command.has_subcommands() => {
                 let name = word.to_string_lossy().to_lowercase();
                 match command.find_subcommand(&name) {
                     Some(chosen) => {
@@ -77,31 +77,31 @@ pub fn normalize(
                     }
                 }
             }
-            Word::Value => values.push(word),
-            Word::UnknownFlag if syntax.takes_values => {
+            ArgumentKind::Value => values.push(word),
+            ArgumentKind::UnknownFlag if syntax.takes_values => {
                 return Err(unknown(command, &word));
             }
-            Word::UnknownFlag => {
+            ArgumentKind::UnknownFlag => {
                 is_mistyped = true;
                 normalized.push(word);
             }
-            Word::Flag => normalized.push(word),
-            Word::FlagWithOptionalValue => {
+            ArgumentKind::Flag => normalized.push(word),
+            ArgumentKind::FlagWithOptionalValue => {
                 normalized.push(word);
                 normalized.extend(words.next_if(|next| !next.as_bytes().starts_with(b"-")));
             }
-            Word::FlagWithRequiredValue(flag)
+            ArgumentKind::FlagWithRequiredValue(flag)
                 if word == "--prefix"
                     && syntax.has_prefix_switch
                     && words.peek().is_none_or(|next| {
                         // `--prefix -o` has always meant the prefix "-o", unless a key precedes it.
-                        let is_flag = !matches!(classify(command, next), Word::Value);
+                        let is_flag = !matches!(classify(command, next), ArgumentKind::Value);
                         next == "--" || flag_name(next).is_some() || (is_flag && !values.is_empty())
                     }) =>
             {
                 bare_prefix = Some(flag);
             }
-            Word::FlagWithRequiredValue(flag) => match words.next() {
+            ArgumentKind::FlagWithRequiredValue(flag) => match words.next() {
                 Some(value) if flag_name(&value).is_some() || value == "--" => {
                     return Err(no_value(&word));
                 }
@@ -154,36 +154,38 @@ fn flag_name(word: &OsStr) -> Option<&str> {
     std::str::from_utf8(name).ok().filter(|_| is_flag)
 }
 
-fn classify<'a>(command: &'a Command, word: &OsStr) -> Word<'a> {
+fn classify<'a>(command: &'a Command, word: &OsStr) -> ArgumentKind<'a> {
     let bytes = word.as_bytes();
     if let Some(name) = flag_name(word) {
         let known = |flag: &&Arg| flag.get_long() == Some(name);
         return match command.get_arguments().find(known) {
-            None => Word::UnknownFlag,
-            Some(_) if "--".len() + name.len() < bytes.len() => Word::Flag,
+            None => ArgumentKind::UnknownFlag,
+            Some(_) if "--".len() + name.len() < bytes.len() => ArgumentKind::Flag,
             Some(flag) => classify_bare_flag(flag),
         };
     }
     let Some((&letter, rest)) = bytes.strip_prefix(b"-").and_then(<[u8]>::split_first) else {
-        return Word::Value;
+        return ArgumentKind::Value;
     };
     let known = |flag: &&Arg| flag.get_short() == Some(char::from(letter));
     match command.get_arguments().find(known) {
         Some(flag) if rest.is_empty() => classify_bare_flag(flag),
         // `-ojson` is a flag, and `-old` a value.
         Some(flag) if is_possible_value(flag, rest.strip_prefix(b"=").unwrap_or(rest)) => {
-            Word::Flag
+            ArgumentKind::Flag
         }
-        Some(_) | None => Word::Value,
+        Some(_) | None => ArgumentKind::Value,
     }
 }
 
 /// Classifies an option that has no value attached.
-fn classify_bare_flag(flag: &Arg) -> Word<'_> {
+fn classify_bare_flag(flag: &Arg) -> ArgumentKind<'_> {
     match flag.get_num_args() {
-        _ if !flag.get_action().takes_values() || flag.is_require_equals_set() => Word::Flag,
-        Some(count) if count.min_values() == 0 => Word::FlagWithOptionalValue,
-        Some(_) | None => Word::FlagWithRequiredValue(flag),
+        _ if !flag.get_action().takes_values() || flag.is_require_equals_set() => {
+            ArgumentKind::Flag
+        }
+        Some(count) if count.min_values() == 0 => ArgumentKind::FlagWithOptionalValue,
+        Some(_) | None => ArgumentKind::FlagWithRequiredValue(flag),
     }
 }
 

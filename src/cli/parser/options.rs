@@ -13,7 +13,7 @@ use super::values;
 
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
-pub struct Prefix {
+pub struct KeyPrefixArgs {
     /// Include only keys that start with PREFIX [default: all keys]
     #[arg(value_name = "PREFIX")]
     pub positional: Option<OsString>,
@@ -22,7 +22,7 @@ pub struct Prefix {
     pub prefix: Option<OsString>,
 }
 
-impl Prefix {
+impl KeyPrefixArgs {
     /// The prefix from either spelling. The empty prefix selects all keys.
     pub fn validate(self) -> Result<Bytes, String> {
         values::bytes("PREFIX", self.positional.or(self.prefix).unwrap_or_default())
@@ -30,14 +30,14 @@ impl Prefix {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Ttl {
+pub struct TtlArgs {
     /// Expire the key after TIME, such as 30s, measured by the primary's clock [default: no expiry]
     #[arg(long, value_name = "TIME", value_parser = values::ttl)]
     pub ttl: Option<Duration>,
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Acks {
+pub struct AckModeArgs {
     /// Wait for every replica to acknowledge the write, or only for the primary. With `primary`,
     /// the write is lost if the primary fails before replicating it.
     #[arg(long, value_name = "REPLICAS", value_enum, default_value = "every")]
@@ -50,7 +50,7 @@ enum AckMode {
     Primary,
 }
 
-impl Acks {
+impl AckModeArgs {
     pub fn write_to(&self) -> WriteTo {
         match self.ack {
             AckMode::Every => WriteTo::Every,
@@ -60,7 +60,7 @@ impl Acks {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct LockOptions {
+pub struct LockArgs {
     /// TTL of the key: how long other clients wait if this process or its machine dies. At least
     /// 1s.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = values::lease_ttl)]
@@ -72,7 +72,7 @@ pub struct LockOptions {
 }
 
 #[derive(Debug, clap::Args)]
-pub struct Health {
+pub struct HealthExitCodeArgs {
     /// Exit with 6 if key sets are under-replicated, or with 7 if key sets are unavailable.
     #[arg(long)]
     pub exit_code: bool,

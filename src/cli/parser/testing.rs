@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use super::Invocation;
-use crate::command::{ClientTask, Task};
+use crate::command::{ClientTask, ValidatedTask};
 
 /// Parses the arguments after the binary's name. Every error must be a usage error.
 pub fn parse_words(words: impl IntoIterator<Item = OsString>) -> Result<Invocation, String> {
@@ -25,7 +25,7 @@ pub fn task(line: &str) -> String {
 
 /// The text that [`task`] returns for `expected`.
 pub fn client(expected: impl ClientTask + 'static) -> String {
-    format!("{:?}", Task::client(expected))
+    format!("{:?}", ValidatedTask::client(expected))
 }
 
 /// The error message of an invalid command line.

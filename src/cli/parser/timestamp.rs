@@ -98,7 +98,7 @@ fn unix_time(text: &str) -> Option<i128> {
 
 /// The parts of a date and time. Each may appear once.
 #[derive(Default)]
-struct Parts {
+struct TimestampParts {
     year: Option<i64>,
     month: Option<i64>,
     day: Option<i64>,
@@ -116,7 +116,7 @@ struct Parts {
 }
 
 fn date_time(text: &str) -> Result<i128, String> {
-    let mut parts = Parts::default();
+    let mut parts = TimestampParts::default();
     let rest = parts.numeric_date(text).or_else(|| parts.log_date(text)).unwrap_or(text);
     for word in rest.split_whitespace() {
         parts.word(word.strip_suffix(',').unwrap_or(word)).ok_or(FORMS)?;
@@ -133,7 +133,7 @@ fn date_time(text: &str) -> Result<i128, String> {
     parts.unix_ms().ok_or_else(|| "invalid date or time".to_owned())
 }
 
-impl Parts {
+impl TimestampParts {
     /// Reads `2026-12-23` or `2026/12/23` and the separator after it; returns the rest.
     fn numeric_date<'a>(&mut self, text: &'a str) -> Option<&'a str> {
         // systemd prints the weekday first.

@@ -10,7 +10,7 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_server::Exit;
 
 use crate::command::ClientTask;
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::{runner, status};
 
 /// The maximum number of keys that tab completion offers.
@@ -20,20 +20,20 @@ const KEYS_MAX: usize = 50;
 const INTERACTIVE_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// One client for each identity that a command has used.
-pub struct Connections<'a> {
+pub struct ClientsByIdentity<'a> {
     config: &'a ClusterConfig,
     /// The value of `--as` with which the shell was started.
     identity: Option<String>,
     clients: RefCell<BTreeMap<String, Client>>,
 }
 
-impl<'a> Connections<'a> {
-    pub fn new(config: &'a ClusterConfig, identity: Option<String>) -> Connections<'a> {
-        Connections { config, identity, clients: RefCell::default() }
+impl<'a> ClientsByIdentity<'a> {
+    pub fn new(config: &'a ClusterConfig, identity: Option<String>) -> ClientsByIdentity<'a> {
+        ClientsByIdentity { config, identity, clients: RefCell::default() }
     }
 
     /// Runs `task`, and leaves its client connected.
-    pub fn run(&self, task: &dyn ClientTask, globals: &Globals) -> Exit {
+    pub fn run(&self, task: &dyn ClientTask, globals: &GlobalOptions) -> Exit {
         runner::run_client(task, self.config, globals, |identity| self.client(identity), drop)
     }
 

@@ -6,13 +6,13 @@ use rustyline::hint::Hinter;
 use rustyline::validate::{ValidationContext, ValidationResult, Validator};
 use rustyline::{Context, Helper};
 
-use super::connections::Connections;
+use super::connections::ClientsByIdentity;
 use super::lexer::{self, split};
 use crate::command::{CommandEntry, KeyCompletion};
 use crate::{commands, parser};
 
 pub struct EditorHelper<'a, 'b> {
-    pub connections: &'a Connections<'b>,
+    pub connections: &'a ClientsByIdentity<'b>,
 }
 
 impl Completer for EditorHelper<'_, '_> {
@@ -80,18 +80,18 @@ impl Validator for EditorHelper<'_, '_> {
 }
 
 impl Hinter for EditorHelper<'_, '_> {
-    type Hint = Notice;
+    type Hint = DisplayOnlyHint;
 
     /// The editor has no continuation prompt, so this explains why Enter ran nothing.
-    fn hint(&self, line: &str, _: usize, _: &Context<'_>) -> Option<Notice> {
-        (line.ends_with('\n') && !split(line).is_complete).then_some(Notice)
+    fn hint(&self, line: &str, _: usize, _: &Context<'_>) -> Option<DisplayOnlyHint> {
+        (line.ends_with('\n') && !split(line).is_complete).then_some(DisplayOnlyHint)
     }
 }
 
 /// A hint that the right arrow key does not insert.
-pub struct Notice;
+pub struct DisplayOnlyHint;
 
-impl rustyline::hint::Hint for Notice {
+impl rustyline::hint::Hint for DisplayOnlyHint {
     fn display(&self) -> &str {
         " (unclosed quote; Ctrl-C cancels)"
     }

@@ -13,20 +13,20 @@ use tandem_protocol::text;
 const OPERATORS: [&str; 8] = ["&&", "||", "|", "&", ">", ">>", "<", "#"];
 
 /// Everything that was entered at one prompt.
-pub struct Script<'a> {
+pub struct ReplInput<'a> {
     /// One for each line. Blank lines and comments have no words.
-    pub statements: Vec<Statement<'a>>,
+    pub statements: Vec<ReplStatement<'a>>,
     /// False if the input ends inside quotes or with a backslash.
     pub is_complete: bool,
 }
 
-pub struct Statement<'a> {
+pub struct ReplStatement<'a> {
     /// As typed, including leading white space.
     pub text: &'a str,
-    pub words: Vec<Word<'a>>,
+    pub words: Vec<ReplWord<'a>>,
 }
 
-pub struct Word<'a> {
+pub struct ReplWord<'a> {
     /// The offsets of the word in the input.
     pub start: usize,
     pub end: usize,
@@ -35,13 +35,13 @@ pub struct Word<'a> {
     pub bytes: Result<Vec<u8>, String>,
 }
 
-pub fn split(input: &str) -> Script<'_> {
+pub fn split(input: &str) -> ReplInput<'_> {
     let mut lexer = Lexer { input, at: 0, is_complete: true };
     let mut statements = vec![lexer.statement()];
     while lexer.take().is_some() {
         statements.push(lexer.statement());
     }
-    Script { statements, is_complete: lexer.is_complete }
+    ReplInput { statements, is_complete: lexer.is_complete }
 }
 
 /// Quotes `key` as one word, if it needs quotes.
@@ -61,7 +61,7 @@ fn is_operator(typed: &str) -> bool {
     OPERATORS.contains(&typed) || (typed.ends_with(';') && !typed.ends_with("\\;"))
 }
 
-impl Statement<'_> {
+impl ReplStatement<'_> {
     /// The words as the arguments of a command.
     pub fn arguments(&self) -> Result<Vec<OsString>, String> {
         if self.words.iter().rev().skip(1).any(|word| is_operator(word.typed)) {
@@ -69,7 +69,7 @@ impl Statement<'_> {
                         enter one command per line, and quote these characters in keys and values"
                 .to_owned());
         }
-        let argument = |word: &Word<'_>| {
+        let argument = |word: &ReplWord<'_>| {
             let bytes = word.bytes.clone()?;
             // Commands decode `$'...'` themselves, and never take such a word for a flag.
             Ok(match word.typed.starts_with("$'") {
@@ -107,11 +107,13 @@ impl<'a> Lexer<'a> {
     }
 
     /// Reads up to the line break that ends a command.
-    fn statement(&mut self) -> Statement<'a> {
+    fn statement(&mut self) -> ReplStatement<'a> {
         let (start, mut words) = (self.at, Vec::new());
         loop {
             match self.rest() {
-                [] | [b'\n', ..] => return Statement { text: &self.input[start..self.at], words },
+                [] | [b'\n', ..] => {
+                    return ReplStatement { text: &self.input[start..self.at], words };
+                }
                 [b' ' | b'\t' | b'\r', ..] => self.at += 1,
                 [b'\\', b'\n', ..] => self.at += 2,
                 comment @ [b'#', ..] if words.is_empty() => {
@@ -122,7 +124,7 @@ impl<'a> Lexer<'a> {
         }
     }
 
-    fn word(&mut self) -> Word<'a> {
+    fn word(&mut self) -> ReplWord<'a> {
         let (start, mut bytes, mut error) = (self.at, Vec::new(), None);
         while !matches!(self.rest(), [] | [b' ' | b'\t' | b'\r' | b'\n', ..]) {
             match self.take() {
@@ -136,7 +138,7 @@ impl<'a> Lexer<'a> {
             }
         }
         let (end, bytes) = (self.at, error.map_or(Ok(bytes), Err));
-        Word { start, end, typed: &self.input[start..end], bytes }
+        ReplWord { start, end, typed: &self.input[start..end], bytes }
     }
 
     /// Reads past the closing quote. In double quotes a backslash escapes only a few characters, so

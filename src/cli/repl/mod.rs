@@ -18,11 +18,11 @@ use tandem_config::ClusterConfig;
 use tandem_os::clock;
 use tandem_server::{Exit, finish_logs, print_stderr};
 
-use self::connections::Connections;
+use self::connections::ClientsByIdentity;
 use self::editor::EditorHelper;
-use crate::command::{LocalTask, Task};
+use crate::command::{LocalTask, ValidatedTask};
 use crate::failure::CommandError;
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::parser::{self, Invocation, help};
 
 /// The history file, relative to the XDG state directory.
@@ -32,19 +32,19 @@ const HISTORY: &str = "tandem/history";
 const DISCARDING: &str = "(press Enter to continue) ";
 
 #[derive(Debug)]
-pub struct Repl;
+pub struct ReplTask;
 
-impl LocalTask for Repl {
-    fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
+impl LocalTask for ReplTask {
+    fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
         let config = globals.load_config()?;
-        let defaults = Globals { loaded_config: Some(config.clone()), ..globals.clone() };
+        let defaults = GlobalOptions { loaded_config: Some(config.clone()), ..globals.clone() };
         Ok(read_eval_print(&config, &defaults))
     }
 }
 
 /// Runs commands until `exit` or the end of the input.
-fn read_eval_print(config: &ClusterConfig, defaults: &Globals) -> Exit {
-    let connections = Connections::new(config, defaults.identity.clone());
+fn read_eval_print(config: &ClusterConfig, defaults: &GlobalOptions) -> Exit {
+    let connections = ClientsByIdentity::new(config, defaults.identity.clone());
     let helper = EditorHelper { connections: &connections };
     let editor: Result<Editor<EditorHelper<'_, '_>, FileHistory>, _> = Editor::new();
     let mut editor = match editor {
@@ -115,7 +115,7 @@ fn read_eval_print(config: &ClusterConfig, defaults: &Globals) -> Exit {
 }
 
 /// Runs one command, and prints its duration.
-fn evaluate(connections: &Connections<'_>, defaults: &Globals, words: Vec<OsString>) {
+fn evaluate(connections: &ClientsByIdentity<'_>, defaults: &GlobalOptions, words: Vec<OsString>) {
     if matches!(&words[..], [word] if ["help", "--help", "-h", "?"].iter().any(|it| word == it)) {
         print!("{}", help::repl());
         return;
@@ -135,8 +135,8 @@ fn evaluate(connections: &Connections<'_>, defaults: &Globals, words: Vec<OsStri
     globals.loaded_config.clone_from(&defaults.loaded_config);
     let started = clock::now();
     let exit = match task {
-        Task::Print(text) => return print!("{text}"),
-        Task::Process(_) => {
+        ValidatedTask::Print(text) => return print!("{text}"),
+        ValidatedTask::Process(_) => {
             return print_stderr("tandem: this command is not available in the shell");
         }
         _ if globals.config != defaults.config => {
@@ -148,8 +148,8 @@ fn evaluate(connections: &Connections<'_>, defaults: &Globals, words: Vec<OsStri
             print_stderr("tandem: `lock` and `elect` are not available in the interactive shell");
             Exit::Usage
         }
-        Task::Client(task) => connections.run(task.as_ref(), &globals),
-        Task::Local(task) => task.run(&globals).unwrap_or_else(CommandError::report),
+        ValidatedTask::Client(task) => connections.run(task.as_ref(), &globals),
+        ValidatedTask::Local(task) => task.run(&globals).unwrap_or_else(CommandError::report),
     };
     let elapsed_ms = clock::now().since(started).0 as f64 / 1e6;
     let code = match exit {
@@ -160,7 +160,7 @@ fn evaluate(connections: &Connections<'_>, defaults: &Globals, words: Vec<OsStri
 }
 
 /// The name of the cluster, and its problem if it is not healthy.
-fn prompt(config: &ClusterConfig, connections: &Connections<'_>) -> String {
+fn prompt(config: &ClusterConfig, connections: &ClientsByIdentity<'_>) -> String {
     match connections.problem() {
         None => format!("{}> ", config.name()),
         Some(problem) => format!("{} ({problem})> ", config.name()),

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use tandem_protocol::message::CredentialsReport;
-use tandem_server::status::{CertificateExpiry, expiry_warning};
+use tandem_server::status::{CertificateStatusReport, expiry_warning};
 
 /// One line for each group of processes whose certificates expire on the same day.
-pub fn table(expiry: &CertificateExpiry) -> String {
+pub fn table(expiry: &CertificateStatusReport) -> String {
     let CredentialsReport { metaserver, servers } = &expiry.report;
     let mut groups: BTreeMap<(i64, Option<i64>, u16), Vec<String>> = BTreeMap::new();
     let meta = [("metaserver".to_owned(), metaserver)].into_iter();
@@ -52,7 +52,7 @@ mod tests {
 
     const DAY: i64 = 86_400;
 
-    fn certificates(days: i64, authority: Option<i64>) -> CertificateExpiry {
+    fn certificates(days: i64, authority: Option<i64>) -> CertificateStatusReport {
         let now = 1_800_000_000;
         let facts = |days: i64, authority: Option<i64>| CertificateValidity {
             ends: now + days * DAY,
@@ -62,7 +62,7 @@ mod tests {
         let servers =
             vec![(ServerId(1), facts(364, Some(3_000))), (ServerId(2), facts(days, authority))];
         let metaserver = facts(364, Some(3_000));
-        CertificateExpiry { report: CredentialsReport { metaserver, servers }, now }
+        CertificateStatusReport { report: CredentialsReport { metaserver, servers }, now }
     }
 
     #[test]

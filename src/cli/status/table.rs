@@ -12,7 +12,7 @@ use tandem_protocol::types::ServerId;
 use tandem_protocol::view::SetState;
 use tandem_server::safety::ETCD_REMEDY;
 use tandem_server::status::{
-    CertificateExpiry, is_in_etcd, of_server, resource, server_state, set_state, step,
+    CertificateStatusReport, is_in_etcd, of_server, resource, server_state, set_state, step,
 };
 
 use super::{certificates, data_size, losses, metaservers, planned, settings, shortages};
@@ -44,7 +44,7 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
     if let Some(own) = &overview.metaserver_space {
         text.push_str(&metaserver_space_line(own, is_in_etcd(overview)));
     }
-    if let Some(certificates) = CertificateExpiry::of(overview) {
+    if let Some(certificates) = CertificateStatusReport::of(overview) {
         text.push_str(&certificates::table(&certificates));
     }
     let _ = write!(text, "\n{}\n", summary(status));

@@ -2,7 +2,7 @@
 //! value has the revision of the write that stored it.
 
 use tandem_protocol::message::{Command, Reply};
-use tandem_protocol::session::Outcome;
+use tandem_protocol::session::SessionCallOutcome;
 use tandem_protocol::types::{Position, Revision, Value, Written};
 
 use super::error::{Error, Result, describe};
@@ -72,9 +72,11 @@ pub struct Count {
 
 /// Converts an outcome for callers that want the raw reply. `None` means that the client was
 /// closed.
-pub(crate) fn result_of(command: &Command, outcome: Option<Outcome>) -> Result<Reply> {
+pub(crate) fn result_of(command: &Command, outcome: Option<SessionCallOutcome>) -> Result<Reply> {
     match outcome {
-        Some(Outcome::Done(answer)) if !matches!(answer, Reply::Rejected { .. }) => Ok(answer),
+        Some(SessionCallOutcome::Done(answer)) if !matches!(answer, Reply::Rejected { .. }) => {
+            Ok(answer)
+        }
         other => ErrorContext::of(command).answer(other),
     }
 }
@@ -125,15 +127,19 @@ impl ErrorContext {
 
     /// Returns the reply of a successful operation. An outcome of `None` means that the client was
     /// closed.
-    pub(crate) fn answer(&self, outcome: Option<Outcome>) -> Result<Reply> {
+    pub(crate) fn answer(&self, outcome: Option<SessionCallOutcome>) -> Result<Reply> {
         let what = || self.what();
         match outcome {
-            Some(Outcome::Done(Reply::Rejected { position, reason })) => {
+            Some(SessionCallOutcome::Done(Reply::Rejected { position, reason })) => {
                 Err(Error::Rejected { what: what(), position, why: reason })
             }
-            Some(Outcome::Done(answer)) => Ok(answer),
-            Some(Outcome::NotDone(why)) => Err(Error::NotDone { what: what(), why: why.into() }),
-            Some(Outcome::Unknown(why)) => Err(Error::Unknown { what: what(), why: why.into() }),
+            Some(SessionCallOutcome::Done(answer)) => Ok(answer),
+            Some(SessionCallOutcome::NotDone(why)) => {
+                Err(Error::NotDone { what: what(), why: why.into() })
+            }
+            Some(SessionCallOutcome::Unknown(why)) => {
+                Err(Error::Unknown { what: what(), why: why.into() })
+            }
             None => Err(Error::Closed { what: what(), sent: self.is_write }),
         }
     }
@@ -148,7 +154,7 @@ impl ErrorContext {
         }
     }
 
-    pub(crate) fn read(&self, outcome: Option<Outcome>) -> Result<Read> {
+    pub(crate) fn read(&self, outcome: Option<SessionCallOutcome>) -> Result<Read> {
         match self.answer(outcome)? {
             Reply::Found { position, revision, value } => {
                 Ok(Read { position, item: Some(Item { value, revision }) })
@@ -158,14 +164,14 @@ impl ErrorContext {
         }
     }
 
-    pub(crate) fn write(&self, outcome: Option<Outcome>) -> Result<Write> {
+    pub(crate) fn write(&self, outcome: Option<SessionCallOutcome>) -> Result<Write> {
         match self.answer(outcome)? {
             Reply::Written { position, .. } => Ok(Write { position }),
             _ => self.unexpected_reply(),
         }
     }
 
-    pub(crate) fn deleted(&self, outcome: Option<Outcome>) -> Result<Deleted> {
+    pub(crate) fn deleted(&self, outcome: Option<SessionCallOutcome>) -> Result<Deleted> {
         match self.answer(outcome)? {
             Reply::Written { position, .. } => Ok(Deleted { position, existed: true }),
             Reply::Absent { position } => Ok(Deleted { position, existed: false }),
@@ -173,7 +179,7 @@ impl ErrorContext {
         }
     }
 
-    pub(crate) fn cas(&self, outcome: Option<Outcome>) -> Result<CasAnswer> {
+    pub(crate) fn cas(&self, outcome: Option<SessionCallOutcome>) -> Result<CasAnswer> {
         match self.answer(outcome)? {
             Reply::Written { position, .. } => Ok(CasAnswer::Swapped { position }),
             Reply::Mismatch { position, found } => Ok(CasAnswer::Mismatch { position, found }),
@@ -181,7 +187,7 @@ impl ErrorContext {
         }
     }
 
-    pub(crate) fn count(&self, outcome: Option<Outcome>) -> Result<Count> {
+    pub(crate) fn count(&self, outcome: Option<SessionCallOutcome>) -> Result<Count> {
         match self.answer(outcome)? {
             Reply::Written { position, written: Written::Counter(value), .. } => {
                 Ok(Count { position, value })

@@ -6,12 +6,12 @@ use std::time::Duration;
 use tandem_config::ClusterConfig;
 use tandem_net::LiveCredentials;
 use tandem_protocol::message::FEATURES;
-use tandem_protocol::wire::compat::Fallback;
+use tandem_protocol::wire::compat::StrictUpdateFallback;
 
 use super::handle::Client;
 use super::options::{ClientOptions, ConnectError};
 use super::start::draw;
-use crate::connect::addresses::Resolver;
+use crate::connect::addresses::EndpointResolver;
 use crate::connect::quic::{QuicOptions, QuicTransport};
 use crate::connect::transport::Events;
 
@@ -42,13 +42,13 @@ impl Client {
     /// # Errors
     /// [`ConnectError::UnknownName`] if the configuration does not define `name`.
     pub fn builder(config: &ClusterConfig, name: &str) -> Result<ClientBuilder, ConnectError> {
-        Ok(ClientBuilder::new(ClientOptions::listed(config, name)?, Resolver::of(config)))
+        Ok(ClientBuilder::new(ClientOptions::listed(config, name)?, EndpointResolver::of(config)))
     }
 }
 
 impl ClientBuilder {
-    pub(crate) fn new(options: ClientOptions, resolver: Resolver) -> ClientBuilder {
-        let fallback = Fallback::Refuse;
+    pub(crate) fn new(options: ClientOptions, resolver: EndpointResolver) -> ClientBuilder {
+        let fallback = StrictUpdateFallback::Refuse;
         let quic = QuicOptions { resolver, is_brief: false, features: FEATURES, fallback };
         ClientBuilder { options, quic }
     }
@@ -101,7 +101,7 @@ impl ClientBuilder {
     /// `ErrorKind::Unsupported`. The sidecar uses this during a rolling upgrade.
     #[doc(hidden)]
     pub fn weaken_updates_for_old_servers(mut self) -> ClientBuilder {
-        self.quic.fallback = Fallback::Weaken;
+        self.quic.fallback = StrictUpdateFallback::Weaken;
         self
     }
 

@@ -194,11 +194,20 @@ impl Error {
 
 impl std::error::Error for Error {}
 
+/// The start of the description of a transaction that exceeds the limits.
+pub(crate) const OVERSIZED_TRANSACTION: &str = "a transaction of more than";
+
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Error::NotDone { what, why } => {
                 write!(f, "{what} failed with no effect: ")?;
+                // The released `Refusal` has one variant for oversized values and transactions.
+                if self.kind() == ErrorKind::ValueTooLarge
+                    && what.starts_with(OVERSIZED_TRANSACTION)
+                {
+                    return f.write_str("the transaction is too large; split it");
+                }
                 not_done(f, why)
             }
             Error::Unknown { what, why } => {
@@ -302,7 +311,7 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
             write!(f, "the key is too large (the limit is {bytes_max} bytes)")
         }
         Refusal::ValueTooLarge { bytes_max } | Refusal::TransactionTooLarge { bytes_max } => {
-            write!(f, "the transaction or value is too large (the limit is {bytes_max} bytes)")
+            write!(f, "the value is too large (the limit is {bytes_max} bytes)")
         }
         Refusal::EmptyKey => f.write_str("the key is empty; keys must be at least 1 byte long"),
         Refusal::TooManyTtls { bytes_max } => write!(

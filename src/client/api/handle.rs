@@ -12,11 +12,11 @@ use bytes::Bytes;
 use tandem_os::clock;
 use tandem_protocol::limits::KEY_SETS_MAX;
 use tandem_protocol::message::{
-    CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, Command, Expect, Refusal, Reply,
-    RequestTarget, WriteStatus,
+    CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, ClusterRequestTarget, Command,
+    Expect, Refusal, Reply, WriteStatus,
 };
 use tandem_protocol::placement::Partitioner;
-use tandem_protocol::session::{Failure, Outcome, SessionSettings};
+use tandem_protocol::session::{NotDoneReason, SessionCallOutcome, SessionSettings};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet, Position, SessionId, Value};
 use tandem_protocol::view::View;
@@ -24,14 +24,14 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::answers::{CasAnswer, Count, Deleted, ErrorContext, Read, Write};
 use super::error::Result;
-use super::pipeline::{Batch, CommandPipeline};
+use super::pipeline::{CommandPipeline, PipelineBatch};
 use super::scan::{Scan, ScanOptions};
 use super::snapshot::Snapshot;
 use crate::compat::{MetaAnswer, MetaRequest, NotDone};
 use crate::connect::pool::SessionSlot;
 use crate::runtime::cluster_requests::AskError;
 use crate::runtime::event_loop::SLOTS_MAX;
-use crate::runtime::mailbox::{self, ConsistencyOptions, Mailbox, SessionUse};
+use crate::runtime::mailbox::{self, ConsistencyOptions, EventLoopMailbox, SessionPurpose};
 
 /// A handle to a cluster. Run operations on a [`Session`] from [`Client::session`].
 ///
@@ -39,12 +39,12 @@ use crate::runtime::mailbox::{self, ConsistencyOptions, Mailbox, SessionUse};
 /// the last session are dropped.
 #[derive(Clone)]
 pub struct Client {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<SharedClientState>,
 }
 
 /// The state that all handles of a client share.
-pub(crate) struct Shared {
-    pub(crate) mailbox: Arc<Mailbox>,
+pub(crate) struct SharedClientState {
+    pub(crate) mailbox: Arc<EventLoopMailbox>,
     /// The random upper bits of all session IDs, which make them unique across clients.
     pub(crate) origin: u128,
     pub(crate) sessions: AtomicU32,
@@ -53,9 +53,9 @@ pub(crate) struct Shared {
     pub(crate) value_bytes_max: u32,
 }
 
-impl Drop for Shared {
+impl Drop for SharedClientState {
     fn drop(&mut self) {
-        self.mailbox.post(mailbox::ClientMessage::Stop { done: None });
+        self.mailbox.post(mailbox::EventLoopMessage::Stop { done: None });
     }
 }
 
@@ -66,20 +66,20 @@ impl Client {
     /// Panics if the client has opened more than about 16 million sessions in total.
     #[must_use]
     pub fn session(&self) -> Session {
-        self.open(SessionUse::Operations)
+        self.open(SessionPurpose::Operations)
     }
 
-    fn open(&self, used_for: SessionUse) -> Session {
+    fn open(&self, used_for: SessionPurpose) -> Session {
         let slot = self.shared.sessions.fetch_add(1, Ordering::Relaxed);
         assert!(slot < SLOTS_MAX, "a client opens at most {SLOTS_MAX} sessions in total");
         let id = SessionId(self.shared.origin | u128::from(slot));
         let mut settings = SessionSettings::new(id, (id.0 ^ (id.0 >> 64)) as u64);
         settings.outstanding_max = match used_for {
-            SessionUse::Operations => self.shared.outstanding_max,
-            SessionUse::Watch => KEY_SETS_MAX.into(),
+            SessionPurpose::Operations => self.shared.outstanding_max,
+            SessionPurpose::Watch => KEY_SETS_MAX.into(),
         };
         let slot = SessionSlot(slot);
-        self.shared.mailbox.post(mailbox::ClientMessage::Open { slot, settings, used_for });
+        self.shared.mailbox.post(mailbox::EventLoopMessage::Open { slot, settings, used_for });
         let batch_permits = Semaphore::new((self.shared.outstanding_max / 2).max(1));
         let open = Arc::new(SessionGuard { client: self.clone(), slot, batch_permits });
         Session { open, timeout: self.shared.timeout, terms: ConsistencyOptions::default() }
@@ -91,7 +91,7 @@ impl Client {
     /// No endpoint responded within `timeout`. The message describes the last failure.
     pub async fn view(&self, timeout: Duration) -> std::result::Result<View, String> {
         let (reply, answer) = oneshot::channel();
-        self.shared.mailbox.post(mailbox::ClientMessage::View { by: by(timeout.into()), reply });
+        self.shared.mailbox.post(mailbox::EventLoopMessage::View { by: by(timeout.into()), reply });
         answer.await.unwrap_or_else(|_| Err("the client was closed".to_owned()))
     }
 
@@ -119,9 +119,13 @@ impl Client {
         request: ClusterRequest,
         timeout: Duration,
     ) -> std::result::Result<ClusterAnswer, AskError> {
-        let set = if let RequestTarget::Primary(set) = request.target() { Some(set) } else { None };
+        let set = if let ClusterRequestTarget::Primary(set) = request.target() {
+            Some(set)
+        } else {
+            None
+        };
         let (reply, answer) = oneshot::channel();
-        self.shared.mailbox.post(mailbox::ClientMessage::ClusterRequest {
+        self.shared.mailbox.post(mailbox::EventLoopMessage::ClusterRequest {
             request,
             set,
             by: by(timeout.into()),
@@ -183,7 +187,7 @@ impl Client {
     /// [`Error::Closed`](crate::Error::Closed).
     pub async fn close(self) {
         let (done, closed) = oneshot::channel();
-        self.shared.mailbox.post(mailbox::ClientMessage::Stop { done: Some(done) });
+        self.shared.mailbox.post(mailbox::EventLoopMessage::Stop { done: Some(done) });
         // An error also means that the event loop has exited.
         let _ = closed.await;
     }
@@ -210,7 +214,7 @@ struct SessionGuard {
 
 impl Drop for SessionGuard {
     fn drop(&mut self) {
-        self.client.shared.mailbox.post(mailbox::ClientMessage::Close { slot: self.slot });
+        self.client.shared.mailbox.post(mailbox::EventLoopMessage::Close { slot: self.slot });
     }
 }
 
@@ -296,14 +300,14 @@ impl Session {
             .client
             .shared
             .mailbox
-            .post(mailbox::ClientMessage::Alarm { at: by(duration.into()), ring });
+            .post(mailbox::EventLoopMessage::Alarm { at: by(duration.into()), ring });
         // The event loop signals by dropping the sender.
         let _ = rung.await;
     }
 
     /// Another session of the same client, for the queries of one watch.
     pub(crate) fn for_watch(&self) -> Session {
-        self.open.client.open(SessionUse::Watch)
+        self.open.client.open(SessionPurpose::Watch)
     }
 
     /// Returns a handle to the same session that sends single-key reads to the given replicas.
@@ -350,11 +354,14 @@ impl Session {
     }
 
     /// Submits the command immediately. The future returns `None` if the client was closed.
-    pub(crate) fn submit(&self, command: Command) -> impl Future<Output = Option<Outcome>> + use<> {
+    pub(crate) fn submit(
+        &self,
+        command: Command,
+    ) -> impl Future<Output = Option<SessionCallOutcome>> + use<> {
         let (reply, outcome) = oneshot::channel();
         let by = by(self.timeout);
         let (slot, terms) = (self.open.slot, self.terms);
-        self.open.client.shared.mailbox.post(mailbox::ClientMessage::Submit {
+        self.open.client.shared.mailbox.post(mailbox::EventLoopMessage::Submit {
             slot,
             command,
             terms,
@@ -499,9 +506,9 @@ impl Session {
     }
 
     /// Submits a pipeline's operations.
-    pub(crate) fn begin_all(&self, batch: Batch) {
+    pub(crate) fn begin_all(&self, batch: PipelineBatch) {
         let (slot, terms, by) = (self.open.slot, self.terms, by(self.timeout));
-        self.open.client.shared.mailbox.post(mailbox::ClientMessage::Begin {
+        self.open.client.shared.mailbox.post(mailbox::EventLoopMessage::Begin {
             slot,
             batch,
             terms,
@@ -561,7 +568,7 @@ impl Session {
             if client.revocation().is_some() {
                 return crate::Error::NotDone {
                     what,
-                    why: Failure::Refused(Refusal::CertificateRevoked).into(),
+                    why: NotDoneReason::Refused(Refusal::CertificateRevoked).into(),
                 };
             }
             let waiting = tandem_protocol::session::Waiting::Primary;

@@ -15,7 +15,7 @@ use tandem_protocol::types::{Epoch, Key, Position, Revision, Value};
 use super::answers::CasAnswer;
 use super::error::{Error, Result};
 use super::handle::{Session, WriteTo};
-use super::renewals::{Renewals, renewal, unanswered};
+use super::renewals::{InFlightRenewals, renewal, unanswered};
 use super::watch::{Watch, WatchEvent, WatchFrom};
 
 /// A failover can shorten a TTL by this much (`docs/guarantees.md`).
@@ -34,7 +34,7 @@ pub struct Lock {
     revision: Option<Revision>,
     /// No other client can acquire the lock before this time.
     until: Time,
-    renewals: Renewals,
+    renewals: InFlightRenewals,
     /// When the renewal in flight was submitted. There is at most one.
     renewing_since: Option<Time>,
 }
@@ -74,7 +74,7 @@ impl Session {
         };
         let token = fencing_token(revision);
         let lock = Lock {
-            renewals: Renewals::new(&session, ttl),
+            renewals: InFlightRenewals::new(&session, ttl),
             session,
             key,
             token: token.unwrap_or(0),

@@ -94,7 +94,7 @@ impl fmt::Display for ConnectError {
 
 impl ClientOptions {
     /// Returns the default options for `name`. An endpoint with a host name has the IP address
-    /// `0.0.0.0`, which a `Resolver` replaces when it is dialled.
+    /// `0.0.0.0`, which a `EndpointResolver` replaces when it is dialled.
     pub(crate) fn listed(
         config: &ClusterConfig,
         name: &str,

@@ -29,7 +29,7 @@ pub type Completion = (u64, Result<Reply>);
 pub struct CommandPipeline {
     session: Session,
     queue: Arc<CompletionQueue>,
-    queued: Vec<Submitted>,
+    queued: Vec<TaggedCommand>,
     in_flight: usize,
 }
 
@@ -57,7 +57,7 @@ impl CommandPipeline {
     /// Queues a command. Its result is returned with `tag`.
     #[inline]
     pub fn submit(&mut self, command: Command, tag: u64) {
-        self.queued.push(Submitted { tag, command });
+        self.queued.push(TaggedCommand { tag, command });
         self.in_flight += 1;
     }
 
@@ -103,7 +103,7 @@ impl CommandPipeline {
         }
         let spare = Vec::with_capacity(self.queued.len());
         let operations = std::mem::replace(&mut self.queued, spare);
-        self.session.begin_all(Batch { queue: self.queue.clone(), operations });
+        self.session.begin_all(PipelineBatch { queue: self.queue.clone(), operations });
     }
 }
 
@@ -116,7 +116,7 @@ impl Drop for CommandPipeline {
 /// Holds the results of a pipeline's operations until the pipeline collects them.
 #[derive(Debug, Default)]
 pub(crate) struct CompletionQueue {
-    completions: Mutex<Completions>,
+    completions: Mutex<CompletionQueueState>,
     /// The pipeline was dropped, and collects no more results.
     is_dropped: AtomicBool,
     /// The pipeline's last index in `ActivePipelines`, which may be stale. Only the event loop uses
@@ -125,7 +125,7 @@ pub(crate) struct CompletionQueue {
 }
 
 #[derive(Debug, Default)]
-struct Completions {
+struct CompletionQueueState {
     completed: Vec<Completion>,
     /// The arrival time of each result, if the pipeline records times.
     times: Option<VecDeque<Time>>,
@@ -133,7 +133,7 @@ struct Completions {
 }
 
 impl CompletionQueue {
-    fn lock(&self) -> MutexGuard<'_, Completions> {
+    fn lock(&self) -> MutexGuard<'_, CompletionQueueState> {
         self.completions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -157,29 +157,29 @@ impl CompletionQueue {
 }
 
 /// An operation of a pipeline.
-pub(crate) struct Submitted {
+pub(crate) struct TaggedCommand {
     pub(crate) tag: u64,
     pub(crate) command: Command,
 }
 
 /// Operations in transit to the event loop. If the batch is dropped, they fail with
 /// `Error::Closed`.
-pub(crate) struct Batch {
+pub(crate) struct PipelineBatch {
     queue: Arc<CompletionQueue>,
-    operations: Vec<Submitted>,
+    operations: Vec<TaggedCommand>,
 }
 
-impl Batch {
+impl PipelineBatch {
     pub(crate) fn len(&self) -> usize {
         self.operations.len()
     }
 
-    pub(crate) fn open(mut self) -> (Arc<CompletionQueue>, Vec<Submitted>) {
+    pub(crate) fn open(mut self) -> (Arc<CompletionQueue>, Vec<TaggedCommand>) {
         (self.queue.clone(), std::mem::take(&mut self.operations))
     }
 }
 
-impl Drop for Batch {
+impl Drop for PipelineBatch {
     fn drop(&mut self) {
         if !self.operations.is_empty() {
             let unread = self.operations.drain(..);

@@ -22,17 +22,17 @@ use crate::compat::Unknown;
 const RETRY_TTLS: u32 = 3;
 
 /// The result of a renewal: the key's new revision, or none if the condition did not hold.
-pub(crate) type Renewed = Result<Option<Revision>>;
+pub(crate) type RenewalResult = Result<Option<Revision>>;
 
 /// The renewals that one lock or lease has in flight.
-pub(crate) struct Renewals {
+pub(crate) struct InFlightRenewals {
     pipeline: CommandPipeline,
 }
 
-impl Renewals {
-    pub(crate) fn new(session: &Session, ttl: Duration) -> Renewals {
+impl InFlightRenewals {
+    pub(crate) fn new(session: &Session, ttl: Duration) -> InFlightRenewals {
         let timeout = session.timeout().max(ttl.saturating_mul(RETRY_TTLS));
-        Renewals { pipeline: session.with_timeout(timeout).command_pipeline() }
+        InFlightRenewals { pipeline: session.with_timeout(timeout).command_pipeline() }
     }
 
     /// Adds an update of `key`, which the next call of `collect` sends.
@@ -42,7 +42,7 @@ impl Renewals {
 
     /// Waits for at least one result. Returns none after the timeout of `session`; the renewals
     /// then stay in flight, as they do if the future is dropped.
-    pub(crate) async fn collect(&mut self, session: &Session) -> Option<Vec<(u64, Renewed)>> {
+    pub(crate) async fn collect(&mut self, session: &Session) -> Option<Vec<(u64, RenewalResult)>> {
         let mut ended = Vec::new();
         tokio::select! {
             biased;
@@ -72,7 +72,7 @@ pub(crate) fn expiry(ttl: Duration) -> Ttl {
 }
 
 /// The revision that a conditional update produced; none if its condition did not hold.
-pub(crate) fn new_revision(outcome: Result<UpdateAnswer>) -> Renewed {
+pub(crate) fn new_revision(outcome: Result<UpdateAnswer>) -> RenewalResult {
     match outcome {
         Ok(UpdateAnswer::Done { position, .. }) => Ok(Some(position.revision())),
         Ok(UpdateAnswer::Unmet { .. }) => Ok(None),

@@ -42,7 +42,7 @@ impl Default for ScanOptions {
 
 /// The scan's progress in one key set.
 #[derive(Debug)]
-struct KeySetCursor {
+struct KeySetScanCursor {
     records: VecDeque<Record>,
     /// The first key of a page that was dropped.
     next: Option<Key>,
@@ -57,7 +57,7 @@ pub struct Scan {
     options: ScanOptions,
     keys_only: bool,
     /// Indexed by key set. Empty until the number of key sets is known.
-    cursors: Vec<KeySetCursor>,
+    cursors: Vec<KeySetScanCursor>,
     /// A min-heap of the next key of each key set for which that key is known.
     firsts: BinaryHeap<Reverse<(Key, KeySet)>>,
     /// The key sets whose next page must be read before any record is returned.
@@ -85,7 +85,7 @@ impl Scan {
         if self.cursors.is_empty() {
             let count = self.session.key_sets().await?;
             let (after, more) = (self.options.after.clone(), true);
-            let cursor = || KeySetCursor {
+            let cursor = || KeySetScanCursor {
                 records: VecDeque::new(),
                 next: None,
                 after: after.clone(),
@@ -158,7 +158,7 @@ fn bytes(record: &Record) -> usize {
     record.key.len() + record.value.len()
 }
 
-impl KeySetCursor {
+impl KeySetScanCursor {
     /// The next key, if it is known.
     fn first(&self) -> Option<Key> {
         self.records.front().map(|record| &record.key).or(self.next.as_ref()).cloned()

@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::types::{Key, KeySet, Record, Revision};
 
-use self::progress::{Progress, Read};
+use self::progress::{SnapshotProgress, SnapshotRequest};
 use super::error::Result;
 use super::handle::Session;
 
@@ -37,12 +37,12 @@ pub enum Piece {
 pub struct Snapshot {
     session: Session,
     set: KeySet,
-    progress: Progress,
+    progress: SnapshotProgress,
 }
 
 impl Snapshot {
     pub(crate) fn new(session: Session, set: KeySet) -> Snapshot {
-        Snapshot { session, set, progress: Progress::new() }
+        Snapshot { session, set, progress: SnapshotProgress::new() }
     }
 
     /// Returns the next piece. The last piece is [`Piece::End`].
@@ -69,7 +69,7 @@ impl Snapshot {
         self.progress.advance_to(revision);
     }
 
-    async fn read(&self, read: Read) -> Result<Reply> {
+    async fn read(&self, read: SnapshotRequest) -> Result<Reply> {
         let (set, items_max, bytes_max) = (self.set, ITEMS_MAX, BYTES_MAX);
         let scan = |after, items_max| Command::Scan {
             set,
@@ -81,11 +81,13 @@ impl Snapshot {
         };
         let watch = |after| Command::Watch { set, prefix: Key::new(), after, bytes_max };
         let command = match read {
-            Read::Page { after } => scan(after, items_max),
-            Read::Position { after } => scan(after, 1),
-            Read::Trail { after } => Command::Changes { set, after, items_max, bytes_max },
-            Read::OpenLog => watch(None),
-            Read::Log { after } => watch(Some(after)),
+            SnapshotRequest::Page { after } => scan(after, items_max),
+            SnapshotRequest::Position { after } => scan(after, 1),
+            SnapshotRequest::Trail { after } => {
+                Command::Changes { set, after, items_max, bytes_max }
+            }
+            SnapshotRequest::OpenLog => watch(None),
+            SnapshotRequest::Log { after } => watch(Some(after)),
         };
         self.session.execute(command).await
     }

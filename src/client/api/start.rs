@@ -9,11 +9,11 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use tandem_net::{self as net};
 use tandem_os::clock;
 
-use super::handle::{Client, Shared};
+use super::handle::{Client, SharedClientState};
 use super::options::{CONNECTIONS_MAX, ClientOptions, ConnectError};
 use crate::connect::transport::{Events, Transport};
 use crate::runtime::event_loop::EventLoop;
-use crate::runtime::mailbox::{Mailbox, Reader};
+use crate::runtime::mailbox::{EventLoopMailbox, MailboxCloseGuard};
 
 impl Client {
     /// Creates a client with a custom [`Transport`]. `transport` is called on the new I/O thread.
@@ -82,7 +82,7 @@ impl Client {
     pub(crate) fn new(
         options: &ClientOptions,
         random: u128,
-    ) -> Result<(Client, Reader), ConnectError> {
+    ) -> Result<(Client, MailboxCloseGuard), ConnectError> {
         let asked = options.connections;
         if !(1..=CONNECTIONS_MAX).contains(&asked) {
             return Err(ConnectError::Connections { asked });
@@ -91,9 +91,9 @@ impl Client {
             let reason = "`outstanding_max` must be at least 1".to_owned();
             return Err(ConnectError::NotStarted { reason });
         }
-        let mailbox = Arc::new(Mailbox::default());
-        let inbox = Reader(mailbox.clone());
-        let shared = Shared {
+        let mailbox = Arc::new(EventLoopMailbox::default());
+        let inbox = MailboxCloseGuard(mailbox.clone());
+        let shared = SharedClientState {
             mailbox,
             origin: random >> 32 << 32,
             sessions: AtomicU32::new(0),
@@ -111,7 +111,7 @@ async fn serve<T: Transport>(
     random: u128,
     transport: T,
     events: Events,
-    inbox: Reader,
+    inbox: MailboxCloseGuard,
 ) {
     let event_loop = EventLoop::new(transport, options, random as usize, events.overload.clone());
     event_loop.run(&inbox.0, &events, clock::now).await;

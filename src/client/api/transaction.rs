@@ -17,11 +17,12 @@ use tandem_protocol::message::{
     Action, Command, CurrentValue, KeyUpdate, Only, Refusal, Reply, TRANSACTION_KEYS_MAX, Ttl,
     Update, UpdateOutcome,
 };
-use tandem_protocol::session::{Ambiguity, Failure, Outcome};
+use tandem_protocol::session::{NotDoneReason, SessionCallOutcome, UnknownOutcomeReason};
 use tandem_protocol::text;
 use tandem_protocol::types::{Change, Expiry, Key, Position, Revision, Value};
 
 use super::answers::ErrorContext;
+use super::error::OVERSIZED_TRANSACTION;
 use super::error::{Error, ErrorKind, Result};
 use super::handle::Session;
 use super::update::ReadWithTtl;
@@ -37,23 +38,23 @@ const PREFETCH_KEYS_MAX: usize = 256;
 #[derive(Clone)]
 pub struct Transaction {
     session: Session,
-    keys: BTreeMap<Key, BufferedKey>,
+    keys: BTreeMap<Key, BufferedTransactionKey>,
     /// Conditions from reads before the transaction began.
     guards: BTreeMap<Key, Only>,
 }
 
 /// The buffered state of one key in a transaction.
 #[derive(Clone, Debug)]
-struct BufferedKey {
+struct BufferedTransactionKey {
     /// The position at which the key was read; none if it was overwritten without a read.
     read_at: Option<Position>,
     /// The state that the transaction read. Its expiry time is on the local clock.
-    was: KeyState,
-    is: KeyState,
+    was: TransactionKeyState,
+    is: TransactionKeyState,
     is_changed: bool,
 }
 
-type KeyState = Option<(Value, Revision, Option<Expiry>)>;
+type TransactionKeyState = Option<(Value, Revision, Option<Expiry>)>;
 
 /// The result of [`Transaction::commit`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -104,14 +105,16 @@ fn now() -> Expiry {
 
 /// Converts the outcome of a read-only transaction. Its unanswered attempts cannot have had an
 /// effect.
-fn as_read(outcome: Outcome) -> Outcome {
+fn as_read(outcome: SessionCallOutcome) -> SessionCallOutcome {
     match outcome {
-        Outcome::Unknown(Ambiguity::Earlier(answer)) => Outcome::Done(answer),
-        Outcome::Unknown(Ambiguity::Refused(refusal)) => {
-            Outcome::NotDone(Failure::Refused(refusal))
+        SessionCallOutcome::Unknown(UnknownOutcomeReason::Earlier(answer)) => {
+            SessionCallOutcome::Done(answer)
         }
-        Outcome::Unknown(Ambiguity::Deadline { waiting }) => {
-            Outcome::NotDone(Failure::Deadline { waiting, refusal: None })
+        SessionCallOutcome::Unknown(UnknownOutcomeReason::Refused(refusal)) => {
+            SessionCallOutcome::NotDone(NotDoneReason::Refused(refusal))
+        }
+        SessionCallOutcome::Unknown(UnknownOutcomeReason::Deadline { waiting }) => {
+            SessionCallOutcome::NotDone(NotDoneReason::Deadline { waiting, refusal: None })
         }
         outcome => outcome,
     }
@@ -160,8 +163,8 @@ impl Session {
     pub fn transaction_too_large(&self) -> Error {
         let bytes_max = self.value_bytes_max() as u32;
         let what =
-            format!("a transaction of more than {TRANSACTION_KEYS_MAX} keys or {bytes_max} bytes");
-        let why = Failure::Refused(Refusal::TransactionTooLarge { bytes_max });
+            format!("{OVERSIZED_TRANSACTION} {TRANSACTION_KEYS_MAX} keys or {bytes_max} bytes");
+        let why = NotDoneReason::Refused(Refusal::TransactionTooLarge { bytes_max });
         Error::NotDone { what, why: why.into() }
     }
 
@@ -265,7 +268,8 @@ impl Transaction {
     /// Stores a value without reading the key, so concurrent writes to the key do not conflict.
     #[doc(hidden)]
     pub fn overwrite(&mut self, key: &Key, value: Value, ttl_ms: Option<u64>) {
-        let unread = BufferedKey { read_at: None, was: None, is: None, is_changed: true };
+        let unread =
+            BufferedTransactionKey { read_at: None, was: None, is: None, is_changed: true };
         let draft = self.keys.entry(key.clone()).or_insert(unread);
         let expiry = ttl_ms.map(|it| Expiry(now().0.saturating_add(it)));
         draft.is = Some((value, draft.revision().unwrap_or_default(), expiry));
@@ -336,16 +340,16 @@ impl Transaction {
             let reads =
                 join_all(batch.iter().map(|&key| self.session.get_with_ttl(key.clone()))).await;
             for (&key, look) in batch.iter().zip(reads) {
-                self.keys.insert(key.clone(), BufferedKey::read(look?));
+                self.keys.insert(key.clone(), BufferedTransactionKey::read(look?));
             }
         }
         Ok(())
     }
 
-    async fn draft(&mut self, key: &Key) -> Result<&mut BufferedKey> {
+    async fn draft(&mut self, key: &Key) -> Result<&mut BufferedTransactionKey> {
         if !self.keys.contains_key(key) {
             let look = self.session.get_with_ttl(key.clone()).await?;
-            self.keys.insert(key.clone(), BufferedKey::read(look));
+            self.keys.insert(key.clone(), BufferedTransactionKey::read(look));
         }
         Ok(self.keys.get_mut(key).expect("it was just read"))
     }
@@ -354,7 +358,7 @@ impl Transaction {
     /// such reads are a snapshot and need no validation.
     fn is_snapshot(&self) -> bool {
         let position = self.keys.values().next().and_then(|it| it.read_at);
-        let is_part = |it: &BufferedKey| {
+        let is_part = |it: &BufferedTransactionKey| {
             // An absence may come from a primary-only delete that is not committed.
             let is_committed =
                 it.revision().zip(position).is_some_and(|(it, at)| it <= at.revision());
@@ -398,12 +402,17 @@ impl Transaction {
     }
 }
 
-impl BufferedKey {
-    fn read(look: ReadWithTtl) -> BufferedKey {
+impl BufferedTransactionKey {
+    fn read(look: ReadWithTtl) -> BufferedTransactionKey {
         let until = |left: std::time::Duration| Expiry(now().0 + left.as_millis() as u64);
         let expiry = look.expires_in.map(until);
         let was = look.item.map(|item| (item.value, item.revision, expiry));
-        BufferedKey { read_at: Some(look.position), is: was.clone(), was, is_changed: false }
+        BufferedTransactionKey {
+            read_at: Some(look.position),
+            is: was.clone(),
+            was,
+            is_changed: false,
+        }
     }
 
     /// The revision that was read; none if the key was absent or not read.

@@ -10,7 +10,8 @@ use tandem_os::clock;
 use tandem_protocol::message::{ChangeEvent, Command, Reply};
 use tandem_protocol::types::{Key, Record, Revision, Value};
 use tandem_protocol::watch::{
-    Query, QueryId, RestartReason, Scope, WatchPosition, WatchStart, Watcher, WatcherEvent,
+    RestartReason, WatchPosition, WatchQuery, WatchQueryId, WatchScope, WatchStart, Watcher,
+    WatcherEvent,
 };
 
 use super::error::{Error, Result, describe};
@@ -100,13 +101,13 @@ impl Session {
     /// ```
     #[must_use]
     pub fn watch(&self, prefix: impl Into<Bytes>, from: WatchFrom) -> Watch {
-        Watch::new(self, Scope::Prefix(prefix.into()), from)
+        Watch::new(self, WatchScope::Prefix(prefix.into()), from)
     }
 
     /// Like [`Session::watch`], for a single key.
     #[must_use]
     pub fn watch_key(&self, key: impl Into<Key>, from: WatchFrom) -> Watch {
-        Watch::new(self, Scope::Key(key.into()), from)
+        Watch::new(self, WatchScope::Key(key.into()), from)
     }
 
     /// Returns the current position of all key sets. A watch that starts from this position
@@ -116,7 +117,7 @@ impl Session {
     /// # Errors
     /// See [`Watch::next`].
     pub async fn watch_position(&self) -> Result<WatchPosition> {
-        let watcher = Watcher::new(Scope::Prefix(Key::new()), WatchStart::Now);
+        let watcher = Watcher::new(WatchScope::Prefix(Key::new()), WatchStart::Now);
         let queries = self.with_timeout(TIMEOUT).command_pipeline().with_times();
         let mut watch = Watch::with(watcher, self, queries, POSITION_QUERIES_MAX);
         watch.ready().await?;
@@ -130,7 +131,7 @@ impl Session {
 }
 
 impl Watch {
-    fn new(session: &Session, scope: Scope, from: WatchFrom) -> Watch {
+    fn new(session: &Session, scope: WatchScope, from: WatchFrom) -> Watch {
         let start = match from {
             WatchFrom::Now => WatchStart::Now,
             WatchFrom::State => WatchStart::State,
@@ -248,7 +249,7 @@ impl Watch {
     /// The next existing key after `after`. Scans return committed values only, unlike `get`.
     async fn list(&mut self, after: Option<Key>) -> Result<Option<Record>> {
         let prefix = self.watcher.scope().prefix().clone();
-        if let Scope::Prefix(_) = self.watcher.scope() {
+        if let WatchScope::Prefix(_) = self.watcher.scope() {
             let options = ScanOptions { after, ..ScanOptions::default() };
             let scan = self.scan.get_or_insert_with(|| self.session.scan(prefix, options));
             return scan.next().await;
@@ -266,7 +267,7 @@ impl Watch {
     async fn query(&mut self) -> Result<()> {
         let now = clock::now();
         while self.queries.in_flight() < self.queries_max
-            && let Some(Query { id, command }) = self.watcher.next_query(now)
+            && let Some(WatchQuery { id, command }) = self.watcher.next_query(now)
         {
             self.queries.submit(command, id.0);
         }
@@ -278,12 +279,12 @@ impl Watch {
                     Reply::Rejected { position, reason: why }
                 }
                 Err(error) => {
-                    self.watcher.on_failure(QueryId(tag));
+                    self.watcher.on_failure(WatchQueryId(tag));
                     first_error = first_error.or((!is_timeout(&error)).then_some(error));
                     continue;
                 }
             };
-            if self.watcher.on_reply(received_at, QueryId(tag), answer).is_err() {
+            if self.watcher.on_reply(received_at, WatchQueryId(tag), answer).is_err() {
                 first_error = first_error.or(Some(self.malformed()));
             }
         }

@@ -1,7 +1,7 @@
 //! The released causes of an `Error`, and their conversion from and to the session's types.
 
 use tandem_protocol::message;
-use tandem_protocol::session::{Ambiguity, Failure, Waiting};
+use tandem_protocol::session::{NotDoneReason, UnknownOutcomeReason, Waiting};
 use tandem_protocol::wire::compat::{downgrade_refusal, downgrade_reply, upgrade_refusal};
 
 use super::{Answer, Refusal};
@@ -37,28 +37,28 @@ pub enum Unknown {
 }
 
 #[doc(hidden)]
-impl From<Failure> for NotDone {
-    fn from(failure: Failure) -> NotDone {
+impl From<NotDoneReason> for NotDone {
+    fn from(failure: NotDoneReason) -> NotDone {
         match failure {
-            Failure::Refused(refusal) => NotDone::Refused(downgrade_refusal(refusal)),
-            Failure::Deadline { waiting, refusal } => {
+            NotDoneReason::Refused(refusal) => NotDone::Refused(downgrade_refusal(refusal)),
+            NotDoneReason::Deadline { waiting, refusal } => {
                 NotDone::Deadline { waiting, refusal: refusal.map(downgrade_refusal) }
             }
-            Failure::TooMany { outstanding_max } => NotDone::TooMany { outstanding_max },
-            Failure::UnexpectedReply => NotDone::Misfit,
+            NotDoneReason::TooMany { outstanding_max } => NotDone::TooMany { outstanding_max },
+            NotDoneReason::UnexpectedReply => NotDone::Misfit,
         }
     }
 }
 
 #[doc(hidden)]
-impl From<Ambiguity> for Unknown {
-    fn from(ambiguity: Ambiguity) -> Unknown {
+impl From<UnknownOutcomeReason> for Unknown {
+    fn from(ambiguity: UnknownOutcomeReason) -> Unknown {
         match ambiguity {
-            Ambiguity::Deadline { waiting } => Unknown::Deadline { waiting },
-            Ambiguity::Forgotten => Unknown::Forgotten,
-            Ambiguity::Refused(refusal) => Unknown::Refused(downgrade_refusal(refusal)),
-            Ambiguity::Earlier(reply) => Unknown::Earlier(downgrade_reply(reply)),
-            Ambiguity::UnexpectedReply => Unknown::Misfit,
+            UnknownOutcomeReason::Deadline { waiting } => Unknown::Deadline { waiting },
+            UnknownOutcomeReason::Forgotten => Unknown::Forgotten,
+            UnknownOutcomeReason::Refused(refusal) => Unknown::Refused(downgrade_refusal(refusal)),
+            UnknownOutcomeReason::Earlier(reply) => Unknown::Earlier(downgrade_reply(reply)),
+            UnknownOutcomeReason::UnexpectedReply => Unknown::Misfit,
         }
     }
 }

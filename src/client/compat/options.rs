@@ -3,18 +3,18 @@
 //! All fields of that struct are public and frozen, so it can carry only socket addresses, and not
 //! the configuration that they came from. A released client nevertheless resolves host names at
 //! every dial, knows the standby metaservers and follows changes of the file. To preserve that,
-//! `from_config` leaves its `Resolver` in a table, where `connect` finds it by the endpoints.
-//! `Client::builder` passes the resolver directly, and never uses the table.
+//! `from_config` leaves its `EndpointResolver` in a table, where `connect` finds it by the
+//! endpoints. `Client::builder` passes the resolver directly, and never uses the table.
 
 use std::sync::{Mutex, PoisonError};
 
 use tandem_config::ClusterConfig;
 
-use crate::connect::addresses::Resolver;
+use crate::connect::addresses::EndpointResolver;
 use crate::{Client, ClientBuilder, ClientOptions, ConnectError};
 
 /// One resolver for each distinct list of endpoints that `from_config` has returned, oldest first.
-static RESOLVERS: Mutex<Vec<Resolver>> = Mutex::new(Vec::new());
+static RESOLVERS: Mutex<Vec<EndpointResolver>> = Mutex::new(Vec::new());
 
 impl ClientOptions {
     /// Builds the options for the client or admin named `name` in `config`. New code should use
@@ -24,7 +24,7 @@ impl ClientOptions {
     /// [`ConnectError::UnknownName`] if the configuration does not define `name`.
     pub fn from_config(config: &ClusterConfig, name: &str) -> Result<ClientOptions, ConnectError> {
         let options = ClientOptions::listed(config, name)?;
-        let resolver = Resolver::of(config);
+        let resolver = EndpointResolver::of(config);
         let mut resolvers = RESOLVERS.lock().unwrap_or_else(PoisonError::into_inner);
         resolvers.retain(|it| it.listed != resolver.listed);
         resolvers.push(resolver);
@@ -41,9 +41,9 @@ impl From<ClientOptions> for ClientBuilder {
 
 /// Returns the latest resolver that has the most endpoints in common with `options`. The
 /// application may have changed or removed some of them.
-fn resolver_for(options: &ClientOptions) -> Resolver {
+fn resolver_for(options: &ClientOptions) -> EndpointResolver {
     let is_used = |it: &&_| options.endpoints.contains(it) || options.metaserver == **it;
-    let shared = |it: &&Resolver| it.listed.iter().map(|it| &it.0).filter(is_used).count();
+    let shared = |it: &&EndpointResolver| it.listed.iter().map(|it| &it.0).filter(is_used).count();
     let resolvers = RESOLVERS.lock().unwrap_or_else(PoisonError::into_inner);
     resolvers.iter().filter(|it| shared(it) > 0).max_by_key(shared).cloned().unwrap_or_default()
 }

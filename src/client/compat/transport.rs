@@ -2,7 +2,7 @@
 
 use tandem_protocol::message::{self, FEATURES, Reply};
 use tandem_protocol::session::{AttemptId, SessionMachine};
-use tandem_protocol::wire::compat::{self, Fallback};
+use tandem_protocol::wire::compat::{self, StrictUpdateFallback};
 
 use super::{Answer, Request};
 
@@ -11,7 +11,7 @@ pub(crate) const ATTEMPTS_MAX: u64 = compat::EARLY_BY_RULE;
 
 /// Converts a request for a custom transport, which does not report its server's features.
 pub(crate) fn downgrade(request: &message::Request) -> Result<Request, message::Refusal> {
-    compat::downgrade_request(request, FEATURES, Fallback::Refuse)
+    compat::downgrade_request(request, FEATURES, StrictUpdateFallback::Refuse)
 }
 
 /// Converts an answer that arrived for `attempt`, and returns the attempt that it responds to.

@@ -1,8 +1,8 @@
 //! Maps an endpoint to the addresses to dial.
 //!
 //! An `Endpoint` has one socket address, but its entry in `cluster.toml` may be a host name, may
-//! have standbys, and may change while the client runs. Each client has its own `Resolver`, which
-//! knows the entry behind each of its initial endpoints.
+//! have standbys, and may change while the client runs. Each client has its own `EndpointResolver`,
+//! which knows the entry behind each of its initial endpoints.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use super::transport::Endpoint;
 
 /// Finds the current addresses of a client's endpoints.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Resolver {
+pub(crate) struct EndpointResolver {
     /// The configuration file, which is reloaded when it changes.
     pub(crate) book: Option<Arc<AddressBook>>,
     /// The endpoints that correspond to an entry of `book`.
@@ -30,11 +30,11 @@ pub(crate) fn listed_endpoints(config: &ClusterConfig) -> impl Iterator<Item = (
     servers.chain([(metaserver, Party::MetaForClients)])
 }
 
-impl Resolver {
+impl EndpointResolver {
     /// Returns a resolver for `listed_endpoints(config)`.
-    pub(crate) fn of(config: &ClusterConfig) -> Resolver {
+    pub(crate) fn of(config: &ClusterConfig) -> EndpointResolver {
         let book = Some(Arc::new(AddressBook::new(config)));
-        Resolver { book, listed: listed_endpoints(config).collect() }
+        EndpointResolver { book, listed: listed_endpoints(config).collect() }
     }
 
     /// Returns the current address of `endpoint`. For a metaserver, returns the addresses of all
@@ -82,7 +82,7 @@ mod tests {
             std::fs::write(&path, text).expect("it can be written");
         };
         list("127.0.0.1:6");
-        let resolver = Resolver::of(&ClusterConfig::load(&path).expect("it is right"));
+        let resolver = EndpointResolver::of(&ClusterConfig::load(&path).expect("it is right"));
         let endpoint = Endpoint::server("moves", ServerId(1), ([127, 0, 0, 1], 6).into());
 
         let dialled = resolver.find(&endpoint);

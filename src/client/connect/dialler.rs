@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tandem_net::{Connection, DialMode, HandshakeError};
+use tandem_net::{DialMode, HandshakeError, QuicConnection};
 use tandem_os::clock;
 use tandem_protocol::overload::{DialPolicy, OVERLOAD};
 use tandem_protocol::time::backoff;
@@ -21,7 +21,7 @@ use crate::overload::detector::{DialOutcome, OverloadDetector};
 const POLICY: DialPolicy = OVERLOAD.dial;
 
 /// The state that all dials of a client share.
-pub(crate) struct Dialler {
+pub(crate) struct SharedDialState {
     permits: RefCell<BTreeMap<SocketAddr, Rc<Semaphore>>>,
     /// The state of the random number generator for the backoff.
     jitter: Cell<u64>,
@@ -29,10 +29,10 @@ pub(crate) struct Dialler {
     in_progress: Cell<usize>,
 }
 
-impl Dialler {
-    pub(crate) fn new(seed: u64, overload: Rc<RefCell<OverloadDetector>>) -> Dialler {
+impl SharedDialState {
+    pub(crate) fn new(seed: u64, overload: Rc<RefCell<OverloadDetector>>) -> SharedDialState {
         let (permits, in_progress) = Default::default();
-        Dialler { permits, jitter: Cell::new(seed), overload, in_progress }
+        SharedDialState { permits, jitter: Cell::new(seed), overload, in_progress }
     }
 
     fn permits(&self, address: SocketAddr) -> Rc<Semaphore> {
@@ -53,9 +53,9 @@ impl Dialler {
         &self,
         address: SocketAddr,
         any_server: bool,
-        attempt: impl AsyncFn(DialMode) -> Result<Connection, HandshakeError>,
+        attempt: impl AsyncFn(DialMode) -> Result<QuicConnection, HandshakeError>,
         on_rejected: impl Fn(&HandshakeError),
-    ) -> Result<Connection, HandshakeError> {
+    ) -> Result<QuicConnection, HandshakeError> {
         let (permits, started) = (self.permits(address), clock::now());
         let mut rejections = 0;
         self.in_progress.update(|it| it + 1);
@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn the_backoff_grows_and_has_jitter() {
-        let diallers = [1, 2].map(|seed| Dialler::new(seed, Rc::default()));
+        let diallers = [1, 2].map(|seed| SharedDialState::new(seed, Rc::default()));
         for (rejections, max) in [(0, 100), (1, 200), (4, 1_600), (5, 2_000), (90, 2_000)] {
             let max = Duration::from_millis(max);
             let delays = diallers.each_ref().map(|it| it.backoff(rejections));

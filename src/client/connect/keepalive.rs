@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::mem::replace;
 
-use tandem_net::{Connection, Lane};
+use tandem_net::{QuicConnection, StreamLane};
 use tandem_protocol::message::ClusterRequest;
 use tandem_protocol::overload::OVERLOAD;
 use tandem_protocol::wire;
@@ -16,12 +16,12 @@ use crate::connect::request_ids::PING_ID;
 
 /// Counts the requests and responses of a link, excluding pings and long polls.
 #[derive(Default)]
-pub(crate) struct Keepalive {
+pub(crate) struct KeepaliveCounters {
     sent: Cell<u64>,
     answered: Cell<u64>,
 }
 
-impl Keepalive {
+impl KeepaliveCounters {
     pub(crate) fn on_sent(&self) {
         self.sent.update(|it| it + 1);
     }
@@ -34,7 +34,11 @@ impl Keepalive {
     /// silent for too long. `on_silence` may return true to keep the link, and is then called again
     /// after each interval. The link is closed regardless if no ping could be sent, which happens
     /// when lost data fills the congestion window.
-    pub(crate) async fn until_dead(&self, connection: &Connection, on_silence: impl Fn() -> bool) {
+    pub(crate) async fn until_dead(
+        &self,
+        connection: &QuicConnection,
+        on_silence: impl Fn() -> bool,
+    ) {
         let (mut misses, mut packets, mut bytes) = (0, 0, 0);
         loop {
             let (sent, answered) = (self.sent.get(), self.answered.get());
@@ -56,11 +60,11 @@ impl Keepalive {
     }
 }
 
-fn ping(connection: &Connection) {
+fn ping(connection: &QuicConnection) {
     let features = connection.ack().features;
     let Some(request) = wire::compat::request_for(features, &ClusterRequest::Ping) else { return };
     // A closed connection is reported by its own task.
-    let _ = connection.send(Lane::Control, |buffer, limits| {
+    let _ = connection.send(StreamLane::Control, |buffer, limits| {
         wire::encode_cluster_request(buffer, limits, PING_ID, &request)
     });
 }

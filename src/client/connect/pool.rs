@@ -23,7 +23,7 @@ impl SessionSlot {
 
 /// A session that uses a link to a worker, or waits for one.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) struct LinkUser {
+pub(crate) struct LinkedSession {
     pub(crate) slot: SessionSlot,
     pub(crate) peer: Member,
     pub(crate) worker: WorkerId,
@@ -31,19 +31,19 @@ pub(crate) struct LinkUser {
 
 /// Distinguishes the links to one worker.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-struct LinkNumber(u32);
+struct WorkerLinkIndex(u32);
 
-impl LinkNumber {
-    const FIRST: LinkNumber = LinkNumber(0);
+impl WorkerLinkIndex {
+    const FIRST: WorkerLinkIndex = WorkerLinkIndex(0);
 }
 
 /// A link that is connecting or established.
 #[derive(Debug)]
 struct PooledLink {
     address: SocketAddr,
-    number: LinkNumber,
+    number: WorkerLinkIndex,
     state: PooledLinkState,
-    users: Vec<LinkUser>,
+    users: Vec<LinkedSession>,
 }
 
 #[derive(Debug)]
@@ -65,18 +65,18 @@ pub(crate) enum LinkStatus {
 
 /// All links of a client.
 #[derive(Debug)]
-pub(crate) struct Pool {
+pub(crate) struct LinkPool {
     /// The number of links to each worker.
     connections: u32,
     links: BTreeMap<LinkId, PooledLink>,
     link_last: u64,
 }
 
-impl Pool {
+impl LinkPool {
     /// An empty pool with at most `connections` links to each worker. `connections` must not be 0.
-    pub(crate) fn new(connections: u16) -> Pool {
+    pub(crate) fn new(connections: u16) -> LinkPool {
         assert!(connections > 0, "a client's options are checked when it starts");
-        Pool { connections: connections.into(), links: BTreeMap::new(), link_last: 0 }
+        LinkPool { connections: connections.into(), links: BTreeMap::new(), link_last: 0 }
     }
 
     /// Returns the session's link to the worker at `endpoint`, dialling if necessary, and registers
@@ -85,9 +85,9 @@ impl Pool {
         &mut self,
         transport: &mut impl Transport,
         endpoint: &Endpoint,
-        user: LinkUser,
+        user: LinkedSession,
     ) -> LinkStatus {
-        let number = LinkNumber(user.slot.link_number(self.connections));
+        let number = WorkerLinkIndex(user.slot.link_number(self.connections));
         let status = self.find(transport, endpoint, Some(user.peer), number);
         let (LinkStatus::Dialling(link) | LinkStatus::Up(link)) = status;
         self.add_user(link, user);
@@ -113,7 +113,7 @@ impl Pool {
         transport: &mut impl Transport,
         endpoint: &Endpoint,
     ) -> LinkStatus {
-        self.find(transport, endpoint, None, LinkNumber::FIRST)
+        self.find(transport, endpoint, None, WorkerLinkIndex::FIRST)
     }
 
     /// Returns a link to `peer` or a later incarnation, dialling if necessary.
@@ -124,7 +124,7 @@ impl Pool {
         peer: Member,
     ) -> LinkStatus {
         let peer = Some(peer).filter(|it| !self.is_superseded(*it));
-        self.find(transport, endpoint, peer, LinkNumber::FIRST)
+        self.find(transport, endpoint, peer, WorkerLinkIndex::FIRST)
     }
 
     fn find(
@@ -132,7 +132,7 @@ impl Pool {
         transport: &mut impl Transport,
         endpoint: &Endpoint,
         peer: Option<Member>,
-        number: LinkNumber,
+        number: WorkerLinkIndex,
     ) -> LinkStatus {
         let fits = |link: &PooledLink| {
             let reaches = match &link.state {
@@ -157,7 +157,7 @@ impl Pool {
         LinkStatus::Dialling(id)
     }
 
-    fn add_user(&mut self, link: LinkId, user: LinkUser) {
+    fn add_user(&mut self, link: LinkId, user: LinkedSession) {
         if let Some(link) = self.links.get_mut(&link)
             && !link.users.contains(&user)
         {
@@ -177,7 +177,7 @@ impl Pool {
     /// The link that `connect_any` would return without dialling.
     pub(crate) fn any_link(&self, endpoint: &Endpoint) -> Option<LinkId> {
         let fits =
-            |it: &PooledLink| it.address == endpoint.address && it.number == LinkNumber::FIRST;
+            |it: &PooledLink| it.address == endpoint.address && it.number == WorkerLinkIndex::FIRST;
         self.links.iter().rev().find(|(_, it)| fits(it)).map(|(&id, _)| id)
     }
 
@@ -196,7 +196,7 @@ impl Pool {
         link: LinkId,
         peer: Option<Member>,
         bases: Vec<(KeySet, Revision)>,
-    ) -> (Vec<LinkUser>, Vec<LinkUser>) {
+    ) -> (Vec<LinkedSession>, Vec<LinkedSession>) {
         let Some(link) = self.links.get_mut(&link) else { return Default::default() };
         link.state = PooledLinkState::Up { peer, bases };
         let others = link.users.extract_if(.., |user| Some(user.peer) != peer).collect();
@@ -204,7 +204,7 @@ impl Pool {
     }
 
     /// Removes a link. Returns whether it had been established, and its users.
-    pub(crate) fn down(&mut self, link: LinkId) -> (bool, Vec<LinkUser>) {
+    pub(crate) fn down(&mut self, link: LinkId) -> (bool, Vec<LinkedSession>) {
         match self.links.remove(&link) {
             Some(link) => (matches!(link.state, PooledLinkState::Up { .. }), link.users),
             None => (false, Vec::new()),
@@ -252,11 +252,11 @@ pub(crate) mod tests {
 
     #[test]
     fn a_link_serves_whichever_incarnation_responded() {
-        let (mut pool, mut transport) = (Pool::new(1), CountingTransport::default());
+        let (mut pool, mut transport) = (LinkPool::new(1), CountingTransport::default());
         let endpoint = Endpoint::server("demo", ServerId(1), ([127, 0, 0, 1], 4702).into());
         let user = |incarnation| {
             let peer = Member { server: ServerId(1), incarnation: Incarnation(incarnation) };
-            LinkUser { slot: SessionSlot(0), peer, worker: WorkerId(0) }
+            LinkedSession { slot: SessionSlot(0), peer, worker: WorkerId(0) }
         };
         let (old, new) = (user(1), user(2));
         let LinkStatus::Dialling(link) = pool.connect(&mut transport, &endpoint, old) else {

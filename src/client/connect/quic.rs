@@ -11,8 +11,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tandem_net::{
-    self as net, CloseReason, Connection, EndpointOptions, FrameHandler, Lane, LiveCredentials,
-    SendError,
+    self as net, CloseReason, EndpointOptions, FrameHandler, LiveCredentials, QuicConnection,
+    SendError, StreamLane,
 };
 use tandem_os::clock;
 use tandem_protocol::identity::IdentityRole;
@@ -22,15 +22,15 @@ use tandem_protocol::message::{
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{ClusterId, LinkId, Member};
-use tandem_protocol::wire::compat::Fallback;
+use tandem_protocol::wire::compat::StrictUpdateFallback;
 use tandem_protocol::wire::{self, Frame, HelloRefusal, Kind, Limits};
 
-use super::sockets::Sockets;
-use super::transport::{Endpoint, Event, Events, Report, Transport};
+use super::sockets::LocalEndpoints;
+use super::transport::{Endpoint, Event, Events, QueuedTransportEvent, Transport};
 use crate::compat::{self, MetaRequest};
-use crate::connect::addresses::Resolver;
-use crate::connect::dialler::Dialler;
-use crate::connect::keepalive::Keepalive;
+use crate::connect::addresses::EndpointResolver;
+use crate::connect::dialler::SharedDialState;
+use crate::connect::keepalive::KeepaliveCounters;
 use crate::connect::request_ids::{FAILOVER_POLL_ID, PING_ID};
 
 /// If a connection has more unsent bytes than this, further requests are refused as busy and
@@ -48,33 +48,33 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 type OpenLinks = Rc<RefCell<Vec<(LinkId, OpenLink)>>>;
 
 struct OpenLink {
-    connection: Connection,
-    keepalive: Rc<Keepalive>,
+    connection: QuicConnection,
+    keepalive: Rc<KeepaliveCounters>,
 }
 
 /// The send time of the oldest unanswered cluster request on each link.
-type UnansweredSince = Rc<RefCell<BTreeMap<LinkId, Time>>>;
+type OldestUnansweredByLink = Rc<RefCell<BTreeMap<LinkId, Time>>>;
 
 /// The options of a `ClientBuilder` that only this transport uses.
 #[derive(Clone, Debug)]
 pub(crate) struct QuicOptions {
-    pub(crate) resolver: Resolver,
+    pub(crate) resolver: EndpointResolver,
     /// Uses small packets, which makes connections cheaper and slower.
     pub(crate) is_brief: bool,
     /// The features to announce in the handshake.
     pub(crate) features: u64,
-    pub(crate) fallback: Fallback,
+    pub(crate) fallback: StrictUpdateFallback,
 }
 
 /// Connections over QUIC.
 pub(crate) struct QuicTransport {
     options: Rc<QuicOptions>,
-    sockets: Rc<Sockets>,
+    sockets: Rc<LocalEndpoints>,
     limits: Limits,
     events: Events,
-    dialler: Rc<Dialler>,
+    dialler: Rc<SharedDialState>,
     links: OpenLinks,
-    unanswered: UnansweredSince,
+    unanswered: OldestUnansweredByLink,
 }
 
 impl QuicTransport {
@@ -85,7 +85,7 @@ impl QuicTransport {
         random: u64,
         events: Events,
     ) -> QuicTransport {
-        let dialler = Rc::new(Dialler::new(random, events.overload.clone()));
+        let dialler = Rc::new(SharedDialState::new(random, events.overload.clone()));
         // Twice the limit above, plus the request that exceeds it, so that requests are refused as
         // busy before the connection would be closed as too slow.
         let defaults = EndpointOptions::default();
@@ -95,8 +95,8 @@ impl QuicTransport {
             queue_bytes_max: 2 * QUEUE_BYTES_MAX + limits.body_bytes_max(Kind::Request),
             ..defaults
         };
-        let sockets = Rc::new(Sockets::new(credentials, options));
-        let (links, unanswered) = (OpenLinks::default(), UnansweredSince::default());
+        let sockets = Rc::new(LocalEndpoints::new(credentials, options));
+        let (links, unanswered) = (OpenLinks::default(), OldestUnansweredByLink::default());
         QuicTransport {
             options: Rc::new(quic),
             sockets,
@@ -171,7 +171,7 @@ impl Transport for QuicTransport {
                     }
                     let ack = connection.ack();
                     let (from, bases) = (ack.from, ack.bases.clone());
-                    let keepalive = Rc::new(Keepalive::default());
+                    let keepalive = Rc::new(KeepaliveCounters::default());
                     let open =
                         OpenLink { connection: connection.clone(), keepalive: keepalive.clone() };
                     insert(&mut links.borrow_mut(), link, open);
@@ -225,7 +225,8 @@ impl Transport for QuicTransport {
     fn send_command(&mut self, link: LinkId, id: u64, request: &Request) -> Result<(), Refusal> {
         let links = self.links.borrow();
         let Some(OpenLink { connection, keepalive }) = find(&links, link) else { return Ok(()) };
-        let refused = |refusal| Report::Reply { link, id, reply: Reply::Refused(refusal) };
+        let refused =
+            |refusal| QueuedTransportEvent::Reply { link, id, reply: Reply::Refused(refusal) };
         tracing::debug!(request = connection.request_name(id),
             operation = request.command.name(), to = %connection.identity(), "sent");
         if connection.queued_bytes() > QUEUE_BYTES_MAX {
@@ -240,10 +241,11 @@ impl Transport for QuicTransport {
                 &wire::compat::downgrade_request(request, features, self.options.fallback)?,
             )
         } else if wire::is_large_command(request) {
-            connection
-                .send_pieces(Lane::Control, |limits| wire::command_pieces(limits, id, request))
+            connection.send_pieces(StreamLane::Control, |limits| {
+                wire::command_pieces(limits, id, request)
+            })
         } else {
-            connection.send(Lane::Control, |buffer, limits| {
+            connection.send(StreamLane::Control, |buffer, limits| {
                 wire::encode_command(buffer, limits, id, request)
             })
         };
@@ -273,7 +275,7 @@ impl Transport for QuicTransport {
         if is_awaited {
             self.unanswered.borrow_mut().entry(link).or_insert_with(clock::now);
         }
-        let sent = connection.send(Lane::Control, |buffer, limits| {
+        let sent = connection.send(StreamLane::Control, |buffer, limits| {
             wire::encode_cluster_request(buffer, limits, id, &request)
         });
         match sent {
@@ -301,15 +303,16 @@ fn is_of_other_cluster(ack: &HelloAck, known: Option<ClusterId>) -> bool {
 
 /// Sends a request to a server without `FEATURE_COMMANDS`.
 fn send_legacy(
-    connection: &Connection,
+    connection: &QuicConnection,
     id: u64,
     request: &compat::Request,
 ) -> Result<(), SendError> {
     use wire::compat::{encode_request, is_large_request, request_pieces};
     if is_large_request(request) {
-        connection.send_pieces(Lane::Control, |limits| request_pieces(limits, id, request))
+        connection.send_pieces(StreamLane::Control, |limits| request_pieces(limits, id, request))
     } else {
-        connection.send(Lane::Control, |buffer, limits| encode_request(buffer, limits, id, request))
+        connection
+            .send(StreamLane::Control, |buffer, limits| encode_request(buffer, limits, id, request))
     }
 }
 
@@ -324,7 +327,7 @@ fn too_large(request: &Request, limits: &Limits) -> Refusal {
 }
 
 /// Waits until a cluster request on `link` has been unanswered for `STANDBY_TIMEOUT`.
-async fn until_unanswered(link: LinkId, unanswered: &UnansweredSince) {
+async fn until_unanswered(link: LinkId, unanswered: &OldestUnansweredByLink) {
     let is_late = || {
         let asked = unanswered.borrow().get(&link).copied();
         asked.is_some_and(|it| clock::now().since(it) > STANDBY_TIMEOUT)
@@ -338,13 +341,13 @@ async fn until_unanswered(link: LinkId, unanswered: &UnansweredSince) {
 struct ResponseHandler {
     link: LinkId,
     events: Events,
-    unanswered: UnansweredSince,
-    keepalive: Rc<Keepalive>,
-    connection: Connection,
+    unanswered: OldestUnansweredByLink,
+    keepalive: Rc<KeepaliveCounters>,
+    connection: QuicConnection,
 }
 
 impl FrameHandler for ResponseHandler {
-    fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
+    fn on_frame(&mut self, _: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let (link, id) = (self.link, frame.request);
         if id == PING_ID {
             return Ok(());
@@ -360,7 +363,7 @@ impl FrameHandler for ResponseHandler {
                     outcome = reply.name(),
                     "answered"
                 );
-                self.events.report(Report::Reply { link, id, reply });
+                self.events.report(QueuedTransportEvent::Reply { link, id, reply });
             }
             Kind::Answer => {
                 let answer = wire::compat::decode_answer(frame).map_err(CloseReason::Wire)?;

@@ -5,26 +5,26 @@
 use std::cell::OnceCell;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use tandem_net::{Endpoint, EndpointOptions, HandshakeError, LiveCredentials};
+use tandem_net::{EndpointOptions, HandshakeError, LiveCredentials, QuicEndpoint};
 use tandem_protocol::message::CertificateId;
 
-pub(crate) struct Sockets {
+pub(crate) struct LocalEndpoints {
     credentials: LiveCredentials,
     options: EndpointOptions,
-    v4: OnceCell<Endpoint>,
-    v6: OnceCell<Endpoint>,
+    v4: OnceCell<QuicEndpoint>,
+    v6: OnceCell<QuicEndpoint>,
 }
 
-impl Sockets {
-    pub(crate) fn new(credentials: LiveCredentials, options: EndpointOptions) -> Sockets {
-        Sockets { credentials, options, v4: OnceCell::new(), v6: OnceCell::new() }
+impl LocalEndpoints {
+    pub(crate) fn new(credentials: LiveCredentials, options: EndpointOptions) -> LocalEndpoints {
+        LocalEndpoints { credentials, options, v4: OnceCell::new(), v6: OnceCell::new() }
     }
 
     /// The socket from which `to` can be reached.
     ///
     /// # Errors
     /// The socket cannot be bound, for example because the host has no IPv6.
-    pub(crate) fn towards(&self, to: SocketAddr) -> Result<&Endpoint, HandshakeError> {
+    pub(crate) fn towards(&self, to: SocketAddr) -> Result<&QuicEndpoint, HandshakeError> {
         let (socket, any) = match to {
             SocketAddr::V4(_) => (&self.v4, SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0))),
             SocketAddr::V6(_) => (&self.v6, SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0))),
@@ -32,7 +32,7 @@ impl Sockets {
         if let Some(socket) = socket.get() {
             return Ok(socket);
         }
-        let bound = Endpoint::bind(any, self.credentials.clone(), self.options.clone())
+        let bound = QuicEndpoint::bind(any, self.credentials.clone(), self.options.clone())
             .map_err(|error| HandshakeError::NotStarted(error.to_string()))?;
         Ok(socket.get_or_init(|| bound))
     }
@@ -43,7 +43,7 @@ impl Sockets {
     }
 
     /// The sockets that have been bound.
-    pub(crate) fn bound(&self) -> impl Iterator<Item = &Endpoint> {
+    pub(crate) fn bound(&self) -> impl Iterator<Item = &QuicEndpoint> {
         self.v4.get().into_iter().chain(self.v6.get())
     }
 }

@@ -96,7 +96,7 @@ pub enum Event {
 /// An entry in `Events`. Replies and events share one queue, so that a link's replies precede its
 /// `Event::Down`.
 #[derive(Debug)]
-pub(crate) enum Report {
+pub(crate) enum QueuedTransportEvent {
     Event(Event),
     /// The response to `Transport::send_command` from a server with `FEATURE_COMMANDS`.
     Reply {
@@ -109,7 +109,7 @@ pub(crate) enum Report {
 /// The queue through which a [`Transport`] reports events to the client's event loop.
 #[derive(Clone, Debug, Default)]
 pub struct Events {
-    queue: Rc<(RefCell<Vec<Report>>, Notify)>,
+    queue: Rc<(RefCell<Vec<QueuedTransportEvent>>, Notify)>,
     rejection: Rc<RefCell<Option<String>>>,
     answers: Rc<RefCell<Vec<(LinkId, u64, ClusterAnswer)>>>,
     silence: Rc<Cell<bool>>,
@@ -126,11 +126,11 @@ pub struct Events {
 impl Events {
     /// Queues an event and wakes the event loop.
     pub fn push(&self, event: Event) {
-        self.report(Report::Event(event));
+        self.report(QueuedTransportEvent::Event(event));
     }
 
     #[inline]
-    pub(crate) fn report(&self, report: Report) {
+    pub(crate) fn report(&self, report: QueuedTransportEvent) {
         let (queue, notify) = &*self.queue;
         let mut queue = queue.borrow_mut();
         if queue.is_empty() {
@@ -180,7 +180,7 @@ impl Events {
     }
 
     /// Moves all events, oldest first, into `into`, which must be empty.
-    pub(crate) fn take(&self, into: &mut Vec<Report>) {
+    pub(crate) fn take(&self, into: &mut Vec<QueuedTransportEvent>) {
         std::mem::swap(&mut *self.queue.0.borrow_mut(), into);
     }
 

@@ -20,12 +20,12 @@ use tandem_protocol::overload::{BatchingPolicy, OVERLOAD};
 use tandem_protocol::time::{Span, Time};
 
 use crate::connect::pool::SessionSlot;
-use crate::runtime::mailbox::ClientMessage;
+use crate::runtime::mailbox::EventLoopMessage;
 
 const POLICY: BatchingPolicy = OVERLOAD.batching;
 
 /// Holds back new operations, by group.
-pub(crate) struct Batcher {
+pub(crate) struct OverloadBatcher {
     groups: Vec<BatchGroup>,
     /// The indexes of the groups that hold operations.
     waiting: Vec<usize>,
@@ -36,7 +36,7 @@ struct BatchGroup {
     /// Single-key operations in flight. Scan pages and watches do not count, because they may take
     /// very long.
     in_flight: usize,
-    commands: Vec<ClientMessage>,
+    commands: Vec<EventLoopMessage>,
     /// The number of operations in `commands`.
     operations: usize,
     /// The latest time at which the batch is released.
@@ -45,10 +45,10 @@ struct BatchGroup {
     has_grown: bool,
 }
 
-impl Batcher {
+impl OverloadBatcher {
     /// A batcher with one group for each of the `connections` links to a worker.
-    pub(crate) fn new(connections: u16) -> Batcher {
-        Batcher {
+    pub(crate) fn new(connections: u16) -> OverloadBatcher {
+        OverloadBatcher {
             groups: (0..connections).map(|_| BatchGroup::default()).collect(),
             waiting: Vec::new(),
         }
@@ -76,32 +76,33 @@ impl Batcher {
         &mut self,
         now: Time,
         queueing: Span,
-        posted: impl Iterator<Item = ClientMessage>,
-        ready: &mut VecDeque<ClientMessage>,
+        posted: impl Iterator<Item = EventLoopMessage>,
+        ready: &mut VecDeque<EventLoopMessage>,
     ) {
         let wait = queueing.scaled(POLICY.delay_factor, 1).min(POLICY.delay_max);
         let wait = if queueing < POLICY.queueing_min { Span::ZERO } else { wait };
         for command in posted {
             match command {
-                ClientMessage::Submit { slot, by, .. } | ClientMessage::Begin { slot, by, .. } => {
+                EventLoopMessage::Submit { slot, by, .. }
+                | EventLoopMessage::Begin { slot, by, .. } => {
                     let wait = wait.min(by.since(now).scaled(1, POLICY.timeout_divisor));
                     self.add(self.index(slot), command, now + wait);
                     continue;
                 }
-                ClientMessage::Close { .. } | ClientMessage::Stop { .. } => {
+                EventLoopMessage::Close { .. } | EventLoopMessage::Stop { .. } => {
                     self.release(ready, |_| true)
                 }
-                ClientMessage::Open { .. }
-                | ClientMessage::ClusterRequest { .. }
-                | ClientMessage::View { .. }
-                | ClientMessage::Alarm { .. } => {}
+                EventLoopMessage::Open { .. }
+                | EventLoopMessage::ClusterRequest { .. }
+                | EventLoopMessage::View { .. }
+                | EventLoopMessage::Alarm { .. } => {}
             }
             ready.push_back(command);
         }
         self.release(ready, |group| group.is_ready(now));
     }
 
-    fn add(&mut self, index: usize, command: ClientMessage, due: Time) {
+    fn add(&mut self, index: usize, command: EventLoopMessage, due: Time) {
         let group = &mut self.groups[index];
         if group.commands.is_empty() {
             self.waiting.push(index);
@@ -115,7 +116,7 @@ impl Batcher {
 
     fn release(
         &mut self,
-        ready: &mut VecDeque<ClientMessage>,
+        ready: &mut VecDeque<EventLoopMessage>,
         leaves: impl Fn(&mut BatchGroup) -> bool,
     ) {
         self.waiting.retain(|&index| {
@@ -166,10 +167,10 @@ mod tests {
         message::Command::Get { key: "key".into() }
     }
 
-    fn submit(slot: SessionSlot) -> ClientMessage {
+    fn submit(slot: SessionSlot) -> EventLoopMessage {
         let (terms, by, reply) =
             (ConsistencyOptions::default(), at(1_000_000), oneshot::channel().0);
-        ClientMessage::Submit { slot, command: get(), terms, by, reply }
+        EventLoopMessage::Submit { slot, command: get(), terms, by, reply }
     }
 
     fn at(us: u64) -> Time {
@@ -177,14 +178,14 @@ mod tests {
     }
 
     /// Two groups, of which the first has `count` operations in flight.
-    fn awaiting(count: usize) -> Batcher {
-        let mut batcher = Batcher::new(2);
+    fn awaiting(count: usize) -> OverloadBatcher {
+        let mut batcher = OverloadBatcher::new(2);
         (0..count).for_each(|_| batcher.on_begin(SLOT, &get()));
         batcher
     }
 
     /// The number of operations released in a turn in which `count` are posted.
-    fn turn(batcher: &mut Batcher, now: Time, queueing: Span, count: usize) -> usize {
+    fn turn(batcher: &mut OverloadBatcher, now: Time, queueing: Span, count: usize) -> usize {
         let mut ready = VecDeque::new();
         batcher.release_ready(now, queueing, (0..count).map(|_| submit(SLOT)), &mut ready);
         ready.len()
@@ -248,10 +249,10 @@ mod tests {
 
     #[test]
     fn closing_does_not_overtake_a_batch() {
-        for end in [ClientMessage::Close { slot: SLOT }, ClientMessage::Stop { done: None }] {
+        for end in [EventLoopMessage::Close { slot: SLOT }, EventLoopMessage::Stop { done: None }] {
             let (mut batcher, mut ready) = (awaiting(11), VecDeque::new());
             batcher.release_ready(at(0), CONGESTED, [submit(SLOT), end].into_iter(), &mut ready);
-            assert_eq!(ready.iter().map(ClientMessage::operations).collect::<Vec<_>>(), [1, 0]);
+            assert_eq!(ready.iter().map(EventLoopMessage::operations).collect::<Vec<_>>(), [1, 0]);
         }
     }
 }

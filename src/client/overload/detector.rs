@@ -22,11 +22,11 @@
 
 use tandem_net::DialMode;
 use tandem_protocol::lateness::DecayingMax;
-use tandem_protocol::overload::{DetectionPolicy, OVERLOAD};
+use tandem_protocol::overload::{OVERLOAD, OverloadDetectionPolicy};
 use tandem_protocol::session::OverloadTimeouts;
 use tandem_protocol::time::{Span, Time};
 
-const POLICY: DetectionPolicy = OVERLOAD.detection;
+const POLICY: OverloadDetectionPolicy = OVERLOAD.detection;
 
 /// The load that a client observes.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]

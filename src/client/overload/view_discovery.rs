@@ -20,15 +20,15 @@
 
 use std::collections::BTreeSet;
 
-use tandem_protocol::overload::{DiscoveryPolicy, OVERLOAD};
+use tandem_protocol::overload::{OVERLOAD, ViewDiscoveryPolicy};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::LinkId;
 
 use super::detector::OverloadState;
-use crate::connect::pool::{LinkStatus, Pool};
+use crate::connect::pool::{LinkPool, LinkStatus};
 use crate::connect::transport::Endpoint;
 
-const POLICY: DiscoveryPolicy = OVERLOAD.discovery;
+const POLICY: ViewDiscoveryPolicy = OVERLOAD.discovery;
 
 /// A search in progress.
 #[derive(Debug)]
@@ -53,14 +53,14 @@ impl ViewSearch {
 
 /// The period in which sessions have requested views without a pause, because calls are waiting.
 #[derive(Debug, Default)]
-struct ViewDemand {
+struct ViewRequestPeriod {
     since: Time,
     last: Time,
     /// The views without news in this period, since the last link was established.
     stale_views: u32,
 }
 
-impl ViewDemand {
+impl ViewRequestPeriod {
     /// Whether the responding servers may be partitioned from the rest of the cluster.
     fn is_starved(&self, now: Time) -> bool {
         self.stale_views >= POLICY.stale_views && now >= self.since + POLICY.stale_time
@@ -69,7 +69,7 @@ impl ViewDemand {
 
 /// The limits on queries under overload.
 #[derive(Debug, Default)]
-struct QueryThrottle {
+struct ViewQueryThrottle {
     /// No query is sent before this time.
     next_query: Time,
     /// From this time, a query may dial although the client has usable links.
@@ -86,8 +86,8 @@ pub(crate) struct ViewDiscovery {
     search: Option<ViewSearch>,
     /// The links that carry a query, or were dialled for one.
     queried: BTreeSet<LinkId>,
-    demand: ViewDemand,
-    throttle: QueryThrottle,
+    demand: ViewRequestPeriod,
+    throttle: ViewQueryThrottle,
     /// The client has a view, so its sessions dial servers themselves.
     has_view: bool,
     failure: Option<String>,
@@ -102,8 +102,8 @@ impl ViewDiscovery {
             cursor: offset,
             search: None,
             queried: BTreeSet::new(),
-            demand: ViewDemand::default(),
-            throttle: QueryThrottle::default(),
+            demand: ViewRequestPeriod::default(),
+            throttle: ViewQueryThrottle::default(),
             has_view: false,
             failure: None,
         }
@@ -129,7 +129,7 @@ impl ViewDiscovery {
     /// A session needs a newer view. It repeats this request while its call waits.
     pub(crate) fn request(&mut self, now: Time, overload: OverloadState) {
         if now.since(self.demand.last) > POLICY.demand_gap + overload.timeouts().link.scaled(2, 1) {
-            self.demand = ViewDemand { since: now, last: now, stale_views: 0 };
+            self.demand = ViewRequestPeriod { since: now, last: now, stale_views: 0 };
             if self.has_view {
                 self.throttle.next_dial = now + POLICY.dial_interval;
             }
@@ -151,7 +151,7 @@ impl ViewDiscovery {
         &mut self,
         now: Time,
         overload: OverloadState,
-        pool: &Pool,
+        pool: &LinkPool,
     ) -> Option<&Endpoint> {
         self.deadline().filter(|due| *due <= now)?;
         self.search.take_if(|it| it.expires < now);
@@ -180,13 +180,13 @@ impl ViewDiscovery {
     }
 
     /// Whether an overloaded client may dial for a view although it has links.
-    fn may_dial(&self, now: Time, overload: OverloadState, pool: &Pool) -> bool {
+    fn may_dial(&self, now: Time, overload: OverloadState, pool: &LinkPool) -> bool {
         now >= self.throttle.next_dial
             || self.demand.is_starved(now) && !is_waiting_for_admission(overload, pool)
     }
 
     /// The cursor of the next endpoint that has a dial in progress, or a link without a query.
-    fn next_linked_endpoint(&self, pool: &Pool) -> Option<usize> {
+    fn next_linked_endpoint(&self, pool: &LinkPool) -> Option<usize> {
         let count = self.endpoints.len();
         (0..count).map(|step| self.cursor.wrapping_add(step)).find(|cursor| {
             let link = pool.any_link(&self.endpoints[cursor % count]);
@@ -231,7 +231,7 @@ impl ViewDiscovery {
     }
 
     /// A server's admission control has rejected a dial.
-    pub(crate) fn on_dial_rejected(&mut self, pool: &Pool) {
+    pub(crate) fn on_dial_rejected(&mut self, pool: &LinkPool) {
         let Some(search) = &mut self.search else { return };
         search.rejections += 1;
         if search.rejections >= POLICY.rejections_max {
@@ -241,17 +241,17 @@ impl ViewDiscovery {
     }
 
     /// A dial has failed, so its server may be down.
-    pub(crate) fn on_dial_failed(&mut self, overload: OverloadState, pool: &Pool) {
+    pub(crate) fn on_dial_failed(&mut self, overload: OverloadState, pool: &LinkPool) {
         if !is_waiting_for_admission(overload, pool) {
             self.unthrottle(pool);
         }
     }
 
     /// Permits a dial to another endpoint, unless an established link can still be queried.
-    fn unthrottle(&mut self, pool: &Pool) {
+    fn unthrottle(&mut self, pool: &LinkPool) {
         let mut links = self.endpoints.iter().filter_map(|it| pool.any_link(it));
         if !links.any(|it| pool.is_up(it) && !self.queried.contains(&it)) {
-            self.throttle = QueryThrottle::default();
+            self.throttle = ViewQueryThrottle::default();
         }
     }
 
@@ -274,7 +274,7 @@ impl ViewDiscovery {
 }
 
 /// Whether the client already has a dial in an admission queue. A second dial would only add load.
-fn is_waiting_for_admission(overload: OverloadState, pool: &Pool) -> bool {
+fn is_waiting_for_admission(overload: OverloadState, pool: &LinkPool) -> bool {
     overload.is_storm() && pool.is_dialling()
 }
 
@@ -303,7 +303,7 @@ mod tests {
     /// Drives a `ViewDiscovery` as the event loop does.
     struct DiscoveryHarness {
         discovery: ViewDiscovery,
-        pool: Pool,
+        pool: LinkPool,
         transport: CountingTransport,
         queries: u32,
     }
@@ -312,7 +312,7 @@ mod tests {
         fn new(endpoints: u16) -> DiscoveryHarness {
             let discovery = ViewDiscovery::new((1..=endpoints).map(endpoint).collect(), 0);
             let transport = CountingTransport::default();
-            DiscoveryHarness { discovery, pool: Pool::new(1), transport, queries: 0 }
+            DiscoveryHarness { discovery, pool: LinkPool::new(1), transport, queries: 0 }
         }
 
         /// Establishes a link to the first endpoint.

@@ -11,7 +11,7 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::LinkId;
 use tokio::sync::oneshot;
 
-use crate::connect::pool::{LinkStatus, Pool};
+use crate::connect::pool::{LinkPool, LinkStatus};
 use crate::connect::transport::{Endpoint, Transport};
 
 /// The delay before a failed link is dialled again.
@@ -44,20 +44,20 @@ impl fmt::Display for AskError {
 }
 
 /// Receives the result of a request.
-pub(crate) type AskReply = oneshot::Sender<Result<ClusterAnswer, AskError>>;
+pub(crate) type ClusterAnswerSender = oneshot::Sender<Result<ClusterAnswer, AskError>>;
 
 #[derive(Debug)]
-struct PendingRequest {
+struct InFlightClusterRequest {
     request: ClusterRequest,
     target: Endpoint,
     deadline: Time,
-    reply: AskReply,
-    state: RequestState,
+    reply: ClusterAnswerSender,
+    state: ClusterRequestState,
     failure: String,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum RequestState {
+enum ClusterRequestState {
     /// Needs a link, which is dialled no earlier than `due`.
     Idle {
         due: Time,
@@ -70,15 +70,15 @@ enum RequestState {
 
 /// All cluster requests in flight.
 #[derive(Debug)]
-pub(crate) struct ClusterRequests {
+pub(crate) struct InFlightClusterRequests {
     metaserver: Endpoint,
-    pending: BTreeMap<u64, PendingRequest>,
+    pending: BTreeMap<u64, InFlightClusterRequest>,
     last: u64,
 }
 
-impl ClusterRequests {
-    pub(crate) fn new(metaserver: Endpoint) -> ClusterRequests {
-        ClusterRequests { metaserver, pending: BTreeMap::new(), last: 0 }
+impl InFlightClusterRequests {
+    pub(crate) fn new(metaserver: Endpoint) -> InFlightClusterRequests {
+        InFlightClusterRequests { metaserver, pending: BTreeMap::new(), last: 0 }
     }
 
     /// Adds a request for `target`, or for the metaserver if `target` is `None`.
@@ -88,84 +88,89 @@ impl ClusterRequests {
         request: ClusterRequest,
         target: Option<Endpoint>,
         by: Time,
-        reply: AskReply,
+        reply: ClusterAnswerSender,
     ) {
         let target = target.unwrap_or_else(|| self.metaserver.clone());
         self.last += 1;
         let failure = "no connection could be established".to_owned();
-        let state = RequestState::Idle { due: now };
+        let state = ClusterRequestState::Idle { due: now };
         self.pending.insert(
             self.last,
-            PendingRequest { request, target, deadline: by, reply, state, failure },
+            InFlightClusterRequest { request, target, deadline: by, reply, state, failure },
         );
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let due = |ask: &PendingRequest| match ask.state {
-            RequestState::Idle { due } => due.min(ask.deadline),
-            RequestState::Dialling(_) | RequestState::Testing(_) | RequestState::Sent(_) => {
-                ask.deadline
-            }
+        let due = |ask: &InFlightClusterRequest| match ask.state {
+            ClusterRequestState::Idle { due } => due.min(ask.deadline),
+            ClusterRequestState::Dialling(_)
+            | ClusterRequestState::Testing(_)
+            | ClusterRequestState::Sent(_) => ask.deadline,
         };
         self.pending.values().map(due).min()
     }
 
     /// Fails overdue requests, and finds links for waiting requests.
-    pub(crate) fn step(&mut self, now: Time, pool: &mut Pool, transport: &mut impl Transport) {
+    pub(crate) fn step(&mut self, now: Time, pool: &mut LinkPool, transport: &mut impl Transport) {
         let overdue = self.pending.extract_if(.., |_, ask| ask.deadline <= now);
         for (_, ask) in overdue {
-            let sent = matches!(ask.state, RequestState::Sent(_));
+            let sent = matches!(ask.state, ClusterRequestState::Sent(_));
             let reason =
                 if sent { "the request timed out".to_owned() } else { ask.failure.clone() };
             ask.fail(reason);
         }
         for (&id, ask) in &mut self.pending {
-            if !matches!(ask.state, RequestState::Idle { due } if due <= now) {
+            if !matches!(ask.state, ClusterRequestState::Idle { due } if due <= now) {
                 continue;
             }
             match pool.connect_any(transport, &ask.target) {
                 LinkStatus::Up(link) if !ask.request.is_idempotent() => {
-                    ask.state = RequestState::Testing(link);
+                    ask.state = ClusterRequestState::Testing(link);
                     transport.request(link, id, &ClusterRequest::View);
                 }
                 LinkStatus::Up(link) => {
-                    ask.state = RequestState::Sent(link);
+                    ask.state = ClusterRequestState::Sent(link);
                     transport.request(link, id, &ask.request);
                 }
-                LinkStatus::Dialling(link) => ask.state = RequestState::Dialling(link),
+                LinkStatus::Dialling(link) => ask.state = ClusterRequestState::Dialling(link),
             }
         }
     }
 
     pub(crate) fn on_up(&mut self, link: LinkId, transport: &mut impl Transport) {
         for (&id, ask) in &mut self.pending {
-            if ask.state == RequestState::Dialling(link) {
-                ask.state = RequestState::Sent(link);
+            if ask.state == ClusterRequestState::Dialling(link) {
+                ask.state = ClusterRequestState::Sent(link);
                 transport.request(link, id, &ask.request);
             }
         }
     }
 
     pub(crate) fn on_down(&mut self, now: Time, link: LinkId, reason: &str) {
-        let hit =
-            |ask: &PendingRequest| ask.state == RequestState::Sent(link) && ask.is_sent_once();
+        let hit = |ask: &InFlightClusterRequest| {
+            ask.state == ClusterRequestState::Sent(link) && ask.is_sent_once()
+        };
         for (_, ask) in self.pending.extract_if(.., |_, ask| hit(ask)) {
             ask.fail(reason.to_owned());
         }
         for ask in self.pending.values_mut() {
-            if [RequestState::Dialling(link), RequestState::Testing(link), RequestState::Sent(link)]
-                .contains(&ask.state)
+            if [
+                ClusterRequestState::Dialling(link),
+                ClusterRequestState::Testing(link),
+                ClusterRequestState::Sent(link),
+            ]
+            .contains(&ask.state)
             {
                 reason.clone_into(&mut ask.failure);
-                ask.state = RequestState::Idle { due: now + REDIAL_DELAY };
+                ask.state = ClusterRequestState::Idle { due: now + REDIAL_DELAY };
             }
         }
     }
 
     /// Fails the requests that have no link, because this client is revoked.
     pub(crate) fn on_revoked(&mut self, reason: &str) {
-        let has_no_link = |ask: &PendingRequest| {
-            matches!(ask.state, RequestState::Idle { .. } | RequestState::Dialling(_))
+        let has_no_link = |ask: &InFlightClusterRequest| {
+            matches!(ask.state, ClusterRequestState::Idle { .. } | ClusterRequestState::Dialling(_))
         };
         for (_, ask) in self.pending.extract_if(.., |_, ask| has_no_link(ask)) {
             ask.fail(reason.to_owned());
@@ -179,9 +184,9 @@ impl ClusterRequests {
         transport: &mut impl Transport,
     ) {
         if let Some(ask) = self.pending.get_mut(&id)
-            && let RequestState::Testing(link) = ask.state
+            && let ClusterRequestState::Testing(link) = ask.state
         {
-            ask.state = RequestState::Sent(link);
+            ask.state = ClusterRequestState::Sent(link);
             transport.request(link, id, &ask.request);
         } else if let Some(ask) = self.pending.remove(&id) {
             // The caller may have dropped its future.
@@ -190,14 +195,15 @@ impl ClusterRequests {
     }
 }
 
-impl PendingRequest {
+impl InFlightClusterRequest {
     fn is_sent_once(&self) -> bool {
         // A metaserver that does not support this request closes the link on every attempt.
         !self.request.is_idempotent() || self.request == ClusterRequest::Credentials
     }
 
     fn fail(self, reason: String) {
-        let unknown = !self.request.is_idempotent() && matches!(self.state, RequestState::Sent(_));
+        let unknown =
+            !self.request.is_idempotent() && matches!(self.state, ClusterRequestState::Sent(_));
         let error =
             if unknown { AskError::Unknown { reason } } else { AskError::Unanswered { reason } };
         let _ = self.reply.send(Err(error));
@@ -218,11 +224,11 @@ mod tests {
     fn a_change_is_sent_only_on_a_responsive_link() {
         for answers in [false, true] {
             let endpoint = Endpoint::server("demo", ServerId(1), ([127, 0, 0, 1], 1).into());
-            let (mut pool, mut dials) = (Pool::new(1), CountingTransport::default());
+            let (mut pool, mut dials) = (LinkPool::new(1), CountingTransport::default());
             pool.connect_any(&mut dials, &endpoint);
             pool.up(LinkId(1), None, Vec::new());
             let (mut requests, (reply, mut outcome)) =
-                (ClusterRequests::new(endpoint), oneshot::channel());
+                (InFlightClusterRequests::new(endpoint), oneshot::channel());
             let revive = ClusterRequest::Revive { sets: Vec::new() };
             requests.add(Time(0), revive, None, Time(9), reply);
             requests.step(Time(0), &mut pool, &mut dials);

@@ -19,7 +19,8 @@ use std::time::Duration;
 use tandem_protocol::Machine;
 use tandem_protocol::message::{self, ClusterAnswer, ClusterRequest, Reply, Request};
 use tandem_protocol::session::{
-    AttemptId, CallId, Failure, Outcome, SessionHost, SessionInput, SessionMachine, SessionSettings,
+    AttemptId, CallId, NotDoneReason, SessionCallOutcome, SessionHost, SessionInput,
+    SessionMachine, SessionSettings,
 };
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, LinkId, Member, WorkerId};
@@ -27,19 +28,19 @@ use tandem_protocol::view::View;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::mailbox::{ClientMessage, Mailbox, SessionUse, ViewReply};
+use super::mailbox::{EventLoopMailbox, EventLoopMessage, SessionPurpose, ViewSender};
 use super::pending_replies::{PendingReplies, ReplyTo};
 use crate::api::answers::result_of;
 use crate::api::options::ClientOptions;
-use crate::api::pipeline::{ActivePipelines, Submitted};
+use crate::api::pipeline::{ActivePipelines, TaggedCommand};
 use crate::compat::transport::{ATTEMPTS_MAX, upgrade};
-use crate::connect::pool::{LinkStatus, LinkUser, Pool, SessionSlot};
+use crate::connect::pool::{LinkPool, LinkStatus, LinkedSession, SessionSlot};
 use crate::connect::request_ids::{FAILOVER_POLL_ID, VIEW_QUERY_ID};
-use crate::connect::transport::{Endpoint, Event, Events, Report, Transport};
-use crate::overload::batching::Batcher;
+use crate::connect::transport::{Endpoint, Event, Events, QueuedTransportEvent, Transport};
+use crate::overload::batching::OverloadBatcher;
 use crate::overload::detector::{OverloadDetector, OverloadState};
 use crate::overload::view_discovery::ViewDiscovery;
-use crate::runtime::cluster_requests::{AskError, ClusterRequests};
+use crate::runtime::cluster_requests::{AskError, InFlightClusterRequests};
 use crate::runtime::failover_polls::FailoverPolls;
 
 /// The low bits of a request's ID are the attempt, and the other bits are the session's slot.
@@ -52,7 +53,7 @@ pub(crate) const SLOTS_MAX: u32 = 1 << (64 - ATTEMPT_BITS);
 struct SessionEntry {
     machine: SessionMachine,
     pending_replies: PendingReplies,
-    used_for: SessionUse,
+    used_for: SessionPurpose,
 }
 
 /// A turn starts this many operations, rounded up to a whole pipeline batch. Their requests are
@@ -63,27 +64,27 @@ const TURN_OPERATIONS_MAX: usize = 256;
 pub(crate) struct EventLoop<T: Transport> {
     transport: T,
     cluster: String,
-    pool: Pool,
+    pool: LinkPool,
     discovery: ViewDiscovery,
     failovers: FailoverPolls,
     metaserver: Endpoint,
     /// Set when the cluster has been re-created, which stops the client. This is the error message.
     replaced: Option<String>,
-    cluster_requests: ClusterRequests,
+    cluster_requests: InFlightClusterRequests,
     overload: Rc<RefCell<OverloadDetector>>,
     /// The overload state at the start of this turn.
     overload_state: OverloadState,
     /// Indexed by slot. `None` for a closed session.
     sessions: Vec<Option<Box<SessionEntry>>>,
-    batcher: Batcher,
+    batcher: OverloadBatcher,
     pipelines: ActivePipelines,
     /// Shared with the sessions that have the same view.
     view: Rc<View>,
-    views: Vec<(Time, ViewReply)>,
+    views: Vec<(Time, ViewSender)>,
     alarms: Vec<(Time, oneshot::Sender<()>)>,
     /// A lower bound of the sessions' deadlines.
     sessions_due: Option<Time>,
-    /// A reusable buffer for `SessionEffects::follow_ups`.
+    /// A reusable buffer for `SessionEffectExecutor::follow_ups`.
     follow_ups: Vec<SessionInput>,
 }
 
@@ -107,16 +108,16 @@ impl<T: Transport> EventLoop<T> {
         EventLoop {
             transport,
             cluster: options.cluster.clone(),
-            pool: Pool::new(options.connections),
+            pool: LinkPool::new(options.connections),
             discovery: ViewDiscovery::new(options.endpoints.clone(), offset),
             failovers: FailoverPolls::new(offset),
             metaserver: options.metaserver.clone(),
             replaced: None,
             overload,
             overload_state: OverloadState::Normal,
-            cluster_requests: ClusterRequests::new(options.metaserver.clone()),
+            cluster_requests: InFlightClusterRequests::new(options.metaserver.clone()),
             sessions: Vec::new(),
-            batcher: Batcher::new(options.connections),
+            batcher: OverloadBatcher::new(options.connections),
             pipelines: ActivePipelines::default(),
             view: Rc::default(),
             views: Vec::new(),
@@ -126,9 +127,14 @@ impl<T: Transport> EventLoop<T> {
         }
     }
 
-    /// Runs until `ClientMessage::Stop`. `now` is the clock, which is read once per turn. Responses
-    /// that have arrived are handled before timeouts.
-    pub(crate) async fn run(mut self, mailbox: &Mailbox, events: &Events, now: fn() -> Time) {
+    /// Runs until `EventLoopMessage::Stop`. `now` is the clock, which is read once per turn.
+    /// Responses that have arrived are handled before timeouts.
+    pub(crate) async fn run(
+        mut self,
+        mailbox: &EventLoopMailbox,
+        events: &Events,
+        now: fn() -> Time,
+    ) {
         let (mut posted, mut reported) = (Vec::new(), Vec::new());
         let mut commands = VecDeque::new();
         // Most turns do not change the deadline, and resetting a timer may cost a system call.
@@ -158,11 +164,11 @@ impl<T: Transport> EventLoop<T> {
             }
             for report in reported.drain(..) {
                 match report {
-                    Report::Reply { link, id, reply } => {
+                    QueuedTransportEvent::Reply { link, id, reply } => {
                         let (slot, attempt) = split_id(id);
                         self.feed(turn, slot, SessionInput::Reply { link, attempt, answer: reply });
                     }
-                    Report::Event(event) => {
+                    QueuedTransportEvent::Event(event) => {
                         self.note_failure(mailbox, &event);
                         self.on_event(turn, event);
                     }
@@ -183,7 +189,7 @@ impl<T: Transport> EventLoop<T> {
             while operations < TURN_OPERATIONS_MAX
                 && let Some(command) = commands.pop_front()
             {
-                if let ClientMessage::Stop { done } = command {
+                if let EventLoopMessage::Stop { done } = command {
                     self.transport.shutdown().await;
                     // The caller may have stopped waiting.
                     let _ = done.map(|done| done.send(()));
@@ -226,7 +232,7 @@ impl<T: Transport> EventLoop<T> {
 
     /// Records why a dial failed, for `Client::last_failure`. A rejected certificate is reported
     /// nowhere else.
-    fn note_failure(&self, mailbox: &Mailbox, event: &Event) {
+    fn note_failure(&self, mailbox: &EventLoopMailbox, event: &Event) {
         if let Event::Up { .. } = event {
             mailbox.set_revocation(None);
         }
@@ -250,30 +256,30 @@ impl<T: Transport> EventLoop<T> {
         views.chain(others.into_iter().flatten()).min()
     }
 
-    fn on_command(&mut self, now: Time, command: ClientMessage) {
+    fn on_command(&mut self, now: Time, command: EventLoopMessage) {
         match command {
-            ClientMessage::Open { slot, settings, used_for } => {
+            EventLoopMessage::Open { slot, settings, used_for } => {
                 self.open(now, slot, settings, used_for)
             }
-            ClientMessage::Submit { slot, command, terms, by, reply } => {
+            EventLoopMessage::Submit { slot, command, terms, by, reply } => {
                 self.submit(now, slot, terms.request(command), by, ReplyTo::One(reply));
             }
-            ClientMessage::Begin { slot, batch, terms, by } => {
+            EventLoopMessage::Begin { slot, batch, terms, by } => {
                 let (queue, operations) = batch.open();
                 let pipe = self.pipelines.join(queue, operations.len());
-                for Submitted { tag, command } in operations {
+                for TaggedCommand { tag, command } in operations {
                     let reply_to = ReplyTo::Pipeline { pipe, tag };
                     self.submit(now, slot, terms.request(command), by, reply_to);
                 }
             }
-            ClientMessage::Close { slot } => {
+            EventLoopMessage::Close { slot } => {
                 self.close(slot);
                 self.pool.forget(slot);
             }
-            ClientMessage::ClusterRequest { request, set: None, by, reply } => {
+            EventLoopMessage::ClusterRequest { request, set: None, by, reply } => {
                 self.cluster_requests.add(now, request, None, by, reply);
             }
-            ClientMessage::ClusterRequest { request, set: Some(set), by, reply } => {
+            EventLoopMessage::ClusterRequest { request, set: Some(set), by, reply } => {
                 match primary(&self.view, &self.cluster, set) {
                     Some(target) => {
                         self.cluster_requests.add(now, request, Some(target), by, reply)
@@ -285,15 +291,15 @@ impl<T: Transport> EventLoop<T> {
                     }
                 }
             }
-            ClientMessage::View { by, reply } if self.view.sets.is_empty() => {
+            EventLoopMessage::View { by, reply } if self.view.sets.is_empty() => {
                 self.views.push((by, reply));
                 self.discovery.start(now);
             }
-            ClientMessage::View { reply, .. } => {
+            EventLoopMessage::View { reply, .. } => {
                 let _ = reply.send(Ok(View::clone(&self.view)));
             }
-            ClientMessage::Alarm { at, ring } => self.alarms.push((at, ring)),
-            ClientMessage::Stop { .. } => {}
+            EventLoopMessage::Alarm { at, ring } => self.alarms.push((at, ring)),
+            EventLoopMessage::Stop { .. } => {}
         }
     }
 
@@ -302,9 +308,9 @@ impl<T: Transport> EventLoop<T> {
         now: Time,
         slot: SessionSlot,
         settings: SessionSettings,
-        used_for: SessionUse,
+        used_for: SessionPurpose,
     ) {
-        if used_for == SessionUse::Watch {
+        if used_for == SessionPurpose::Watch {
             self.failovers.on_watch_opened(now);
         }
         let mut machine = SessionMachine::new(settings);
@@ -324,7 +330,7 @@ impl<T: Transport> EventLoop<T> {
     fn close(&mut self, slot: SessionSlot) {
         let entry = self.sessions.get_mut(slot.0 as usize).and_then(Option::take);
         let Some(entry) = entry else { return };
-        if entry.used_for == SessionUse::Watch {
+        if entry.used_for == SessionPurpose::Watch {
             self.failovers.on_watch_closed();
         }
         for (call, reply_to) in entry.pending_replies.into_all() {
@@ -364,14 +370,14 @@ impl<T: Transport> EventLoop<T> {
         match event {
             Event::Up { link, peer, bases } => {
                 let (matching, others) = self.pool.up(link, peer, bases.clone());
-                for LinkUser { slot, peer, worker } in matching {
+                for LinkedSession { slot, peer, worker } in matching {
                     let bases = bases.clone();
                     self.feed(now, slot, SessionInput::LinkUp { peer, worker, link, bases });
                 }
                 if !others.is_empty() {
                     self.discovery.on_restarted(now, link);
                 }
-                for LinkUser { slot, peer, worker } in others {
+                for LinkedSession { slot, peer, worker } in others {
                     self.feed(now, slot, SessionInput::ConnectFailed { peer, worker });
                 }
                 if self.discovery.on_link_up(now, self.overload_state, link) {
@@ -382,7 +388,7 @@ impl<T: Transport> EventLoop<T> {
             }
             Event::Down { link, reason } => {
                 let (was_up, users) = self.pool.down(link);
-                for LinkUser { slot, peer, worker } in users {
+                for LinkedSession { slot, peer, worker } in users {
                     let input = if was_up {
                         SessionInput::LinkDown { link }
                     } else {
@@ -531,7 +537,7 @@ impl<T: Transport> EventLoop<T> {
         let entry = self.sessions.get_mut(slot.0 as usize).and_then(Option::as_mut);
         let Some(entry) = entry else { return };
         let SessionEntry { machine, pending_replies, .. } = &mut **entry;
-        let mut host = SessionEffects {
+        let mut host = SessionEffectExecutor {
             now,
             slot,
             cluster: &self.cluster,
@@ -568,29 +574,29 @@ fn primary(view: &View, cluster: &str, set: KeySet) -> Option<Endpoint> {
 }
 
 /// Performs the effects of one session.
-struct SessionEffects<'a, T> {
+struct SessionEffectExecutor<'a, T> {
     now: Time,
     slot: SessionSlot,
     cluster: &'a str,
     transport: &'a mut T,
-    pool: &'a mut Pool,
+    pool: &'a mut LinkPool,
     discovery: &'a mut ViewDiscovery,
     overload: &'a RefCell<OverloadDetector>,
     overload_state: OverloadState,
-    batcher: &'a mut Batcher,
+    batcher: &'a mut OverloadBatcher,
     pipelines: &'a mut ActivePipelines,
     pending_replies: &'a mut PendingReplies,
     /// Inputs that effects produce immediately: a link that is already up, or a local refusal.
     follow_ups: &'a mut Vec<SessionInput>,
 }
 
-impl<T: Transport> SessionHost for SessionEffects<'_, T> {
+impl<T: Transport> SessionHost for SessionEffectExecutor<'_, T> {
     fn connect(&mut self, peer: Member, worker: WorkerId, address: SocketAddr) {
         if self.pool.is_superseded(peer) {
             return self.follow_ups.push(SessionInput::ConnectFailed { peer, worker });
         }
         let to = Endpoint::server(self.cluster, peer.server, address);
-        let user = LinkUser { slot: self.slot, peer, worker };
+        let user = LinkedSession { slot: self.slot, peer, worker };
         match self.pool.connect(self.transport, &to, user) {
             LinkStatus::Dialling(_) => {}
             LinkStatus::Up(link) => {
@@ -616,9 +622,16 @@ impl<T: Transport> SessionHost for SessionEffects<'_, T> {
         self.discovery.request(self.now, self.overload_state);
     }
 
-    fn complete(&mut self, call: CallId, operation: &message::Command, outcome: Outcome) {
+    fn complete(
+        &mut self,
+        call: CallId,
+        operation: &message::Command,
+        outcome: SessionCallOutcome,
+    ) {
         // A timeout does not count, so that the client keeps its priority in admission queues.
-        if let Outcome::Done(_) | Outcome::NotDone(Failure::Refused(_)) = outcome {
+        if let SessionCallOutcome::Done(_)
+        | SessionCallOutcome::NotDone(NotDoneReason::Refused(_)) = outcome
+        {
             self.overload.borrow_mut().on_response();
         }
         self.batcher.on_end(self.slot, operation);

@@ -13,7 +13,7 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{LinkId, Member, ServerId};
 use tandem_protocol::view::View;
 
-use crate::connect::pool::{LinkStatus, Pool};
+use crate::connect::pool::{LinkPool, LinkStatus};
 use crate::connect::request_ids::FAILOVER_POLL_ID;
 use crate::connect::transport::{Endpoint, Transport};
 
@@ -24,7 +24,7 @@ const START_DELAY: Span = Span::from_millis(100);
 const RETRY_DELAY: Span = Span::from_millis(2_000);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum PollState {
+enum FailoverPollState {
     Dialling(LinkId),
     Sent(LinkId),
     /// The server is of an older version. Another link may reach a newer one.
@@ -40,7 +40,7 @@ pub(crate) struct FailoverPolls {
     /// The number of open sessions that belong to watches.
     watches: usize,
     /// By incarnation, because a link to a killed process looks alive for seconds.
-    polls: BTreeMap<Member, PollState>,
+    polls: BTreeMap<Member, FailoverPollState>,
     due: Option<Time>,
 }
 
@@ -74,24 +74,32 @@ impl FailoverPolls {
     }
 
     pub(crate) fn on_up(&mut self, now: Time, link: LinkId) {
-        if self.polls.values().any(|it| *it == PollState::Dialling(link)) {
+        if self.polls.values().any(|it| *it == FailoverPollState::Dialling(link)) {
             self.schedule(now);
         }
     }
 
     pub(crate) fn on_down(&mut self, now: Time, link: LinkId) {
-        let polls =
-            [PollState::Dialling(link), PollState::Sent(link), PollState::Unsupported(link)];
+        let polls = [
+            FailoverPollState::Dialling(link),
+            FailoverPollState::Sent(link),
+            FailoverPollState::Unsupported(link),
+        ];
         if let Some(poll) = self.polls.values_mut().find(|it| polls.contains(it)) {
-            *poll = PollState::RetryAt(now + RETRY_DELAY);
+            *poll = FailoverPollState::RetryAt(now + RETRY_DELAY);
             self.schedule(now + RETRY_DELAY);
         }
     }
 
     /// A poll was answered with a view, or refused.
     pub(crate) fn on_answer(&mut self, now: Time, link: LinkId, is_view: bool) {
-        if let Some(poll) = self.polls.values_mut().find(|it| **it == PollState::Sent(link)) {
-            *poll = if is_view { PollState::RetryAt(now) } else { PollState::Unsupported(link) };
+        if let Some(poll) = self.polls.values_mut().find(|it| **it == FailoverPollState::Sent(link))
+        {
+            *poll = if is_view {
+                FailoverPollState::RetryAt(now)
+            } else {
+                FailoverPollState::Unsupported(link)
+            };
             self.schedule(now);
         }
     }
@@ -102,7 +110,7 @@ impl FailoverPolls {
         now: Time,
         cluster: &str,
         view: &View,
-        pool: &mut Pool,
+        pool: &mut LinkPool,
         transport: &mut impl Transport,
     ) {
         if self.due.take_if(|due| *due <= now).is_none() || self.watches == 0 {
@@ -112,21 +120,21 @@ impl FailoverPolls {
         for entry in self.choose(view).into_iter().filter_map(|it| view.server(it)) {
             let member = entry.member();
             match self.polls.get(&member) {
-                Some(PollState::Sent(_) | PollState::Unsupported(_)) => continue,
-                Some(&PollState::RetryAt(at)) if at > now => {
+                Some(FailoverPollState::Sent(_) | FailoverPollState::Unsupported(_)) => continue,
+                Some(&FailoverPollState::RetryAt(at)) if at > now => {
                     self.schedule(at);
                     continue;
                 }
-                Some(PollState::Dialling(_) | PollState::RetryAt(_)) | None => {}
+                Some(FailoverPollState::Dialling(_) | FailoverPollState::RetryAt(_)) | None => {}
             }
             let Some(&address) = entry.workers.first() else { continue };
             let endpoint = Endpoint::server(cluster, member.server, address);
             let poll = match pool.connect_since(transport, &endpoint, member) {
-                LinkStatus::Dialling(link) => PollState::Dialling(link),
+                LinkStatus::Dialling(link) => FailoverPollState::Dialling(link),
                 LinkStatus::Up(link) => {
                     let request = ClusterRequest::AwaitFailover { after: view.version };
                     transport.request(link, FAILOVER_POLL_ID, &request);
-                    PollState::Sent(link)
+                    FailoverPollState::Sent(link)
                 }
             };
             self.polls.insert(member, poll);

@@ -3,18 +3,18 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tandem_protocol::message::{
-    self, AckLevel, CertificateId, ClusterRequest, Consistency, Request,
+    self, AckLevel, CertificateId, ClusterRequest, ReadConsistency, Request,
 };
-use tandem_protocol::session::{Outcome, SessionSettings};
+use tandem_protocol::session::{SessionCallOutcome, SessionSettings};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::KeySet;
 use tandem_protocol::view::View;
 use tokio::sync::{Notify, oneshot};
 
 use crate::api::handle::{ReadFrom, WriteTo};
-use crate::api::pipeline::Batch;
+use crate::api::pipeline::PipelineBatch;
 use crate::connect::pool::SessionSlot;
-use crate::runtime::cluster_requests::AskReply;
+use crate::runtime::cluster_requests::ClusterAnswerSender;
 
 /// The consistency options of a session handle.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -28,9 +28,9 @@ impl ConsistencyOptions {
     #[inline]
     pub(crate) fn request(self, command: message::Command) -> Request {
         let consistency = match self.reads {
-            ReadFrom::Primary => Consistency::Linearizable,
-            ReadFrom::Any { age_max } => Consistency::follower(age_max.into()),
-            ReadFrom::Confirmed => Consistency::Confirmed,
+            ReadFrom::Primary => ReadConsistency::Linearizable,
+            ReadFrom::Any { age_max } => ReadConsistency::follower(age_max.into()),
+            ReadFrom::Confirmed => ReadConsistency::Confirmed,
         };
         let ack_level = match self.writes {
             WriteTo::Every => AckLevel::Every,
@@ -42,29 +42,29 @@ impl ConsistencyOptions {
 
 /// The purpose of a session.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum SessionUse {
+pub(crate) enum SessionPurpose {
     Operations,
     Watch,
 }
 
 /// A command from a handle to the loop.
-pub(crate) enum ClientMessage {
+pub(crate) enum EventLoopMessage {
     Open {
         slot: SessionSlot,
         settings: SessionSettings,
-        used_for: SessionUse,
+        used_for: SessionPurpose,
     },
     Submit {
         slot: SessionSlot,
         command: message::Command,
         terms: ConsistencyOptions,
         by: Time,
-        reply: oneshot::Sender<Outcome>,
+        reply: oneshot::Sender<SessionCallOutcome>,
     },
     /// Operations of a pipeline.
     Begin {
         slot: SessionSlot,
-        batch: Batch,
+        batch: PipelineBatch,
         terms: ConsistencyOptions,
         by: Time,
     },
@@ -76,12 +76,12 @@ pub(crate) enum ClientMessage {
         request: ClusterRequest,
         set: Option<KeySet>,
         by: Time,
-        reply: AskReply,
+        reply: ClusterAnswerSender,
     },
     /// Returns the client's current view. Waits if the client has none yet.
     View {
         by: Time,
-        reply: ViewReply,
+        reply: ViewSender,
     },
     /// A timer for handles, which have no runtime. The event loop drops `ring` at this time.
     Alarm {
@@ -93,30 +93,30 @@ pub(crate) enum ClientMessage {
     },
 }
 
-impl ClientMessage {
+impl EventLoopMessage {
     /// The number of operations that the command starts.
     pub(crate) fn operations(&self) -> usize {
         match self {
-            ClientMessage::Submit { .. } => 1,
-            ClientMessage::Begin { batch, .. } => batch.len(),
-            ClientMessage::Open { .. }
-            | ClientMessage::Close { .. }
-            | ClientMessage::ClusterRequest { .. }
-            | ClientMessage::View { .. }
-            | ClientMessage::Alarm { .. }
-            | ClientMessage::Stop { .. } => 0,
+            EventLoopMessage::Submit { .. } => 1,
+            EventLoopMessage::Begin { batch, .. } => batch.len(),
+            EventLoopMessage::Open { .. }
+            | EventLoopMessage::Close { .. }
+            | EventLoopMessage::ClusterRequest { .. }
+            | EventLoopMessage::View { .. }
+            | EventLoopMessage::Alarm { .. }
+            | EventLoopMessage::Stop { .. } => 0,
         }
     }
 }
 
 /// A view, or why none was found.
-pub(crate) type ViewReply = oneshot::Sender<Result<View, String>>;
+pub(crate) type ViewSender = oneshot::Sender<Result<View, String>>;
 
 /// The command queue, and the status that the event loop publishes to handles.
-pub(crate) struct Mailbox {
+pub(crate) struct EventLoopMailbox {
     /// `None` once the event loop has exited. Later commands are dropped, which fails their
     /// replies.
-    commands: Mutex<Option<Vec<ClientMessage>>>,
+    commands: Mutex<Option<Vec<EventLoopMessage>>>,
     pub(crate) notify: Notify,
     on_close: Notify,
     /// Why the last dial failed.
@@ -126,9 +126,9 @@ pub(crate) struct Mailbox {
     metaserver_certificate: Mutex<Option<CertificateId>>,
 }
 
-impl Default for Mailbox {
-    fn default() -> Mailbox {
-        Mailbox {
+impl Default for EventLoopMailbox {
+    fn default() -> EventLoopMailbox {
+        EventLoopMailbox {
             commands: Mutex::new(Some(Vec::new())),
             notify: Notify::new(),
             on_close: Notify::new(),
@@ -140,9 +140,9 @@ impl Default for Mailbox {
 }
 
 /// Closes the mailbox when the event loop exits, panics or is dropped.
-pub(crate) struct Reader(pub(crate) Arc<Mailbox>);
+pub(crate) struct MailboxCloseGuard(pub(crate) Arc<EventLoopMailbox>);
 
-impl Drop for Reader {
+impl Drop for MailboxCloseGuard {
     fn drop(&mut self) {
         let commands = &self.0.commands;
         let unread = commands.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -152,8 +152,8 @@ impl Drop for Reader {
     }
 }
 
-impl Mailbox {
-    pub(crate) fn post(&self, command: ClientMessage) {
+impl EventLoopMailbox {
+    pub(crate) fn post(&self, command: EventLoopMessage) {
         let mut commands = self.commands.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(queue) = &mut *commands else {
             // Dropped without the lock, because the drop wakes the task that waits for the reply.
@@ -204,7 +204,7 @@ impl Mailbox {
     }
 
     /// Moves all commands, oldest first, into `into`, which must be empty.
-    pub(crate) fn take(&self, into: &mut Vec<ClientMessage>) {
+    pub(crate) fn take(&self, into: &mut Vec<EventLoopMessage>) {
         let mut commands = self.commands.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(commands) = &mut *commands {
             std::mem::swap(commands, into);

@@ -6,7 +6,7 @@
 //! A call ID consists of a counter and, in its low bits, the slab index of its channel.
 
 use slab::Slab;
-use tandem_protocol::session::{CallId, Outcome};
+use tandem_protocol::session::{CallId, SessionCallOutcome};
 use tokio::sync::oneshot;
 
 use crate::api::pipeline::PipelineIndex;
@@ -21,7 +21,7 @@ fn index_of(call: CallId) -> usize {
 /// The destination of a call's outcome.
 #[derive(Debug)]
 pub(crate) enum ReplyTo {
-    One(oneshot::Sender<Outcome>),
+    One(oneshot::Sender<SessionCallOutcome>),
     /// A pipeline, and its tag for the operation.
     Pipeline {
         pipe: PipelineIndex,

@@ -18,10 +18,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tandem_protocol::types::{Key, KeySet, Record, Revision, Value};
 use tandem_replication::effect::{StoreRead, WorkerInput};
-use tandem_store::Page;
+use tandem_store::RangeReadPage;
 
-use super::base::{BaseError, BaseStore, CheckpointMeta, ScanLimit};
-use super::layers::Layers;
+use super::base::{BaseStore, BaseStoreError, CheckpointMeta, ScanLimit};
+use super::layers::LayeredStore;
 use super::overlay::Overlay;
 
 /// With this many reads queued, the next read blocks the worker, which applies backpressure to its
@@ -38,7 +38,7 @@ enum StoreQuery {
 #[derive(Clone)]
 enum QueryResult {
     Found(Option<(Value, Revision)>),
-    Page(Page),
+    Page(RangeReadPage),
 }
 
 /// A query that runs outside the worker's thread.
@@ -55,7 +55,7 @@ impl DiskRead {
     ///
     /// # Errors
     /// The store cannot be read.
-    pub fn read(self) -> Result<DiskReadResult, BaseError> {
+    pub fn read(self) -> Result<DiskReadResult, BaseStoreError> {
         let answer = match &self.query {
             StoreQuery::Get(set, key) => QueryResult::Found(self.base.get(*set, key)?),
             StoreQuery::Range(set, from, limit) => {
@@ -71,24 +71,24 @@ impl DiskRead {
 /// records a miss instead of reading the disk.
 struct NonBlockingStore {
     base: Arc<dyn BaseStore>,
-    state: Mutex<State>,
+    state: Mutex<NonBlockingStoreState>,
 }
 
 #[derive(Default)]
-struct State {
+struct NonBlockingStoreState {
     is_non_blocking: bool,
     cached: Vec<(StoreQuery, QueryResult)>,
     miss: Option<StoreQuery>,
 }
 
 impl NonBlockingStore {
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, NonBlockingStoreState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The cached result of `query`, or `None` in blocking mode. A miss is recorded and returned as
     /// an error, which aborts the attempt.
-    fn cached(&self, query: StoreQuery) -> Result<Option<QueryResult>, BaseError> {
+    fn cached(&self, query: StoreQuery) -> Result<Option<QueryResult>, BaseStoreError> {
         let mut state = self.state();
         if !state.is_non_blocking {
             return Ok(None);
@@ -97,12 +97,12 @@ impl NonBlockingStore {
             return Ok(Some(answer.clone()));
         }
         state.miss = Some(query);
-        Err(BaseError::Io("a read is still in progress".to_owned()))
+        Err(BaseStoreError::Io("a read is still in progress".to_owned()))
     }
 }
 
 /// The queue of reads that wait for the disk. The disk read in flight belongs to the first one.
-pub struct AsyncReads {
+pub struct DiskReadQueue {
     store: Arc<NonBlockingStore>,
     waiting: VecDeque<StoreRead>,
     /// The next disk read, until `next_lookup` hands it out.
@@ -111,12 +111,12 @@ pub struct AsyncReads {
     is_stale: bool,
 }
 
-impl AsyncReads {
+impl DiskReadQueue {
     /// Also returns the wrapped store, which the engine must use instead of `base`.
-    pub fn new(base: Arc<dyn BaseStore>) -> (AsyncReads, Arc<dyn BaseStore>) {
+    pub fn new(base: Arc<dyn BaseStore>) -> (DiskReadQueue, Arc<dyn BaseStore>) {
         let store = Arc::new(NonBlockingStore { base, state: Mutex::default() });
         let (waiting, lookup, is_stale) = (VecDeque::new(), None, false);
-        (AsyncReads { store: store.clone(), waiting, lookup, is_stale }, store)
+        (DiskReadQueue { store: store.clone(), waiting, lookup, is_stale }, store)
     }
 
     /// Answers a read, or queues it.
@@ -125,9 +125,9 @@ impl AsyncReads {
     /// The store cannot be read.
     pub fn begin(
         &mut self,
-        layers: &Layers,
+        layers: &LayeredStore,
         read: StoreRead,
-    ) -> Result<Option<WorkerInput>, BaseError> {
+    ) -> Result<Option<WorkerInput>, BaseStoreError> {
         if self.waiting.len() >= WAITING_MAX {
             return layers.answer(&read).map(Some);
         }
@@ -146,9 +146,9 @@ impl AsyncReads {
     /// The store cannot be read.
     pub fn on_disk_read(
         &mut self,
-        layers: &Layers,
+        layers: &LayeredStore,
         result: DiskReadResult,
-    ) -> Result<Vec<WorkerInput>, BaseError> {
+    ) -> Result<Vec<WorkerInput>, BaseStoreError> {
         if !std::mem::take(&mut self.is_stale) {
             self.store.state().cached.push((result.0, result.1));
         }
@@ -186,9 +186,9 @@ impl AsyncReads {
     /// Runs a read without blocking. Returns its result, or the query that missed.
     fn attempt(
         &self,
-        layers: &Layers,
+        layers: &LayeredStore,
         read: &StoreRead,
-    ) -> Result<Result<WorkerInput, StoreQuery>, BaseError> {
+    ) -> Result<Result<WorkerInput, StoreQuery>, BaseStoreError> {
         self.store.state().is_non_blocking = true;
         let answer = layers.answer(read);
         let mut state = self.store.state();
@@ -201,29 +201,34 @@ impl AsyncReads {
 }
 
 impl BaseStore for NonBlockingStore {
-    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseError> {
+    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseStoreError> {
         match self.cached(StoreQuery::Get(set, Key::copy_from_slice(key)))? {
             Some(QueryResult::Found(found)) => Ok(found),
             Some(QueryResult::Page(_)) | None => self.base.get(set, key),
         }
     }
 
-    fn range(&self, set: KeySet, from: Bound<&[u8]>, limit: ScanLimit) -> Result<Page, BaseError> {
+    fn range(
+        &self,
+        set: KeySet,
+        from: Bound<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<RangeReadPage, BaseStoreError> {
         match self.cached(StoreQuery::Range(set, from.map(Key::copy_from_slice), limit))? {
             Some(QueryResult::Page(page)) => Ok(page),
             Some(QueryResult::Found(_)) | None => self.base.range(set, from, limit),
         }
     }
 
-    fn oversized(&self) -> Result<Vec<(KeySet, Record)>, BaseError> {
+    fn oversized(&self) -> Result<Vec<(KeySet, Record)>, BaseStoreError> {
         self.base.oversized()
     }
 
-    fn meta(&self) -> Result<CheckpointMeta, BaseError> {
+    fn meta(&self) -> Result<CheckpointMeta, BaseStoreError> {
         self.base.meta()
     }
 
-    fn checkpoint(&self, changes: &Overlay, meta: &CheckpointMeta) -> Result<(), BaseError> {
+    fn checkpoint(&self, changes: &Overlay, meta: &CheckpointMeta) -> Result<(), BaseStoreError> {
         self.base.checkpoint(changes, meta)
     }
 
@@ -231,7 +236,7 @@ impl BaseStore for NonBlockingStore {
         self.base.count()
     }
 
-    fn merge(&self) -> Result<(), BaseError> {
+    fn merge(&self) -> Result<(), BaseStoreError> {
         self.base.merge()
     }
 
@@ -239,7 +244,7 @@ impl BaseStore for NonBlockingStore {
         self.base.runs()
     }
 
-    fn reclaim(&self) -> Result<(), BaseError> {
+    fn reclaim(&self) -> Result<(), BaseStoreError> {
         self.base.reclaim()
     }
 }

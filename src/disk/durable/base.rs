@@ -4,13 +4,13 @@ use std::fmt;
 use std::ops::Bound;
 
 use tandem_protocol::types::{Incarnation, KeySet, Record, Revision, Value};
-use tandem_store::Page;
+use tandem_store::RangeReadPage;
 
 use super::overlay::Overlay;
 
 /// An error from reading or writing the base store.
 #[derive(Debug)]
-pub enum BaseError {
+pub enum BaseStoreError {
     /// The stored data is corrupt.
     Corrupt(String),
     /// Another version of Tandem wrote the store.
@@ -23,23 +23,25 @@ pub enum BaseError {
     Full(String),
 }
 
-impl fmt::Display for BaseError {
+impl fmt::Display for BaseStoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            BaseError::Corrupt(detail) => write!(f, "the store is corrupt: {detail}"),
-            BaseError::UnsupportedFormat(found) => write!(
+            BaseStoreError::Corrupt(detail) => write!(f, "the store is corrupt: {detail}"),
+            BaseStoreError::UnsupportedFormat(found) => write!(
                 f,
                 "the store has an unsupported format, {found}: run the version of Tandem that \
                  wrote it"
             ),
-            BaseError::InUse => f.write_str("the store is in use by another process"),
-            BaseError::Io(detail) => write!(f, "cannot read or write the store: {detail}"),
-            BaseError::Full(detail) => write!(f, "no disk space is left for the store: {detail}"),
+            BaseStoreError::InUse => f.write_str("the store is in use by another process"),
+            BaseStoreError::Io(detail) => write!(f, "cannot read or write the store: {detail}"),
+            BaseStoreError::Full(detail) => {
+                write!(f, "no disk space is left for the store: {detail}")
+            }
         }
     }
 }
 
-impl std::error::Error for BaseError {}
+impl std::error::Error for BaseStoreError {}
 
 /// The metadata that a checkpoint stores with the records.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -69,34 +71,39 @@ impl ScanLimit {
 /// The records as of the last checkpoint.
 pub trait BaseStore: Send + Sync {
     /// Reads the record of `key`.
-    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseError>;
+    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseStoreError>;
 
     /// Reads the records of `set` in key order, starting at `from`, up to `limit`.
-    fn range(&self, set: KeySet, from: Bound<&[u8]>, limit: ScanLimit) -> Result<Page, BaseError>;
+    fn range(
+        &self,
+        set: KeySet,
+        from: Bound<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<RangeReadPage, BaseStoreError>;
 
     /// The records whose keys exceed the store's maximum key length. They are stored separately,
     /// and `get` and `range` do not return them.
-    fn oversized(&self) -> Result<Vec<(KeySet, Record)>, BaseError> {
+    fn oversized(&self) -> Result<Vec<(KeySet, Record)>, BaseStoreError> {
         Ok(Vec::new())
     }
 
     /// The metadata of the last checkpoint.
-    fn meta(&self) -> Result<CheckpointMeta, BaseError>;
+    fn meta(&self) -> Result<CheckpointMeta, BaseStoreError>;
 
-    /// Makes `changes` and `meta` durable atomically. Can be retried after `BaseError::Full`.
-    fn checkpoint(&self, changes: &Overlay, meta: &CheckpointMeta) -> Result<(), BaseError>;
+    /// Makes `changes` and `meta` durable atomically. Can be retried after `BaseStoreError::Full`.
+    fn checkpoint(&self, changes: &Overlay, meta: &CheckpointMeta) -> Result<(), BaseStoreError>;
 
     /// The approximate number of records.
     fn count(&self) -> u64;
 
     /// Compacts the sorted runs that checkpoints have added, if a compaction is due. This is slow.
     /// A checkpoint waits for it only if level 0 would exceed its run limit.
-    fn merge(&self) -> Result<(), BaseError>;
+    fn merge(&self) -> Result<(), BaseStoreError>;
 
     /// The number of overlapping sorted runs, which a read has to search.
     fn runs(&self) -> usize;
 
     /// Runs a major compaction to free the space of deleted and overwritten records, if the disk
     /// has enough space for it. This is slow, and nothing waits for it.
-    fn reclaim(&self) -> Result<(), BaseError>;
+    fn reclaim(&self) -> Result<(), BaseStoreError>;
 }

@@ -13,16 +13,16 @@ use std::sync::Arc;
 use tandem_replication::history::EpochHistory;
 use tandem_replication::recovered_replica::{RecoveredReplica, ReplicaSnapshots};
 
-use super::base::{BaseError, BaseStore, CheckpointMeta};
+use super::base::{BaseStore, BaseStoreError, CheckpointMeta};
 use super::layers::Tombstones;
-use super::{Batch, DurableEngine, Overlay};
-use crate::durable::async_reads::AsyncReads;
+use super::{DurableEngine, GroupCommitBatch, Overlay};
+use crate::durable::async_reads::DiskReadQueue;
 
 /// On a nearly full disk, a checkpoint starts once one in this many records has been deleted.
 const RECLAIM_DELETED_DIVISOR: u64 = 64;
 
 /// A checkpoint that is ready to be written.
-pub struct Checkpoint {
+pub struct PreparedCheckpoint {
     changes: Arc<Overlay>,
     meta: CheckpointMeta,
     base: Arc<dyn BaseStore>,
@@ -31,7 +31,7 @@ pub struct Checkpoint {
 
 /// Deletes whose records still occupy space in the base store.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct PendingDeletes {
+pub struct UnreclaimedDeletes {
     /// The number of deleted keys.
     pub keys: u64,
     /// Whether a key set was cleared.
@@ -74,7 +74,7 @@ impl DurableEngine {
 
     /// Whether the next checkpoint should reclaim space.
     fn reclaims(&self) -> bool {
-        let PendingDeletes { keys, cleared } = self.pending_deletes;
+        let UnreclaimedDeletes { keys, cleared } = self.pending_deletes;
         let many = || keys > 0 && keys >= self.layers.base.count() / RECLAIM_DELETED_DIVISOR;
         self.is_tight && (cleared || many())
     }
@@ -86,7 +86,10 @@ impl DurableEngine {
     /// # Panics
     /// If `holdings` lacks a key set that had recovered state, because the log that contains that
     /// state would be removed.
-    pub fn begin_checkpoint(&mut self, holdings: ReplicaSnapshots) -> (Batch, Checkpoint) {
+    pub fn begin_checkpoint(
+        &mut self,
+        holdings: ReplicaSnapshots,
+    ) -> (GroupCommitBatch, PreparedCheckpoint) {
         let sets = holdings.into_sets();
         for found in std::mem::take(&mut self.found) {
             let held = sets.binary_search_by_key(&found, |it| it.set).is_ok();
@@ -100,11 +103,11 @@ impl DurableEngine {
         self.since_checkpoint = 0;
         let reclaims = self.reclaims();
         if reclaims {
-            self.pending_deletes = PendingDeletes::default();
+            self.pending_deletes = UnreclaimedDeletes::default();
         }
         let meta = CheckpointMeta { log_from: 0, identity: self.identity, sets };
         let (changes, base) = (self.layers.freeze(), self.layers.base.clone());
-        (batch, Checkpoint { changes, meta, base, reclaims })
+        (batch, PreparedCheckpoint { changes, meta, base, reclaims })
     }
 
     /// The changes of the checkpoint in progress. Freeing them is slow, so the last reference
@@ -120,19 +123,19 @@ impl DurableEngine {
     pub fn end_checkpoint(&mut self, log_from: u64) -> u64 {
         self.layers.frozen = None;
         self.layers.sizes.invalidate_pages();
-        self.reads.iter_mut().for_each(AsyncReads::invalidate);
+        self.reads.iter_mut().for_each(DiskReadQueue::invalidate);
         std::mem::replace(&mut self.log_from, log_from)
     }
 }
 
-impl Checkpoint {
+impl PreparedCheckpoint {
     /// Writes the checkpoint, with `log_from` as the first log file to replay after it. This is
     /// slow.
     ///
     /// # Errors
     /// An I/O error. The previous checkpoint is intact. The call can be retried if the disk was
     /// full.
-    pub fn write(&mut self, log_from: u64) -> Result<(), BaseError> {
+    pub fn write(&mut self, log_from: u64) -> Result<(), BaseStoreError> {
         self.meta.log_from = log_from;
         self.base.checkpoint(&self.changes, &self.meta)
     }

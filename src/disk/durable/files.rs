@@ -48,7 +48,7 @@ pub trait LogDirectory: Debug + Send {
 
 /// Used and total space, in bytes.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Usage {
+pub struct DiskSpaceUsage {
     pub used: u64,
     pub capacity: u64,
 }
@@ -57,15 +57,15 @@ pub struct Usage {
 ///
 /// # Errors
 /// The path does not exist, or `statvfs` failed.
-pub fn usage(path: &Path) -> io::Result<Usage> {
+pub fn usage(path: &Path) -> io::Result<DiskSpaceUsage> {
     let found = statvfs(path)?;
     if found.f_blocks == 0 {
         // The file system does not report its size.
-        return Ok(Usage { used: 0, capacity: u64::MAX });
+        return Ok(DiskSpaceUsage { used: 0, capacity: u64::MAX });
     }
     let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
     let used = bytes(found.f_blocks.saturating_sub(found.f_bfree));
-    Ok(Usage { used, capacity: used.saturating_add(bytes(found.f_bavail)) })
+    Ok(DiskSpaceUsage { used, capacity: used.saturating_add(bytes(found.f_bavail)) })
 }
 
 /// The disk space allocated to the files below `path`, like `du`. Files that are removed
@@ -100,13 +100,13 @@ fn optional<T>(found: io::Result<T>) -> io::Result<Option<T>> {
 
 /// A `LogDirectory` on the real file system.
 #[derive(Debug)]
-pub struct Directory(Box<Path>);
+pub struct FsLogDirectory(Box<Path>);
 
-impl Directory {
+impl FsLogDirectory {
     /// Opens the directory at `path`, creating it if necessary.
-    pub fn open(path: &Path) -> io::Result<Directory> {
+    pub fn open(path: &Path) -> io::Result<FsLogDirectory> {
         persist::create_directory(path)?;
-        Ok(Directory(path.into()))
+        Ok(FsLogDirectory(path.into()))
     }
 }
 
@@ -120,7 +120,7 @@ impl LogFile for File {
     }
 }
 
-impl LogDirectory for Directory {
+impl LogDirectory for FsLogDirectory {
     fn names(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.0)? {

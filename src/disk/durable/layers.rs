@@ -12,14 +12,16 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tandem_protocol::types::{Changes, Entry, Key, KeyChange, KeySet, Op, Record, Revision, Value};
-use tandem_replication::effect::{PageSize, StoreRead, WorkerInput};
+use tandem_protocol::types::{
+    ChangedKeys, Key, KeyChange, KeySet, Op, Record, ReplicationLogEntry, Revision, Value,
+};
+use tandem_replication::effect::{PageLimits, StoreRead, WorkerInput};
 use tandem_store::change_log::ChangeLog;
-use tandem_store::{ChunkRange, Page, detach_value};
+use tandem_store::{ChunkRange, RangeReadPage, detach_value};
 
-use super::base::{BaseError, BaseStore, ScanLimit};
+use super::base::{BaseStore, BaseStoreError, ScanLimit};
 use super::overlay::{ChangeRange, KeyVersion, Overlay};
-use super::sizes::SetSizes;
+use super::sizes::KeySetSizeEstimator;
 use crate::durable::store::rows::KEY_MAX;
 
 /// The amount that a scan reads from the base store at a time.
@@ -34,7 +36,7 @@ const SCANNED_BYTES_MAX: usize = 1 << 20;
 pub type Tombstones = BTreeMap<Box<[u8]>, Revision>;
 
 /// All layers of one worker.
-pub struct Layers {
+pub struct LayeredStore {
     pub recent: Overlay,
     pub frozen: Option<Arc<Overlay>>,
     pub base: Arc<dyn BaseStore>,
@@ -42,17 +44,24 @@ pub struct Layers {
     tombstones: Vec<Tombstones>,
     /// The change log of each key set.
     change_logs: Vec<ChangeLog>,
-    pub(super) sizes: SetSizes,
+    pub(super) sizes: KeySetSizeEstimator,
 }
 
-impl Layers {
+impl LayeredStore {
     #[must_use]
-    pub fn new(key_sets: u16, base: Arc<dyn BaseStore>) -> Layers {
+    pub fn new(key_sets: u16, base: Arc<dyn BaseStore>) -> LayeredStore {
         let count = usize::from(key_sets);
         let tombstones = vec![Tombstones::new(); count];
         let change_logs = vec![ChangeLog::default(); count];
-        let sizes = SetSizes::new(count, base.count() == 0);
-        Layers { recent: Overlay::new(count), frozen: None, base, tombstones, change_logs, sizes }
+        let sizes = KeySetSizeEstimator::new(count, base.count() == 0);
+        LayeredStore {
+            recent: Overlay::new(count),
+            frozen: None,
+            base,
+            tombstones,
+            change_logs,
+            sizes,
+        }
     }
 
     /// Writes a key, or deletes it if `value` is `None`.
@@ -62,7 +71,7 @@ impl Layers {
     }
 
     /// Loads the records whose keys exceed the base store's limit. They are always kept in memory.
-    pub fn restore_oversized(&mut self) -> Result<(), BaseError> {
+    pub fn restore_oversized(&mut self) -> Result<(), BaseStoreError> {
         for (set, Record { key, value, revision }) in self.base.oversized()? {
             if usize::from(set.0) < self.tombstones.len() {
                 self.write(set, &key, Some(value), revision);
@@ -86,7 +95,7 @@ impl Layers {
     ///
     /// # Errors
     /// The base store cannot be read.
-    pub fn answer(&self, read: &StoreRead) -> Result<WorkerInput, BaseError> {
+    pub fn answer(&self, read: &StoreRead) -> Result<WorkerInput, BaseStoreError> {
         Ok(match *read {
             StoreRead::Get { set, token, ref key } => {
                 let found = self.get(set, key)?;
@@ -108,7 +117,11 @@ impl Layers {
     ///
     /// # Errors
     /// The base store cannot be read.
-    pub fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseError> {
+    pub fn get(
+        &self,
+        set: KeySet,
+        key: &[u8],
+    ) -> Result<Option<(Value, Revision)>, BaseStoreError> {
         let known = |changed: &KeyVersion| Some((changed.value.clone()?, changed.revision));
         for overlay in [Some(&self.recent), self.frozen.as_deref()].into_iter().flatten() {
             let changes = overlay.set(set);
@@ -131,8 +144,8 @@ impl Layers {
         set: KeySet,
         prefix: &[u8],
         after: Option<&[u8]>,
-        size: PageSize,
-    ) -> Result<Page, BaseError> {
+        size: PageLimits,
+    ) -> Result<RangeReadPage, BaseStoreError> {
         let from = match after {
             Some(after) if after >= prefix => Bound::Excluded(after),
             Some(_) | None => Bound::Included(prefix),
@@ -144,7 +157,7 @@ impl Layers {
             ..BASE_READ_LIMIT
         };
         let scanned_max = SCANNED_BYTES_MAX.max(size.bytes_max as usize);
-        let mut page = Page::default();
+        let mut page = RangeReadPage::default();
         let (mut bytes, mut scanned, mut deleted) = (0, 0, 0);
         let mut scan = self.scan(set, from, limit);
         while let Some(item) = scan.next()?.filter(|item| item.key().starts_with(prefix)) {
@@ -189,7 +202,7 @@ impl Layers {
         span: (Op, Op),
         items_max: u32,
         bytes_max: u32,
-    ) -> Result<Option<Changes>, BaseError> {
+    ) -> Result<Option<ChangedKeys>, BaseStoreError> {
         let change_log = &self.change_logs[usize::from(set.0)];
         change_log.changes(span.0, span.1, items_max, bytes_max, |key| self.get(set, key))
     }
@@ -202,9 +215,9 @@ impl Layers {
         &mut self,
         set: KeySet,
         revision: Revision,
-        entry: &Entry,
+        entry: &ReplicationLogEntry,
         keep_tombstone: bool,
-    ) -> Result<(), BaseError> {
+    ) -> Result<(), BaseStoreError> {
         let keys = entry.changes().map(|it| &it.key[..]);
         self.change_logs[usize::from(set.0)].push(revision.op, keys);
         for KeyChange { key, value, .. } in entry.changes() {
@@ -233,7 +246,7 @@ impl Layers {
         range: ChunkRange<'_>,
         read_at: Revision,
         records: &[Record],
-    ) -> Result<(), BaseError> {
+    ) -> Result<(), BaseStoreError> {
         self.change_logs[usize::from(set.0)].forget(read_at.op);
         for (key, revision) in self.outdated(set, range, read_at)? {
             self.tombstones[usize::from(set.0)].remove(&key[..]);
@@ -259,7 +272,7 @@ impl Layers {
         read_at: Revision,
         records: &[Record],
         deleted: &[Key],
-    ) -> Result<(), BaseError> {
+    ) -> Result<(), BaseStoreError> {
         self.change_logs[usize::from(set.0)].forget(read_at.op);
         let puts = records.iter().map(|it| (&it.key, Some(&it.value), it.revision));
         let deletes = deleted.iter().map(|key| (key, None, read_at));
@@ -300,7 +313,7 @@ impl Layers {
     }
 
     /// The revision of the key's record or tombstone.
-    fn revision(&self, set: KeySet, key: &[u8]) -> Result<Option<Revision>, BaseError> {
+    fn revision(&self, set: KeySet, key: &[u8]) -> Result<Option<Revision>, BaseStoreError> {
         if let Some(&revision) = self.tombstones[usize::from(set.0)].get(key) {
             return Ok(Some(revision));
         }
@@ -313,7 +326,7 @@ impl Layers {
         set: KeySet,
         range: ChunkRange<'_>,
         read_at: Revision,
-    ) -> Result<Vec<(Bytes, Revision)>, BaseError> {
+    ) -> Result<Vec<(Bytes, Revision)>, BaseStoreError> {
         let mut outdated = Vec::new();
         if range.is_empty() {
             return Ok(outdated);
@@ -393,12 +406,12 @@ struct BaseCursor<'a> {
 }
 
 impl BaseCursor<'_> {
-    fn peek(&mut self) -> Result<Option<&ScanItem>, BaseError> {
+    fn peek(&mut self) -> Result<Option<&ScanItem>, BaseStoreError> {
         if self.found.peek().is_none()
             && let Some(from) = self.from.take()
         {
             let from = from.as_ref().map(|key| &key[..]);
-            let Page { records, through } = self.base.range(self.set, from, self.limit)?;
+            let RangeReadPage { records, through } = self.base.range(self.set, from, self.limit)?;
             let last = records.last().map(|it| it.key.clone());
             let mut found: Vec<ScanItem> = records.into_iter().map(ScanItem::Record).collect();
             if let Some(key) = through {
@@ -415,7 +428,7 @@ impl BaseCursor<'_> {
 
 impl MergeIterator<'_> {
     /// The next item. The newest layer that contains a key shadows the older layers.
-    fn next(&mut self) -> Result<Option<ScanItem>, BaseError> {
+    fn next(&mut self) -> Result<Option<ScanItem>, BaseStoreError> {
         let mut least: Option<Bytes> = match &mut self.base {
             Some(base) => base.peek()?.map(|item| item.key().clone()),
             None => None,

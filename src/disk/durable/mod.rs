@@ -35,36 +35,36 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
-use self::async_reads::AsyncReads;
+use self::async_reads::DiskReadQueue;
 pub use self::async_reads::{DiskRead, DiskReadResult};
-use self::base::{BaseError, BaseStore};
-pub use self::checkpoint::Checkpoint;
-use self::checkpoint::{PendingDeletes, decode_row};
+use self::base::{BaseStore, BaseStoreError};
+pub use self::checkpoint::PreparedCheckpoint;
+use self::checkpoint::{UnreclaimedDeletes, decode_row};
 use self::files::LogDirectory;
-use self::layers::Layers;
-use self::log::{Log, LogError, ReplayError};
+use self::layers::LayeredStore;
+use self::log::{LogError, ReplayError, WriteAheadLog};
 pub use self::overlay::Overlay;
 use self::record::LogRecord;
-pub use self::sizes::{CountedPage, PageToCount};
+pub use self::sizes::{RecountPageRequest, RecountPageResult};
 pub use self::store::compaction::RUNS_MAX;
 pub use self::store::manifest::runs_on_disk;
-pub use self::store::tables::StoreResources;
+pub use self::store::tables::StoreResourceLimits;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::types::{Incarnation, KeySet};
 use tandem_protocol::wire::VectoredBuffer;
-use tandem_replication::effect::{PageSize, StoreEffect, StoreRead, WorkerInput};
+use tandem_replication::effect::{PageLimits, StoreEffect, StoreRead, WorkerInput};
 use tandem_replication::recovered_replica::RecoveredReplica;
 use tandem_store::stored_replica::StoredReplica;
-use tandem_store::{ChunkRange, Page};
+use tandem_store::{ChunkRange, RangeReadPage};
 
 /// A checkpoint is due once the log has grown by this many files since the last one.
 pub const CHECKPOINT_FILES: u64 = 2;
 
 /// An error from opening a worker's durable state.
 #[derive(Debug)]
-pub enum DurableError {
+pub enum EngineOpenError {
     Log(LogError),
-    BaseStore(BaseError),
+    BaseStore(BaseStoreError),
     /// The state has more key sets than the configuration.
     KeySets {
         found: KeySet,
@@ -72,12 +72,12 @@ pub enum DurableError {
     },
 }
 
-impl fmt::Display for DurableError {
+impl fmt::Display for EngineOpenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            DurableError::Log(error) => error.fmt(f),
-            DurableError::BaseStore(error) => error.fmt(f),
-            DurableError::KeySets { found, configured } => write!(
+            EngineOpenError::Log(error) => error.fmt(f),
+            EngineOpenError::BaseStore(error) => error.fmt(f),
+            EngineOpenError::KeySets { found, configured } => write!(
                 f,
                 "the store contains key set {found}, but cluster.toml has key_sets = {configured}: \
                  set the value that the cluster was created with"
@@ -86,16 +86,16 @@ impl fmt::Display for DurableError {
     }
 }
 
-impl std::error::Error for DurableError {}
+impl std::error::Error for EngineOpenError {}
 
-impl DurableError {
+impl EngineOpenError {
     /// Whether the state is corrupt, so that none of it may be used.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         matches!(
             self,
-            DurableError::Log(LogError::Corrupt { .. })
-                | DurableError::BaseStore(BaseError::Corrupt(_))
+            EngineOpenError::Log(LogError::Corrupt { .. })
+                | EngineOpenError::BaseStore(BaseStoreError::Corrupt(_))
         )
     }
 
@@ -104,27 +104,28 @@ impl DurableError {
     pub fn is_full(&self) -> bool {
         matches!(
             self,
-            DurableError::Log(LogError::Full { .. }) | DurableError::BaseStore(BaseError::Full(_))
+            EngineOpenError::Log(LogError::Full { .. })
+                | EngineOpenError::BaseStore(BaseStoreError::Full(_))
         )
     }
 }
 
-impl From<LogError> for DurableError {
-    fn from(error: LogError) -> DurableError {
-        DurableError::Log(error)
+impl From<LogError> for EngineOpenError {
+    fn from(error: LogError) -> EngineOpenError {
+        EngineOpenError::Log(error)
     }
 }
 
-impl From<BaseError> for DurableError {
-    fn from(error: BaseError) -> DurableError {
-        DurableError::BaseStore(error)
+impl From<BaseStoreError> for EngineOpenError {
+    fn from(error: BaseStoreError) -> EngineOpenError {
+        EngineOpenError::BaseStore(error)
     }
 }
 
 /// The result of crash recovery.
 pub struct RecoveredEngine {
     pub engine: DurableEngine,
-    pub log: Log,
+    pub log: WriteAheadLog,
     /// The incarnation that owns this state, or `None` for a new worker.
     pub identity: Option<Incarnation>,
     /// The recovered state of every key set.
@@ -132,7 +133,7 @@ pub struct RecoveredEngine {
 }
 
 /// The log records of one group commit.
-pub struct Batch {
+pub struct GroupCommitBatch {
     /// Batches are numbered from 1.
     pub number: u64,
     pub payload: VectoredBuffer,
@@ -140,9 +141,9 @@ pub struct Batch {
 
 /// The durable engine of one worker.
 pub struct DurableEngine {
-    layers: Layers,
+    layers: LayeredStore,
     /// Present if large values are allowed.
-    reads: Option<AsyncReads>,
+    reads: Option<DiskReadQueue>,
     identity: Option<Incarnation>,
     /// The encoded records of the next batch.
     batch: VectoredBuffer,
@@ -157,7 +158,7 @@ pub struct DurableEngine {
     /// How far the log may grow beyond `checkpoint_bytes` while a checkpoint waits.
     lag_bytes: u64,
     /// Deletes since the last checkpoint that reclaimed space.
-    pending_deletes: PendingDeletes,
+    pending_deletes: UnreclaimedDeletes,
     /// The disk is nearly full, so the space of deleted records must be reclaimed soon.
     is_tight: bool,
     /// The first log file after the last completed checkpoint.
@@ -177,16 +178,16 @@ impl DurableEngine {
         key_sets: u16,
         limits: &ServerLimits,
         file_bytes: u64,
-    ) -> Result<RecoveredEngine, DurableError> {
+    ) -> Result<RecoveredEngine, EngineOpenError> {
         let meta = base.meta()?;
         let (reads, base) = if limits.allow_large() {
-            let (reads, base) = AsyncReads::new(base);
+            let (reads, base) = DiskReadQueue::new(base);
             (Some(reads), base)
         } else {
             (None, base)
         };
         let mut replay = LogReplay {
-            layers: Layers::new(key_sets, base),
+            layers: LayeredStore::new(key_sets, base),
             stored: vec![StoredReplica::default(); usize::from(key_sets)],
             identity: meta.identity,
             dedup_records_max: limits.dedup_records_max,
@@ -194,7 +195,7 @@ impl DurableEngine {
         replay.layers.restore_oversized()?;
         for (set, encoded) in meta.sets {
             let (recovered_replica, tombstones) = decode_row(&encoded).map_err(|detail| {
-                BaseError::UnsupportedFormat(format!(
+                BaseStoreError::UnsupportedFormat(format!(
                     "from another version (the metadata of key set {set} {detail})"
                 ))
             })?;
@@ -205,7 +206,7 @@ impl DurableEngine {
                 {
                     continue;
                 }
-                return Err(DurableError::KeySets { found: set, configured: key_sets });
+                return Err(EngineOpenError::KeySets { found: set, configured: key_sets });
             };
             *stored = StoredReplica::from_recovered(recovered_replica);
             replay.layers.restore_tombstones(set, tombstones);
@@ -213,7 +214,7 @@ impl DurableEngine {
         }
         let mut failure = None;
         let log_from = meta.log_from.max(1);
-        let log = Log::open(directory, log_from, file_bytes, |payload| {
+        let log = WriteAheadLog::open(directory, log_from, file_bytes, |payload| {
             for record in LogRecord::decode(payload).map_err(ReplayError::Unknown)? {
                 if let Err(error) = replay.take(record) {
                     let detail = error.to_string();
@@ -223,7 +224,9 @@ impl DurableEngine {
             }
             Ok(())
         });
-        if let Some(error @ (DurableError::BaseStore(_) | DurableError::KeySets { .. })) = failure {
+        if let Some(error @ (EngineOpenError::BaseStore(_) | EngineOpenError::KeySets { .. })) =
+            failure
+        {
             return Err(error);
         }
         let log = log?;
@@ -236,7 +239,7 @@ impl DurableEngine {
         if let Some(gap) = recovered_replica.iter().find(|it| !it.is_contiguous()) {
             let detail =
                 format!("the log of key set {} has a gap after op {}", gap.set, gap.committed);
-            return Err(BaseError::Corrupt(detail).into());
+            return Err(BaseStoreError::Corrupt(detail).into());
         }
         let is_known =
             |it: &&RecoveredReplica| **it != StoredReplica::default().recovered_replica(it.set);
@@ -250,7 +253,7 @@ impl DurableEngine {
             batches: 0,
             waiting: VecDeque::new(),
             since_checkpoint: log.bytes(),
-            pending_deletes: PendingDeletes::default(),
+            pending_deletes: UnreclaimedDeletes::default(),
             is_tight: false,
             checkpoint_bytes: CHECKPOINT_FILES * file_bytes,
             lag_bytes: CHECKPOINT_FILES * file_bytes,
@@ -269,8 +272,8 @@ impl DurableEngine {
         set: KeySet,
         prefix: &[u8],
         after: Option<&[u8]>,
-        size: PageSize,
-    ) -> Result<Page, BaseError> {
+        size: PageLimits,
+    ) -> Result<RangeReadPage, BaseStoreError> {
         self.layers.range(set, prefix, after, size)
     }
 
@@ -286,7 +289,7 @@ impl DurableEngine {
     ///
     /// # Errors
     /// The base store cannot be read, and must not serve further requests.
-    pub fn read(&mut self, read: StoreRead) -> Result<Option<WorkerInput>, BaseError> {
+    pub fn read(&mut self, read: StoreRead) -> Result<Option<WorkerInput>, BaseStoreError> {
         match &mut self.reads {
             Some(reads) => reads.begin(&self.layers, read),
             None => self.layers.answer(&read).map(Some),
@@ -295,17 +298,17 @@ impl DurableEngine {
 
     /// The records, for reads that may block on the disk.
     #[must_use]
-    pub fn layers(&self) -> &Layers {
+    pub fn layers(&self) -> &LayeredStore {
         &self.layers
     }
 
-    /// As `Layers::page_to_count`.
-    pub fn page_to_count(&mut self, set: KeySet) -> Option<PageToCount> {
+    /// As `LayeredStore::page_to_count`.
+    pub fn page_to_count(&mut self, set: KeySet) -> Option<RecountPageRequest> {
         self.layers.page_to_count(set)
     }
 
-    /// As `Layers::count_page`.
-    pub fn count_page(&mut self, page: CountedPage) {
+    /// As `LayeredStore::count_page`.
+    pub fn count_page(&mut self, page: RecountPageResult) {
         self.layers.count_page(page);
     }
 
@@ -313,7 +316,7 @@ impl DurableEngine {
     ///
     /// # Errors
     /// The base store cannot be read, and must not serve further requests.
-    pub fn perform(&mut self, effect: StoreEffect) -> Result<(), BaseError> {
+    pub fn perform(&mut self, effect: StoreEffect) -> Result<(), BaseStoreError> {
         if let Some(record) = LogRecord::of(&effect) {
             record.encode(&mut self.batch);
         }
@@ -357,7 +360,7 @@ impl DurableEngine {
 
     /// Takes the next disk read, which the caller runs outside the worker's thread.
     pub fn next_lookup(&mut self) -> Option<DiskRead> {
-        self.reads.as_mut().and_then(AsyncReads::next_lookup)
+        self.reads.as_mut().and_then(DiskReadQueue::next_lookup)
     }
 
     /// Handles the result of a disk read, and returns the completions of the reads that it
@@ -365,7 +368,10 @@ impl DurableEngine {
     ///
     /// # Errors
     /// As for `perform`.
-    pub fn on_disk_read(&mut self, result: DiskReadResult) -> Result<Vec<WorkerInput>, BaseError> {
+    pub fn on_disk_read(
+        &mut self,
+        result: DiskReadResult,
+    ) -> Result<Vec<WorkerInput>, BaseStoreError> {
         self.reads
             .as_mut()
             .map_or_else(|| Ok(Vec::new()), |it| it.on_disk_read(&self.layers, result))
@@ -383,15 +389,15 @@ impl DurableEngine {
     }
 
     /// The next batch, if it has to be written.
-    pub fn next_batch(&mut self) -> Option<Batch> {
+    pub fn next_batch(&mut self) -> Option<GroupCommitBatch> {
         self.urgent.then(|| self.take_batch())
     }
 
-    fn take_batch(&mut self) -> Batch {
+    fn take_batch(&mut self) -> GroupCommitBatch {
         self.urgent = false;
         self.batches += 1;
         self.since_checkpoint += self.batch.len() as u64;
-        Batch { number: self.batches, payload: std::mem::take(&mut self.batch) }
+        GroupCommitBatch { number: self.batches, payload: std::mem::take(&mut self.batch) }
     }
 
     /// Records that all batches up to `number` are durable, and returns their completions.
@@ -404,20 +410,20 @@ impl DurableEngine {
 
 /// The state during log replay.
 struct LogReplay {
-    layers: Layers,
+    layers: LayeredStore,
     stored: Vec<StoredReplica>,
     identity: Option<Incarnation>,
     dedup_records_max: usize,
 }
 
 impl LogReplay {
-    fn take(&mut self, record: LogRecord) -> Result<(), DurableError> {
+    fn take(&mut self, record: LogRecord) -> Result<(), EngineOpenError> {
         let layers = &mut self.layers;
         if let Some(set) = record.set()
             && usize::from(set.0) >= self.stored.len()
         {
             let configured = u16::try_from(self.stored.len()).unwrap_or(u16::MAX);
-            return Err(DurableError::KeySets { found: set, configured });
+            return Err(EngineOpenError::KeySets { found: set, configured });
         }
         let sets = &mut self.stored;
         let index = |set: KeySet| usize::from(set.0);
@@ -429,9 +435,10 @@ impl LogReplay {
                 let stored = &mut sets[index(set)];
                 let Some(entry) = stored.entry(revision.op) else {
                     let detail = format!("op {} of key set {set} is committed", revision.op);
-                    return Err(
-                        BaseError::Corrupt(format!("{detail} but missing from the log")).into()
-                    );
+                    return Err(BaseStoreError::Corrupt(format!(
+                        "{detail} but missing from the log"
+                    ))
+                    .into());
                 };
                 let mut entry = (**entry).clone();
                 entry.epoch = epoch;

@@ -17,7 +17,7 @@ pub struct KeyVersion {
 
 /// The changes of one key set.
 #[derive(Clone, Debug, Default)]
-pub struct SetChanges {
+pub struct KeySetChanges {
     /// The key set was cleared, which hides all its records in older layers.
     pub cleared: bool,
     keys: BTreeMap<Box<[u8]>, KeyVersion>,
@@ -26,7 +26,7 @@ pub struct SetChanges {
 /// The changes of all key sets.
 #[derive(Clone, Debug)]
 pub struct Overlay {
-    sets: Vec<SetChanges>,
+    sets: Vec<KeySetChanges>,
     /// The length of the longest key that was ever inserted.
     key_bytes: usize,
 }
@@ -34,7 +34,7 @@ pub struct Overlay {
 /// A range of changes, in key order.
 pub type ChangeRange<'a> = btree_map::Range<'a, Box<[u8]>, KeyVersion>;
 
-impl SetChanges {
+impl KeySetChanges {
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<&KeyVersion> {
         self.keys.get(key)
@@ -58,15 +58,15 @@ impl Overlay {
     /// An empty overlay for the key sets `0..count`.
     #[must_use]
     pub fn new(count: usize) -> Overlay {
-        Overlay { sets: vec![SetChanges::default(); count], key_bytes: 0 }
+        Overlay { sets: vec![KeySetChanges::default(); count], key_bytes: 0 }
     }
 
     #[must_use]
-    pub fn set(&self, set: KeySet) -> &SetChanges {
+    pub fn set(&self, set: KeySet) -> &KeySetChanges {
         &self.sets[usize::from(set.0)]
     }
 
-    pub fn sets(&self) -> impl Iterator<Item = (KeySet, &SetChanges)> {
+    pub fn sets(&self) -> impl Iterator<Item = (KeySet, &KeySetChanges)> {
         (0..).map(KeySet).zip(&self.sets)
     }
 
@@ -101,6 +101,6 @@ impl Overlay {
 
     /// Drops the changes of `set`, and hides its records in older layers.
     pub fn clear(&mut self, set: KeySet) {
-        self.sets[usize::from(set.0)] = SetChanges { cleared: true, ..SetChanges::default() };
+        self.sets[usize::from(set.0)] = KeySetChanges { cleared: true, ..KeySetChanges::default() };
     }
 }

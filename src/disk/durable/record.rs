@@ -9,7 +9,7 @@ use std::rc::Rc;
 use serde::{Deserialize, Serialize};
 use tandem_protocol::message::DedupSnapshot;
 use tandem_protocol::types::{
-    Entry, Epoch, Expiry, Incarnation, Key, KeySet, Op, Record, Revision,
+    Epoch, Expiry, Incarnation, Key, KeySet, Op, Record, ReplicationLogEntry, Revision,
 };
 use tandem_protocol::wire::{VectoredBuffer, find};
 use tandem_replication::effect::StoreEffect;
@@ -22,7 +22,7 @@ pub enum LogRecord {
     Identity(Incarnation),
     Append {
         set: KeySet,
-        entries: Vec<Rc<Entry>>,
+        entries: Vec<Rc<ReplicationLogEntry>>,
     },
     Cut {
         set: KeySet,

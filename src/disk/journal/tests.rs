@@ -164,7 +164,7 @@ fn a_second_metaserver_is_refused() {
     let scratch = tempdir().expect("a temporary directory");
     let first = Journal::open(scratch.path()).expect("opens");
     let error = Journal::open(scratch.path()).expect_err("the journal is locked");
-    assert!(matches!(error, JournalError::InUse { .. }), "{error}");
+    assert!(matches!(error, MetaStoreError::InUse { .. }), "{error}");
     assert!(error.to_string().contains("stop that metaserver first"), "{error}");
     drop(first);
     assert_eq!(records(scratch.path()), []);
@@ -192,7 +192,7 @@ fn corruption_is_reported_with_file_and_remedy() {
     for corrupt in [Vec::new(), garbage, half, flipped] {
         fs::write(&path, &corrupt).expect("writes");
         let error = Journal::open(scratch.path()).expect_err("corruption must be detected");
-        assert!(matches!(error, JournalError::Corrupt { .. }), "{error:?}");
+        assert!(matches!(error, MetaStoreError::Corrupt { .. }), "{error:?}");
         let text = error.to_string();
         assert!(text.contains(FILE) && text.contains("restore an intact copy"), "{text}");
         assert_eq!(fs::read(&path).expect("reads").is_empty(), corrupt.is_empty());
@@ -254,7 +254,7 @@ fn a_commit_succeeds_after_a_full_disk_has_space_again() {
             reached_end = true;
         } else {
             let error = refused.expect_err("the commit failed");
-            assert!(matches!(error, JournalError::Full { .. }), "{error:?}");
+            assert!(matches!(error, MetaStoreError::Full { .. }), "{error:?}");
             assert_eq!(journal.records(), first);
             // Another attempt on a full disk changes nothing.
             WRITES_LEFT.set(Some(0));
@@ -369,6 +369,6 @@ fn a_journal_with_a_table_of_a_later_version_is_refused() {
     transaction.commit().expect("commits");
     drop(journal);
     let error = Journal::open(scratch.path()).expect_err("unknown content is rejected");
-    assert!(matches!(error, JournalError::Unknown { .. }), "{error}");
+    assert!(matches!(error, MetaStoreError::Unknown { .. }), "{error}");
     assert!(error.to_string().contains("run that version"), "{error}");
 }

@@ -2,17 +2,17 @@
 //!
 //! Each handler returns whether the input may have enabled a step, and so needs a pass.
 
-use tandem_protocol::message::{ChangeKind, SetReport, ToMeta};
+use tandem_protocol::message::{ReconfigurationKind, ReplicaHeartbeat, ToMeta};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::LinkId;
 use tandem_protocol::view::Resignation;
 
 use super::MetaServer;
-use crate::detector::{Heartbeat, HeartbeatOutcome};
+use crate::detector::{HeartbeatHeader, HeartbeatOutcome};
 use crate::effect::MetaInput;
 use crate::registry::{ControlLink, PendingRegistration};
-use crate::repair::ChangeRequest;
-use crate::retry::QueryId;
+use crate::repair::ConfigChangeRequest;
+use crate::retry::QueryAttemptId;
 use crate::{catch_up, registry};
 
 impl MetaServer {
@@ -117,10 +117,14 @@ impl MetaServer {
         match message {
             // Failure detection.
             ToMeta::Heartbeat { sequence, sets } => {
-                self.on_heartbeat(now, Heartbeat { link, member, worker, sequence }, &sets)
+                self.on_heartbeat(now, HeartbeatHeader { link, member, worker, sequence }, &sets)
             }
             ToMeta::Idle { sequence, pause } => {
-                self.on_pause_request(now, Heartbeat { link, member, worker, sequence }, pause);
+                self.on_pause_request(
+                    now,
+                    HeartbeatHeader { link, member, worker, sequence },
+                    pause,
+                );
                 false
             }
 
@@ -150,9 +154,12 @@ impl MetaServer {
             }
 
             // Repair.
-            ToMeta::ProbeAnswer { nonce, reports } => {
-                self.repair.on_probe_reply(cx.state(), member, QueryId { link, nonce }, &reports)
-            }
+            ToMeta::ProbeAnswer { nonce, reports } => self.repair.on_probe_reply(
+                cx.state(),
+                member,
+                QueryAttemptId { link, nonce },
+                &reports,
+            ),
             ToMeta::Resigned { set, epoch, member } => {
                 self.repair.on_resigned(cx, agenda, Resignation { set, epoch, member })
             }
@@ -163,7 +170,7 @@ impl MetaServer {
                 self.repair.on_removal_requested(cx.ledger, agenda, member, &sets)
             }
             ToMeta::RemovalConfirmed { nonce, member: secondary, sets } => {
-                let id = QueryId { link, nonce };
+                let id = QueryAttemptId { link, nonce };
                 let removals = self.repair.on_removal_confirmed(cx, member, id, secondary, &sets);
                 for removal in removals.iter().filter(|it| it.is_surplus) {
                     self.placement.usage_mut().on_replica_released(
@@ -176,8 +183,8 @@ impl MetaServer {
             }
             ToMeta::Change { id, set, epoch, kind } => {
                 let is_granted =
-                    self.repair.on_change(cx, link, ChangeRequest { id, set, epoch, kind });
-                if is_granted && let ChangeKind::Add { learner, .. } = kind {
+                    self.repair.on_change(cx, link, ConfigChangeRequest { id, set, epoch, kind });
+                if is_granted && let ReconfigurationKind::Add { learner, .. } = kind {
                     self.placement.usage_mut().on_replica_added(now, learner.server, set);
                 }
                 is_granted
@@ -232,7 +239,12 @@ impl MetaServer {
         }
     }
 
-    fn on_heartbeat(&mut self, now: Time, heartbeat: Heartbeat, reports: &[SetReport]) -> bool {
+    fn on_heartbeat(
+        &mut self,
+        now: Time,
+        heartbeat: HeartbeatHeader,
+        reports: &[ReplicaHeartbeat],
+    ) -> bool {
         match self.detector.on_heartbeat(now, &self.ledger, &mut self.outbox, heartbeat) {
             HeartbeatOutcome::Ignored => return false,
             HeartbeatOutcome::EndedPause => self.scheduler.wake(),
@@ -258,7 +270,7 @@ impl MetaServer {
         )
     }
 
-    fn on_pause_request(&mut self, now: Time, heartbeat: Heartbeat, pause: Span) {
+    fn on_pause_request(&mut self, now: Time, heartbeat: HeartbeatHeader, pause: Span) {
         let is_idle = self.scheduler.is_idle();
         if self.detector.on_pause_request(now, &mut self.outbox, heartbeat, pause, is_idle) {
             self.scheduler.reschedule_timeout(self.detector.next_timeout(now, &self.ledger));

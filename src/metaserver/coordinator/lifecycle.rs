@@ -10,8 +10,8 @@ use tandem_protocol::types::{LinkId, Member, ServerId};
 use super::MetaServer;
 use crate::detector::HealthTransition;
 use crate::effect::MetaEvent;
-use crate::registry::{Admission, ControlLink, PendingRegistration};
-use crate::state::Greeting;
+use crate::registry::{ControlLink, PendingRegistration, RegistrationDecision};
+use crate::state::InitialViewMessage;
 use crate::{catch_up, registry, repair};
 
 impl MetaServer {
@@ -147,7 +147,7 @@ impl MetaServer {
     /// has.
     fn repeat_registered(&mut self, link: LinkId) -> bool {
         let Some(member) = self.registry.sender(&self.ledger, link) else { return false };
-        self.outbox.view_delta().new_links.insert(link, Greeting::Registered(member));
+        self.outbox.view_delta().new_links.insert(link, InitialViewMessage::Registered(member));
         true
     }
 
@@ -162,10 +162,10 @@ impl MetaServer {
         }
         let may_still_serve = |member| self.repair.may_still_serve(state, member);
         for (link, admission) in self.registry.decide_admissions(state, may_still_serve) {
-            if let Admission::Delayed(delay) = admission {
+            if let RegistrationDecision::Delayed(delay) = admission {
                 self.registry.delay(&mut self.outbox, link, delay);
             } else if let Some(admitted) = self.registry.admit(&mut self.ledger, link) {
-                let has_data = admission == Admission::WithData;
+                let has_data = admission == RegistrationDecision::WithData;
                 if has_data {
                     self.repair.on_logs_recovered(admitted.registration.server, &admitted.sets);
                 }
@@ -192,7 +192,7 @@ impl MetaServer {
         }
         self.registry.bind(&mut self.outbox, link, member);
         self.on_reconnected(server);
-        self.outbox.view_delta().new_links.insert(link, Greeting::Registered(member));
+        self.outbox.view_delta().new_links.insert(link, InitialViewMessage::Registered(member));
     }
 
     fn supersede(&mut self, now: Time, previous: &ServerRow, successor: Member, has_data: bool) {

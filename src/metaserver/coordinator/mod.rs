@@ -40,9 +40,9 @@ use tandem_protocol::records::MetaRecord;
 use tandem_protocol::time::Time;
 
 use crate::announce::announce;
-use crate::catch_up::CatchUp;
-use crate::clock::ClockRelay;
-use crate::context::ClusterState;
+use crate::catch_up::OutdatedStateCatchUp;
+use crate::clock::TtlClockRelay;
+use crate::context::ClusterStateRef;
 use crate::detector::FailureDetector;
 use crate::effect::{MetaEffect, MetaEvent, MetaInput};
 use crate::placement::Placement;
@@ -50,8 +50,8 @@ use crate::raise::RevisionRaise;
 use crate::rebuild::RebuiltState;
 use crate::registry::Registry;
 use crate::repair::Repair;
-use crate::scheduler::{InputClass, Scheduler};
-use crate::settings::{SettingsSync, Topology};
+use crate::scheduler::{InputSchedulingClass, Scheduler};
+use crate::settings::{SettingsSync, TopologySettings};
 use crate::spawner::SpawnScheduler;
 use crate::state::{Ledger, Outbox};
 use crate::stop::ClusterStop;
@@ -75,10 +75,10 @@ pub struct MetaServer {
     repair: Repair,
     spawner: SpawnScheduler,
     settings: SettingsSync,
-    clock: ClockRelay,
+    clock: TtlClockRelay,
     raise: RevisionRaise,
     /// Set while the ledger is known to be outdated.
-    catch_up: Option<Box<CatchUp>>,
+    catch_up: Option<Box<OutdatedStateCatchUp>>,
     /// Set while the whole cluster is stopping.
     stop: Option<ClusterStop>,
 }
@@ -103,7 +103,7 @@ impl MetaServer {
             repair: Repair::new(&options, &ledger),
             spawner: SpawnScheduler::default(),
             settings: SettingsSync::default(),
-            clock: ClockRelay::new(&ledger),
+            clock: TtlClockRelay::new(&ledger),
             raise: RevisionRaise::default(),
             catch_up: None,
             stop: None,
@@ -113,13 +113,13 @@ impl MetaServer {
         let MetaOptions { servers, zones, elastic, .. } = meta.options.clone();
         meta.spawner.supervise(servers.iter().filter(|it| it.1).map(|it| it.0));
         let stored = meta.settings.topology(&meta.ledger, &servers);
-        meta.apply_topology(stored.unwrap_or(Topology { servers, zones, elastic }));
+        meta.apply_topology(stored.unwrap_or(TopologySettings { servers, zones, elastic }));
         meta
     }
 
-    fn state(&self, now: Time) -> ClusterState<'_> {
+    fn state(&self, now: Time) -> ClusterStateRef<'_> {
         let MetaServer { options, ledger, registry, detector, .. } = self;
-        ClusterState { now, options, ledger, registry, detector }
+        ClusterStateRef { now, options, ledger, registry, detector }
     }
 
     /// The reconciliation pass: compares the ledger with the servers' reports, and takes every step
@@ -191,7 +191,7 @@ impl MetaServer {
         }
     }
 
-    fn apply_topology(&mut self, Topology { servers, zones, elastic }: Topology) {
+    fn apply_topology(&mut self, TopologySettings { servers, zones, elastic }: TopologySettings) {
         self.placement.configure(zones, elastic);
         self.registry.configure(&mut self.ledger, servers);
         self.on_server_list_changed();
@@ -218,7 +218,7 @@ impl MetaServer {
         if self.catch_up.is_none() {
             self.outbox.log(evidence);
             self.registry.refuse_pending_without_configurations(&mut self.outbox);
-            self.catch_up = Some(Box::new(CatchUp::start(&mut context!(self, now))));
+            self.catch_up = Some(Box::new(OutdatedStateCatchUp::start(&mut context!(self, now))));
         }
     }
 
@@ -259,7 +259,7 @@ impl Machine for MetaServer {
 
     fn handle(&mut self, now: Time, input: MetaInput, effects: &mut Vec<MetaEffect>) {
         self.detector.compensate_for_stall(now, &self.ledger);
-        let class = InputClass::of(&input);
+        let class = InputSchedulingClass::of(&input);
         let needs_pass = self.route(now, input);
         self.scheduler.on_input(class, needs_pass);
         if class.is_tick && self.scheduler.start_pass(now) {

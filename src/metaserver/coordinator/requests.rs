@@ -11,7 +11,7 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::{Incarnation, Member, RequestHandle, ServerId};
 
 use super::MetaServer;
-use crate::context::ClusterState;
+use crate::context::ClusterStateRef;
 use crate::effect::MetaEffect;
 use crate::status::StatusReporter;
 use crate::stop::ClusterStop;
@@ -57,7 +57,7 @@ impl MetaServer {
                 self.settings.report(ledger)
             } else {
                 let answer =
-                    self.reporter(ClusterState { ledger, ..self.state(now) }).answer(request);
+                    self.reporter(ClusterStateRef { ledger, ..self.state(now) }).answer(request);
                 answer.unwrap_or(ClusterAnswer::Refused(ClusterRefusal::DiskFull))
             }
         } else if self.outbox.is_backlogged() {
@@ -210,7 +210,7 @@ impl MetaServer {
         ClusterAnswer::Stopping(stop.report(cx.state(), &self.spawner))
     }
 
-    pub(super) fn reporter<'a>(&'a self, state: ClusterState<'a>) -> StatusReporter<'a> {
+    pub(super) fn reporter<'a>(&'a self, state: ClusterStateRef<'a>) -> StatusReporter<'a> {
         StatusReporter {
             state,
             placement: &self.placement,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::lateness::LagEstimator;
-use tandem_protocol::message::SetReport;
+use tandem_protocol::message::ReplicaHeartbeat;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
@@ -20,7 +20,7 @@ const DELAY_FACTOR: u64 = 8;
 
 /// The sender and the sequence number of a heartbeat.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Heartbeat {
+pub(crate) struct HeartbeatHeader {
     pub(crate) link: LinkId,
     pub(crate) member: Member,
     pub(crate) worker: WorkerId,
@@ -60,7 +60,7 @@ struct ReceivedReport {
     at: Time,
     link: LinkId,
     sequence: u64,
-    report: SetReport,
+    report: ReplicaHeartbeat,
 }
 
 impl ServerHealth {
@@ -85,8 +85,8 @@ impl ServerHealth {
 
     /// Records a heartbeat. If none was lost since the previous one, the time between the two
     /// measures the sender's scheduling delay.
-    pub(super) fn record(&mut self, now: Time, heartbeat: Heartbeat, interval: Span) {
-        let Heartbeat { link, worker, sequence, .. } = heartbeat;
+    pub(super) fn record(&mut self, now: Time, heartbeat: HeartbeatHeader, interval: Span) {
+        let HeartbeatHeader { link, worker, sequence, .. } = heartbeat;
         self.is_refused = false;
         let latest = LastHeartbeat { at: now, link, sequence, started_pause: false };
         let previous = self.workers.insert(worker, latest);
@@ -116,7 +116,7 @@ impl ServerHealth {
     }
 
     /// Whether a reordered heartbeat was sent before its worker's pause, and so does not end it.
-    pub(super) fn predates_pause(&self, heartbeat: Heartbeat) -> bool {
+    pub(super) fn predates_pause(&self, heartbeat: HeartbeatHeader) -> bool {
         self.workers.get(&heartbeat.worker).is_some_and(|last| {
             last.started_pause && last.link == heartbeat.link && last.sequence >= heartbeat.sequence
         })
@@ -215,8 +215,8 @@ impl ServerHealth {
     pub(super) fn record_report(
         &mut self,
         now: Time,
-        Heartbeat { link, sequence, .. }: Heartbeat,
-        report: SetReport,
+        HeartbeatHeader { link, sequence, .. }: HeartbeatHeader,
+        report: ReplicaHeartbeat,
     ) -> Option<bool> {
         let index = usize::from(report.set.0);
         if self.reports.len() <= index {
@@ -251,17 +251,17 @@ impl ServerHealth {
         now: Time,
         set: KeySet,
         timing: &Timing,
-    ) -> Option<SetReport> {
+    ) -> Option<ReplicaHeartbeat> {
         let received = self.reports.get(usize::from(set.0))?.as_ref()?;
         let is_recent = !self.is_refused && now.since(received.at) <= self.timeout(now, timing);
         is_recent.then_some(received.report)
     }
 
-    pub(super) fn last_report(&self, set: KeySet) -> Option<SetReport> {
+    pub(super) fn last_report(&self, set: KeySet) -> Option<ReplicaHeartbeat> {
         Some(self.reports.get(usize::from(set.0))?.as_ref()?.report)
     }
 
-    pub(super) fn last_reports(&self) -> impl Iterator<Item = SetReport> {
+    pub(super) fn last_reports(&self) -> impl Iterator<Item = ReplicaHeartbeat> {
         self.reports.iter().flatten().map(|it| it.report)
     }
 }

@@ -17,17 +17,17 @@ mod health;
 
 use std::net::SocketAddr;
 
-use tandem_protocol::message::{SetReport, ToServer};
+use tandem_protocol::message::{ReplicaHeartbeat, ToServer};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::{IDLE_PAUSE, Timing};
 use tandem_protocol::types::{KeySet, Member, ServerId, WorkerId};
 
 use crate::effect::MetaEffect;
-use crate::state::{ByServer, Ledger, Outbox};
+use crate::state::{Ledger, Outbox, ServerMap};
 use health::ServerHealth;
 
-pub(crate) use health::Heartbeat;
+pub(crate) use health::HeartbeatHeader;
 
 /// Servers that were suspected within this window count as having failed together.
 const MASS_FAILURE_WINDOW: Span = Span::from_millis(60_000);
@@ -42,7 +42,7 @@ const IDLE_RECONNECT_WAIT: Span = Span::from_millis(2_000);
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct FailureDetector {
     timing: Timing,
-    servers: ByServer<ServerHealth>,
+    servers: ServerMap<ServerHealth>,
     started: Time,
     grace_ends: Time,
     /// The time of the metaserver's previous input, to detect its own stalls.
@@ -70,7 +70,7 @@ pub(crate) enum HeartbeatOutcome {
 #[derive(Debug, Default)]
 pub(crate) struct AcceptedReports {
     /// The reports that no later heartbeat has superseded.
-    pub(crate) reports: Vec<SetReport>,
+    pub(crate) reports: Vec<ReplicaHeartbeat>,
     /// The key sets whose report has changed.
     pub(crate) changed: Vec<KeySet>,
     /// The sender is currently suspected.
@@ -80,7 +80,7 @@ pub(crate) struct AcceptedReports {
 /// Inputs.
 impl FailureDetector {
     pub(crate) fn new(now: Time, timing: Timing, ledger: &Ledger) -> FailureDetector {
-        let mut servers = ByServer::default();
+        let mut servers = ServerMap::default();
         for row in ledger.servers() {
             servers.insert(row.entry.id, ServerHealth::new(now));
         }
@@ -117,9 +117,9 @@ impl FailureDetector {
         now: Time,
         ledger: &Ledger,
         outbox: &mut Outbox,
-        heartbeat: Heartbeat,
+        heartbeat: HeartbeatHeader,
     ) -> HeartbeatOutcome {
-        let Heartbeat { link, member, worker, .. } = heartbeat;
+        let HeartbeatHeader { link, member, worker, .. } = heartbeat;
         let workers = ledger.server(member.server).map_or(0, |row| row.entry.workers.len());
         if usize::from(worker.0) >= workers {
             outbox.protocol_violation(link, "heartbeat from an unregistered worker");
@@ -140,8 +140,8 @@ impl FailureDetector {
         &mut self,
         now: Time,
         ledger: &Ledger,
-        heartbeat: Heartbeat,
-        reports: &[SetReport],
+        heartbeat: HeartbeatHeader,
+        reports: &[ReplicaHeartbeat],
     ) -> AcceptedReports {
         let mut accepted = AcceptedReports::default();
         let Some(health) = self.servers.get_mut(&heartbeat.member.server) else { return accepted };
@@ -162,7 +162,7 @@ impl FailureDetector {
         &mut self,
         now: Time,
         outbox: &mut Outbox,
-        heartbeat: Heartbeat,
+        heartbeat: HeartbeatHeader,
         pause: Span,
         is_cluster_idle: bool,
     ) -> bool {
@@ -311,18 +311,18 @@ impl FailureDetector {
         ledger: &Ledger,
         member: Member,
         set: KeySet,
-    ) -> Option<SetReport> {
+    ) -> Option<ReplicaHeartbeat> {
         let health = self.servers.get(&member.server).filter(|_| ledger.is_live(member))?;
         health.recent_report(now, set, &self.timing)
     }
 
     /// The latest report of `server` on its replica of `set`, regardless of its age.
-    pub(crate) fn last_report(&self, server: ServerId, set: KeySet) -> Option<SetReport> {
+    pub(crate) fn last_report(&self, server: ServerId, set: KeySet) -> Option<ReplicaHeartbeat> {
         self.servers.get(&server)?.last_report(set)
     }
 
     /// The latest report of `server` on each of its replicas, regardless of age.
-    pub(crate) fn last_reports(&self, server: ServerId) -> impl Iterator<Item = SetReport> {
+    pub(crate) fn last_reports(&self, server: ServerId) -> impl Iterator<Item = ReplicaHeartbeat> {
         self.servers.get(&server).into_iter().flat_map(ServerHealth::last_reports)
     }
 
@@ -367,7 +367,7 @@ impl FailureDetector {
     }
 }
 
-fn echo(outbox: &mut Outbox, Heartbeat { link, sequence, .. }: Heartbeat) {
+fn echo(outbox: &mut Outbox, HeartbeatHeader { link, sequence, .. }: HeartbeatHeader) {
     let message = ToServer::HeartbeatEcho { sequence };
     outbox.push_urgent(MetaEffect::SendDatagram { link, message });
 }

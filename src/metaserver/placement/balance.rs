@@ -13,8 +13,8 @@ use tandem_protocol::message::{ElasticAction, ElasticDecision};
 use tandem_protocol::settings::ElasticSettings;
 use tandem_protocol::types::{KeySet, ServerId};
 
-use super::load::HoldTimer;
-use super::shares::{Share, Shares};
+use super::load::DebounceTimer;
+use super::shares::{ServerAllocation, ServerAllocations};
 use super::targets::without;
 use super::{Placement, PlacementPass};
 use crate::state::Ledger;
@@ -27,7 +27,7 @@ pub(super) struct Balancer {
     /// The rebalance that an administrator or a scaling step has started. It runs until nothing is
     /// left to move.
     requested: Option<BalanceGoal>,
-    hot_timer: HoldTimer,
+    hot_timer: DebounceTimer,
     /// The key sets whose primary an administrator has chosen. Balancing does not swap their roles.
     pinned: BTreeSet<KeySet>,
 }
@@ -87,7 +87,7 @@ impl Placement {
         &mut self,
         pass: &mut PlacementPass,
         mut movable: Vec<KeySet>,
-        shares: &mut Shares,
+        shares: &mut ServerAllocations,
         limit: usize,
         goal: BalanceGoal,
     ) -> usize {
@@ -119,7 +119,7 @@ impl Placement {
         &self,
         pass: &mut PlacementPass,
         movable: &[KeySet],
-        shares: &mut Shares,
+        shares: &mut ServerAllocations,
     ) -> Option<KeySet> {
         let (set, from, to) = self.best_replica_move(pass.cx.ledger, movable, shares)?;
         shares.move_replica(set, from, to, true);
@@ -135,7 +135,7 @@ impl Placement {
         &self,
         ledger: &Ledger,
         movable: &[KeySet],
-        shares: &Shares,
+        shares: &ServerAllocations,
     ) -> Option<(KeySet, ServerId, ServerId)> {
         let mut receivers = shares.all().to_vec();
         receivers.sort_by_key(|it| (it.replicas, it.primaries, it.server));
@@ -167,8 +167,8 @@ impl Placement {
         &self,
         ledger: &Ledger,
         sets: &[KeySet],
-        from: &Share,
-        to: &Share,
+        from: &ServerAllocation,
+        to: &ServerAllocation,
     ) -> Option<KeySet> {
         let loads = self.loads.by_server(ledger);
         let moves_primary = |set| ledger.target(set).first() == Some(&from.server);
@@ -192,7 +192,7 @@ impl Placement {
         &self,
         ledger: &mut Ledger,
         movable: &[KeySet],
-        shares: &mut Shares,
+        shares: &mut ServerAllocations,
     ) -> Option<KeySet> {
         let primaries = |server| shares.of(server).map_or(0, |share| share.primaries);
         let loads = self.loads.by_server(ledger);
@@ -216,7 +216,7 @@ impl Placement {
         &mut self,
         pass: &mut PlacementPass,
         movable: &[KeySet],
-        shares: &mut Shares,
+        shares: &mut ServerAllocations,
     ) -> Option<KeySet> {
         let choice = self.best_relief(pass.cx.ledger, movable, shares)?;
         let ElasticAction::Relieve { set, from, to, .. } = choice else { return None };
@@ -238,7 +238,7 @@ impl Placement {
         &self,
         ledger: &Ledger,
         movable: &[KeySet],
-        shares: &Shares,
+        shares: &ServerAllocations,
     ) -> Option<ElasticAction> {
         let loads = self.loads.by_server(ledger);
         let from = loads.hot_server(shares.all().len())?;
@@ -247,7 +247,7 @@ impl Placement {
             let target = ledger.target(set).split_first();
             let Some((_, secondaries)) = target.filter(|it| *it.0 == from) else { continue };
             let load = self.loads.of(set);
-            for share @ &Share { server: to, .. } in shares.all() {
+            for share @ &ServerAllocation { server: to, .. } in shares.all() {
                 let peak = (loads.of(from) - load).max(loads.of(to) + load);
                 let needs_copy = !secondaries.contains(&to);
                 let fits = !needs_copy

@@ -9,7 +9,7 @@ use tandem_protocol::types::{KeySet, ServerId};
 
 use super::Placement;
 use super::balance::BalanceGoal;
-use crate::context::{ClusterState, MetaContext, saturating_u16};
+use crate::context::{ClusterStateRef, MetaContext, saturating_u16};
 use crate::repair::Repair;
 use crate::state::Ledger;
 
@@ -70,7 +70,7 @@ impl Placement {
     }
 
     /// Starts a rebalance of counts and load.
-    pub(crate) fn rebalance(&mut self, state: ClusterState, repair: &Repair) -> ClusterAnswer {
+    pub(crate) fn rebalance(&mut self, state: ClusterStateRef, repair: &Repair) -> ClusterAnswer {
         let ClusterAnswer::Plan(moves) = self.dry_run(state, repair, MoveCommand::Rebalance) else {
             unreachable!("a rebalance is never refused");
         };

@@ -9,7 +9,7 @@ use tandem_protocol::types::{Configuration, Epoch, LossEpoch, ServerId};
 use tandem_protocol::view::SetState;
 
 use super::Placement;
-use crate::context::{ClusterState, MetaContext};
+use crate::context::{ClusterStateRef, MetaContext};
 use crate::effect::MetaEvent;
 
 /// How long after the first registration the metaserver waits for all servers. After that, as many
@@ -47,7 +47,7 @@ impl Placement {
     }
 
     /// The servers of the initial placement, or `None` while it has to wait for more.
-    fn initial_servers(&self, state: ClusterState) -> Option<Vec<ServerId>> {
+    fn initial_servers(&self, state: ClusterStateRef) -> Option<Vec<ServerId>> {
         let listed = state.registry.listed().len();
         let available = state.registry.listed().filter(|&id| state.available(id).is_some());
         let available: Vec<_> = available.collect();

@@ -5,20 +5,20 @@ use tandem_protocol::message::{ClusterAnswer, Move, MoveCommand};
 
 use super::balance::BalanceGoal;
 use super::{Placement, PlacementPass, commands};
-use crate::context::{ClusterState, MetaContext};
+use crate::context::{ClusterStateRef, MetaContext};
 use crate::repair::Repair;
-use crate::scheduler::Agenda;
+use crate::scheduler::ReconcileQueue;
 use crate::state::Outbox;
 
 impl Placement {
     /// The moves that `command` would cause, or its refusal.
     pub(crate) fn dry_run(
         &self,
-        state: ClusterState,
+        state: ClusterStateRef,
         repair: &Repair,
         command: MoveCommand,
     ) -> ClusterAnswer {
-        let ClusterState { now, options, detector, .. } = state;
+        let ClusterStateRef { now, options, detector, .. } = state;
         let mut placement = self.clone();
         let (ledger, registry) = (&mut state.ledger.clone(), &mut state.registry.clone());
         if let MoveCommand::Membership(server, membership) = command {
@@ -50,7 +50,10 @@ impl Placement {
             MoveCommand::Rebalance => Some(BalanceGoal::CountsAndLoad),
             _ => self.elastic.is_automatic.then_some(BalanceGoal::Counts),
         };
-        placement.converge(&mut PlacementPass { cx, agenda: &mut Agenda::default(), repair }, goal);
+        placement.converge(
+            &mut PlacementPass { cx, agenda: &mut ReconcileQueue::default(), repair },
+            goal,
+        );
         let changed =
             state.ledger.sets().zip(ledger.sets()).filter(|(old, new)| old.target != new.target);
         let moves = changed.map(|(old, new)| Move {

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::Load;
+use tandem_protocol::message::KeySetLoad;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, Member, ServerId};
 
-use crate::context::ClusterState;
+use crate::context::ClusterStateRef;
 use crate::state::Ledger;
 
 /// A key set without a report for this long has no load.
@@ -20,14 +20,14 @@ const HOT_PERCENT: u64 = 130;
 
 /// The load of each key set that has requests, with the time of its report.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct SetLoads(BTreeMap<KeySet, (u64, Time)>);
+pub(super) struct KeySetLoads(BTreeMap<KeySet, (u64, Time)>);
 
-impl SetLoads {
+impl KeySetLoads {
     pub(super) fn on_report(
         &mut self,
-        state: ClusterState,
+        state: ClusterStateRef,
         member: Member,
-        loads: &[(KeySet, Load)],
+        loads: &[(KeySet, KeySetLoad)],
     ) {
         for &(set, load) in loads {
             if state.ledger.configuration(set).is_some_and(|it| it.primary == member) {
@@ -86,11 +86,11 @@ impl ServerLoads {
 
 /// Debounces a condition: fires each time that the condition has held for a given duration.
 #[derive(Clone, Copy, Debug, Default, Hash)]
-pub(super) struct HoldTimer {
+pub(super) struct DebounceTimer {
     since: Option<Time>,
 }
 
-impl HoldTimer {
+impl DebounceTimer {
     /// Records whether the condition holds now. Returns whether the timer fires.
     pub(super) fn update(&mut self, now: Time, holds: bool, duration: Span) -> bool {
         self.since = holds.then(|| self.since.unwrap_or(now));

@@ -32,7 +32,7 @@ mod zones;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use tandem_protocol::message::{ElasticDecision, ElasticReport, Load};
+use tandem_protocol::message::{ElasticDecision, ElasticReport, KeySetLoad};
 use tandem_protocol::records::SetRow;
 use tandem_protocol::settings::ElasticSettings;
 use tandem_protocol::space::SpaceLevel;
@@ -40,15 +40,15 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Configuration, KeySet, Member, ServerId};
 
 use crate::MetaOptions;
-use crate::context::{ClusterState, MetaContext};
+use crate::context::{ClusterStateRef, MetaContext};
 use crate::effect::MetaEvent;
 use crate::repair::Repair;
-use crate::scheduler::Agenda;
+use crate::scheduler::ReconcileQueue;
 use balance::Balancer;
-use load::SetLoads;
-use scaling::Scaler;
-use shares::Shares;
-use usage::ClusterUsage;
+use load::KeySetLoads;
+use scaling::Autoscaler;
+use shares::ServerAllocations;
+use usage::ClusterSpaceUsage;
 use zones::Zones;
 
 pub(crate) use commands::{drain, set_replicas};
@@ -68,9 +68,9 @@ pub(crate) struct Placement {
     /// The `[elastic]` settings.
     elastic: ElasticSettings,
     zones: Zones,
-    usage: ClusterUsage,
-    loads: SetLoads,
-    scaler: Scaler,
+    usage: ClusterSpaceUsage,
+    loads: KeySetLoads,
+    scaler: Autoscaler,
     balancer: Balancer,
     /// The latest decisions of scaling and balancing, oldest first.
     decisions: VecDeque<(Time, ElasticDecision)>,
@@ -80,7 +80,7 @@ pub(crate) struct Placement {
 struct PlacementPass<'a> {
     cx: MetaContext<'a>,
     /// A changed target puts its key set on the agenda, and some changes cause a sweep.
-    agenda: &'a mut Agenda,
+    agenda: &'a mut ReconcileQueue,
     repair: &'a Repair,
 }
 
@@ -89,9 +89,9 @@ impl Placement {
         Placement {
             elastic: options.elastic,
             zones: Zones::new(options.zones.clone()),
-            usage: ClusterUsage::default(),
-            loads: SetLoads::default(),
-            scaler: Scaler::default(),
+            usage: ClusterSpaceUsage::default(),
+            loads: KeySetLoads::default(),
+            scaler: Autoscaler::default(),
             balancer: Balancer::default(),
             decisions: VecDeque::new(),
         }
@@ -103,7 +103,12 @@ impl Placement {
 
     /// Updates the targets of the key sets on the agenda, and starts further moves if few are
     /// running.
-    pub(crate) fn run_pass(&mut self, cx: MetaContext, agenda: &mut Agenda, repair: &Repair) {
+    pub(crate) fn run_pass(
+        &mut self,
+        cx: MetaContext,
+        agenda: &mut ReconcileQueue,
+        repair: &Repair,
+    ) {
         if cx.state().in_grace_period() || cx.state().is_mass_failure() {
             return;
         }
@@ -130,26 +135,26 @@ impl Placement {
     }
 
     /// The servers' reports on space and on the sizes of key sets.
-    pub(crate) fn usage(&self) -> &ClusterUsage {
+    pub(crate) fn usage(&self) -> &ClusterSpaceUsage {
         &self.usage
     }
 
     /// Where the coordinator delivers those reports.
-    pub(crate) fn usage_mut(&mut self) -> &mut ClusterUsage {
+    pub(crate) fn usage_mut(&mut self) -> &mut ClusterSpaceUsage {
         &mut self.usage
     }
 
     pub(crate) fn on_load(
         &mut self,
-        state: ClusterState,
+        state: ClusterStateRef,
         member: Member,
-        loads: &[(KeySet, Load)],
+        loads: &[(KeySet, KeySetLoad)],
     ) {
         self.loads.on_report(state, member, loads);
     }
 
     /// Whether the replicas of `server` should be reassigned to other servers.
-    pub(crate) fn is_vacating(&self, state: ClusterState, server: ServerId) -> bool {
+    pub(crate) fn is_vacating(&self, state: ClusterStateRef, server: ServerId) -> bool {
         let downtime = state.downtime(server);
         downtime >= state.options.replace_after
             || (state.detector.is_abandoned(server) && downtime > Span::ZERO)
@@ -159,7 +164,7 @@ impl Placement {
     /// A server outside the target that can hold `set` while all of its members shut down.
     pub(crate) fn substitute(
         &self,
-        state: ClusterState,
+        state: ClusterStateRef,
         set: KeySet,
         configuration: &Configuration,
     ) -> Option<Member> {
@@ -170,7 +175,7 @@ impl Placement {
         })
     }
 
-    pub(crate) fn elastic_report(&self, state: ClusterState) -> ElasticReport {
+    pub(crate) fn elastic_report(&self, state: ClusterStateRef) -> ElasticReport {
         let decisions = self.decisions.iter();
         ElasticReport {
             loads: self.loads.by_server(state.ledger).iter().collect(),
@@ -180,20 +185,20 @@ impl Placement {
     }
 
     /// Whether `server` is eligible and not a spare.
-    fn is_active(&self, state: ClusterState, server: ServerId) -> bool {
+    fn is_active(&self, state: ClusterStateRef, server: ServerId) -> bool {
         state.is_eligible(server) && !self.scaler.is_spare(server)
     }
 
     /// The available, active servers that have space for new replicas.
-    fn receivers(&self, state: ClusterState) -> impl Iterator<Item = Member> {
+    fn receivers(&self, state: ClusterStateRef) -> impl Iterator<Item = Member> {
         let accepts = move |&id: &ServerId| {
             self.is_active(state, id) && self.usage.level(id) < SpaceLevel::High
         };
         state.ledger.server_ids().filter(accepts).filter_map(move |id| state.available(id))
     }
 
-    fn shares(&self, state: ClusterState) -> Shares {
-        Shares::new(state, &self.usage, self.receivers(state).map(|it| it.server))
+    fn shares(&self, state: ClusterStateRef) -> ServerAllocations {
+        ServerAllocations::new(state, &self.usage, self.receivers(state).map(|it| it.server))
     }
 
     /// Logs a decision, and keeps it for `status`. A repeated dry-run decision is skipped.
@@ -210,7 +215,7 @@ impl Placement {
 }
 
 impl PlacementPass<'_> {
-    fn state(&self) -> ClusterState<'_> {
+    fn state(&self) -> ClusterStateRef<'_> {
         self.cx.state()
     }
 

@@ -12,7 +12,7 @@ use tandem_protocol::records::SetRow;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::{KeySet, ServerId};
 
-use super::shares::Share;
+use super::shares::ServerAllocation;
 use super::targets::without;
 use super::usage::saturating_sum;
 use super::{MOVES_MAX, Placement, PlacementPass};
@@ -51,7 +51,7 @@ impl Placement {
         let is_primary = |set| ledger.configuration(set).is_some_and(|it| it.primary == member);
         // Sizes within a factor of two count as equal, so that a secondary moves before a primary.
         staying.sort_by_key(|&set| (Reverse(footprint(set).checked_ilog2()), is_primary(set), set));
-        let mut receivers: Vec<&Share> = shares.all().iter().collect();
+        let mut receivers: Vec<&ServerAllocation> = shares.all().iter().collect();
         receivers.sort_by_cached_key(|it| (ledger.replica_count(it.server), it.server));
         [SpaceLevel::Soft, SpaceLevel::High].into_iter().find_map(|below| {
             staying.iter().find_map(|&set| {

@@ -14,11 +14,11 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, ServerId};
 
 use super::balance::BalanceGoal;
-use super::load::HoldTimer;
-use super::shares::Share;
+use super::load::DebounceTimer;
+use super::shares::ServerAllocation;
 use super::usage::saturating_sum;
 use super::{Placement, PlacementPass};
-use crate::context::{ClusterState, saturating_u16};
+use crate::context::{ClusterStateRef, saturating_u16};
 use crate::registry::Registry;
 use crate::state::Ledger;
 
@@ -27,14 +27,14 @@ use crate::state::Ledger;
 const NO_SPACE_HOLD: Span = Span::from_millis(1_000);
 
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Scaler {
+pub(super) struct Autoscaler {
     spares: BTreeSet<ServerId>,
-    no_space_timer: HoldTimer,
-    high_load_timer: HoldTimer,
-    low_load_timer: HoldTimer,
+    no_space_timer: DebounceTimer,
+    high_load_timer: DebounceTimer,
+    low_load_timer: DebounceTimer,
 }
 
-impl Scaler {
+impl Autoscaler {
     /// The spares, in ascending order.
     pub(super) fn spares(&self) -> impl ExactSizeIterator<Item = ServerId> {
         self.spares.iter().copied()
@@ -130,7 +130,7 @@ impl Placement {
     }
 
     /// An available spare with space, preferably in an unused zone.
-    fn best_spare(&self, state: ClusterState, active: &[ServerId]) -> Option<ServerId> {
+    fn best_spare(&self, state: ClusterStateRef, active: &[ServerId]) -> Option<ServerId> {
         let is_usable = |&id: &ServerId| {
             state.available(id).is_some()
                 && state.is_eligible(id)
@@ -143,7 +143,7 @@ impl Placement {
     }
 
     /// The last server whose replicas fit on the others, and that is not the only one in its zone.
-    fn server_to_retire(&self, state: ClusterState, active: &[ServerId]) -> Option<ServerId> {
+    fn server_to_retire(&self, state: ClusterStateRef, active: &[ServerId]) -> Option<ServerId> {
         active.iter().copied().rfind(|&id| {
             !self.zones.is_only_in_zone(id, active)
                 && !self.exceeds_soft_limit(state, active, Some(id))
@@ -153,13 +153,13 @@ impl Placement {
 
     /// Whether each replica of `server` with a known size fits on another server. Enough total
     /// space is not sufficient for a large key set, and the server would only be activated again.
-    fn has_receivers(&self, state: ClusterState, server: ServerId) -> bool {
+    fn has_receivers(&self, state: ClusterStateRef, server: ServerId) -> bool {
         let mut shares = self.shares(state);
         let has_size = |&set: &KeySet| self.usage.size_of(state.ledger, set).is_some();
         let mut sets: Vec<_> = state.ledger.sets_placed_on(server).filter(has_size).collect();
         sets.sort_by_key(|&set| Reverse(shares.footprints().of(set)));
         sets.into_iter().all(|set| {
-            let is_new = |it: &Share| !state.ledger.target(set).contains(&it.server);
+            let is_new = |it: &ServerAllocation| !state.ledger.target(set).contains(&it.server);
             let to = shares.receiver(set, SpaceLevel::High, is_new, |_| false);
             to.inspect(|&to| shares.move_replica(set, server, to, true)).is_some()
         })
@@ -177,7 +177,7 @@ impl Placement {
     /// `retired` has left.
     fn exceeds_soft_limit(
         &self,
-        state: ClusterState,
+        state: ClusterStateRef,
         active: &[ServerId],
         retired: Option<ServerId>,
     ) -> bool {

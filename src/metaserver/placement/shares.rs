@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 use tandem_protocol::space::{SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::types::{KeySet, ServerId};
 
-use super::usage::{ClusterUsage, Footprints, saturating_sum};
+use super::usage::{ClusterSpaceUsage, ReplicaSizeEstimates, saturating_sum};
 use super::zones::Zones;
-use crate::context::ClusterState;
-use crate::state::{ByServer, Ledger};
+use crate::context::ClusterStateRef;
+use crate::state::{Ledger, ServerMap};
 
 /// The projected share of one server.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Share {
+pub(super) struct ServerAllocation {
     pub(super) server: ServerId,
     /// The number of targets that include the server.
     pub(super) replicas: usize,
@@ -31,38 +31,38 @@ pub(super) struct Share {
 
 /// The shares of the servers that can receive replicas.
 #[derive(Clone, Debug)]
-pub(super) struct Shares {
+pub(super) struct ServerAllocations {
     /// Sorted by server.
-    servers: Vec<Share>,
-    footprints: Footprints,
+    servers: Vec<ServerAllocation>,
+    footprints: ReplicaSizeEstimates,
     thresholds: SpaceThresholds,
 }
 
 /// One server's totals over all targets.
 #[derive(Clone, Copy, Default)]
-struct Totals {
+struct ServerReplicaTotals {
     replicas: usize,
     primaries: usize,
     /// The footprint of the target replicas that the server does not hold yet, if there are any.
     in_transit: Option<u64>,
 }
 
-impl Shares {
+impl ServerAllocations {
     /// Projects the shares of `servers`, which must be in ascending order.
     pub(super) fn new(
-        state: ClusterState,
-        usage: &ClusterUsage,
+        state: ClusterStateRef,
+        usage: &ClusterSpaceUsage,
         servers: impl Iterator<Item = ServerId>,
-    ) -> Shares {
+    ) -> ServerAllocations {
         let footprints = usage.footprints(state.ledger);
         let totals = totals(state.ledger, &footprints);
         let share = |server: ServerId| {
-            let Totals { replicas, primaries, in_transit } =
+            let ServerReplicaTotals { replicas, primaries, in_transit } =
                 totals.get(&server).copied().unwrap_or_default();
             let arrivals =
                 usage.unmeasured_arrivals(state.now, server).map(|set| footprints.of(set));
             let incoming: Vec<_> = arrivals.chain(in_transit).collect();
-            Share {
+            ServerAllocation {
                 server,
                 replicas,
                 primaries,
@@ -75,38 +75,38 @@ impl Shares {
             }
         };
         let servers = servers.map(share).collect();
-        Shares { servers, footprints, thresholds: state.options.thresholds }
+        ServerAllocations { servers, footprints, thresholds: state.options.thresholds }
     }
 
-    pub(super) fn all(&self) -> &[Share] {
+    pub(super) fn all(&self) -> &[ServerAllocation] {
         &self.servers
     }
 
-    pub(super) fn of(&self, server: ServerId) -> Option<&Share> {
+    pub(super) fn of(&self, server: ServerId) -> Option<&ServerAllocation> {
         self.servers.get(self.servers.binary_search_by_key(&server, |it| it.server).ok()?)
     }
 
-    pub(super) fn footprints(&self) -> &Footprints {
+    pub(super) fn footprints(&self) -> &ReplicaSizeEstimates {
         &self.footprints
     }
 
     /// Whether a server stays below a level with a replica of `set`.
-    pub(super) fn fits(&self, share: &Share, set: KeySet, below: SpaceLevel) -> bool {
+    pub(super) fn fits(&self, share: &ServerAllocation, set: KeySet, below: SpaceLevel) -> bool {
         self.has_space(share, self.footprints.of(set), below)
     }
 
     /// Whether a server has space for an optional move of `set`.
-    pub(super) fn accepts(&self, share: &Share, set: KeySet) -> bool {
+    pub(super) fn accepts(&self, share: &ServerAllocation, set: KeySet) -> bool {
         !share.was_recently_full && self.fits(share, set, SpaceLevel::Soft)
     }
 
     /// Whether `accepts` holds for every key set.
-    pub(super) fn accepts_any(&self, share: &Share) -> bool {
+    pub(super) fn accepts_any(&self, share: &ServerAllocation) -> bool {
         !share.was_recently_full
             && self.has_space(share, self.footprints.largest(), SpaceLevel::Soft)
     }
 
-    fn has_space(&self, share: &Share, bytes: u64, below: SpaceLevel) -> bool {
+    fn has_space(&self, share: &ServerAllocation, bytes: u64, below: SpaceLevel) -> bool {
         share.space.is_none_or(|space| {
             let used = space.used.saturating_add(bytes);
             self.thresholds.level(used, space.capacity, below) < below
@@ -119,10 +119,10 @@ impl Shares {
         &self,
         set: KeySet,
         below: SpaceLevel,
-        is_candidate: impl Fn(&Share) -> bool,
-        is_member: impl Fn(&Share) -> bool,
+        is_candidate: impl Fn(&ServerAllocation) -> bool,
+        is_member: impl Fn(&ServerAllocation) -> bool,
     ) -> Option<ServerId> {
-        let fits = |it: &&Share| is_member(it) || self.fits(it, set, below);
+        let fits = |it: &&ServerAllocation| is_member(it) || self.fits(it, set, below);
         let candidates = self.servers.iter().filter(|it| is_candidate(it)).filter(fits);
         let best =
             candidates.min_by_key(|it| (!is_member(it), it.replicas, it.primaries, it.server));
@@ -132,7 +132,7 @@ impl Shares {
     /// Whether a server may receive a missing replica of `set`. An estimated size may be far too
     /// high, and must not prevent a repair. So a server below all thresholds receives one such
     /// replica at a time, and its measured space decides about the next.
-    pub(super) fn may_repair(&self, share: &Share, set: KeySet) -> bool {
+    pub(super) fn may_repair(&self, share: &ServerAllocation, set: KeySet) -> bool {
         let is_estimate = self.footprints.known(set).is_none();
         let is_free =
             !share.is_receiving && share.space.is_none_or(|it| it.level == SpaceLevel::Ok);
@@ -143,10 +143,11 @@ impl Shares {
     pub(super) fn last_resort(
         &self,
         set: KeySet,
-        is_candidate: impl Fn(&Share) -> bool,
+        is_candidate: impl Fn(&ServerAllocation) -> bool,
     ) -> Option<ServerId> {
-        let free =
-            |it: &&Share| it.space.map_or(u64::MAX, |it| it.capacity.saturating_sub(it.used));
+        let free = |it: &&ServerAllocation| {
+            it.space.map_or(u64::MAX, |it| it.capacity.saturating_sub(it.used))
+        };
         let allowed = self.servers.iter().filter(|it| is_candidate(it) && self.may_repair(it, set));
         allowed.max_by_key(free).map(|it| it.server)
     }
@@ -186,7 +187,7 @@ impl Shares {
     }
 
     /// The difference between the highest and the lowest `count` of a server.
-    pub(super) fn spread(&self, count: fn(&Share) -> usize) -> usize {
+    pub(super) fn spread(&self, count: fn(&ServerAllocation) -> usize) -> usize {
         let counts = || self.servers.iter().map(count);
         counts().max().unwrap_or(0) - counts().min().unwrap_or(0)
     }
@@ -204,12 +205,12 @@ impl Shares {
     }
 }
 
-fn totals(ledger: &Ledger, footprints: &Footprints) -> ByServer<Totals> {
-    let mut all = ByServer::default();
+fn totals(ledger: &Ledger, footprints: &ReplicaSizeEstimates) -> ServerMap<ServerReplicaTotals> {
+    let mut all = ServerMap::default();
     for row in ledger.sets() {
         let members = || row.configuration.iter().flat_map(|it| it.members());
         for (index, &server) in row.target.iter().enumerate() {
-            let totals = all.entry_or(server, Totals::default);
+            let totals = all.entry_or(server, ServerReplicaTotals::default);
             totals.replicas += 1;
             totals.primaries += usize::from(index == 0);
             if members().all(|it| it.server != server) {

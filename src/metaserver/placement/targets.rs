@@ -12,7 +12,7 @@ use tandem_protocol::records::SetRow;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::{KeySet, ServerId};
 
-use super::shares::{Share, Shares};
+use super::shares::{ServerAllocation, ServerAllocations};
 use super::{Placement, PlacementPass};
 use crate::context::{MetaContext, saturating_u16};
 use crate::effect::MetaEvent;
@@ -42,7 +42,8 @@ impl Placement {
             while ledger.target(set).len() < replicas {
                 let target = ledger.target(set);
                 let members = || ledger.configuration(set).into_iter().flat_map(|it| it.members());
-                let is_member = |it: &Share| members().any(|member| member.server == it.server);
+                let is_member =
+                    |it: &ServerAllocation| members().any(|member| member.server == it.server);
                 let candidates = shares.all().iter().filter(|it| !target.contains(&it.server));
                 let best = candidates
                     .filter(|it| is_member(it) || shares.may_repair(it, set))
@@ -120,7 +121,7 @@ impl Placement {
         cx: &mut MetaContext,
         set: KeySet,
         vacating: &BTreeSet<ServerId>,
-        shares: &mut Shares,
+        shares: &mut ServerAllocations,
     ) -> Vec<ServerId> {
         let Some(row) = cx.ledger.set(set) else { return Vec::new() };
         let members = row.configuration.iter().flat_map(|it| it.members());
@@ -137,9 +138,10 @@ impl Placement {
                 continue;
             }
             let others = without(&target, from);
-            let is_new = |it: &Share| !target.contains(&it.server);
-            let is_apart = |it: &Share| is_new(it) && !self.zones.conflicts(it.server, &others);
-            let is_member = |it: &Share| members.contains(&it.server);
+            let is_new = |it: &ServerAllocation| !target.contains(&it.server);
+            let is_apart =
+                |it: &ServerAllocation| is_new(it) && !self.zones.conflicts(it.server, &others);
+            let is_member = |it: &ServerAllocation| members.contains(&it.server);
             let to = shares
                 .receiver(set, SpaceLevel::High, is_apart, is_member)
                 .or_else(|| shares.receiver(set, SpaceLevel::High, is_new, is_member))

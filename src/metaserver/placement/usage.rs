@@ -12,7 +12,7 @@ use tandem_protocol::space::{DataSize, SpaceLevel, SpaceUsage};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Configuration, KeySet, LossEpoch, Member, ServerId};
 
-use crate::context::ClusterState;
+use crate::context::ClusterStateRef;
 use crate::state::Ledger;
 
 /// After this time, the space of a released replica has been freed, or never will be.
@@ -25,25 +25,25 @@ const ARRIVAL_DELAY: Span = Span::from_millis(5_000);
 const FULL_COOLDOWN: Span = Span::from_millis(600_000);
 
 #[derive(Clone, Debug, Default, Hash)]
-pub(crate) struct ClusterUsage {
+pub(crate) struct ClusterSpaceUsage {
     /// The servers whose latest incarnation has reported its space.
-    servers: BTreeMap<ServerId, ServerUsage>,
+    servers: BTreeMap<ServerId, ServerSpaceUsage>,
     sizes: BTreeMap<KeySet, ReportedSize>,
 }
 
 #[derive(Clone, Debug, Hash)]
-struct ServerUsage {
+struct ServerSpaceUsage {
     space: SpaceUsage,
     /// When the server last reported that it is nearly full.
     last_full: Option<Time>,
     /// The surplus replicas that were recently removed.
-    releases: Vec<Release>,
+    releases: Vec<PendingSpaceRelease>,
     /// The key sets that the server recently became a member of.
     arrivals: Vec<(Time, KeySet)>,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
-struct Release {
+struct PendingSpaceRelease {
     at: Time,
     set: KeySet,
     /// The server's used bytes at the time.
@@ -61,14 +61,14 @@ struct ReportedSize {
 
 /// The space that one replica of each key set needs.
 #[derive(Clone, Debug)]
-pub(super) struct Footprints {
+pub(super) struct ReplicaSizeEstimates {
     /// Indexed by key set.
     known: Vec<Option<u64>>,
     estimate: u64,
     largest: u64,
 }
 
-impl Footprints {
+impl ReplicaSizeEstimates {
     pub(super) fn known(&self, set: KeySet) -> Option<u64> {
         self.known.get(usize::from(set.0)).copied().flatten()
     }
@@ -84,7 +84,7 @@ impl Footprints {
 }
 
 /// Inputs.
-impl ClusterUsage {
+impl ClusterSpaceUsage {
     /// Forgets the reports of the previous incarnation of `server` on its space.
     pub(crate) fn on_registered(&mut self, server: ServerId) {
         self.servers.remove(&server);
@@ -94,7 +94,7 @@ impl ClusterUsage {
     pub(crate) fn on_space(&mut self, now: Time, server: ServerId, space: SpaceUsage) -> bool {
         let previous = self.space(server);
         let (releases, arrivals) = (Vec::new(), Vec::new());
-        let new = ServerUsage { space, last_full: None, releases, arrivals };
+        let new = ServerSpaceUsage { space, last_full: None, releases, arrivals };
         let usage = self.servers.entry(server).or_insert(new);
         usage.space = space;
         if space.level >= SpaceLevel::High {
@@ -117,7 +117,7 @@ impl ClusterUsage {
 
     /// `server` has become a member of `set`.
     pub(crate) fn on_replica_added(&mut self, now: Time, server: ServerId, set: KeySet) {
-        let Some(ServerUsage { arrivals, .. }) = self.servers.get_mut(&server) else { return };
+        let Some(ServerSpaceUsage { arrivals, .. }) = self.servers.get_mut(&server) else { return };
         arrivals.retain(|&(at, _)| now.since(at) < ARRIVAL_DELAY);
         arrivals.push((now, set));
     }
@@ -126,12 +126,12 @@ impl ClusterUsage {
     pub(crate) fn on_replica_released(&mut self, now: Time, server: ServerId, set: KeySet) {
         let Some(usage) = self.servers.get_mut(&server) else { return };
         usage.releases.retain(|it| now.since(it.at) < RELEASE_DELAY);
-        usage.releases.push(Release { at: now, set, used: usage.space.used });
+        usage.releases.push(PendingSpaceRelease { at: now, set, used: usage.space.used });
     }
 }
 
 /// Queries.
-impl ClusterUsage {
+impl ClusterSpaceUsage {
     pub(super) fn space(&self, server: ServerId) -> Option<SpaceUsage> {
         self.servers.get(&server).map(|it| it.space)
     }
@@ -183,7 +183,7 @@ impl ClusterUsage {
         self.sizes.keys().filter_map(|&set| Some((set, self.size_of(ledger, set)?))).collect()
     }
 
-    pub(super) fn footprints(&self, ledger: &Ledger) -> Footprints {
+    pub(super) fn footprints(&self, ledger: &Ledger) -> ReplicaSizeEstimates {
         let footprint = |row: &SetRow| self.size_of(ledger, row.set).map(DataSize::footprint);
         let mut known: Vec<_> = ledger.sets().map(footprint).collect();
         let count = known.iter().flatten().count() as u64;
@@ -197,7 +197,7 @@ impl ClusterUsage {
             known.fill(Some(estimate));
         }
         let largest = known.iter().map(|it| it.unwrap_or(estimate)).max().unwrap_or(0);
-        Footprints { known, estimate, largest }
+        ReplicaSizeEstimates { known, estimate, largest }
     }
 
     /// The used space of the servers that hold replicas, divided by the number of those replicas.
@@ -215,7 +215,12 @@ impl ClusterUsage {
     }
 
     /// Whether `set` alone is known to make `server` nearly full.
-    pub(super) fn is_too_large(&self, state: ClusterState, set: KeySet, server: ServerId) -> bool {
+    pub(super) fn is_too_large(
+        &self,
+        state: ClusterStateRef,
+        set: KeySet,
+        server: ServerId,
+    ) -> bool {
         self.size_of(state.ledger, set).zip(self.space(server)).is_some_and(|(size, space)| {
             let used = space.used.saturating_add(size.footprint());
             state.options.thresholds.level(used, space.capacity, SpaceLevel::High)

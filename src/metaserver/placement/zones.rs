@@ -10,7 +10,7 @@ use tandem_protocol::records::SetRow;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::types::{KeySet, ServerId};
 
-use super::shares::Share;
+use super::shares::ServerAllocation;
 use super::targets::without;
 use super::{Placement, PlacementPass};
 
@@ -67,8 +67,9 @@ impl Placement {
         for (set, from) in conflicts {
             let target = pass.cx.ledger.target(set);
             let others = without(target, from);
-            let is_apart =
-                |it: &Share| !target.contains(&it.server) && !zones.conflicts(it.server, &others);
+            let is_apart = |it: &ServerAllocation| {
+                !target.contains(&it.server) && !zones.conflicts(it.server, &others)
+            };
             let Some(to) = shares.receiver(set, SpaceLevel::Soft, is_apart, |_| false) else {
                 continue;
             };

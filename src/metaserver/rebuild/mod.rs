@@ -77,7 +77,7 @@ use std::collections::BTreeMap;
 
 pub use gaps::{RebuildBlocker, format_key_sets};
 pub use newcomers::RestartedServer;
-use tandem_protocol::message::{ReplicaStateReport, Seal, StateReport};
+use tandem_protocol::message::{KeySetSeal, ReplicaStateReport, WorkerStateReport};
 use tandem_protocol::placement;
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::settings::VersionedSettings;
@@ -112,7 +112,7 @@ impl RebuildSettings {
 
 /// The servers' reports in one round.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub struct Rebuild {
+pub struct RebuildRound {
     settings: RebuildSettings,
     round: u64,
     running: BTreeMap<ServerId, RunningServer>,
@@ -127,7 +127,7 @@ pub struct Rebuild {
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 struct RunningServer {
     member: Member,
-    reports: BTreeMap<WorkerId, StateReport>,
+    reports: BTreeMap<WorkerId, WorkerStateReport>,
 }
 
 /// A rebuilt state from which a metaserver can safely start.
@@ -172,12 +172,12 @@ impl RunningServer {
     }
 }
 
-impl Rebuild {
+impl RebuildRound {
     #[must_use]
-    pub fn new(settings: RebuildSettings) -> Rebuild {
+    pub fn new(settings: RebuildSettings) -> RebuildRound {
         let (running, newcomers) = (BTreeMap::new(), BTreeMap::new());
         let (seals, stored_settings) = (BTreeMap::new(), BTreeMap::new());
-        Rebuild { settings, round: 1, running, newcomers, seals, stored_settings }
+        RebuildRound { settings, round: 1, running, newcomers, seals, stored_settings }
     }
 
     /// The round number that reports must carry.
@@ -188,8 +188,8 @@ impl Rebuild {
 
     /// The next round. The reports of running servers are cleared, and those on disks are kept.
     #[must_use]
-    pub fn again(&self) -> Rebuild {
-        let mut next = Rebuild { round: self.round + 1, ..self.clone() };
+    pub fn again(&self) -> RebuildRound {
+        let mut next = RebuildRound { round: self.round + 1, ..self.clone() };
         next.running.values_mut().for_each(|it| it.reports.clear());
         next
     }
@@ -206,7 +206,7 @@ impl Rebuild {
     }
 
     /// A running replica is sealed (rule 31).
-    pub fn on_sealed(&mut self, seal: Seal) {
+    pub fn on_sealed(&mut self, seal: KeySetSeal) {
         let highest = self.seals.entry(seal.set).or_default();
         *highest = seal.loss_epoch.max(*highest);
     }
@@ -219,7 +219,7 @@ impl Rebuild {
         &mut self,
         member: Member,
         worker: WorkerId,
-        state_report: StateReport,
+        state_report: WorkerStateReport,
     ) -> Result<(), &'static str> {
         if state_report.round != self.round {
             return Ok(());
@@ -304,7 +304,7 @@ impl Rebuild {
 
     /// Whether the same servers reported the same epochs in an earlier round.
     #[must_use]
-    pub fn repeats(&self, earlier: &Rebuild) -> bool {
+    pub fn repeats(&self, earlier: &RebuildRound) -> bool {
         let same = |(current, earlier): (&RunningServer, &RunningServer)| {
             let known =
                 |it: &RunningServer| self.key_sets().map(|set| it.epoch(set)).collect::<Vec<_>>();
@@ -315,7 +315,7 @@ impl Rebuild {
             && self.running.values().zip(earlier.running.values()).all(same)
     }
 
-    fn reports(&self) -> impl Iterator<Item = &StateReport> {
+    fn reports(&self) -> impl Iterator<Item = &WorkerStateReport> {
         self.running.values().flat_map(|it| it.reports.values())
     }
 
@@ -530,7 +530,7 @@ impl Rebuild {
 }
 
 /// Checks the properties that every valid state report has.
-fn check(member: Member, worker: WorkerId, it: &StateReport) -> Result<(), &'static str> {
+fn check(member: Member, worker: WorkerId, it: &WorkerStateReport) -> Result<(), &'static str> {
     let ordered = it.sets.iter().zip(0..).all(|(entry, set)| entry.set.0 == set);
     if !ordered || it.sets.len() > usize::from(u16::MAX) {
         return Err("state report lists key sets out of order");

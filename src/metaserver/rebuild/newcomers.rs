@@ -1,6 +1,6 @@
 //! Restarted servers, and the contents of their disks.
 
-use tandem_protocol::message::{DiskIdentity, Registration, StoredSet};
+use tandem_protocol::message::{DiskIdentity, Registration, StoredKeySetReport};
 use tandem_protocol::types::{Configuration, Incarnation, KeySet, Member};
 
 use super::RebuildBlocker;
@@ -10,7 +10,7 @@ use super::RebuildBlocker;
 pub struct RestartedServer {
     pub registration: Registration,
     /// `None` if the server persists nothing, or runs an older version that does not report it.
-    pub memory: Option<(DiskIdentity, Vec<StoredSet>)>,
+    pub memory: Option<(DiskIdentity, Vec<StoredKeySetReport>)>,
 }
 
 impl RestartedServer {
@@ -42,7 +42,7 @@ impl RestartedServer {
         members.map(|it| it.incarnation).chain(self.registration.inherits)
     }
 
-    pub(super) fn stored(&self, set: KeySet) -> Option<&StoredSet> {
+    pub(super) fn stored(&self, set: KeySet) -> Option<&StoredKeySetReport> {
         let (_, sets) = self.memory.as_ref()?;
         sets.get(sets.binary_search_by_key(&set, |it| it.set).ok()?)
     }

@@ -12,12 +12,12 @@ use tandem_protocol::types::{
 };
 use tandem_protocol::view::{ServerEntry, SetEntry, SetState};
 
-use super::{JUMP, Rebuild, RebuiltState, RestartedServer};
+use super::{JUMP, RebuildRound, RebuiltState, RestartedServer};
 
 /// A key set that needs the data of a missing server, and the member that had the data.
-type GivenUp = (KeySet, Member);
+type AbandonedKeySet = (KeySet, Member);
 
-impl Rebuild {
+impl RebuildRound {
     /// Reserves loss epochs for a lost or sealed key set. An unknown server may have been asked to
     /// keep its stale replica in one of the next few, and a sealed replica has stored a higher one.
     fn offered(&self, row: &SetRow) -> Option<LossRow> {
@@ -84,7 +84,7 @@ impl Rebuild {
     }
 
     /// The key sets that the administrator gives up, because they need a missing server.
-    fn given_up(&self) -> Vec<GivenUp> {
+    fn given_up(&self) -> Vec<AbandonedKeySet> {
         let entries = self.newest().into_iter().flatten();
         let served = entries.filter(|it| it.state != SetState::Lost);
         let missing = served.filter_map(|it| {
@@ -96,7 +96,10 @@ impl Rebuild {
     }
 
     /// The servers that restarted with their data, each with its latest incarnation.
-    fn recovered(&self, given_up: &[GivenUp]) -> impl Iterator<Item = (Member, &RestartedServer)> {
+    fn recovered(
+        &self,
+        given_up: &[AbandonedKeySet],
+    ) -> impl Iterator<Item = (Member, &RestartedServer)> {
         let mut latest: BTreeMap<ServerId, Member> = BTreeMap::new();
         let served = self.newest().into_iter().flatten().filter(|it| it.state != SetState::Lost);
         for configuration in served.filter_map(|it| it.configuration) {
@@ -113,7 +116,7 @@ impl Rebuild {
     }
 
     /// The rows of the incarnations that the restarted processes are about to succeed.
-    fn stored_rows(&self, given_up: &[GivenUp]) -> impl Iterator<Item = ServerRow> {
+    fn stored_rows(&self, given_up: &[AbandonedKeySet]) -> impl Iterator<Item = ServerRow> {
         self.recovered(given_up).map(|(Member { server: id, incarnation }, it)| {
             let (workers, process) = (it.registration.workers.clone(), it.registration.process);
             let entry = ServerEntry { id, incarnation, workers };
@@ -125,7 +128,7 @@ impl Rebuild {
         })
     }
 
-    fn disk_rows(&self, given_up: &[GivenUp]) -> impl Iterator<Item = DiskRow> {
+    fn disk_rows(&self, given_up: &[AbandonedKeySet]) -> impl Iterator<Item = DiskRow> {
         self.recovered(given_up).filter_map(|(member, it)| {
             let (disk, _) = it.memory.as_ref()?;
             Some(DiskRow {
@@ -153,7 +156,7 @@ impl Rebuild {
         })
     }
 
-    fn set_rows(&self, given_up: &[GivenUp]) -> Vec<SetRow> {
+    fn set_rows(&self, given_up: &[AbandonedKeySet]) -> Vec<SetRow> {
         let latest: BTreeMap<ServerId, Member> =
             self.recovered(given_up).map(|(member, _)| (member.server, member)).collect();
         let row = |mut entry: SetEntry| {

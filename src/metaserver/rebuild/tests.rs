@@ -2,9 +2,11 @@
 //! proposed learner, report their replicas; everything that is missing is listed once.
 //! Method: handwritten reports of two to four servers, with one change per test.
 
-use tandem_protocol::message::{DiskIdentity, LogEnd, Registration, ReplicaActivity, StoredSet};
+use tandem_protocol::message::{
+    DiskIdentity, LogEnd, Registration, ReplicaActivity, StoredKeySetReport,
+};
 use tandem_protocol::records::SetRow;
-use tandem_protocol::types::{DirectoryId, DiskGeneration, LossEpoch, Op, ViewVersion};
+use tandem_protocol::types::{DiskGeneration, LossEpoch, Op, StateDirectoryId, ViewVersion};
 use tandem_protocol::view::ServerEntry;
 
 use super::*;
@@ -36,14 +38,14 @@ fn set_entry(configuration: Option<Configuration>) -> SetEntry {
 }
 
 /// The report of a server that holds a replica of the only key set, in this configuration.
-fn state_report(server: u16, known: Configuration) -> StateReport {
+fn state_report(server: u16, known: Configuration) -> WorkerStateReport {
     let replica = ReplicaStateReport {
         set: SET,
         activity: Some(ReplicaActivity::Secondary),
         is_complete: true,
         proposed: None,
     };
-    StateReport {
+    WorkerStateReport {
         round: 1,
         cluster: CLUSTER,
         version: ViewVersion(40 + u64::from(server)),
@@ -56,7 +58,7 @@ fn state_report(server: u16, known: Configuration) -> StateReport {
 }
 
 /// Servers 1 and 2 hold the key set in epoch 5; server 3 holds nothing.
-fn healthy_reports() -> BTreeMap<u16, StateReport> {
+fn healthy_reports() -> BTreeMap<u16, WorkerStateReport> {
     let known = || configuration(5, 1, &[2]);
     let mut reports: BTreeMap<_, _> = (1..=3).map(|it| (it, state_report(it, known()))).collect();
     let spare = reports.get_mut(&3).expect("it exists");
@@ -65,8 +67,8 @@ fn healthy_reports() -> BTreeMap<u16, StateReport> {
     reports
 }
 
-fn with_reports(reports: BTreeMap<u16, StateReport>) -> Rebuild {
-    let mut rebuild = Rebuild::new(RebuildSettings {
+fn with_reports(reports: BTreeMap<u16, WorkerStateReport>) -> RebuildRound {
+    let mut rebuild = RebuildRound::new(RebuildSettings {
         servers: (1..=3).map(ServerId).collect(),
         key_sets: 1,
         copies: 2,
@@ -82,7 +84,9 @@ fn with_reports(reports: BTreeMap<u16, StateReport>) -> Rebuild {
     rebuild
 }
 
-fn evaluate(reports: BTreeMap<u16, StateReport>) -> Result<RebuiltState, Vec<RebuildBlocker>> {
+fn evaluate(
+    reports: BTreeMap<u16, WorkerStateReport>,
+) -> Result<RebuiltState, Vec<RebuildBlocker>> {
     with_reports(reports).evaluate()
 }
 
@@ -111,15 +115,15 @@ fn newcomer(server: u16) -> RestartedServer {
 fn recovered(server: u16, known: Configuration) -> RestartedServer {
     let end = Some(LogEnd { set: SET, epoch: Epoch(3), op: Op(9) });
     let disk = DiskIdentity {
-        directory_id: DirectoryId([server as u8; 16]),
+        directory_id: StateDirectoryId([server as u8; 16]),
         generation: DiskGeneration(70),
     };
-    let sets = vec![StoredSet { set: SET, configuration: Some(known), end }];
+    let sets = vec![StoredKeySetReport { set: SET, configuration: Some(known), end }];
     RestartedServer { memory: Some((disk, sets)), ..newcomer(server) }
 }
 
 /// A rebuild to which only these restarted processes have reported.
-fn started(newcomers: Vec<RestartedServer>) -> Rebuild {
+fn started(newcomers: Vec<RestartedServer>) -> RebuildRound {
     let mut rebuild = with_reports(BTreeMap::new());
     for newcomer in newcomers {
         rebuild.on_restarted_server(newcomer).expect("the report is valid");
@@ -146,7 +150,7 @@ fn rebuilt_counters_are_far_above_the_reported_ones() {
 #[test]
 fn a_sealed_loss_epoch_is_reserved() {
     let mut rebuild = with_reports(healthy_reports());
-    rebuild.on_sealed(Seal { set: SET, epoch: Epoch(5), loss_epoch: LossEpoch(1_000) });
+    rebuild.on_sealed(KeySetSeal { set: SET, epoch: Epoch(5), loss_epoch: LossEpoch(1_000) });
     let reserved = rebuild
         .evaluate()
         .expect("all members answer")
@@ -486,10 +490,10 @@ fn disconnects_and_changed_reports_require_another_round() {
     let (me, old) = (member(1), state_report(1, configuration(5, 1, &[2])));
     again.on_state_report(me, WorkerId(0), old).expect("an answer of the first round");
     assert_eq!(again.silent().len(), 3);
-    let said = |reports: BTreeMap<u16, StateReport>| {
+    let said = |reports: BTreeMap<u16, WorkerStateReport>| {
         let mut again = first.again();
         for (server, state_report) in reports {
-            let state_report = StateReport { round: 2, ..state_report };
+            let state_report = WorkerStateReport { round: 2, ..state_report };
             again
                 .on_state_report(member(server), WorkerId(0), state_report)
                 .expect("the report is valid");
@@ -507,7 +511,7 @@ fn disconnects_and_changed_reports_require_another_round() {
 
 #[test]
 fn contradicting_reports_are_an_error() {
-    let breach = |change: fn(&mut StateReport)| {
+    let breach = |change: fn(&mut WorkerStateReport)| {
         let mut it = state_report(1, configuration(5, 1, &[2]));
         change(&mut it);
         let mut rebuild = with_reports(BTreeMap::new());
@@ -517,9 +521,11 @@ fn contradicting_reports_are_an_error() {
     assert!(breach(|it| it.servers.clear()).is_err());
     assert!(breach(|it| it.sets[0].set = KeySet(3)).is_err());
     assert!(breach(|it| it.version = ViewVersion(u64::MAX)).is_err());
-    let twice = |it: &mut StateReport| it.sets[0] = set_entry(Some(configuration(5, 1, &[1])));
+    let twice =
+        |it: &mut WorkerStateReport| it.sets[0] = set_entry(Some(configuration(5, 1, &[1])));
     assert!(breach(twice).is_err());
-    let high = |it: &mut StateReport| it.sets[0] = set_entry(Some(configuration(u64::MAX, 1, &[])));
+    let high =
+        |it: &mut WorkerStateReport| it.sets[0] = set_entry(Some(configuration(u64::MAX, 1, &[])));
     assert!(breach(high).is_err());
     let mut rebuild = with_reports(BTreeMap::new());
     let it = state_report(1, configuration(5, 1, &[2]));

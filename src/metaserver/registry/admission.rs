@@ -20,15 +20,16 @@
 use std::collections::BTreeSet;
 
 use tandem_protocol::message::{
-    DiskIdentity, LogEnd, Registration, RegistrationDelay, RegistrationRefusal, StoredSet, ToServer,
+    DiskIdentity, LogEnd, Registration, RegistrationDelayReason, RegistrationRefusal,
+    StoredKeySetReport, ToServer,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{DiskRow, ServerRow};
-use tandem_protocol::types::{DirectoryId, DiskGeneration, Incarnation, LinkId, Member};
+use tandem_protocol::types::{DiskGeneration, Incarnation, LinkId, Member, StateDirectoryId};
 
 use super::Registry;
 use super::registration::refuse;
-use crate::context::ClusterState;
+use crate::context::ClusterStateRef;
 use crate::effect::MetaEvent;
 use crate::state::{Ledger, Outbox};
 
@@ -38,16 +39,16 @@ pub(crate) struct PendingRegistration {
     pub(crate) registration: Registration,
     pub(crate) disk: DiskIdentity,
     /// The key sets on the disk. Older versions report them without configurations.
-    pub(crate) sets: Vec<StoredSet>,
+    pub(crate) sets: Vec<StoredKeySetReport>,
     /// The last reason to wait that was sent to the process.
-    reported_delay: Option<RegistrationDelay>,
+    reported_delay: Option<RegistrationDelayReason>,
 }
 
 impl PendingRegistration {
     pub(crate) fn new(
         registration: Registration,
         disk: DiskIdentity,
-        sets: Vec<StoredSet>,
+        sets: Vec<StoredKeySetReport>,
     ) -> PendingRegistration {
         PendingRegistration { registration, disk, sets, reported_delay: None }
     }
@@ -58,7 +59,8 @@ impl PendingRegistration {
         disk: DiskIdentity,
         logs: Vec<LogEnd>,
     ) -> PendingRegistration {
-        let stored = |end: LogEnd| StoredSet { set: end.set, configuration: None, end: Some(end) };
+        let stored =
+            |end: LogEnd| StoredKeySetReport { set: end.set, configuration: None, end: Some(end) };
         PendingRegistration::new(registration, disk, logs.into_iter().map(stored).collect())
     }
 
@@ -70,11 +72,11 @@ impl PendingRegistration {
 
 /// The decision on a pending registration.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Admission {
+pub(crate) enum RegistrationDecision {
     /// The process has the data of the server's latest incarnation.
     WithData,
     Empty,
-    Delayed(RegistrationDelay),
+    Delayed(RegistrationDelayReason),
 }
 
 impl Registry {
@@ -102,9 +104,9 @@ impl Registry {
     /// power failure does not matter. `may_still_serve` is asked about unproven deaths.
     pub(crate) fn decide_admissions(
         &self,
-        state: ClusterState,
+        state: ClusterStateRef,
         may_still_serve: impl Fn(Member) -> bool,
-    ) -> Vec<(LinkId, Admission)> {
+    ) -> Vec<(LinkId, RegistrationDecision)> {
         // A surviving server may know that this metaserver's state is outdated (rule 17).
         let mut survivors = self.possible_survivors(state.ledger);
         if state.in_grace_period() && survivors.any(|it| !state.is_responsive(it)) {
@@ -115,14 +117,14 @@ impl Registry {
             .map(|(link, it)| (link, it.registration.server, decide(state, it, &may_still_serve)))
             .collect();
         decisions.sort_by_key(|(.., admission)| match admission {
-            Admission::WithData => 0,
-            Admission::Empty => 1,
-            Admission::Delayed(_) => 2,
+            RegistrationDecision::WithData => 0,
+            RegistrationDecision::Empty => 1,
+            RegistrationDecision::Delayed(_) => 2,
         });
         let mut admitted = BTreeSet::new();
         decisions.retain(|&(_, server, admission)| match admission {
-            Admission::WithData | Admission::Empty => admitted.insert(server),
-            Admission::Delayed(_) => !admitted.contains(&server),
+            RegistrationDecision::WithData | RegistrationDecision::Empty => admitted.insert(server),
+            RegistrationDecision::Delayed(_) => !admitted.contains(&server),
         });
         decisions.into_iter().map(|(link, _, admission)| (link, admission)).collect()
     }
@@ -140,7 +142,12 @@ impl Registry {
     }
 
     /// Sends the reason for a delay, unless the process already has it.
-    pub(crate) fn delay(&mut self, outbox: &mut Outbox, link: LinkId, delay: RegistrationDelay) {
+    pub(crate) fn delay(
+        &mut self,
+        outbox: &mut Outbox,
+        link: LinkId,
+        delay: RegistrationDelayReason,
+    ) {
         let Some(pending) = self.pending.get_mut(&link) else { return };
         if pending.reported_delay.replace(delay) != Some(delay) {
             outbox.log(MetaEvent::Delayed { server: pending.registration.server, delay });
@@ -161,31 +168,31 @@ impl Registry {
 }
 
 fn decide(
-    state: ClusterState,
+    state: ClusterStateRef,
     pending: &PendingRegistration,
     may_still_serve: impl Fn(Member) -> bool,
-) -> Admission {
+) -> RegistrationDecision {
     let Registration { server, inherits, .. } = pending.registration;
-    let Some(latest) = state.ledger.server(server) else { return Admission::Empty };
+    let Some(latest) = state.ledger.server(server) else { return RegistrationDecision::Empty };
     let member = latest.entry.member();
     let known_disk = state.ledger.disk(server);
     let is_same_location =
         known_disk.is_some_and(|known| known.directory_id == pending.disk.directory_id);
     let is_proven_dead = latest.dead || is_same_location || planted(Mutant::NumberProvesDeath);
     if !is_proven_dead && may_still_serve(member) {
-        return Admission::Delayed(RegistrationDelay::Alive { member });
+        return RegistrationDecision::Delayed(RegistrationDelayReason::Alive { member });
     }
     let is_rolled_back = known_disk.is_some_and(|known| pending.disk.generation < known.generation);
     if has_latest_data(latest, inherits) && (!is_rolled_back || planted(Mutant::OldDiskCounts)) {
-        return Admission::WithData;
+        return RegistrationDecision::WithData;
     }
     // The server's own directory is empty, so its data cannot return.
     let is_wiped = is_same_location && inherits.is_none();
     let may_return = state.options.durable && !latest.fenced && !is_wiped;
     if may_return && state.ledger.is_member_of_any(member) {
-        return Admission::Delayed(RegistrationDelay::Needed { member });
+        return RegistrationDecision::Delayed(RegistrationDelayReason::Needed { member });
     }
-    Admission::Empty
+    RegistrationDecision::Empty
 }
 
 /// Whether a process with the data of `inherits` has every write that the latest incarnation
@@ -208,9 +215,11 @@ pub(crate) fn check_disk_generation(
     let server = member.server;
     match ledger.disk(server) {
         // After a rebuild, the location of a running server's disk is unknown.
-        None => {
-            ledger.put_disk(DiskRow { server, directory_id: DirectoryId::default(), generation })
-        }
+        None => ledger.put_disk(DiskRow {
+            server,
+            directory_id: StateDirectoryId::default(),
+            generation,
+        }),
         Some(known) if generation < known.generation => {
             refuse(outbox, link, server, RegistrationRefusal::Superseded);
             outbox.log(MetaEvent::RolledBack { member });

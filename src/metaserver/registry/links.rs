@@ -12,7 +12,7 @@ use tandem_protocol::types::{KeySet, LinkId, Member, ServerId, WorkerId};
 use super::Registry;
 use super::registration::refuse;
 use crate::effect::MetaEffect;
-use crate::state::{Greeting, Ledger, Outbox};
+use crate::state::{InitialViewMessage, Ledger, Outbox};
 
 /// The worker at the other end of a control link.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
@@ -42,7 +42,7 @@ impl Registry {
         }
         if ledger.is_live(member) {
             self.route(outbox, link, peer);
-            outbox.view_delta().new_links.insert(link, Greeting::Update);
+            outbox.view_delta().new_links.insert(link, InitialViewMessage::Update);
             return true;
         }
         let refusal = if !ledger.cluster().initialized && ledger.server(member.server).is_none() {

@@ -23,10 +23,10 @@ use std::collections::BTreeMap;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{LinkId, ServerId, WorkerId};
 
-use crate::state::{ByServer, Ledger};
+use crate::state::{Ledger, ServerMap};
 
 pub(crate) use admission::{
-    Admission, PendingRegistration, check_disk_generation, has_latest_data,
+    PendingRegistration, RegistrationDecision, check_disk_generation, has_latest_data,
 };
 pub(crate) use links::ControlLink;
 pub(crate) use registration::{mark_dead, on_leaving, refuse};
@@ -40,7 +40,7 @@ pub(crate) struct Registry {
     /// Every open control link, registered or not.
     links: BTreeMap<LinkId, ControlLink>,
     /// The link to each worker of each server's live incarnation.
-    worker_links: ByServer<BTreeMap<WorkerId, LinkId>>,
+    worker_links: ServerMap<BTreeMap<WorkerId, LinkId>>,
     /// The registrations that have not been answered yet.
     pending: BTreeMap<LinkId, PendingRegistration>,
     /// When this process first knew of a registered server.
@@ -54,7 +54,7 @@ impl Registry {
             configured: Vec::new(),
             listed: Vec::new(),
             links: BTreeMap::new(),
-            worker_links: ByServer::default(),
+            worker_links: ServerMap::default(),
             pending: BTreeMap::new(),
             first_registration: ledger.servers().next().map(|_| now),
         }

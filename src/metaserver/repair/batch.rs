@@ -6,8 +6,8 @@ use tandem_protocol::message::ToServer;
 use tandem_protocol::types::{Epoch, KeySet, LinkId, Member, RecoveryId};
 use tandem_protocol::view::ViewUpdate;
 
-use crate::context::ClusterState;
-use crate::retry::QueryId;
+use crate::context::ClusterStateRef;
+use crate::retry::QueryAttemptId;
 use crate::state::{Ledger, Outbox};
 
 /// The maximum number of key sets in one message, which keeps every frame small.
@@ -40,8 +40,8 @@ impl MessageBatch {
     }
 
     /// The ID of this batch's queries on `link`.
-    pub(super) fn query_id(&self, link: LinkId) -> QueryId {
-        QueryId { link, nonce: self.nonce }
+    pub(super) fn query_id(&self, link: LinkId) -> QueryAttemptId {
+        QueryAttemptId { link, nonce: self.nonce }
     }
 
     pub(super) fn add(&mut self, header: BatchHeader, set: KeySet, epoch: Epoch) {
@@ -51,7 +51,7 @@ impl MessageBatch {
     /// Adds a message to the current primary of `set`, if it is connected.
     pub(super) fn add_for_primary(
         &mut self,
-        state: ClusterState,
+        state: ClusterStateRef,
         set: KeySet,
         header: impl FnOnce(LinkId) -> BatchHeader,
     ) {

@@ -12,7 +12,7 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{ExitKind, PlannedCause, Recovery, RecoveryStep};
 use tandem_protocol::types::{KeySet, Member, RecoveryId};
 
-use crate::context::{ClusterState, MetaContext};
+use crate::context::{ClusterStateRef, MetaContext};
 use crate::effect::MetaEvent;
 use crate::state::Ledger;
 
@@ -34,7 +34,7 @@ pub(super) fn classify(cx: &mut MetaContext, recovery: RecoveryId, member: Membe
 }
 
 /// Why `set` gets a new replica although none was lost.
-fn cause_of_move(state: ClusterState, set: KeySet) -> PlannedCause {
+fn cause_of_move(state: ClusterStateRef, set: KeySet) -> PlannedCause {
     let members = state.ledger.configuration(set).into_iter().flat_map(|it| it.members());
     let servers: Vec<_> = members.map(|it| it.server).collect();
     if servers.iter().all(|&it| state.ledger.is_leaving(it)) {
@@ -127,7 +127,9 @@ pub(crate) fn failures(ledger: &Ledger) -> impl Iterator<Item = &Recovery> {
     ledger.recoveries().filter(|it| ledger.planned_cause(it.id).is_none())
 }
 
-pub(crate) fn causes_report(ClusterState { ledger, registry, .. }: ClusterState) -> CausesReport {
+pub(crate) fn causes_report(
+    ClusterStateRef { ledger, registry, .. }: ClusterStateRef,
+) -> CausesReport {
     // A move consists of many recoveries, each with a few key sets.
     let mut merged: BTreeMap<(Member, PlannedCause), (RecoveryId, PlannedWork)> = BTreeMap::new();
     for it in ledger.recoveries() {

@@ -4,26 +4,28 @@
 //! link closes. A refusal is final for its ID, and durable before it is sent. In any other epoch
 //! the request fails the epoch check, so stored refusals are dropped with their epoch.
 
-use tandem_protocol::message::{ChangeId, ChangeKind, ChangeRefusal, ToServer};
+use tandem_protocol::message::{
+    ReconfigurationId, ReconfigurationKind, ReconfigurationRefusal, ToServer,
+};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{Epoch, KeySet, LinkId, Member};
 
 use super::Repair;
-use crate::context::{ClusterState, MetaContext};
+use crate::context::{ClusterStateRef, MetaContext};
 use crate::effect::MetaEvent;
 use crate::state::Ledger;
 
 /// A request to change the configuration of `set`, if `epoch` is still current.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ChangeRequest {
-    pub(crate) id: ChangeId,
+pub(crate) struct ConfigChangeRequest {
+    pub(crate) id: ReconfigurationId,
     pub(crate) set: KeySet,
     pub(crate) epoch: Epoch,
-    pub(crate) kind: ChangeKind,
+    pub(crate) kind: ReconfigurationKind,
 }
 
 /// The members after a granted request.
-struct Members {
+struct MembersAfterChange {
     primary: Member,
     secondaries: Vec<Member>,
 }
@@ -34,9 +36,9 @@ impl Repair {
         &mut self,
         cx: &mut MetaContext,
         link: LinkId,
-        request: ChangeRequest,
+        request: ConfigChangeRequest,
     ) -> bool {
-        let ChangeRequest { id, set, kind, .. } = request;
+        let ConfigChangeRequest { id, set, kind, .. } = request;
         if cx.registry.sender(cx.ledger, link) != Some(id.member)
             || set.0 >= cx.ledger.cluster().sets
         {
@@ -47,13 +49,14 @@ impl Repair {
         let outcome = self.validate(cx.state(), request);
         let outcome = outcome.map(|it| self.install(cx, set, it.primary, it.secondaries));
         match (&outcome, kind) {
-            (Ok(new), ChangeKind::Add { learner, .. }) => {
+            (Ok(new), ReconfigurationKind::Add { learner, .. }) => {
                 cx.outbox.log(MetaEvent::Added { set, epoch: new.epoch, member: learner });
             }
-            (Ok(new), ChangeKind::HandOver { to }) => {
+            (Ok(new), ReconfigurationKind::HandOver { to }) => {
                 cx.outbox.log(MetaEvent::HandedOver { set, epoch: new.epoch, to });
             }
-            (Ok(_), ChangeKind::Reaffirm) | (Err(ChangeRefusal::WrongEpoch), _) => {}
+            (Ok(_), ReconfigurationKind::Reaffirm)
+            | (Err(ReconfigurationRefusal::WrongEpoch), _) => {}
             (Err(_), _) => record_refusal(cx.ledger, set, id),
         }
         let is_granted = outcome.is_ok();
@@ -63,53 +66,53 @@ impl Repair {
 
     fn validate(
         &self,
-        state: ClusterState,
-        request: ChangeRequest,
-    ) -> Result<Members, ChangeRefusal> {
-        let (ChangeRequest { id, set, epoch, kind }, ledger) = (request, state.ledger);
+        state: ClusterStateRef,
+        request: ConfigChangeRequest,
+    ) -> Result<MembersAfterChange, ReconfigurationRefusal> {
+        let (ConfigChangeRequest { id, set, epoch, kind }, ledger) = (request, state.ledger);
         let configuration = ledger.configuration(set).filter(|it| it.epoch == epoch);
-        let configuration = configuration.ok_or(ChangeRefusal::WrongEpoch)?;
+        let configuration = configuration.ok_or(ReconfigurationRefusal::WrongEpoch)?;
         let mut refused = ledger.set(set).into_iter().flat_map(|row| &row.refused);
         let was_refused =
             refused.any(|&(member, number)| member == id.member && number >= id.number);
         if was_refused && !planted(Mutant::RefusalForgotten) {
-            return Err(ChangeRefusal::RefusedBefore);
+            return Err(ReconfigurationRefusal::RefusedBefore);
         }
         if configuration.primary != id.member {
-            return Err(ChangeRefusal::WrongRole);
+            return Err(ReconfigurationRefusal::WrongRole);
         }
         let (mut primary, mut secondaries) = (id.member, configuration.secondaries.clone());
         match kind {
-            ChangeKind::Add { learner, recovery } => {
+            ReconfigurationKind::Add { learner, recovery } => {
                 if !ledger.is_live(learner) && !planted(Mutant::DeadLearnerAdded) {
-                    return Err(ChangeRefusal::Superseded);
+                    return Err(ReconfigurationRefusal::Superseded);
                 }
                 let is_member = configuration.members().any(|it| it.server == learner.server);
                 if is_member || ledger.is_leaving(learner.server) {
-                    return Err(ChangeRefusal::NotAllowed);
+                    return Err(ReconfigurationRefusal::NotAllowed);
                 }
                 let is_wanted = self.wants_learner(ledger, set, learner, recovery);
                 if !is_wanted && !planted(Mutant::StaleRecoveryCounts) {
-                    return Err(ChangeRefusal::StaleRecovery);
+                    return Err(ReconfigurationRefusal::StaleRecovery);
                 }
                 secondaries.push(learner);
             }
-            ChangeKind::HandOver { to } => {
+            ReconfigurationKind::HandOver { to } => {
                 if ledger.is_dead(to) {
-                    return Err(ChangeRefusal::Superseded);
+                    return Err(ReconfigurationRefusal::Superseded);
                 }
                 let successor = secondaries.iter_mut().find(|it| **it == to);
                 let successor = successor.filter(|_| !state.is_suspected(to));
-                std::mem::swap(&mut primary, successor.ok_or(ChangeRefusal::NotAllowed)?);
+                std::mem::swap(&mut primary, successor.ok_or(ReconfigurationRefusal::NotAllowed)?);
             }
-            ChangeKind::Reaffirm => {}
+            ReconfigurationKind::Reaffirm => {}
         }
-        Ok(Members { primary, secondaries })
+        Ok(MembersAfterChange { primary, secondaries })
     }
 }
 
 /// Makes a refusal final. Only members can be granted a change, so only their refusals are stored.
-fn record_refusal(ledger: &mut Ledger, set: KeySet, id: ChangeId) {
+fn record_refusal(ledger: &mut Ledger, set: KeySet, id: ReconfigurationId) {
     if !ledger.is_member(set, id.member) {
         return;
     }

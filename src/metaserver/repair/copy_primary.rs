@@ -6,16 +6,16 @@
 use tandem_protocol::records::Recovery;
 
 use super::batch::MessageBatch;
-use super::learners::CopyQueue;
+use super::learners::ReplicaCopyQueue;
 use super::{Repair, recovery};
-use crate::context::ClusterState;
+use crate::context::ClusterStateRef;
 
 impl Repair {
     /// Starts the queued copies of key sets that lost their primary.
     pub(super) fn copy_primary(
         &mut self,
-        state: ClusterState,
-        queue: &mut CopyQueue,
+        state: ClusterStateRef,
+        queue: &mut ReplicaCopyQueue,
         batch: &mut MessageBatch,
     ) {
         let lost_primary = |set| {
@@ -29,6 +29,6 @@ impl Repair {
 }
 
 /// Whether every key set that the failed member led has all of its replicas again.
-pub(super) fn is_complete(repair: &Repair, state: ClusterState, recovery: &Recovery) -> bool {
+pub(super) fn is_complete(repair: &Repair, state: ClusterStateRef, recovery: &Recovery) -> bool {
     recovery.primary_of.iter().all(|&set| repair.is_copied(state, set))
 }

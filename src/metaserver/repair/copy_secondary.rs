@@ -7,17 +7,17 @@ use tandem_protocol::records::Recovery;
 use tandem_protocol::types::{KeySet, Member};
 
 use super::batch::MessageBatch;
-use super::learners::CopyQueue;
-use super::recovery::Role;
+use super::learners::ReplicaCopyQueue;
+use super::recovery::FailedMemberRole;
 use super::{Repair, recovery};
-use crate::context::{ClusterState, MetaContext};
+use crate::context::{ClusterStateRef, MetaContext};
 
 impl Repair {
     /// Starts the remaining queued copies.
     pub(super) fn copy_secondary(
         &mut self,
         cx: &mut MetaContext,
-        queue: &mut CopyQueue,
+        queue: &mut ReplicaCopyQueue,
         batch: &mut MessageBatch,
     ) {
         for (set, learner) in queue.take(cx.options.copies_max, |_| true) {
@@ -31,11 +31,11 @@ impl Repair {
 /// target or a substitute, this records planned work.
 pub(super) fn ensure_recovery(cx: &mut MetaContext, set: KeySet, learner: Member) {
     if recovery::invalidated_in(cx.ledger, set).next().is_none() {
-        recovery::record(cx, Member::placeholder(learner.server), set, Role::Secondary);
+        recovery::record(cx, Member::placeholder(learner.server), set, FailedMemberRole::Secondary);
     }
 }
 
 /// Whether every key set in which the failed member was a secondary has all of its replicas again.
-pub(super) fn is_complete(repair: &Repair, state: ClusterState, recovery: &Recovery) -> bool {
+pub(super) fn is_complete(repair: &Repair, state: ClusterStateRef, recovery: &Recovery) -> bool {
     recovery.secondary_of.iter().all(|&set| repair.is_copied(state, set))
 }

@@ -17,22 +17,22 @@ use tandem_protocol::types::{KeySet, Member, RecoveryId, ServerId};
 
 use super::batch::{BatchHeader, MessageBatch};
 use super::{Repair, copy_secondary, recovery};
-use crate::context::{ClusterState, MetaContext};
+use crate::context::{ClusterStateRef, MetaContext};
 use crate::placement::Placement;
 use crate::retry::RetriedCommand;
-use crate::scheduler::Agenda;
+use crate::scheduler::ReconcileQueue;
 use crate::state::Ledger;
 
 /// The copies that wait to start in the current pass.
 #[derive(Debug, Default)]
-pub(super) struct CopyQueue {
+pub(super) struct ReplicaCopyQueue {
     /// Each key set with its learner, in ascending order.
     waiting: Vec<(KeySet, Member)>,
     /// The number of copies in progress to each learner.
     active: BTreeMap<Member, usize>,
 }
 
-impl CopyQueue {
+impl ReplicaCopyQueue {
     /// Dequeues the `selected` key sets, and returns those whose learner has a free slot.
     pub(super) fn take(
         &mut self,
@@ -55,11 +55,11 @@ impl Repair {
     pub(super) fn review_learners(
         &mut self,
         cx: &mut MetaContext,
-        agenda: &Agenda,
+        agenda: &ReconcileQueue,
         placement: &Placement,
         batch: &mut MessageBatch,
-    ) -> CopyQueue {
-        let mut queue = CopyQueue::default();
+    ) -> ReplicaCopyQueue {
+        let mut queue = ReplicaCopyQueue::default();
         let (now, timing) = (cx.now, &cx.options.timing);
         for set in agenda.sets() {
             let learner = self.choose_learner(cx.state(), placement, set);
@@ -84,7 +84,7 @@ impl Repair {
     /// Commands the primary of `set` to copy it to `learner`.
     pub(super) fn start_copy(
         &mut self,
-        state: ClusterState,
+        state: ClusterStateRef,
         set: KeySet,
         learner: Member,
         batch: &mut MessageBatch,
@@ -97,7 +97,7 @@ impl Repair {
     /// The learner that `set` should have now.
     fn choose_learner(
         &self,
-        state: ClusterState,
+        state: ClusterStateRef,
         placement: &Placement,
         set: KeySet,
     ) -> Option<Member> {
@@ -122,7 +122,7 @@ impl Repair {
     /// copy, because its primary decides about that.
     fn cancel_obsolete_copy(
         &mut self,
-        state: ClusterState,
+        state: ClusterStateRef,
         set: KeySet,
         wanted: Option<Member>,
         batch: &mut MessageBatch,
@@ -155,20 +155,20 @@ impl Repair {
 
     /// Whether `set` needs no further copy: it is lost, or it has all target replicas and no
     /// substitute is pending.
-    pub(super) fn is_copied(&self, state: ClusterState, set: KeySet) -> bool {
+    pub(super) fn is_copied(&self, state: ClusterStateRef, set: KeySet) -> bool {
         state.ledger.configuration(set).is_none()
             || (state.is_fully_replicated(set) && self.epoch(set).copy.is_none())
     }
 }
 
 /// Whether `member` reports that it is a learner of `set`.
-pub(super) fn is_learning(state: ClusterState, member: Member, set: KeySet) -> bool {
+pub(super) fn is_learning(state: ClusterStateRef, member: Member, set: KeySet) -> bool {
     state
         .report(member, set)
         .is_some_and(|it| matches!(it.activity, ReplicaActivity::Learner { .. }))
 }
 
-fn send_copy(state: ClusterState, set: KeySet, learner: Member, batch: &mut MessageBatch) {
+fn send_copy(state: ClusterStateRef, set: KeySet, learner: Member, batch: &mut MessageBatch) {
     if let Some(recovery) = recovery::invalidated_in(state.ledger, set).next().map(|it| it.id) {
         batch.add_for_primary(state, set, |link| BatchHeader::Copy { link, recovery, learner });
     }

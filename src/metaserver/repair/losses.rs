@@ -13,17 +13,18 @@
 //! a server that was chosen in an aborted attempt remembers it.
 
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ReplicaActivity, SetLoss, SetReport, StaleReplica, ToServer,
+    ClusterAnswer, ClusterRefusal, ReplicaActivity, ReplicaHeartbeat, SetLoss, StaleReplica,
+    ToServer,
 };
 use tandem_protocol::records::{LossReservation, LossRow, LostOps, SetRow};
 use tandem_protocol::types::{KeySet, LossEpoch, Member, Op, ServerId};
 use tandem_protocol::view::SetState;
 
 use super::Repair;
-use super::set_state::{EpochState, SetRepair};
-use crate::context::{ClusterState, MetaContext};
+use super::set_state::{EpochRepairState, KeySetRepairState};
+use crate::context::{ClusterStateRef, MetaContext};
 use crate::effect::MetaEvent;
-use crate::retry::Throttle;
+use crate::retry::ResendThrottle;
 use crate::state::Ledger;
 
 impl Repair {
@@ -34,7 +35,7 @@ impl Repair {
             row.state = SetState::Lost;
             row.ex_member = None;
         }
-        *self.epoch_mut(set) = EpochState::default();
+        *self.epoch_mut(set) = EpochRepairState::default();
         cx.outbox.view_delta().sets.insert(set);
         cx.outbox.log(MetaEvent::Lost { set });
     }
@@ -47,14 +48,14 @@ impl Repair {
         &mut self,
         cx: &mut MetaContext,
         member: Member,
-        report: SetReport,
+        report: ReplicaHeartbeat,
     ) {
         let set = report.set;
         let Some(configuration) = cx.ledger.configuration(set) else { return };
         if configuration.epoch != report.epoch || !configuration.contains(member) {
             return;
         }
-        let SetRepair { epoch, committed, .. } = self.set_mut(set);
+        let KeySetRepairState { epoch, committed, .. } = self.set_mut(set);
         *committed = report.committed.max(*committed);
         if configuration.primary != member {
             return;
@@ -80,7 +81,7 @@ impl Repair {
     /// The stale replica of a lost key set on `server`, if the server is available.
     fn stale_replica(
         &self,
-        state: ClusterState,
+        state: ClusterStateRef,
         set: KeySet,
         server: ServerId,
     ) -> Option<(Member, StaleReplica)> {
@@ -89,7 +90,7 @@ impl Repair {
     }
 
     /// The key sets that are lost, or whose lost writes no administrator has acknowledged.
-    pub(crate) fn losses(&self, state: ClusterState) -> Vec<SetLoss> {
+    pub(crate) fn losses(&self, state: ClusterStateRef) -> Vec<SetLoss> {
         let loss = |row: &SetRow| {
             let (set, lost) = (row.set, row.state == SetState::Lost);
             let LossRow { committed, lost_ops: gone, .. } = state.ledger.loss(set);
@@ -150,7 +151,7 @@ impl Repair {
             let loss_epoch = next_loss_epoch(cx.ledger, set);
             let offered = Some(LossReservation { server: Some(from), loss_epoch });
             cx.ledger.put_loss(LossRow { offered, ..loss });
-            *take_back = Some((member, Throttle::default()));
+            *take_back = Some((member, ResendThrottle::default()));
         }
         ClusterAnswer::TakingBack { done: false }
     }
@@ -228,7 +229,7 @@ fn next_loss_epoch(ledger: &Ledger, set: KeySet) -> LossEpoch {
 
 /// The members of a key set that reopens empty: its available target servers, or else any available
 /// servers.
-fn initial_members(state: ClusterState, set: KeySet) -> Vec<Member> {
+fn initial_members(state: ClusterStateRef, set: KeySet) -> Vec<Member> {
     let in_target: Vec<_> =
         state.ledger.target(set).iter().filter_map(|&it| state.available(it)).collect();
     if !in_target.is_empty() {

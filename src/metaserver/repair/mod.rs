@@ -44,24 +44,24 @@ mod surplus;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::message::{ReplicaActivity, SetReport, StaleReplica};
+use tandem_protocol::message::{ReplicaActivity, ReplicaHeartbeat, StaleReplica};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Configuration, KeySet, LossEpoch, Member, RecoveryId, ServerId};
 use tandem_protocol::view::{Resignation, SetState};
 
 use crate::MetaOptions;
-use crate::context::{ClusterState, MetaContext};
+use crate::context::{ClusterStateRef, MetaContext};
 use crate::effect::MetaEvent;
 use crate::placement::Placement;
-use crate::scheduler::Agenda;
+use crate::scheduler::ReconcileQueue;
 use crate::state::Ledger;
 use batch::MessageBatch;
 use lost_writes::LostWriteLog;
-use set_state::{EpochState, SetRepair};
-use surplus::SurplusNotices;
+use set_state::{EpochRepairState, KeySetRepairState};
+use surplus::SurplusReplicaNotices;
 
 pub(crate) use causes::{causes_report, expire_outcomes, failures, record_failure, record_stop};
-pub(crate) use changes::ChangeRequest;
+pub(crate) use changes::ConfigChangeRequest;
 pub(crate) use losses::accept_loss;
 #[cfg(test)]
 pub(crate) use resume::HANDOVERS_MAX;
@@ -69,7 +69,7 @@ pub(crate) use resume::HANDOVERS_MAX;
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Repair {
     /// Indexed by key set.
-    sets: Vec<SetRepair>,
+    sets: Vec<KeySetRepairState>,
     /// Identifies the queries of the latest pass.
     nonce: u64,
     /// When this process first saw each open recovery.
@@ -78,7 +78,7 @@ pub(crate) struct Repair {
     dead_at_startup: BTreeSet<Member>,
     /// The stale replicas of lost key sets that servers have reported.
     stale_replicas: BTreeMap<(ServerId, KeySet), StaleReplica>,
-    surplus_notices: SurplusNotices,
+    surplus_notices: SurplusReplicaNotices,
     lost_writes: LostWriteLog,
 }
 
@@ -86,12 +86,12 @@ impl Repair {
     pub(crate) fn new(options: &MetaOptions, ledger: &Ledger) -> Repair {
         let dead = ledger.servers().filter(|row| options.durable && row.dead);
         Repair {
-            sets: ledger.key_sets().map(|_| SetRepair::default()).collect(),
+            sets: ledger.key_sets().map(|_| KeySetRepairState::default()).collect(),
             nonce: 0,
             recovery_started: BTreeMap::new(),
             dead_at_startup: dead.map(|row| row.entry.member()).collect(),
             stale_replicas: BTreeMap::new(),
-            surplus_notices: SurplusNotices::default(),
+            surplus_notices: SurplusReplicaNotices::default(),
             lost_writes: LostWriteLog::default(),
         }
     }
@@ -105,7 +105,7 @@ impl Repair {
     pub(crate) fn run_pass(
         &mut self,
         cx: &mut MetaContext,
-        agenda: &Agenda,
+        agenda: &ReconcileQueue,
         placement: &Placement,
     ) {
         self.nonce += 1;
@@ -131,9 +131,9 @@ impl Repair {
     pub(crate) fn on_reports(
         &mut self,
         cx: &mut MetaContext,
-        agenda: &mut Agenda,
+        agenda: &mut ReconcileQueue,
         member: Member,
-        reports: &[SetReport],
+        reports: &[ReplicaHeartbeat],
     ) -> bool {
         for &report in reports {
             if report.activity == ReplicaActivity::Open {
@@ -143,7 +143,7 @@ impl Repair {
             self.track_commit_point(cx, member, report);
         }
         let mut has_resigned = false;
-        for &SetReport { set, epoch, activity, .. } in reports {
+        for &ReplicaHeartbeat { set, epoch, activity, .. } in reports {
             if activity == ReplicaActivity::Resigned {
                 has_resigned |= self.on_resigned(cx, agenda, Resignation { set, epoch, member });
             }
@@ -203,19 +203,19 @@ impl Repair {
         cx.outbox.log(MetaEvent::Raised { set, loss_epoch });
     }
 
-    fn set(&self, set: KeySet) -> &SetRepair {
+    fn set(&self, set: KeySet) -> &KeySetRepairState {
         &self.sets[usize::from(set.0)]
     }
 
-    fn set_mut(&mut self, set: KeySet) -> &mut SetRepair {
+    fn set_mut(&mut self, set: KeySet) -> &mut KeySetRepairState {
         &mut self.sets[usize::from(set.0)]
     }
 
-    fn epoch(&self, set: KeySet) -> &EpochState {
+    fn epoch(&self, set: KeySet) -> &EpochRepairState {
         &self.set(set).epoch
     }
 
-    fn epoch_mut(&mut self, set: KeySet) -> &mut EpochState {
+    fn epoch_mut(&mut self, set: KeySet) -> &mut EpochRepairState {
         &mut self.set_mut(set).epoch
     }
 }
@@ -223,7 +223,7 @@ impl Repair {
 /// Queries for placement and the scheduler.
 impl Repair {
     /// Whether `set` serves requests, has all of its replicas, and is not being copied.
-    pub(crate) fn is_healthy(&self, state: ClusterState, set: KeySet) -> bool {
+    pub(crate) fn is_healthy(&self, state: ClusterStateRef, set: KeySet) -> bool {
         state.ledger.set(set).is_some_and(|row| row.state == SetState::Available)
             && state.is_open(set)
             && state.is_fully_replicated(set)
@@ -232,7 +232,7 @@ impl Repair {
     }
 
     /// Whether `set` is healthy, and its configuration matches its target exactly.
-    pub(crate) fn is_settled(&self, state: ClusterState, set: KeySet) -> bool {
+    pub(crate) fn is_settled(&self, state: ClusterStateRef, set: KeySet) -> bool {
         let Some(configuration) = state.ledger.configuration(set) else { return false };
         let target = state.ledger.target(set);
         self.is_healthy(state, set)
@@ -241,7 +241,7 @@ impl Repair {
     }
 
     /// Whether the next pass has to examine `set` again.
-    pub(crate) fn has_work(&self, state: ClusterState, set: KeySet) -> bool {
+    pub(crate) fn has_work(&self, state: ClusterStateRef, set: KeySet) -> bool {
         let mut members = state.ledger.configuration(set).into_iter().flat_map(|it| it.members());
         !self.is_settled(state, set)
             || members.any(|it| !state.is_available(it))
@@ -251,7 +251,9 @@ impl Repair {
     /// Whether a pending removal or promotion could take `member` out of `set` although it is
     /// alive.
     pub(crate) fn is_invalidating(&self, ledger: &Ledger, set: KeySet, member: Member) -> bool {
-        let Some(SetRepair { epoch, .. }) = self.sets.get(usize::from(set.0)) else { return true };
+        let Some(KeySetRepairState { epoch, .. }) = self.sets.get(usize::from(set.0)) else {
+            return true;
+        };
         let is_primary = ledger.configuration(set).is_some_and(|it| it.primary == member);
         epoch.removals.contains_key(&member)
             || (is_primary && (epoch.has_resigned || epoch.faulty_since.is_some()))

@@ -11,34 +11,40 @@ use tandem_protocol::records::{Recovery, RecoveryStep};
 use tandem_protocol::types::{Configuration, KeySet, Member, RecoveryId};
 
 use super::{Repair, causes, copy_primary, copy_secondary, invalidate, resume};
-use crate::context::{ClusterState, MetaContext, saturating_u16};
+use crate::context::{ClusterStateRef, MetaContext, saturating_u16};
 use crate::effect::MetaEvent;
-use crate::scheduler::Agenda;
+use crate::scheduler::ReconcileQueue;
 use crate::state::Ledger;
 
 /// The role that a failed member had in a key set.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Role {
+pub(super) enum FailedMemberRole {
     Primary,
     Secondary,
 }
 
-impl Role {
-    pub(super) fn of(member: Member, configuration: &Configuration) -> Role {
-        if member == configuration.primary { Role::Primary } else { Role::Secondary }
+impl FailedMemberRole {
+    pub(super) fn of(member: Member, configuration: &Configuration) -> FailedMemberRole {
+        if member == configuration.primary {
+            FailedMemberRole::Primary
+        } else {
+            FailedMemberRole::Secondary
+        }
     }
 }
 
 impl Repair {
     /// Opens recoveries for suspected and dead members, and retracts those that proved unnecessary.
-    pub(super) fn open_recoveries(&mut self, cx: &mut MetaContext, agenda: &Agenda) {
+    pub(super) fn open_recoveries(&mut self, cx: &mut MetaContext, agenda: &ReconcileQueue) {
         retract_false_suspicions(cx);
         let state = cx.state();
         let mut failed = Vec::new();
         for set in agenda.sets() {
             let Some(configuration) = state.ledger.configuration(set) else { continue };
             let down = configuration.members().filter(|&member| !state.is_up(member));
-            failed.extend(down.map(|member| (member, set, Role::of(member, configuration))));
+            failed.extend(
+                down.map(|member| (member, set, FailedMemberRole::of(member, configuration))),
+            );
         }
         for (member, set, role) in failed {
             record(cx, member, set, role);
@@ -70,7 +76,7 @@ impl Repair {
     }
 
     /// The next step of an open recovery, if its current step is complete.
-    fn next_step(&self, state: ClusterState, id: RecoveryId) -> Option<RecoveryStep> {
+    fn next_step(&self, state: ClusterStateRef, id: RecoveryId) -> Option<RecoveryStep> {
         let it = state.ledger.open_recoveries().find(|it| it.id == id)?;
         let (is_complete, next) = match it.step {
             RecoveryStep::Invalidate => {
@@ -102,7 +108,7 @@ fn covers(recovery: &Recovery, set: KeySet) -> bool {
 }
 
 /// Adds `set` to the open recovery of `failed`, and opens one if there is none.
-pub(super) fn record(cx: &mut MetaContext, failed: Member, set: KeySet, role: Role) {
+pub(super) fn record(cx: &mut MetaContext, failed: Member, set: KeySet, role: FailedMemberRole) {
     let open = || cx.ledger.open_recoveries().filter(|it| it.failed == failed);
     // After its first step, a recovery does not cover a member that has rejoined the key set: that
     // member's next failure is another recovery.
@@ -123,8 +129,8 @@ pub(super) fn record(cx: &mut MetaContext, failed: Member, set: KeySet, role: Ro
     });
     let Some(recovery) = cx.ledger.recovery_mut(id) else { return };
     let sets = match role {
-        Role::Primary => &mut recovery.primary_of,
-        Role::Secondary => &mut recovery.secondary_of,
+        FailedMemberRole::Primary => &mut recovery.primary_of,
+        FailedMemberRole::Secondary => &mut recovery.secondary_of,
     };
     if let Err(index) = sets.binary_search(&set) {
         sets.insert(index, set);

@@ -5,13 +5,13 @@
 //! not removed without its primary's confirmation, and its key sets are not lost. A process that
 //! has recovered the data takes its predecessor's place in every configuration, without a copy.
 
-use tandem_protocol::message::{LogEnd, StoredSet};
+use tandem_protocol::message::{LogEnd, StoredKeySetReport};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, KeySet, Member, ServerId};
 
 use super::Repair;
-use crate::context::{ClusterState, MetaContext};
+use crate::context::{ClusterStateRef, MetaContext};
 
 /// After a full cluster outage, servers get this long to restart, so that the first one does not
 /// become the only replica of data that the others hold as well.
@@ -19,7 +19,7 @@ const RESTART_WAIT: Span = Span::from_millis(5_000);
 
 impl Repair {
     /// `member` has just been proven dead.
-    pub(crate) fn on_dead(&mut self, state: ClusterState, member: Member) {
+    pub(crate) fn on_dead(&mut self, state: ClusterStateRef, member: Member) {
         if state.options.durable && state.in_grace_period() {
             self.dead_at_startup.insert(member);
         }
@@ -27,7 +27,7 @@ impl Repair {
 
     /// Whether the roles of a dead member are reserved for its next process. It was found dead when
     /// this metaserver started, so the whole cluster may have been down.
-    pub(super) fn awaits_restart(&self, state: ClusterState, member: Member) -> bool {
+    pub(super) fn awaits_restart(&self, state: ClusterStateRef, member: Member) -> bool {
         state.now < state.detector.grace_ends() + RESTART_WAIT
             && self.dead_at_startup.contains(&member)
             && state.may_return(member)
@@ -35,7 +35,7 @@ impl Repair {
 
     /// Whether a dead secondary stays a member even if its primary would confirm the removal. Every
     /// server was found dead, and the first one to restart must not remove the others.
-    pub(super) fn awaits_full_restart(&self, state: ClusterState, secondary: Member) -> bool {
+    pub(super) fn awaits_full_restart(&self, state: ClusterStateRef, secondary: Member) -> bool {
         let was_dead = |server| self.dead_at_startup.iter().any(|it| it.server == server);
         self.awaits_restart(state, secondary) && state.ledger.server_ids().all(was_dead)
     }
@@ -43,7 +43,7 @@ impl Repair {
     /// Whether `member`, whose death is not proven, may still serve requests. Other members may
     /// reach it while the metaserver cannot. So each key set that it leads needs a failover first,
     /// which probes those members, unless none of them is up.
-    pub(crate) fn may_still_serve(&self, state: ClusterState, member: Member) -> bool {
+    pub(crate) fn may_still_serve(&self, state: ClusterStateRef, member: Member) -> bool {
         let awaits_failover = |set| {
             state.ledger.configuration(set).is_some_and(|it| {
                 it.primary == member && it.secondaries.iter().any(|&other| state.is_up(other))
@@ -56,7 +56,7 @@ impl Repair {
 
     /// Whether `member` was the primary of a key set whose next primary has not opened. The next
     /// primary waits until its leases to `member` expire, unless `member` is declared dead.
-    fn may_hold_lease(&self, state: ClusterState, member: Member) -> bool {
+    fn may_hold_lease(&self, state: ClusterStateRef, member: Member) -> bool {
         // A next primary that is down does not count: after a power failure all are down, and none
         // could open before the others have registered.
         let successor_waits = |&set: &KeySet| {
@@ -70,7 +70,7 @@ impl Repair {
     }
 
     /// Records where the logs end that a restarted process of `server` has recovered.
-    pub(crate) fn on_logs_recovered(&mut self, server: ServerId, stored: &[StoredSet]) {
+    pub(crate) fn on_logs_recovered(&mut self, server: ServerId, stored: &[StoredKeySetReport]) {
         let logs: Vec<LogEnd> = stored.iter().filter_map(|it| it.end).collect();
         for (set, repair) in (0..=u16::MAX).map(KeySet).zip(&mut self.sets) {
             let end = logs.iter().find(|it| it.set == set).map(|it| (it.epoch, it.op));
@@ -111,7 +111,7 @@ impl Repair {
     /// write. Among restarted members, the one with the longest log has them.
     fn primary_after_restart(
         &self,
-        state: ClusterState,
+        state: ClusterStateRef,
         set: KeySet,
         new: &Configuration,
         restarted: Member,

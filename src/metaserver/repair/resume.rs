@@ -12,9 +12,9 @@ use tandem_protocol::types::{KeySet, Member};
 
 use super::batch::{BatchHeader, MessageBatch};
 use super::{Repair, recovery};
-use crate::context::ClusterState;
+use crate::context::ClusterStateRef;
 use crate::retry::RetriedCommand;
-use crate::scheduler::Agenda;
+use crate::scheduler::ReconcileQueue;
 
 /// The number of concurrent handovers, whose messages wait for each other. A large cluster allows
 /// one per `SETS_PER_HANDOVER` key sets.
@@ -25,8 +25,8 @@ impl Repair {
     /// Cancels obsolete handovers, retries the others, and starts new ones up to the limit.
     pub(super) fn resume(
         &mut self,
-        state: ClusterState,
-        agenda: &Agenda,
+        state: ClusterStateRef,
+        agenda: &ReconcileQueue,
         batch: &mut MessageBatch,
     ) {
         let (now, timing) = (state.now, &state.options.timing);
@@ -56,7 +56,7 @@ impl Repair {
     /// The secondary that should take over `set` now, if any.
     fn next_primary(
         &self,
-        state: ClusterState,
+        state: ClusterStateRef,
         set: KeySet,
         is_mass_failure: bool,
     ) -> Option<Member> {
@@ -89,7 +89,7 @@ impl Repair {
 }
 
 /// Whether the preferred primary of every key set of `recovery` has its role, or is unavailable.
-pub(super) fn is_complete(state: ClusterState, recovery: &Recovery) -> bool {
+pub(super) fn is_complete(state: ClusterStateRef, recovery: &Recovery) -> bool {
     recovery::sets_of(recovery).all(|set| {
         let Some(configuration) = state.ledger.configuration(set) else { return true };
         state.ledger.target(set).first().is_none_or(|&preferred| {

@@ -11,11 +11,11 @@ use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{Epoch, Member, Op, ServerId};
 use tandem_protocol::view::Resignation;
 
-use crate::retry::{RepeatedQuery, RetriedCommand, Throttle};
+use crate::retry::{RepeatedQuery, ResendThrottle, RetriedCommand};
 
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct SetRepair {
-    pub(super) epoch: EpochState,
+pub(super) struct KeySetRepairState {
+    pub(super) epoch: EpochRepairState,
     /// The latest resignations of primaries, for servers that reconnect.
     pub(super) resignations: Vec<Resignation>,
     /// The number of consecutive epochs whose primary never started to serve. It is the exponent of
@@ -31,15 +31,16 @@ pub(super) struct SetRepair {
     pub(super) recovered_logs: BTreeMap<ServerId, (Epoch, Op)>,
 }
 
-impl SetRepair {
+impl KeySetRepairState {
     pub(super) fn start_epoch(&mut self) {
-        self.epoch = EpochState { committed_before: self.committed, ..EpochState::default() };
+        self.epoch =
+            EpochRepairState { committed_before: self.committed, ..EpochRepairState::default() };
     }
 }
 
 /// The state that is discarded when the configuration changes.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct EpochState {
+pub(super) struct EpochRepairState {
     pub(super) has_resigned: bool,
     /// The primary has reported that it is open, so every secondary follows its log.
     pub(super) has_opened: bool,
@@ -52,12 +53,12 @@ pub(super) struct EpochState {
     pub(super) stalled_since: Option<Time>,
     /// Since when the primary has needed a successor.
     pub(super) faulty_since: Option<Time>,
-    pub(super) resend_configuration: Throttle,
-    pub(super) resend_resign: Throttle,
+    pub(super) resend_configuration: ResendThrottle,
+    pub(super) resend_resign: ResendThrottle,
     pub(super) probes: BTreeMap<Member, RepeatedQuery<ProbeReport>>,
 
     /// The secondaries that the primary has complained about.
-    pub(super) complaints: BTreeMap<Member, Complaints>,
+    pub(super) complaints: BTreeMap<Member, SecondaryComplaintPeriod>,
     /// The secondaries whose removal the primary has been asked to confirm.
     pub(super) removals: BTreeMap<Member, RepeatedQuery<()>>,
     /// The surplus secondaries that have requested their own removal.
@@ -68,24 +69,24 @@ pub(super) struct EpochState {
     pub(super) copy: Option<RetriedCommand>,
     pub(super) handover: Option<RetriedCommand>,
     /// The member that was asked to keep its stale replica of this lost key set.
-    pub(super) take_back: Option<(Member, Throttle)>,
+    pub(super) take_back: Option<(Member, ResendThrottle)>,
 }
 
 /// An uninterrupted series of a primary's complaints about one secondary.
 #[derive(Clone, Copy, Debug, Hash)]
-pub(super) struct Complaints {
+pub(super) struct SecondaryComplaintPeriod {
     pub(super) first: Time,
     pub(super) last: Time,
 }
 
-impl EpochState {
+impl EpochRepairState {
     /// The complaints about `member`, if the last one is recent.
     pub(super) fn recent_complaints(
         &self,
         now: Time,
         member: Member,
         timing: &Timing,
-    ) -> Option<Complaints> {
+    ) -> Option<SecondaryComplaintPeriod> {
         let complaints = self.complaints.get(&member).copied();
         complaints.filter(|it| now.since(it.last) <= timing.complain.scaled(2, 1))
     }

@@ -16,32 +16,32 @@ use tandem_protocol::view::SetState;
 
 use super::Repair;
 use super::batch::{BatchHeader, MessageBatch};
-use crate::context::ClusterState;
-use crate::scheduler::Agenda;
+use crate::context::ClusterStateRef;
+use crate::scheduler::ReconcileQueue;
 use crate::state::Ledger;
 
 /// The `NotInTarget` notices that servers have received.
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct SurplusNotices {
-    sent: BTreeMap<ServerId, BTreeMap<KeySet, SurplusNotice>>,
+pub(super) struct SurplusReplicaNotices {
+    sent: BTreeMap<ServerId, BTreeMap<KeySet, SurplusReplicaNotice>>,
     /// The servers that have connected or recovered since the last pass, and may lack notices.
     reconnected: BTreeSet<ServerId>,
 }
 
 #[derive(Clone, Copy, Debug, Hash)]
-struct SurplusNotice {
+struct SurplusReplicaNotice {
     link: LinkId,
     epoch: Epoch,
     at: Time,
 }
 
-impl SurplusNotices {
+impl SurplusReplicaNotices {
     pub(super) fn forget(&mut self, server: ServerId) {
         self.sent.remove(&server);
     }
 
     /// When `member` was last notified about `set`, on its current link and in the current epoch.
-    fn last_sent(&self, state: ClusterState, set: KeySet, member: Member) -> Option<Time> {
+    fn last_sent(&self, state: ClusterStateRef, set: KeySet, member: Member) -> Option<Time> {
         let notice = self.sent.get(&member.server)?.get(&set)?;
         let is_current = state.ledger.configuration(set)?.epoch == notice.epoch
             && state.link_to(member, set)? == notice.link;
@@ -58,8 +58,8 @@ impl Repair {
     /// Notifies the servers outside each target: secondaries until they are removed, others once.
     pub(super) fn notify_surplus(
         &mut self,
-        state: ClusterState,
-        agenda: &Agenda,
+        state: ClusterStateRef,
+        agenda: &ReconcileQueue,
         batch: &mut MessageBatch,
     ) {
         let all: Vec<_> = state.ledger.server_ids().filter_map(|id| state.available(id)).collect();
@@ -91,7 +91,7 @@ impl Repair {
 
     fn notify_if_due(
         &mut self,
-        state: ClusterState,
+        state: ClusterStateRef,
         set: KeySet,
         member: Member,
         batch: &mut MessageBatch,
@@ -107,13 +107,13 @@ impl Repair {
         if is_due {
             batch.add(BatchHeader::NotInTarget { link }, set, epoch);
             let sent = self.surplus_notices.sent.entry(member.server).or_default();
-            sent.insert(set, SurplusNotice { link, epoch, at: state.now });
+            sent.insert(set, SurplusReplicaNotice { link, epoch, at: state.now });
         }
     }
 
     /// Whether `server` may delete its data of `set`: all replicas are elsewhere, and this one
     /// cannot become necessary.
-    fn may_delete(&self, state: ClusterState, set: KeySet, server: ServerId) -> bool {
+    fn may_delete(&self, state: ClusterStateRef, set: KeySet, server: ServerId) -> bool {
         let Some(row) = state.ledger.set(set) else { return false };
         row.state == SetState::Available
             && state.is_outsider(set, server)
@@ -127,7 +127,7 @@ impl Repair {
     pub(crate) fn on_removal_requested(
         &mut self,
         ledger: &Ledger,
-        agenda: &mut Agenda,
+        agenda: &mut ReconcileQueue,
         member: Member,
         sets: &[(KeySet, Epoch)],
     ) -> bool {
@@ -146,7 +146,7 @@ impl Repair {
 
 /// Whether `member` is a secondary outside the target, while all target servers are available
 /// members.
-pub(super) fn is_surplus(state: ClusterState, set: KeySet, member: Member) -> bool {
+pub(super) fn is_surplus(state: ClusterStateRef, set: KeySet, member: Member) -> bool {
     let Some(configuration) = state.ledger.configuration(set) else { return false };
     let target = state.ledger.target(set);
     configuration.secondaries.contains(&member)

@@ -10,20 +10,20 @@ use std::collections::BTreeSet;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::KeySet;
 
-use crate::context::ClusterState;
+use crate::context::ClusterStateRef;
 use crate::state::Ledger;
 
 /// The maximum interval between two sweeps.
 const SWEEP_INTERVAL: Span = Span::from_millis(1_000);
 
 #[derive(Clone, Debug, Default, Hash)]
-pub(crate) struct Agenda {
+pub(crate) struct ReconcileQueue {
     sets: BTreeSet<KeySet>,
     /// The first pass at or after this time is a sweep.
     next_sweep: Time,
 }
 
-impl Agenda {
+impl ReconcileQueue {
     pub(crate) fn add(&mut self, set: KeySet) {
         self.sets.insert(set);
     }
@@ -42,7 +42,7 @@ impl Agenda {
     }
 
     /// Completes the agenda at the start of a pass.
-    pub(crate) fn prepare(&mut self, state: ClusterState) {
+    pub(crate) fn prepare(&mut self, state: ClusterStateRef) {
         self.add_changed(state.ledger);
         if state.now >= self.next_sweep {
             self.sweep(state);
@@ -50,7 +50,7 @@ impl Agenda {
     }
 
     /// Adds all key sets now, and schedules the next sweep.
-    pub(crate) fn sweep(&mut self, state: ClusterState) {
+    pub(crate) fn sweep(&mut self, state: ClusterStateRef) {
         self.sets = state.ledger.sets().map(|row| row.set).collect();
         self.next_sweep = state.now + SWEEP_INTERVAL;
         if state.in_grace_period() {

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! An input that may enable a step requests a pass, and all inputs of one driver turn share that
-//! pass. The [`Agenda`] keeps the cost of a pass proportional to the number of key sets that
-//! change.
+//! pass. The [`ReconcileQueue`] keeps the cost of a pass proportional to the number of key sets
+//! that change.
 //!
 //! Invariant: scheduling affects only latency. Every key set is examined at least once per sweep
 //! interval, so a missed wakeup delays a step but never loses it.
@@ -22,7 +22,7 @@ use tandem_protocol::timing::Timing;
 use crate::effect::MetaInput;
 use crate::state::{Ledger, Outbox};
 
-pub(crate) use agenda::Agenda;
+pub(crate) use agenda::ReconcileQueue;
 
 /// The minimum interval between two passes, for each key set beyond `UNBATCHED_SETS_MAX`. It is
 /// several times the cost of examining one key set.
@@ -30,7 +30,7 @@ const PASS_INTERVAL_PER_SET_MICROS: u64 = 5;
 
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Scheduler {
-    agenda: Agenda,
+    agenda: ReconcileQueue,
     started: Time,
     last_pass: Option<Time>,
     is_pass_requested: bool,
@@ -48,7 +48,7 @@ struct IdleTimers {
 
 /// How an input affects scheduling, based only on its type.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct InputClass {
+pub(crate) struct InputSchedulingClass {
     pub(crate) is_tick: bool,
     /// The input usually changes nothing. Its handler reports the exceptions.
     is_routine: bool,
@@ -56,8 +56,8 @@ pub(crate) struct InputClass {
     is_targeted: bool,
 }
 
-impl InputClass {
-    pub(crate) fn of(input: &MetaInput) -> InputClass {
+impl InputSchedulingClass {
+    pub(crate) fn of(input: &MetaInput) -> InputSchedulingClass {
         let (is_routine, is_targeted) = match input {
             MetaInput::Tick | MetaInput::Persisted { .. } | MetaInput::Request { .. } => {
                 (true, false)
@@ -89,14 +89,14 @@ impl InputClass {
             | MetaInput::ProcessExited { .. }
             | MetaInput::ProcessStarted { .. } => (false, false),
         };
-        InputClass { is_tick: matches!(input, MetaInput::Tick), is_routine, is_targeted }
+        InputSchedulingClass { is_tick: matches!(input, MetaInput::Tick), is_routine, is_targeted }
     }
 }
 
 impl Scheduler {
     pub(crate) fn new(now: Time) -> Scheduler {
         Scheduler {
-            agenda: Agenda::default(),
+            agenda: ReconcileQueue::default(),
             started: now,
             last_pass: None,
             is_pass_requested: false,
@@ -104,16 +104,16 @@ impl Scheduler {
         }
     }
 
-    pub(crate) fn agenda(&self) -> &Agenda {
+    pub(crate) fn agenda(&self) -> &ReconcileQueue {
         &self.agenda
     }
 
-    pub(crate) fn agenda_mut(&mut self) -> &mut Agenda {
+    pub(crate) fn agenda_mut(&mut self) -> &mut ReconcileQueue {
         &mut self.agenda
     }
 
     /// Accounts for a handled input. `needs_pass` is whether it may have enabled a step.
-    pub(crate) fn on_input(&mut self, input: InputClass, needs_pass: bool) {
+    pub(crate) fn on_input(&mut self, input: InputSchedulingClass, needs_pass: bool) {
         if (needs_pass && !input.is_tick) || !input.is_routine {
             self.wake();
             if !input.is_targeted {

@@ -6,18 +6,18 @@
 use tandem_protocol::types::ServerId;
 
 #[derive(Clone, Debug, Hash)]
-pub(crate) struct ByServer<T> {
+pub(crate) struct ServerMap<T> {
     ids: Vec<ServerId>,
     values: Vec<T>,
 }
 
-impl<T> Default for ByServer<T> {
-    fn default() -> ByServer<T> {
-        ByServer { ids: Vec::new(), values: Vec::new() }
+impl<T> Default for ServerMap<T> {
+    fn default() -> ServerMap<T> {
+        ServerMap { ids: Vec::new(), values: Vec::new() }
     }
 }
 
-impl<T> ByServer<T> {
+impl<T> ServerMap<T> {
     #[inline]
     fn index(&self, id: ServerId) -> Result<usize, usize> {
         let usual = usize::from(id.0.wrapping_sub(1));
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn behaves_like_a_btree_map() {
-        let (mut ours, mut theirs) = (ByServer::default(), BTreeMap::new());
+        let (mut ours, mut theirs) = (ServerMap::default(), BTreeMap::new());
         for (value, id) in [3, 1, 65_535, 2, 3, 0, 7].map(ServerId).into_iter().enumerate() {
             assert_eq!(ours.insert(id, value), theirs.insert(id, value));
             assert!(ours.iter().eq(&theirs));

@@ -13,17 +13,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use tandem_protocol::message::Membership;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{
-    CausesRow, ClusterRow, DiskRow, DrainRow, ExitKind, LossRow, MetaRecord, PlannedCause,
-    Recovery, RecoveryStep, RowKey, ServerRow, SetRow, SettingsRow,
+    ClusterRow, DiskRow, DrainRow, ExitKind, LossRow, MetaRecord, PlannedCause, Recovery,
+    RecoveryCausesRow, RecoveryStep, RowKey, ServerRow, SetRow, SettingsRow,
 };
 use tandem_protocol::settings::VersionedSettings;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
-    Configuration, DirectoryId, DiskGeneration, KeySet, Member, RecoveryId, ServerId,
+    Configuration, DiskGeneration, KeySet, Member, RecoveryId, ServerId, StateDirectoryId,
 };
 use tandem_protocol::view::{SetEntry, SetState, View};
 
-use super::ByServer;
+use super::ServerMap;
 use crate::MetaOptions;
 
 /// The finished recoveries that are kept for `status`: this many failures, and as many planned
@@ -38,7 +38,7 @@ const GENERATIONS_INTERVAL: Span = Span::from_millis(5_000);
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Ledger {
     cluster: ClusterRow,
-    servers: ByServer<ServerRow>,
+    servers: ServerMap<ServerRow>,
     disks: BTreeMap<ServerId, DiskRow>,
     losses: BTreeMap<KeySet, LossRow>,
     drained: BTreeSet<ServerId>,
@@ -48,7 +48,7 @@ pub(crate) struct Ledger {
     /// Indexed by key set. Empty until the key sets are created.
     sets: Vec<SetRow>,
     recoveries: BTreeMap<RecoveryId, Recovery>,
-    causes: CausesRow,
+    causes: RecoveryCausesRow,
     /// Every recovery below this one is finished.
     open_from: RecoveryId,
     dirty: BTreeSet<RowKey>,
@@ -260,7 +260,7 @@ impl Ledger {
     /// know nothing of them. The locations of disks are cleared, because they may have changed.
     pub(crate) fn rows_to_carry_over(&self) -> Vec<MetaRecord> {
         let without_location =
-            |row: &DiskRow| DiskRow { directory_id: DirectoryId::default(), ..row.clone() };
+            |row: &DiskRow| DiskRow { directory_id: StateDirectoryId::default(), ..row.clone() };
         let servers = self.servers.values().cloned().map(MetaRecord::Server);
         let disks = self.disks.values().map(without_location).map(MetaRecord::Disk);
         let losses = self.losses.values().cloned().map(MetaRecord::Loss);
@@ -381,11 +381,11 @@ impl Ledger {
         row.configuration.as_ref()
     }
 
-    pub(crate) fn causes(&self) -> &CausesRow {
+    pub(crate) fn causes(&self) -> &RecoveryCausesRow {
         &self.causes
     }
 
-    pub(crate) fn causes_mut(&mut self) -> &mut CausesRow {
+    pub(crate) fn causes_mut(&mut self) -> &mut RecoveryCausesRow {
         self.dirty.insert(RowKey::Causes);
         &mut self.causes
     }

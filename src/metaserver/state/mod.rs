@@ -16,6 +16,6 @@ mod by_server;
 mod ledger;
 mod outbox;
 
-pub(crate) use by_server::ByServer;
+pub(crate) use by_server::ServerMap;
 pub(crate) use ledger::Ledger;
-pub(crate) use outbox::{Greeting, Outbox};
+pub(crate) use outbox::{InitialViewMessage, Outbox};

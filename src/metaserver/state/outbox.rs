@@ -28,12 +28,12 @@ pub(crate) struct ViewDelta {
     pub(crate) dead: Vec<Member>,
     pub(crate) resigned: Vec<Resignation>,
     /// New links, which receive the full view instead of the delta.
-    pub(crate) new_links: BTreeMap<LinkId, Greeting>,
+    pub(crate) new_links: BTreeMap<LinkId, InitialViewMessage>,
 }
 
 /// The message that carries the full view to a new link.
 #[derive(Clone, Copy, Debug, Hash)]
-pub(crate) enum Greeting {
+pub(crate) enum InitialViewMessage {
     Registered(Member),
     Update,
 }

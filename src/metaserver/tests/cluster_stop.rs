@@ -3,8 +3,8 @@
 //! Method: servers keep sending their usual messages during the stop, and exit at different times.
 
 use tandem_protocol::message::{
-    ChangeId, ChangeKind, ClusterAnswer, ClusterRefusal, ClusterRequest, Registration, StopPhase,
-    StopReport, StopState, ToMeta, ToServer,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ReconfigurationId, ReconfigurationKind,
+    Registration, StopPhase, StopReport, StopState, ToMeta, ToServer,
 };
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::time::Span;
@@ -74,8 +74,8 @@ fn a_stop_changes_no_key_set() {
     let configuration = cluster.configuration(0);
     let (primary, secondary) = (configuration.primary, configuration.secondaries[0]);
     let (set, epoch) = (KeySet(0), configuration.epoch);
-    let id = ChangeId { member: primary, number: 99 };
-    let kind = ChangeKind::HandOver { to: secondary };
+    let id = ReconfigurationId { member: primary, number: 99 };
+    let kind = ReconfigurationKind::HandOver { to: secondary };
     cluster.send(primary.server.0, ToMeta::Change { id, set, epoch, kind });
     cluster.send(primary.server.0, ToMeta::Resigned { set, epoch, member: primary });
     cluster.send(primary.server.0, ToMeta::Leaving);

@@ -2,7 +2,9 @@
 //! requests of an older recovery are refused.
 //! Method: servers die and restart once or twice, or ignore commands.
 
-use tandem_protocol::message::{ChangeKind, ChangeRefusal, ClusterRequest, ToServer};
+use tandem_protocol::message::{
+    ClusterRequest, ReconfigurationKind, ReconfigurationRefusal, ToServer,
+};
 use tandem_protocol::records::RecoveryStep;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, Member, ServerId};
@@ -42,12 +44,12 @@ fn a_stale_recovery_is_refused() {
     }
     cluster.start(ServerId(1));
     let learner = cluster.member(1);
-    let kind = ChangeKind::Add { learner, recovery: stale };
-    assert_eq!(cluster.change(2, 0, 900, kind), Err(ChangeRefusal::StaleRecovery));
+    let kind = ReconfigurationKind::Add { learner, recovery: stale };
+    assert_eq!(cluster.change(2, 0, 900, kind), Err(ReconfigurationRefusal::StaleRecovery));
     let dead = Member { incarnation: tandem_protocol::types::Incarnation(1), ..learner };
-    let kind = ChangeKind::Add { learner: dead, recovery: current };
-    assert_eq!(cluster.change(2, 0, 901, kind), Err(ChangeRefusal::Superseded));
-    let kind = ChangeKind::Add { learner, recovery: current };
+    let kind = ReconfigurationKind::Add { learner: dead, recovery: current };
+    assert_eq!(cluster.change(2, 0, 901, kind), Err(ReconfigurationRefusal::Superseded));
+    let kind = ReconfigurationKind::Add { learner, recovery: current };
     assert!(cluster.change(2, 0, 902, kind).is_ok());
 }
 
@@ -63,7 +65,7 @@ fn a_second_failure_of_the_same_server_in_its_recovery() {
     cluster.start(ServerId(1));
     let recovery = cluster.recovery();
     let learner = cluster.member(1);
-    let kind = ChangeKind::Add { learner, recovery: recovery.id };
+    let kind = ReconfigurationKind::Add { learner, recovery: recovery.id };
     assert!(cluster.change(2, 0, 900, kind).is_ok());
     cluster.start(ServerId(1));
     cluster.run(Span::from_millis(500));

@@ -4,11 +4,11 @@
 
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, DiskIdentity, LogEnd, Registration,
-    RegistrationDelay, StoredSet, ToMeta, ToServer,
+    RegistrationDelayReason, StoredKeySetReport, ToMeta, ToServer,
 };
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
-    DirectoryId, DiskGeneration, Epoch, Incarnation, KeySet, Member, Op, ServerId, WorkerId,
+    DiskGeneration, Epoch, Incarnation, KeySet, Member, Op, ServerId, StateDirectoryId, WorkerId,
 };
 
 use super::cluster::{CLUSTER, MetaHarness, settings};
@@ -16,15 +16,15 @@ use crate::MetaOptions;
 use crate::effect::{MetaEvent, MetaInput};
 use crate::rebuild::JUMP;
 
-pub(super) const HERE: DirectoryId = DirectoryId([1; 16]);
-pub(super) const ELSEWHERE: DirectoryId = DirectoryId([2; 16]);
+pub(super) const HERE: StateDirectoryId = StateDirectoryId([1; 16]);
+pub(super) const ELSEWHERE: StateDirectoryId = StateDirectoryId([2; 16]);
 
 /// Registers server `id` with a disk; `op` is where its log of the only key set ends.
 pub(super) fn enroll(
     cluster: &mut MetaHarness,
     id: u16,
     inherits: Option<Member>,
-    disk: (DirectoryId, u64),
+    disk: (StateDirectoryId, u64),
     op: u64,
 ) {
     let server = ServerId(id);
@@ -53,7 +53,7 @@ pub(super) fn is_registered(cluster: &MetaHarness, id: u16) -> bool {
     cluster.member(id).incarnation > Incarnation(0)
 }
 
-fn delays(cluster: &MetaHarness) -> Vec<RegistrationDelay> {
+fn delays(cluster: &MetaHarness) -> Vec<RegistrationDelayReason> {
     let delay = |(_, message): &(_, ToServer)| match message {
         ToServer::Delayed(delay) => Some(*delay),
         _ => None,
@@ -77,7 +77,7 @@ fn a_cloned_disk_waits_while_the_original_responds() {
     let original = cluster.member(1);
     let fake = cluster.servers.remove(&ServerId(1)).expect("it was started");
     enroll(&mut cluster, 1, Some(original), (ELSEWHERE, 5), 0);
-    assert_eq!(delays(&cluster), [RegistrationDelay::Alive { member: original }]);
+    assert_eq!(delays(&cluster), [RegistrationDelayReason::Alive { member: original }]);
     // The original keeps serving, and the clone only waits.
     cluster.servers.insert(ServerId(1), fake);
     cluster.run(Span::from_millis(3_000));
@@ -131,7 +131,7 @@ fn a_rolled_back_disk_does_not_count_and_waits_for_the_latest() {
     assert!(!is_registered(&cluster, 1), "it would serve stale data");
     let needed = MetaEvent::Delayed {
         server: ServerId(1),
-        delay: RegistrationDelay::Needed { member: members[0] },
+        delay: RegistrationDelayReason::Needed { member: members[0] },
     };
     assert!(cluster.notes.contains(&needed), "{:?}", cluster.notes);
     // The server with the latest disk returns and becomes the primary. The older disk is resynced.
@@ -266,7 +266,8 @@ fn catch_up_uses_the_disks_of_restarting_servers() {
             ..older.registration(ServerId(id), process)
         };
         let end = Some(LogEnd { set: KeySet(0), epoch: Epoch(1), op: Op(0) });
-        let sets = vec![StoredSet { set: KeySet(0), configuration: Some(newest.clone()), end }];
+        let sets =
+            vec![StoredKeySetReport { set: KeySet(0), configuration: Some(newest.clone()), end }];
         let disk = DiskIdentity { directory_id: HERE, generation: DiskGeneration(6) };
         let message = ToMeta::RegisterWithSets { registration, disk, sets };
         older.start_with(ServerId(id), process, message);

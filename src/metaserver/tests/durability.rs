@@ -2,7 +2,9 @@
 //! loses nothing that was announced.
 //! Method: a slow disk, and metaservers that restart from its content.
 
-use tandem_protocol::message::{ChangeKind, ChangeRefusal, ClusterRequest, ToServer};
+use tandem_protocol::message::{
+    ClusterRequest, ReconfigurationKind, ReconfigurationRefusal, ToServer,
+};
 use tandem_protocol::records::{MetaRecord, RecoveryStep};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::RequestHandle;
@@ -62,17 +64,17 @@ fn a_restarted_metaserver_knows_the_view_at_once() {
 fn a_refusal_is_final_across_a_restart() {
     let mut cluster = MetaHarness::initialized(settings(3, 3, 2));
     let to = cluster.member(3);
-    let kind = ChangeKind::HandOver { to };
-    assert_eq!(cluster.change(1, 0, 5, kind), Err(ChangeRefusal::NotAllowed));
-    assert_eq!(cluster.change(1, 0, 5, kind), Err(ChangeRefusal::RefusedBefore));
+    let kind = ReconfigurationKind::HandOver { to };
+    assert_eq!(cluster.change(1, 0, 5, kind), Err(ReconfigurationRefusal::NotAllowed));
+    assert_eq!(cluster.change(1, 0, 5, kind), Err(ReconfigurationRefusal::RefusedBefore));
     cluster.restart_meta();
-    let kind = ChangeKind::HandOver { to: cluster.member(2) };
-    assert_eq!(cluster.change(1, 0, 4, kind), Err(ChangeRefusal::RefusedBefore));
-    assert_eq!(cluster.change(1, 0, 5, kind), Err(ChangeRefusal::RefusedBefore));
+    let kind = ReconfigurationKind::HandOver { to: cluster.member(2) };
+    assert_eq!(cluster.change(1, 0, 4, kind), Err(ReconfigurationRefusal::RefusedBefore));
+    assert_eq!(cluster.change(1, 0, 5, kind), Err(ReconfigurationRefusal::RefusedBefore));
     assert_eq!(cluster.change(1, 0, 6, kind).map(|it| it.epoch), Ok(Epoch(2)));
     // In a new epoch, after another restart, the same request number is no longer refused.
     cluster.restart_meta();
-    let back = ChangeKind::HandOver { to: cluster.member(1) };
+    let back = ReconfigurationKind::HandOver { to: cluster.member(1) };
     assert_eq!(cluster.change(2, 0, 1, back).map(|it| it.epoch), Ok(Epoch(3)));
 }
 
@@ -113,7 +115,7 @@ fn restarted_in(step: RecoveryStep) {
         for set in sets {
             let configuration = cluster.configuration(set.0);
             let learner = cluster.member(1);
-            let kind = ChangeKind::Add { learner, recovery };
+            let kind = ReconfigurationKind::Add { learner, recovery };
             let primary = configuration.primary.server.0;
             assert!(cluster.change(primary, set.0, 1_000, kind).is_ok());
         }
@@ -122,7 +124,8 @@ fn restarted_in(step: RecoveryStep) {
         let recovery = cluster.recovery();
         for set in recovery.primary_of.iter().chain(&recovery.secondary_of) {
             let configuration = cluster.configuration(set.0);
-            let kind = ChangeKind::Add { learner: cluster.member(1), recovery: recovery.id };
+            let kind =
+                ReconfigurationKind::Add { learner: cluster.member(1), recovery: recovery.id };
             let primary = configuration.primary.server.0;
             assert!(cluster.change(primary, set.0, 1_000, kind).is_ok());
         }

@@ -3,7 +3,7 @@
 //! Method: fake servers report a load for each key set every second.
 
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticReport, ElasticRequest, Load,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticReport, ElasticRequest, KeySetLoad,
     MoveCommand, ToMeta,
 };
 use tandem_protocol::settings::{ElasticSettings, Scaling};
@@ -33,7 +33,7 @@ fn serve(cluster: &mut MetaHarness, seconds: u32, requests: impl Fn(u16) -> u64)
     for _ in 0..seconds {
         for set in 0..SETS {
             let primary = cluster.configuration(set).primary.server.0;
-            let load = Load { requests: requests(set), bytes: 0 };
+            let load = KeySetLoad { requests: requests(set), bytes: 0 };
             cluster.send(primary, ToMeta::Load(vec![(KeySet(set), load)]));
         }
         cluster.run(Span::from_millis(1_000));

@@ -3,7 +3,7 @@
 //! Method: one key set on two fake servers, whose replies the test sends itself.
 
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, Seal, ToMeta, ToServer,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, KeySetSeal, ToMeta, ToServer,
 };
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{Configuration, Epoch, KeySet, LinkId, LossEpoch, Op, ServerId};
@@ -13,7 +13,7 @@ use crate::effect::MetaInput;
 
 const FLOOR: LossEpoch = LossEpoch(16);
 const RAISE: ClusterRequest = ClusterRequest::RaiseRevisions { floor: FLOOR };
-const SEAL: Seal = Seal { set: KeySet(0), epoch: Epoch(1), loss_epoch: FLOOR };
+const SEAL: KeySetSeal = KeySetSeal { set: KeySet(0), epoch: Epoch(1), loss_epoch: FLOOR };
 const PRIMARY: u16 = 1;
 const SECONDARY: u16 = 2;
 

@@ -6,7 +6,9 @@ use tandem_protocol::message::{
     CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, Revocations, RevokedCertificate,
     SettingsRequest, ToMeta, ToServer,
 };
-use tandem_protocol::settings::{FileOrigin, SettingsError, SettingsFile, VersionedSettings};
+use tandem_protocol::settings::{
+    SettingsError, SettingsFile, SettingsFileOrigin, VersionedSettings,
+};
 use tandem_protocol::time::Span;
 
 use crate::effect::MetaInput;
@@ -16,7 +18,7 @@ const SETTLED: Span = Span::from_millis(5_000);
 
 fn file(cluster: &MetaHarness, origin: (u64, u64), clients: &[&str]) -> SettingsFile {
     let mut file = cluster.file(&[1, 2]);
-    file.origin = FileOrigin { metaserver: origin.0, modified_ms: origin.1 };
+    file.origin = SettingsFileOrigin { metaserver: origin.0, modified_ms: origin.1 };
     file.settings.identities = clients.iter().map(ToString::to_string).collect();
     file
 }

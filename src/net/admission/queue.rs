@@ -20,14 +20,14 @@ use std::time::Duration;
 
 use quinn::Incoming;
 use tandem_os::clock;
-use tandem_protocol::overload::{AdmissionPolicy, OVERLOAD};
+use tandem_protocol::overload::{HandshakeAdmissionPolicy, OVERLOAD};
 use tandem_protocol::time::{Span, Time};
 use tokio::sync::Notify;
 
 use super::dial_mode::DialMode;
 use crate::endpoint::EndpointOptions;
 
-const POLICY: AdmissionPolicy = OVERLOAD.admission;
+const POLICY: HandshakeAdmissionPolicy = OVERLOAD.admission;
 
 /// Address validation is required once the queues hold `connections_max` divided by this.
 const VALIDATION_DIVISOR: usize = 8;
@@ -64,26 +64,27 @@ impl Drop for HandshakePermit {
 
 /// The priority class of an incoming dial.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum DialClass {
+enum DialPriority {
     Member,
     Quick,
     Queued,
 }
 
-impl DialClass {
-    const ALL: [DialClass; 3] = [DialClass::Member, DialClass::Quick, DialClass::Queued];
+impl DialPriority {
+    const ALL: [DialPriority; 3] =
+        [DialPriority::Member, DialPriority::Quick, DialPriority::Queued];
 
     fn wait_max(self) -> Span {
         match self {
-            DialClass::Member | DialClass::Quick => POLICY.quick_wait_max,
-            DialClass::Queued => POLICY.queued_wait_max,
+            DialPriority::Member | DialPriority::Quick => POLICY.quick_wait_max,
+            DialPriority::Queued => POLICY.queued_wait_max,
         }
     }
 }
 
 /// The sort key within a class.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
-struct QueuePosition {
+struct AdmissionSortKey {
     /// When the client started to wait, in nanoseconds. This may precede the clock's origin.
     waiting_since: i64,
     sequence: u64,
@@ -105,8 +106,8 @@ enum AdmissionDecision {
 pub(crate) struct AdmissionQueue {
     options: Rc<EndpointOptions>,
     active: Rc<ActiveHandshakes>,
-    /// Indexed by `DialClass`.
-    queues: [BTreeMap<QueuePosition, PendingDial>; DialClass::ALL.len()],
+    /// Indexed by `DialPriority`.
+    queues: [BTreeMap<AdmissionSortKey, PendingDial>; DialPriority::ALL.len()],
     sequence: u64,
     last_expiry: Time,
     admitted_since_quick: usize,
@@ -128,9 +129,9 @@ impl AdmissionQueue {
     /// dial was rejected.
     pub(crate) fn offer(&mut self, incoming: Incoming, is_member: bool, open: usize) -> bool {
         let (class, waited) = match DialMode::of(&incoming) {
-            _ if is_member => (DialClass::Member, Span::ZERO),
-            DialMode::Quick => (DialClass::Quick, Span::ZERO),
-            DialMode::Queued { waited } => (DialClass::Queued, waited),
+            _ if is_member => (DialPriority::Member, Span::ZERO),
+            DialMode::Quick => (DialPriority::Quick, Span::ZERO),
+            DialMode::Queued { waited } => (DialPriority::Queued, waited),
         };
         match self.decide(is_validated(&incoming), class, open) {
             AdmissionDecision::Reject => {
@@ -144,7 +145,7 @@ impl AdmissionQueue {
                 self.sequence += 1;
                 let waiting_since = arrived.0.cast_signed() - waited.0.cast_signed();
                 self.queues[class as usize].insert(
-                    QueuePosition { waiting_since, sequence: self.sequence },
+                    AdmissionSortKey { waiting_since, sequence: self.sequence },
                     PendingDial { incoming: Box::new(incoming), arrived },
                 );
             }
@@ -152,10 +153,10 @@ impl AdmissionQueue {
         true
     }
 
-    fn decide(&self, is_validated: bool, class: DialClass, open: usize) -> AdmissionDecision {
+    fn decide(&self, is_validated: bool, class: DialPriority, open: usize) -> AdmissionDecision {
         let connections_max = self.options.connections_max;
         let reserved =
-            if class == DialClass::Member { 0 } else { connections_max / RESERVE_DIVISOR };
+            if class == DialPriority::Member { 0 } else { connections_max / RESERVE_DIVISOR };
         let [members, quick, queued] = self.queues.each_ref().map(BTreeMap::len);
         let pending = members + quick + queued;
         // Every pending dial will become a connection.
@@ -164,7 +165,7 @@ impl AdmissionQueue {
         }
         let is_storm = queued > POLICY.window;
         let quick_max = if is_storm { POLICY.quick_max_in_storm } else { POLICY.quick_max };
-        if class == DialClass::Quick && quick >= quick_max {
+        if class == DialPriority::Quick && quick >= quick_max {
             return AdmissionDecision::Reject;
         }
         let is_suspicious = self.is_stalled() || pending >= connections_max / VALIDATION_DIVISOR;
@@ -191,21 +192,21 @@ impl AdmissionQueue {
                 continue;
             }
             self.admitted_since_quick =
-                if class == DialClass::Quick { 0 } else { self.admitted_since_quick + 1 };
+                if class == DialPriority::Quick { 0 } else { self.admitted_since_quick + 1 };
             let (active, started) = (self.active.clone(), clock::now());
             active.started.borrow_mut().push(started);
             return Some((*dial.incoming, HandshakePermit { active, started }));
         }
     }
 
-    fn next_class(&self) -> Option<DialClass> {
-        let has_dials = |class: &DialClass| !self.queues[*class as usize].is_empty();
-        if has_dials(&DialClass::Member) {
-            return Some(DialClass::Member);
+    fn next_class(&self) -> Option<DialPriority> {
+        let has_dials = |class: &DialPriority| !self.queues[*class as usize].is_empty();
+        if has_dials(&DialPriority::Member) {
+            return Some(DialPriority::Member);
         }
         let order = match self.admitted_since_quick >= POLICY.queued_weight {
-            true => [DialClass::Quick, DialClass::Queued],
-            false => [DialClass::Queued, DialClass::Quick],
+            true => [DialPriority::Quick, DialPriority::Queued],
+            false => [DialPriority::Queued, DialPriority::Quick],
         };
         order.into_iter().find(has_dials).filter(|_| self.is_window_open())
     }
@@ -224,7 +225,7 @@ impl AdmissionQueue {
         }
         self.last_expiry = now;
         let mut count = 0;
-        for (queue, class) in self.queues.iter_mut().zip(DialClass::ALL) {
+        for (queue, class) in self.queues.iter_mut().zip(DialPriority::ALL) {
             for (_, dial) in queue.extract_if(.., |_, it| now.since(it.arrived) > class.wait_max())
             {
                 dial.incoming.refuse();
@@ -265,7 +266,7 @@ mod tests {
             ..EndpointOptions::default()
         };
         let queue = AdmissionQueue::new(Rc::new(options));
-        for (class, limit) in DialClass::ALL.into_iter().zip([128, 126, 126]) {
+        for (class, limit) in DialPriority::ALL.into_iter().zip([128, 126, 126]) {
             let decisions = [limit - 1, limit].map(|open| queue.decide(true, class, open));
             let expected = [AdmissionDecision::Enqueue, AdmissionDecision::Reject];
             assert_eq!(decisions, expected, "{class:?}");
@@ -279,8 +280,12 @@ mod tests {
         let cases = [(0, AdmissionDecision::Enqueue), (2, AdmissionDecision::ValidateAddress)];
         for (active, expected) in cases {
             queue.active.started.replace(vec![Time(0); active]);
-            assert_eq!(queue.decide(false, DialClass::Quick, 0), expected, "{active} in progress");
-            assert_eq!(queue.decide(true, DialClass::Quick, 0), AdmissionDecision::Enqueue);
+            assert_eq!(
+                queue.decide(false, DialPriority::Quick, 0),
+                expected,
+                "{active} in progress"
+            );
+            assert_eq!(queue.decide(true, DialPriority::Quick, 0), AdmissionDecision::Enqueue);
         }
     }
 }

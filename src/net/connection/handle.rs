@@ -31,14 +31,14 @@ use crate::connection::send_queue::SendQueue;
 use crate::tls::certificate::PeerCertificate;
 use crate::tls::credentials::TlsRole;
 use crate::tls::trust::PeerTrust;
-use crate::tls::verifier::RejectionRecorder;
+use crate::tls::verifier::CertificateRefusalSlot;
 
 /// Pacing is suspended while more than this is queued, because sending would take too long.
 const PACED_BYTES_MAX: usize = 24 << 20;
 
 /// A logical stream of a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
-pub enum Lane {
+pub enum StreamLane {
     /// The stream that carried the `Hello`.
     Control,
     /// The stream of one key set, or of a group of key sets named after one member. The dialling
@@ -53,7 +53,7 @@ pub trait FrameHandler {
     /// # Errors
     /// The peer violated the protocol, or the connection is unwanted. The connection is closed with
     /// this reason.
-    fn on_frame(&mut self, lane: Lane, frame: Frame<'_>) -> Result<(), CloseReason>;
+    fn on_frame(&mut self, lane: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason>;
 
     /// Handles one datagram. Datagrams may be reordered.
     ///
@@ -124,7 +124,7 @@ pub(crate) struct LaneStream {
 
 /// A handle to an established connection. It is cheap to clone, and belongs to one thread.
 #[derive(Clone)]
-pub struct Connection {
+pub struct QuicConnection {
     shared: Rc<ConnectionState>,
 }
 
@@ -141,9 +141,9 @@ pub(crate) struct ConnectionState {
 }
 
 struct SendState {
-    lanes: BTreeMap<Lane, SendQueue>,
+    lanes: BTreeMap<StreamLane, SendQueue>,
     /// The key set lanes that have received data to send since the writer last ran.
-    ready_lanes: Vec<Lane>,
+    ready_lanes: Vec<StreamLane>,
     writer: Option<Waker>,
     /// The bytes queued on all lanes.
     queued_bytes: usize,
@@ -152,7 +152,7 @@ struct SendState {
     /// The task that waits for `queued_bytes` to fall to this threshold.
     drain: Option<(usize, Waker)>,
     /// Lanes that have queued data but no stream yet. The dialling side opens their streams.
-    unopened: VecDeque<Lane>,
+    unopened: VecDeque<StreamLane>,
     opener: Option<Waker>,
     /// The key sets whose stream the peer has opened.
     claimed: BTreeSet<KeySet>,
@@ -162,10 +162,10 @@ struct SendState {
     closed: Option<CloseReason>,
 }
 
-impl Connection {
-    pub(crate) fn new(established: HandshakeResult) -> Connection {
+impl QuicConnection {
+    pub(crate) fn new(established: HandshakeResult) -> QuicConnection {
         let state = SendState {
-            lanes: BTreeMap::from([(Lane::Control, SendQueue::default())]),
+            lanes: BTreeMap::from([(StreamLane::Control, SendQueue::default())]),
             ready_lanes: Vec::new(),
             writer: None,
             queued_bytes: 0,
@@ -188,7 +188,7 @@ impl Connection {
             queue_bytes_max: established.queue_bytes_max,
             state: RefCell::new(state),
         };
-        Connection { shared: Rc::new(shared) }
+        QuicConnection { shared: Rc::new(shared) }
     }
 
     /// The identity in the peer's certificate.
@@ -302,7 +302,7 @@ impl Connection {
     /// exceeded.
     pub fn send(
         &self,
-        lane: Lane,
+        lane: StreamLane,
         encode: impl FnOnce(&mut BytesMut, &Limits) -> Result<(), WireError>,
     ) -> Result<(), SendError> {
         self.queue(lane, |outgoing, limits| outgoing.append(|buffer| encode(buffer, limits)))
@@ -314,7 +314,7 @@ impl Connection {
     /// As for `send`.
     pub fn send_pieces(
         &self,
-        lane: Lane,
+        lane: StreamLane,
         encode: impl FnOnce(&Limits) -> Result<Vec<Bytes>, WireError>,
     ) -> Result<(), SendError> {
         self.queue(lane, |outgoing, limits| Ok(outgoing.append_chunks(encode(limits)?)))
@@ -331,7 +331,7 @@ impl Connection {
 
     fn queue(
         &self,
-        lane: Lane,
+        lane: StreamLane,
         append: impl FnOnce(&mut SendQueue, &Limits) -> Result<usize, WireError>,
     ) -> Result<(), SendError> {
         let mut state = self.shared.state.borrow_mut();
@@ -361,7 +361,7 @@ impl Connection {
         let was_empty = outgoing.is_empty();
         let queued = append(outgoing, &self.shared.limits);
         state.queued_bytes += queued.map_err(SendError::Frame)?;
-        if lane != Lane::Control && was_empty && !outgoing.is_empty() {
+        if lane != StreamLane::Control && was_empty && !outgoing.is_empty() {
             state.mark_ready(lane);
         }
         Ok(())
@@ -418,7 +418,7 @@ impl SendState {
     }
 
     /// Marks a key set lane as ready, and wakes the writer.
-    fn mark_ready(&mut self, lane: Lane) {
+    fn mark_ready(&mut self, lane: StreamLane) {
         self.ready_lanes.push(lane);
         if let Some(writer) = self.writer.take() {
             writer.wake();
@@ -448,7 +448,7 @@ impl ConnectionState {
         let fault = self.trust.until_lost(&self.quinn, side).await;
         let remote = self.quinn.remote_address();
         tracing::debug!(%remote, "closing the connection with {}: {fault}", self.identity);
-        let refusal = RejectionRecorder::new(self.identity.to_string())
+        let refusal = CertificateRefusalSlot::new(self.identity.to_string())
             .refuse(certificate_of(&self.quinn), fault);
         self.close(CloseReason::Certificate(Box::new(refusal)))
     }
@@ -464,7 +464,7 @@ impl ConnectionState {
     }
 
     /// The next lane that needs a stream.
-    pub(crate) fn poll_unopened(&self, cx: &mut Context<'_>) -> Poll<Lane> {
+    pub(crate) fn poll_unopened(&self, cx: &mut Context<'_>) -> Poll<StreamLane> {
         let mut state = self.state.borrow_mut();
         match state.unopened.pop_front() {
             Some(lane) => Poll::Ready(lane),
@@ -477,7 +477,7 @@ impl ConnectionState {
 
     /// Ready when the control lane has data to send.
     pub(crate) fn poll_queued(&self, cx: &Context<'_>) -> Poll<()> {
-        self.state.borrow_mut().lanes.entry(Lane::Control).or_default().poll(cx)
+        self.state.borrow_mut().lanes.entry(StreamLane::Control).or_default().poll(cx)
     }
 
     /// Ready when a key set lane has data to send.
@@ -491,12 +491,12 @@ impl ConnectionState {
     }
 
     /// Moves the list of ready key set lanes into `into`, which must be empty.
-    pub(crate) fn take_ready_lanes(&self, into: &mut Vec<Lane>) {
+    pub(crate) fn take_ready_lanes(&self, into: &mut Vec<StreamLane>) {
         std::mem::swap(&mut self.state.borrow_mut().ready_lanes, into);
     }
 
     /// Marks `lane` as ready again if data was queued while its stream was blocked.
-    pub(crate) fn mark_ready_if_queued(&self, lane: Lane) {
+    pub(crate) fn mark_ready_if_queued(&self, lane: StreamLane) {
         let mut state = self.state.borrow_mut();
         if state.lanes.get(&lane).is_some_and(|it| !it.is_empty()) {
             state.mark_ready(lane);
@@ -504,7 +504,7 @@ impl ConnectionState {
     }
 
     /// Moves the data queued on `lane` into `into`, which must be empty.
-    pub(crate) fn take_queued(&self, lane: Lane, into: &mut Vec<Bytes>) {
+    pub(crate) fn take_queued(&self, lane: StreamLane, into: &mut Vec<Bytes>) {
         self.state.borrow_mut().lanes.entry(lane).or_default().take(into);
     }
 

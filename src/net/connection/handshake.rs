@@ -12,19 +12,19 @@ use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{Hello, HelloAck, LinkPurpose};
 use tandem_protocol::overload::OVERLOAD;
 use tandem_protocol::time::Span;
-use tandem_protocol::wire::{self, Decoder, HelloRefusal, Kind, WireError, check_identity};
+use tandem_protocol::wire::{self, FrameDecoder, HelloRefusal, Kind, WireError, check_identity};
 use tokio::time::{sleep, timeout};
 
 use super::lanes::{FirstFrameError, read_first_frame};
 use crate::admission::dial_mode::DialMode;
 use crate::connection::error::{CloseReason, HandshakeError};
-use crate::connection::handle::{Connection, HandshakeResult, LaneStream};
+use crate::connection::handle::{HandshakeResult, LaneStream, QuicConnection};
 use crate::endpoint::EndpointOptions;
 use crate::tls::certificate::{CertificateFault, PeerCertificate};
-use crate::tls::credentials::Credentials;
+use crate::tls::credentials::TlsCredentials;
 use crate::tls::reload::LiveCredentials;
 use crate::tls::trust::PeerTrust;
-use crate::tls::verifier::{self as verify, RejectionRecorder};
+use crate::tls::verifier::{self as verify, CertificateRefusalSlot};
 
 /// QUIC's transport errors from this number on carry TLS alerts (RFC 9001, section 4.8).
 const CRYPTO_ERROR_FIRST: u64 = 0x100;
@@ -42,9 +42,9 @@ struct VerifiedPeer {
 pub(crate) struct Handshake<'a> {
     pub(crate) live: &'a LiveCredentials,
     /// The value of `live` when the handshake began.
-    pub(crate) credentials: &'a Arc<Credentials>,
+    pub(crate) credentials: &'a Arc<TlsCredentials>,
     pub(crate) options: &'a EndpointOptions,
-    pub(crate) rejections: RejectionRecorder,
+    pub(crate) rejections: CertificateRefusalSlot,
 }
 
 impl Handshake<'_> {
@@ -57,7 +57,7 @@ impl Handshake<'_> {
         mode: DialMode,
         expected: &Identity,
         hello: Hello,
-    ) -> Result<Connection, HandshakeError> {
+    ) -> Result<QuicConnection, HandshakeError> {
         // A failure counts as a response here, and is reported below.
         if timeout(mode.response_timeout(), connecting.handshake_data()).await.is_err() {
             return Err(HandshakeError::TimedOut);
@@ -76,7 +76,7 @@ impl Handshake<'_> {
         connecting: quinn::Connecting,
         expected: &Identity,
         hello: Hello,
-    ) -> Result<Connection, HandshakeError> {
+    ) -> Result<QuicConnection, HandshakeError> {
         let quinn = connecting.await.map_err(|error| self.failure(error))?;
         let peer =
             self.identify(&quinn, |party| party == expected, CertificateFault::WrongIdentity)?;
@@ -91,7 +91,7 @@ impl Handshake<'_> {
         let _ = send.write_chunk(frame.freeze()).await;
         let mut received = BytesMut::new();
         let kinds = [Kind::HelloAck, Kind::HelloRefused];
-        let decoder = Decoder::new(self.options.limits);
+        let decoder = FrameDecoder::new(self.options.limits);
         let answer = read_first_frame(&mut recv, &mut received, &decoder, &kinds)
             .await
             .map_err(|error| self.first_failure(&quinn, error))?;
@@ -112,14 +112,14 @@ impl Handshake<'_> {
         &self,
         connecting: quinn::Connecting,
         authorize: impl FnOnce(&Identity, &Hello) -> Result<HelloAck, HelloRefusal>,
-    ) -> Result<Connection, HandshakeError> {
+    ) -> Result<QuicConnection, HandshakeError> {
         let quinn = connecting.await.map_err(|error| self.failure(error))?;
         let cluster = &self.credentials.identity().cluster;
         let peer =
             self.identify(&quinn, |party| party.cluster == *cluster, CertificateFault::NoIdentity)?;
         let (mut send, mut recv) = quinn.accept_bi().await.map_err(|error| self.failure(error))?;
         let mut received = BytesMut::new();
-        let decoder = Decoder::new(self.options.limits);
+        let decoder = FrameDecoder::new(self.options.limits);
         let frame = read_first_frame(&mut recv, &mut received, &decoder, &[Kind::Hello])
             .await
             .map_err(|error| self.first_failure(&quinn, error))?;
@@ -178,7 +178,7 @@ impl Handshake<'_> {
         ack: HelloAck,
         dialled: bool,
         control: LaneStream,
-    ) -> Connection {
+    ) -> QuicConnection {
         let (limits, queue_bytes_max) = (self.options.limits, self.options.queue_bytes_max);
         let established = HandshakeResult {
             quinn,
@@ -191,7 +191,7 @@ impl Handshake<'_> {
             queue_bytes_max,
             control,
         };
-        Connection::new(established)
+        QuicConnection::new(established)
     }
 
     /// Closes a connection because of its certificate.

@@ -22,20 +22,20 @@ use quinn::{RecvStream, SendStream, WriteError};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 
-use super::lanes::{TaskResult, read, write_reason};
-use crate::connection::handle::{ConnectionState, FrameHandler, Lane, LaneStream};
+use super::lanes::{LaneTaskResult, read, write_reason};
+use crate::connection::handle::{ConnectionState, FrameHandler, LaneStream, StreamLane};
 
 /// The state that all readers of key set streams share.
 #[derive(Default)]
-pub(crate) struct FrameBatch {
+pub(crate) struct ReceiveBatchState {
     /// Frames were delivered since the last call of `on_batch_end`.
     pub(crate) received: Cell<bool>,
     /// The handler has not finished the last batch, so no further frames are delivered.
     pub(crate) behind: Cell<bool>,
 }
 
-type NewRecvStream = (Lane, RecvStream, BytesMut);
-type NewSendStream = (Lane, SendStream);
+type NewRecvStream = (StreamLane, RecvStream, BytesMut);
+type NewSendStream = (StreamLane, SendStream);
 
 /// Hands new streams to the reader task and the writer task.
 pub(crate) struct KeySetStreams {
@@ -46,7 +46,7 @@ pub(crate) struct KeySetStreams {
 impl KeySetStreams {
     /// Spawns the two tasks, which run until the connection closes.
     pub(crate) fn start<H: FrameHandler + 'static>(
-        tasks: &mut JoinSet<TaskResult>,
+        tasks: &mut JoinSet<LaneTaskResult>,
         shared: &Rc<ConnectionState>,
         handler: &Rc<RefCell<H>>,
     ) -> KeySetStreams {
@@ -59,7 +59,7 @@ impl KeySetStreams {
 
     /// Adds the stream of a lane. Channel errors are ignored, because the exit of either task
     /// closes the connection.
-    pub(crate) fn add(&self, lane: Lane, stream: LaneStream) {
+    pub(crate) fn add(&self, lane: StreamLane, stream: LaneStream) {
         let _ = self.incoming.send((lane, stream.recv, stream.received));
         let _ = self.outgoing.send((lane, stream.send));
     }
@@ -70,8 +70,8 @@ async fn read_all<H: FrameHandler>(
     shared: Rc<ConnectionState>,
     handler: Rc<RefCell<H>>,
     mut opened: UnboundedReceiver<NewRecvStream>,
-) -> TaskResult {
-    let batch = FrameBatch::default();
+) -> LaneTaskResult {
+    let batch = ReceiveBatchState::default();
     let mut lanes = FuturesUnordered::new();
     let mut failed = None;
     let reason = poll_fn(|cx| {
@@ -94,7 +94,7 @@ async fn read_all<H: FrameHandler>(
         }
         failed.take().map_or(Poll::Pending, Poll::Ready)
     });
-    TaskResult::Failed(reason.await)
+    LaneTaskResult::Failed(reason.await)
 }
 
 /// A send stream, and the chunks that it has not accepted yet.
@@ -133,8 +133,8 @@ impl StreamWriter {
 async fn write_all(
     shared: Rc<ConnectionState>,
     mut opened: UnboundedReceiver<NewSendStream>,
-) -> TaskResult {
-    let mut streams: BTreeMap<Lane, StreamWriter> = BTreeMap::new();
+) -> LaneTaskResult {
+    let mut streams: BTreeMap<StreamLane, StreamWriter> = BTreeMap::new();
     let (mut blocked, mut ready_lanes) = (Vec::new(), Vec::new());
     loop {
         let waited = poll_fn(|cx| {
@@ -155,7 +155,7 @@ async fn write_all(
             shared.poll_ready_lanes(cx).map(Ok::<_, WriteError>)
         });
         if let Err(error) = waited.await {
-            return TaskResult::Failed(write_reason(&shared, error));
+            return LaneTaskResult::Failed(write_reason(&shared, error));
         }
         shared.take_ready_lanes(&mut ready_lanes);
         let written = poll_fn(|cx| {
@@ -173,7 +173,7 @@ async fn write_all(
             Poll::Ready(Ok::<_, WriteError>(()))
         });
         if let Err(error) = written.await {
-            return TaskResult::Failed(write_reason(&shared, error));
+            return LaneTaskResult::Failed(write_reason(&shared, error));
         }
     }
 }

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use quinn::{ReadError, RecvStream, SendStream, WriteError};
-use tandem_protocol::wire::{self, Decoder, Frame, FrameBuf, Kind, WireError};
+use tandem_protocol::wire::{self, Frame, FrameBuf, FrameDecoder, Kind, WireError};
 use tokio::task::JoinSet;
 
 use crate::connection::error::CloseReason;
-use crate::connection::handle::{ConnectionState, FrameHandler, Lane, LaneStream};
-use crate::connection::key_set_streams::{FrameBatch, KeySetStreams};
+use crate::connection::handle::{ConnectionState, FrameHandler, LaneStream, StreamLane};
+use crate::connection::key_set_streams::{KeySetStreams, ReceiveBatchState};
 
 /// The frames that are delivered before the reader yields to other connections and timers.
 const TURN_FRAMES_MAX: usize = 256;
@@ -30,9 +30,9 @@ const SLICE_BYTES: usize = 60_000;
 const SLICE_PAUSE: Duration = Duration::from_micros(100);
 
 /// The result of one of a connection's tasks.
-pub(crate) enum TaskResult {
+pub(crate) enum LaneTaskResult {
     /// The lane's stream has been opened.
-    Opened(Lane, LaneStream),
+    Opened(StreamLane, LaneStream),
     /// The connection must be closed.
     Failed(CloseReason),
 }
@@ -46,18 +46,18 @@ pub(crate) async fn run<H: FrameHandler + 'static>(
     let handler = Rc::new(RefCell::new(handler));
     let mut tasks = JoinSet::new();
     let watched = shared.clone();
-    tasks.spawn_local(async move { TaskResult::Failed(watched.close_when_untrusted().await) });
+    tasks.spawn_local(async move { LaneTaskResult::Failed(watched.close_when_untrusted().await) });
     start(&mut tasks, &shared, &handler, control);
     let mut sets: Option<KeySetStreams> = None;
     let reason = loop {
         tokio::select! {
             biased;
             Some(ended) = tasks.join_next() => match ended {
-                Ok(TaskResult::Opened(lane, stream)) => {
+                Ok(LaneTaskResult::Opened(lane, stream)) => {
                     sets.get_or_insert_with(|| KeySetStreams::start(&mut tasks, &shared, &handler))
                         .add(lane, stream);
                 }
-                Ok(TaskResult::Failed(reason)) => break reason,
+                Ok(LaneTaskResult::Failed(reason)) => break reason,
                 Err(failure) => break CloseReason::Transport(failure.to_string()),
             },
             datagram = shared.quinn.read_datagram() => {
@@ -85,7 +85,7 @@ pub(crate) async fn run<H: FrameHandler + 'static>(
 
 /// Starts the reader and the writer of the control lane.
 fn start<H: FrameHandler + 'static>(
-    tasks: &mut JoinSet<TaskResult>,
+    tasks: &mut JoinSet<LaneTaskResult>,
     shared: &Rc<ConnectionState>,
     handler: &Rc<RefCell<H>>,
     stream: LaneStream,
@@ -93,17 +93,19 @@ fn start<H: FrameHandler + 'static>(
     tasks.spawn_local(write(shared.clone(), stream.send));
     let (shared, handler) = (shared.clone(), handler.clone());
     tasks.spawn_local(async move {
-        match read(&shared, &handler, Lane::Control, (stream.recv, stream.received), None).await {
+        match read(&shared, &handler, StreamLane::Control, (stream.recv, stream.received), None)
+            .await
+        {
             Ok(never) => match never {},
-            Err(reason) => TaskResult::Failed(reason),
+            Err(reason) => LaneTaskResult::Failed(reason),
         }
     });
 }
 
 /// Opens the stream of a lane, and sends the header that names the lane.
-async fn open(shared: Rc<ConnectionState>, lane: Lane) -> TaskResult {
-    let Lane::Set(set) = lane else {
-        return TaskResult::Failed(CloseReason::ProtocolViolation(
+async fn open(shared: Rc<ConnectionState>, lane: StreamLane) -> LaneTaskResult {
+    let StreamLane::Set(set) = lane else {
+        return LaneTaskResult::Failed(CloseReason::ProtocolViolation(
             "the control stream was opened twice",
         ));
     };
@@ -111,28 +113,32 @@ async fn open(shared: Rc<ConnectionState>, lane: Lane) -> TaskResult {
     let opened = match shared.quinn.open_bi().await {
         Ok((mut send, recv)) => match wire::encode_lane(&mut name, &shared.limits, &set) {
             Ok(()) => send.write_chunk(name.freeze()).await.map(|()| (send, recv)),
-            Err(error) => return TaskResult::Failed(CloseReason::Wire(error)),
+            Err(error) => return LaneTaskResult::Failed(CloseReason::Wire(error)),
         },
-        Err(error) => return TaskResult::Failed(shared.reason_of(error)),
+        Err(error) => return LaneTaskResult::Failed(shared.reason_of(error)),
     };
     match opened {
         Ok((send, recv)) => {
-            TaskResult::Opened(lane, LaneStream { send, recv, received: BytesMut::new() })
+            LaneTaskResult::Opened(lane, LaneStream { send, recv, received: BytesMut::new() })
         }
-        Err(error) => TaskResult::Failed(write_reason(&shared, error)),
+        Err(error) => LaneTaskResult::Failed(write_reason(&shared, error)),
     }
 }
 
 /// Reads the header of a stream that the peer has opened.
-async fn name(shared: Rc<ConnectionState>, send: SendStream, mut recv: RecvStream) -> TaskResult {
+async fn name(
+    shared: Rc<ConnectionState>,
+    send: SendStream,
+    mut recv: RecvStream,
+) -> LaneTaskResult {
     let mut received = BytesMut::new();
-    let decoder = Decoder::new(shared.limits);
+    let decoder = FrameDecoder::new(shared.limits);
     let named = read_first_frame(&mut recv, &mut received, &decoder, &[Kind::Lane]).await;
     let reason = match named {
         Ok(frame) => match wire::decode_lane(&frame) {
             Ok(set) if shared.claim(set) => {
                 let stream = LaneStream { send, recv, received };
-                return TaskResult::Opened(Lane::Set(set), stream);
+                return LaneTaskResult::Opened(StreamLane::Set(set), stream);
             }
             Ok(_) => CloseReason::ProtocolViolation("a second stream for the same key set"),
             Err(error) => CloseReason::Wire(error),
@@ -140,18 +146,18 @@ async fn name(shared: Rc<ConnectionState>, send: SendStream, mut recv: RecvStrea
         Err(FirstFrameError::Read(error)) => read_reason(&shared, error),
         Err(FirstFrameError::Wire(error)) => CloseReason::Wire(error),
     };
-    TaskResult::Failed(reason)
+    LaneTaskResult::Failed(reason)
 }
 
 /// The writer task of the control lane. Each write takes the whole queue.
-async fn write(shared: Rc<ConnectionState>, mut send: SendStream) -> TaskResult {
+async fn write(shared: Rc<ConnectionState>, mut send: SendStream) -> LaneTaskResult {
     let mut chunks = Vec::new();
     loop {
         poll_fn(|cx| shared.poll_queued(cx)).await;
-        shared.take_queued(Lane::Control, &mut chunks);
+        shared.take_queued(StreamLane::Control, &mut chunks);
         let bytes = chunks.iter().map(Bytes::len).sum();
         if let Err(error) = write_chunks(&shared, &mut send, &mut chunks).await {
-            return TaskResult::Failed(write_reason(&shared, error));
+            return LaneTaskResult::Failed(write_reason(&shared, error));
         }
         chunks.clear();
         shared.on_taken(bytes);
@@ -181,11 +187,11 @@ async fn write_chunks(
 pub(crate) async fn read<H: FrameHandler>(
     shared: &Rc<ConnectionState>,
     handler: &RefCell<H>,
-    lane: Lane,
+    lane: StreamLane,
     (mut recv, mut received): (RecvStream, BytesMut),
-    batch: Option<&FrameBatch>,
+    batch: Option<&ReceiveBatchState>,
 ) -> Result<std::convert::Infallible, CloseReason> {
-    let decoder = Decoder::new(shared.limits);
+    let decoder = FrameDecoder::new(shared.limits);
     let mut chunks: [Bytes; TURN_CHUNKS_MAX] = std::array::from_fn(|_| Bytes::new());
     // The remaining bytes of an oversized frame that is being skipped.
     let mut skip_bytes = 0;
@@ -222,10 +228,10 @@ pub(crate) async fn read<H: FrameHandler>(
 /// Delivers the complete frames in `received`, up to the limit of a turn. Returns whether work may
 /// remain.
 fn deliver_frames<H: FrameHandler>(
-    decoder: &Decoder,
+    decoder: &FrameDecoder,
     handler: &RefCell<H>,
-    lane: Lane,
-    batch: Option<&FrameBatch>,
+    lane: StreamLane,
+    batch: Option<&ReceiveBatchState>,
     received: &mut BytesMut,
     skip_bytes: &mut usize,
 ) -> Result<bool, CloseReason> {
@@ -279,7 +285,7 @@ fn on_datagram<H: FrameHandler>(
     handler: &RefCell<H>,
     bytes: Bytes,
 ) -> Result<(), CloseReason> {
-    let frame = Decoder::new(shared.limits).datagram(bytes).map_err(CloseReason::Wire)?;
+    let frame = FrameDecoder::new(shared.limits).datagram(bytes).map_err(CloseReason::Wire)?;
     let mut handler = handler.borrow_mut();
     handler.on_datagram(Frame::from(&frame))?;
     handler.on_batch_end();
@@ -297,7 +303,7 @@ pub(crate) enum FirstFrameError {
 pub(crate) async fn read_first_frame(
     recv: &mut RecvStream,
     received: &mut BytesMut,
-    decoder: &Decoder,
+    decoder: &FrameDecoder,
     kinds: &[Kind],
 ) -> Result<FrameBuf, FirstFrameError> {
     loop {

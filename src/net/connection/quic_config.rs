@@ -174,7 +174,7 @@ pub(crate) fn endpoint(
 ) -> EndpointConfig {
     let mut config = match (options.reset_seed, reset_hkdf(provider)) {
         (Some(seed), Some(hkdf)) => {
-            let key = ResetKey { hkdf, seed }.of(address);
+            let key = StatelessResetKey { hkdf, seed }.of(address);
             let mut number = [0; 8];
             key.sign(b"connection ids", &mut number);
             let number = u64::from_le_bytes(number);
@@ -200,22 +200,22 @@ fn reset_hkdf(provider: &CryptoProvider) -> Option<&'static dyn Hkdf> {
 }
 
 /// Signs stateless resets with the TLS library's HMAC.
-struct ResetKey {
+struct StatelessResetKey {
     hkdf: &'static dyn Hkdf,
     seed: [u8; 32],
 }
 
-impl ResetKey {
+impl StatelessResetKey {
     /// Derives the key of one endpoint. With a shared key, a token from one endpoint could reset
     /// the connections of another (RFC 9000, section 10.3.2).
-    fn of(&self, address: SocketAddr) -> ResetKey {
+    fn of(&self, address: SocketAddr) -> StatelessResetKey {
         let mut seed = [0; 32];
         self.sign(format!("endpoint {address}").as_bytes(), &mut seed);
-        ResetKey { hkdf: self.hkdf, seed }
+        StatelessResetKey { hkdf: self.hkdf, seed }
     }
 }
 
-impl HmacKey for ResetKey {
+impl HmacKey for StatelessResetKey {
     fn sign(&self, data: &[u8], signature_out: &mut [u8]) {
         let tag = self.hkdf.hmac_sign(&OkmBlock::new(&self.seed), data);
         let bytes = tag.as_ref().iter().chain(std::iter::repeat(&0));
@@ -288,7 +288,7 @@ mod tests {
         let provider = rustls::crypto::aws_lc_rs::default_provider();
         let hkdf = reset_hkdf(&provider).expect("TLS 1.3");
         let token = |seed, port| {
-            let key = ResetKey { hkdf, seed: [seed; 32] };
+            let key = StatelessResetKey { hkdf, seed: [seed; 32] };
             let mut token = [0; 32];
             key.of(SocketAddr::from(([127, 0, 0, 1], port))).sign(b"id", &mut token);
             token

@@ -5,8 +5,8 @@
 //!            <--Port::poll_recv-- Port::deliver
 //! ```
 //!
-//! While a `NetworkGuard` exists, endpoints that are bound on its thread use its network. A port's
-//! seed determines the random choices of QUIC that affect packet sizes and timing. Keys and
+//! While a `InMemoryNetworkGuard` exists, endpoints that are bound on its thread use its network. A
+//! port's seed determines the random choices of QUIC that affect packet sizes and timing. Keys and
 //! connection IDs stay random, because they affect only the bytes of packets.
 //!
 //! An endpoint's tasks run in the `LocalSet` in which the endpoint was bound. Dropping that
@@ -32,36 +32,40 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
 use crate::socket::udp::BoundSocket;
 
 /// Creates ports, and carries their packets.
-pub trait Network: Send + Sync {
+pub trait InMemoryNetwork: Send + Sync {
     /// Binds `address`; port 0 selects a free one.
     ///
     /// # Errors
     /// The address is in use.
-    fn bind(self: Arc<Self>, address: SocketAddr) -> io::Result<Arc<Port>>;
+    fn bind(self: Arc<Self>, address: SocketAddr) -> io::Result<Arc<InMemorySocket>>;
 
     /// Takes a packet that `port` sends to `to`.
-    fn carry(&self, port: &Port, to: SocketAddr, packet: Bytes);
+    fn carry(&self, port: &InMemorySocket, to: SocketAddr, packet: Bytes);
 }
 
 /// A socket on an in-memory network.
-pub struct Port {
+pub struct InMemorySocket {
     address: SocketAddr,
     seed: [u8; 32],
-    network: Arc<dyn Network>,
-    inbox: Mutex<ReceiveBuffer>,
+    network: Arc<dyn InMemoryNetwork>,
+    inbox: Mutex<InMemoryReceiveBuffer>,
 }
 
 /// The receive buffer of a port.
 #[derive(Default)]
-struct ReceiveBuffer {
+struct InMemoryReceiveBuffer {
     packets: VecDeque<(SocketAddr, Bytes)>,
     reader: Option<Waker>,
 }
 
-impl Port {
+impl InMemorySocket {
     #[must_use]
-    pub fn new(address: SocketAddr, seed: [u8; 32], network: Arc<dyn Network>) -> Port {
-        Port { address, seed, network, inbox: Mutex::default() }
+    pub fn new(
+        address: SocketAddr,
+        seed: [u8; 32],
+        network: Arc<dyn InMemoryNetwork>,
+    ) -> InMemorySocket {
+        InMemorySocket { address, seed, network, inbox: Mutex::default() }
     }
 
     /// The address to which the port is bound.
@@ -80,15 +84,15 @@ impl Port {
     }
 }
 
-impl fmt::Debug for Port {
+impl fmt::Debug for InMemorySocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "port {}", self.address)
     }
 }
 
-impl AsyncUdpSocket for Port {
+impl AsyncUdpSocket for InMemorySocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(AlwaysWritable)
+        Box::pin(AlwaysWritablePoller)
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -131,9 +135,9 @@ impl AsyncUdpSocket for Port {
 
 /// An in-memory network never applies backpressure.
 #[derive(Debug)]
-struct AlwaysWritable;
+struct AlwaysWritablePoller;
 
-impl UdpPoller for AlwaysWritable {
+impl UdpPoller for AlwaysWritablePoller {
     fn poll_writable(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
@@ -162,21 +166,21 @@ impl Runtime for LocalRuntime {
 }
 
 thread_local! {
-    static NETWORK: RefCell<Option<Arc<dyn Network>>> = const { RefCell::new(None) };
+    static NETWORK: RefCell<Option<Arc<dyn InMemoryNetwork>>> = const { RefCell::new(None) };
 }
 
 /// While this exists, endpoints that are bound on its thread use its network.
-pub struct NetworkGuard(PhantomData<Rc<()>>);
+pub struct InMemoryNetworkGuard(PhantomData<Rc<()>>);
 
-impl NetworkGuard {
+impl InMemoryNetworkGuard {
     #[must_use]
-    pub fn on(network: Arc<dyn Network>) -> NetworkGuard {
+    pub fn on(network: Arc<dyn InMemoryNetwork>) -> InMemoryNetworkGuard {
         NETWORK.set(Some(network));
-        NetworkGuard(PhantomData)
+        InMemoryNetworkGuard(PhantomData)
     }
 }
 
-impl Drop for NetworkGuard {
+impl Drop for InMemoryNetworkGuard {
     fn drop(&mut self) {
         NETWORK.set(None);
     }

@@ -32,14 +32,14 @@ const ECN: EcnCodepoint = EcnCodepoint::Ect0;
 /// A socket, and its batch of unsent packets.
 #[derive(Debug)]
 pub(crate) struct SendBatcher {
-    shared: Arc<BatchedSocket>,
+    shared: Arc<SendBatcherState>,
     /// The default source address of the socket.
     source: IpAddr,
     task: JoinHandle<()>,
 }
 
 #[derive(Debug)]
-struct BatchedSocket {
+struct SendBatcherState {
     /// Registered for readability only. With writability, every sent packet would wake the runtime.
     io: AsyncFd<UdpSocket>,
     queue: Mutex<PacketQueue>,
@@ -68,7 +68,7 @@ impl SendBatcher {
         let _ = sockopt::set_ipv6_tclass(&io, ECN as u32);
         let io = register(io, Interest::READABLE)?;
         let shared =
-            Arc::new(BatchedSocket { io, queue: Mutex::default(), waiter: Default::default() });
+            Arc::new(SendBatcherState { io, queue: Mutex::default(), waiter: Default::default() });
         Ok(SendBatcher { task: tokio::spawn(shared.clone().run()), shared, source })
     }
 
@@ -122,7 +122,7 @@ impl Drop for SendBatcher {
     }
 }
 
-impl BatchedSocket {
+impl SendBatcherState {
     fn queue(&self) -> MutexGuard<'_, PacketQueue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }

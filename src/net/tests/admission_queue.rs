@@ -11,7 +11,7 @@ use tandem_protocol::time::Span;
 
 use super::fixture::*;
 use crate::admission::queue::AdmissionQueue;
-use crate::tls::verifier::RejectionRecorder;
+use crate::tls::verifier::CertificateRefusalSlot;
 use crate::*;
 
 /// An admission queue, and a server and a client endpoint that feed it.
@@ -26,7 +26,7 @@ struct QueueFixture {
 impl QueueFixture {
     fn new(options: EndpointOptions) -> QueueFixture {
         let (authority, rejections) =
-            (TestCa::new("demo"), || RejectionRecorder::new(String::new()));
+            (TestCa::new("demo"), || CertificateRefusalSlot::new(String::new()));
         let tls =
             authority.credentials(SERVER_1).server_config(rejections()).expect("a configuration");
         let tls = Arc::new(QuicServerConfig::try_from(tls).expect("QUIC's suite"));

@@ -17,7 +17,7 @@ use tandem_protocol::message::{Hello, HelloAck, LinkPurpose, PeerMessage};
 use tandem_protocol::types::{
     ClusterId, CopyRunId, Incarnation, KeySet, Member, ServerId, WorkerId,
 };
-use tandem_protocol::wire::{self, Frame, FrameBuf, HelloRefusal, LocalNode};
+use tandem_protocol::wire::{self, AcceptingNode, Frame, FrameBuf, HelloRefusal};
 use tempfile::TempDir;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
@@ -90,7 +90,10 @@ impl TestCa {
     }
 
     /// Credentials that trust this CA and present `leaf`.
-    pub(super) fn try_load(&self, leaf: &TestLeaf) -> Result<Arc<Credentials>, CredentialsError> {
+    pub(super) fn try_load(
+        &self,
+        leaf: &TestLeaf,
+    ) -> Result<Arc<TlsCredentials>, CredentialsError> {
         let scratch = ScratchDirectory::new();
         let write = |name: &str, text: &str| {
             let file = scratch.path(name);
@@ -98,15 +101,15 @@ impl TestCa {
             file
         };
         let (ca, certificate) = (write("ca.pem", &self.pem), write("leaf.pem", &leaf.certificate));
-        Credentials::load(&ca, &certificate, &write("leaf.key", &leaf.key)).map(Arc::new)
+        TlsCredentials::load(&ca, &certificate, &write("leaf.key", &leaf.key)).map(Arc::new)
     }
 
-    pub(super) fn load(&self, leaf: &TestLeaf) -> Arc<Credentials> {
+    pub(super) fn load(&self, leaf: &TestLeaf) -> Arc<TlsCredentials> {
         self.try_load(leaf).expect("good credentials")
     }
 
     /// Valid credentials for `uri`.
-    pub(super) fn credentials(&self, uri: &str) -> Arc<Credentials> {
+    pub(super) fn credentials(&self, uri: &str) -> Arc<TlsCredentials> {
         self.load(&self.leaf(uri, 2_100))
     }
 }
@@ -146,24 +149,24 @@ pub(super) fn client_hello() -> Hello {
 /// Server 1, listening. Channels report its connections and failed handshakes.
 pub(super) struct TestServer {
     pub(super) address: SocketAddr,
-    pub(super) endpoint: Rc<Endpoint>,
-    pub(super) connections: UnboundedReceiver<Connection>,
+    pub(super) endpoint: Rc<QuicEndpoint>,
+    pub(super) connections: UnboundedReceiver<QuicConnection>,
     pub(super) failures: UnboundedReceiver<HandshakeError>,
     pub(super) ready: Rc<Cell<bool>>,
 }
 
 struct TestAcceptor {
-    connections: UnboundedSender<Connection>,
+    connections: UnboundedSender<QuicConnection>,
     failures: UnboundedSender<HandshakeError>,
     ready: Rc<Cell<bool>>,
 }
 
 impl Acceptor for TestAcceptor {
     fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
-        LocalNode { cluster: CLUSTER, member: Some(member(1)) }.admit(hello)
+        AcceptingNode { cluster: CLUSTER, member: Some(member(1)) }.admit(hello)
     }
 
-    fn on_connection(&self, connection: Connection) {
+    fn on_connection(&self, connection: QuicConnection) {
         // A test that ignores connections drops the other end of the channel.
         let _ = self.connections.send(connection);
     }
@@ -193,7 +196,7 @@ pub(super) fn listen_at(
     credentials: impl Into<LiveCredentials>,
     options: EndpointOptions,
 ) -> TestServer {
-    let endpoint = Rc::new(Endpoint::bind(address, credentials, options).expect("a free port"));
+    let endpoint = Rc::new(QuicEndpoint::bind(address, credentials, options).expect("a free port"));
     let address = endpoint.address().expect("a bound socket");
     let ((accepted, connections), (failed, failures)) = (unbounded_channel(), unbounded_channel());
     let (serving, ready) = (endpoint.clone(), Rc::new(Cell::new(true)));
@@ -205,14 +208,14 @@ pub(super) fn listen_at(
 pub(super) fn dialler(
     credentials: impl Into<LiveCredentials>,
     options: EndpointOptions,
-) -> Endpoint {
-    Endpoint::bind(loopback(), credentials, options).expect("a free port")
+) -> QuicEndpoint {
+    QuicEndpoint::bind(loopback(), credentials, options).expect("a free port")
 }
 
 /// A call of the handler.
 #[derive(Debug, PartialEq)]
 pub(super) enum HandlerEvent {
-    Frame(Lane, FrameBuf),
+    Frame(StreamLane, FrameBuf),
     Datagram(FrameBuf),
     /// A request that was skipped.
     TooLong(u64),
@@ -223,7 +226,7 @@ pub(super) enum HandlerEvent {
 struct RecordingHandler(UnboundedSender<HandlerEvent>);
 
 impl FrameHandler for RecordingHandler {
-    fn on_frame(&mut self, lane: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
+    fn on_frame(&mut self, lane: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let _ = self.0.send(HandlerEvent::Frame(lane, frame.into()));
         Ok(())
     }
@@ -243,7 +246,7 @@ impl FrameHandler for RecordingHandler {
 }
 
 /// Runs a connection, and reports every call of its handler on the channel.
-pub(super) fn tap(connection: Connection) -> UnboundedReceiver<HandlerEvent> {
+pub(super) fn tap(connection: QuicConnection) -> UnboundedReceiver<HandlerEvent> {
     let (events, receiver) = unbounded_channel();
     tokio::task::spawn_local(async move {
         let reason = connection.run(RecordingHandler(events.clone())).await;
@@ -253,7 +256,9 @@ pub(super) fn tap(connection: Connection) -> UnboundedReceiver<HandlerEvent> {
 }
 
 /// The next frame, ignoring batch boundaries.
-pub(super) async fn next_frame(events: &mut UnboundedReceiver<HandlerEvent>) -> (Lane, FrameBuf) {
+pub(super) async fn next_frame(
+    events: &mut UnboundedReceiver<HandlerEvent>,
+) -> (StreamLane, FrameBuf) {
     loop {
         match events.recv().await {
             Some(HandlerEvent::Frame(lane, frame)) => return (lane, frame),
@@ -286,10 +291,11 @@ pub(super) fn numbered(set: KeySet, number: u64) -> PeerMessage {
 
 /// Sends `numbered`.
 pub(super) fn send_numbered(
-    connection: &Connection,
+    connection: &QuicConnection,
     set: KeySet,
     number: u64,
 ) -> Result<(), SendError> {
-    connection
-        .send(Lane::Set(set), |out, limits| wire::encode_peer(out, limits, &numbered(set, number)))
+    connection.send(StreamLane::Set(set), |out, limits| {
+        wire::encode_peer(out, limits, &numbered(set, number))
+    })
 }

@@ -20,13 +20,13 @@ use tokio::task::JoinSet;
 
 use super::fixture::*;
 use crate::admission::queue::AdmissionQueue;
-use crate::tls::verifier::RejectionRecorder;
+use crate::tls::verifier::CertificateRefusalSlot;
 use crate::*;
 
 /// Dials a valid server 1 with `credentials`; returns the result of each side.
 async fn attempt(
     authority: &TestCa,
-    credentials: Arc<Credentials>,
+    credentials: Arc<TlsCredentials>,
     expected: &str,
     hello: Hello,
 ) -> (HandshakeError, HandshakeError) {
@@ -75,7 +75,7 @@ fn a_valid_peer_is_accepted() {
 fn the_hybrid_key_exchange_is_negotiated() {
     let authority = TestCa::new("demo");
     let credentials = authority.credentials(SERVER_1);
-    let rejections = RejectionRecorder::new(String::new());
+    let rejections = CertificateRefusalSlot::new(String::new());
     let server_config = credentials.server_config(rejections.clone()).expect("a configuration");
     let client_config = credentials.client_config(rejections).expect("a configuration");
     let name = NODE_NAME.try_into().expect("a DNS name");
@@ -257,7 +257,8 @@ fn an_incompatible_hello_is_refused() {
 async fn instead_of_hello(bytes: &[u8]) -> HandshakeError {
     let authority = TestCa::new("demo");
     let mut server = listen(authority.credentials(SERVER_1), EndpointOptions::default());
-    let tls = authority.credentials(SERVER_2).client_config(RejectionRecorder::new(String::new()));
+    let tls =
+        authority.credentials(SERVER_2).client_config(CertificateRefusalSlot::new(String::new()));
     let tls = QuicClientConfig::try_from(tls.expect("a configuration")).expect("QUIC's suite");
     let endpoint = quinn::Endpoint::client(loopback()).expect("a free port");
     let config = quinn::ClientConfig::new(Arc::new(tls));
@@ -303,8 +304,9 @@ fn a_dialler_that_sends_no_hello_times_out() {
         let options =
             EndpointOptions { handshake_timeout: handshake_time_max, ..EndpointOptions::default() };
         let mut server = listen(authority.credentials(SERVER_1), options);
-        let tls =
-            authority.credentials(SERVER_2).client_config(RejectionRecorder::new(String::new()));
+        let tls = authority
+            .credentials(SERVER_2)
+            .client_config(CertificateRefusalSlot::new(String::new()));
         let tls = QuicClientConfig::try_from(tls.expect("a configuration")).expect("a suite");
         let endpoint = quinn::Endpoint::client(loopback()).expect("a free port");
         let config = quinn::ClientConfig::new(Arc::new(tls));
@@ -386,7 +388,8 @@ fn a_dialler_waits_until_the_acceptor_is_ready() {
 
 /// A bare QUIC endpoint with the certificate of server 1.
 fn bare_server(authority: &TestCa) -> quinn::Endpoint {
-    let tls = authority.credentials(SERVER_1).server_config(RejectionRecorder::new(String::new()));
+    let tls =
+        authority.credentials(SERVER_1).server_config(CertificateRefusalSlot::new(String::new()));
     let tls = QuicServerConfig::try_from(tls.expect("a configuration")).expect("a suite");
     let config = quinn::ServerConfig::with_crypto(Arc::new(tls));
     quinn::Endpoint::server(config, loopback()).expect("a free port")

@@ -11,7 +11,7 @@ use crate::*;
 fn an_address_of_the_other_ip_version_fails_with_the_remedy() {
     on_one_thread(async {
         let credentials = TestCa::new("ours").credentials(SERVER_2);
-        let endpoint = Endpoint::bind(loopback(), credentials, EndpointOptions::default());
+        let endpoint = QuicEndpoint::bind(loopback(), credentials, EndpointOptions::default());
         let endpoint = endpoint.expect("a free port");
         let to = SocketAddr::from((Ipv6Addr::LOCALHOST, endpoint.address().expect("bound").port()));
         let Err(error) = endpoint.dial(to, &identity(SERVER_1), hello()).await else {

@@ -4,7 +4,7 @@
 use bytes::BytesMut;
 use quinn::{RecvStream, SendStream};
 use tandem_protocol::types::KeySet;
-use tandem_protocol::wire::{self, Decoder, FrameBuf, Kind, Limits};
+use tandem_protocol::wire::{self, FrameBuf, FrameDecoder, Kind, Limits};
 
 use super::fixture::*;
 use super::traffic::{chunk, pair, run_of};
@@ -23,7 +23,7 @@ struct AcceptedStream {
 }
 
 async fn next(stream: &mut AcceptedStream, kind: Kind) -> FrameBuf {
-    let decoder = Decoder::new(Limits::default());
+    let decoder = FrameDecoder::new(Limits::default());
     match read_first_frame(&mut stream.recv, &mut stream.received, &decoder, &[kind]).await {
         Ok(frame) => frame,
         Err(FirstFrameError::Read(error)) => panic!("the stream ended: {error}"),
@@ -32,7 +32,7 @@ async fn next(stream: &mut AcceptedStream, kind: Kind) -> FrameBuf {
 }
 
 /// Accepts the next stream, which must be the one for `set`.
-async fn stream(accepted: &Connection, set: KeySet) -> AcceptedStream {
+async fn stream(accepted: &QuicConnection, set: KeySet) -> AcceptedStream {
     let (send, recv) = accepted.quic().accept_bi().await.expect("a stream");
     let mut stream = AcceptedStream { recv, received: BytesMut::new(), send };
     let name = next(&mut stream, Kind::Lane).await;
@@ -47,7 +47,9 @@ fn a_full_stream_does_not_block_others() {
         let _events = tap(pair.dialled.clone());
         for _ in 0..MEBIBYTES {
             pair.dialled
-                .send(Lane::Set(KeySet(1)), |out, limits| wire::encode_peer(out, limits, &chunk()))
+                .send(StreamLane::Set(KeySet(1)), |out, limits| {
+                    wire::encode_peer(out, limits, &chunk())
+                })
                 .expect("open");
         }
         let mut full = stream(&pair.accepted, KeySet(1)).await;

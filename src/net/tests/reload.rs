@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 
 use super::fixture::*;
 use crate::tls::pem_files::PemFiles;
-use crate::tls::reload::{PollResult, PolledCredentials};
+use crate::tls::reload::{CredentialsPollResult, PolledCredentials};
 use crate::*;
 
 /// The credentials files of one process, and their polling state.
@@ -47,7 +47,7 @@ impl CredentialFiles {
     /// Polls until the files are stable, and returns whether the credentials were replaced.
     fn reloads(&mut self) -> bool {
         let before = self.live.current();
-        while self.polled.poll(false) == PollResult::Changing {}
+        while self.polled.poll(false) == CredentialsPollResult::Changing {}
         !Arc::ptr_eq(&before, &self.live.current())
     }
 }
@@ -64,17 +64,17 @@ fn new_files_are_used_once_two_polls_agree() {
     let renewed = authority.leaf(SERVER_1, 2_101);
     party.install(&renewed);
     let before = party.live.current();
-    assert_eq!(party.polled.poll(false), PollResult::Changing);
+    assert_eq!(party.polled.poll(false), CredentialsPollResult::Changing);
     assert!(Arc::ptr_eq(&before, &party.live.current()), "it may not be complete");
     assert!(party.reloads());
     assert_ne!(before.facts(), party.live.current().facts());
     // An explicit request to read the files does not wait for a second check.
     party.install(&authority.leaf(SERVER_1, 2_102));
     let before = party.live.current();
-    assert_eq!(party.polled.poll(true), PollResult::Settled);
+    assert_eq!(party.polled.poll(true), CredentialsPollResult::Settled);
     assert!(!Arc::ptr_eq(&before, &party.live.current()));
     drop(party.live);
-    assert_eq!(party.polled.poll(false), PollResult::Unused);
+    assert_eq!(party.polled.poll(false), CredentialsPollResult::Unused);
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn files_behind_a_replaced_symlink_are_read_again() {
     let (live, mut polled) = PolledCredentials::begin(files).expect("good credentials");
     let before = live.current().facts();
     permit("..2", &authority.leaf(SERVER_1, 2_101));
-    while polled.poll(false) == PollResult::Changing {}
+    while polled.poll(false) == CredentialsPollResult::Changing {}
     assert_ne!(live.current().facts(), before);
 }
 
@@ -215,7 +215,7 @@ fn retiring_a_ca_closes_only_its_connections() {
         party.install(&new.leaf(SERVER_1, 2_100));
         assert!(party.reloads());
         send_numbered(&dialled, KEY_SET, 7).expect("a renewal closes nothing");
-        assert_eq!(next_frame(&mut at_server).await.0, Lane::Set(KEY_SET));
+        assert_eq!(next_frame(&mut at_server).await.0, StreamLane::Set(KEY_SET));
         party.write("ca.pem", &new.pem);
         assert!(party.reloads());
         let dialler = dialler(trusting(&old.leaf(SERVER_2, 2_100)), options());
@@ -228,7 +228,7 @@ fn retiring_a_ca_closes_only_its_connections() {
         let (dialled, mut events) = open.pop().expect("the connection under the new CA");
         let _alive = tap(dialled.clone());
         send_numbered(&dialled, KEY_SET, 7).expect("open");
-        assert_eq!(next_frame(&mut events).await.0, Lane::Set(KEY_SET));
+        assert_eq!(next_frame(&mut events).await.0, StreamLane::Set(KEY_SET));
     });
 }
 
@@ -254,7 +254,7 @@ fn a_dialler_that_retires_a_ca_closes_its_connections_to_servers_of_that_ca() {
         assert!(matches!(&reason, CloseReason::Certificate(it)
                 if it.fault == CertificateFault::RetiredAuthority));
         send_numbered(&open[1].0, KEY_SET, 7).expect("open");
-        assert_eq!(next_frame(&mut open[1].2).await.0, Lane::Set(KEY_SET));
+        assert_eq!(next_frame(&mut open[1].2).await.0, StreamLane::Set(KEY_SET));
     });
 }
 

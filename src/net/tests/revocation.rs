@@ -12,13 +12,16 @@ use tandem_protocol::types::KeySet;
 use super::fixture::*;
 use crate::*;
 
-fn revoking(credentials: &Credentials) -> Revocations {
+fn revoking(credentials: &TlsCredentials) -> Revocations {
     let mut list = Revocations::default();
     list.revoke(credentials.certificate().id, RevokedCertificate::default());
     list
 }
 
-async fn dial(server: &TestServer, live: LiveCredentials) -> Result<Connection, HandshakeError> {
+async fn dial(
+    server: &TestServer,
+    live: LiveCredentials,
+) -> Result<QuicConnection, HandshakeError> {
     let hello =
         if *live.current().identity() == identity(CLIENT) { client_hello() } else { hello() };
     dialler(live, EndpointOptions::default()).dial(server.address, &identity(SERVER_1), hello).await
@@ -53,7 +56,7 @@ fn a_revoked_dialler_loses_its_connections_on_every_endpoint() {
         assert!(refused.revocation().is_some_and(|it| it.contains(&cause)), "{refused}");
         dial(&servers[1], renewed.into()).await.expect("another certificate of the same holder");
         send_numbered(&other, KeySet(3), 7).expect("open");
-        assert_eq!(next_frame(&mut from_other).await.0, Lane::Set(KeySet(3)));
+        assert_eq!(next_frame(&mut from_other).await.0, StreamLane::Set(KeySet(3)));
     });
 }
 
@@ -89,7 +92,7 @@ fn a_removed_identity_is_refused_until_it_is_restored() {
                 ..Revocations::default()
             });
         };
-        let client: Arc<Credentials> = authority.credentials(CLIENT);
+        let client: Arc<TlsCredentials> = authority.credentials(CLIENT);
         removing("client/app");
         let refused = dial(&server, client.clone().into()).await.err().expect("refused");
         assert!(refused.revocation().is_some_and(|it| it.contains("client/app was removed")));

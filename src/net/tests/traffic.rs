@@ -17,10 +17,10 @@ use crate::*;
 
 /// Both ends of a replication link, the dialling one first, with the endpoints that keep it alive.
 pub(super) struct ConnectedPair {
-    pub(super) dialled: Connection,
-    pub(super) accepted: Connection,
+    pub(super) dialled: QuicConnection,
+    pub(super) accepted: QuicConnection,
     server: TestServer,
-    _dialler: Endpoint,
+    _dialler: QuicEndpoint,
 }
 
 pub(super) async fn pair(options: EndpointOptions) -> ConnectedPair {
@@ -44,7 +44,7 @@ async fn expect_all(events: &mut UnboundedReceiver<HandlerEvent>, sets: u16, cou
     let mut next = vec![0; usize::from(sets)];
     for _ in 0..u64::from(sets) * count {
         let (lane, frame) = next_frame(events).await;
-        let Lane::Set(set) = lane else { panic!("nothing was sent on {lane:?}") };
+        let StreamLane::Set(set) = lane else { panic!("nothing was sent on {lane:?}") };
         let number = &mut next[usize::from(set.0)];
         assert_eq!(run_of(&frame), *number, "order on {set}");
         *number += 1;
@@ -66,11 +66,11 @@ pub(super) fn chunk() -> PeerMessage {
     }
 }
 
-fn send_mebibytes(connection: &Connection, count: usize) {
+fn send_mebibytes(connection: &QuicConnection, count: usize) {
     let chunk = chunk();
     for _ in 0..count {
         connection
-            .send(Lane::Control, |out, limits| wire::encode_peer(out, limits, &chunk))
+            .send(StreamLane::Control, |out, limits| wire::encode_peer(out, limits, &chunk))
             .expect("open");
     }
 }
@@ -104,7 +104,7 @@ struct SlowHandler {
 }
 
 impl FrameHandler for SlowHandler {
-    fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
+    fn on_frame(&mut self, _: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         self.waiting.push_back(run_of(&frame.into()));
         Ok(())
     }
@@ -152,7 +152,7 @@ fn large_frames_and_datagrams_arrive_intact() {
         send_mebibytes(&pair.dialled, 8);
         for _ in 0..8 {
             let (lane, frame) = next_frame(&mut events).await;
-            assert_eq!(lane, Lane::Control);
+            assert_eq!(lane, StreamLane::Control);
             assert_eq!(wire::decode_peer(&frame).as_ref(), Ok(&chunk));
         }
         let beacon = |count| PeerMessage::Grant {
@@ -188,7 +188,7 @@ fn a_frame_with_an_excessive_length_closes_the_connection() {
             out.put_u8(Kind::Peer as u8);
             Ok(())
         };
-        pair.dialled.send(Lane::Set(KeySet(3)), |out, _| claim(out)).expect("open");
+        pair.dialled.send(StreamLane::Set(KeySet(3)), |out, _| claim(out)).expect("open");
         let reason = end(&mut at_accepter).await;
         assert!(
             matches!(reason, CloseReason::Wire(WireError::TooLong { kind: Kind::Peer, .. })),
@@ -217,7 +217,7 @@ fn a_request_that_is_too_long_is_skipped() {
             out.put_bytes(1, BYTES);
             Ok(())
         };
-        pair.dialled.send(Lane::Control, |out, _| request(out)).expect("open");
+        pair.dialled.send(StreamLane::Control, |out, _| request(out)).expect("open");
         send_mebibytes(&pair.dialled, 1);
         loop {
             match events.recv().await {
@@ -272,7 +272,7 @@ fn a_peer_that_does_not_read_is_closed_at_the_limit() {
                 out.put_slice(&chunk);
                 Ok(())
             };
-            match pair.dialled.send(Lane::Control, |out, _| put(out)) {
+            match pair.dialled.send(StreamLane::Control, |out, _| put(out)) {
                 Ok(()) => sent += chunk.len(),
                 Err(refused) => break refused,
             }
@@ -315,7 +315,7 @@ fn a_task_that_waits_for_a_drained_queue_is_woken_by_progress_and_by_close() {
             let woken = tokio::time::timeout(std::time::Duration::from_secs(20), drained).await;
             woken.expect("it is woken").expect("it does not panic");
             assert!(pair.dialled.queued_bytes() <= 1 << 20);
-            let sent = pair.dialled.send(Lane::Control, |_, _| Ok(()));
+            let sent = pair.dialled.send(StreamLane::Control, |_, _| Ok(()));
             assert_eq!(sent.is_ok(), is_read, "it drained because it was read: {sent:?}");
             drop(at_accepter);
         }
@@ -326,7 +326,7 @@ fn a_task_that_waits_for_a_drained_queue_is_woken_by_progress_and_by_close() {
 /// connections.
 fn crashable_server(
     address: SocketAddr,
-    credentials: std::sync::Arc<Credentials>,
+    credentials: std::sync::Arc<TlsCredentials>,
 ) -> (SocketAddr, tokio::sync::oneshot::Sender<()>, std::thread::JoinHandle<()>) {
     let (crash, received) = tokio::sync::oneshot::channel();
     let (listening, address_of) = mpsc::channel();

@@ -20,11 +20,11 @@ const CHAINS_MAX: usize = 256;
 const CHAIN_BYTES_MAX: usize = 8 << 10;
 
 /// Maps a chain to the period in which all its certificates are valid, in Unix seconds.
-type Table = BTreeMap<Vec<Vec<u8>>, RangeInclusive<i64>>;
+type ChainValidityMap = BTreeMap<Vec<Vec<u8>>, RangeInclusive<i64>>;
 
 /// The chains that one verifier has accepted.
 #[derive(Debug, Default)]
-pub(crate) struct ChainCache(Mutex<Table>);
+pub(crate) struct ChainCache(Mutex<ChainValidityMap>);
 
 impl ChainCache {
     /// Accepts a cached chain. Otherwise calls `verify`, and caches the chain if it is accepted.
@@ -55,7 +55,7 @@ impl ChainCache {
         Ok(())
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
+    fn table(&self) -> MutexGuard<'_, ChainValidityMap> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

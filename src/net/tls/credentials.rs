@@ -23,7 +23,7 @@ use tandem_protocol::message::CertificateValidity;
 use super::certificate::PeerCertificate;
 use crate::tls::chain_cache::ChainCache;
 use crate::tls::pem_files::{CredentialsError, PemContents, PemFiles, fault};
-use crate::tls::verifier::{ClientVerifier, RejectionRecorder, ServerVerifier};
+use crate::tls::verifier::{CertificateRefusalSlot, TlsClientVerifier, TlsServerVerifier};
 
 /// The ALPN protocol name, which includes the major version.
 pub const ALPN: &[u8] = b"tandem/1";
@@ -37,7 +37,7 @@ pub(crate) enum TlsRole {
 
 /// A certificate, its private key, and the trusted CAs.
 #[derive(Debug)]
-pub struct Credentials {
+pub struct TlsCredentials {
     identity: Identity,
     certificate: PeerCertificate,
     facts: CertificateValidity,
@@ -51,7 +51,7 @@ pub struct Credentials {
     server_chains: Arc<ChainCache>,
 }
 
-impl Credentials {
+impl TlsCredentials {
     /// Loads the CA certificates, the certificate chain and the private key from PEM files.
     ///
     /// # Errors
@@ -61,13 +61,13 @@ impl Credentials {
         ca: &Path,
         certificate: &Path,
         key: &Path,
-    ) -> Result<Credentials, CredentialsError> {
+    ) -> Result<TlsCredentials, CredentialsError> {
         let files = PemFiles {
             authority: ca.to_owned(),
             certificate: certificate.to_owned(),
             key: key.to_owned(),
         };
-        Credentials::parse(&files, &files.read()?)
+        TlsCredentials::parse(&files, &files.read()?)
     }
 
     /// Parses and validates `contents`, which were read from `files`.
@@ -77,7 +77,7 @@ impl Credentials {
     pub(crate) fn parse(
         files: &PemFiles,
         contents: &PemContents,
-    ) -> Result<Credentials, CredentialsError> {
+    ) -> Result<TlsCredentials, CredentialsError> {
         let roots = files.authorities(contents)?;
         let chain = files.chain(contents)?;
         let private = files.private_key(contents)?;
@@ -111,7 +111,7 @@ impl Credentials {
             .map_err(no_authority)?;
         let facts = facts(&own, &chain, &roots, &provider);
         let certified_key = Arc::new(SingleCertAndKey::from(certified_key));
-        Ok(Credentials {
+        Ok(TlsCredentials {
             identity,
             certificate: own,
             facts,
@@ -144,7 +144,7 @@ impl Credentials {
     }
 
     /// Whether these credentials trust every CA that `other` trusts.
-    pub(crate) fn trusts_all_of(&self, other: &Credentials) -> bool {
+    pub(crate) fn trusts_all_of(&self, other: &TlsCredentials) -> bool {
         other.roots.iter().all(|root| self.roots.contains(root))
     }
 
@@ -176,10 +176,10 @@ impl Credentials {
     /// The configuration for one incoming handshake. `rejections` records why the peer is rejected.
     pub(crate) fn server_config(
         &self,
-        rejections: RejectionRecorder,
+        rejections: CertificateRefusalSlot,
     ) -> Result<ServerConfig, rustls::Error> {
         let (webpki, chains) = (self.client_verifier.clone(), self.client_chains.clone());
-        let verifier = ClientVerifier { webpki, chains, rejections };
+        let verifier = TlsClientVerifier { webpki, chains, rejections };
         let mut config = ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(verifier))
@@ -194,10 +194,10 @@ impl Credentials {
     /// The configuration for one outgoing handshake. `rejections` records why the peer is rejected.
     pub(crate) fn client_config(
         &self,
-        rejections: RejectionRecorder,
+        rejections: CertificateRefusalSlot,
     ) -> Result<ClientConfig, rustls::Error> {
         let (webpki, chains) = (self.server_verifier.clone(), self.server_chains.clone());
-        let verifier = ServerVerifier { webpki, chains, rejections };
+        let verifier = TlsServerVerifier { webpki, chains, rejections };
         // A custom verifier requires `dangerous`. This verifier delegates every decision to webpki.
         let mut config = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&TLS13])?

@@ -18,7 +18,7 @@ use tandem_protocol::time::{Span, Time};
 use tokio::sync::watch;
 
 use super::certificate::UtcTime;
-use crate::tls::credentials::Credentials;
+use crate::tls::credentials::TlsCredentials;
 use crate::tls::pem_files::{CredentialsError, PemFiles, fault};
 
 /// The polling interval, and the delay before the second poll that confirms a change.
@@ -35,15 +35,15 @@ pub struct LiveCredentials(Arc<SharedCredentials>);
 /// The state that all clones of a `LiveCredentials` share.
 #[derive(Debug)]
 struct SharedCredentials {
-    credentials: watch::Sender<Arc<Credentials>>,
+    credentials: watch::Sender<Arc<TlsCredentials>>,
     revocations: watch::Sender<Arc<Revocations>>,
 }
 
 impl LiveCredentials {
-    /// Loads the files like `Credentials::load`, and reloads them whenever they change.
+    /// Loads the files like `TlsCredentials::load`, and reloads them whenever they change.
     ///
     /// # Errors
-    /// As for `Credentials::load`. Errors during a reload are only logged.
+    /// As for `TlsCredentials::load`. Errors during a reload are only logged.
     pub fn load(
         ca: &std::path::Path,
         certificate: &std::path::Path,
@@ -68,13 +68,13 @@ impl LiveCredentials {
 
     /// The current credentials.
     #[must_use]
-    pub fn current(&self) -> Arc<Credentials> {
+    pub fn current(&self) -> Arc<TlsCredentials> {
         self.0.credentials.borrow().clone()
     }
 
     /// Subscribes to renewals.
     #[must_use]
-    pub fn renewals(&self) -> watch::Receiver<Arc<Credentials>> {
+    pub fn renewals(&self) -> watch::Receiver<Arc<TlsCredentials>> {
         self.0.credentials.subscribe()
     }
 
@@ -107,8 +107,8 @@ impl LiveCredentials {
 }
 
 /// Credentials that never change.
-impl From<Arc<Credentials>> for LiveCredentials {
-    fn from(credentials: Arc<Credentials>) -> LiveCredentials {
+impl From<Arc<TlsCredentials>> for LiveCredentials {
+    fn from(credentials: Arc<TlsCredentials>) -> LiveCredentials {
         let credentials = watch::Sender::new(credentials);
         LiveCredentials(Arc::new(SharedCredentials {
             credentials,
@@ -128,17 +128,17 @@ pub fn reload_credentials() {
 }
 
 /// The polling thread, and the credentials that it polls.
-struct Reloader {
+struct CredentialsReloader {
     polled: Vec<PolledCredentials>,
     /// `None` while there is nothing to poll.
     thread: Option<Thread>,
     forced: bool,
 }
 
-static RELOADER: Mutex<Reloader> =
-    Mutex::new(Reloader { polled: Vec::new(), thread: None, forced: false });
+static RELOADER: Mutex<CredentialsReloader> =
+    Mutex::new(CredentialsReloader { polled: Vec::new(), thread: None, forced: false });
 
-fn reloader() -> MutexGuard<'static, Reloader> {
+fn reloader() -> MutexGuard<'static, CredentialsReloader> {
     RELOADER.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -168,9 +168,9 @@ fn poll_all() {
         // Poll without the lock, so that `register` does not wait for a slow disk.
         pause = POLL_INTERVAL;
         polled.retain_mut(|it| match it.poll(forced) {
-            PollResult::Unused => false,
-            PollResult::Settled => true,
-            PollResult::Changing => {
+            CredentialsPollResult::Unused => false,
+            CredentialsPollResult::Settled => true,
+            CredentialsPollResult::Changing => {
                 pause = DEBOUNCE;
                 true
             }
@@ -186,7 +186,7 @@ fn poll_all() {
 
 /// The result of one poll.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum PollResult {
+pub(crate) enum CredentialsPollResult {
     /// The credentials have been dropped.
     Unused,
     /// The files are unchanged, or the change has been applied or rejected.
@@ -212,12 +212,12 @@ impl PolledCredentials {
     /// Reads `files` for the first time.
     ///
     /// # Errors
-    /// As for `Credentials::load`.
+    /// As for `TlsCredentials::load`.
     pub(crate) fn begin(
         files: PemFiles,
     ) -> Result<(LiveCredentials, PolledCredentials), CredentialsError> {
         let contents = files.read()?;
-        let live = LiveCredentials::from(Arc::new(Credentials::parse(&files, &contents)?));
+        let live = LiveCredentials::from(Arc::new(TlsCredentials::parse(&files, &contents)?));
         let (current, active_hash) = (Arc::downgrade(&live.0), contents.hash());
         Ok((
             live,
@@ -233,24 +233,24 @@ impl PolledCredentials {
     }
 
     /// Polls the files, and applies a valid change. `immediately` skips debouncing.
-    pub(crate) fn poll(&mut self, immediately: bool) -> PollResult {
-        let Some(current) = self.current.upgrade() else { return PollResult::Unused };
+    pub(crate) fn poll(&mut self, immediately: bool) -> CredentialsPollResult {
+        let Some(current) = self.current.upgrade() else { return CredentialsPollResult::Unused };
         let now = clock::wall_clock().unix_timestamp();
         self.warn(&current.credentials.borrow(), now);
         let read = self.files.read();
         let hash = read.as_ref().map_or_else(|error| Err(error.clone()), |it| Ok(it.hash()));
         if hash == Ok(self.active_hash) {
             (self.pending, self.logged_error) = (None, None);
-            return PollResult::Settled;
+            return CredentialsPollResult::Settled;
         }
         let seen_before = self.pending.as_ref() == Some(&hash);
         self.pending = Some(hash.clone());
         if !seen_before && !immediately {
-            return PollResult::Changing;
+            return CredentialsPollResult::Changing;
         }
         let before = current.credentials.borrow().clone();
         let renewed = read
-            .and_then(|contents| Credentials::parse(&self.files, &contents))
+            .and_then(|contents| TlsCredentials::parse(&self.files, &contents))
             .and_then(|renewed| self.validate(&before, &renewed, now).map(|()| renewed));
         match (renewed, hash) {
             (Ok(renewed), Ok(hash)) => {
@@ -267,14 +267,14 @@ impl PolledCredentials {
                 }
             }
         }
-        PollResult::Settled
+        CredentialsPollResult::Settled
     }
 
     /// Checks that `renewed` may replace `before`.
     fn validate(
         &self,
-        before: &Credentials,
-        renewed: &Credentials,
+        before: &TlsCredentials,
+        renewed: &TlsCredentials,
         now: i64,
     ) -> Result<(), CredentialsError> {
         let (own, file) = (renewed.certificate(), &self.files.certificate);
@@ -302,7 +302,7 @@ impl PolledCredentials {
     }
 
     /// Warns about credentials that expire soon, at most once a day.
-    fn warn(&mut self, credentials: &Credentials, now: i64) {
+    fn warn(&mut self, credentials: &TlsCredentials, now: i64) {
         let checked = clock::now();
         if self.warned.is_some_and(|at| checked.since(at) < WARNING_INTERVAL) {
             return;

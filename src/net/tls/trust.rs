@@ -13,14 +13,14 @@ use tandem_protocol::message::{CertificateId, Revocations};
 
 use super::certificate::CertificateFault;
 use crate::connection::handshake::chain_of;
-use crate::tls::credentials::{Credentials, TlsRole};
+use crate::tls::credentials::{TlsCredentials, TlsRole};
 use crate::tls::reload::LiveCredentials;
 
 /// The facts from a handshake that are needed to re-evaluate trust in the peer.
 pub(crate) struct PeerTrust {
     live: LiveCredentials,
     /// The credentials that verified the peer's chain in the handshake.
-    verified_with: Arc<Credentials>,
+    verified_with: Arc<TlsCredentials>,
     verified_at: UnixTime,
     certificate: CertificateId,
     holder: String,
@@ -33,7 +33,7 @@ impl PeerTrust {
     /// Its certificate is revoked, or its identity was removed.
     pub(crate) fn grant(
         live: &LiveCredentials,
-        verified_with: &Arc<Credentials>,
+        verified_with: &Arc<TlsCredentials>,
         certificate: CertificateId,
         party: &Identity,
     ) -> Result<PeerTrust, CertificateFault> {

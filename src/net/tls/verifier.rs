@@ -18,15 +18,15 @@ use crate::tls::chain_cache::ChainCache;
 
 /// The slot in which a verifier leaves its rejection for the handshake.
 #[derive(Clone, Debug)]
-pub(crate) struct RejectionRecorder {
+pub(crate) struct CertificateRefusalSlot {
     refused: Arc<Mutex<Option<CertificateRefusal>>>,
     expected: String,
 }
 
-impl RejectionRecorder {
+impl CertificateRefusalSlot {
     /// `expected` describes the expected identity, for error messages.
-    pub(crate) fn new(expected: String) -> RejectionRecorder {
-        RejectionRecorder { refused: Arc::default(), expected }
+    pub(crate) fn new(expected: String) -> CertificateRefusalSlot {
+        CertificateRefusalSlot { refused: Arc::default(), expected }
     }
 
     /// Takes the recorded rejection, if any.
@@ -84,13 +84,13 @@ fn fault_of(error: &Error) -> CertificateFault {
 /// Verifies the certificate of the TLS server. Every dial uses the server name `NODE_NAME`, so the
 /// cache need not include the name.
 #[derive(Debug)]
-pub(crate) struct ServerVerifier {
+pub(crate) struct TlsServerVerifier {
     pub(crate) webpki: Arc<WebPkiServerVerifier>,
     pub(crate) chains: Arc<ChainCache>,
-    pub(crate) rejections: RejectionRecorder,
+    pub(crate) rejections: CertificateRefusalSlot,
 }
 
-impl ServerCertVerifier for ServerVerifier {
+impl ServerCertVerifier for TlsServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -132,13 +132,13 @@ impl ServerCertVerifier for ServerVerifier {
 
 /// Verifies the certificate of the TLS client.
 #[derive(Debug)]
-pub(crate) struct ClientVerifier {
+pub(crate) struct TlsClientVerifier {
     pub(crate) webpki: Arc<dyn ClientCertVerifier>,
     pub(crate) chains: Arc<ChainCache>,
-    pub(crate) rejections: RejectionRecorder,
+    pub(crate) rejections: CertificateRefusalSlot,
 }
 
-impl ClientCertVerifier for ClientVerifier {
+impl ClientCertVerifier for TlsClientVerifier {
     fn offer_client_auth(&self) -> bool {
         self.webpki.offer_client_auth()
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Command, Footprint, KeyUpdate};
+use super::{Command, KeyFootprint, KeyUpdate};
 use crate::types::Key;
 
 /// The name of the entry for all clients that have no entry of their own.
@@ -74,10 +74,10 @@ impl Grant {
             if update.action.is_read_only() { self.reads(key) } else { self.writes(key) }
         };
         match command.footprint() {
-            Footprint::Read(key) => self.reads(key),
-            Footprint::Write { key, .. } => self.writes(key),
-            Footprint::Updates(updates) => updates.iter().all(allows_update),
-            Footprint::Range { prefix, .. } => self.reads(prefix),
+            KeyFootprint::Read(key) => self.reads(key),
+            KeyFootprint::Write { key, .. } => self.writes(key),
+            KeyFootprint::Updates(updates) => updates.iter().all(allows_update),
+            KeyFootprint::Range { prefix, .. } => self.reads(prefix),
         }
     }
 

@@ -66,7 +66,7 @@ pub enum Expect {
 
 /// The keys that a command addresses. Routing, validation and access control depend only on this.
 #[derive(Clone, Copy, Debug)]
-pub enum Footprint<'a> {
+pub enum KeyFootprint<'a> {
     /// Reads one key.
     Read(&'a Key),
     /// May write one key.
@@ -85,7 +85,7 @@ pub enum Footprint<'a> {
 
 /// The label of a command in logs and metrics.
 #[derive(Clone, Copy)]
-enum MetricLabel {
+enum CommandLabel {
     Get,
     Put,
     Delete,
@@ -101,7 +101,7 @@ enum MetricLabel {
 }
 
 impl Command {
-    /// The values of the metrics label `operation`, in the order of `MetricLabel`.
+    /// The values of the metrics label `operation`, in the order of `CommandLabel`.
     pub const NAMES: [&'static str; 12] = [
         "get",
         "put",
@@ -134,21 +134,21 @@ impl Command {
     #[inline]
     pub fn name_index(&self) -> usize {
         let label = match self {
-            Command::Get { .. } => MetricLabel::Get,
-            Command::GetWithTtl { .. } => MetricLabel::GetWithTtl,
-            Command::Stat { .. } => MetricLabel::Stat,
-            Command::Put { .. } | Command::PutWithTtl { .. } => MetricLabel::Put,
-            Command::Delete { .. } => MetricLabel::Delete,
-            Command::Cas { .. } | Command::CasWithTtl { .. } => MetricLabel::Cas,
-            Command::Incr { .. } => MetricLabel::Incr,
+            Command::Get { .. } => CommandLabel::Get,
+            Command::GetWithTtl { .. } => CommandLabel::GetWithTtl,
+            Command::Stat { .. } => CommandLabel::Stat,
+            Command::Put { .. } | Command::PutWithTtl { .. } => CommandLabel::Put,
+            Command::Delete { .. } => CommandLabel::Delete,
+            Command::Cas { .. } | Command::CasWithTtl { .. } => CommandLabel::Cas,
+            Command::Incr { .. } => CommandLabel::Incr,
             Command::Update(it) if matches!(it.update.action, Action::Increment(_)) => {
-                MetricLabel::Incr
+                CommandLabel::Incr
             }
-            Command::Update(_) => MetricLabel::Update,
-            Command::Transaction { .. } => MetricLabel::Transaction,
-            Command::Scan { .. } => MetricLabel::Scan,
-            Command::Changes { .. } => MetricLabel::Changes,
-            Command::Watch { .. } => MetricLabel::Watch,
+            Command::Update(_) => CommandLabel::Update,
+            Command::Transaction { .. } => CommandLabel::Transaction,
+            Command::Scan { .. } => CommandLabel::Scan,
+            Command::Changes { .. } => CommandLabel::Changes,
+            Command::Watch { .. } => CommandLabel::Watch,
         };
         label as usize
     }
@@ -156,11 +156,11 @@ impl Command {
     /// Returns the keys that the command addresses.
     #[must_use]
     #[inline]
-    pub fn footprint(&self) -> Footprint<'_> {
-        let write = |key, value, expect, ttl_ms| Footprint::Write { key, value, expect, ttl_ms };
+    pub fn footprint(&self) -> KeyFootprint<'_> {
+        let write = |key, value, expect, ttl_ms| KeyFootprint::Write { key, value, expect, ttl_ms };
         match self {
             Command::Get { key } | Command::GetWithTtl { key } | Command::Stat { key } => {
-                Footprint::Read(key)
+                KeyFootprint::Read(key)
             }
             Command::Put { key, value } => write(key, Some(value), None, None),
             Command::PutWithTtl { key, value, ttl_ms } => {
@@ -171,12 +171,12 @@ impl Command {
             Command::CasWithTtl { key, expect, value, ttl_ms } => {
                 write(key, Some(value), Some(expect), Some(*ttl_ms))
             }
-            Command::Update(update) => Footprint::Updates(std::slice::from_ref(update)),
-            Command::Transaction { updates } => Footprint::Updates(updates),
+            Command::Update(update) => KeyFootprint::Updates(std::slice::from_ref(update)),
+            Command::Transaction { updates } => KeyFootprint::Updates(updates),
             Command::Scan { set, prefix, .. } | Command::Watch { set, prefix, .. } => {
-                Footprint::Range { set: *set, prefix }
+                KeyFootprint::Range { set: *set, prefix }
             }
-            Command::Changes { set, .. } => Footprint::Range { set: *set, prefix: b"" },
+            Command::Changes { set, .. } => KeyFootprint::Range { set: *set, prefix: b"" },
         }
     }
 
@@ -222,7 +222,7 @@ impl Command {
     #[must_use]
     #[inline]
     pub fn is_write(&self) -> bool {
-        matches!(self.footprint(), Footprint::Write { .. } | Footprint::Updates(_))
+        matches!(self.footprint(), KeyFootprint::Write { .. } | KeyFootprint::Updates(_))
     }
 
     /// Returns true for a write that has a condition, and for every transaction.
@@ -230,9 +230,11 @@ impl Command {
     pub fn is_conditional(&self) -> bool {
         match self.footprint() {
             _ if matches!(self, Command::Transaction { .. }) => true,
-            Footprint::Write { expect, .. } => expect.is_some(),
-            Footprint::Updates(updates) => updates.iter().any(|it| it.update.only != Only::Always),
-            Footprint::Read(_) | Footprint::Range { .. } => false,
+            KeyFootprint::Write { expect, .. } => expect.is_some(),
+            KeyFootprint::Updates(updates) => {
+                updates.iter().any(|it| it.update.only != Only::Always)
+            }
+            KeyFootprint::Read(_) | KeyFootprint::Range { .. } => false,
         }
     }
 
@@ -240,11 +242,11 @@ impl Command {
     #[must_use]
     pub fn stores(&self) -> bool {
         match self.footprint() {
-            Footprint::Write { value, .. } => {
+            KeyFootprint::Write { value, .. } => {
                 value.is_some() || matches!(self, Command::Incr { .. })
             }
-            Footprint::Updates(updates) => updates.iter().any(|it| it.update.action.stores()),
-            Footprint::Read(_) | Footprint::Range { .. } => false,
+            KeyFootprint::Updates(updates) => updates.iter().any(|it| it.update.action.stores()),
+            KeyFootprint::Read(_) | KeyFootprint::Range { .. } => false,
         }
     }
 
@@ -254,9 +256,9 @@ impl Command {
     #[inline]
     pub fn key(&self) -> Option<&Key> {
         match self.footprint() {
-            Footprint::Read(key) | Footprint::Write { key, .. } => Some(key),
-            Footprint::Updates(updates) => updates.first().map(|it| &it.key),
-            Footprint::Range { .. } => None,
+            KeyFootprint::Read(key) | KeyFootprint::Write { key, .. } => Some(key),
+            KeyFootprint::Updates(updates) => updates.first().map(|it| &it.key),
+            KeyFootprint::Range { .. } => None,
         }
     }
 
@@ -264,20 +266,20 @@ impl Command {
     #[must_use]
     #[inline]
     pub fn value(&self) -> Option<&Value> {
-        if let Footprint::Write { value, .. } = self.footprint() { value } else { None }
+        if let KeyFootprint::Write { value, .. } = self.footprint() { value } else { None }
     }
 
     /// Returns the TTL that a put or a compare-and-swap gives its key.
     #[must_use]
     #[inline]
     pub fn ttl_ms(&self) -> Option<u64> {
-        if let Footprint::Write { ttl_ms, .. } = self.footprint() { ttl_ms } else { None }
+        if let KeyFootprint::Write { ttl_ms, .. } = self.footprint() { ttl_ms } else { None }
     }
 
     /// Returns the updates of an update or a transaction. Other commands have none.
     #[must_use]
     pub fn updates(&self) -> &[KeyUpdate] {
-        if let Footprint::Updates(updates) = self.footprint() { updates } else { &[] }
+        if let KeyFootprint::Updates(updates) = self.footprint() { updates } else { &[] }
     }
 
     /// Returns the total size of the command's keys and values, for flow control.
@@ -285,13 +287,13 @@ impl Command {
     #[inline]
     pub fn bytes(&self) -> usize {
         match self.footprint() {
-            Footprint::Read(key) => key.len(),
-            Footprint::Write { key, value, expect, .. } => {
+            KeyFootprint::Read(key) => key.len(),
+            KeyFootprint::Write { key, value, expect, .. } => {
                 let expected = expect.and_then(Expect::value);
                 key.len() + value.map_or(0, Value::len) + expected.map_or(0, Value::len)
             }
-            Footprint::Updates(updates) => updates.iter().map(KeyUpdate::bytes).sum(),
-            Footprint::Range { .. } => 0,
+            KeyFootprint::Updates(updates) => updates.iter().map(KeyUpdate::bytes).sum(),
+            KeyFootprint::Range { .. } => 0,
         }
     }
 
@@ -306,7 +308,7 @@ impl Command {
     #[inline]
     pub fn set_in(&self, partitioner: Partitioner) -> KeySet {
         match self.footprint() {
-            Footprint::Range { set, .. } => set,
+            KeyFootprint::Range { set, .. } => set,
             // Every server refuses a transaction without keys.
             _ => partitioner.key_set(self.key().map_or(&[][..], |key| key)),
         }

@@ -5,13 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Access, CertificateValidity, KeyRules, Load, StateReport, StoredSet};
+use super::{
+    Access, CertificateValidity, KeyRules, KeySetLoad, StoredKeySetReport, WorkerStateReport,
+};
 use crate::settings::VersionedSettings;
 use crate::space::{DataSize, SpaceUsage};
 use crate::time::Span;
 use crate::types::{
-    ClusterId, Configuration, DirectoryId, DiskGeneration, Epoch, Expiry, Incarnation, KeySet,
-    LossEpoch, Member, Op, Position, RecoveryId, ServerId,
+    ClusterId, Configuration, DiskGeneration, Epoch, Expiry, Incarnation, KeySet, LossEpoch,
+    Member, Op, Position, RecoveryId, ServerId, StateDirectoryId,
 };
 use crate::view::{View, ViewUpdate};
 
@@ -36,7 +38,7 @@ pub enum ReplicaActivity {
 
 /// One replica in a heartbeat.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
-pub struct SetReport {
+pub struct ReplicaHeartbeat {
     pub set: KeySet,
     pub epoch: Epoch,
     pub activity: ReplicaActivity,
@@ -44,10 +46,10 @@ pub struct SetReport {
     pub prepared: Op,
 }
 
-impl SetReport {
+impl ReplicaHeartbeat {
     /// Whether both reports have the same epoch and activity. The log positions may differ.
     #[must_use]
-    pub fn has_same_state(&self, other: &SetReport) -> bool {
+    pub fn has_same_state(&self, other: &ReplicaHeartbeat) -> bool {
         self.epoch == other.epoch && self.activity == other.activity
     }
 }
@@ -67,7 +69,7 @@ pub struct ProbeReport {
 
 /// Identifies a reconfiguration request. Retries use the same ID.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
-pub struct ChangeId {
+pub struct ReconfigurationId {
     pub member: Member,
     /// Increases with each request of this incarnation for the key set.
     pub number: u64,
@@ -75,7 +77,7 @@ pub struct ChangeId {
 
 /// A reconfiguration that a replica requests. It takes effect in `epoch + 1`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
-pub enum ChangeKind {
+pub enum ReconfigurationKind {
     /// The primary adds a learner that has caught up, as part of `recovery`.
     Add { learner: Member, recovery: RecoveryId },
     /// The primary transfers its role to a secondary.
@@ -84,9 +86,10 @@ pub enum ChangeKind {
     Reaffirm,
 }
 
-/// The reason that the metaserver refuses a reconfiguration. A refusal is final for its `ChangeId`.
+/// The reason that the metaserver refuses a reconfiguration. A refusal is final for its
+/// `ReconfigurationId`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
-pub enum ChangeRefusal {
+pub enum ReconfigurationRefusal {
     /// The key set is in another epoch. The view update with that epoch precedes this response.
     WrongEpoch,
     /// The requester does not have the role that this change needs.
@@ -109,7 +112,7 @@ pub enum ToMeta {
     /// Datagram.
     Heartbeat {
         sequence: u64,
-        sets: Vec<SetReport>,
+        sets: Vec<ReplicaHeartbeat>,
     },
     ProbeAnswer {
         nonce: u64,
@@ -129,10 +132,10 @@ pub enum ToMeta {
         sets: Vec<(KeySet, Epoch)>,
     },
     Change {
-        id: ChangeId,
+        id: ReconfigurationId,
         set: KeySet,
         epoch: Epoch,
-        kind: ChangeKind,
+        kind: ReconfigurationKind,
     },
     Resigned {
         set: KeySet,
@@ -150,7 +153,7 @@ pub enum ToMeta {
         sets: Vec<(KeySet, Epoch)>,
     },
     /// A registered server's response to `ReportState`.
-    StateReport(Box<StateReport>),
+    StateReport(Box<WorkerStateReport>),
     /// The response to `Quiesce`: this worker admits no requests, and has none in flight.
     Quiesced,
     /// The response to `Halt`: all data is synced, and this worker exits.
@@ -184,7 +187,7 @@ pub enum ToMeta {
     RegisterWithSets {
         registration: Registration,
         disk: DiskIdentity,
-        sets: Vec<StoredSet>,
+        sets: Vec<StoredKeySetReport>,
     },
     /// The server's configured size limits, and those that it currently applies to clients. This is
     /// the first message on every link. Requires `FEATURE_SIZES`.
@@ -196,7 +199,7 @@ pub enum ToMeta {
     /// is primary. Requires `FEATURE_ACCESS`.
     QuotaUsage(BTreeMap<String, u64>),
     /// The load of the key sets that had requests in the last second. Requires `FEATURE_ELASTIC`.
-    Load(Vec<(KeySet, Load)>),
+    Load(Vec<(KeySet, KeySetLoad)>),
     /// Datagram: a heartbeat that reports no change. If it is echoed, the next heartbeat is delayed
     /// by `pause`. Requires `FEATURE_IDLE`.
     Idle {
@@ -216,7 +219,7 @@ pub enum ToMeta {
     },
     /// The response to `Seal`, once the seal is durable. Requires `FEATURE_RAISE`.
     Sealed {
-        seal: Seal,
+        seal: KeySetSeal,
         committed: Op,
     },
     /// The cluster settings that this server has stored (rule 34): from worker 0, on every new link
@@ -227,12 +230,12 @@ pub enum ToMeta {
     SetSizes(Vec<(KeySet, DataSize)>),
     /// Precedes a `StateReport`: `TakeBack` has moved a stale replica of a lost key set to this
     /// loss epoch, which the rebuilt state must not reuse. Requires `FEATURE_COMMANDS`.
-    StaleReplicaLossEpoch(Seal),
+    StaleReplicaLossEpoch(KeySetSeal),
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub struct Seal {
+pub struct KeySetSeal {
     pub set: KeySet,
     pub epoch: Epoch,
     pub loss_epoch: LossEpoch,
@@ -278,7 +281,7 @@ pub struct StaleReplica {
     Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
 )]
 pub struct DiskIdentity {
-    pub directory_id: DirectoryId,
+    pub directory_id: StateDirectoryId,
     pub generation: DiskGeneration,
 }
 
@@ -294,7 +297,7 @@ pub struct LogEnd {
 /// The reason that a registration is deferred. The metaserver responds once the reason no longer
 /// applies.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
-pub enum RegistrationDelay {
+pub enum RegistrationDelayReason {
     /// The server's previous process may still be running elsewhere.
     Alive { member: Member },
     /// Key sets depend on the data of the server's previous process, and this process lacks that
@@ -382,9 +385,9 @@ pub enum ToServer {
         sets: Vec<(KeySet, Epoch)>,
     },
     Changed {
-        id: ChangeId,
+        id: ReconfigurationId,
         set: KeySet,
-        outcome: Result<Configuration, ChangeRefusal>,
+        outcome: Result<Configuration, ReconfigurationRefusal>,
     },
     /// Asks a primary whether it can continue without its follower `member`, which is stopping.
     ConfirmLeave {
@@ -410,7 +413,7 @@ pub enum ToServer {
     /// configuration.
     Halt,
     /// A response to `RegisterWithDisk`: the registration is deferred.
-    Delayed(RegistrationDelay),
+    Delayed(RegistrationDelayReason),
     /// Recovers a lost key set from the receiver's stale replica, in this loss epoch.
     RecoverStaleReplica {
         set: KeySet,
@@ -442,7 +445,7 @@ pub enum ToServer {
     /// Seals a member. A secondary is also sent the commit point of its sealed primary. Requires
     /// `FEATURE_RAISE`.
     Seal {
-        seal: Seal,
+        seal: KeySetSeal,
         committed: Option<Op>,
     },
     /// The response to `ToMeta::Settings`, and every later version. It replaces `Access` and

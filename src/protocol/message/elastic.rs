@@ -10,13 +10,13 @@ const REQUEST_BYTES: u64 = 1 << 10;
 
 /// The client load on a key set, per second.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub struct Load {
+pub struct KeySetLoad {
     pub requests: u64,
     /// The bytes of keys and values that are written and read.
     pub bytes: u64,
 }
 
-impl Load {
+impl KeySetLoad {
     /// The load in request equivalents, capped so that sums over all key sets cannot overflow.
     #[must_use]
     pub fn weight(self) -> u64 {

@@ -93,7 +93,7 @@ pub enum ClusterRequest {
 
 /// The process that serves a `ClusterRequest`.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum RequestTarget {
+pub enum ClusterRequestTarget {
     /// The metaserver or any server.
     Any,
     Metaserver,
@@ -110,30 +110,30 @@ impl ClusterRequest {
 
     /// Returns the process that serves the request. Other processes refuse it.
     #[must_use]
-    pub fn target(&self) -> RequestTarget {
+    pub fn target(&self) -> ClusterRequestTarget {
         match *self {
-            ClusterRequest::View | ClusterRequest::Ping => RequestTarget::Any,
-            ClusterRequest::AwaitFailover { .. } => RequestTarget::Server,
+            ClusterRequest::View | ClusterRequest::Ping => ClusterRequestTarget::Any,
+            ClusterRequest::AwaitFailover { .. } => ClusterRequestTarget::Server,
             ClusterRequest::Lifetimes { set } | ClusterRequest::Fate { set, .. } => {
-                RequestTarget::Primary(set)
+                ClusterRequestTarget::Primary(set)
             }
-            _ => RequestTarget::Metaserver,
+            _ => ClusterRequestTarget::Metaserver,
         }
     }
 
     /// Returns true if the request requires an administrator's certificate.
     #[must_use]
     pub fn needs_admin(&self) -> bool {
-        self.class() != RequestClass::Query
+        self.class() != ClusterRequestClass::Query
     }
 
     /// Returns true if a client may resend the request after an attempt with an unknown outcome.
     #[must_use]
     pub fn is_idempotent(&self) -> bool {
-        self.class() != RequestClass::AdminOnce
+        self.class() != ClusterRequestClass::AdminOnce
     }
 
-    fn class(&self) -> RequestClass {
+    fn class(&self) -> ClusterRequestClass {
         match self {
             ClusterRequest::View
             | ClusterRequest::Ping
@@ -150,7 +150,7 @@ impl ClusterRequest {
             | ClusterRequest::Lifetimes { .. }
             | ClusterRequest::Fate { .. }
             | ClusterRequest::AwaitFailover { .. }
-            | ClusterRequest::Elastic(ElasticRequest::Report) => RequestClass::Query,
+            | ClusterRequest::Elastic(ElasticRequest::Report) => ClusterRequestClass::Query,
             ClusterRequest::StopCluster { .. }
             | ClusterRequest::TakeBack { .. }
             | ClusterRequest::AcceptLoss { .. }
@@ -164,16 +164,16 @@ impl ClusterRequest {
             | ClusterRequest::Restart { .. }
             | ClusterRequest::RestartSelf { .. }
             | ClusterRequest::Elastic(_)
-            | ClusterRequest::Settings(_) => RequestClass::Admin,
+            | ClusterRequest::Settings(_) => ClusterRequestClass::Admin,
             ClusterRequest::Revive { .. }
             | ClusterRequest::Fence { .. }
-            | ClusterRequest::FenceAlive { .. } => RequestClass::AdminOnce,
+            | ClusterRequest::FenceAlive { .. } => ClusterRequestClass::AdminOnce,
         }
     }
 }
 
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum RequestClass {
+enum ClusterRequestClass {
     /// Read-only, and open to every client.
     Query,
     /// For administrators. A repetition has no further effect.

@@ -32,14 +32,14 @@ mod update;
 
 pub use access::{Access, DEFAULT_CLIENT, Grant};
 pub use causes::{CausesReport, PlannedWork};
-pub use command::{Command, Expect, Footprint};
+pub use command::{Command, Expect, KeyFootprint};
 pub use control::{
-    ChangeId, ChangeKind, ChangeRefusal, DiskIdentity, LogEnd, ProbeReport, Registration,
-    RegistrationDelay, RegistrationRefusal, ReplicaActivity, Seal, SetReport, SizeLimits,
-    StaleReplica, ToMeta, ToServer,
+    DiskIdentity, KeySetSeal, LogEnd, ProbeReport, ReconfigurationId, ReconfigurationKind,
+    ReconfigurationRefusal, Registration, RegistrationDelayReason, RegistrationRefusal,
+    ReplicaActivity, ReplicaHeartbeat, SizeLimits, StaleReplica, ToMeta, ToServer,
 };
 pub use elastic::{
-    ElasticAction, ElasticDecision, ElasticReport, ElasticRequest, Load, Membership, Move,
+    ElasticAction, ElasticDecision, ElasticReport, ElasticRequest, KeySetLoad, Membership, Move,
     MoveCommand, ScalingReason,
 };
 pub use hello::{
@@ -55,18 +55,18 @@ pub use keys::{KeyRules, LostWrites, OnPending};
 #[doc(hidden)]
 pub use meta::WriteStatus as Fate;
 pub use meta::{
-    CertificateValidity, ClusterAnswer, ClusterRefusal, ClusterRequest, CredentialsReport, KeyTtls,
-    MetaserverSpace, ProcessExit, ReplicaShortage, RequestTarget, SetLoss, ShortageAction,
-    StopPhase, StopReport, StopState, WriteStatus,
+    CertificateValidity, ClusterAnswer, ClusterRefusal, ClusterRequest, ClusterRequestTarget,
+    CredentialsReport, KeyTtls, MetaserverSpace, ProcessExit, ReplicaShortage, SetLoss,
+    ShortageAction, StopPhase, StopReport, StopState, WriteStatus,
 };
 pub use metaservers::{MetaserverState, MetaserverStatus};
 pub use overview::{Overview, UnknownSection};
 pub use peer::{DedupRecord, DedupSnapshot, LeaseRequest, PeerMessage};
 pub use reply::{ChangeEvent, Refusal, Rejection, Reply};
-pub use request::{AckLevel, Consistency, Request};
+pub use request::{AckLevel, ReadConsistency, Request};
 pub use revocation::{CertificateId, CertificateIdError, Revocations, RevokedCertificate};
 pub use settings::{SettingsReport, SettingsRequest, SettingsStatus};
-pub use state_report::{ReplicaStateReport, StateReport, StoredSet};
+pub use state_report::{ReplicaStateReport, StoredKeySetReport, WorkerStateReport};
 #[doc(hidden)]
 pub use update::Ttl as Lifetime;
 pub use update::{

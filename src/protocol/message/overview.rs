@@ -9,8 +9,8 @@
 //!
 //! 1. Add a line with an unused tag to `sections!` below. The type implements `Default`; use an
 //!    `Option` if "not reported" must differ from "empty".
-//! 2. Fill it in `StatusReporter::overview` (`metaserver/status.rs`), or in `ProcessFacts::add_to`
-//!    (`server/meta/clients.rs`) if the state machine does not know it.
+//! 2. Fill it in `StatusReporter::overview` (`metaserver/status.rs`), or in
+//!    `MetaStatusSources::add_to` (`server/meta/clients.rs`) if the state machine does not know it.
 //! 3. Show it in `src/cli/status/table.rs` and `src/server/status/json.rs`.
 //! 4. Add a sample with only that section (`wire/tests/samples/overview.rs`), and list the tag in
 //!    `docs/formats.md`.
@@ -127,14 +127,14 @@ impl Serialize for Overview {
 
 impl<'de> Deserialize<'de> for Overview {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Overview, D::Error> {
-        deserializer.deserialize_seq(SectionReader)
+        deserializer.deserialize_seq(StatusSectionDecoder)
     }
 }
 
 /// Decodes one section at a time, so that skipped sections take no memory.
-struct SectionReader;
+struct StatusSectionDecoder;
 
-impl<'de> Visitor<'de> for SectionReader {
+impl<'de> Visitor<'de> for StatusSectionDecoder {
     type Value = Overview;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -8,8 +8,8 @@ use super::ChangeEvent;
 use crate::space::SpaceLevel;
 use crate::time::{Span, Time};
 use crate::types::{
-    Configuration, CopyRunId, Entry, Epoch, Expiry, Incarnation, Key, KeySet, LogId, Member, Op,
-    Position, Record, RequestNumber, SessionId, Written,
+    Configuration, CopyRunId, Epoch, Expiry, Incarnation, Key, KeySet, LogEntryId, Member, Op,
+    Position, Record, ReplicationLogEntry, RequestNumber, SessionId, Written,
 };
 
 /// The lease request that a primary attaches to its messages.
@@ -57,7 +57,7 @@ pub enum PeerMessage {
         set: KeySet,
         epoch: Epoch,
         #[serde(deserialize_with = "shared")]
-        entries: Vec<Rc<Entry>>,
+        entries: Vec<Rc<ReplicationLogEntry>>,
         commit: Op,
         lease_request: LeaseRequest,
     },
@@ -122,7 +122,7 @@ pub enum PeerMessage {
     /// The learner has the entire key set as of the first of `writes`, and newer values of some
     /// keys, up to the other `writes`. If all of them are in the primary's history, the learner
     /// needs only the changes since the first. Sent before the learner's first acknowledgement.
-    RunHolds { set: KeySet, run: CopyRunId, writes: Vec<LogId> },
+    RunHolds { set: KeySet, run: CopyRunId, writes: Vec<LogEntryId> },
     /// A reading of the TTL clock, and the process that initialized it from its wall clock. Sent on
     /// a stream before an epoch's first message and first acknowledgement, and also as a datagram.
     Clock { now: Expiry, of: Incarnation },
@@ -133,7 +133,7 @@ pub enum PeerMessage {
     ReadIndex { asked: Time, sets: Vec<(KeySet, Epoch, Op)> },
     /// The first committed write of each epoch, for a secondary that was initialized by a copy run.
     /// Follows the first message of `epoch`.
-    History { set: KeySet, epoch: Epoch, starts: Vec<LogId> },
+    History { set: KeySet, epoch: Epoch, starts: Vec<LogEntryId> },
     /// The primary has watches, so the receiver must keep a watch history for this long.
     Watched { set: KeySet, keep: Span },
     /// The old encoding of `Backfill`. Only `wire::compat` creates and interprets it.
@@ -208,15 +208,18 @@ impl PeerMessage {
 
 /// Deserializes an entry directly into an `Rc`. Serde's own implementation goes through a `Box`,
 /// which costs a second allocation and a copy.
-struct SharedEntry(Rc<Entry>);
+struct RcEntryDeserializer(Rc<ReplicationLogEntry>);
 
-impl<'de> Deserialize<'de> for SharedEntry {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<SharedEntry, D::Error> {
-        Entry::deserialize(deserializer).map(|entry| SharedEntry(Rc::new(entry)))
+impl<'de> Deserialize<'de> for RcEntryDeserializer {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<RcEntryDeserializer, D::Error> {
+        ReplicationLogEntry::deserialize(deserializer)
+            .map(|entry| RcEntryDeserializer(Rc::new(entry)))
     }
 }
 
-fn shared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Rc<Entry>>, D::Error> {
-    let entries = Vec::<SharedEntry>::deserialize(deserializer)?;
-    Ok(entries.into_iter().map(|SharedEntry(entry)| entry).collect())
+fn shared<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Vec<Rc<ReplicationLogEntry>>, D::Error> {
+    let entries = Vec::<RcEntryDeserializer>::deserialize(deserializer)?;
+    Ok(entries.into_iter().map(|RcEntryDeserializer(entry)| entry).collect())
 }

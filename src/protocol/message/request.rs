@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Command, Footprint, KeyUpdate, Refusal, SizeLimits, TRANSACTION_KEYS_MAX};
+use super::{Command, KeyFootprint, KeyUpdate, Refusal, SizeLimits, TRANSACTION_KEYS_MAX};
 use crate::time::Span;
 use crate::types::{Key, Origin, RequestNumber, Revision, Value};
 
@@ -15,14 +15,14 @@ pub struct Request {
     /// Identifies a write across its retries. Reads have no origin.
     pub origin: Option<Origin>,
     /// Only `Command::Get` supports levels other than the default.
-    pub consistency: Consistency,
+    pub consistency: ReadConsistency,
     /// Only writes support levels other than the default.
     pub ack_level: AckLevel,
 }
 
 /// Selects which replica serves a read, and how it proves that its state is current.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub enum Consistency {
+pub enum ReadConsistency {
     /// The primary reads committed state under its leases.
     #[default]
     Linearizable,
@@ -47,16 +47,16 @@ pub enum AckLevel {
     Primary,
 }
 
-impl Consistency {
+impl ReadConsistency {
     /// Returns a follower read for a session that has seen no revision yet.
     #[must_use]
-    pub fn follower(staleness_max: Span) -> Consistency {
-        Consistency::Follower { staleness_max, seen: Revision::default() }
+    pub fn follower(staleness_max: Span) -> ReadConsistency {
+        ReadConsistency::Follower { staleness_max, seen: Revision::default() }
     }
 
     #[must_use]
     pub fn is_follower(self) -> bool {
-        matches!(self, Consistency::Follower { .. })
+        matches!(self, ReadConsistency::Follower { .. })
     }
 }
 
@@ -72,7 +72,11 @@ impl Request {
     /// Returns a request with those of the given levels that apply to `command`.
     #[must_use]
     #[inline]
-    pub fn with_levels(command: Command, consistency: Consistency, ack_level: AckLevel) -> Request {
+    pub fn with_levels(
+        command: Command,
+        consistency: ReadConsistency,
+        ack_level: AckLevel,
+    ) -> Request {
         match command {
             Command::Get { .. } => Request { consistency, ..Request::new(command) },
             _ if command.is_write() => Request { ack_level, ..Request::new(command) },
@@ -87,23 +91,23 @@ impl Request {
     #[inline]
     pub fn validate(&self, limits: SizeLimits) -> Result<(), Refusal> {
         match self.command.footprint() {
-            Footprint::Read(key) => validate_key(key, limits)?,
-            Footprint::Write { key, value, .. } => {
+            KeyFootprint::Read(key) => validate_key(key, limits)?,
+            KeyFootprint::Write { key, value, .. } => {
                 validate_key(key, limits)?;
                 value.map_or(Ok(()), |value| validate_value(value, limits))?;
             }
-            Footprint::Updates(updates) => {
+            KeyFootprint::Updates(updates) => {
                 updates.iter().try_for_each(|it| validate_key(&it.key, limits))?;
                 if let Command::Transaction { .. } = self.command {
                     validate_transaction(updates, limits)?;
                 }
                 updates.iter().try_for_each(|it| validate_value(&it.operand, limits))?;
             }
-            Footprint::Range { .. } => {}
+            KeyFootprint::Range { .. } => {}
         }
         let (is_get, is_write) =
             (matches!(self.command, Command::Get { .. }), self.command.is_write());
-        if self.consistency != Consistency::Linearizable && !is_get
+        if self.consistency != ReadConsistency::Linearizable && !is_get
             || self.ack_level != AckLevel::Every && !is_write
         {
             return Err(Refusal::Unsupported);

@@ -8,7 +8,7 @@ use crate::view::{ServerEntry, SetEntry};
 
 /// The report of one worker of a registered server. The link identifies the sender.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub struct StateReport {
+pub struct WorkerStateReport {
     /// Echoes the round of `ToServer::ReportState`.
     pub round: u64,
     pub cluster: ClusterId,
@@ -40,7 +40,7 @@ pub struct ReplicaStateReport {
 
 /// The stored state of one key set, as an unregistered process has recovered it.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub struct StoredSet {
+pub struct StoredKeySetReport {
     pub set: KeySet,
     /// The newest stored configuration.
     pub configuration: Option<Configuration>,

@@ -4,14 +4,14 @@
 //! *lost*, and stays open permanently.
 
 use super::{AttemptId, Waiting};
-use crate::message::{AckLevel, Command, Consistency, Refusal, Request};
+use crate::message::{AckLevel, Command, ReadConsistency, Refusal, Request};
 use crate::placement::Partitioner;
 use crate::time::Time;
 use crate::types::{KeySet, LinkId, Member, WorkerId};
 
 /// The phase of a call.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
-pub(super) enum Phase {
+pub(super) enum CallPhase {
     /// No view names a primary with an address for its key set.
     NoPrimary,
     /// The session is dialling the worker that serves the key set.
@@ -23,27 +23,27 @@ pub(super) enum Phase {
     BackingOff { from: Option<Member> },
 }
 
-impl Phase {
+impl CallPhase {
     pub(super) fn waiting(self) -> Waiting {
         match self {
-            Phase::NoPrimary => Waiting::Primary,
-            Phase::Dialling { .. } => Waiting::Link,
-            Phase::Sent { .. } => Waiting::Answer,
-            Phase::BackingOff { .. } => Waiting::Turn,
+            CallPhase::NoPrimary => Waiting::Primary,
+            CallPhase::Dialling { .. } => Waiting::Link,
+            CallPhase::Sent { .. } => Waiting::Answer,
+            CallPhase::BackingOff { .. } => Waiting::Turn,
         }
     }
 
     pub(super) fn is_backing_off(self) -> bool {
         match self {
-            Phase::BackingOff { .. } => true,
-            Phase::NoPrimary | Phase::Dialling { .. } | Phase::Sent { .. } => false,
+            CallPhase::BackingOff { .. } => true,
+            CallPhase::NoPrimary | CallPhase::Dialling { .. } | CallPhase::Sent { .. } => false,
         }
     }
 }
 
 /// An attempt whose outcome is unknown.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
-pub(super) struct Attempt {
+pub(super) struct OpenAttempt {
     pub(super) id: AttemptId,
     pub(super) member: Member,
     /// `None` once the link has closed, after which no reply can arrive.
@@ -56,26 +56,26 @@ pub(super) struct Attempt {
 /// The open attempts of a call, oldest first. Most calls have only one attempt, which is stored
 /// inline.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-pub(super) struct Attempts {
+pub(super) struct OpenAttempts {
     /// `None` only if `later` is empty.
-    first: Option<Attempt>,
-    later: Vec<Attempt>,
+    first: Option<OpenAttempt>,
+    later: Vec<OpenAttempt>,
 }
 
-impl Attempts {
+impl OpenAttempts {
     fn is_empty(&self) -> bool {
         self.first.is_none()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Attempt> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &OpenAttempt> {
         self.first.iter().chain(&self.later)
     }
 
-    fn iter_mut(&mut self) -> impl Iterator<Item = &mut Attempt> {
+    fn iter_mut(&mut self) -> impl Iterator<Item = &mut OpenAttempt> {
         self.first.iter_mut().chain(&mut self.later)
     }
 
-    fn push(&mut self, attempt: Attempt) {
+    fn push(&mut self, attempt: OpenAttempt) {
         if self.first.is_none() {
             self.first = Some(attempt);
         } else {
@@ -83,7 +83,7 @@ impl Attempts {
         }
     }
 
-    fn remove(&mut self, id: AttemptId) -> Option<Attempt> {
+    fn remove(&mut self, id: AttemptId) -> Option<OpenAttempt> {
         if self.first.is_some_and(|it| it.id == id) {
             let next = if self.later.is_empty() { None } else { Some(self.later.remove(0)) };
             return std::mem::replace(&mut self.first, next);
@@ -95,7 +95,7 @@ impl Attempts {
 
 /// An operation in flight.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub(super) struct Call {
+pub(super) struct InFlightCall {
     /// A write keeps the request number and the base of its origin across retries.
     pub(super) request: Request,
     /// The call's key set, cached once the number of key sets is known.
@@ -103,22 +103,22 @@ pub(super) struct Call {
     pub(super) deadline: Time,
     /// Its entry in the session's timers.
     pub(super) timer: Time,
-    pub(super) phase: Phase,
-    pub(super) open: Attempts,
+    pub(super) phase: CallPhase,
+    pub(super) open: OpenAttempts,
     /// The number of refusals and failed dials so far, which is the backoff's exponent.
     pub(super) retries: u32,
     pub(super) refusal: Option<Box<Refusal>>,
 }
 
-impl Call {
-    pub(super) fn new(request: Request, deadline: Time) -> Call {
-        Call {
+impl InFlightCall {
+    pub(super) fn new(request: Request, deadline: Time) -> InFlightCall {
+        InFlightCall {
             request,
             set: None,
             deadline,
             timer: deadline,
-            phase: Phase::NoPrimary,
-            open: Attempts::default(),
+            phase: CallPhase::NoPrimary,
+            open: OpenAttempts::default(),
             retries: 0,
             refusal: None,
         }
@@ -139,7 +139,7 @@ impl Call {
 
     /// Turns a follower read into a read from the primary.
     pub(super) fn require_primary(&mut self) {
-        self.request.consistency = Consistency::Linearizable;
+        self.request.consistency = ReadConsistency::Linearizable;
     }
 
     /// Returns the call's key set, or `None` before the first view.
@@ -177,7 +177,7 @@ impl Call {
 
     /// Removes an answered attempt from the open attempts.
     #[inline]
-    pub(super) fn close(&mut self, attempt: AttemptId) -> Option<Attempt> {
+    pub(super) fn close(&mut self, attempt: AttemptId) -> Option<OpenAttempt> {
         self.open.remove(attempt)
     }
 
@@ -195,8 +195,8 @@ impl Call {
                 earlier.fenced_before = Some(id);
             }
         }
-        self.open.push(Attempt { id, member, link: Some(link), fenced_before: None });
-        self.phase = Phase::Sent { attempt: id };
+        self.open.push(OpenAttempt { id, member, link: Some(link), fenced_before: None });
+        self.phase = CallPhase::Sent { attempt: id };
     }
 
     /// Marks the attempt on a closed link as lost. Lost attempts to the same member are equivalent,

@@ -5,11 +5,11 @@
 
 use std::rc::Rc;
 
-use super::call::Phase;
-use super::calls::Slot;
+use super::call::CallPhase;
+use super::calls::CallSlot;
 use super::routes::{DialState, Route, WorkerAddress};
 use super::{AttemptId, CallId, SessionHost, SessionMachine, wait_deadline};
-use crate::message::{Consistency, Refusal};
+use crate::message::{ReadConsistency, Refusal};
 use crate::time::Time;
 use crate::types::{KeySet, LinkId, Member, Origin, RequestNumber, Revision, WorkerId};
 use crate::view::{SetState, View};
@@ -64,7 +64,7 @@ impl SessionMachine {
         &mut self,
         now: Time,
         id: CallId,
-        slot: Slot,
+        slot: CallSlot,
         set: KeySet,
         host: &mut impl SessionHost,
     ) {
@@ -75,7 +75,7 @@ impl SessionMachine {
             Some(DialState::Up { link }) => {
                 let base = self.bases.get(usize::from(set.0)).copied().unwrap_or_default();
                 let call = self.calls.get_mut(id).expect("a call in flight is sent");
-                if let Consistency::Follower { seen, .. } = &mut call.request.consistency {
+                if let ReadConsistency::Follower { seen, .. } = &mut call.request.consistency {
                     *seen = base;
                 }
                 self.send(now, slot, set, Route { peer: target.peer, link }, host);
@@ -98,7 +98,7 @@ impl SessionMachine {
 
     fn wait_for_primary(&mut self, now: Time, id: CallId) {
         self.request_view();
-        self.enter(id, Phase::NoPrimary);
+        self.enter(id, CallPhase::NoPrimary);
         self.start_wait(now, id);
     }
 
@@ -110,11 +110,11 @@ impl SessionMachine {
         match dial {
             Some(DialState::Failed { until, .. }) if until > now => {
                 self.request_view();
-                self.enter(id, Phase::BackingOff { from: Some(peer) });
+                self.enter(id, CallPhase::BackingOff { from: Some(peer) });
                 self.set_timer(id, until);
             }
             Some(DialState::Dialling { .. }) => {
-                self.enter(id, Phase::Dialling { peer, worker });
+                self.enter(id, CallPhase::Dialling { peer, worker });
                 self.start_wait(now, id);
             }
             None | Some(DialState::Failed { .. } | DialState::Up { .. }) => {
@@ -124,13 +124,13 @@ impl SessionMachine {
                 };
                 self.routes.set_dial(peer, worker, DialState::Dialling { failures });
                 host.connect(peer, worker, address);
-                self.enter(id, Phase::Dialling { peer, worker });
+                self.enter(id, CallPhase::Dialling { peer, worker });
                 self.start_wait(now, id);
             }
         }
     }
 
-    fn enter(&mut self, id: CallId, phase: Phase) {
+    fn enter(&mut self, id: CallId, phase: CallPhase) {
         self.calls.get_mut(id).expect("a call in flight changes its phase").phase = phase;
     }
 
@@ -138,7 +138,7 @@ impl SessionMachine {
     fn send(
         &mut self,
         now: Time,
-        slot: Slot,
+        slot: CallSlot,
         set: KeySet,
         Route { peer, link }: Route,
         host: &mut impl SessionHost,
@@ -146,7 +146,7 @@ impl SessionMachine {
         let (id, call) = self.calls.at(slot).expect("a call in flight is sent");
         let due = wait_deadline(now, call, self.waits.answer, self.settings.view_refresh_timeout);
         if let Some(attempt) = call.open_on(link) {
-            call.phase = Phase::Sent { attempt };
+            call.phase = CallPhase::Sent { attempt };
             self.timers.start_wait(id, call, due);
             return;
         }
@@ -187,7 +187,7 @@ impl SessionMachine {
         let dial = self.routes.dial(peer, worker);
         let is_first = matches!(dial, Some(DialState::Dialling { failures: 0 }));
         self.routes.set_dial(peer, worker, DialState::Up { link });
-        for id in self.calls_where(|phase| phase == Phase::Dialling { peer, worker }) {
+        for id in self.calls_where(|phase| phase == CallPhase::Dialling { peer, worker }) {
             let is_new = self.calls.get(id).is_some_and(|call| call.request.origin.is_none());
             if is_first && is_new {
                 self.start(now, id, host);
@@ -206,8 +206,8 @@ impl SessionMachine {
         let until = now + self.backoff(failures);
         let failures = failures.saturating_add(1);
         self.routes.set_dial(peer, worker, DialState::Failed { until, failures });
-        for id in self.calls_where(|phase| phase == Phase::Dialling { peer, worker }) {
-            self.enter(id, Phase::BackingOff { from: Some(peer) });
+        for id in self.calls_where(|phase| phase == CallPhase::Dialling { peer, worker }) {
+            self.enter(id, CallPhase::BackingOff { from: Some(peer) });
             self.set_timer(id, until);
         }
         self.request_view();
@@ -216,7 +216,7 @@ impl SessionMachine {
     /// Fails the unsent calls. A call that was sent still waits for its reply, or for its link to
     /// close.
     pub(super) fn on_revoked(&mut self, host: &mut impl SessionHost) {
-        for id in self.calls_where(|phase| !matches!(phase, Phase::Sent { .. })) {
+        for id in self.calls_where(|phase| !matches!(phase, CallPhase::Sent { .. })) {
             self.refuse(id, Refusal::CertificateRevoked, host);
         }
     }
@@ -232,7 +232,7 @@ impl SessionMachine {
             let call = self.calls.get_mut(id).expect("it was just found");
             let Some(lost) = call.lose(link) else { continue };
             self.attempts.remove(lost.0);
-            if call.phase == (Phase::Sent { attempt: lost }) {
+            if call.phase == (CallPhase::Sent { attempt: lost }) {
                 unsent.push(id);
             }
         }
@@ -254,9 +254,9 @@ impl SessionMachine {
         }
         self.refuse_lost(host);
         let waiting = self.calls_where(|phase| match phase {
-            Phase::NoPrimary => true,
-            Phase::Dialling { .. } | Phase::Sent { .. } => !known,
-            Phase::BackingOff { from } => from.is_some() && changed,
+            CallPhase::NoPrimary => true,
+            CallPhase::Dialling { .. } | CallPhase::Sent { .. } => !known,
+            CallPhase::BackingOff { from } => from.is_some() && changed,
         });
         self.reroute(now, waiting, host);
     }
@@ -266,7 +266,7 @@ impl SessionMachine {
         let partitioner = self.routes.spread();
         let waiting = self.calls.ids_where(|call| {
             call.key_set(partitioner) == Some(set)
-                && !matches!(call.phase, Phase::BackingOff { from: None })
+                && !matches!(call.phase, CallPhase::BackingOff { from: None })
         });
         self.reroute(now, waiting, host);
     }
@@ -278,16 +278,16 @@ impl SessionMachine {
             let target = call.key_set(self.routes.spread()).and_then(|set| self.routes.target(set));
             let primary = target.map(|it| it.peer);
             let stays = match call.phase {
-                Phase::NoPrimary => false,
-                Phase::Dialling { peer, worker } => {
+                CallPhase::NoPrimary => false,
+                CallPhase::Dialling { peer, worker } => {
                     target.map(|it| (it.peer, it.worker)) == Some((peer, worker))
                 }
-                Phase::Sent { attempt } => {
+                CallPhase::Sent { attempt } => {
                     let sent = call.open.iter().find(|it| it.id == attempt);
                     // While there is no primary, the old primary may still reply.
                     primary.is_none() || primary == sent.map(|it| it.member)
                 }
-                Phase::BackingOff { from } => primary.is_none() || primary == from,
+                CallPhase::BackingOff { from } => primary.is_none() || primary == from,
             };
             if !stays {
                 self.dispatch(now, id, host);
@@ -295,7 +295,7 @@ impl SessionMachine {
         }
     }
 
-    fn calls_where(&self, wanted: impl Fn(Phase) -> bool) -> Vec<CallId> {
+    fn calls_where(&self, wanted: impl Fn(CallPhase) -> bool) -> Vec<CallId> {
         self.calls.ids_where(|call| wanted(call.phase))
     }
 

@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 
-use super::{AttemptId, CallId, Outcome};
+use super::{AttemptId, CallId, SessionCallOutcome};
 use crate::message::{Command, Request};
 use crate::types::{LinkId, Member, WorkerId};
 
@@ -21,7 +21,7 @@ pub enum SessionEffect {
     /// request is in flight. A response arrives as `ViewLearned`, and a failure needs no input.
     FetchView,
     /// Completes an operation.
-    Complete { call: CallId, outcome: Outcome },
+    Complete { call: CallId, outcome: SessionCallOutcome },
 }
 
 /// Performs a session's effects; see `SessionEffect`. The host is called while the session handles
@@ -37,7 +37,7 @@ pub trait SessionHost {
     fn fetch_view(&mut self);
 
     /// `SessionEffect::Complete`, of `command`.
-    fn complete(&mut self, call: CallId, command: &Command, outcome: Outcome);
+    fn complete(&mut self, call: CallId, command: &Command, outcome: SessionCallOutcome);
 
     /// Whether the application still waits for the outcome. If not, the call ends before its next
     /// attempt.
@@ -60,7 +60,7 @@ impl SessionHost for Vec<SessionEffect> {
         self.push(SessionEffect::FetchView);
     }
 
-    fn complete(&mut self, call: CallId, _: &Command, outcome: Outcome) {
+    fn complete(&mut self, call: CallId, _: &Command, outcome: SessionCallOutcome) {
         self.push(SessionEffect::Complete { call, outcome });
     }
 }

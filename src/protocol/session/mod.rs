@@ -26,12 +26,12 @@ use super::message::{Command, Refusal, Reply, Request};
 use super::time::{self, Span, Time};
 use super::types::{KeySet, LinkId, Member, RequestNumber, Revision, SessionId, WorkerId};
 use super::view::View;
-use call::{Call, Phase};
-use calls::Calls;
+use call::{CallPhase, InFlightCall};
+use calls::InFlightCalls;
 use dispatch::ViewRefresh;
-use routes::Routes;
-use slot_map::SlotMap;
-use timers::Timers;
+use routes::RoutingTable;
+use slot_map::CallSlotIndex;
+use timers::CallTimers;
 use unanswered::UnansweredWrites;
 
 pub use host::{SessionEffect, SessionHost};
@@ -66,7 +66,8 @@ pub struct SessionSettings {
     pub session: SessionId,
     /// Seeds the jitter of retries, and the choice of replicas for follower reads.
     pub seed: u64,
-    /// The maximum number of operations in flight. Further operations fail with `Failure::TooMany`.
+    /// The maximum number of operations in flight. Further operations fail with
+    /// `NotDoneReason::TooMany`.
     pub outstanding_max: usize,
     /// If a call waits this long for a reply, a link or a primary, the session requests a newer
     /// view.
@@ -122,19 +123,19 @@ pub enum SessionInput {
 
 /// The outcome of an operation.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub enum Outcome {
+pub enum SessionCallOutcome {
     /// The operation was executed. The reply is never `Refused` or `Forgotten`.
     Done(Reply),
     /// The operation had no effect: it was never sent, or every attempt was refused before
     /// admission.
-    NotDone(Failure),
+    NotDone(NotDoneReason),
     /// The write may have been applied, or may still be applied later.
-    Unknown(Ambiguity),
+    Unknown(UnknownOutcomeReason),
 }
 
 /// The reason that an operation failed with no effect.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub enum Failure {
+pub enum NotDoneReason {
     /// The server refused the request, and the client does not retry this kind of refusal.
     Refused(Refusal),
     /// The operation timed out. `refusal` is the last temporary error, if there was one.
@@ -160,7 +161,7 @@ pub enum Waiting {
 
 /// The reason that the outcome of a write is unknown.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub enum Ambiguity {
+pub enum UnknownOutcomeReason {
     /// The write timed out, and at least one attempt got no response.
     Deadline { waiting: Waiting },
     /// The servers no longer have the record needed to deduplicate a retry.
@@ -180,14 +181,14 @@ pub struct SessionMachine {
     settings: SessionSettings,
     /// The state of the random generator for backoff jitter.
     jitter: u64,
-    routes: Routes,
+    routes: RoutingTable,
     /// The newest revision seen of each key set, indexed by key set. Missing entries count as zero.
     bases: Vec<Revision>,
-    calls: Calls,
+    calls: InFlightCalls,
     /// One timer per call.
-    timers: Timers,
+    timers: CallTimers,
     /// Maps the unanswered attempts on live links to the slots of their calls.
-    attempts: SlotMap,
+    attempts: CallSlotIndex,
     attempt_last: AttemptId,
     number_last: RequestNumber,
     /// The numbers of writes that were sent and may still get a reply. A completed write stays
@@ -211,11 +212,11 @@ impl SessionMachine {
         SessionMachine {
             settings,
             jitter: settings.seed,
-            routes: Routes::default(),
+            routes: RoutingTable::default(),
             bases: Vec::new(),
-            calls: Calls::default(),
-            timers: Timers::default(),
-            attempts: SlotMap::default(),
+            calls: InFlightCalls::default(),
+            timers: CallTimers::default(),
+            attempts: CallSlotIndex::default(),
             attempt_last: AttemptId(0),
             number_last: RequestNumber::NONE,
             unanswered: UnansweredWrites::default(),
@@ -266,7 +267,7 @@ impl SessionMachine {
         match input {
             SessionInput::Tick => {}
             SessionInput::Submit { call, request, deadline } => {
-                self.on_submit(now, call, Call::new(request, deadline), host);
+                self.on_submit(now, call, InFlightCall::new(request, deadline), host);
             }
             SessionInput::LinkUp { peer, worker, link, bases } => {
                 self.on_link_up(now, peer, worker, link, &bases, host);
@@ -285,10 +286,16 @@ impl SessionMachine {
         self.refresh_view_if_due(now, host);
     }
 
-    fn on_submit(&mut self, now: Time, id: CallId, call: Call, host: &mut impl SessionHost) {
+    fn on_submit(
+        &mut self,
+        now: Time,
+        id: CallId,
+        call: InFlightCall,
+        host: &mut impl SessionHost,
+    ) {
         let outstanding_max = self.settings.outstanding_max;
         if self.calls.len() + self.orphaned_attempts.len() >= outstanding_max {
-            let outcome = Outcome::NotDone(Failure::TooMany { outstanding_max });
+            let outcome = SessionCallOutcome::NotDone(NotDoneReason::TooMany { outstanding_max });
             host.complete(id, &call.request.command, outcome);
             return;
         }
@@ -315,7 +322,7 @@ impl SessionMachine {
                 self.dispatch(now, id, host);
             } else if call.is_follower_read() {
                 self.fall_back_to_primary(now, id, host);
-            } else if call.is_watch() && matches!(call.phase, Phase::Sent { .. }) {
+            } else if call.is_watch() && matches!(call.phase, CallPhase::Sent { .. }) {
                 // Broken links and failovers arrive as separate inputs.
                 self.set_timer(id, now + WATCH_CHECK_INTERVAL);
             } else {
@@ -328,7 +335,7 @@ impl SessionMachine {
     /// Sets the timer of a call that waits for a reply, a link or a primary.
     fn start_wait(&mut self, now: Time, id: CallId) {
         let call = self.calls.get_mut(id).expect("a waiting call is in flight");
-        let is_sent = matches!(call.phase, Phase::Sent { .. });
+        let is_sent = matches!(call.phase, CallPhase::Sent { .. });
         let wait = if is_sent { self.waits.answer } else { self.waits.link };
         let due = wait_deadline(now, call, wait, self.settings.view_refresh_timeout);
         self.timers.start_wait(id, call, due);
@@ -370,7 +377,7 @@ impl SessionMachine {
 
 /// The time at which a waiting call requests a newer view. Under overload, the call saves three
 /// quarters of its remaining time for another server.
-fn wait_deadline(now: Time, call: &Call, wait: Span, patience: Span) -> Time {
+fn wait_deadline(now: Time, call: &InFlightCall, wait: Span, patience: Span) -> Time {
     now + wait.min(Span(call.deadline.since(now).0 / 4)).max(patience)
 }
 

@@ -1,7 +1,10 @@
 //! Handles replies and deadlines: decides between a retry and one of the three outcomes.
 
-use super::call::{Attempt, Call, Phase};
-use super::{Ambiguity, AttemptId, CallId, Failure, Outcome, SessionHost, SessionMachine};
+use super::call::{CallPhase, InFlightCall, OpenAttempt};
+use super::{
+    AttemptId, CallId, NotDoneReason, SessionCallOutcome, SessionHost, SessionMachine,
+    UnknownOutcomeReason,
+};
 use crate::message::{AckLevel, Refusal, Reply};
 use crate::time::Time;
 use crate::types::{Configuration, KeySet, LinkId, Member, RequestNumber, Revision};
@@ -40,9 +43,9 @@ impl SessionMachine {
         if let Reply::Moved { configuration } = &answer {
             return self.on_moved(now, link, id, configuration.as_ref(), host);
         }
-        let Some(Attempt { member, .. }) = call.close(attempt) else { return };
+        let Some(OpenAttempt { member, .. }) = call.close(attempt) else { return };
         self.attempts.remove(attempt.0);
-        let was_current = call.phase == Phase::Sent { attempt };
+        let was_current = call.phase == CallPhase::Sent { attempt };
         let set = call.key_set(self.routes.spread()).expect("a sent call has a key set");
         // A primary-only write may be lost and its op reused, so its position is not a valid base.
         // Older servers do not report the level if the call requested it.
@@ -92,7 +95,7 @@ impl SessionMachine {
         let by = call.open.iter().find(|it| it.link == Some(link)).map(|it| it.member);
         let Some(lost) = call.lose(link) else { return };
         call.depose(lost, AttemptId(self.attempt_last.0 + 1));
-        let was_current = call.phase == Phase::Sent { attempt: lost };
+        let was_current = call.phase == CallPhase::Sent { attempt: lost };
         self.attempts.remove(lost.0);
         let is_newer = configuration.is_some_and(|it| self.routes.learn_configuration(set, it));
         if was_current {
@@ -137,7 +140,11 @@ impl SessionMachine {
                 // An earlier attempt may have been applied, and its deduplication record evicted. A
                 // retry with the new base could apply the write twice.
                 self.learn_base(set, base);
-                self.complete(id, Outcome::Unknown(Ambiguity::Forgotten), host);
+                self.complete(
+                    id,
+                    SessionCallOutcome::Unknown(UnknownOutcomeReason::Forgotten),
+                    host,
+                );
             }
             RetryDecision::Rebase(base) => {
                 call.refusal = Some(Box::new(refusal));
@@ -172,7 +179,7 @@ impl SessionMachine {
     /// Delays a call by its backoff, or until the view names a primary other than `from`.
     fn back_off(&mut self, now: Time, id: CallId, from: Option<Member>) {
         let call = self.calls.get_mut(id).expect("a call in flight backs off");
-        call.phase = Phase::BackingOff { from };
+        call.phase = CallPhase::BackingOff { from };
         let retries = call.retries;
         call.retries = retries.saturating_add(1);
         let until = now + self.backoff(retries);
@@ -183,9 +190,9 @@ impl SessionMachine {
     pub(super) fn refuse(&mut self, id: CallId, refusal: Refusal, host: &mut impl SessionHost) {
         let call = self.calls.get(id).expect("a refused call is in flight");
         let outcome = if call.may_be_applied() {
-            Outcome::Unknown(Ambiguity::Refused(refusal))
+            SessionCallOutcome::Unknown(UnknownOutcomeReason::Refused(refusal))
         } else {
-            Outcome::NotDone(Failure::Refused(refusal))
+            SessionCallOutcome::NotDone(NotDoneReason::Refused(refusal))
         };
         self.complete(id, outcome, host);
     }
@@ -194,17 +201,17 @@ impl SessionMachine {
         let call = self.calls.get_mut(id).expect("a deadline belongs to a call in flight");
         let waiting = call.phase.waiting();
         let outcome = if call.may_be_applied() {
-            Outcome::Unknown(Ambiguity::Deadline { waiting })
+            SessionCallOutcome::Unknown(UnknownOutcomeReason::Deadline { waiting })
         } else {
             let refusal = call.refusal.take().map(|refusal| *refusal);
-            Outcome::NotDone(Failure::Deadline { waiting, refusal })
+            SessionCallOutcome::NotDone(NotDoneReason::Deadline { waiting, refusal })
         };
         self.complete(id, outcome, host);
     }
 
     /// Completes a call. If a write has unanswered attempts on live links, it holds back
     /// `answered_below` until those attempts are answered or their links close.
-    fn complete(&mut self, id: CallId, outcome: Outcome, host: &mut impl SessionHost) {
+    fn complete(&mut self, id: CallId, outcome: SessionCallOutcome, host: &mut impl SessionHost) {
         let call = self.calls.get(id).expect("a call completes once");
         self.timers.drop(call.timer, id);
         let origin = call.request.origin.filter(|_| call.is_write());
@@ -271,23 +278,23 @@ fn retry_decision(refusal: &Refusal) -> RetryDecision {
 }
 
 /// Returns the outcome for a reply that is not a refusal. The attempt must already be closed.
-fn outcome_of(call: &Call, attempt: AttemptId, answer: Reply) -> Outcome {
+fn outcome_of(call: &InFlightCall, attempt: AttemptId, answer: Reply) -> SessionCallOutcome {
     let is_write = call.is_write();
     if let Reply::Forgotten { .. } = answer
         && is_write
     {
-        return Outcome::Unknown(Ambiguity::Forgotten);
+        return SessionCallOutcome::Unknown(UnknownOutcomeReason::Forgotten);
     }
     if !call.request.command.accepts(&answer) {
         return if is_write {
-            Outcome::Unknown(Ambiguity::UnexpectedReply)
+            SessionCallOutcome::Unknown(UnknownOutcomeReason::UnexpectedReply)
         } else {
-            Outcome::NotDone(Failure::UnexpectedReply)
+            SessionCallOutcome::NotDone(NotDoneReason::UnexpectedReply)
         };
     }
     let wrote_nothing = !matches!(answer, Reply::Written { .. });
     if is_write && wrote_nothing && !call.is_conclusive(attempt) {
-        return Outcome::Unknown(Ambiguity::Earlier(answer));
+        return SessionCallOutcome::Unknown(UnknownOutcomeReason::Earlier(answer));
     }
-    Outcome::Done(answer)
+    SessionCallOutcome::Done(answer)
 }

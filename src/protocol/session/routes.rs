@@ -47,7 +47,7 @@ pub(super) struct Route {
 
 /// The view and the dials of a session.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Routes {
+pub(super) struct RoutingTable {
     /// Shared by all sessions of a client that have the same view.
     view: Rc<View>,
     dials: BTreeMap<(Member, WorkerId), DialState>,
@@ -91,7 +91,7 @@ impl RouteCache {
     }
 }
 
-impl Routes {
+impl RoutingTable {
     pub(super) fn view(&self) -> &View {
         &self.view
     }
@@ -205,15 +205,15 @@ impl Routes {
 }
 
 /// Equality ignores the cache.
-impl PartialEq for Routes {
-    fn eq(&self, other: &Routes) -> bool {
+impl PartialEq for RoutingTable {
+    fn eq(&self, other: &RoutingTable) -> bool {
         self.view == other.view && self.dials == other.dials
     }
 }
 
-impl Eq for Routes {}
+impl Eq for RoutingTable {}
 
-impl Hash for Routes {
+impl Hash for RoutingTable {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.view.hash(state);
         self.dials.hash(state);

@@ -18,14 +18,14 @@ const BUCKETS_MIN: usize = 8;
 
 /// A map from sequence numbers to slots.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SlotMap {
+pub(super) struct CallSlotIndex {
     /// The length is zero or a power of two, and at least twice `len`.
     buckets: Vec<(u64, u32)>,
     overflow: BTreeMap<u64, u32>,
     len: usize,
 }
 
-impl SlotMap {
+impl CallSlotIndex {
     #[inline]
     pub(super) fn get(&self, number: u64) -> Option<u32> {
         match self.buckets.get(self.bucket(number)) {
@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn behaves_like_a_btree_map() {
-        let (mut slots, mut map) = (SlotMap::default(), BTreeMap::new());
+        let (mut slots, mut map) = (CallSlotIndex::default(), BTreeMap::new());
         let mut random = 7_u64;
         let mut next = 0_u64;
         for step in 0..50_000_u32 {
@@ -134,7 +134,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "never reused")]
     fn a_number_is_added_once() {
-        let mut slots = SlotMap::default();
+        let mut slots = CallSlotIndex::default();
         slots.insert(3, 0);
         slots.insert(3 + 8, 1);
         slots.insert(3, 2);

@@ -11,26 +11,26 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use super::CallId;
-use super::call::Call;
-use super::calls::Calls;
+use super::call::InFlightCall;
+use super::calls::InFlightCalls;
 use crate::time::Time;
 
 /// The queue is compacted when its cancelled entries exceed the number of calls by this much.
 const DROPPED_MAX: usize = 64;
 
-/// The timers of all calls. `Call::timer` is the authoritative due time.
+/// The timers of all calls. `InFlightCall::timer` is the authoritative due time.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Timers {
+pub(super) struct CallTimers {
     /// Strictly ascending.
     waiting: VecDeque<(Time, CallId)>,
     others: BTreeSet<(Time, CallId)>,
 }
 
-impl Timers {
+impl CallTimers {
     /// Sets the timer of a waiting call to `due`, at most to its deadline. Uses the queue if
     /// possible.
     #[inline]
-    pub(super) fn start_wait(&mut self, id: CallId, call: &mut Call, due: Time) {
+    pub(super) fn start_wait(&mut self, id: CallId, call: &mut InFlightCall, due: Time) {
         if due < call.deadline && self.waiting.back().is_none_or(|&last| last < (due, id)) {
             self.drop(call.timer, id);
             call.timer = due;
@@ -41,7 +41,7 @@ impl Timers {
     }
 
     /// Sets any other timer of a call, at most to its deadline.
-    pub(super) fn set(&mut self, id: CallId, call: &mut Call, due: Time) {
+    pub(super) fn set(&mut self, id: CallId, call: &mut InFlightCall, due: Time) {
         self.drop(call.timer, id);
         call.timer = due.min(call.deadline);
         self.others.insert((call.timer, id));
@@ -66,7 +66,7 @@ impl Timers {
 
     /// Removes cancelled entries from the front of the queue, and compacts it if necessary.
     #[inline]
-    pub(super) fn trim(&mut self, calls: &Calls) {
+    pub(super) fn trim(&mut self, calls: &InFlightCalls) {
         let alive = |&(due, id): &(Time, CallId)| calls.get(id).is_some_and(|it| it.timer == due);
         while self.waiting.front().is_some_and(|first| !alive(first)) {
             self.waiting.pop_front();

@@ -15,12 +15,12 @@ const GAPS_MAX: usize = 64;
 #[derive(Clone, Debug, Default)]
 pub(super) struct UnansweredWrites {
     /// Ascending. The first entry is never a gap.
-    numbers: VecDeque<Entry>,
+    numbers: VecDeque<UnansweredEntry>,
     gaps: usize,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Entry {
+struct UnansweredEntry {
     number: RequestNumber,
     is_gap: bool,
 }
@@ -34,7 +34,7 @@ impl UnansweredWrites {
     pub(super) fn add(&mut self, number: RequestNumber) {
         let last = self.numbers.back().map(|last| last.number);
         assert!(last < Some(number), "request numbers increase");
-        self.numbers.push_back(Entry { number, is_gap: false });
+        self.numbers.push_back(UnansweredEntry { number, is_gap: false });
     }
 
     /// Removes a number if it is present.

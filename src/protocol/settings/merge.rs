@@ -15,21 +15,22 @@ impl ClusterSettings {
     /// These settings, with the edit that turned the file `before` into `after`.
     #[must_use]
     pub fn with_edit(&self, before: &ClusterSettings, after: &ClusterSettings) -> ClusterSettings {
-        let all = Sides { stored: self, before, after };
+        let all = ThreeWayMergeInput { stored: self, before, after };
         let grants = all.field(|it| &it.access.grants).map(Option::as_ref);
         let grants = match grants {
             // A new section is merged like any other addition of entries.
-            Sides { stored: Some(stored), before: None, after: Some(after) } => {
-                Some(Sides { stored, before: &BTreeMap::new(), after }.merge_map(merge_grant))
-            }
+            ThreeWayMergeInput { stored: Some(stored), before: None, after: Some(after) } => Some(
+                ThreeWayMergeInput { stored, before: &BTreeMap::new(), after }
+                    .merge_map(merge_grant),
+            ),
             _ => grants.merge_optional(|it| it.merge_map(merge_grant)),
         };
         let elastic = all.field(|it| &it.elastic);
         ClusterSettings {
-            servers: all.field(|it| &it.servers).merge_map(Sides::pick),
+            servers: all.field(|it| &it.servers).merge_map(ThreeWayMergeInput::pick),
             identities: all.field(|it| &it.identities).merge_set(),
             access: Access { grants },
-            keys: all.field(|it| &it.keys).merge_map(Sides::pick),
+            keys: all.field(|it| &it.keys).merge_map(ThreeWayMergeInput::pick),
             elastic: ElasticSettings {
                 is_automatic: elastic.field(|it| &it.is_automatic).pick(),
                 scaling: elastic.field(|it| &it.scaling).pick(),
@@ -40,14 +41,18 @@ impl ClusterSettings {
     }
 }
 
-fn merge_grant(grant: Sides<&Grant>) -> Grant {
-    let sets = |lists: Sides<&Vec<Key>>| lists.map(|it| BTreeSet::from_iter(it.iter().cloned()));
+fn merge_grant(grant: ThreeWayMergeInput<&Grant>) -> Grant {
+    let sets = |lists: ThreeWayMergeInput<&Vec<Key>>| {
+        lists.map(|it| BTreeSet::from_iter(it.iter().cloned()))
+    };
     let (read, write) = (sets(grant.field(|it| &it.read)), sets(grant.field(|it| &it.write)));
     let withdraws = [&read, &write].iter().any(|it| !it.before.is_subset(&it.after));
-    let prefixes = |Sides { stored, before, after }: Sides<BTreeSet<Key>>| {
-        let merged = Sides { stored: &stored, before: &before, after: &after }.merge_set();
-        merged.into_iter().filter(|it| !withdraws || after.contains(it)).collect()
-    };
+    let prefixes =
+        |ThreeWayMergeInput { stored, before, after }: ThreeWayMergeInput<BTreeSet<Key>>| {
+            let merged =
+                ThreeWayMergeInput { stored: &stored, before: &before, after: &after }.merge_set();
+            merged.into_iter().filter(|it| !withdraws || after.contains(it)).collect()
+        };
     Grant {
         read: prefixes(read),
         write: prefixes(write),
@@ -59,44 +64,48 @@ fn merge_grant(grant: Sides<&Grant>) -> Grant {
 
 /// One value in the stored settings, and in the file before and after the edit.
 #[derive(Clone, Copy)]
-struct Sides<T> {
+struct ThreeWayMergeInput<T> {
     stored: T,
     before: T,
     after: T,
 }
 
-impl<T> Sides<T> {
-    fn map<U>(self, part: impl Fn(T) -> U) -> Sides<U> {
-        Sides { stored: part(self.stored), before: part(self.before), after: part(self.after) }
+impl<T> ThreeWayMergeInput<T> {
+    fn map<U>(self, part: impl Fn(T) -> U) -> ThreeWayMergeInput<U> {
+        ThreeWayMergeInput {
+            stored: part(self.stored),
+            before: part(self.before),
+            after: part(self.after),
+        }
     }
 }
 
-impl<'a, T> Sides<&'a T> {
-    fn field<U>(self, part: impl Fn(&'a T) -> &'a U) -> Sides<&'a U> {
+impl<'a, T> ThreeWayMergeInput<&'a T> {
+    fn field<U>(self, part: impl Fn(&'a T) -> &'a U) -> ThreeWayMergeInput<&'a U> {
         self.map(part)
     }
 }
 
-impl<T: Clone + Eq> Sides<&T> {
+impl<T: Clone + Eq> ThreeWayMergeInput<&T> {
     fn pick(self) -> T {
         if self.before == self.after { self.stored.clone() } else { self.after.clone() }
     }
 }
 
-impl<'a, T: Clone + Eq> Sides<Option<&'a T>> {
+impl<'a, T: Clone + Eq> ThreeWayMergeInput<Option<&'a T>> {
     /// An edit inside a value does not bring the value back if it was deleted elsewhere.
-    fn merge_optional(self, merge: impl Fn(Sides<&'a T>) -> T) -> Option<T> {
+    fn merge_optional(self, merge: impl Fn(ThreeWayMergeInput<&'a T>) -> T) -> Option<T> {
         match (self.before, self.after) {
             (None, None) => self.stored.cloned(),
             (Some(before), Some(after)) => {
-                Some(merge(Sides { stored: self.stored?, before, after }))
+                Some(merge(ThreeWayMergeInput { stored: self.stored?, before, after }))
             }
             (_, added_or_deleted) => added_or_deleted.cloned(),
         }
     }
 }
 
-impl<T: Clone + Ord> Sides<&BTreeSet<T>> {
+impl<T: Clone + Ord> ThreeWayMergeInput<&BTreeSet<T>> {
     fn merge_set(self) -> BTreeSet<T> {
         let is_deleted = |it: &T| self.before.contains(it) && !self.after.contains(it);
         let kept = self.stored.iter().filter(|it| !is_deleted(it));
@@ -104,8 +113,8 @@ impl<T: Clone + Ord> Sides<&BTreeSet<T>> {
     }
 }
 
-impl<'a, K: Clone + Ord, V: Clone + Eq> Sides<&'a BTreeMap<K, V>> {
-    fn merge_map(self, merge: impl Fn(Sides<&'a V>) -> V) -> BTreeMap<K, V> {
+impl<'a, K: Clone + Ord, V: Clone + Eq> ThreeWayMergeInput<&'a BTreeMap<K, V>> {
+    fn merge_map(self, merge: impl Fn(ThreeWayMergeInput<&'a V>) -> V) -> BTreeMap<K, V> {
         let keys: BTreeSet<&K> = self.stored.keys().chain(self.after.keys()).collect();
         let merged = |key| self.map(|it| it.get(key)).merge_optional(&merge);
         keys.into_iter().filter_map(|key| Some((key.clone(), merged(key)?))).collect()

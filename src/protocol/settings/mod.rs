@@ -157,7 +157,7 @@ impl fmt::Display for SettingsError {
 /// The `cluster.toml` of the active metaserver.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct SettingsFile {
-    pub origin: FileOrigin,
+    pub origin: SettingsFileOrigin,
     pub settings: ClusterSettings,
     /// The servers that this metaserver starts. That is a setting of its machine.
     pub spawn: BTreeSet<ServerId>,
@@ -165,7 +165,7 @@ pub struct SettingsFile {
 
 /// Where and when a file was written.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
-pub struct FileOrigin {
+pub struct SettingsFileOrigin {
     /// Identifies one metaserver across its restarts.
     pub metaserver: u64,
     /// The modification time, in milliseconds since 1970.

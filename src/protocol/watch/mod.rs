@@ -25,9 +25,9 @@ use std::collections::{BTreeMap, VecDeque};
 use super::message::{ChangeEvent, Command, Reply};
 use super::placement::Partitioner;
 use super::time::{Span, Time};
-use super::types::{ClusterId, Entry, KeySet, Position, Record};
-pub use position::{Listing, RestartReason, Scope, WatchPosition};
-use position::{PartialTransaction, Source};
+use super::types::{ClusterId, KeySet, Position, Record, ReplicationLogEntry};
+use position::{PartlyDeliveredTransaction, WatchIdentity};
+pub use position::{RestartReason, WatchPosition, WatchScanCursor, WatchScope};
 
 /// The maximum bytes of changes per reply. The last op of a reply may exceed the limit.
 const PAGE_BYTES_MAX: u32 = 256 << 10;
@@ -63,12 +63,12 @@ pub enum WatcherEvent {
 
 /// Identifies a query of one watcher.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
-pub struct QueryId(pub u64);
+pub struct WatchQueryId(pub u64);
 
 /// A watch operation that the host has to submit.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Query {
-    pub id: QueryId,
+pub struct WatchQuery {
+    pub id: WatchQueryId,
     pub command: Command,
 }
 
@@ -77,7 +77,7 @@ pub struct Query {
 pub struct MalformedWatchReply;
 
 #[derive(Clone, Debug)]
-enum Phase {
+enum WatchPhase {
     /// The cluster is not known yet.
     Detached(WatchStart),
     /// The current positions of the key sets are being read. `next` is the position that the watch
@@ -88,19 +88,19 @@ enum Phase {
         restart: Option<RestartReason>,
     },
     /// The host is scanning the existing keys.
-    Listing(Listing),
+    Listing(WatchScanCursor),
     Following,
 }
 
 /// The kinds of queries to a key set's primary.
 #[derive(Clone, Debug)]
-enum QueryKind {
+enum WatchQueryKind {
     CurrentPosition,
     ChangesAfter(Position),
     /// The age of the first change of a page that came after `from`.
     Probe {
         from: Position,
-        page: Page,
+        page: ReceivedWatchPage,
         probes: u32,
         /// The primary read the page no earlier than this, as earlier probes have shown.
         earliest: Option<Time>,
@@ -108,7 +108,7 @@ enum QueryKind {
 }
 
 #[derive(Clone, Debug)]
-struct Page {
+struct ReceivedWatchPage {
     changes: Vec<ChangeEvent>,
     end: Position,
     /// When the primary read the page: an upper bound, until probes correct it.
@@ -116,15 +116,15 @@ struct Page {
 }
 
 #[derive(Clone, Debug)]
-struct InFlight {
+struct InFlightWatchQuery {
     set: KeySet,
-    kind: QueryKind,
+    kind: WatchQueryKind,
     sent_at: Time,
 }
 
 /// An event that was not delivered yet, or a step of the position between events.
 #[derive(Clone, Debug)]
-enum Step {
+enum PendingWatchStep {
     Change { set: KeySet, change: ChangeEvent, served_at: Time },
     Advance(KeySet, Position),
     Present(Record),
@@ -135,25 +135,25 @@ enum Step {
 /// One watch; see the module documentation.
 #[derive(Clone, Debug)]
 pub struct Watcher {
-    scope: Scope,
+    scope: WatchScope,
     cluster: ClusterId,
     partitioner: Partitioner,
     has_precise_times: bool,
-    phase: Phase,
+    phase: WatchPhase,
     /// The positions from which changes are delivered after the listing.
     start: BTreeMap<KeySet, Position>,
-    unsent: VecDeque<(KeySet, QueryKind)>,
-    in_flight: BTreeMap<QueryId, InFlight>,
-    last_query: QueryId,
+    unsent: VecDeque<(KeySet, WatchQueryKind)>,
+    in_flight: BTreeMap<WatchQueryId, InFlightWatchQuery>,
+    last_query: WatchQueryId,
     restarts: u64,
-    steps: VecDeque<Step>,
+    steps: VecDeque<PendingWatchStep>,
     position: WatchPosition,
 }
 
 impl Watcher {
     /// A watcher that does nothing until it is attached to a cluster.
     #[must_use]
-    pub fn new(scope: Scope, start: WatchStart) -> Watcher {
+    pub fn new(scope: WatchScope, start: WatchStart) -> Watcher {
         let position = match &start {
             WatchStart::Now | WatchStart::State => WatchPosition::default(),
             WatchStart::Resume(position) => position.clone(),
@@ -163,11 +163,11 @@ impl Watcher {
             cluster: ClusterId::default(),
             partitioner: Partitioner::from(1),
             has_precise_times: false,
-            phase: Phase::Detached(start),
+            phase: WatchPhase::Detached(start),
             start: BTreeMap::new(),
             unsent: VecDeque::new(),
             in_flight: BTreeMap::new(),
-            last_query: QueryId(0),
+            last_query: WatchQueryId(0),
             restarts: 0,
             steps: VecDeque::new(),
             position,
@@ -181,19 +181,19 @@ impl Watcher {
     }
 
     #[must_use]
-    pub fn scope(&self) -> &Scope {
+    pub fn scope(&self) -> &WatchScope {
         &self.scope
     }
 
     #[must_use]
     pub fn is_attached(&self) -> bool {
-        !matches!(self.phase, Phase::Detached(_))
+        !matches!(self.phase, WatchPhase::Detached(_))
     }
 
     /// Whether every change from now on will be delivered.
     #[must_use]
     pub fn has_started(&self) -> bool {
-        matches!(self.phase, Phase::Listing(_) | Phase::Following)
+        matches!(self.phase, WatchPhase::Listing(_) | WatchPhase::Following)
     }
 
     /// A counter that increases whenever the queries in flight and the host's scan become obsolete.
@@ -210,17 +210,17 @@ impl Watcher {
     /// Whether the next event belongs to the same transaction as the last one.
     #[must_use]
     pub fn is_in_transaction(&self) -> bool {
-        matches!(self.steps.front(), Some(Step::Change { set, change, .. })
+        matches!(self.steps.front(), Some(PendingWatchStep::Change { set, change, .. })
             if self.position.partial.get(set).is_some_and(|it| it.op == change.revision.op))
     }
 
     /// Starts the watch on this cluster. Later calls do nothing.
     pub fn attach(&mut self, cluster: ClusterId, partitioner: Partitioner) {
-        let Phase::Detached(start) = &self.phase else { return };
+        let WatchPhase::Detached(start) = &self.phase else { return };
         (self.cluster, self.partitioner) = (cluster, partitioner);
         match start {
             WatchStart::Now => self.read_positions(None, None),
-            WatchStart::State => self.read_positions(Some(Listing::default()), None),
+            WatchStart::State => self.read_positions(Some(WatchScanCursor::default()), None),
             WatchStart::Resume(position) => {
                 let mut position = position.clone();
                 match position.adopt(self.source(), &self.scope.key_sets(partitioner)) {
@@ -231,85 +231,85 @@ impl Watcher {
         }
     }
 
-    fn source(&self) -> Source {
-        Source { cluster: self.cluster, scope: self.scope.clone() }
+    fn source(&self) -> WatchIdentity {
+        WatchIdentity { cluster: self.cluster, scope: self.scope.clone() }
     }
 
     fn restart(&mut self, reason: RestartReason) {
         self.restarts += 1;
         self.in_flight.clear();
-        self.read_positions(Some(Listing::default()), Some(reason));
+        self.read_positions(Some(WatchScanCursor::default()), Some(reason));
     }
 
-    fn read_positions(&mut self, listing: Option<Listing>, restart: Option<RestartReason>) {
+    fn read_positions(&mut self, listing: Option<WatchScanCursor>, restart: Option<RestartReason>) {
         let sets = self.scope.key_sets(self.partitioner).into_iter();
-        self.unsent = sets.map(|set| (set, QueryKind::CurrentPosition)).collect();
+        self.unsent = sets.map(|set| (set, WatchQueryKind::CurrentPosition)).collect();
         let next = WatchPosition { source: Some(self.source()), listing, ..Default::default() };
-        self.phase = Phase::Starting { next, sets: self.unsent.len(), restart };
+        self.phase = WatchPhase::Starting { next, sets: self.unsent.len(), restart };
     }
 
     fn start_from(&mut self, position: WatchPosition, restart: Option<RestartReason>) {
         self.start = position.sets.clone();
         match &position.listing {
-            Some(listing) => self.phase = Phase::Listing(listing.clone()),
+            Some(listing) => self.phase = WatchPhase::Listing(listing.clone()),
             None => self.follow(),
         }
         match restart {
-            Some(reason) => self.steps.push_back(Step::Restart(reason, position)),
+            Some(reason) => self.steps.push_back(PendingWatchStep::Restart(reason, position)),
             None => self.position = position,
         }
     }
 
     fn follow(&mut self) {
         let start = std::mem::take(&mut self.start).into_iter();
-        self.unsent = start.map(|(set, from)| (set, QueryKind::ChangesAfter(from))).collect();
-        self.phase = Phase::Following;
+        self.unsent = start.map(|(set, from)| (set, WatchQueryKind::ChangesAfter(from))).collect();
+        self.phase = WatchPhase::Following;
     }
 
     /// While this returns `Some`, the host scans the keys of the scope after `after`, in key order,
     /// and calls `on_listed` with each.
     #[must_use]
-    pub fn listing(&self) -> Option<&Listing> {
-        if let Phase::Listing(listing) = &self.phase { Some(listing) } else { None }
+    pub fn listing(&self) -> Option<&WatchScanCursor> {
+        if let WatchPhase::Listing(listing) = &self.phase { Some(listing) } else { None }
     }
 
     /// Takes the next record of the host's scan, or `None` at its end.
     pub fn on_listed(&mut self, record: Option<Record>) {
-        let Phase::Listing(listing) = &mut self.phase else { return };
+        let WatchPhase::Listing(listing) = &mut self.phase else { return };
         // A watched key sorts before all other keys that it is a prefix of.
         let record = record.filter(|it| self.scope.contains(&it.key));
-        let is_last = record.is_none() || matches!(self.scope, Scope::Key(_));
+        let is_last = record.is_none() || matches!(self.scope, WatchScope::Key(_));
         if let Some(record) = record {
             listing.after = Some(record.key.clone());
             // A newer value comes with the changes, after the changes that preceded it.
             let start = self.start.get(&self.partitioner.key_set(&record.key));
             if start.is_some_and(|it| record.revision <= it.revision()) {
-                self.steps.push_back(Step::Present(record));
+                self.steps.push_back(PendingWatchStep::Present(record));
             }
         }
         if is_last {
-            self.steps.push_back(Step::EndOfListing);
+            self.steps.push_back(PendingWatchStep::EndOfListing);
             self.follow();
         }
     }
 
     /// Returns the next query, which the host must submit immediately.
-    pub fn next_query(&mut self, now: Time) -> Option<Query> {
+    pub fn next_query(&mut self, now: Time) -> Option<WatchQuery> {
         let (set, kind) = self.unsent.pop_front()?;
         let (from, bytes_max) = match kind {
-            QueryKind::CurrentPosition => (None, 1),
-            QueryKind::ChangesAfter(from) => (Some(from), PAGE_BYTES_MAX),
-            QueryKind::Probe { from, .. } => (Some(from), 1),
+            WatchQueryKind::CurrentPosition => (None, 1),
+            WatchQueryKind::ChangesAfter(from) => (Some(from), PAGE_BYTES_MAX),
+            WatchQueryKind::Probe { from, .. } => (Some(from), 1),
         };
         self.last_query.0 += 1;
-        self.in_flight.insert(self.last_query, InFlight { set, kind, sent_at: now });
+        self.in_flight.insert(self.last_query, InFlightWatchQuery { set, kind, sent_at: now });
         let prefix = self.scope.prefix().clone();
         let command = Command::Watch { set, prefix, after: from, bytes_max };
-        Some(Query { id: self.last_query, command })
+        Some(WatchQuery { id: self.last_query, command })
     }
 
     /// A query timed out or was refused. `next_query` returns it again.
-    pub fn on_failure(&mut self, id: QueryId) {
+    pub fn on_failure(&mut self, id: WatchQueryId) {
         self.unsent.extend(self.in_flight.remove(&id).map(|it| (it.set, it.kind)));
     }
 
@@ -320,12 +320,12 @@ impl Watcher {
     pub fn on_reply(
         &mut self,
         now: Time,
-        id: QueryId,
+        id: WatchQueryId,
         answer: Reply,
     ) -> Result<(), MalformedWatchReply> {
         let page = match answer {
             Reply::Events { position, events } => {
-                Some(Some(Page { changes: events, end: position, served_at: now }))
+                Some(Some(ReceivedWatchPage { changes: events, end: position, served_at: now }))
             }
             Reply::Rejected { .. } => Some(None),
             _ => None,
@@ -334,30 +334,34 @@ impl Watcher {
             self.on_failure(id);
             return Err(MalformedWatchReply);
         };
-        let Some(InFlight { set, kind, sent_at }) = self.in_flight.remove(&id) else {
+        let Some(InFlightWatchQuery { set, kind, sent_at }) = self.in_flight.remove(&id) else {
             return Ok(());
         };
         let needs_probe = self.has_precise_times && now.since(sent_at) > ROUND_TRIP_MAX;
         match (kind, page) {
-            (QueryKind::CurrentPosition, Some(page)) => self.on_position(set, page.end),
-            (kind @ QueryKind::CurrentPosition, None) => {
+            (WatchQueryKind::CurrentPosition, Some(page)) => self.on_position(set, page.end),
+            (kind @ WatchQueryKind::CurrentPosition, None) => {
                 self.unsent.push_back((set, kind));
                 return Err(MalformedWatchReply);
             }
-            (QueryKind::ChangesAfter(_), None) => self.restart(RestartReason::HistoryLost),
-            (QueryKind::ChangesAfter(from), Some(page))
+            (WatchQueryKind::ChangesAfter(_), None) => self.restart(RestartReason::HistoryLost),
+            (WatchQueryKind::ChangesAfter(from), Some(page))
                 if needs_probe && !page.changes.is_empty() =>
             {
-                self.unsent
-                    .push_back((set, QueryKind::Probe { from, page, probes: 1, earliest: None }));
+                self.unsent.push_back((
+                    set,
+                    WatchQueryKind::Probe { from, page, probes: 1, earliest: None },
+                ));
             }
-            (QueryKind::ChangesAfter(_), Some(page)) => self.on_page(set, page),
-            (QueryKind::Probe { from, mut page, probes, earliest }, probe) => {
+            (WatchQueryKind::ChangesAfter(_), Some(page)) => self.on_page(set, page),
+            (WatchQueryKind::Probe { from, mut page, probes, earliest }, probe) => {
                 match probe.and_then(|probe| page.calibrate(&probe, sent_at, earliest)) {
                     earliest @ Some(_) if probes < PROBES_MAX => {
                         let probes = probes + 1;
-                        self.unsent
-                            .push_back((set, QueryKind::Probe { from, page, probes, earliest }));
+                        self.unsent.push_back((
+                            set,
+                            WatchQueryKind::Probe { from, page, probes, earliest },
+                        ));
                     }
                     _ => self.on_page(set, page),
                 }
@@ -367,7 +371,7 @@ impl Watcher {
     }
 
     fn on_position(&mut self, set: KeySet, position: Position) {
-        let Phase::Starting { next, sets, restart } = &mut self.phase else { return };
+        let WatchPhase::Starting { next, sets, restart } = &mut self.phase else { return };
         next.sets.insert(set, position);
         if next.sets.len() == *sets {
             let (next, restart) = (std::mem::take(next), *restart);
@@ -375,10 +379,14 @@ impl Watcher {
         }
     }
 
-    fn on_page(&mut self, set: KeySet, Page { mut changes, end, served_at }: Page) {
+    fn on_page(
+        &mut self,
+        set: KeySet,
+        ReceivedWatchPage { mut changes, end, served_at }: ReceivedWatchPage,
+    ) {
         // Older servers include no-op entries.
         changes.retain(|it| {
-            !Entry::is_no_op_key(&it.key)
+            !ReplicationLogEntry::is_no_op_key(&it.key)
                 && self.scope.contains(&it.key)
                 && !self.position.has_part(set, it.revision.op, &it.key)
         });
@@ -386,35 +394,35 @@ impl Watcher {
         let mut changes = changes.into_iter().peekable();
         while let Some(change) = changes.next() {
             let op = change.revision.op;
-            self.steps.push_back(Step::Change { set, change, served_at });
+            self.steps.push_back(PendingWatchStep::Change { set, change, served_at });
             if changes.peek().is_some_and(|next| next.revision.op != op) {
-                self.steps.push_back(Step::Advance(set, Position { op, ..end }));
+                self.steps.push_back(PendingWatchStep::Advance(set, Position { op, ..end }));
             }
         }
-        self.steps.push_back(Step::Advance(set, end));
-        self.unsent.push_back((set, QueryKind::ChangesAfter(end)));
+        self.steps.push_back(PendingWatchStep::Advance(set, end));
+        self.unsent.push_back((set, WatchQueryKind::ChangesAfter(end)));
     }
 
     /// Returns the next event, or `None` if the watcher needs more input.
     pub fn next_event(&mut self) -> Option<WatcherEvent> {
         self.take_silent_steps();
         let event = match self.steps.pop_front()? {
-            Step::Change { set, change, served_at } => {
-                if matches!(self.steps.front(), Some(Step::Change { .. })) {
+            PendingWatchStep::Change { set, change, served_at } => {
+                if matches!(self.steps.front(), Some(PendingWatchStep::Change { .. })) {
                     let (op, key) = (change.revision.op, change.key.clone());
-                    self.position.partial.insert(set, PartialTransaction { op, key });
+                    self.position.partial.insert(set, PartlyDeliveredTransaction { op, key });
                 }
                 WatcherEvent::Changed { change, served_at }
             }
-            Step::Present(record) => {
-                self.position.listing = Some(Listing { after: Some(record.key.clone()) });
+            PendingWatchStep::Present(record) => {
+                self.position.listing = Some(WatchScanCursor { after: Some(record.key.clone()) });
                 WatcherEvent::Present(record)
             }
-            Step::Restart(reason, position) => {
+            PendingWatchStep::Restart(reason, position) => {
                 self.position = position;
                 WatcherEvent::Restarted(reason)
             }
-            Step::Advance(..) | Step::EndOfListing => return None,
+            PendingWatchStep::Advance(..) | PendingWatchStep::EndOfListing => return None,
         };
         self.take_silent_steps();
         Some(event)
@@ -424,20 +432,32 @@ impl Watcher {
     fn take_silent_steps(&mut self) {
         loop {
             match self.steps.front() {
-                Some(&Step::Advance(set, position)) => self.position.advance(set, position),
-                Some(Step::EndOfListing) => self.position.listing = None,
-                Some(Step::Change { .. } | Step::Present(_) | Step::Restart(..)) | None => return,
+                Some(&PendingWatchStep::Advance(set, position)) => {
+                    self.position.advance(set, position)
+                }
+                Some(PendingWatchStep::EndOfListing) => self.position.listing = None,
+                Some(
+                    PendingWatchStep::Change { .. }
+                    | PendingWatchStep::Present(_)
+                    | PendingWatchStep::Restart(..),
+                )
+                | None => return,
             }
             self.steps.pop_front();
         }
     }
 }
 
-impl Page {
+impl ReceivedWatchPage {
     /// Tightens `served_at` with a later page that starts with the same change. The change has aged
     /// by exactly the time between the two reads, so the probe's request and its reply bound
     /// `served_at` from both sides. Returns the lower bound if another probe is needed.
-    fn calibrate(&mut self, later: &Page, sent_at: Time, earliest: Option<Time>) -> Option<Time> {
+    fn calibrate(
+        &mut self,
+        later: &ReceivedWatchPage,
+        sent_at: Time,
+        earliest: Option<Time>,
+    ) -> Option<Time> {
         let (own, other) = self.changes.first().zip(later.changes.first())?;
         if own.revision != other.revision {
             return None;

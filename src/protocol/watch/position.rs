@@ -10,31 +10,31 @@ use crate::types::{ClusterId, Key, KeySet, Op, Position};
 
 /// The keys that a watch follows.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub enum Scope {
+pub enum WatchScope {
     Key(Key),
     Prefix(Key),
 }
 
-impl Scope {
+impl WatchScope {
     /// The prefix that all keys of the scope have.
     #[must_use]
     pub fn prefix(&self) -> &Key {
-        let (Scope::Key(prefix) | Scope::Prefix(prefix)) = self;
+        let (WatchScope::Key(prefix) | WatchScope::Prefix(prefix)) = self;
         prefix
     }
 
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
-            Scope::Key(own) => own == key,
-            Scope::Prefix(prefix) => key.starts_with(prefix),
+            WatchScope::Key(own) => own == key,
+            WatchScope::Prefix(prefix) => key.starts_with(prefix),
         }
     }
 
-    fn covers(&self, other: &Scope) -> bool {
+    fn covers(&self, other: &WatchScope) -> bool {
         match self {
-            Scope::Key(_) => self == other,
-            Scope::Prefix(_) => self.contains(other.prefix()),
+            WatchScope::Key(_) => self == other,
+            WatchScope::Prefix(_) => self.contains(other.prefix()),
         }
     }
 
@@ -42,29 +42,29 @@ impl Scope {
     #[must_use]
     pub fn key_sets(&self, partitioner: Partitioner) -> Vec<KeySet> {
         match self {
-            Scope::Key(key) => vec![partitioner.key_set(key)],
-            Scope::Prefix(_) => (0..partitioner.count).map(KeySet).collect(),
+            WatchScope::Key(key) => vec![partitioner.key_set(key)],
+            WatchScope::Prefix(_) => (0..partitioner.count).map(KeySet).collect(),
         }
     }
 }
 
 /// The watch that a position belongs to.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub(super) struct Source {
+pub(super) struct WatchIdentity {
     pub(super) cluster: ClusterId,
-    pub(super) scope: Scope,
+    pub(super) scope: WatchScope,
 }
 
 /// An unfinished listing of the existing keys.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
-pub struct Listing {
+pub struct WatchScanCursor {
     /// The keys up to this one were delivered.
     pub after: Option<Key>,
 }
 
 /// A transaction of which only the changes up to `key` were delivered.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize, Deserialize)]
-pub(super) struct PartialTransaction {
+pub(super) struct PartlyDeliveredTransaction {
     pub(super) op: Op,
     pub(super) key: Key,
 }
@@ -86,11 +86,11 @@ pub enum RestartReason {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Serialize, Deserialize)]
 pub struct WatchPosition {
     /// None in a position of format 1.
-    pub(super) source: Option<Source>,
+    pub(super) source: Option<WatchIdentity>,
     /// The changes of each key set up to here were delivered. Empty until the watch has started.
     pub(super) sets: BTreeMap<KeySet, Position>,
-    pub(super) partial: BTreeMap<KeySet, PartialTransaction>,
-    pub(super) listing: Option<Listing>,
+    pub(super) partial: BTreeMap<KeySet, PartlyDeliveredTransaction>,
+    pub(super) listing: Option<WatchScanCursor>,
 }
 
 impl WatchPosition {
@@ -120,7 +120,11 @@ impl WatchPosition {
     }
 
     /// Makes this the position of the watch `source`, whose key sets are `sets`.
-    pub(super) fn adopt(&mut self, source: Source, sets: &[KeySet]) -> Result<(), RestartReason> {
+    pub(super) fn adopt(
+        &mut self,
+        source: WatchIdentity,
+        sets: &[KeySet],
+    ) -> Result<(), RestartReason> {
         match &self.source {
             Some(own) if own.cluster != source.cluster => return Err(RestartReason::OtherCluster),
             Some(own) if !own.scope.covers(&source.scope) => return Err(RestartReason::OtherScope),

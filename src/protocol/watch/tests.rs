@@ -77,7 +77,7 @@ impl Cluster {
             }
             let queries: Vec<_> = std::iter::from_fn(|| watcher.next_query(Time(0))).collect();
             let mut is_answered = false;
-            for Query { id, command: operation } in queries {
+            for WatchQuery { id, command: operation } in queries {
                 let Some(answer) = self.answer(&operation) else {
                     watcher.on_failure(id);
                     continue;
@@ -96,8 +96,8 @@ impl Cluster {
     }
 }
 
-fn prefix(prefix: &'static str) -> Scope {
-    Scope::Prefix(prefix.into())
+fn prefix(prefix: &'static str) -> WatchScope {
+    WatchScope::Prefix(prefix.into())
 }
 
 /// Three keys of one key set, in descending order.
@@ -106,7 +106,7 @@ fn together(name: &str) -> Vec<Key> {
     keys.filter(|key| Partitioner::from(SETS).key_set(key) == KeySet(0)).take(3).collect()
 }
 
-fn position_of(cluster: &Cluster, scope: Scope) -> WatchPosition {
+fn position_of(cluster: &Cluster, scope: WatchScope) -> WatchPosition {
     let mut watcher = Watcher::new(scope, WatchStart::Now);
     assert_eq!(cluster.next(&mut watcher), None);
     watcher.position().clone()
@@ -152,10 +152,10 @@ fn the_end_of_a_transaction_is_known() {
 #[test]
 fn a_position_is_valid_only_for_its_cluster_and_scope() {
     let mut cluster = Cluster::default();
-    let key = || Scope::Key("a/1".into());
+    let key = || WatchScope::Key("a/1".into());
     let [of_key, of_a, of_b] =
         [key(), prefix("a/"), prefix("b/")].map(|it| position_of(&cluster, it));
-    let source = Some(Source { cluster: ClusterId([2; 16]), scope: prefix("") });
+    let source = Some(WatchIdentity { cluster: ClusterId([2; 16]), scope: prefix("") });
     let foreign = WatchPosition { source, ..of_a.clone() };
     let format_1 = |it: &WatchPosition| WatchPosition::of_key_sets(it.sets.clone());
     cluster.commit(&["a/1".into()]);
@@ -179,7 +179,7 @@ fn a_position_is_valid_only_for_its_cluster_and_scope() {
 #[test]
 fn a_watch_restarts_if_its_changes_were_evicted() {
     let mut cluster = Cluster::default();
-    let scope = Scope::Key("a".into());
+    let scope = WatchScope::Key("a".into());
     let start = WatchStart::Resume(position_of(&cluster, scope.clone()));
     cluster.commit(&["a".into()]);
     cluster.evicted = Op(1);
@@ -191,7 +191,7 @@ fn a_watch_restarts_if_its_changes_were_evicted() {
 
 #[test]
 fn a_malformed_page_is_an_error_and_is_asked_for_again() {
-    let (cluster, scope) = (Cluster::default(), Scope::Key("a".into()));
+    let (cluster, scope) = (Cluster::default(), WatchScope::Key("a".into()));
     let mut watcher = Watcher::new(scope, WatchStart::Now);
     assert_eq!(cluster.next(&mut watcher), None);
     let query = watcher.next_query(Time(0)).expect("it follows");
@@ -207,14 +207,14 @@ fn a_malformed_page_is_an_error_and_is_asked_for_again() {
 fn precise_time(queries: &[(u64, u64, u32)]) -> u64 {
     let at = |ms| Time(0) + Span::from_millis(ms);
     let mut cluster = Cluster::default();
-    let mut watcher = Watcher::new(Scope::Key("a".into()), WatchStart::Now);
+    let mut watcher = Watcher::new(WatchScope::Key("a".into()), WatchStart::Now);
     watcher.use_precise_times();
     assert_eq!(cluster.next(&mut watcher), None);
     cluster.commit(&["a".into()]);
     for &(sent, received, age_ms) in queries {
         assert_eq!(watcher.next_event(), None);
         cluster.log[0].1.age_ms = age_ms;
-        let Query { id, command: operation } = watcher.next_query(at(sent)).expect("a query");
+        let WatchQuery { id, command: operation } = watcher.next_query(at(sent)).expect("a query");
         let answer = cluster.answer(&operation).expect("there is a change");
         watcher.on_reply(at(received), id, answer).expect("the answer fits");
     }

@@ -74,9 +74,9 @@ impl From<Frame<'_>> for FrameBuf {
 
 /// Complete frames that were read from a stream together, and share one reference count.
 #[derive(Clone, Debug, Default)]
-pub struct Frames(Bytes);
+pub struct SharedFrames(Bytes);
 
-impl Frames {
+impl SharedFrames {
     /// The frames in the order of their arrival.
     pub fn iter(&self) -> impl Iterator<Item = Frame<'_>> {
         let memory = &self.0;
@@ -164,14 +164,14 @@ impl std::error::Error for WireError {}
 
 /// Splits frames off the front of a receive buffer.
 #[derive(Clone, Copy, Debug)]
-pub struct Decoder {
+pub struct FrameDecoder {
     limits: Limits,
 }
 
-impl Decoder {
+impl FrameDecoder {
     #[must_use]
-    pub fn new(limits: Limits) -> Decoder {
-        Decoder { limits }
+    pub fn new(limits: Limits) -> FrameDecoder {
+        FrameDecoder { limits }
     }
 
     /// Takes the next complete frame off the front of `buffer`; none if it is not complete yet.
@@ -188,7 +188,11 @@ impl Decoder {
     ///
     /// # Errors
     /// As for `next`, once the frames before the invalid one were taken.
-    pub fn batch(&self, buffer: &mut BytesMut, count_max: usize) -> Result<Frames, WireError> {
+    pub fn batch(
+        &self,
+        buffer: &mut BytesMut,
+        count_max: usize,
+    ) -> Result<SharedFrames, WireError> {
         let mut whole = 0;
         for _ in 0..count_max {
             match self.frame_bytes(&buffer[whole..]) {
@@ -199,9 +203,9 @@ impl Decoder {
             }
         }
         if whole == 0 {
-            return Ok(Frames::default());
+            return Ok(SharedFrames::default());
         }
-        Ok(Frames(buffer.split_to(whole).freeze()))
+        Ok(SharedFrames(buffer.split_to(whole).freeze()))
     }
 
     /// Returns the number of missing bytes of the first frame in `bytes`, if it is large and
@@ -363,7 +367,7 @@ fn append<T: Serialize>(
         }
         Err(_) => {
             buffer.truncate(start);
-            postcard::serialize_with_flavor(header, Appender { buffer })
+            postcard::serialize_with_flavor(header, BytesMutWriter { buffer })
         }
     }
 }
@@ -450,11 +454,11 @@ fn fill(target: &mut [u8], data: &[u8]) {
 }
 
 /// Lets postcard append directly to an outgoing buffer.
-struct Appender<'a> {
+struct BytesMutWriter<'a> {
     buffer: &'a mut BytesMut,
 }
 
-impl postcard::ser_flavors::Flavor for Appender<'_> {
+impl postcard::ser_flavors::Flavor for BytesMutWriter<'_> {
     type Output = ();
 
     fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {

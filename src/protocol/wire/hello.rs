@@ -79,14 +79,14 @@ impl fmt::Display for HelloRefusal {
                 f,
                 "the certificate was issued to {certificate}, but the connecting process \
                  identifies as {}",
-                Named(*claimed)
+                MemberDisplay(*claimed)
             ),
             HelloRefusal::WrongDestination { ours, meant } => write!(
                 f,
                 "the connection was meant for {}, but reached {}; the connecting process has an \
                  outdated view of the cluster",
-                Named(*meant),
-                Named(*ours)
+                MemberDisplay(*meant),
+                MemberDisplay(*ours)
             ),
             HelloRefusal::WrongPurpose { purpose } => {
                 write!(f, "this port does not accept {purpose:?} connections; check the address")
@@ -109,9 +109,9 @@ impl fmt::Display for HelloRefusal {
 impl std::error::Error for HelloRefusal {}
 
 /// Displays a member in messages. `None` stands for the metaserver or a client.
-struct Named(Option<Member>);
+struct MemberDisplay(Option<Member>);
 
-impl fmt::Display for Named {
+impl fmt::Display for MemberDisplay {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(member) => fmt::Display::fmt(&member, f),
@@ -145,14 +145,14 @@ pub fn check_identity(party: &Identity, hello: &Hello) -> Result<(), HelloRefusa
 
 /// The side that accepts a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct LocalNode {
+pub struct AcceptingNode {
     /// Zero if it is not known yet.
     pub cluster: ClusterId,
     /// None at the metaserver.
     pub member: Option<Member>,
 }
 
-impl LocalNode {
+impl AcceptingNode {
     /// Validates a `Hello` against this side, and returns the response, without `bases`.
     ///
     /// # Errors

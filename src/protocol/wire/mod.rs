@@ -23,8 +23,12 @@ mod request;
 #[cfg(test)]
 mod tests;
 
-pub use frame::{Decoder, Frame, FrameBuf, Frames, HEAD_BYTES, WireError, frame_bytes, request_of};
-pub use hello::{HelloRefusal, LocalNode, VERSION_MAX, VERSION_MIN, check_identity, client_hello};
+pub use frame::{
+    Frame, FrameBuf, FrameDecoder, HEAD_BYTES, SharedFrames, WireError, frame_bytes, request_of,
+};
+pub use hello::{
+    AcceptingNode, HelloRefusal, VERSION_MAX, VERSION_MIN, check_identity, client_hello,
+};
 pub use limits::{DATAGRAM_BYTES_MAX, Kind, Limits};
 pub use message::{
     decode_cluster_answer, decode_cluster_request, decode_hello, decode_hello_ack,

@@ -8,12 +8,13 @@ use serde::Deserialize;
 use super::frame::{Frame, HEADER_BYTES_USUAL, WireError, decode, encode, in_pieces, no_tail};
 use super::limits::{Kind, Limits};
 use super::pieces::{VectoredBuffer, find};
-use super::raw::Raw;
+use super::raw::BorrowedBytes;
 use super::reply::records_of;
 use crate::limits::LARGE_BYTES;
 use crate::message::{ChangeEvent, PeerMessage};
 use crate::types::{
-    Change, Entry, Epoch, Expiry, Op, Origin, Record, TransactionChange, Value, Written,
+    Change, Epoch, Expiry, Op, Origin, Record, ReplicationLogEntry, TransactionChange, Value,
+    Written,
 };
 
 /// The numbers of `PeerMessage`'s variants that carry values.
@@ -141,7 +142,7 @@ struct EntryHeader<'a> {
     op: Op,
     origin: Option<Origin>,
     #[serde(borrow)]
-    key: Raw<'a>,
+    key: BorrowedBytes<'a>,
     #[serde(borrow)]
     change: ChangeHeader<'a>,
     written: Written,
@@ -149,30 +150,30 @@ struct EntryHeader<'a> {
 
 #[derive(Deserialize)]
 enum ChangeHeader<'a> {
-    Put(#[serde(borrow)] Raw<'a>),
+    Put(#[serde(borrow)] BorrowedBytes<'a>),
     Delete,
-    Expiring(#[serde(borrow)] Raw<'a>, Expiry),
-    Several(#[serde(borrow)] Vec<PartHeader<'a>>),
+    Expiring(#[serde(borrow)] BorrowedBytes<'a>, Expiry),
+    Several(#[serde(borrow)] Vec<TransactionChangeHeader<'a>>),
 }
 
 #[derive(Deserialize)]
-struct PartHeader<'a> {
+struct TransactionChangeHeader<'a> {
     #[serde(borrow)]
-    key: Raw<'a>,
+    key: BorrowedBytes<'a>,
     #[serde(borrow)]
-    value: Option<Raw<'a>>,
+    value: Option<BorrowedBytes<'a>>,
     expiry: Option<Expiry>,
 }
 
 impl EntryHeader<'_> {
-    fn entry(self, frame: Frame<'_>) -> Entry {
+    fn entry(self, frame: Frame<'_>) -> ReplicationLogEntry {
         let EntryHeader { epoch, first_epoch: born, op, origin, key, change, written } = self;
         let change = match change {
             ChangeHeader::Put(value) => Change::Put(value.share(frame)),
             ChangeHeader::Delete => Change::Delete,
             ChangeHeader::Expiring(value, expiry) => Change::Expiring(value.share(frame), expiry),
             ChangeHeader::Several(parts) => {
-                let part = |it: PartHeader<'_>| TransactionChange {
+                let part = |it: TransactionChangeHeader<'_>| TransactionChange {
                     key: it.key.share(frame),
                     value: it.value.map(|value| value.share(frame)),
                     expiry: it.expiry,
@@ -180,7 +181,15 @@ impl EntryHeader<'_> {
                 Change::Several(parts.into_iter().map(part).collect())
             }
         };
-        Entry { epoch, first_epoch: born, op, origin, key: key.share(frame), change, written }
+        ReplicationLogEntry {
+            epoch,
+            first_epoch: born,
+            op,
+            origin,
+            key: key.share(frame),
+            change,
+            written,
+        }
     }
 }
 
@@ -207,7 +216,7 @@ fn event_bytes(event: &ChangeEvent) -> usize {
 }
 
 /// The parts of a message that have values.
-fn contents(message: &PeerMessage) -> (&[Rc<Entry>], &[Record]) {
+fn contents(message: &PeerMessage) -> (&[Rc<ReplicationLogEntry>], &[Record]) {
     match message {
         PeerMessage::Prepare { entries, .. } => (entries, &[]),
         PeerMessage::CopyChunk { records, .. } | PeerMessage::CopyChanges { records, .. } => {
@@ -237,7 +246,7 @@ fn contents(message: &PeerMessage) -> (&[Rc<Entry>], &[Record]) {
     }
 }
 
-pub(super) fn entry_bytes(entry: &Entry) -> usize {
+pub(super) fn entry_bytes(entry: &ReplicationLogEntry) -> usize {
     let length = |value: Option<&Value>| value.map_or(0, |it| it.len());
     let part = |it: &TransactionChange| PART_BYTES_MAX + it.key.len() + length(it.value.as_ref());
     let change = match &entry.change {

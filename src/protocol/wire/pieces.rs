@@ -32,7 +32,7 @@ impl VectoredBuffer {
         message: &impl Serialize,
         value: impl Fn(&[u8]) -> Option<Value>,
     ) -> postcard::Result<()> {
-        postcard::serialize_with_flavor(message, Appender { pieces: self, value })
+        postcard::serialize_with_flavor(message, VectoredBufferWriter { pieces: self, value })
     }
 
     /// Appends a value without a copy.
@@ -87,12 +87,12 @@ pub fn find<'a>(values: impl IntoIterator<Item = &'a Value>, part: &[u8]) -> Opt
     values.into_iter().find(is_it).cloned()
 }
 
-struct Appender<'a, F> {
+struct VectoredBufferWriter<'a, F> {
     pieces: &'a mut VectoredBuffer,
     value: F,
 }
 
-impl<F: Fn(&[u8]) -> Option<Value>> postcard::ser_flavors::Flavor for Appender<'_, F> {
+impl<F: Fn(&[u8]) -> Option<Value>> postcard::ser_flavors::Flavor for VectoredBufferWriter<'_, F> {
     type Output = ();
 
     fn try_extend(&mut self, data: &[u8]) -> postcard::Result<()> {

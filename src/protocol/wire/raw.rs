@@ -8,30 +8,30 @@ use super::frame::Frame;
 
 /// Bytes that are a slice of the frame.
 #[derive(Clone, Copy)]
-pub(super) struct Raw<'a>(pub(super) &'a [u8]);
+pub(super) struct BorrowedBytes<'a>(pub(super) &'a [u8]);
 
-impl Raw<'_> {
+impl BorrowedBytes<'_> {
     /// The same bytes, sharing the frame's memory.
     pub(super) fn share(self, frame: Frame<'_>) -> Bytes {
         frame.share(self.0)
     }
 }
 
-impl Serialize for Raw<'_> {
+impl Serialize for BorrowedBytes<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(self.0)
     }
 }
 
-impl<'de: 'a, 'a> Deserialize<'de> for Raw<'a> {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Raw<'a>, D::Error> {
-        deserializer.deserialize_bytes(RawVisitor).map(Raw)
+impl<'de: 'a, 'a> Deserialize<'de> for BorrowedBytes<'a> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<BorrowedBytes<'a>, D::Error> {
+        deserializer.deserialize_bytes(BorrowedBytesVisitor).map(BorrowedBytes)
     }
 }
 
-struct RawVisitor;
+struct BorrowedBytesVisitor;
 
-impl<'de> Visitor<'de> for RawVisitor {
+impl<'de> Visitor<'de> for BorrowedBytesVisitor {
     type Value = &'de [u8];
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

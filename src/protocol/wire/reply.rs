@@ -11,7 +11,7 @@ use super::frame::{
 };
 use super::limits::{Kind, Limits};
 use super::pieces::{VectoredBuffer, find};
-use super::raw::Raw;
+use super::raw::BorrowedBytes;
 use crate::limits::LARGE_BYTES;
 use crate::message::{AckLevel, ChangeEvent, Refusal, Rejection, Reply};
 use crate::types::{Configuration, Op, Position, Record, Revision, Value, Written};
@@ -19,21 +19,66 @@ use crate::types::{Configuration, Op, Position, Record, Revision, Value, Written
 #[derive(Serialize, Deserialize)]
 #[serde(bound(deserialize = "'de: 'a"))]
 enum ReplyHeader<'a> {
-    Found { position: Position, revision: Revision },
-    FoundWithTtl { position: Position, revision: Revision, ttl_ms: Option<u64> },
-    Stat { position: Position, revision: Revision, length: u64, ttl_ms: Option<u64> },
-    Absent { position: Position },
-    Written { position: Position, written: Written, ack_level: AckLevel },
-    Unchanged { position: Position },
-    Records { position: Position, records: Vec<RecordHeader<'a>> },
-    Mismatch { position: Position, found: Option<Revision> },
-    Rejected { position: Position, reason: Rejection },
-    Page { position: Position, records: Vec<RecordHeader<'a>>, more: bool },
-    Changes { position: Position, ends: Op, records: Vec<RecordHeader<'a>>, deleted: Vec<Raw<'a>> },
-    Events { position: Position, events: Vec<EventHeader<'a>> },
+    Found {
+        position: Position,
+        revision: Revision,
+    },
+    FoundWithTtl {
+        position: Position,
+        revision: Revision,
+        ttl_ms: Option<u64>,
+    },
+    Stat {
+        position: Position,
+        revision: Revision,
+        length: u64,
+        ttl_ms: Option<u64>,
+    },
+    Absent {
+        position: Position,
+    },
+    Written {
+        position: Position,
+        written: Written,
+        ack_level: AckLevel,
+    },
+    Unchanged {
+        position: Position,
+    },
+    Records {
+        position: Position,
+        records: Vec<RecordHeader<'a>>,
+    },
+    Mismatch {
+        position: Position,
+        found: Option<Revision>,
+    },
+    Rejected {
+        position: Position,
+        reason: Rejection,
+    },
+    Page {
+        position: Position,
+        records: Vec<RecordHeader<'a>>,
+        more: bool,
+    },
+    Changes {
+        position: Position,
+        ends: Op,
+        records: Vec<RecordHeader<'a>>,
+        deleted: Vec<BorrowedBytes<'a>>,
+    },
+    Events {
+        position: Position,
+        events: Vec<ChangeEventHeader<'a>>,
+    },
     Refused(Refusal),
-    Forgotten { position: Position },
-    Moved { configuration: Option<Configuration> },
+    Forgotten {
+        position: Position,
+    },
+    Moved {
+        configuration: Option<Configuration>,
+    },
 }
 
 /// Appends the frame of the reply to request `id`.
@@ -115,11 +160,11 @@ fn header(reply: &Reply) -> ReplyHeader<'_> {
             Header::Page { position, records: record_headers(records), more }
         }
         Reply::Changes { position, ends, ref records, ref deleted } => {
-            let deleted = deleted.iter().map(|key| Raw(key)).collect();
+            let deleted = deleted.iter().map(|key| BorrowedBytes(key)).collect();
             Header::Changes { position, ends, records: record_headers(records), deleted }
         }
         Reply::Events { position, ref events } => {
-            Header::Events { position, events: events.iter().map(EventHeader::of).collect() }
+            Header::Events { position, events: events.iter().map(ChangeEventHeader::of).collect() }
         }
         Reply::Refused(ref refusal) => Header::Refused(refusal.clone()),
         Reply::Forgotten { position } => Header::Forgotten { position },
@@ -178,15 +223,15 @@ pub fn decode_reply<'a>(frame: impl Into<Frame<'a>>) -> Result<Reply, WireError>
 #[derive(Serialize, Deserialize)]
 #[serde(bound(deserialize = "'de: 'a"))]
 pub(super) struct RecordHeader<'a> {
-    key: Raw<'a>,
-    value: Raw<'a>,
+    key: BorrowedBytes<'a>,
+    value: BorrowedBytes<'a>,
     revision: Revision,
 }
 
 pub(super) fn record_headers(records: &[Record]) -> Vec<RecordHeader<'_>> {
     let headers = records.iter().map(|record| RecordHeader {
-        key: Raw(&record.key),
-        value: Raw(&record.value),
+        key: BorrowedBytes(&record.key),
+        value: BorrowedBytes(&record.value),
         revision: record.revision,
     });
     headers.collect()
@@ -203,22 +248,28 @@ pub(super) fn records_of(headers: Vec<RecordHeader<'_>>, frame: Frame<'_>) -> Ve
 
 #[derive(Serialize, Deserialize)]
 #[serde(bound(deserialize = "'de: 'a"))]
-struct EventHeader<'a> {
-    key: Raw<'a>,
-    value: Option<Raw<'a>>,
+struct ChangeEventHeader<'a> {
+    key: BorrowedBytes<'a>,
+    value: Option<BorrowedBytes<'a>>,
     revision: Revision,
     age_ms: u32,
     ttl_ms: Option<u64>,
 }
 
-impl EventHeader<'_> {
-    fn of(event: &ChangeEvent) -> EventHeader<'_> {
+impl ChangeEventHeader<'_> {
+    fn of(event: &ChangeEvent) -> ChangeEventHeader<'_> {
         let ChangeEvent { ref key, ref value, revision, age_ms, ttl_ms } = *event;
-        EventHeader { key: Raw(key), value: value.as_deref().map(Raw), revision, age_ms, ttl_ms }
+        ChangeEventHeader {
+            key: BorrowedBytes(key),
+            value: value.as_deref().map(BorrowedBytes),
+            revision,
+            age_ms,
+            ttl_ms,
+        }
     }
 
     fn share(self, frame: Frame<'_>) -> ChangeEvent {
-        let EventHeader { key, value, revision, age_ms, ttl_ms } = self;
+        let ChangeEventHeader { key, value, revision, age_ms, ttl_ms } = self;
         let value = value.map(|it| it.share(frame));
         ChangeEvent { key: key.share(frame), value, revision, age_ms, ttl_ms }
     }

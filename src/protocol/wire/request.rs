@@ -16,11 +16,11 @@ use super::frame::{
 };
 use super::limits::{Kind, Limits};
 use super::pieces::{VectoredBuffer, find};
-use super::raw::Raw;
+use super::raw::BorrowedBytes;
 use crate::limits::LARGE_BYTES;
 use crate::message::{
-    AckLevel, Command, Consistency, Expect, Footprint, KeyUpdate, Request, TRANSACTION_KEYS_MAX,
-    Update,
+    AckLevel, Command, Expect, KeyFootprint, KeyUpdate, ReadConsistency, Request,
+    TRANSACTION_KEYS_MAX, Update,
 };
 use crate::types::{KeySet, Origin, Position, Revision, Value};
 
@@ -29,7 +29,7 @@ struct RequestHeader<'a> {
     #[serde(borrow)]
     command: CommandHeader<'a>,
     origin: Option<Origin>,
-    consistency: Consistency,
+    consistency: ReadConsistency,
     ack_level: AckLevel,
 }
 
@@ -37,49 +37,49 @@ struct RequestHeader<'a> {
 #[serde(bound(deserialize = "'de: 'a"))]
 enum CommandHeader<'a> {
     Get {
-        key: Raw<'a>,
+        key: BorrowedBytes<'a>,
     },
     GetWithTtl {
-        key: Raw<'a>,
+        key: BorrowedBytes<'a>,
     },
     Stat {
-        key: Raw<'a>,
+        key: BorrowedBytes<'a>,
     },
     Put {
-        key: Raw<'a>,
+        key: BorrowedBytes<'a>,
     },
     PutWithTtl {
-        key: Raw<'a>,
+        key: BorrowedBytes<'a>,
         ttl_ms: u64,
     },
     Delete {
-        key: Raw<'a>,
+        key: BorrowedBytes<'a>,
     },
     Cas {
-        key: Raw<'a>,
+        key: BorrowedBytes<'a>,
         expect: ExpectHeader<'a>,
         has_value: bool,
     },
     CasWithTtl {
-        key: Raw<'a>,
+        key: BorrowedBytes<'a>,
         expect: ExpectHeader<'a>,
         ttl_ms: u64,
     },
     Incr {
-        key: Raw<'a>,
+        key: BorrowedBytes<'a>,
         by: i64,
     },
     Update {
-        key: Raw<'a>,
+        key: BorrowedBytes<'a>,
         update: Cow<'a, Update>,
     },
     Transaction {
-        updates: UpdateList<'a>,
+        updates: TransactionUpdates<'a>,
     },
     Scan {
         set: KeySet,
-        prefix: Raw<'a>,
-        after: Option<Raw<'a>>,
+        prefix: BorrowedBytes<'a>,
+        after: Option<BorrowedBytes<'a>>,
         items_max: u32,
         bytes_max: u32,
         keys_only: bool,
@@ -92,7 +92,7 @@ enum CommandHeader<'a> {
     },
     Watch {
         set: KeySet,
-        prefix: Raw<'a>,
+        prefix: BorrowedBytes<'a>,
         after: Option<Position>,
         bytes_max: u32,
     },
@@ -130,9 +130,9 @@ pub fn command_pieces(
 ) -> Result<Vec<Bytes>, WireError> {
     let (header, tail) = split(request);
     let shared = |part: &[u8]| match request.command.footprint() {
-        Footprint::Write { expect, .. } => find(expect.and_then(Expect::value), part),
-        Footprint::Updates(updates) => find(updates.iter().flat_map(KeyUpdate::values), part),
-        Footprint::Read(_) | Footprint::Range { .. } => None,
+        KeyFootprint::Write { expect, .. } => find(expect.and_then(Expect::value), part),
+        KeyFootprint::Updates(updates) => find(updates.iter().flat_map(KeyUpdate::values), part),
+        KeyFootprint::Read(_) | KeyFootprint::Range { .. } => None,
     };
     let mut body = VectoredBuffer::default();
     body.append(&header, shared).map_err(|_| WireError::Malformed { kind: Kind::Command })?;
@@ -145,39 +145,41 @@ pub fn command_pieces(
 fn split(request: &Request) -> (RequestHeader<'_>, Option<&Value>) {
     use CommandHeader as Header;
     let (command, tail) = match request.command {
-        Command::Get { ref key } => (Header::Get { key: Raw(key) }, None),
-        Command::GetWithTtl { ref key } => (Header::GetWithTtl { key: Raw(key) }, None),
-        Command::Stat { ref key } => (Header::Stat { key: Raw(key) }, None),
-        Command::Put { ref key, ref value } => (Header::Put { key: Raw(key) }, Some(value)),
-        Command::PutWithTtl { ref key, ref value, ttl_ms } => {
-            (Header::PutWithTtl { key: Raw(key), ttl_ms }, Some(value))
+        Command::Get { ref key } => (Header::Get { key: BorrowedBytes(key) }, None),
+        Command::GetWithTtl { ref key } => (Header::GetWithTtl { key: BorrowedBytes(key) }, None),
+        Command::Stat { ref key } => (Header::Stat { key: BorrowedBytes(key) }, None),
+        Command::Put { ref key, ref value } => {
+            (Header::Put { key: BorrowedBytes(key) }, Some(value))
         }
-        Command::Delete { ref key } => (Header::Delete { key: Raw(key) }, None),
+        Command::PutWithTtl { ref key, ref value, ttl_ms } => {
+            (Header::PutWithTtl { key: BorrowedBytes(key), ttl_ms }, Some(value))
+        }
+        Command::Delete { ref key } => (Header::Delete { key: BorrowedBytes(key) }, None),
         Command::Cas { ref key, ref expect, ref value } => {
-            let (key, expect) = (Raw(key), ExpectHeader::of(expect));
+            let (key, expect) = (BorrowedBytes(key), ExpectHeader::of(expect));
             (Header::Cas { key, expect, has_value: value.is_some() }, value.as_ref())
         }
         Command::CasWithTtl { ref key, ref expect, ref value, ttl_ms } => {
-            let (key, expect) = (Raw(key), ExpectHeader::of(expect));
+            let (key, expect) = (BorrowedBytes(key), ExpectHeader::of(expect));
             (Header::CasWithTtl { key, expect, ttl_ms }, Some(value))
         }
-        Command::Incr { ref key, by } => (Header::Incr { key: Raw(key), by }, None),
+        Command::Incr { ref key, by } => (Header::Incr { key: BorrowedBytes(key), by }, None),
         Command::Update(ref it) => {
-            let (key, update) = (Raw(&it.key), Cow::Borrowed(&it.update));
+            let (key, update) = (BorrowedBytes(&it.key), Cow::Borrowed(&it.update));
             (Header::Update { key, update }, Some(&it.operand))
         }
         Command::Transaction { ref updates } => {
-            (Header::Transaction { updates: UpdateList(Cow::Borrowed(updates)) }, None)
+            (Header::Transaction { updates: TransactionUpdates(Cow::Borrowed(updates)) }, None)
         }
         Command::Scan { set, ref prefix, ref after, items_max, bytes_max, keys_only } => {
-            let (prefix, after) = (Raw(prefix), after.as_deref().map(Raw));
+            let (prefix, after) = (BorrowedBytes(prefix), after.as_deref().map(BorrowedBytes));
             (Header::Scan { set, prefix, after, items_max, bytes_max, keys_only }, None)
         }
         Command::Changes { set, after, items_max, bytes_max } => {
             (Header::Changes { set, after, items_max, bytes_max }, None)
         }
         Command::Watch { set, ref prefix, after, bytes_max } => {
-            (Header::Watch { set, prefix: Raw(prefix), after, bytes_max }, None)
+            (Header::Watch { set, prefix: BorrowedBytes(prefix), after, bytes_max }, None)
         }
     };
     let Request { origin, consistency, ack_level, .. } = *request;
@@ -193,7 +195,7 @@ pub fn decode_command<'a>(frame: impl Into<Frame<'a>>) -> Result<Request, WireEr
     let frame = frame.into();
     let (header, mut tail) = decode_header::<RequestHeader<'_>>(frame, Kind::Command)?;
     let RequestHeader { command, origin, consistency, ack_level } = header;
-    let share = |bytes: Raw<'_>| bytes.share(frame);
+    let share = |bytes: BorrowedBytes<'_>| bytes.share(frame);
     let mut value = || frame.share(std::mem::take(&mut tail));
     let command = match command {
         Header::Get { key } => Command::Get { key: share(key) },
@@ -233,7 +235,7 @@ pub fn decode_command<'a>(frame: impl Into<Frame<'a>>) -> Result<Request, WireEr
 #[derive(Serialize, Deserialize)]
 pub(super) enum ExpectHeader<'a> {
     Absent,
-    Value(#[serde(borrow)] Raw<'a>),
+    Value(#[serde(borrow)] BorrowedBytes<'a>),
     Revision(Revision),
 }
 
@@ -241,7 +243,7 @@ impl ExpectHeader<'_> {
     pub(super) fn of(expect: &Expect) -> ExpectHeader<'_> {
         match expect {
             Expect::Absent => ExpectHeader::Absent,
-            Expect::Value(value) => ExpectHeader::Value(Raw(value)),
+            Expect::Value(value) => ExpectHeader::Value(BorrowedBytes(value)),
             Expect::Revision(revision) => ExpectHeader::Revision(*revision),
         }
     }
@@ -258,17 +260,19 @@ impl ExpectHeader<'_> {
 /// The updates of a transaction. An update is up to 30 times larger in memory than on the wire, so
 /// decoding fails after `TRANSACTION_KEYS_MAX` of them.
 #[derive(Serialize)]
-pub(super) struct UpdateList<'a>(pub(super) Cow<'a, [KeyUpdate]>);
+pub(super) struct TransactionUpdates<'a>(pub(super) Cow<'a, [KeyUpdate]>);
 
-impl<'de> Deserialize<'de> for UpdateList<'_> {
+impl<'de> Deserialize<'de> for TransactionUpdates<'_> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_seq(UpdateListVisitor).map(|it| UpdateList(Cow::Owned(it)))
+        deserializer
+            .deserialize_seq(TransactionUpdatesVisitor)
+            .map(|it| TransactionUpdates(Cow::Owned(it)))
     }
 }
 
-struct UpdateListVisitor;
+struct TransactionUpdatesVisitor;
 
-impl<'de> Visitor<'de> for UpdateListVisitor {
+impl<'de> Visitor<'de> for TransactionUpdatesVisitor {
     type Value = Vec<KeyUpdate>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -8,19 +8,19 @@ use super::{ParseResult, is_keyword, number, single_key, syntax_error};
 use crate::execution::key_command::{KeyCommand, KeyOp};
 use crate::execution::reply_format::{BitRange, ReplyFormat};
 use crate::resp::number::integer;
-use crate::resp::reply::Reply;
+use crate::resp::reply::RespReply;
 
 /// Parses a bit offset.
-fn bit_offset(arg: &[u8]) -> Result<u64, Reply> {
+fn bit_offset(arg: &[u8]) -> Result<u64, RespReply> {
     let bit_offset = integer(arg).and_then(|it| u64::try_from(it).ok()).filter(|it| *it < 1 << 32);
-    bit_offset.ok_or_else(|| Reply::error("ERR bit offset is not an integer or out of range"))
+    bit_offset.ok_or_else(|| RespReply::error("ERR bit offset is not an integer or out of range"))
 }
 
-fn parse_bit(arg: &[u8]) -> Result<bool, Reply> {
+fn parse_bit(arg: &[u8]) -> Result<bool, RespReply> {
     match arg {
         b"0" => Ok(false),
         b"1" => Ok(true),
-        _ => Err(Reply::error("ERR bit is not an integer or out of range")),
+        _ => Err(RespReply::error("ERR bit is not an integer or out of range")),
     }
 }
 
@@ -39,7 +39,7 @@ pub fn getbit(args: &[Bytes]) -> ParseResult {
 }
 
 /// `[start [end [BYTE | BIT]]]`
-fn parse_range(args: &[Bytes]) -> Result<Option<BitRange>, Reply> {
+fn parse_range(args: &[Bytes]) -> Result<Option<BitRange>, RespReply> {
     let [first, rest @ ..] = args else { return Ok(None) };
     if rest.len() > 2 {
         return Err(syntax_error());
@@ -62,7 +62,7 @@ pub fn bitcount(args: &[Bytes]) -> ParseResult {
 pub fn bitpos(args: &[Bytes]) -> ParseResult {
     let on = match number(&args[2])? {
         parse_bit @ (0 | 1) => parse_bit == 1,
-        _ => return Err(Reply::error("ERR The bit argument must be 1 or 0.")),
+        _ => return Err(RespReply::error("ERR The bit argument must be 1 or 0.")),
     };
     single_key(args, KeyOp::Get, ReplyFormat::BitPos(on, parse_range(&args[3..])?))
 }

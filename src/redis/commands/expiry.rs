@@ -9,7 +9,7 @@ use super::strings::get_and_update;
 use super::{ParseResult, is_keyword, number, quoted, single_key, syntax_error};
 use crate::execution::key_command::{KeyCommand, KeyOp};
 use crate::execution::reply_format::ReplyFormat;
-use crate::resp::reply::Reply;
+use crate::resp::reply::RespReply;
 
 /// Milliseconds since 1970.
 fn wall_ms() -> i64 {
@@ -19,16 +19,19 @@ fn wall_ms() -> i64 {
 /// The options of `SET` and `GETEX`. As in Redis, an option may be repeated, and times are checked
 /// only after the syntax.
 #[derive(Default)]
-struct Options<'a> {
+struct SetOrGetexOptions<'a> {
     only: Only,
     returns_value: bool,
     /// The name of the option that concerns the TTL, and its argument.
     ttl: Option<(&'static str, &'a [u8])>,
 }
 
-impl<'a> Options<'a> {
-    fn parse(args: &'a [Bytes], names: &[&'static str]) -> Result<Options<'a>, Reply> {
-        let mut options = Options::default();
+impl<'a> SetOrGetexOptions<'a> {
+    fn parse(
+        args: &'a [Bytes],
+        names: &[&'static str],
+    ) -> Result<SetOrGetexOptions<'a>, RespReply> {
+        let mut options = SetOrGetexOptions::default();
         let mut rest = args.iter();
         while let Some(arg) = rest.next() {
             let name = *names.iter().find(|it| is_keyword(arg, it)).ok_or_else(syntax_error)?;
@@ -50,7 +53,7 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    fn ttl(&self, command: &str) -> Result<Lifetime, Reply> {
+    fn ttl(&self, command: &str) -> Result<Lifetime, RespReply> {
         match self.ttl {
             None | Some(("persist", _)) => Ok(Lifetime::Endless),
             Some(("keepttl", _)) => Ok(Lifetime::Unchanged),
@@ -65,13 +68,13 @@ impl<'a> Options<'a> {
     }
 }
 
-fn invalid_time(command: &str) -> Reply {
-    Reply::Error(format!("ERR invalid expire time in '{command}' command"))
+fn invalid_time(command: &str) -> RespReply {
+    RespReply::Error(format!("ERR invalid expire time in '{command}' command"))
 }
 
 /// Converts a duration or Unix time, in multiples of `unit` milliseconds, to a TTL. A past time
 /// gives 0.
-fn ttl(time: i64, unit: i64, is_absolute: bool, command: &str) -> Result<Lifetime, Reply> {
+fn ttl(time: i64, unit: i64, is_absolute: bool, command: &str) -> Result<Lifetime, RespReply> {
     let wrong = || invalid_time(command);
     let time = time.checked_mul(unit).ok_or_else(wrong)?;
     let now = wall_ms();
@@ -87,7 +90,7 @@ fn ttl(time: i64, unit: i64, is_absolute: bool, command: &str) -> Result<Lifetim
 pub fn set(args: &[Bytes]) -> ParseResult {
     let (key, value) = (&args[1], &args[2]);
     let names = ["ex", "px", "nx", "xx", "get", "exat", "pxat", "keepttl", "ifeq"];
-    let options = Options::parse(&args[3..], &names)?;
+    let options = SetOrGetexOptions::parse(&args[3..], &names)?;
     let (lifetime, only) = (options.ttl("set")?, options.only);
     if options.returns_value {
         let (key, operand) = (key.clone(), value.clone());
@@ -118,7 +121,7 @@ pub fn setex(args: &[Bytes], unit: i64) -> ParseResult {
 }
 
 pub fn getex(args: &[Bytes]) -> ParseResult {
-    let options = Options::parse(&args[2..], &["ex", "px", "exat", "pxat", "persist"])?;
+    let options = SetOrGetexOptions::parse(&args[2..], &["ex", "px", "exat", "pxat", "persist"])?;
     let (lifetime, when) = match options.ttl("getex")? {
         _ if options.ttl.is_none() => return single_key(args, KeyOp::Get, ReplyFormat::Value),
         Lifetime::Endless => (Lifetime::Endless, When::Expiring),
@@ -136,16 +139,16 @@ pub fn expire(args: &[Bytes], unit: i64, is_absolute: bool) -> ParseResult {
             _ if is_keyword(arg, "xx") => xx = true,
             _ if is_keyword(arg, "gt") => gt = true,
             _ if is_keyword(arg, "lt") => lt = true,
-            _ => return Err(Reply::Error(format!("ERR Unsupported option {}", quoted(arg)))),
+            _ => return Err(RespReply::Error(format!("ERR Unsupported option {}", quoted(arg)))),
         }
     }
     if nx && (xx || gt || lt) {
-        return Err(Reply::error(
+        return Err(RespReply::error(
             "ERR NX and XX, GT or LT options at the same time are not compatible",
         ));
     }
     if gt && lt {
-        return Err(Reply::error("ERR GT and LT options at the same time are not compatible"));
+        return Err(RespReply::error("ERR GT and LT options at the same time are not compatible"));
     }
     let when = match (nx, xx, gt, lt) {
         (true, ..) => When::Endless,

@@ -3,18 +3,18 @@
 use bytes::Bytes;
 use tandem_client::{Action, Only, Update};
 
-use super::parsed::{Aggregate, AtomicCommand, KeyspaceCommand, ParsedCommand};
+use super::parsed::{AtomicCommand, KeyspaceCommand, ParsedCommand, ReplyAggregation};
 use super::server::check_database;
 use super::{ParseResult, is_keyword, multi_key, number, quoted, single_key, syntax_error};
 use crate::execution::key_command::{KeyCommand, KeyOp};
 use crate::execution::reply_format::ReplyFormat;
-use crate::resp::reply::Reply;
+use crate::resp::reply::RespReply;
 
 pub(super) fn delete(args: &[Bytes]) -> ParseResult {
     if args.len() == 2 {
         return single_key(args, KeyOp::Delete, ReplyFormat::Done);
     }
-    multi_key(args, KeyOp::Delete, ReplyFormat::Done, Aggregate::Sum)
+    multi_key(args, KeyOp::Delete, ReplyFormat::Done, ReplyAggregation::Sum)
 }
 
 pub(super) fn delete_if(key: &Bytes, only: Only) -> ParseResult {
@@ -56,14 +56,14 @@ pub(super) fn copy(args: &[Bytes]) -> ParseResult {
         }
     }
     if from == to {
-        return Err(Reply::error("ERR source and destination objects are the same"));
+        return Err(RespReply::error("ERR source and destination objects are the same"));
     }
     Ok(ParsedCommand::Atomic(AtomicCommand::Copy { from, to, replace }))
 }
 
 pub(super) fn object(args: &[Bytes]) -> ParseResult {
     let Some(key) = args.get(2) else {
-        return Err(Reply::error(
+        return Err(RespReply::error(
             "ERR syntax error; use OBJECT ENCODING|REFCOUNT|IDLETIME|FREQ key",
         ));
     };
@@ -90,7 +90,7 @@ pub(super) fn flush(args: &[Bytes]) -> ParseResult {
 
 pub(super) fn scan(args: &[Bytes]) -> ParseResult {
     let cursor = std::str::from_utf8(&args[1]).ok().and_then(|it| it.parse().ok());
-    let cursor = cursor.ok_or_else(|| Reply::error("ERR invalid cursor"))?;
+    let cursor = cursor.ok_or_else(|| RespReply::error("ERR invalid cursor"))?;
     let (mut pattern, mut count, mut is_other_type) = (Bytes::from_static(b"*"), 10, false);
     for pair in args[2..].chunks(2) {
         let [name, value] = pair else { return Err(syntax_error()) };
@@ -106,7 +106,7 @@ pub(super) fn scan(args: &[Bytes]) -> ParseResult {
             is_other_type = !is_keyword(value, "string");
             let others = ["hash", "list", "set", "stream", "zset"];
             if is_other_type && !others.iter().any(|it| is_keyword(value, it)) {
-                return Err(Reply::Error(format!("ERR unknown type name '{}'", quoted(value))));
+                return Err(RespReply::Error(format!("ERR unknown type name '{}'", quoted(value))));
             }
         } else {
             return Err(syntax_error());

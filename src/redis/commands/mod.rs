@@ -21,14 +21,14 @@ use crate::execution::errors::not_an_integer;
 use crate::execution::key_command::{KeyCommand, KeyOp};
 use crate::execution::reply_format::ReplyFormat;
 use crate::resp::number::integer;
-use crate::resp::reply::Reply;
-use parsed::{Aggregate, ParsedCommand};
+use crate::resp::reply::RespReply;
+use parsed::{ParsedCommand, ReplyAggregation};
 use table::UNSUPPORTED;
 
 pub use table::COMMANDS;
 
 /// A parsed command, or the error reply.
-type ParseResult = Result<ParsedCommand, Reply>;
+type ParseResult = Result<ParsedCommand, RespReply>;
 
 /// The positions of a command's keys, as `COMMAND INFO` reports them. All zero without keys.
 #[derive(Clone, Copy)]
@@ -80,7 +80,7 @@ impl CommandSpec {
 
     /// # Errors
     /// The number of arguments is wrong.
-    pub fn check_arity(&self, args: &[Bytes]) -> Result<(), Reply> {
+    pub fn check_arity(&self, args: &[Bytes]) -> Result<(), RespReply> {
         let count = args.len() as i32;
         let is_right = if self.arity < 0 { count >= -self.arity } else { count == self.arity };
         if is_right { Ok(()) } else { Err(wrong_arity(self.name)) }
@@ -103,17 +103,17 @@ impl CommandSpec {
 
 /// The error for an unknown or unsupported command.
 #[must_use]
-pub fn unknown(args: &[Bytes]) -> Reply {
+pub fn unknown(args: &[Bytes]) -> RespReply {
     let is_it = |(_, names): &&(&str, &str)| names.split(' ').any(|it| is_keyword(&args[0], it));
     if let Some((what, _)) = UNSUPPORTED.iter().find(is_it) {
         let name = String::from_utf8_lossy(&args[0]).to_uppercase();
         let message =
             format!("ERR {name} is not supported: Tandem supports only strings, not {what}");
-        return Reply::Error(message);
+        return RespReply::Error(message);
     }
     let rest: String = args[1..].iter().take(8).map(|it| format!("'{}' ", quoted(it))).collect();
     let name = quoted(&args[0]);
-    Reply::Error(format!("ERR unknown command '{name}', with args beginning with: {rest}"))
+    RespReply::Error(format!("ERR unknown command '{name}', with args beginning with: {rest}"))
 }
 
 /// An argument as Redis quotes it in an error: up to its first NUL, and at most 128 bytes.
@@ -123,16 +123,16 @@ fn quoted(arg: &[u8]) -> String {
 }
 
 #[must_use]
-pub fn wrong_arity(name: &str) -> Reply {
-    Reply::Error(format!("ERR wrong number of arguments for '{name}' command"))
+pub fn wrong_arity(name: &str) -> RespReply {
+    RespReply::Error(format!("ERR wrong number of arguments for '{name}' command"))
 }
 
 #[must_use]
-pub fn syntax_error() -> Reply {
-    Reply::error("ERR syntax error")
+pub fn syntax_error() -> RespReply {
+    RespReply::error("ERR syntax error")
 }
 
-fn number(arg: &[u8]) -> Result<i64, Reply> {
+fn number(arg: &[u8]) -> Result<i64, RespReply> {
     integer(arg).ok_or_else(not_an_integer)
 }
 
@@ -146,7 +146,12 @@ fn single_key(args: &[Bytes], op: KeyOp, format: ReplyFormat) -> ParseResult {
     Ok(ParsedCommand::SingleKey(KeyCommand::new(&args[1], op, format)))
 }
 
-fn multi_key(args: &[Bytes], op: KeyOp, format: ReplyFormat, aggregate: Aggregate) -> ParseResult {
+fn multi_key(
+    args: &[Bytes],
+    op: KeyOp,
+    format: ReplyFormat,
+    aggregate: ReplyAggregation,
+) -> ParseResult {
     let key_commands = args[1..].iter().map(|key| KeyCommand::new(key, op.clone(), format));
     Ok(ParsedCommand::MultiKey(key_commands.collect(), aggregate))
 }
@@ -168,7 +173,7 @@ mod tests {
 
     fn refused(line: &str) -> String {
         match parse_line(line) {
-            Err(Reply::Error(message)) => message,
+            Err(RespReply::Error(message)) => message,
             other => panic!("{line}: {other:?}"),
         }
     }

@@ -3,21 +3,21 @@
 use bytes::Bytes;
 use tandem_client::Update;
 
-use crate::connection::subscriptions::Topic;
+use crate::connection::subscriptions::SubscriptionKind;
 use crate::execution::key_command::KeyCommand;
-use crate::resp::reply::Reply;
-use crate::script::Script;
+use crate::resp::reply::RespReply;
+use crate::script::ScriptInvocation;
 
 /// A command with valid arguments.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ParsedCommand {
-    Reply(Reply),
+    Reply(RespReply),
     SingleKey(KeyCommand),
     /// The same kind of operation on several keys.
-    MultiKey(Vec<KeyCommand>, Aggregate),
+    MultiKey(Vec<KeyCommand>, ReplyAggregation),
     Atomic(AtomicCommand),
     /// A Lua script.
-    Eval(Script),
+    Eval(ScriptInvocation),
     /// A command on all keys.
     Keyspace(KeyspaceCommand),
     /// A command that the connection handles, with its unparsed arguments.
@@ -26,24 +26,24 @@ pub enum ParsedCommand {
 
 /// How per-key replies are combined into one reply.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Aggregate {
+pub enum ReplyAggregation {
     List,
     Sum,
     /// `OK` unless one failed.
     Ok,
 }
 
-impl Aggregate {
+impl ReplyAggregation {
     #[must_use]
-    pub fn reply(self, replies: Vec<Reply>) -> Reply {
-        if let Some(error) = replies.iter().find(|it| matches!(it, Reply::Error(_))) {
+    pub fn reply(self, replies: Vec<RespReply>) -> RespReply {
+        if let Some(error) = replies.iter().find(|it| matches!(it, RespReply::Error(_))) {
             return error.clone();
         }
-        let number = |it: &Reply| if let Reply::Integer(number) = it { *number } else { 0 };
+        let number = |it: &RespReply| if let RespReply::Integer(number) = it { *number } else { 0 };
         match self {
-            Aggregate::List => Reply::Array(replies),
-            Aggregate::Sum => Reply::Integer(replies.iter().map(number).sum()),
-            Aggregate::Ok => Reply::OK,
+            ReplyAggregation::List => RespReply::Array(replies),
+            ReplyAggregation::Sum => RespReply::Integer(replies.iter().map(number).sum()),
+            ReplyAggregation::Ok => RespReply::OK,
         }
     }
 }
@@ -101,8 +101,8 @@ pub enum LocalCommand {
     Multi,
     Quit,
     Reset,
-    Subscribe(Topic),
-    Unsubscribe(Topic),
+    Subscribe(SubscriptionKind),
+    Unsubscribe(SubscriptionKind),
     Unwatch,
     Wait,
     Watch,

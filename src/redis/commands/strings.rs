@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use tandem_client::{Action, Lifetime, Only, Update};
 
-use super::parsed::{Aggregate, AtomicCommand, ParsedCommand};
+use super::parsed::{AtomicCommand, ParsedCommand, ReplyAggregation};
 use super::{ParseResult, number, single_key, wrong_arity};
 use crate::execution::key_command::{KeyCommand, KeyOp};
 use crate::execution::reply_format::ReplyFormat;
-use crate::resp::reply::Reply;
+use crate::resp::reply::RespReply;
 
 pub(super) fn add(args: &[Bytes], by: i64) -> ParseResult {
     single_key(args, KeyOp::Add(by), ReplyFormat::Number)
@@ -15,7 +15,7 @@ pub(super) fn add(args: &[Bytes], by: i64) -> ParseResult {
 
 pub(super) fn decrby(args: &[Bytes]) -> ParseResult {
     let by = number(&args[2])?.checked_neg();
-    add(args, by.ok_or_else(|| Reply::error("ERR decrement would overflow"))?)
+    add(args, by.ok_or_else(|| RespReply::error("ERR decrement would overflow"))?)
 }
 
 pub(super) fn incrbyfloat(args: &[Bytes]) -> ParseResult {
@@ -35,13 +35,13 @@ pub(super) fn append(args: &[Bytes]) -> ParseResult {
 pub(super) fn setrange(args: &[Bytes]) -> ParseResult {
     let offset = number(&args[2])?;
     if offset < 0 {
-        return Err(Reply::error("ERR offset is out of range"));
+        return Err(RespReply::error("ERR offset is out of range"));
     }
     if args[3].is_empty() {
         return single_key(args, KeyOp::Stat, ReplyFormat::Length);
     }
     let offset = u32::try_from(offset)
-        .map_err(|_| Reply::error("ERR string exceeds maximum allowed size"))?;
+        .map_err(|_| RespReply::error("ERR string exceeds maximum allowed size"))?;
     Ok(ParsedCommand::SingleKey(KeyCommand::change(
         &args[1],
         Action::Overwrite(offset),
@@ -54,7 +54,7 @@ pub(super) fn getrange(args: &[Bytes]) -> ParseResult {
     single_key(args, KeyOp::Get, ReplyFormat::Substring(number(&args[2])?, number(&args[3])?))
 }
 
-pub(super) fn pairs(args: &[Bytes]) -> Result<Vec<(Bytes, Bytes)>, Reply> {
+pub(super) fn pairs(args: &[Bytes]) -> Result<Vec<(Bytes, Bytes)>, RespReply> {
     if args.len().is_multiple_of(2) {
         let name = String::from_utf8_lossy(&args[0]).to_lowercase();
         return Err(wrong_arity(&name));
@@ -68,7 +68,10 @@ pub(super) fn mset(args: &[Bytes]) -> ParseResult {
         op: KeyOp::Put(value, None),
         format: ReplyFormat::Ok,
     };
-    Ok(ParsedCommand::MultiKey(pairs(args)?.into_iter().map(key_command).collect(), Aggregate::Ok))
+    Ok(ParsedCommand::MultiKey(
+        pairs(args)?.into_iter().map(key_command).collect(),
+        ReplyAggregation::Ok,
+    ))
 }
 
 pub(super) fn get_and_update(key: &Bytes, only: Only, action: Action) -> ParseResult {

@@ -6,16 +6,18 @@ use tandem_client::{Action, Lifetime, Only, Update, When};
 use super::bits::{bitcount, bitpos, getbit, setbit};
 use super::expiry::{expire, expiretime, getex, set, setex};
 use super::keys::{copy, delete, delete_if, delex, flush, object, rename, scan};
-use super::parsed::{Aggregate, AtomicCommand, KeyspaceCommand, LocalCommand, ParsedCommand};
+use super::parsed::{
+    AtomicCommand, KeyspaceCommand, LocalCommand, ParsedCommand, ReplyAggregation,
+};
 use super::server::{function, ping, select, time};
 use super::strings::{
     add, append, decrby, get_and_update, getrange, getset, incrbyfloat, mset, pairs, setrange,
 };
 use super::{CommandSpec, KeySpec, ParseResult, multi_key, number, single_key};
-use crate::connection::subscriptions::Topic;
+use crate::connection::subscriptions::SubscriptionKind;
 use crate::execution::key_command::{KeyCommand, KeyOp};
 use crate::execution::reply_format::ReplyFormat;
-use crate::resp::reply::Reply;
+use crate::resp::reply::RespReply;
 use crate::script::{self, eval};
 
 const NO_KEYS: KeySpec = KeySpec { first: 0, last: 0, stride: 0 };
@@ -45,7 +47,10 @@ const fn write(
 
 macro_rules! local {
     ($local:ident $(, $topic:ident)?) => {
-        |args| Ok(ParsedCommand::Local(LocalCommand::$local$((Topic::$topic))?, args.to_vec()))
+        |args| {
+            let command = LocalCommand::$local$((SubscriptionKind::$topic))?;
+            Ok(ParsedCommand::Local(command, args.to_vec()))
+        }
     };
 }
 
@@ -66,14 +71,14 @@ pub const COMMANDS: &[CommandSpec] = &[
     write("delex", -2, ONE, delex),
     write("delifeq", 3, ONE, |args| delete_if(&args[1], Only::Value(args[2].clone()))),
     read("discard", 1, NO_KEYS, local!(Discard)),
-    read("echo", 2, NO_KEYS, |args| Ok(ParsedCommand::Reply(Reply::Bulk(args[1].clone())))),
+    read("echo", 2, NO_KEYS, |args| Ok(ParsedCommand::Reply(RespReply::Bulk(args[1].clone())))),
     write("eval", -3, NO_KEYS, eval),
     read("eval_ro", -3, NO_KEYS, eval),
     write("evalsha", -3, NO_KEYS, eval),
     read("evalsha_ro", -3, NO_KEYS, eval),
     read("exec", 1, NO_KEYS, local!(Exec)),
     read("exists", -2, ALL, |args| {
-        multi_key(args, KeyOp::Stat, ReplyFormat::Exists, Aggregate::Sum)
+        multi_key(args, KeyOp::Stat, ReplyFormat::Exists, ReplyAggregation::Sum)
     }),
     write("expire", -3, ONE, |args| expire(args, 1_000, false)),
     write("expireat", -3, ONE, |args| expire(args, 1_000, true)),
@@ -95,7 +100,9 @@ pub const COMMANDS: &[CommandSpec] = &[
     read("keys", 2, NO_KEYS, |args| {
         Ok(ParsedCommand::Keyspace(KeyspaceCommand::Matching(args[1].clone())))
     }),
-    read("mget", -2, ALL, |args| multi_key(args, KeyOp::Get, ReplyFormat::Value, Aggregate::List)),
+    read("mget", -2, ALL, |args| {
+        multi_key(args, KeyOp::Get, ReplyFormat::Value, ReplyAggregation::List)
+    }),
     write("mset", -3, PAIRS, mset),
     write("msetnx", -3, PAIRS, |args| {
         Ok(ParsedCommand::Atomic(AtomicCommand::PutNew(pairs(args)?)))
@@ -142,7 +149,7 @@ pub const COMMANDS: &[CommandSpec] = &[
     read("substr", 4, ONE, getrange),
     read("time", 1, NO_KEYS, time),
     read("touch", -2, ALL, |args| {
-        multi_key(args, KeyOp::Stat, ReplyFormat::Exists, Aggregate::Sum)
+        multi_key(args, KeyOp::Stat, ReplyFormat::Exists, ReplyAggregation::Sum)
     }),
     read("ttl", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Ttl { seconds: true })),
     read("type", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Type)),

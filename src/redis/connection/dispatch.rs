@@ -6,15 +6,15 @@
 use bytes::Bytes;
 use tandem_protocol::types::KeySet;
 
-use super::Connection;
-use super::subscriptions::Topic;
+use super::RespConnection;
+use super::subscriptions::SubscriptionKind;
 use crate::commands::parsed::{KeyspaceCommand, LocalCommand, ParsedCommand};
 use crate::commands::{CommandSpec, find, is_keyword, unknown};
 use crate::execution::errors::is_unavailable;
 use crate::execution::key_command::KeyCommand;
 use crate::execution::{keyspace, multi_key};
 use crate::resp::parser::RespRequest;
-use crate::resp::reply::{Reply, RespVersion};
+use crate::resp::reply::{RespReply, RespVersion};
 
 /// The commands that had arrived when an earlier one timed out or had an unknown outcome.
 ///
@@ -22,14 +22,14 @@ use crate::resp::reply::{Reply, RespVersion};
 /// `DEL lock` would overtake `SET total`. After a failed read, those for the same key set fail at
 /// once, or each of them would wait for the timeout again.
 #[derive(Debug, Default)]
-pub struct Backlog {
+pub struct BacklogAfterFailure {
     /// The input offset at which these commands end.
     end: u64,
     follows_write: bool,
     unavailable: Vec<KeySet>,
 }
 
-impl Connection {
+impl RespConnection {
     pub(super) async fn dispatch(&mut self, received: RespRequest) {
         self.server.count_command();
         let args = match received {
@@ -37,7 +37,7 @@ impl Connection {
             RespRequest::TooLong => {
                 let bytes_max = self.server.options.value_bytes_max;
                 let message = "ERR string exceeds maximum allowed size: the limit is";
-                return self.reject(Reply::Error(format!("{message} {bytes_max} bytes"))).await;
+                return self.reject(RespReply::Error(format!("{message} {bytes_max} bytes"))).await;
             }
         };
         // A web page can make a browser post to this port, with commands in the request's body.
@@ -51,7 +51,7 @@ impl Connection {
         };
         if self.multi.is_some() && !matches!(command.name, "discard" | "exec" | "quit" | "reset") {
             return match self.enqueue(command, args) {
-                Ok(()) => self.reply(Reply::Simple("QUEUED")).await,
+                Ok(()) => self.reply(RespReply::Simple("QUEUED")).await,
                 Err(error) => self.reject(error).await,
             };
         }
@@ -86,16 +86,16 @@ impl Connection {
     }
 
     /// Looks up a command, and makes the checks that Redis makes before it queues one.
-    fn admit(&self, args: &[Bytes]) -> Result<&'static CommandSpec, Reply> {
+    fn admit(&self, args: &[Bytes]) -> Result<&'static CommandSpec, RespReply> {
         let command = find(&args[0]).ok_or_else(|| unknown(args))?;
         command.check_arity(args)?;
         let name = command.name;
         if self.needs_auth && !matches!(name, "auth" | "hello" | "quit" | "reset") {
-            return Err(Reply::error("NOAUTH Authentication required."));
+            return Err(RespReply::error("NOAUTH Authentication required."));
         }
         let is_allowed = name.ends_with("subscribe") || matches!(name, "ping" | "quit" | "reset");
         if self.is_subscriber() && !is_allowed {
-            return Err(Reply::Error(format!(
+            return Err(RespReply::Error(format!(
                 "ERR Can't execute '{name}': only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT / \
                  RESET are allowed in this context"
             )));
@@ -109,7 +109,7 @@ impl Connection {
     }
 
     /// Refuses a command, which also aborts the transaction that it belongs to.
-    async fn reject(&mut self, error: Reply) {
+    async fn reject(&mut self, error: RespReply) {
         self.flush().await;
         if let Some(multi) = &mut self.multi {
             multi.abort();
@@ -120,8 +120,8 @@ impl Connection {
     /// Parses a command at the current time. An invalid argument becomes an error reply.
     pub(super) fn parse(&self, command: &CommandSpec, args: &[Bytes]) -> ParsedCommand {
         if command.name == "ping" && self.is_subscriber() {
-            let text = Reply::Bulk(args.get(1).cloned().unwrap_or_default());
-            return ParsedCommand::Reply(Reply::Array(vec![Reply::bulk("pong"), text]));
+            let text = RespReply::Bulk(args.get(1).cloned().unwrap_or_default());
+            return ParsedCommand::Reply(RespReply::Array(vec![RespReply::bulk("pong"), text]));
         }
         let checked = command.parse(args).and_then(|parsed| {
             if matches!(
@@ -180,7 +180,7 @@ impl Connection {
         command: &'static CommandSpec,
         args: &[Bytes],
         parsed: ParsedCommand,
-    ) -> Reply {
+    ) -> RespReply {
         let result = match parsed {
             ParsedCommand::Reply(reply) => return reply,
             ParsedCommand::Local(LocalCommand::Exec, _) => self.exec().await,
@@ -195,7 +195,7 @@ impl Connection {
                 self.batch.add(key_command);
                 self.batch.run(&mut self.pipeline).await;
                 match self.batch.next_reply().expect("the batch had one command") {
-                    error @ Reply::Error(_) => Err(error),
+                    error @ RespReply::Error(_) => Err(error),
                     reply => Ok(reply),
                 }
             }
@@ -205,7 +205,7 @@ impl Connection {
             ParsedCommand::Keyspace(KeyspaceCommand::DeleteAll)
                 if !self.server.options.may_flush =>
             {
-                Err(Reply::error(
+                Err(RespReply::error(
                     "ERR this command deletes all keys and is disabled; enable it with \
                      --resp-flush",
                 ))
@@ -230,7 +230,7 @@ impl Connection {
             return;
         }
         if self.input.parsed_offset() > self.backlog.end {
-            self.backlog = Backlog::default();
+            self.backlog = BacklogAfterFailure::default();
         }
         let set = match read_of {
             Some(key) => self.server.spread().await.ok().map(|it| it.key_set(key)),
@@ -244,13 +244,13 @@ impl Connection {
 
     /// Whether the current command must fail without running. `key` is its only key, if known.
     pub(super) fn is_cancelled(&self, key: Option<&Bytes>) -> bool {
-        let Backlog { end, follows_write, unavailable } = &self.backlog;
+        let BacklogAfterFailure { end, follows_write, unavailable } = &self.backlog;
         let set = || Some(self.server.known_spread()?.key_set(key?));
         self.input.parsed_offset() <= *end
             && (*follows_write || set().is_some_and(|it| unavailable.contains(&it)))
     }
 
-    async fn subscribe(&mut self, topic: Topic, names: &[Bytes]) {
+    async fn subscribe(&mut self, topic: SubscriptionKind, names: &[Bytes]) {
         for name in names {
             match Box::pin(self.subscriptions.add(&self.server, &self.session, topic, name)).await {
                 Ok(confirmation) => self.reply(confirmation).await,
@@ -261,6 +261,6 @@ impl Connection {
 }
 
 #[must_use]
-pub fn cancelled() -> Reply {
-    Reply::error("TRYAGAIN not executed, because an earlier command of the pipeline failed")
+pub fn cancelled() -> RespReply {
+    RespReply::error("TRYAGAIN not executed, because an earlier command of the pipeline failed")
 }

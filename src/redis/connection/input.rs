@@ -16,7 +16,7 @@ use crate::server::RespServer;
 const AHEAD_BYTES_MAX: usize = 64 << 20;
 
 /// The reading half of a connection.
-pub struct Input {
+pub struct ConnectionReader {
     reader: Box<dyn AsyncRead + Unpin>,
     parser: RequestParser,
     /// Data that was read ahead. Separate chunks keep the parser's buffer, which is copied, small.
@@ -26,11 +26,18 @@ pub struct Input {
     has_ended: bool,
 }
 
-impl Input {
+impl ConnectionReader {
     #[must_use]
-    pub fn new(reader: Box<dyn AsyncRead + Unpin>, parser: RequestParser) -> Input {
+    pub fn new(reader: Box<dyn AsyncRead + Unpin>, parser: RequestParser) -> ConnectionReader {
         let ahead = VecDeque::new();
-        Input { reader, parser, ahead, ahead_bytes: 0, received_bytes: 0, has_ended: false }
+        ConnectionReader {
+            reader,
+            parser,
+            ahead,
+            ahead_bytes: 0,
+            received_bytes: 0,
+            has_ended: false,
+        }
     }
 
     /// The next complete command. Stricter size limits apply until the client has authenticated.

@@ -18,11 +18,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::execution::batch::CommandBatch;
 use crate::resp::parser::{ProtocolError, RequestParser};
-use crate::resp::reply::{Reply, RespVersion, value_bytes};
+use crate::resp::reply::{RespReply, RespVersion, value_bytes};
 use crate::server::{BufferReservation, RespServer};
-use dispatch::Backlog;
-use input::Input;
-use output::Output;
+use dispatch::BacklogAfterFailure;
+use input::ConnectionReader;
+use output::ConnectionWriter;
 use subscriptions::Subscriptions;
 use transaction::{MultiState, WatchedKeys};
 
@@ -32,7 +32,7 @@ const WRITE_BYTES: usize = 64 << 10;
 /// How often a long pipeline uses its socket and yields to other connections.
 pub const POLL_INTERVAL: Span = Span::from_millis(5);
 
-pub struct Connection {
+pub struct RespConnection {
     pub server: Rc<RespServer>,
     pub id: u64,
     pub session: Session,
@@ -48,15 +48,15 @@ pub struct Connection {
     pub subscriptions: Subscriptions,
     /// Single-key commands that were parsed and have not run yet.
     pub batch: CommandBatch,
-    pub backlog: Backlog,
-    pub input: Input,
-    output: Output,
+    pub backlog: BacklogAfterFailure,
+    pub input: ConnectionReader,
+    output: ConnectionWriter,
     /// The connection's share of the memory for buffers.
     reservation: BufferReservation,
     polled_at: Time,
 }
 
-impl Connection {
+impl RespConnection {
     #[must_use]
     pub fn new(
         server: Rc<RespServer>,
@@ -64,9 +64,9 @@ impl Connection {
         session: Session,
         reader: Box<dyn AsyncRead + Unpin>,
         writer: Box<dyn AsyncWrite + Unpin>,
-    ) -> Connection {
+    ) -> RespConnection {
         let needs_auth = server.options.password.is_some();
-        Connection {
+        RespConnection {
             id,
             pipeline: session.command_pipeline(),
             session,
@@ -78,9 +78,9 @@ impl Connection {
             is_closing: false,
             subscriptions: Subscriptions::default(),
             batch: CommandBatch::default(),
-            backlog: Backlog::default(),
-            input: Input::new(reader, RequestParser::new(server.limits(), needs_auth)),
-            output: Output::new(writer),
+            backlog: BacklogAfterFailure::default(),
+            input: ConnectionReader::new(reader, RequestParser::new(server.limits(), needs_auth)),
+            output: ConnectionWriter::new(writer),
             reservation: server.reserve_buffer(),
             polled_at: clock::now(),
             server,
@@ -116,7 +116,7 @@ impl Connection {
                 Ok(None) => self.flush().await,
                 Err(ProtocolError(message)) => {
                     self.flush().await;
-                    self.close_with(Reply::Error(message));
+                    self.close_with(RespReply::Error(message));
                 }
             }
         }
@@ -127,7 +127,7 @@ impl Connection {
     async fn wait(&mut self) {
         if !self.reservation.resize(self.input.buffered_bytes()) {
             let message = "ERR the sidecar's buffer for incomplete commands is full; retry later";
-            return self.close_with(Reply::error(message));
+            return self.close_with(RespReply::error(message));
         }
         self.update_reservation();
         let is_sent = self.output.buffer.is_empty();
@@ -151,7 +151,7 @@ impl Connection {
     }
 
     /// Buffers a reply. At the buffer's limit, waits until the client reads.
-    pub(super) async fn reply(&mut self, reply: Reply) {
+    pub(super) async fn reply(&mut self, reply: RespReply) {
         // A client without the password must not be able to take much memory.
         let limit = if self.needs_auth { WRITE_BYTES } else { self.server.options.reply_bytes_max };
         // Only a read can fail here: a transaction checks its replies before it commits.
@@ -176,11 +176,11 @@ impl Connection {
 
     /// Adds the reason to `NOPERM` if the sidecar's certificate is revoked. `client::Error` does
     /// not carry the reason.
-    fn explain_denial(&self, reply: Reply) -> Reply {
-        if matches!(&reply, Reply::Error(message) if message.starts_with("NOPERM "))
+    fn explain_denial(&self, reply: RespReply) -> RespReply {
+        if matches!(&reply, RespReply::Error(message) if message.starts_with("NOPERM "))
             && let Some(reason) = self.server.client.revocation()
         {
-            return Reply::Error(format!("NOPERM access denied: {reason}"));
+            return RespReply::Error(format!("NOPERM access denied: {reason}"));
         }
         reply
     }
@@ -211,7 +211,7 @@ impl Connection {
         self.is_closing = true;
     }
 
-    fn close_with(&mut self, error: Reply) {
+    fn close_with(&mut self, error: RespReply) {
         self.output.push(&self.explain_denial(error), self.version);
         self.is_closing = true;
     }

@@ -9,22 +9,22 @@ use bytes::{Buf, BytesMut};
 use futures_util::FutureExt;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use crate::resp::reply::{Reply, RespVersion};
+use crate::resp::reply::{RespReply, RespVersion};
 
 /// The writing half of a connection.
-pub struct Output {
+pub struct ConnectionWriter {
     /// None once the connection is broken. As in Redis, the received commands still run.
     writer: Option<Box<dyn AsyncWrite + Unpin>>,
     pub buffer: BytesMut,
 }
 
-impl Output {
+impl ConnectionWriter {
     #[must_use]
-    pub fn new(writer: Box<dyn AsyncWrite + Unpin>) -> Output {
-        Output { writer: Some(writer), buffer: BytesMut::new() }
+    pub fn new(writer: Box<dyn AsyncWrite + Unpin>) -> ConnectionWriter {
+        ConnectionWriter { writer: Some(writer), buffer: BytesMut::new() }
     }
 
-    pub fn push(&mut self, reply: &Reply, version: RespVersion) {
+    pub fn push(&mut self, reply: &RespReply, version: RespVersion) {
         if self.writer.is_some() {
             reply.write(version, &mut self.buffer);
         }

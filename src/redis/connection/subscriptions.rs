@@ -18,7 +18,7 @@ use tandem_client::{self as client, Session, Watch, WatchEvent, WatchFrom};
 
 use crate::execution::errors::error_reply;
 use crate::glob;
-use crate::resp::reply::Reply;
+use crate::resp::reply::RespReply;
 use crate::server::RespServer;
 
 const KEYSPACE: &[u8] = b"__keyspace@0__:";
@@ -33,21 +33,25 @@ const NAME_BYTES_MAX: usize = 4 << 10;
 
 /// Whether a subscription names a channel or a pattern.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Topic {
+pub enum SubscriptionKind {
     Channel,
     Pattern,
 }
 
-impl Topic {
+impl SubscriptionKind {
     /// The type of a Pub/Sub message, prefixed with `p` for a pattern.
-    fn kind(self, kind: &str) -> Reply {
-        Reply::bulk(if self == Topic::Pattern { format!("p{kind}") } else { kind.to_owned() })
+    fn kind(self, kind: &str) -> RespReply {
+        RespReply::bulk(if self == SubscriptionKind::Pattern {
+            format!("p{kind}")
+        } else {
+            kind.to_owned()
+        })
     }
 
     fn matches(self, name: &[u8], channel: &[u8]) -> bool {
         match self {
-            Topic::Channel => name == channel,
-            Topic::Pattern => glob::matches(name, channel),
+            SubscriptionKind::Channel => name == channel,
+            SubscriptionKind::Pattern => glob::matches(name, channel),
         }
     }
 }
@@ -57,7 +61,7 @@ impl Topic {
 pub struct Subscriptions(Vec<Subscription>);
 
 struct Subscription {
-    topic: Topic,
+    topic: SubscriptionKind,
     name: Bytes,
     events: LocalBoxStream<'static, client::Result<WatchEvent>>,
     _permit: SubscriptionPermit,
@@ -67,9 +71,9 @@ struct Subscription {
 struct SubscriptionPermit(Rc<RespServer>);
 
 impl SubscriptionPermit {
-    fn take(server: &Rc<RespServer>) -> Result<SubscriptionPermit, Reply> {
+    fn take(server: &Rc<RespServer>) -> Result<SubscriptionPermit, RespReply> {
         if server.subscriptions.get() >= SUBSCRIPTIONS_MAX {
-            return Err(Reply::Error(format!(
+            return Err(RespReply::Error(format!(
                 "ERR the sidecar has reached its limit of {SUBSCRIPTIONS_MAX} subscriptions; \
                  subscribe to a pattern instead"
             )));
@@ -100,11 +104,11 @@ impl Subscriptions {
         &mut self,
         server: &Rc<RespServer>,
         session: &Session,
-        topic: Topic,
+        topic: SubscriptionKind,
         name: &[u8],
-    ) -> Result<Reply, Reply> {
+    ) -> Result<RespReply, RespReply> {
         if name.len() > NAME_BYTES_MAX {
-            return Err(Reply::Error(format!(
+            return Err(RespReply::Error(format!(
                 "ERR the channel name exceeds the limit of {NAME_BYTES_MAX} bytes"
             )));
         }
@@ -112,14 +116,14 @@ impl Subscriptions {
         if !self.0.iter().any(|it| it.topic == topic && it.name == name) {
             let permit = SubscriptionPermit::take(server)?;
             let mut watch = watch(session, topic, &name).ok_or_else(|| {
-                Reply::error(
+                RespReply::error(
                     "ERR unsupported channel; only __keyspace@0__:KEY, __keyevent@0__:set and \
                      __keyevent@0__:del are supported",
                 )
             })?;
             let ready = tokio::time::timeout(server.options.timeout, watch.ready()).await;
-            let ready =
-                ready.map_err(|_| Reply::error("TRYAGAIN timed out waiting for the cluster"))?;
+            let ready = ready
+                .map_err(|_| RespReply::error("TRYAGAIN timed out waiting for the cluster"))?;
             ready.map_err(|error| error_reply(&error))?;
             let next = |mut watch: Watch| async move { Some((watch.next().await, watch)) };
             let events = stream::unfold(watch, next).boxed_local();
@@ -130,7 +134,7 @@ impl Subscriptions {
 
     /// Removes the named subscriptions, or all of that kind if `names` is empty. Returns one reply
     /// per subscription, and at least one.
-    pub fn remove(&mut self, topic: Topic, names: &[Bytes]) -> Vec<Reply> {
+    pub fn remove(&mut self, topic: SubscriptionKind, names: &[Bytes]) -> Vec<RespReply> {
         let all = self.0.iter().filter(|it| it.topic == topic).map(|it| it.name.clone());
         let names = if names.is_empty() { all.collect() } else { names.to_vec() };
         if names.is_empty() {
@@ -143,17 +147,17 @@ impl Subscriptions {
         names.into_iter().map(remove).collect()
     }
 
-    fn confirm(&self, kind: Reply, name: Option<Bytes>) -> Reply {
-        Reply::Push(vec![kind, Reply::value(name), Reply::Integer(self.0.len() as i64)])
+    fn confirm(&self, kind: RespReply, name: Option<Bytes>) -> RespReply {
+        RespReply::Push(vec![kind, RespReply::value(name), RespReply::Integer(self.0.len() as i64)])
     }
 
     /// Waits for a change, and returns its messages, if any. Cancel safe.
     ///
     /// # Errors
     /// Changes were missed, or may not be read any more: the connection has to end.
-    pub async fn next(&mut self) -> Result<Vec<Reply>, Reply> {
+    pub async fn next(&mut self) -> Result<Vec<RespReply>, RespReply> {
         poll_fn(|context| {
-            let mut messages: Option<Vec<Reply>> = None;
+            let mut messages: Option<Vec<RespReply>> = None;
             for it in &mut self.0 {
                 let Poll::Ready(Some(event)) = it.events.poll_next_unpin(context) else { continue };
                 let WatchEvent::Changed { key, value, .. } =
@@ -161,7 +165,7 @@ impl Subscriptions {
                 else {
                     let message =
                         "ERR notifications were missed; subscribe again and reread the keys";
-                    return Poll::Ready(Err(Reply::error(message)));
+                    return Poll::Ready(Err(RespReply::error(message)));
                 };
                 let event = EVENTS[usize::from(value.is_none())].into();
                 messages.get_or_insert_default().extend(it.messages(&key, &event));
@@ -173,33 +177,35 @@ impl Subscriptions {
 }
 
 impl Subscription {
-    fn messages(&self, key: &Bytes, event: &Bytes) -> Vec<Reply> {
+    fn messages(&self, key: &Bytes, event: &Bytes) -> Vec<RespReply> {
         let both = [([KEYSPACE, key].concat(), event), ([KEYEVENT, event].concat(), key)];
         let wanted =
             both.into_iter().filter(|(channel, _)| self.topic.matches(&self.name, channel));
         wanted
             .map(|(channel, message)| {
                 let mut parts = vec![self.topic.kind("message")];
-                parts
-                    .extend((self.topic == Topic::Pattern).then(|| Reply::Bulk(self.name.clone())));
-                parts.extend([Reply::Bulk(channel.into()), Reply::Bulk(message.clone())]);
-                Reply::Push(parts)
+                parts.extend(
+                    (self.topic == SubscriptionKind::Pattern)
+                        .then(|| RespReply::Bulk(self.name.clone())),
+                );
+                parts.extend([RespReply::Bulk(channel.into()), RespReply::Bulk(message.clone())]);
+                RespReply::Push(parts)
             })
             .collect()
     }
 }
 
 /// A watch that covers all keys that the subscription can match, or `None` if it can match no key.
-fn watch(session: &Session, topic: Topic, name: &[u8]) -> Option<Watch> {
-    let fixed = if topic == Topic::Pattern { glob::prefix(name) } else { name.to_vec() };
+fn watch(session: &Session, topic: SubscriptionKind, name: &[u8]) -> Option<Watch> {
+    let fixed = if topic == SubscriptionKind::Pattern { glob::prefix(name) } else { name.to_vec() };
     if let Some(key) = fixed.strip_prefix(KEYSPACE).map(Bytes::copy_from_slice) {
         return Some(match topic {
-            Topic::Channel => session.watch_key(key, WatchFrom::Now),
-            Topic::Pattern => session.watch(key, WatchFrom::Now),
+            SubscriptionKind::Channel => session.watch_key(key, WatchFrom::Now),
+            SubscriptionKind::Pattern => session.watch(key, WatchFrom::Now),
         });
     }
     let has_event =
         EVENTS.iter().any(|it| topic.matches(name, &[KEYEVENT, it.as_bytes()].concat()));
-    let has_keys = topic == Topic::Pattern && KEYSPACE.starts_with(&fixed);
+    let has_keys = topic == SubscriptionKind::Pattern && KEYSPACE.starts_with(&fixed);
     (has_event || has_keys).then(|| session.watch(Bytes::new(), WatchFrom::Now))
 }

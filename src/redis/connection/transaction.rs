@@ -14,14 +14,14 @@ use tandem_protocol::message::TRANSACTION_KEYS_MAX;
 use tandem_protocol::time::{Span, Time};
 
 use super::dispatch::cancelled;
-use super::{Connection, POLL_INTERVAL};
+use super::{POLL_INTERVAL, RespConnection};
 use crate::commands::CommandSpec;
 use crate::commands::parsed::ParsedCommand;
 use crate::execution::errors::{commit_failed, contended, error_reply};
 use crate::execution::key_command::KeyOp;
-use crate::execution::multi_key::{Observation, submit_all};
+use crate::execution::multi_key::{ObservedRevision, submit_all};
 use crate::execution::transactional::apply_to_transaction;
-use crate::resp::reply::{Reply, value_bytes};
+use crate::resp::reply::{RespReply, value_bytes};
 
 /// The maximum number of commands in a transaction.
 const COMMANDS_MAX: usize = 1 << 16;
@@ -56,22 +56,22 @@ pub struct WatchedKeys {
     is_incomplete: bool,
 }
 
-impl Connection {
+impl RespConnection {
     pub(super) fn enqueue(
         &mut self,
         command: &'static CommandSpec,
         args: Vec<Bytes>,
-    ) -> Result<(), Reply> {
+    ) -> Result<(), RespReply> {
         let (name, bytes_max) = (command.name, self.server.limits().command_bytes_max);
         let multi = self.multi.as_mut().expect("the client is in MULTI");
         if matches!(name, "multi" | "watch") || name.ends_with("subscribe") {
             let message = format!("ERR Command '{name}' not allowed inside a transaction");
-            return Err(Reply::Error(message));
+            return Err(RespReply::Error(message));
         }
         // Each argument counts with its overhead, because empty ones take memory too.
         multi.bytes += args.iter().map(|it| it.len() + size_of::<Bytes>()).sum::<usize>();
         if multi.commands.len() >= COMMANDS_MAX || multi.bytes > bytes_max {
-            return Err(Reply::Error(format!(
+            return Err(RespReply::Error(format!(
                 "ERR a transaction can queue at most {COMMANDS_MAX} commands and {bytes_max} bytes"
             )));
         }
@@ -79,13 +79,13 @@ impl Connection {
         Ok(())
     }
 
-    pub(super) async fn watch(&mut self, keys: &[Bytes]) -> Result<Reply, Reply> {
+    pub(super) async fn watch(&mut self, keys: &[Bytes]) -> Result<RespReply, RespReply> {
         let result = self.add_guards(keys).await;
         self.watched.is_incomplete |= result.is_err();
-        result.map(|()| Reply::OK)
+        result.map(|()| RespReply::OK)
     }
 
-    async fn add_guards(&mut self, keys: &[Bytes]) -> Result<(), Reply> {
+    async fn add_guards(&mut self, keys: &[Bytes]) -> Result<(), RespReply> {
         if self.is_cancelled(None) {
             return Err(cancelled());
         }
@@ -93,24 +93,24 @@ impl Connection {
         let new: BTreeSet<&Bytes> = keys.iter().filter(|it| !guards.contains_key(*it)).collect();
         if guards.len() + new.len() > TRANSACTION_KEYS_MAX {
             let message = format!("ERR a client can watch at most {TRANSACTION_KEYS_MAX} keys");
-            return Err(Reply::Error(message));
+            return Err(RespReply::Error(message));
         }
         let answers = submit_all(&self.session, new.iter().map(|&key| (key, &KeyOp::Stat))).await;
         for (key, answer) in new.into_iter().zip(answers) {
-            let Observation { position, revision } = Observation::of(&answer)?;
+            let ObservedRevision { position, revision } = ObservedRevision::of(&answer)?;
             let only = revision.map_or(Only::AbsentSince(position.revision()), Only::Revision);
             guards.insert(Bytes::copy_from_slice(key), only);
         }
         Ok(())
     }
 
-    pub(super) async fn exec(&mut self) -> Result<Reply, Reply> {
+    pub(super) async fn exec(&mut self) -> Result<RespReply, RespReply> {
         let Some(MultiState { commands, is_aborted, .. }) = self.multi.take() else {
-            return Err(Reply::error("ERR EXEC without MULTI"));
+            return Err(RespReply::error("ERR EXEC without MULTI"));
         };
         let WatchedKeys { guards, is_incomplete } = std::mem::take(&mut self.watched);
         if is_aborted {
-            return Err(Reply::error(
+            return Err(RespReply::error(
                 "EXECABORT Transaction discarded because of previous errors.",
             ));
         }
@@ -118,7 +118,7 @@ impl Connection {
             return Err(cancelled());
         }
         if is_incomplete {
-            return Ok(Reply::NullArray);
+            return Ok(RespReply::NullArray);
         }
         if self.server.options.allow_split && guards.is_empty() {
             let keys = Vec::from_iter(self.keys_of(&commands));
@@ -126,17 +126,17 @@ impl Connection {
                 return Ok(self.run_separately(commands).await);
             }
         }
-        Ok(self.commit(&commands, guards).await?.map_or(Reply::NullArray, Reply::Array))
+        Ok(self.commit(&commands, guards).await?.map_or(RespReply::NullArray, RespReply::Array))
     }
 
     /// Runs the commands of a transaction like a pipeline.
-    async fn run_separately(&mut self, commands: Vec<QueuedCommand>) -> Reply {
+    async fn run_separately(&mut self, commands: Vec<QueuedCommand>) -> RespReply {
         let mut replies = Vec::with_capacity(commands.len());
         for QueuedCommand { command, args } in commands {
             let parsed = self.parse(command, &args);
             replies.push(Box::pin(self.run(command, &args, parsed)).await);
         }
-        Reply::Array(replies)
+        RespReply::Array(replies)
     }
 
     /// Runs one command as a transaction. It neither depends on `WATCH` nor ends it.
@@ -144,7 +144,7 @@ impl Connection {
         &mut self,
         command: &'static CommandSpec,
         args: &[Bytes],
-    ) -> Result<Reply, Reply> {
+    ) -> Result<RespReply, RespReply> {
         let commands = [QueuedCommand { command, args: args.to_vec() }];
         let replies = self.commit(&commands, BTreeMap::new()).await?;
         Ok(replies.and_then(|mut it| it.pop()).expect("a command without guards has a reply"))
@@ -166,7 +166,7 @@ impl Connection {
         &mut self,
         commands: &[QueuedCommand],
         guards: BTreeMap<Bytes, Only>,
-    ) -> Result<Option<Vec<Reply>>, Reply> {
+    ) -> Result<Option<Vec<RespReply>>, RespReply> {
         let server = self.server.clone();
         let deadline = clock::now() + Span::from(server.options.timeout);
         let mut keys = self.keys_of(commands);
@@ -219,7 +219,7 @@ impl Connection {
         &self,
         commands: &[QueuedCommand],
         transaction: &mut Transaction,
-    ) -> Result<Vec<ParsedCommand>, Reply> {
+    ) -> Result<Vec<ParsedCommand>, RespReply> {
         // A key that is overwritten first is never read, so other writers do not conflict with it.
         let mut is_read = BTreeMap::new();
         for queued in commands {
@@ -255,11 +255,11 @@ impl Connection {
 }
 
 /// Whether the transaction was committed; false after a conflict.
-async fn commit(transaction: Transaction) -> Result<bool, Reply> {
+async fn commit(transaction: Transaction) -> Result<bool, RespReply> {
     Ok(transaction.commit().await.map_err(|error| commit_failed(&error))? != Commit::Conflict)
 }
 
-async fn until<T>(deadline: Time, future: impl Future<Output = T>) -> Result<T, Reply> {
+async fn until<T>(deadline: Time, future: impl Future<Output = T>) -> Result<T, RespReply> {
     let left = deadline.since(clock::now()).into();
     tokio::time::timeout(left, future).await.map_err(|_| contended())
 }

@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::errors::{error_reply, is_unavailable};
 use super::key_command::{KeyCommand, KeyOp, KeyOutcome};
 use super::reply_format::ReplyFormat;
-use crate::resp::reply::Reply;
+use crate::resp::reply::RespReply;
 
 /// The maximum number of commands in a batch.
 const COMMANDS_MAX: usize = 1_024;
@@ -186,7 +186,7 @@ impl CommandBatch {
     }
 
     /// Removes the first command of a batch that has run, and returns its reply.
-    pub fn next_reply(&mut self) -> Option<Reply> {
+    pub fn next_reply(&mut self) -> Option<RespReply> {
         let PendingReply { operation, format, partial_sum } = self.key_commands.pop_front()?;
         let CoalescedOp { op, key_commands, answer, .. } = &mut self.operations[operation];
         let answer = if *key_commands == 1 { answer.take() } else { answer.clone() };

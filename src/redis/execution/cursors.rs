@@ -25,18 +25,18 @@ pub struct ScanPosition {
 }
 
 #[derive(Debug)]
-pub struct Cursors {
+pub struct ScanCursorTable {
     bookmarks: VecDeque<Key>,
     bytes: usize,
     /// The id of the first bookmark. Id 0 stands for the start of a key set.
     first_id: u64,
 }
 
-impl Cursors {
+impl ScanCursorTable {
     #[must_use]
-    pub fn new(random: u64) -> Cursors {
+    pub fn new(random: u64) -> ScanCursorTable {
         let first_id = 1 + random % (1 << (ID_BITS - 1));
-        Cursors { bookmarks: VecDeque::new(), bytes: 0, first_id }
+        ScanCursorTable { bookmarks: VecDeque::new(), bytes: 0, first_id }
     }
 
     pub fn issue(&mut self, ScanPosition { set, after }: ScanPosition) -> u64 {
@@ -72,7 +72,8 @@ mod tests {
 
     #[test]
     fn a_cursor_resumes_or_restarts_its_key_set() {
-        let (mut cursors, mut restarted) = (Cursors::new(u64::MAX), Cursors::new(77));
+        let (mut cursors, mut restarted) =
+            (ScanCursorTable::new(u64::MAX), ScanCursorTable::new(77));
         let issued: Vec<u64> =
             (0..BOOKMARKS_MAX + 10).map(|it| cursors.issue(position(it))).collect();
         assert!(issued.iter().all(|it| *it < 1 << 53));

@@ -4,13 +4,13 @@ use tandem_client::CommitError;
 use tandem_client::{Error, ErrorKind};
 use tandem_protocol::message::{Rejection, TRANSACTION_KEYS_MAX};
 
-use crate::resp::reply::Reply;
+use crate::resp::reply::RespReply;
 
 /// Converts a client error to a Redis error reply.
 ///
 /// After `TRYAGAIN` the operation was not applied. After `UNCERTAIN` its outcome is unknown.
 #[must_use]
-pub fn error_reply(error: &Error) -> Reply {
+pub fn error_reply(error: &Error) -> RespReply {
     let kind = match error.kind() {
         ErrorKind::PermissionDenied => "NOPERM",
         _ if !error.is_surely_not_done() => "UNCERTAIN",
@@ -18,7 +18,7 @@ pub fn error_reply(error: &Error) -> Reply {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "OOM",
         ErrorKind::ValueTooLarge if let Some(bytes_max) = error.size_limit() => {
             let message = "ERR string exceeds maximum allowed size";
-            return Reply::Error(format!("{message}: the limit is {bytes_max} bytes"));
+            return RespReply::Error(format!("{message}: the limit is {bytes_max} bytes"));
         }
         ErrorKind::KeyTooLarge
         | ErrorKind::EmptyKey
@@ -27,54 +27,55 @@ pub fn error_reply(error: &Error) -> Reply {
         | ErrorKind::Unsupported => "ERR",
         _ => "TRYAGAIN",
     };
-    Reply::Error(format!("{kind} {error}"))
+    RespReply::Error(format!("{kind} {error}"))
 }
 
 /// The error of an increment that the stored value does not permit.
 #[must_use]
-pub fn rejected(reason: Rejection) -> Reply {
+pub fn rejected(reason: Rejection) -> RespReply {
     match reason {
-        Rejection::Overflow => Reply::error("ERR increment or decrement would overflow"),
+        Rejection::Overflow => RespReply::error("ERR increment or decrement would overflow"),
         Rejection::NotANumber | Rejection::ChangesForgotten => not_an_integer(),
     }
 }
 
 #[must_use]
-pub fn commit_failed(error: &CommitError) -> Reply {
+pub fn commit_failed(error: &CommitError) -> RespReply {
     match error {
         CommitError::Failed(error)
             if error.kind() == ErrorKind::ValueTooLarge
                 && error.is_surely_not_done()
                 && let Some(bytes_max) = error.size_limit() =>
         {
-            Reply::Error(format!(
+            RespReply::Error(format!(
                 "ERR the transaction was not applied: it exceeds the limit of \
                  {TRANSACTION_KEYS_MAX} keys, or of {bytes_max} bytes for its keys and new values \
                  together"
             ))
         }
         CommitError::Failed(error) => error_reply(error),
-        CommitError::Apart { .. } => Reply::Error(format!(
+        CommitError::Apart { .. } => RespReply::Error(format!(
             "CROSSSLOT Keys in request don't hash to the same slot: {error}. Use the same \
              {{tag}} in all keys (requires hash_tags = true), or start the sidecar with \
              --resp-split to run MULTI without atomicity"
         )),
-        _ => Reply::Error(format!("ERR {error}")),
+        _ => RespReply::Error(format!("ERR {error}")),
     }
 }
 
 #[must_use]
-pub fn contended() -> Reply {
-    Reply::error("TRYAGAIN not applied: timed out while other clients were changing these keys")
+pub fn contended() -> RespReply {
+    RespReply::error("TRYAGAIN not applied: timed out while other clients were changing these keys")
 }
 
 /// Whether an error of the cluster is a timeout or an unknown outcome.
 #[must_use]
-pub fn is_unavailable(error: &Reply) -> bool {
-    matches!(error, Reply::Error(it) if it.starts_with("TRYAGAIN") || it.starts_with("UNCERTAIN"))
+pub fn is_unavailable(error: &RespReply) -> bool {
+    matches!(error, RespReply::Error(it)
+        if it.starts_with("TRYAGAIN") || it.starts_with("UNCERTAIN"))
 }
 
 #[must_use]
-pub fn not_an_integer() -> Reply {
-    Reply::error("ERR value is not an integer or out of range")
+pub fn not_an_integer() -> RespReply {
+    RespReply::error("ERR value is not an integer or out of range")
 }

@@ -14,7 +14,7 @@ use tandem_protocol::types::Written;
 
 use super::errors::error_reply;
 use super::reply_format::ReplyFormat;
-use crate::resp::reply::Reply;
+use crate::resp::reply::RespReply;
 
 /// An operation on one key.
 #[derive(Clone, Debug, PartialEq)]
@@ -89,7 +89,7 @@ impl KeyOp {
     }
 
     /// Decodes the server's response to this operation.
-    pub fn outcome(&self, answer: Result<ServerReply, Error>) -> Result<KeyOutcome, Reply> {
+    pub fn outcome(&self, answer: Result<ServerReply, Error>) -> Result<KeyOutcome, RespReply> {
         let answer = answer.map_err(|error| error_reply(&error))?;
         let outcome = match self {
             KeyOp::Get => match answer {
@@ -117,7 +117,8 @@ impl KeyOp {
                 UpdateAnswer::Unmet { .. } => KeyOutcome::Unmet,
             }),
         };
-        outcome.ok_or_else(|| Reply::error("ERR the server's response does not match the request"))
+        outcome
+            .ok_or_else(|| RespReply::error("ERR the server's response does not match the request"))
     }
 
     #[must_use]

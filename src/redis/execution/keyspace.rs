@@ -8,12 +8,12 @@ use tandem_client::{Error, Operation, ScanOptions, Session};
 use tandem_protocol::message::{Command, Reply as ServerReply};
 use tandem_protocol::types::{Key, KeySet};
 
-use super::cursors::{Cursors, ScanPosition};
+use super::cursors::{ScanCursorTable, ScanPosition};
 use super::errors::error_reply;
 use super::multi_key::combine;
 use crate::commands::parsed::KeyspaceCommand;
 use crate::glob;
-use crate::resp::reply::Reply;
+use crate::resp::reply::RespReply;
 
 /// The maximum number of keys in a reply to `KEYS`, and the cap on the `COUNT` of `SCAN`.
 const KEYS_MAX: usize = 1 << 20;
@@ -25,9 +25,9 @@ const CONCURRENT_SETS: usize = 32;
 /// The cluster did not serve a read or a delete.
 pub async fn run(
     session: &Session,
-    cursors: &RefCell<Cursors>,
+    cursors: &RefCell<ScanCursorTable>,
     keys: &KeyspaceCommand,
-) -> Result<Reply, Reply> {
+) -> Result<RespReply, RespReply> {
     let result = match keys {
         KeyspaceCommand::Matching(pattern) => matching(session, pattern).await,
         KeyspaceCommand::Scan { cursor, pattern, count, is_other_type } => {
@@ -36,9 +36,12 @@ pub async fn run(
             page(session, &glob::prefix(pattern).into(), start, *count).await.map(
                 |(found, next)| {
                     let is_in = |it: &Key| !is_other_type && glob::matches(pattern, it);
-                    let found = found.into_iter().filter(is_in).map(Reply::Bulk).collect();
+                    let found = found.into_iter().filter(is_in).map(RespReply::Bulk).collect();
                     let next = next.map_or(0, |position| cursors.borrow_mut().issue(position));
-                    Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(found)])
+                    RespReply::Array(vec![
+                        RespReply::bulk(next.to_string()),
+                        RespReply::Array(found),
+                    ])
                 },
             )
         }
@@ -49,31 +52,31 @@ pub async fn run(
     result.map_err(|error| error_reply(&error))
 }
 
-async fn matching(session: &Session, pattern: &Bytes) -> Result<Reply, Error> {
+async fn matching(session: &Session, pattern: &Bytes) -> Result<RespReply, Error> {
     let mut scan = session.scan_keys(glob::prefix(pattern), large_pages());
     let mut found = Vec::new();
     while let Some(record) = scan.next().await? {
         if glob::matches(pattern, &record.key) {
-            found.push(Reply::Bulk(record.key));
+            found.push(RespReply::Bulk(record.key));
         }
         if found.len() > KEYS_MAX {
-            return Ok(Reply::Error(format!("ERR more than {KEYS_MAX} keys match; use SCAN")));
+            return Ok(RespReply::Error(format!("ERR more than {KEYS_MAX} keys match; use SCAN")));
         }
     }
-    Ok(Reply::Array(found))
+    Ok(RespReply::Array(found))
 }
 
 fn large_pages() -> ScanOptions {
     ScanOptions { page_items_max: 1_024, ..ScanOptions::default() }
 }
 
-async fn count(session: &Session) -> Result<Reply, Error> {
+async fn count(session: &Session) -> Result<RespReply, Error> {
     let mut scan = session.scan_keys(Bytes::new(), large_pages());
     let mut count = 0;
     while scan.next().await?.is_some() {
         count += 1;
     }
-    Ok(Reply::Integer(count))
+    Ok(RespReply::Integer(count))
 }
 
 /// A page of keys with a prefix, and where the next page starts; none at the end.
@@ -112,17 +115,17 @@ async fn page(
 }
 
 /// One of the first keys of a random key set.
-async fn random(session: &Session) -> Result<Reply, Error> {
+async fn random(session: &Session) -> Result<RespReply, Error> {
     let sets = usize::from(session.key_sets().await?).max(1);
     let draw = random_number() as usize;
     for begin in [draw % sets, 0] {
         let (found, ..) =
             page(session, &Key::new(), ScanPosition { set: begin, after: None }, 100).await?;
         if !found.is_empty() {
-            return Ok(Reply::Bulk(found[draw / sets % found.len()].clone()));
+            return Ok(RespReply::Bulk(found[draw / sets % found.len()].clone()));
         }
     }
-    Ok(Reply::Null)
+    Ok(RespReply::Null)
 }
 
 #[must_use]
@@ -130,7 +133,7 @@ pub fn random_number() -> u64 {
     RandomState::new().hash_one(0)
 }
 
-async fn delete_all(session: &Session) -> Result<Reply, Reply> {
+async fn delete_all(session: &Session) -> Result<RespReply, RespReply> {
     let mut scan = session.scan_keys(Bytes::new(), large_pages());
     let (mut deletes, mut deleted) = (Vec::new(), 0);
     loop {
@@ -147,7 +150,7 @@ async fn delete_all(session: &Session) -> Result<Reply, Reply> {
             }
         }
         if is_end {
-            return Ok(Reply::OK);
+            return Ok(RespReply::OK);
         }
     }
 }

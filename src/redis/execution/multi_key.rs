@@ -18,8 +18,8 @@ use tandem_protocol::types::{Position, Revision};
 
 use super::errors::{commit_failed, contended, error_reply};
 use super::key_command::{KeyCommand, KeyOp, KeyOutcome};
-use crate::commands::parsed::Aggregate;
-use crate::resp::reply::{Reply, value_bytes};
+use crate::commands::parsed::ReplyAggregation;
+use crate::resp::reply::{RespReply, value_bytes};
 use crate::server::RespServer;
 
 /// The maximum number of keys in concurrent groups. A session allows twice as many operations.
@@ -37,15 +37,15 @@ pub async fn run(
     server: &RespServer,
     session: &Session,
     key_commands: Vec<KeyCommand>,
-    aggregate: Aggregate,
-) -> Result<Reply, Reply> {
+    aggregate: ReplyAggregation,
+) -> Result<RespReply, RespReply> {
     let deadline = clock::now() + Span::from(server.options.timeout);
     // If a key is repeated, its last value wins.
     let distinct: HashMap<&Bytes, &KeyCommand> =
         key_commands.iter().map(|it| (&it.key, it)).collect();
     let partitioner = server.spread().await?;
     let groups = group(distinct.values().copied(), partitioner, server.options.value_bytes_max);
-    let mut replies: HashMap<&Bytes, Reply> = HashMap::with_capacity(distinct.len());
+    let mut replies: HashMap<&Bytes, RespReply> = HashMap::with_capacity(distinct.len());
     let (mut rest, mut reply_bytes) = (&groups[..], 0);
     while !rest.is_empty() {
         let mut keys = 0;
@@ -71,7 +71,7 @@ pub async fn run(
         }
         if !errors.is_empty() {
             let is_change =
-                |it: &&Reply| key_commands[0].op.is_write() && **it != Reply::Integer(0);
+                |it: &&RespReply| key_commands[0].op.is_write() && **it != RespReply::Integer(0);
             return Err(combine(errors, replies.values().filter(is_change).count()));
         }
         server.check_reply_size(reply_bytes)?;
@@ -85,10 +85,11 @@ pub async fn run(
 
 /// The error of a command that has changed `changed` keys although some groups failed.
 #[must_use]
-pub fn combine(mut errors: Vec<Reply>, changed: usize) -> Reply {
-    let is_unknown = |it: &Reply| matches!(it, Reply::Error(it) if it.starts_with("UNCERTAIN"));
+pub fn combine(mut errors: Vec<RespReply>, changed: usize) -> RespReply {
+    let is_unknown =
+        |it: &RespReply| matches!(it, RespReply::Error(it) if it.starts_with("UNCERTAIN"));
     match errors.swap_remove(errors.iter().position(is_unknown).unwrap_or(0)) {
-        Reply::Error(cause) if changed > 0 => Reply::Error(format!(
+        RespReply::Error(cause) if changed > 0 => RespReply::Error(format!(
             "UNCERTAIN the command was partly applied: at least {changed} keys changed; error \
              for the remaining keys: {cause}"
         )),
@@ -130,7 +131,7 @@ async fn run_group(
     session: &Session,
     key_commands: &[&KeyCommand],
     deadline: Time,
-) -> Result<Vec<KeyOutcome>, Reply> {
+) -> Result<Vec<KeyOutcome>, RespReply> {
     loop {
         let outcomes = match key_commands[0].op {
             _ if key_commands.len() == 1 => {
@@ -152,7 +153,7 @@ async fn run_group(
 }
 
 /// Whether the updates were applied; false after a conflict.
-async fn commit(session: &Session, updates: Vec<KeyUpdate>) -> Result<bool, Reply> {
+async fn commit(session: &Session, updates: Vec<KeyUpdate>) -> Result<bool, RespReply> {
     let commit = session.commit_updates(updates).await.map_err(|error| commit_failed(&error))?;
     Ok(commit != Commit::Conflict)
 }
@@ -160,7 +161,7 @@ async fn commit(session: &Session, updates: Vec<KeyUpdate>) -> Result<bool, Repl
 async fn put(
     session: &Session,
     key_commands: &[&KeyCommand],
-) -> Result<Option<Vec<KeyOutcome>>, Reply> {
+) -> Result<Option<Vec<KeyOutcome>>, RespReply> {
     let update = Update { only: Only::Always, action: Action::Put(Lifetime::Endless) };
     let updates = key_commands.iter().filter_map(|KeyCommand { key, op, .. }| {
         let KeyOp::Put(value, _) = op else { return None };
@@ -175,12 +176,12 @@ async fn put(
 async fn delete(
     session: &Session,
     key_commands: &[&KeyCommand],
-) -> Result<Option<Vec<KeyOutcome>>, Reply> {
+) -> Result<Option<Vec<KeyOutcome>>, RespReply> {
     let answers = submit_all(session, key_commands.iter().map(|it| (&it.key, &KeyOp::Stat))).await;
     let (mut updates, mut outcomes) = (Vec::new(), Vec::new());
     for (key_command, answer) in key_commands.iter().zip(&answers) {
         let mut update = KeyUpdate::check(key_command.key.clone(), Only::Absent);
-        let exists = Observation::of(answer)?.revision.is_some();
+        let exists = ObservedRevision::of(answer)?.revision.is_some();
         if exists {
             update.update = Update { only: Only::Present, action: Action::Delete };
         }
@@ -195,9 +196,10 @@ async fn delete(
 async fn read(
     session: &Session,
     key_commands: &[&KeyCommand],
-) -> Result<Option<Vec<KeyOutcome>>, Reply> {
+) -> Result<Option<Vec<KeyOutcome>>, RespReply> {
     let answers = submit_all(session, key_commands.iter().map(|it| (&it.key, &it.op))).await;
-    let seen: Vec<Observation> = answers.iter().map(Observation::of).collect::<Result<_, _>>()?;
+    let seen: Vec<ObservedRevision> =
+        answers.iter().map(ObservedRevision::of).collect::<Result<_, _>>()?;
     if !is_snapshot(&seen) {
         let needs_values = key_commands[0].op == KeyOp::Get;
         let keys = key_commands.iter().map(|it| &it.key);
@@ -209,7 +211,7 @@ async fn read(
                 key_commands.iter().map(|it| KeyOutcome::Value(values.remove(&it.key))).collect(),
             ));
         }
-        let check = |(key_command, seen): (&&KeyCommand, &Observation)| {
+        let check = |(key_command, seen): (&&KeyCommand, &ObservedRevision)| {
             let only = match seen.revision {
                 Some(revision) if needs_values => Only::Revision(revision),
                 Some(_) => Only::Present,
@@ -245,29 +247,33 @@ pub async fn submit_all<'a>(
 
 /// The revision of a key, and the log position at which the key was read.
 #[derive(Clone, Copy, Debug)]
-pub struct Observation {
+pub struct ObservedRevision {
     pub position: Position,
     /// None if the key was absent.
     pub revision: Option<Revision>,
 }
 
-impl Observation {
+impl ObservedRevision {
     /// # Errors
     /// The read failed.
-    pub fn of(answer: &Result<ServerReply, Error>) -> Result<Observation, Reply> {
+    pub fn of(answer: &Result<ServerReply, Error>) -> Result<ObservedRevision, RespReply> {
         let (position, revision) = match answer.as_ref().map_err(error_reply)? {
             ServerReply::Found { position, revision, .. } => (position, Some(*revision)),
             ServerReply::Stat { position, revision, .. } => (position, Some(*revision)),
             ServerReply::Absent { position } => (position, None),
-            _ => return Err(Reply::error("ERR the server's response does not match the request")),
+            _ => {
+                return Err(RespReply::error(
+                    "ERR the server's response does not match the request",
+                ));
+            }
         };
-        Ok(Observation { position: *position, revision })
+        Ok(ObservedRevision { position: *position, revision })
     }
 }
 
 /// Whether all reads were true at the earliest of their positions. A value is known to be current
 /// from its revision through the position of its read, and an absence only at that position.
-fn is_snapshot(reads: &[Observation]) -> bool {
+fn is_snapshot(reads: &[ObservedRevision]) -> bool {
     let valid_from = reads.iter().map(|it| it.revision.unwrap_or(it.position.revision())).max();
     valid_from <= reads.iter().map(|it| it.position.revision()).min()
 }
@@ -282,9 +288,12 @@ mod tests {
 
     use super::*;
 
-    fn read(revision: Option<u64>, at: u64) -> Observation {
+    fn read(revision: Option<u64>, at: u64) -> ObservedRevision {
         let position = |op| Position { op: Op(op), ..Position::default() };
-        Observation { position: position(at), revision: revision.map(|it| position(it).revision()) }
+        ObservedRevision {
+            position: position(at),
+            revision: revision.map(|it| position(it).revision()),
+        }
     }
 
     #[test]
@@ -296,9 +305,11 @@ mod tests {
 
     #[test]
     fn a_partial_write_is_uncertain() {
-        let (timeout, unknown) = (Reply::error("TRYAGAIN a"), Reply::error("UNCERTAIN b"));
+        let (timeout, unknown) = (RespReply::error("TRYAGAIN a"), RespReply::error("UNCERTAIN b"));
         assert_eq!(combine(vec![timeout.clone()], 0), timeout);
         assert_eq!(combine(vec![timeout.clone(), unknown.clone()], 0), unknown);
-        assert!(matches!(combine(vec![timeout], 1), Reply::Error(it) if it.starts_with("UNCERT")));
+        assert!(
+            matches!(combine(vec![timeout], 1), RespReply::Error(it) if it.starts_with("UNCERT"))
+        );
     }
 }

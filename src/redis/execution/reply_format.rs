@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::key_command::KeyOutcome;
-use crate::resp::reply::Reply;
+use crate::resp::reply::RespReply;
 
 /// How a `KeyOutcome` is converted to a reply.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -51,69 +51,73 @@ pub struct BitRange {
 impl ReplyFormat {
     /// Converts an outcome to a reply.
     #[must_use]
-    pub fn reply(self, outcome: KeyOutcome) -> Reply {
+    pub fn reply(self, outcome: KeyOutcome) -> RespReply {
         match (self, outcome) {
-            (ReplyFormat::Value, KeyOutcome::Value(value)) => Reply::value(value),
-            (ReplyFormat::Substring(first, last), _) if is_reversed(first, last) => Reply::bulk(""),
+            (ReplyFormat::Value, KeyOutcome::Value(value)) => RespReply::value(value),
+            (ReplyFormat::Substring(first, last), _) if is_reversed(first, last) => {
+                RespReply::bulk("")
+            }
             (ReplyFormat::BitCount(Some(it)), _) if is_reversed(it.first, it.last) => {
-                Reply::Integer(0)
+                RespReply::Integer(0)
             }
             (ReplyFormat::Substring(first, last), KeyOutcome::Value(value)) => {
                 let value = value.unwrap_or_default();
                 // A slice would keep the whole value in memory.
-                Reply::Bulk(Bytes::copy_from_slice(&value[byte_range(first, last, value.len())]))
+                RespReply::Bulk(Bytes::copy_from_slice(
+                    &value[byte_range(first, last, value.len())],
+                ))
             }
             (ReplyFormat::Bit(offset), KeyOutcome::Value(value)) => {
-                Reply::Integer(i64::from(bit_at(&value.unwrap_or_default(), offset)))
+                RespReply::Integer(i64::from(bit_at(&value.unwrap_or_default(), offset)))
             }
             (ReplyFormat::BitCount(range), KeyOutcome::Value(value)) => {
-                Reply::Integer(count_bits(&value.unwrap_or_default(), range))
+                RespReply::Integer(count_bits(&value.unwrap_or_default(), range))
             }
             (ReplyFormat::BitPos(on, range), KeyOutcome::Value(value)) => {
-                Reply::Integer(first_bit(value.as_deref(), on, range))
+                RespReply::Integer(first_bit(value.as_deref(), on, range))
             }
             (ReplyFormat::Encoding, KeyOutcome::Value(Some(value))) => {
-                Reply::bulk(encoding(&value))
+                RespReply::bulk(encoding(&value))
             }
             (
                 ReplyFormat::Encoding | ReplyFormat::Idle,
                 KeyOutcome::Value(None) | KeyOutcome::Stat(None, _),
-            ) => Reply::Null,
+            ) => RespReply::Null,
             (ReplyFormat::Length, KeyOutcome::Stat(length, _)) => {
-                Reply::Integer(length.unwrap_or(0) as i64)
+                RespReply::Integer(length.unwrap_or(0) as i64)
             }
             (ReplyFormat::Exists, KeyOutcome::Stat(length, _)) => {
-                Reply::Integer(i64::from(length.is_some()))
+                RespReply::Integer(i64::from(length.is_some()))
             }
-            (ReplyFormat::Idle, KeyOutcome::Stat(Some(_), _)) => Reply::Integer(0),
-            (ReplyFormat::Type, KeyOutcome::Stat(Some(_), _)) => Reply::Simple("string"),
-            (ReplyFormat::Type, KeyOutcome::Stat(None, _)) => Reply::Simple("none"),
+            (ReplyFormat::Idle, KeyOutcome::Stat(Some(_), _)) => RespReply::Integer(0),
+            (ReplyFormat::Type, KeyOutcome::Stat(Some(_), _)) => RespReply::Simple("string"),
+            (ReplyFormat::Type, KeyOutcome::Stat(None, _)) => RespReply::Simple("none"),
             (
                 ReplyFormat::Ttl { .. } | ReplyFormat::ExpireTime { .. },
                 KeyOutcome::Stat(None, _),
-            ) => Reply::Integer(-2),
+            ) => RespReply::Integer(-2),
             (
                 ReplyFormat::Ttl { .. } | ReplyFormat::ExpireTime { .. },
                 KeyOutcome::Stat(Some(_), None),
-            ) => Reply::Integer(-1),
+            ) => RespReply::Integer(-1),
             (ReplyFormat::Ttl { seconds }, KeyOutcome::Stat(Some(_), Some(ttl))) => {
                 time(ttl.as_millis() as u64, seconds)
             }
             (ReplyFormat::ExpireTime { seconds, now }, KeyOutcome::Stat(Some(_), Some(ttl))) => {
                 time(now + ttl.as_millis() as u64, seconds)
             }
-            (ReplyFormat::Ok, KeyOutcome::Done(_)) => Reply::OK,
-            (ReplyFormat::Ok, KeyOutcome::Unmet) => Reply::Null,
-            (ReplyFormat::Done, KeyOutcome::Done(_)) => Reply::Integer(1),
-            (ReplyFormat::Done | ReplyFormat::Number, KeyOutcome::Unmet) => Reply::Integer(0),
-            (ReplyFormat::Number, KeyOutcome::Done(number)) => Reply::Integer(number),
-            (_, _) => Reply::error("ERR internal error: unexpected result for this command"),
+            (ReplyFormat::Ok, KeyOutcome::Done(_)) => RespReply::OK,
+            (ReplyFormat::Ok, KeyOutcome::Unmet) => RespReply::Null,
+            (ReplyFormat::Done, KeyOutcome::Done(_)) => RespReply::Integer(1),
+            (ReplyFormat::Done | ReplyFormat::Number, KeyOutcome::Unmet) => RespReply::Integer(0),
+            (ReplyFormat::Number, KeyOutcome::Done(number)) => RespReply::Integer(number),
+            (_, _) => RespReply::error("ERR internal error: unexpected result for this command"),
         }
     }
 }
 
-fn time(milliseconds: u64, seconds: bool) -> Reply {
-    Reply::Integer(if seconds { (milliseconds + 500) / 1_000 } else { milliseconds } as i64)
+fn time(milliseconds: u64, seconds: bool) -> RespReply {
+    RespReply::Integer(if seconds { (milliseconds + 500) / 1_000 } else { milliseconds } as i64)
 }
 
 /// `GETRANGE` and `BITCOUNT` take such a range as empty, even if both ends are before the start.
@@ -200,13 +204,16 @@ mod tests {
     fn negative_offsets_count_from_the_end() {
         let reply =
             |first, last| ReplyFormat::Substring(first, last).reply(value("This is a string"));
-        assert_eq!(reply(0, 3), Reply::bulk("This"));
-        assert_eq!(reply(-3, -1), Reply::bulk("ing"));
-        assert_eq!(reply(0, -1), Reply::bulk("This is a string"));
-        assert_eq!(reply(10, 100), Reply::bulk("string"));
-        assert_eq!(reply(5, 3), Reply::bulk(""));
-        assert_eq!(reply(-100, i64::MIN), Reply::bulk(""));
-        assert_eq!(ReplyFormat::Substring(0, -1).reply(KeyOutcome::Value(None)), Reply::bulk(""));
+        assert_eq!(reply(0, 3), RespReply::bulk("This"));
+        assert_eq!(reply(-3, -1), RespReply::bulk("ing"));
+        assert_eq!(reply(0, -1), RespReply::bulk("This is a string"));
+        assert_eq!(reply(10, 100), RespReply::bulk("string"));
+        assert_eq!(reply(5, 3), RespReply::bulk(""));
+        assert_eq!(reply(-100, i64::MIN), RespReply::bulk(""));
+        assert_eq!(
+            ReplyFormat::Substring(0, -1).reply(KeyOutcome::Value(None)),
+            RespReply::bulk("")
+        );
     }
 
     #[test]
@@ -228,8 +235,8 @@ mod tests {
         let bytes = BitRange { first: 1, last: 1, in_bits: false, has_end: true };
         assert_eq!(count_bits(b"foobar", Some(bytes)), 6);
         let reversed = Some(BitRange { first: -2, last: -5, ..bytes });
-        assert_eq!(ReplyFormat::BitCount(reversed).reply(value("7")), Reply::Integer(0));
-        assert_eq!(ReplyFormat::BitPos(true, reversed).reply(value("7")), Reply::Integer(2));
+        assert_eq!(ReplyFormat::BitCount(reversed).reply(value("7")), RespReply::Integer(0));
+        assert_eq!(ReplyFormat::BitPos(true, reversed).reply(value("7")), RespReply::Integer(2));
         assert_eq!(
             (count_bits(b"foobar", None), first_bit(Some(b"\xff\xff"), false, None)),
             (26, 16)

@@ -10,7 +10,7 @@ use super::errors::rejected;
 use super::key_command::{KeyCommand, KeyOp, KeyOutcome};
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
 use crate::resp::number::{float, sum};
-use crate::resp::reply::Reply;
+use crate::resp::reply::RespReply;
 
 /// Applies a command to an uncommitted transaction.
 ///
@@ -19,7 +19,7 @@ use crate::resp::reply::Reply;
 pub async fn apply_to_transaction(
     parsed: &ParsedCommand,
     transaction: &mut Transaction,
-) -> Result<Reply, Error> {
+) -> Result<RespReply, Error> {
     Ok(match parsed {
         ParsedCommand::Reply(reply) => reply.clone(),
         ParsedCommand::SingleKey(it) => apply_key_command(it, transaction).await?,
@@ -33,7 +33,7 @@ pub async fn apply_to_transaction(
         ParsedCommand::Atomic(it) => it.apply(transaction).await?,
         ParsedCommand::Eval(script) => script.run(transaction).await?,
         ParsedCommand::Keyspace(_) | ParsedCommand::Local(..) => {
-            Reply::error("ERR this command is not allowed in a transaction")
+            RespReply::error("ERR this command is not allowed in a transaction")
         }
     })
 }
@@ -41,7 +41,7 @@ pub async fn apply_to_transaction(
 async fn apply_key_command(
     key_command: &KeyCommand,
     transaction: &mut Transaction,
-) -> Result<Reply, Error> {
+) -> Result<RespReply, Error> {
     let key = &key_command.key;
     let outcome = match &key_command.op {
         KeyOp::Get => KeyOutcome::Value(transaction.get(key.clone()).await?),
@@ -72,7 +72,7 @@ async fn apply_key_command(
     Ok(key_command.format.reply(outcome))
 }
 
-fn update_reply(key_command: &KeyCommand, updated: UpdateOutcome) -> Reply {
+fn update_reply(key_command: &KeyCommand, updated: UpdateOutcome) -> RespReply {
     key_command.format.reply(match updated {
         UpdateOutcome::Changed(_, Written::Counter(number)) => KeyOutcome::Done(number),
         UpdateOutcome::Changed(..) | UpdateOutcome::Unchanged => KeyOutcome::Done(1),
@@ -82,49 +82,49 @@ fn update_reply(key_command: &KeyCommand, updated: UpdateOutcome) -> Reply {
     })
 }
 
-fn too_long() -> Reply {
-    Reply::error("ERR string exceeds maximum allowed size")
+fn too_long() -> RespReply {
+    RespReply::error("ERR string exceeds maximum allowed size")
 }
 
 impl AtomicCommand {
-    async fn apply(&self, transaction: &mut Transaction) -> Result<Reply, Error> {
+    async fn apply(&self, transaction: &mut Transaction) -> Result<RespReply, Error> {
         Ok(match self {
             AtomicCommand::GetAndUpdate { key, update, operand } => {
                 let value = transaction.get(key.clone()).await?;
                 match transaction.update(key, update, operand).await? {
                     UpdateOutcome::TooLong => too_long(),
-                    _ => Reply::value(value),
+                    _ => RespReply::value(value),
                 }
             }
             AtomicCommand::AddFloat { key, by } => {
                 let value = transaction.get(key.clone()).await?.unwrap_or(Bytes::from_static(b"0"));
                 if float(&value).and(float(by)).is_none() {
-                    return Ok(Reply::error("ERR value is not a valid float"));
+                    return Ok(RespReply::error("ERR value is not a valid float"));
                 }
                 let Some(sum) = sum(&value, by) else {
-                    return Ok(Reply::error("ERR increment would produce NaN or Infinity"));
+                    return Ok(RespReply::error("ERR increment would produce NaN or Infinity"));
                 };
                 transaction.put(key.clone(), sum.clone(), Lifetime::Unchanged).await?;
-                Reply::bulk(sum)
+                RespReply::bulk(sum)
             }
             AtomicCommand::PutNew(pairs) => {
                 for (key, _) in pairs {
                     if transaction.get(key.clone()).await?.is_some() {
-                        return Ok(Reply::Integer(0));
+                        return Ok(RespReply::Integer(0));
                     }
                 }
                 for (key, value) in pairs {
                     transaction.put(key.clone(), value.clone(), Lifetime::Endless).await?;
                 }
-                Reply::Integer(1)
+                RespReply::Integer(1)
             }
             AtomicCommand::Rename { from, to, only_new } => {
                 let Some((value, ttl_ms)) = transaction.get_with_ttl(from).await? else {
-                    return Ok(Reply::error("ERR no such key"));
+                    return Ok(RespReply::error("ERR no such key"));
                 };
-                let reply = if *only_new { Reply::Integer(1) } else { Reply::OK };
+                let reply = if *only_new { RespReply::Integer(1) } else { RespReply::OK };
                 if *only_new && transaction.get(to.clone()).await?.is_some() {
-                    return Ok(Reply::Integer(0));
+                    return Ok(RespReply::Integer(0));
                 }
                 if from != to {
                     put_with_ttl(transaction, to, value, ttl_ms).await?;
@@ -134,13 +134,13 @@ impl AtomicCommand {
             }
             AtomicCommand::Copy { from, to, replace } => {
                 let Some((value, ttl_ms)) = transaction.get_with_ttl(from).await? else {
-                    return Ok(Reply::Integer(0));
+                    return Ok(RespReply::Integer(0));
                 };
                 if !replace && transaction.get(to.clone()).await?.is_some() {
-                    return Ok(Reply::Integer(0));
+                    return Ok(RespReply::Integer(0));
                 }
                 put_with_ttl(transaction, to, value, ttl_ms).await?;
-                Reply::Integer(1)
+                RespReply::Integer(1)
             }
         })
     }

@@ -12,7 +12,7 @@ pub enum RespVersion {
 
 /// A reply to a Redis client.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Reply {
+pub enum RespReply {
     /// A simple string, such as `OK` or `PONG`.
     Simple(&'static str),
     /// Starts with an error code, as in `ERR syntax error`.
@@ -23,10 +23,10 @@ pub enum Reply {
     Null,
     /// The reply to an aborted transaction.
     NullArray,
-    Array(Vec<Reply>),
-    Map(Vec<(Reply, Reply)>),
+    Array(Vec<RespReply>),
+    Map(Vec<(RespReply, RespReply)>),
     /// A Pub/Sub message or confirmation.
-    Push(Vec<Reply>),
+    Push(Vec<RespReply>),
     /// A status reply with a script's own text.
     Status(Bytes),
     /// This and the following types exist in RESP3 only, and fall back to those of RESP2.
@@ -37,69 +37,73 @@ pub enum Reply {
         format: [u8; 3],
         text: Bytes,
     },
-    Set(Vec<Reply>),
+    Set(Vec<RespReply>),
 }
 
-impl Reply {
-    pub const OK: Reply = Reply::Simple("OK");
+impl RespReply {
+    pub const OK: RespReply = RespReply::Simple("OK");
 
     #[must_use]
-    pub fn error(message: impl Into<String>) -> Reply {
-        Reply::Error(message.into())
+    pub fn error(message: impl Into<String>) -> RespReply {
+        RespReply::Error(message.into())
     }
 
     #[must_use]
-    pub fn bulk(text: impl Into<String>) -> Reply {
-        Reply::Bulk(text.into().into())
+    pub fn bulk(text: impl Into<String>) -> RespReply {
+        RespReply::Bulk(text.into().into())
     }
 
     /// A bulk string, or null.
     #[must_use]
-    pub fn value(value: Option<Bytes>) -> Reply {
-        value.map_or(Reply::Null, Reply::Bulk)
+    pub fn value(value: Option<Bytes>) -> RespReply {
+        value.map_or(RespReply::Null, RespReply::Bulk)
     }
 
     /// Appends the encoded reply to `out`.
     pub fn write(&self, version: RespVersion, out: &mut BytesMut) {
         match (self, version) {
-            (Reply::Simple(text), _) => line(out, b'+', text.as_bytes()),
-            (Reply::Status(text), _) => line(out, b'+', &one_line(text)),
-            (Reply::Error(message), _) => line(out, b'-', &one_line(message.as_bytes())),
-            (Reply::Integer(number), _) => header(out, b':', *number),
-            (Reply::Boolean(flag), RespVersion::Resp2) => header(out, b':', i64::from(*flag)),
-            (Reply::Boolean(flag), RespVersion::Resp3) => {
+            (RespReply::Simple(text), _) => line(out, b'+', text.as_bytes()),
+            (RespReply::Status(text), _) => line(out, b'+', &one_line(text)),
+            (RespReply::Error(message), _) => line(out, b'-', &one_line(message.as_bytes())),
+            (RespReply::Integer(number), _) => header(out, b':', *number),
+            (RespReply::Boolean(flag), RespVersion::Resp2) => header(out, b':', i64::from(*flag)),
+            (RespReply::Boolean(flag), RespVersion::Resp3) => {
                 line(out, b'#', if *flag { b"t" } else { b"f" });
             }
-            (Reply::Double(number), RespVersion::Resp2) => {
+            (RespReply::Double(number), RespVersion::Resp2) => {
                 bulk(out, double_text(*number).as_bytes())
             }
-            (Reply::Double(number), RespVersion::Resp3) => {
+            (RespReply::Double(number), RespVersion::Resp3) => {
                 line(out, b',', double_text(*number).as_bytes());
             }
-            (Reply::BigNumber(digits), RespVersion::Resp2) => bulk(out, &one_line(digits)),
-            (Reply::BigNumber(digits), RespVersion::Resp3) => line(out, b'(', &one_line(digits)),
-            (Reply::Verbatim { format, text }, RespVersion::Resp3) => {
+            (RespReply::BigNumber(digits), RespVersion::Resp2) => bulk(out, &one_line(digits)),
+            (RespReply::BigNumber(digits), RespVersion::Resp3) => {
+                line(out, b'(', &one_line(digits))
+            }
+            (RespReply::Verbatim { format, text }, RespVersion::Resp3) => {
                 header(out, b'=', (format.len() + 1 + text.len()) as i64);
                 out.extend_from_slice(format);
                 line(out, b':', text);
             }
-            (Reply::Bulk(text) | Reply::Verbatim { text, .. }, _) => bulk(out, text),
-            (Reply::Null, RespVersion::Resp2) => out.extend_from_slice(b"$-1\r\n"),
-            (Reply::NullArray, RespVersion::Resp2) => out.extend_from_slice(b"*-1\r\n"),
-            (Reply::Null | Reply::NullArray, RespVersion::Resp3) => out.extend_from_slice(b"_\r\n"),
-            (Reply::Push(replies), RespVersion::Resp3) => {
+            (RespReply::Bulk(text) | RespReply::Verbatim { text, .. }, _) => bulk(out, text),
+            (RespReply::Null, RespVersion::Resp2) => out.extend_from_slice(b"$-1\r\n"),
+            (RespReply::NullArray, RespVersion::Resp2) => out.extend_from_slice(b"*-1\r\n"),
+            (RespReply::Null | RespReply::NullArray, RespVersion::Resp3) => {
+                out.extend_from_slice(b"_\r\n")
+            }
+            (RespReply::Push(replies), RespVersion::Resp3) => {
                 header(out, b'>', replies.len() as i64);
                 replies.iter().for_each(|it| it.write(version, out));
             }
-            (Reply::Set(replies), RespVersion::Resp3) => {
+            (RespReply::Set(replies), RespVersion::Resp3) => {
                 header(out, b'~', replies.len() as i64);
                 replies.iter().for_each(|it| it.write(version, out));
             }
-            (Reply::Array(replies) | Reply::Push(replies) | Reply::Set(replies), _) => {
+            (RespReply::Array(replies) | RespReply::Push(replies) | RespReply::Set(replies), _) => {
                 header(out, b'*', replies.len() as i64);
                 replies.iter().for_each(|it| it.write(version, out));
             }
-            (Reply::Map(pairs), _) => {
+            (RespReply::Map(pairs), _) => {
                 match version {
                     RespVersion::Resp2 => header(out, b'*', 2 * pairs.len() as i64),
                     RespVersion::Resp3 => header(out, b'%', pairs.len() as i64),
@@ -116,11 +120,13 @@ impl Reply {
 /// The bytes of the values in a reply. Values are shared until they are written, so a short command
 /// can have a reply that is larger than memory.
 #[must_use]
-pub fn value_bytes(reply: &Reply) -> usize {
+pub fn value_bytes(reply: &RespReply) -> usize {
     match reply {
-        Reply::Bulk(text) => text.len(),
-        Reply::Array(replies) => replies.iter().map(value_bytes).sum(),
-        Reply::Map(pairs) => pairs.iter().map(|it| value_bytes(&it.0) + value_bytes(&it.1)).sum(),
+        RespReply::Bulk(text) => text.len(),
+        RespReply::Array(replies) => replies.iter().map(value_bytes).sum(),
+        RespReply::Map(pairs) => {
+            pairs.iter().map(|it| value_bytes(&it.0) + value_bytes(&it.1)).sum()
+        }
         _ => 0,
     }
 }
@@ -195,7 +201,7 @@ mod tests {
 
     use super::*;
 
-    fn written(reply: &Reply, version: RespVersion) -> Vec<u8> {
+    fn written(reply: &RespReply, version: RespVersion) -> Vec<u8> {
         let mut out = BytesMut::new();
         reply.write(version, &mut out);
         out.to_vec()
@@ -204,18 +210,18 @@ mod tests {
     #[test]
     fn an_independent_decoder_accepts_the_replies() {
         let text = |it: &str| OwnedFrame::BulkString(it.into());
-        let map = Reply::Map(vec![(Reply::bulk("a"), Reply::Null)]);
+        let map = RespReply::Map(vec![(RespReply::bulk("a"), RespReply::Null)]);
         for (reply, two) in [
-            (Reply::OK, OwnedFrame::SimpleString("OK".into())),
-            (Reply::error("ERR a\r\nb"), OwnedFrame::Error("ERR a  b".into())),
-            (Reply::Integer(i64::MIN), OwnedFrame::Integer(i64::MIN)),
-            (Reply::Integer(0), OwnedFrame::Integer(0)),
-            (Reply::bulk("one\r\ntwo"), text("one\r\ntwo")),
-            (Reply::Null, OwnedFrame::Null),
-            (Reply::NullArray, OwnedFrame::Null),
+            (RespReply::OK, OwnedFrame::SimpleString("OK".into())),
+            (RespReply::error("ERR a\r\nb"), OwnedFrame::Error("ERR a  b".into())),
+            (RespReply::Integer(i64::MIN), OwnedFrame::Integer(i64::MIN)),
+            (RespReply::Integer(0), OwnedFrame::Integer(0)),
+            (RespReply::bulk("one\r\ntwo"), text("one\r\ntwo")),
+            (RespReply::Null, OwnedFrame::Null),
+            (RespReply::NullArray, OwnedFrame::Null),
             (map.clone(), OwnedFrame::Array(vec![text("a"), OwnedFrame::Null])),
             (
-                Reply::Array(vec![Reply::Integer(7)]),
+                RespReply::Array(vec![RespReply::Integer(7)]),
                 OwnedFrame::Array(vec![OwnedFrame::Integer(7)]),
             ),
         ] {
@@ -223,7 +229,7 @@ mod tests {
             let read = decode(&bytes).expect("it is well formed");
             assert_eq!(read, Some((two, bytes.len())), "{reply:?}");
         }
-        let bytes = written(&Reply::Array(vec![map, Reply::NullArray]), RespVersion::Resp3);
+        let bytes = written(&RespReply::Array(vec![map, RespReply::NullArray]), RespVersion::Resp3);
         let read = resp3::decode::complete::decode(&bytes).expect("it is well formed");
         let Some((resp3::types::OwnedFrame::Array { data, .. }, _)) = read else {
             panic!("{read:?}");

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use mlua::Value;
 use tandem_os::clock;
 
-use super::budget::Stop;
+use super::budget::ScriptStopReason;
 use super::convert::{self, error_table, tagged};
 use super::failure::raise;
-use super::native::{Call, Library, as_number, until_nul};
+use super::native::{LuaLibraryBuilder, NativeLuaCall, as_number, until_nul};
 use crate::commands::find;
-use crate::resp::reply::{Reply, RespVersion, double_text};
+use crate::resp::reply::{RespReply, RespVersion, double_text};
 
 const CONSTANTS: &[(&str, i64)] = &[
     ("LOG_DEBUG", 0),
@@ -29,9 +29,9 @@ const HASH_CHUNK_BYTES: usize = 64 << 10;
 
 const WRONG_ARGUMENTS: &[u8] = b"ERR wrong number or type of arguments";
 
-pub fn define(redis: &Library, private: &Library) -> mlua::Result<()> {
+pub fn define(redis: &LuaLibraryBuilder, private: &LuaLibraryBuilder) -> mlua::Result<()> {
     redis.define("call", |call| match command(call)? {
-        Reply::Error(text) => Err(raise(text)),
+        RespReply::Error(text) => Err(raise(text)),
         reply => result(call, &reply),
     })?;
     redis.define("pcall", |call| result(call, &command(call)?))?;
@@ -58,7 +58,7 @@ pub fn define(redis: &Library, private: &Library) -> mlua::Result<()> {
 }
 
 /// The arguments as the arguments of a command, or the error reply.
-fn args(call: &Call) -> mlua::Result<Result<Vec<Bytes>, &'static str>> {
+fn args(call: &NativeLuaCall) -> mlua::Result<Result<Vec<Bytes>, &'static str>> {
     if call.count() == 0 {
         return Ok(Err("ERR Please specify at least one argument for this call"));
     }
@@ -83,29 +83,29 @@ fn args(call: &Call) -> mlua::Result<Result<Vec<Bytes>, &'static str>> {
     Ok(Ok(args))
 }
 
-fn command(call: &Call) -> mlua::Result<Reply> {
+fn command(call: &NativeLuaCall) -> mlua::Result<RespReply> {
     match args(call)? {
         Ok(args) => call.host.execution().call(&args).map_err(|stop| call.host.budget.stop(stop)),
-        Err(text) => Ok(Reply::error(text)),
+        Err(text) => Ok(RespReply::error(text)),
     }
 }
 
-fn result(call: &Call, reply: &Reply) -> mlua::Result<Value> {
+fn result(call: &NativeLuaCall, reply: &RespReply) -> mlua::Result<Value> {
     let version = call.host.execution().version;
     convert::value(call, reply, version)
 }
 
 /// Whether a dry run has to be suspended before this command.
-fn must_wait(call: &Call) -> mlua::Result<bool> {
+fn must_wait(call: &NativeLuaCall) -> mlua::Result<bool> {
     // The last suspension failed, because a C function or a coroutine was in the way.
     if !call.host.execution().missing.is_empty() {
-        return Err(call.host.budget.stop(Stop::MissingKeys));
+        return Err(call.host.budget.stop(ScriptStopReason::MissingKeys));
     }
     Ok(args(call)?.is_ok_and(|args| call.host.execution().must_wait(&args)))
 }
 
 /// The first word of the text is the error code. A single word gets the code `ERR`.
-fn error_reply(call: &Call) -> mlua::Result<Value> {
+fn error_reply(call: &NativeLuaCall) -> mlua::Result<Value> {
     let (Value::String(text), 1) = (call.value(1), call.count()) else {
         return error_table(call.lua, WRONG_ARGUMENTS);
     };
@@ -121,7 +121,7 @@ fn error_reply(call: &Call) -> mlua::Result<Value> {
     error_table(call.lua, &[code, b" ", message].concat())
 }
 
-fn sha1hex(call: &Call) -> mlua::Result<String> {
+fn sha1hex(call: &NativeLuaCall) -> mlua::Result<String> {
     if call.count() != 1 {
         return Err(raise("ERR wrong number of arguments"));
     }
@@ -135,7 +135,7 @@ fn sha1hex(call: &Call) -> mlua::Result<String> {
     Ok(hash.digest().to_string())
 }
 
-fn setresp(call: &Call) -> mlua::Result<()> {
+fn setresp(call: &NativeLuaCall) -> mlua::Result<()> {
     if call.count() != 1 {
         return Err(raise("ERR server.setresp() requires one argument."));
     }
@@ -148,7 +148,7 @@ fn setresp(call: &Call) -> mlua::Result<()> {
 }
 
 /// Checks the arguments, but logs nothing: a restarted script would repeat its lines.
-fn log(call: &Call) -> mlua::Result<()> {
+fn log(call: &NativeLuaCall) -> mlua::Result<()> {
     if call.count() < 2 {
         return Err(raise("ERR server.log() requires two arguments or more."));
     }
@@ -160,7 +160,7 @@ fn log(call: &Call) -> mlua::Result<()> {
 }
 
 /// Checks the argument only: every write is replicated.
-fn set_repl(call: &Call) -> mlua::Result<()> {
+fn set_repl(call: &NativeLuaCall) -> mlua::Result<()> {
     if call.count() != 1 {
         return Err(raise("ERR server.set_repl() requires one argument."));
     }
@@ -173,7 +173,7 @@ fn set_repl(call: &Call) -> mlua::Result<()> {
 }
 
 /// True for every known command: the servers check access rights, not the sidecar.
-fn acl_check_cmd(call: &Call) -> mlua::Result<bool> {
+fn acl_check_cmd(call: &NativeLuaCall) -> mlua::Result<bool> {
     match find(&args(call)?.map_err(raise)?[0]) {
         Some(_) => Ok(true),
         None => Err(raise("ERR Invalid command passed to server.acl_check_cmd()")),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tandem_os::clock;
 use tandem_protocol::message::TRANSACTION_KEYS_MAX;
 
-use crate::resp::reply::Reply;
+use crate::resp::reply::RespReply;
 
 /// Processor time for all attempts of one script. The rest of a second is left for the
 /// instructions between two checks and for freeing the script's memory.
@@ -31,26 +31,28 @@ pub const UNDECLARED_KEYS_MAX: usize = TRANSACTION_KEYS_MAX;
 /// strings. The product of both fields therefore bounds the time between two checks. A script
 /// starts in the small tier, and restarts in the large tier if it needs more memory.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Tier {
+pub struct ScriptHeapTier {
     pub heap_bytes: usize,
     pub instructions_per_check: u32,
 }
 
-impl Tier {
-    pub const SMALL: Tier = Tier { heap_bytes: BYTES_MAX / 8, instructions_per_check: 8 };
-    pub const LARGE: Tier = Tier { heap_bytes: BYTES_MAX, instructions_per_check: 1 };
+impl ScriptHeapTier {
+    pub const SMALL: ScriptHeapTier =
+        ScriptHeapTier { heap_bytes: BYTES_MAX / 8, instructions_per_check: 8 };
+    pub const LARGE: ScriptHeapTier =
+        ScriptHeapTier { heap_bytes: BYTES_MAX, instructions_per_check: 1 };
 }
 
 /// Why an attempt was stopped.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Stop {
+pub enum ScriptStopReason {
     /// The script needs keys that the transaction has not read.
     MissingKeys,
-    Exceeded(Limit),
+    Exceeded(ScriptLimit),
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Limit {
+pub enum ScriptLimit {
     Time,
     Memory,
     ReplyBytes,
@@ -59,40 +61,40 @@ pub enum Limit {
     UndeclaredKeys,
 }
 
-impl Limit {
-    pub fn reply(self) -> Reply {
+impl ScriptLimit {
+    pub fn reply(self) -> RespReply {
         let (milliseconds, mebibytes) = (TIME_MAX.as_millis(), BYTES_MAX >> 20);
         let cause = match self {
-            Limit::Time => format!("ran for too long (over {milliseconds} ms of CPU time)"),
-            Limit::Memory => format!("needs over {mebibytes} MiB of memory"),
-            Limit::ReplyBytes => format!("returned a reply of over {mebibytes} MiB"),
-            Limit::ReplyDepth => {
+            ScriptLimit::Time => format!("ran for too long (over {milliseconds} ms of CPU time)"),
+            ScriptLimit::Memory => format!("needs over {mebibytes} MiB of memory"),
+            ScriptLimit::ReplyBytes => format!("returned a reply of over {mebibytes} MiB"),
+            ScriptLimit::ReplyDepth => {
                 format!("returned a reply nested over {REPLY_DEPTH_MAX} levels deep")
             }
-            Limit::WrittenBytes => format!("wrote over {mebibytes} MiB"),
-            Limit::UndeclaredKeys => format!(
+            ScriptLimit::WrittenBytes => format!("wrote over {mebibytes} MiB"),
+            ScriptLimit::UndeclaredKeys => format!(
                 "reads too many keys that are not in KEYS (over {UNDECLARED_KEYS_MAX} keys or \
                  {mebibytes} MiB)"
             ),
         };
-        Reply::Error(format!("ERR the script {cause}; its writes were not applied"))
+        RespReply::Error(format!("ERR the script {cause}; its writes were not applied"))
     }
 }
 
 /// The budget of the attempt that runs in one interpreter.
-pub struct Budget {
+pub struct ScriptBudget {
     heap_bytes: usize,
     /// On the thread's processor clock, so that a busy or paused machine fails no script.
     deadline: Cell<Duration>,
     /// Reading the processor clock is a system call. The deadline cannot pass before this reading
     /// of the cheap clock, in nanoseconds.
     earliest_deadline: Cell<u64>,
-    stop: Cell<Option<Stop>>,
+    stop: Cell<Option<ScriptStopReason>>,
 }
 
-impl Budget {
-    pub fn new(tier: Tier) -> Budget {
-        Budget {
+impl ScriptBudget {
+    pub fn new(tier: ScriptHeapTier) -> ScriptBudget {
+        ScriptBudget {
             heap_bytes: tier.heap_bytes,
             deadline: Cell::default(),
             earliest_deadline: Cell::default(),
@@ -116,7 +118,7 @@ impl Budget {
         if now >= self.earliest_deadline.get() {
             let left = self.deadline.get().saturating_sub(clock::thread_time());
             if left.is_zero() {
-                return Err(self.exceed(Limit::Time));
+                return Err(self.exceed(ScriptLimit::Time));
             }
             self.earliest_deadline.set(now + left.as_nanos() as u64);
         }
@@ -126,22 +128,22 @@ impl Budget {
     /// Like `check`, and also fails if so many bytes do not fit into the heap.
     pub fn check_bytes(&self, bytes: usize) -> mlua::Result<()> {
         if bytes > self.heap_bytes {
-            return Err(self.exceed(Limit::Memory));
+            return Err(self.exceed(ScriptLimit::Memory));
         }
         self.check()
     }
 
     /// Stops the attempt, and returns the error that unwinds the script. The first reason counts.
-    pub fn stop(&self, stop: Stop) -> mlua::Error {
+    pub fn stop(&self, stop: ScriptStopReason) -> mlua::Error {
         self.stop.set(self.stop.get().or(Some(stop)));
         mlua::Error::runtime("the script was stopped")
     }
 
-    pub fn exceed(&self, limit: Limit) -> mlua::Error {
-        self.stop(Stop::Exceeded(limit))
+    pub fn exceed(&self, limit: ScriptLimit) -> mlua::Error {
+        self.stop(ScriptStopReason::Exceeded(limit))
     }
 
-    pub fn stopped(&self) -> Option<Stop> {
+    pub fn stopped(&self) -> Option<ScriptStopReason> {
         self.stop.get()
     }
 }

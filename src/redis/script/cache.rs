@@ -5,54 +5,59 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use super::compile::Program;
+use super::compile::CompiledScript;
 
 const SCRIPTS_MAX: usize = 10_000;
 const CACHE_BYTES_MAX: usize = 64 << 20;
 
 /// The command that brought a script, in the order of eviction.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub enum Origin {
+pub enum CachedScriptOrigin {
     Eval,
     Load,
 }
 
 /// The script with the lowest rank is evicted first.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
-struct Rank {
-    origin: Origin,
+struct EvictionRank {
+    origin: CachedScriptOrigin,
     last_use: u64,
 }
 
 #[derive(Default)]
-pub struct Cache {
-    programs: HashMap<String, (Arc<Program>, Rank)>,
-    by_rank: BTreeMap<Rank, String>,
+pub struct ScriptCache {
+    programs: HashMap<String, (Arc<CompiledScript>, EvictionRank)>,
+    by_rank: BTreeMap<EvictionRank, String>,
     uses: u64,
     bytes: usize,
 }
 
-fn size(program: &Program) -> usize {
+fn size(program: &CompiledScript) -> usize {
     program.source.len() + program.bytecode.len()
 }
 
-impl Cache {
+impl ScriptCache {
     pub fn contains(&self, digest: &str) -> bool {
         self.programs.contains_key(digest)
     }
 
     /// Looks up a script, and marks it as used by a command of this kind.
-    pub fn get(&mut self, digest: &str, origin: Origin) -> Option<Arc<Program>> {
+    pub fn get(&mut self, digest: &str, origin: CachedScriptOrigin) -> Option<Arc<CompiledScript>> {
         let (program, rank) = self.programs.get_mut(digest)?;
         let digest = self.by_rank.remove(rank).expect("every script has a rank");
         self.uses += 1;
-        *rank = Rank { origin: origin.max(rank.origin), last_use: self.uses };
+        *rank = EvictionRank { origin: origin.max(rank.origin), last_use: self.uses };
         self.by_rank.insert(*rank, digest);
         Some(program.clone())
     }
 
     /// Adds a script that is not in the cache.
-    pub fn insert(&mut self, digest: &str, program: Arc<Program>, origin: Origin) {
+    pub fn insert(
+        &mut self,
+        digest: &str,
+        program: Arc<CompiledScript>,
+        origin: CachedScriptOrigin,
+    ) {
         self.bytes += size(&program);
         while (self.programs.len() >= SCRIPTS_MAX || self.bytes > CACHE_BYTES_MAX)
             && let Some((_, victim)) = self.by_rank.pop_first()
@@ -61,7 +66,7 @@ impl Cache {
             self.bytes -= size(&victim);
         }
         self.uses += 1;
-        let rank = Rank { origin, last_use: self.uses };
+        let rank = EvictionRank { origin, last_use: self.uses };
         self.by_rank.insert(rank, digest.to_owned());
         self.programs.insert(digest.to_owned(), (program, rank));
     }
@@ -72,20 +77,20 @@ mod tests {
     //! Goal: the cache stays within its limits, and keeps loaded and recently used scripts.
     //! Method: insert more scripts, and more bytes, than fit.
 
-    use super::super::compile::Writes;
+    use super::super::compile::ScriptWriteMode;
     use super::*;
 
     #[test]
     fn eviction_spares_loaded_and_recently_used_scripts() {
         for (bytes, fitting) in [(1, SCRIPTS_MAX), (1 << 20, CACHE_BYTES_MAX >> 20)] {
-            let (source, writes) = (vec![b' '; bytes].into(), Writes::Undeclared);
-            let program = Arc::new(Program { source, bytecode: Vec::new(), writes });
-            let mut cache = Cache::default();
-            cache.insert("loaded", program.clone(), Origin::Load);
-            cache.insert("used", program.clone(), Origin::Eval);
+            let (source, writes) = (vec![b' '; bytes].into(), ScriptWriteMode::Undeclared);
+            let program = Arc::new(CompiledScript { source, bytecode: Vec::new(), writes });
+            let mut cache = ScriptCache::default();
+            cache.insert("loaded", program.clone(), CachedScriptOrigin::Load);
+            cache.insert("used", program.clone(), CachedScriptOrigin::Eval);
             for number in 0..2 * fitting {
-                cache.insert(&number.to_string(), program.clone(), Origin::Eval);
-                assert!(cache.get("used", Origin::Eval).is_some());
+                cache.insert(&number.to_string(), program.clone(), CachedScriptOrigin::Eval);
+                assert!(cache.get("used", CachedScriptOrigin::Eval).is_some());
             }
             assert_eq!(cache.programs.len(), fitting);
             assert!(cache.contains("loaded") && !cache.contains("0"));

@@ -15,7 +15,7 @@ use mlua::{Lua, LuaOptions, StdLib};
 
 use super::budget::BYTES_MAX;
 use crate::resp::parser::split_inline;
-use crate::resp::reply::Reply;
+use crate::resp::reply::RespReply;
 
 /// How Lua's messages refer to the script.
 pub const CHUNK_NAME: &str = "@user_script";
@@ -35,15 +35,15 @@ thread_local! {
 
 /// A compiled script.
 #[derive(Debug, PartialEq)]
-pub struct Program {
+pub struct CompiledScript {
     pub source: Bytes,
     pub bytecode: Vec<u8>,
-    pub writes: Writes,
+    pub writes: ScriptWriteMode,
 }
 
 /// The write mode that a script's `#!lua` line declares.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Writes {
+pub enum ScriptWriteMode {
     /// The script has no such line.
     Undeclared,
     Possible,
@@ -51,40 +51,40 @@ pub enum Writes {
 }
 
 /// Compiles a script, or returns the error reply.
-pub fn compile(source: &[u8]) -> Result<Program, Reply> {
+pub fn compile(source: &[u8]) -> Result<CompiledScript, RespReply> {
     // A slice of the request would keep the whole request in the cache.
     let source = Bytes::copy_from_slice(source);
     let (writes, body) = if source.starts_with(b"#!") {
         let end = source.iter().position(|it| *it == b'\n');
-        let end = end.ok_or_else(|| Reply::error("ERR Invalid script shebang"))?;
+        let end = end.ok_or_else(|| RespReply::error("ERR Invalid script shebang"))?;
         // The body keeps the line break, so that line numbers are right.
         (shebang(&source[..end])?, source.slice(end..))
     } else {
-        (Writes::Undeclared, source.clone())
+        (ScriptWriteMode::Undeclared, source.clone())
     };
     let bytecode = if body.len() <= INLINE_BYTES_MAX { bytecode(&body) } else { on_thread(body) };
     let bytecode = bytecode.map_err(|cause| {
-        Reply::Error(format!("ERR Error compiling script (new function): {cause}"))
+        RespReply::Error(format!("ERR Error compiling script (new function): {cause}"))
     })?;
-    Ok(Program { source, bytecode, writes })
+    Ok(CompiledScript { source, bytecode, writes })
 }
 
-fn shebang(line: &[u8]) -> Result<Writes, Reply> {
+fn shebang(line: &[u8]) -> Result<ScriptWriteMode, RespReply> {
     let refuse = |cause: &str, arg: &[u8], end: &str| {
-        Err(Reply::Error(format!("ERR {cause}{}{end}", String::from_utf8_lossy(arg))))
+        Err(RespReply::Error(format!("ERR {cause}{}{end}", String::from_utf8_lossy(arg))))
     };
     let args = split_inline(line).unwrap_or_default();
     let Some(engine) = args.first().and_then(|it| it.strip_prefix(b"#!")) else {
-        return Err(Reply::error("ERR Invalid engine in script shebang"));
+        return Err(RespReply::error("ERR Invalid engine in script shebang"));
     };
-    let mut writes = Writes::Possible;
+    let mut writes = ScriptWriteMode::Possible;
     for option in &args[1..] {
         let Some(flags) = option.strip_prefix(b"flags=") else {
             return refuse("Unknown lua shebang option: ", option, "");
         };
         for flag in flags.split(|it| *it == b',').filter(|_| !flags.is_empty()) {
             match flag {
-                b"no-writes" => writes = Writes::Forbidden,
+                b"no-writes" => writes = ScriptWriteMode::Forbidden,
                 b"allow-oom" | b"allow-stale" | b"no-cluster" | b"allow-cross-slot-keys" => {}
                 _ => return refuse("Unexpected flag in script shebang: ", flag, ""),
             }

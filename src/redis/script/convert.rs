@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use mlua::{IntoLua, Lua, LuaString, Table, Value};
 
-use super::budget::{BYTES_MAX, Limit, REPLY_DEPTH_MAX};
-use super::native::{Call, Host, as_number, truncate, until_nul};
-use crate::resp::reply::{Reply, RespVersion};
+use super::budget::{BYTES_MAX, REPLY_DEPTH_MAX, ScriptLimit};
+use super::native::{LuaHostState, NativeLuaCall, as_number, truncate, until_nul};
+use crate::resp::reply::{RespReply, RespVersion};
 
 /// The overhead of one reply element in addition to its text, including spare capacity of its list.
 const ELEMENT_BYTES: usize = 64;
@@ -29,10 +29,10 @@ pub fn error_text(text: &[u8]) -> String {
 }
 
 /// The reply to a command, as a script that chose this protocol version sees it.
-pub fn value(call: &Call, reply: &Reply, version: RespVersion) -> mlua::Result<Value> {
+pub fn value(call: &NativeLuaCall, reply: &RespReply, version: RespVersion) -> mlua::Result<Value> {
     let lua = call.lua;
     call.host.budget.check()?;
-    let list = |items: &mut dyn Iterator<Item = &Reply>| {
+    let list = |items: &mut dyn Iterator<Item = &RespReply>| {
         let list = lua.create_table_with_capacity(items.size_hint().0, 0)?;
         for (index, item) in items.enumerate() {
             list.raw_set(index + 1, value(call, item, version)?)?;
@@ -40,18 +40,18 @@ pub fn value(call: &Call, reply: &Reply, version: RespVersion) -> mlua::Result<V
         Ok(Value::Table(list))
     };
     match (reply, version) {
-        (Reply::Simple(text), _) => tagged(lua, "ok", *text),
-        (Reply::Status(text), _) => tagged(lua, "ok", lua.create_string(text)?),
-        (Reply::Error(text), _) => error_table(lua, text.as_bytes()),
-        (Reply::Integer(number), _) => Ok(Value::Number(*number as f64)),
-        (Reply::Bulk(text), _) => lua.create_string(text).map(Value::String),
-        (Reply::Null | Reply::NullArray, RespVersion::Resp2) => Ok(Value::Boolean(false)),
-        (Reply::Null | Reply::NullArray, RespVersion::Resp3) => Ok(Value::Nil),
-        (Reply::Array(items) | Reply::Push(items), _) => list(&mut items.iter()),
-        (Reply::Map(pairs), RespVersion::Resp2) => {
+        (RespReply::Simple(text), _) => tagged(lua, "ok", *text),
+        (RespReply::Status(text), _) => tagged(lua, "ok", lua.create_string(text)?),
+        (RespReply::Error(text), _) => error_table(lua, text.as_bytes()),
+        (RespReply::Integer(number), _) => Ok(Value::Number(*number as f64)),
+        (RespReply::Bulk(text), _) => lua.create_string(text).map(Value::String),
+        (RespReply::Null | RespReply::NullArray, RespVersion::Resp2) => Ok(Value::Boolean(false)),
+        (RespReply::Null | RespReply::NullArray, RespVersion::Resp3) => Ok(Value::Nil),
+        (RespReply::Array(items) | RespReply::Push(items), _) => list(&mut items.iter()),
+        (RespReply::Map(pairs), RespVersion::Resp2) => {
             list(&mut pairs.iter().flat_map(|(a, b)| [a, b]))
         }
-        (Reply::Map(pairs), RespVersion::Resp3) => {
+        (RespReply::Map(pairs), RespVersion::Resp3) => {
             let map = lua.create_table()?;
             for (key, item) in pairs {
                 map.raw_set(value(call, key, version)?, value(call, item, version)?)?;
@@ -64,23 +64,23 @@ pub fn value(call: &Call, reply: &Reply, version: RespVersion) -> mlua::Result<V
 }
 
 /// The reply that a script returns.
-pub fn reply(host: &Host, value: &Value) -> mlua::Result<Reply> {
+pub fn reply(host: &LuaHostState, value: &Value) -> mlua::Result<RespReply> {
     let version = host.execution().version;
-    Conversion { host, version, bytes: 0 }.reply(value, 0)
+    LuaToReplyConverter { host, version, bytes: 0 }.reply(value, 0)
 }
 
 /// A reply can be far larger than its Lua value, whose tables and strings may be shared.
-struct Conversion<'a> {
-    host: &'a Host,
+struct LuaToReplyConverter<'a> {
+    host: &'a LuaHostState,
     version: RespVersion,
     bytes: usize,
 }
 
-impl Conversion<'_> {
+impl LuaToReplyConverter<'_> {
     fn charge(&mut self, bytes: usize) -> mlua::Result<()> {
         self.bytes += bytes;
         if self.bytes > BYTES_MAX {
-            return Err(self.host.budget.exceed(Limit::ReplyBytes));
+            return Err(self.host.budget.exceed(ScriptLimit::ReplyBytes));
         }
         self.host.budget.check()
     }
@@ -90,40 +90,40 @@ impl Conversion<'_> {
         Ok(Bytes::copy_from_slice(text))
     }
 
-    fn reply(&mut self, value: &Value, depth: usize) -> mlua::Result<Reply> {
+    fn reply(&mut self, value: &Value, depth: usize) -> mlua::Result<RespReply> {
         self.charge(ELEMENT_BYTES)?;
         Ok(match value {
-            Value::String(text) => Reply::Bulk(self.copy(&text.as_bytes())?),
-            Value::Integer(number) => Reply::Integer(truncate(*number as f64)),
-            Value::Number(number) => Reply::Integer(truncate(*number)),
-            Value::Boolean(flag) if self.version == RespVersion::Resp3 => Reply::Boolean(*flag),
-            Value::Boolean(true) => Reply::Integer(1),
+            Value::String(text) => RespReply::Bulk(self.copy(&text.as_bytes())?),
+            Value::Integer(number) => RespReply::Integer(truncate(*number as f64)),
+            Value::Number(number) => RespReply::Integer(truncate(*number)),
+            Value::Boolean(flag) if self.version == RespVersion::Resp3 => RespReply::Boolean(*flag),
+            Value::Boolean(true) => RespReply::Integer(1),
             Value::Table(_) if depth >= REPLY_DEPTH_MAX => {
-                return Err(self.host.budget.exceed(Limit::ReplyDepth));
+                return Err(self.host.budget.exceed(ScriptLimit::ReplyDepth));
             }
             Value::Table(table) => match self.scalar(table)? {
                 Some(reply) => reply,
                 None => self.collection(table, depth + 1)?,
             },
-            _ => Reply::Null,
+            _ => RespReply::Null,
         })
     }
 
     /// The reply for a table such as `{ok = "text"}`.
-    fn scalar(&mut self, table: &Table) -> mlua::Result<Option<Reply>> {
+    fn scalar(&mut self, table: &Table) -> mlua::Result<Option<RespReply>> {
         if let Some(text) = string_field(table, "err")? {
             let text = error_text(&text.as_bytes());
             self.charge(text.len())?;
-            return Ok(Some(Reply::Error(text.trim_matches(['\r', '\n']).to_owned())));
+            return Ok(Some(RespReply::Error(text.trim_matches(['\r', '\n']).to_owned())));
         }
         if let Some(text) = string_field(table, "ok")? {
-            return Ok(Some(Reply::Status(self.copy(until_nul(&text.as_bytes()))?)));
+            return Ok(Some(RespReply::Status(self.copy(until_nul(&text.as_bytes()))?)));
         }
         if let Some(number) = as_number(&table.raw_get("double")?) {
-            return Ok(Some(Reply::Double(number)));
+            return Ok(Some(RespReply::Double(number)));
         }
         if let Some(digits) = string_field(table, "big_number")? {
-            return Ok(Some(Reply::BigNumber(self.copy(&digits.as_bytes())?)));
+            return Ok(Some(RespReply::BigNumber(self.copy(&digits.as_bytes())?)));
         }
         if let Value::Table(verbatim) = table.raw_get("verbatim_string")?
             && let Some(name) = string_field(&verbatim, "format")?
@@ -134,28 +134,28 @@ impl Conversion<'_> {
             for (to, from) in format.iter_mut().zip(name.iter().take_while(|it| **it != 0)) {
                 *to = *from;
             }
-            return Ok(Some(Reply::Verbatim { format, text: self.copy(&text.as_bytes())? }));
+            return Ok(Some(RespReply::Verbatim { format, text: self.copy(&text.as_bytes())? }));
         }
         Ok(None)
     }
 
     /// A map, a set, or a list, which ends at its first `nil`.
-    fn collection(&mut self, table: &Table, depth: usize) -> mlua::Result<Reply> {
+    fn collection(&mut self, table: &Table, depth: usize) -> mlua::Result<RespReply> {
         if let Value::Table(map) = table.raw_get("map")? {
             let pairs = map.pairs::<Value, Value>().map(|pair| {
                 let (key, value) = pair?;
                 Ok((self.reply(&key, depth)?, self.reply(&value, depth)?))
             });
-            return pairs.collect::<mlua::Result<_>>().map(Reply::Map);
+            return pairs.collect::<mlua::Result<_>>().map(RespReply::Map);
         }
         if let Value::Table(set) = table.raw_get("set")? {
             let members = set.pairs::<Value, Value>().map(|pair| self.reply(&pair?.0, depth));
-            return members.collect::<mlua::Result<_>>().map(Reply::Set);
+            return members.collect::<mlua::Result<_>>().map(RespReply::Set);
         }
         let items = table.sequence_values::<Value>().map(|item| self.reply(&item?, depth));
-        let mut items: Vec<Reply> = items.collect::<mlua::Result<_>>()?;
+        let mut items: Vec<RespReply> = items.collect::<mlua::Result<_>>()?;
         items.shrink_to_fit();
-        Ok(Reply::Array(items))
+        Ok(RespReply::Array(items))
     }
 }
 

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Script;
-use super::cache::{Cache, Origin};
-use super::compile::{Program, Writes, compile};
+use super::ScriptInvocation;
+use super::cache::{CachedScriptOrigin, ScriptCache};
+use super::compile::{CompiledScript, ScriptWriteMode, compile};
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::{is_keyword, wrong_arity};
 use crate::resp::number::integer;
-use crate::resp::reply::Reply;
+use crate::resp::reply::RespReply;
 
 const SOURCE_BYTES_MAX: usize = 1 << 20;
 const DIGEST_BYTES: usize = 40;
@@ -34,79 +34,86 @@ const HELP: &[&str] = &[
 
 thread_local! {
     /// All connections are on one thread.
-    static CACHE: RefCell<Cache> = RefCell::default();
+    static CACHE: RefCell<ScriptCache> = RefCell::default();
 }
 
 /// `EVAL`, `EVALSHA`, `EVAL_RO` and `EVALSHA_RO`.
 ///
 /// # Errors
 /// The reply to a malformed command, an unknown digest or a script that does not compile.
-pub fn eval(args: &[Bytes]) -> Result<ParsedCommand, Reply> {
+pub fn eval(args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
     let has_source = is_keyword(&args[0], "eval") || is_keyword(&args[0], "eval_ro");
     if !has_source && args[1].len() != DIGEST_BYTES {
         return Err(no_script());
     }
     let count = integer(&args[2]);
-    let count = count.ok_or_else(|| Reply::error("ERR value is not an integer or out of range"))?;
     let count =
-        usize::try_from(count).map_err(|_| Reply::error("ERR Number of keys can't be negative"))?;
+        count.ok_or_else(|| RespReply::error("ERR value is not an integer or out of range"))?;
+    let count = usize::try_from(count)
+        .map_err(|_| RespReply::error("ERR Number of keys can't be negative"))?;
     let Some((keys, arguments)) = args[3..].split_at_checked(count) else {
-        return Err(Reply::error("ERR Number of keys can't be greater than number of args"));
+        return Err(RespReply::error("ERR Number of keys can't be greater than number of args"));
     };
-    let program = if has_source { load(&args[1], Origin::Eval)?.1 } else { cached(&args[1])? };
+    let program =
+        if has_source { load(&args[1], CachedScriptOrigin::Eval)?.1 } else { cached(&args[1])? };
     let is_read_only = is_keyword(&args[0], "eval_ro") || is_keyword(&args[0], "evalsha_ro");
-    if is_read_only && program.writes == Writes::Possible {
+    if is_read_only && program.writes == ScriptWriteMode::Possible {
         let message = "ERR Can not execute a script with write flag using *_ro command.";
-        return Err(Reply::error(message));
+        return Err(RespReply::error(message));
     }
-    let is_read_only = is_read_only || program.writes == Writes::Forbidden;
+    let is_read_only = is_read_only || program.writes == ScriptWriteMode::Forbidden;
     let (keys, arguments) = (keys.to_vec(), arguments.to_vec());
-    Ok(ParsedCommand::Eval(Script { program, keys, arguments, is_read_only }))
+    Ok(ParsedCommand::Eval(ScriptInvocation { program, keys, arguments, is_read_only }))
 }
 
 /// `SCRIPT`, which takes effect immediately.
 ///
 /// # Errors
 /// The error reply.
-pub fn manage(args: &[Bytes]) -> Result<ParsedCommand, Reply> {
+pub fn manage(args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
     let name = String::from_utf8_lossy(&args[1][..args[1].len().min(128)]);
     let reply = match (name.to_ascii_lowercase().as_str(), &args[2..]) {
-        ("load", [source]) => Reply::bulk(load(source, Origin::Load)?.0),
-        ("show", [digest]) => Reply::Bulk(cached(digest)?.source.clone()),
+        ("load", [source]) => RespReply::bulk(load(source, CachedScriptOrigin::Load)?.0),
+        ("show", [digest]) => RespReply::Bulk(cached(digest)?.source.clone()),
         ("exists", digests @ [_, ..]) => CACHE.with_borrow(|cache| {
             let exists = |it: &Bytes| normalized(it).is_some_and(|it| cache.contains(&it));
-            Reply::Array(digests.iter().map(|it| Reply::Integer(exists(it).into())).collect())
+            RespReply::Array(
+                digests.iter().map(|it| RespReply::Integer(exists(it).into())).collect(),
+            )
         }),
         ("flush", []) => flush(),
         ("flush", [mode]) if is_keyword(mode, "sync") || is_keyword(mode, "async") => flush(),
-        ("flush", _) => Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"),
-        ("kill", []) => Reply::error("NOTBUSY No scripts in execution right now."),
-        ("debug", [mode] | [mode, _]) if is_keyword(mode, "no") => Reply::OK,
+        ("flush", _) => RespReply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"),
+        ("kill", []) => RespReply::error("NOTBUSY No scripts in execution right now."),
+        ("debug", [mode] | [mode, _]) if is_keyword(mode, "no") => RespReply::OK,
         ("debug", [mode] | [mode, _]) if is_keyword(mode, "yes") || is_keyword(mode, "sync") => {
-            Reply::error("ERR the Lua debugger is not supported")
+            RespReply::error("ERR the Lua debugger is not supported")
         }
-        ("debug", [_, ..]) => Reply::error("ERR Use SCRIPT DEBUG YES/SYNC/NO"),
-        ("help", []) => Reply::Array(HELP.iter().copied().map(Reply::Simple).collect()),
+        ("debug", [_, ..]) => RespReply::error("ERR Use SCRIPT DEBUG YES/SYNC/NO"),
+        ("help", []) => RespReply::Array(HELP.iter().copied().map(RespReply::Simple).collect()),
         (known @ ("load" | "show" | "exists" | "kill" | "debug" | "help"), _) => {
             wrong_arity(&format!("script|{known}"))
         }
-        _ => Reply::Error(format!("ERR unknown subcommand '{name}'. Try SCRIPT HELP.")),
+        _ => RespReply::Error(format!("ERR unknown subcommand '{name}'. Try SCRIPT HELP.")),
     };
     match reply {
-        Reply::Error(_) => Err(reply),
+        RespReply::Error(_) => Err(reply),
         _ => Ok(ParsedCommand::Reply(reply)),
     }
 }
 
-fn flush() -> Reply {
+fn flush() -> RespReply {
     CACHE.take();
-    Reply::OK
+    RespReply::OK
 }
 
 /// The digest of a source and its program, which is compiled unless it is cached.
-fn load(source: &[u8], origin: Origin) -> Result<(String, Arc<Program>), Reply> {
+fn load(
+    source: &[u8],
+    origin: CachedScriptOrigin,
+) -> Result<(String, Arc<CompiledScript>), RespReply> {
     if source.len() > SOURCE_BYTES_MAX {
-        return Err(Reply::Error(format!(
+        return Err(RespReply::Error(format!(
             "ERR the script exceeds the limit of {SOURCE_BYTES_MAX} bytes"
         )));
     }
@@ -115,7 +122,7 @@ fn load(source: &[u8], origin: Origin) -> Result<(String, Arc<Program>), Reply> 
         // SHA-1 collisions are practical, and must not run another client's script.
         match cache.get(&digest, origin) {
             Some(program) if program.source == source => Ok((digest, program)),
-            Some(_) => Err(Reply::error("ERR another script has the same SHA-1 digest")),
+            Some(_) => Err(RespReply::error("ERR another script has the same SHA-1 digest")),
             None => {
                 let program = Arc::new(compile(source)?);
                 cache.insert(&digest, program.clone(), origin);
@@ -125,8 +132,10 @@ fn load(source: &[u8], origin: Origin) -> Result<(String, Arc<Program>), Reply> 
     })
 }
 
-fn cached(digest: &[u8]) -> Result<Arc<Program>, Reply> {
-    let find = |digest: String| CACHE.with_borrow_mut(|cache| cache.get(&digest, Origin::Eval));
+fn cached(digest: &[u8]) -> Result<Arc<CompiledScript>, RespReply> {
+    let find = |digest: String| {
+        CACHE.with_borrow_mut(|cache| cache.get(&digest, CachedScriptOrigin::Eval))
+    };
     normalized(digest).and_then(find).ok_or_else(no_script)
 }
 
@@ -134,6 +143,6 @@ fn normalized(digest: &[u8]) -> Option<String> {
     (digest.len() == DIGEST_BYTES).then(|| String::from_utf8_lossy(digest).to_ascii_lowercase())
 }
 
-fn no_script() -> Reply {
-    Reply::error("NOSCRIPT No matching script.")
+fn no_script() -> RespReply {
+    RespReply::error("NOSCRIPT No matching script.")
 }

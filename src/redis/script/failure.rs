@@ -7,11 +7,11 @@ use std::fmt;
 
 use mlua::{Lua, Value};
 
-use super::budget::Limit;
+use super::budget::ScriptLimit;
 use super::compile::CHUNK_NAME;
 use super::convert::{error_table, error_text};
-use super::native::{Call, Host, Library};
-use crate::resp::reply::Reply;
+use super::native::{LuaHostState, LuaLibraryBuilder, NativeLuaCall};
+use crate::resp::reply::RespReply;
 
 pub const PRELUDE_NAME: &str = "=sandbox";
 
@@ -26,21 +26,21 @@ const FRAMES_MAX: usize = 16;
 
 /// An error reply, which a script sees as the table `{err = ...}`.
 #[derive(Debug)]
-pub struct Raised(pub String);
+pub struct ScriptErrorReply(pub String);
 
-impl std::error::Error for Raised {}
+impl std::error::Error for ScriptErrorReply {}
 
-impl fmt::Display for Raised {
+impl fmt::Display for ScriptErrorReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
 }
 
 pub fn raise(reply: impl Into<String>) -> mlua::Error {
-    mlua::Error::external(Raised(reply.into()))
+    mlua::Error::external(ScriptErrorReply(reply.into()))
 }
 
-pub fn define(private: &Library) -> mlua::Result<()> {
+pub fn define(private: &LuaLibraryBuilder) -> mlua::Result<()> {
     private.define("is_stopped", |call| Ok(call.host.budget.stopped().is_some()))?;
     private.define("position", |call| Ok(position(call.lua)))?;
     private.define("visible", visible)?;
@@ -65,22 +65,22 @@ pub fn position(lua: &Lua) -> String {
     }
 }
 
-fn visible(call: &Call) -> mlua::Result<Value> {
+fn visible(call: &NativeLuaCall) -> mlua::Result<Value> {
     let lua = call.lua;
     let text = |text: &[u8]| lua.create_string(text).map(Value::String);
     call.host.budget.check()?;
     match call.value(1) {
         Value::Error(error) => match root_cause(error) {
-            mlua::Error::MemoryError(_) => Err(call.host.budget.exceed(Limit::Memory)),
+            mlua::Error::MemoryError(_) => Err(call.host.budget.exceed(ScriptLimit::Memory)),
             mlua::Error::RuntimeError(message) => text(without_traceback(message).as_bytes()),
             mlua::Error::StackError => text(b"too many arguments or results for Lua's stack"),
-            other => match other.downcast_ref::<Raised>() {
-                Some(Raised(reply)) => error_table(lua, reply.as_bytes()),
+            other => match other.downcast_ref::<ScriptErrorReply>() {
+                Some(ScriptErrorReply(reply)) => error_table(lua, reply.as_bytes()),
                 None => text(other.to_string().as_bytes()),
             },
         },
         Value::String(string) if string.as_bytes() == OUT_OF_MEMORY => {
-            Err(call.host.budget.exceed(Limit::Memory))
+            Err(call.host.budget.exceed(ScriptLimit::Memory))
         }
         Value::String(string) if string.as_bytes().starts_with(PRELUDE_POSITION) => {
             let bytes = string.as_bytes();
@@ -109,7 +109,7 @@ fn root_cause(error: &mlua::Error) -> &mlua::Error {
 }
 
 /// The message handler of a whole script. Returns the error reply as `{err = ...}`.
-fn report(call: &Call) -> mlua::Result<Value> {
+fn report(call: &NativeLuaCall) -> mlua::Result<Value> {
     if call.host.budget.stopped().is_some() {
         return Ok(Value::Nil);
     }
@@ -131,13 +131,13 @@ fn report(call: &Call) -> mlua::Result<Value> {
 }
 
 /// The reply to a failed script, from the result of `report`.
-pub fn reply(host: &Host, reported: &Value) -> mlua::Result<Reply> {
+pub fn reply(host: &LuaHostState, reported: &Value) -> mlua::Result<RespReply> {
     match reported {
-        Value::Table(table) => Ok(Reply::Error(table.raw_get("err")?)),
+        Value::Table(table) => Ok(RespReply::Error(table.raw_get("err")?)),
         // Lua skips the message handler if an allocation fails.
         Value::String(text) if text.as_bytes() == OUT_OF_MEMORY => {
-            Err(host.budget.exceed(Limit::Memory))
+            Err(host.budget.exceed(ScriptLimit::Memory))
         }
-        other => Ok(Reply::Error(format!("ERR {}", other.to_string()?))),
+        other => Ok(RespReply::Error(format!("ERR {}", other.to_string()?))),
     }
 }

@@ -1,18 +1,18 @@
 //! Functions of Lua's `math` library: Redis's random numbers, and bounded `min` and `max`.
 
-use super::native::{Call, Library};
+use super::native::{LuaLibraryBuilder, NativeLuaCall};
 
 /// The generator of POSIX `lrand48`, so that a seed gives the same numbers as in Redis.
-pub struct Random(u64);
+pub struct Lrand48Generator(u64);
 
-impl Random {
-    pub fn new(state: u64) -> Random {
-        Random(state)
+impl Lrand48Generator {
+    pub fn new(state: u64) -> Lrand48Generator {
+        Lrand48Generator(state)
     }
 
     /// The state after `srand48`.
-    fn seeded(seed: u32) -> Random {
-        Random((u64::from(seed) << 16) | 0x330e)
+    fn seeded(seed: u32) -> Lrand48Generator {
+        Lrand48Generator((u64::from(seed) << 16) | 0x330e)
     }
 
     /// A number in `[0, 1)`.
@@ -23,10 +23,10 @@ impl Random {
     }
 }
 
-pub fn define(math: &Library) -> mlua::Result<()> {
+pub fn define(math: &LuaLibraryBuilder) -> mlua::Result<()> {
     math.define("random", random)?;
     math.define("randomseed", |call| {
-        call.host.execution().random = Random::seeded(call.int(1)? as u32);
+        call.host.execution().random = Lrand48Generator::seeded(call.int(1)? as u32);
         Ok(())
     })?;
     // Lua's own versions could convert thousands of long strings without a check of the budget.
@@ -34,7 +34,7 @@ pub fn define(math: &Library) -> mlua::Result<()> {
     math.define("max", |call| extreme(call, |number, best| number > best))
 }
 
-fn random(call: &Call) -> mlua::Result<f64> {
+fn random(call: &NativeLuaCall) -> mlua::Result<f64> {
     let fraction = call.host.execution().random.next();
     let (low, high) = match call.count() {
         0 => return Ok(fraction),
@@ -48,7 +48,7 @@ fn random(call: &Call) -> mlua::Result<f64> {
     Ok((fraction * (high - low + 1) as f64).floor() + low as f64)
 }
 
-fn extreme(call: &Call, is_better: fn(f64, f64) -> bool) -> mlua::Result<f64> {
+fn extreme(call: &NativeLuaCall, is_better: fn(f64, f64) -> bool) -> mlua::Result<f64> {
     (2..=call.count()).try_fold(call.number(1)?, |best, argument| {
         call.number(argument).map(|number| if is_better(number, best) { number } else { best })
     })

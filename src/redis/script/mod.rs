@@ -35,27 +35,27 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tandem_client::{Error, Transaction};
 
-use crate::resp::reply::Reply;
-use compile::Program;
+use crate::resp::reply::RespReply;
+use compile::CompiledScript;
 
 pub use entry::{eval, manage};
 
 /// A compiled script with its keys and arguments.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Script {
-    program: Arc<Program>,
+pub struct ScriptInvocation {
+    program: Arc<CompiledScript>,
     keys: Vec<Bytes>,
     arguments: Vec<Bytes>,
     is_read_only: bool,
 }
 
-impl Script {
+impl ScriptInvocation {
     /// Runs the script on a transaction. As in Redis, writes that precede an error are kept, so
     /// the caller commits after an error reply too. A script that exceeds a limit writes nothing.
     ///
     /// # Errors
     /// A key could not be read.
-    pub async fn run(&self, transaction: &mut Transaction) -> Result<Reply, Error> {
+    pub async fn run(&self, transaction: &mut Transaction) -> Result<RespReply, Error> {
         run::run(self, transaction).await
     }
 }

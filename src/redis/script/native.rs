@@ -8,65 +8,65 @@ use std::time::Duration;
 
 use mlua::{IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
 
-use super::budget::{Budget, Limit, Tier};
-use super::execution::Execution;
+use super::budget::{ScriptBudget, ScriptHeapTier, ScriptLimit};
+use super::execution::ScriptAttemptState;
 use super::failure::position;
 
 /// The state that the native functions of one interpreter share.
-pub struct Host {
-    pub budget: Budget,
-    execution: RefCell<Option<Execution>>,
+pub struct LuaHostState {
+    pub budget: ScriptBudget,
+    execution: RefCell<Option<ScriptAttemptState>>,
 }
 
-impl Host {
-    pub fn new(tier: Tier) -> Host {
-        Host { budget: Budget::new(tier), execution: RefCell::default() }
+impl LuaHostState {
+    pub fn new(tier: ScriptHeapTier) -> LuaHostState {
+        LuaHostState { budget: ScriptBudget::new(tier), execution: RefCell::default() }
     }
 
     /// Lends an execution to the native functions while `work` runs Lua code.
     pub fn during<T>(
         &self,
-        execution: Execution,
+        execution: ScriptAttemptState,
         deadline: Duration,
         work: impl FnOnce() -> T,
-    ) -> (T, Execution) {
+    ) -> (T, ScriptAttemptState) {
         self.budget.start(deadline);
         self.execution.replace(Some(execution));
         let result = work();
         (result, self.execution.take().expect("native functions only borrow the execution"))
     }
 
-    pub fn execution(&self) -> RefMut<'_, Execution> {
+    pub fn execution(&self) -> RefMut<'_, ScriptAttemptState> {
         RefMut::map(self.execution.borrow_mut(), |it| it.as_mut().expect("a script is running"))
     }
 }
 
 /// A table to which native functions are added.
-pub struct Library<'a> {
+pub struct LuaLibraryBuilder<'a> {
     pub lua: &'a Lua,
     pub table: Table,
-    host: &'a Rc<Host>,
+    host: &'a Rc<LuaHostState>,
 }
 
-impl<'a> Library<'a> {
-    pub fn new(lua: &'a Lua, host: &'a Rc<Host>, table: Table) -> Library<'a> {
-        Library { lua, table, host }
+impl<'a> LuaLibraryBuilder<'a> {
+    pub fn new(lua: &'a Lua, host: &'a Rc<LuaHostState>, table: Table) -> LuaLibraryBuilder<'a> {
+        LuaLibraryBuilder { lua, table, host }
     }
 
     pub fn define<R: IntoLuaMulti>(
         &self,
         name: &str,
-        function: impl Fn(&Call) -> mlua::Result<R> + 'static,
+        function: impl Fn(&NativeLuaCall) -> mlua::Result<R> + 'static,
     ) -> mlua::Result<()> {
         self.define_boxed(name, Box::new(move |call| function(call)?.into_lua_multi(call.lua)))
     }
 
     /// Not generic, so that mlua's glue code is compiled once instead of for each function.
-    fn define_boxed(&self, name: &str, function: Box<Native>) -> mlua::Result<()> {
+    fn define_boxed(&self, name: &str, function: Box<NativeLuaFunction>) -> mlua::Result<()> {
         let host = self.host.clone();
         let function = self.lua.create_function(move |lua, arguments| {
-            function(&Call { lua, host: &host, arguments }).map_err(|error| match error {
-                mlua::Error::MemoryError(_) => host.budget.exceed(Limit::Memory),
+            function(&NativeLuaCall { lua, host: &host, arguments }).map_err(|error| match error {
+                mlua::Error::MemoryError(_) => host.budget.exceed(ScriptLimit::Memory),
                 other => other,
             })
         })?;
@@ -74,16 +74,16 @@ impl<'a> Library<'a> {
     }
 }
 
-type Native = dyn Fn(&Call) -> mlua::Result<MultiValue>;
+type NativeLuaFunction = dyn Fn(&NativeLuaCall) -> mlua::Result<MultiValue>;
 
 /// One call of a native function. Arguments are numbered from 1, as in Lua.
-pub struct Call<'a> {
+pub struct NativeLuaCall<'a> {
     pub lua: &'a Lua,
-    pub host: &'a Host,
+    pub host: &'a LuaHostState,
     pub arguments: MultiValue,
 }
 
-impl Call<'_> {
+impl NativeLuaCall<'_> {
     pub fn count(&self) -> usize {
         self.arguments.len()
     }

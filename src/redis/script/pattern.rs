@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use super::budget::Budget;
+use super::budget::ScriptBudget;
 
 const CAPTURES_MAX: usize = 32;
 
@@ -15,7 +15,7 @@ const CHOICES_MAX: usize = 10_000;
 const WORK_PER_CHECK: usize = 16 << 10;
 
 #[derive(Debug)]
-pub enum Failure {
+pub enum LuaPatternError {
     Invalid(&'static str),
     /// The budget has stopped the script.
     Stopped,
@@ -23,7 +23,7 @@ pub enum Failure {
 
 /// A capture, with offsets into the subject.
 #[derive(Clone, Debug)]
-pub enum Capture {
+pub enum LuaPatternCapture {
     Open(usize),
     Closed(Range<usize>),
     Position(usize),
@@ -37,7 +37,7 @@ struct MatchPosition {
 }
 
 /// The backtracking step to take when the rest of the pattern does not match.
-enum Choice {
+enum BacktrackStep {
     /// `*`, `+` and `?`: give back one character, down to the offset `shortest`.
     Shorter {
         last: MatchPosition,
@@ -55,28 +55,43 @@ enum Choice {
     },
 }
 
-pub struct Matcher<'a> {
+pub struct LuaPatternMatcher<'a> {
     subject: &'a [u8],
     pattern: &'a [u8],
-    budget: &'a Budget,
-    captures: Vec<Capture>,
-    choices: Vec<Choice>,
+    budget: &'a ScriptBudget,
+    captures: Vec<LuaPatternCapture>,
+    choices: Vec<BacktrackStep>,
     work: usize,
 }
 
-impl<'a> Matcher<'a> {
+impl<'a> LuaPatternMatcher<'a> {
     /// `pattern` is without its anchor `^`.
-    pub fn new(subject: &'a [u8], pattern: &'a [u8], budget: &'a Budget) -> Matcher<'a> {
-        Matcher { subject, pattern, budget, captures: Vec::new(), choices: Vec::new(), work: 0 }
+    pub fn new(
+        subject: &'a [u8],
+        pattern: &'a [u8],
+        budget: &'a ScriptBudget,
+    ) -> LuaPatternMatcher<'a> {
+        LuaPatternMatcher {
+            subject,
+            pattern,
+            budget,
+            captures: Vec::new(),
+            choices: Vec::new(),
+            work: 0,
+        }
     }
 
     /// The captures of the last match.
-    pub fn captures(&self) -> &[Capture] {
+    pub fn captures(&self) -> &[LuaPatternCapture] {
         &self.captures
     }
 
     /// The first match that starts at `from` or, unless it is anchored, later.
-    pub fn find(&mut self, from: usize, anchored: bool) -> Result<Option<Range<usize>>, Failure> {
+    pub fn find(
+        &mut self,
+        from: usize,
+        anchored: bool,
+    ) -> Result<Option<Range<usize>>, LuaPatternError> {
         for start in (from..=self.subject.len()).take(if anchored { 1 } else { usize::MAX }) {
             if let Some(end) = self.match_at(start)? {
                 return Ok(Some(start..end));
@@ -85,14 +100,14 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    fn match_at(&mut self, start: usize) -> Result<Option<usize>, Failure> {
+    fn match_at(&mut self, start: usize) -> Result<Option<usize>, LuaPatternError> {
         self.captures.clear();
         self.choices.clear();
         let mut place = MatchPosition { at: start, item: 0 };
         while place.item < self.pattern.len() {
             self.charge(1)?;
             if self.choices.len() > CHOICES_MAX {
-                return Err(Failure::Invalid("pattern too complex"));
+                return Err(LuaPatternError::Invalid("pattern too complex"));
             }
             let next = match self.advance(place)? {
                 None => self.backtrack()?,
@@ -104,11 +119,11 @@ impl<'a> Matcher<'a> {
         Ok(Some(place.at))
     }
 
-    fn charge(&mut self, work: usize) -> Result<(), Failure> {
+    fn charge(&mut self, work: usize) -> Result<(), LuaPatternError> {
         self.work += work;
         if self.work >= WORK_PER_CHECK {
             self.work = 0;
-            self.budget.check().map_err(|_| Failure::Stopped)?;
+            self.budget.check().map_err(|_| LuaPatternError::Stopped)?;
         }
         Ok(())
     }
@@ -117,15 +132,17 @@ impl<'a> Matcher<'a> {
     fn advance(
         &mut self,
         MatchPosition { at, item }: MatchPosition,
-    ) -> Result<Option<MatchPosition>, Failure> {
+    ) -> Result<Option<MatchPosition>, LuaPatternError> {
         let then = |at, width| MatchPosition { at, item: item + width };
         Ok(match self.pattern[item..] {
-            [b'(', b')', ..] => self.open(Capture::Position(at)).map(|()| Some(then(at, 2)))?,
-            [b'(', ..] => self.open(Capture::Open(at)).map(|()| Some(then(at, 1)))?,
+            [b'(', b')', ..] => {
+                self.open(LuaPatternCapture::Position(at)).map(|()| Some(then(at, 2)))?
+            }
+            [b'(', ..] => self.open(LuaPatternCapture::Open(at)).map(|()| Some(then(at, 1)))?,
             [b')', ..] => self.close(at).map(|()| Some(then(at, 1)))?,
             [b'$'] => (at == self.subject.len()).then(|| then(at, 1)),
             [b'%', b'b', open, close, ..] => self.balanced(at, open, close)?.map(|it| then(it, 4)),
-            [b'%', b'b', ..] => return Err(Failure::Invalid("unbalanced pattern")),
+            [b'%', b'b', ..] => return Err(LuaPatternError::Invalid("unbalanced pattern")),
             [b'%', b'f', b'[', ..] => {
                 let end = self.class_end(item + 2)?;
                 let set = &self.pattern[item + 2..end];
@@ -136,14 +153,20 @@ impl<'a> Matcher<'a> {
                     !in_class(byte(at.checked_sub(1)), set) && in_class(byte(Some(at)), set);
                 is_frontier.then_some(MatchPosition { at, item: end })
             }
-            [b'%', b'f', ..] => return Err(Failure::Invalid("missing '[' after '%f' in pattern")),
+            [b'%', b'f', ..] => {
+                return Err(LuaPatternError::Invalid("missing '[' after '%f' in pattern"));
+            }
             [b'%', digit @ b'0'..=b'9', ..] => self.repeated(at, digit)?.map(|it| then(it, 2)),
             _ => self.quantified(at, item)?,
         })
     }
 
     /// Matches a character class with its quantifier.
-    fn quantified(&mut self, at: usize, item: usize) -> Result<Option<MatchPosition>, Failure> {
+    fn quantified(
+        &mut self,
+        at: usize,
+        item: usize,
+    ) -> Result<Option<MatchPosition>, LuaPatternError> {
         let class = item..self.class_end(item)?;
         let after = class.end + 1;
         let (count_min, count_max) = match self.pattern.get(class.end) {
@@ -152,7 +175,7 @@ impl<'a> Matcher<'a> {
             Some(b'+') => (1, usize::MAX),
             Some(b'-') => {
                 let last = MatchPosition { at, item: after };
-                self.choices.push(Choice::Longer { last, class });
+                self.choices.push(BacktrackStep::Longer { last, class });
                 return Ok(Some(last));
             }
             _ => {
@@ -166,58 +189,65 @@ impl<'a> Matcher<'a> {
         }
         let last = MatchPosition { at: at + count, item: after };
         if count > count_min {
-            self.choices.push(Choice::Shorter { last, shortest: at + count_min });
+            self.choices.push(BacktrackStep::Shorter { last, shortest: at + count_min });
         }
         Ok((count >= count_min).then_some(last))
     }
 
     /// The next place to try, if any choice is left.
-    fn backtrack(&mut self) -> Result<Option<MatchPosition>, Failure> {
+    fn backtrack(&mut self) -> Result<Option<MatchPosition>, LuaPatternError> {
         while let Some(choice) = self.choices.pop() {
             match choice {
-                Choice::Shorter { mut last, shortest } => {
+                BacktrackStep::Shorter { mut last, shortest } => {
                     last.at -= 1;
                     if last.at > shortest {
-                        self.choices.push(Choice::Shorter { last, shortest });
+                        self.choices.push(BacktrackStep::Shorter { last, shortest });
                     }
                     return Ok(Some(last));
                 }
-                Choice::Longer { mut last, class } => {
+                BacktrackStep::Longer { mut last, class } => {
                     if self.is_at(last.at, &class)? {
                         last.at += 1;
-                        self.choices.push(Choice::Longer { last, class });
+                        self.choices.push(BacktrackStep::Longer { last, class });
                         return Ok(Some(last));
                     }
                 }
-                Choice::DropCapture => drop(self.captures.pop()),
-                Choice::Reopen { capture, start } => self.captures[capture] = Capture::Open(start),
+                BacktrackStep::DropCapture => drop(self.captures.pop()),
+                BacktrackStep::Reopen { capture, start } => {
+                    self.captures[capture] = LuaPatternCapture::Open(start)
+                }
             }
         }
         Ok(None)
     }
 
-    fn open(&mut self, capture: Capture) -> Result<(), Failure> {
+    fn open(&mut self, capture: LuaPatternCapture) -> Result<(), LuaPatternError> {
         if self.captures.len() >= CAPTURES_MAX {
-            return Err(Failure::Invalid("too many captures"));
+            return Err(LuaPatternError::Invalid("too many captures"));
         }
         self.captures.push(capture);
-        self.choices.push(Choice::DropCapture);
+        self.choices.push(BacktrackStep::DropCapture);
         Ok(())
     }
 
-    fn close(&mut self, at: usize) -> Result<(), Failure> {
+    fn close(&mut self, at: usize) -> Result<(), LuaPatternError> {
         for (index, capture) in self.captures.iter_mut().enumerate().rev() {
-            if let Capture::Open(start) = *capture {
-                *capture = Capture::Closed(start..at);
-                self.choices.push(Choice::Reopen { capture: index, start });
+            if let LuaPatternCapture::Open(start) = *capture {
+                *capture = LuaPatternCapture::Closed(start..at);
+                self.choices.push(BacktrackStep::Reopen { capture: index, start });
                 return Ok(());
             }
         }
-        Err(Failure::Invalid("invalid pattern capture"))
+        Err(LuaPatternError::Invalid("invalid pattern capture"))
     }
 
     /// The end of the balanced text (`%b`) that starts at `at`.
-    fn balanced(&mut self, at: usize, open: u8, close: u8) -> Result<Option<usize>, Failure> {
+    fn balanced(
+        &mut self,
+        at: usize,
+        open: u8,
+        close: u8,
+    ) -> Result<Option<usize>, LuaPatternError> {
         if self.subject.get(at) != Some(&open) {
             return Ok(None);
         }
@@ -237,12 +267,14 @@ impl<'a> Matcher<'a> {
     }
 
     /// The end of a backreference (`%1`) that starts at `at`.
-    fn repeated(&mut self, at: usize, digit: u8) -> Result<Option<usize>, Failure> {
+    fn repeated(&mut self, at: usize, digit: u8) -> Result<Option<usize>, LuaPatternError> {
         let range = match digit.checked_sub(b'1').and_then(|it| self.captures.get(usize::from(it)))
         {
-            Some(Capture::Closed(range)) => range.clone(),
-            Some(Capture::Position(_)) => return Ok(None),
-            Some(Capture::Open(_)) | None => return Err(Failure::Invalid("invalid capture index")),
+            Some(LuaPatternCapture::Closed(range)) => range.clone(),
+            Some(LuaPatternCapture::Position(_)) => return Ok(None),
+            Some(LuaPatternCapture::Open(_)) | None => {
+                return Err(LuaPatternError::Invalid("invalid capture index"));
+            }
         };
         self.charge(range.len())?;
         let end = at + range.len();
@@ -250,9 +282,9 @@ impl<'a> Matcher<'a> {
     }
 
     /// The offset after the character class that starts at `item`.
-    fn class_end(&mut self, item: usize) -> Result<usize, Failure> {
+    fn class_end(&mut self, item: usize) -> Result<usize, LuaPatternError> {
         let mut end = match self.pattern[item..] {
-            [b'%'] => return Err(Failure::Invalid("malformed pattern (ends with '%')")),
+            [b'%'] => return Err(LuaPatternError::Invalid("malformed pattern (ends with '%')")),
             [b'%', ..] => return Ok(item + 2),
             [b'[', b'^', ..] => item + 2,
             [b'[', ..] => item + 1,
@@ -262,7 +294,7 @@ impl<'a> Matcher<'a> {
         loop {
             self.charge(1)?;
             end += match self.pattern.get(end) {
-                None => return Err(Failure::Invalid("malformed pattern (missing ']')")),
+                None => return Err(LuaPatternError::Invalid("malformed pattern (missing ']')")),
                 Some(b'%') => 2,
                 Some(_) => 1,
             };
@@ -273,7 +305,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Whether the subject has a character of the class at this offset.
-    fn is_at(&mut self, at: usize, class: &Range<usize>) -> Result<bool, Failure> {
+    fn is_at(&mut self, at: usize, class: &Range<usize>) -> Result<bool, LuaPatternError> {
         self.charge(class.len())?;
         Ok(self.subject.get(at).is_some_and(|it| in_class(*it, &self.pattern[class.clone()])))
     }

@@ -10,11 +10,13 @@ use bytes::Bytes;
 use tandem_client::{Error, Transaction};
 use tandem_os::clock;
 
-use super::Script;
-use super::budget::{BYTES_MAX, Limit, Stop, TIME_MAX, Tier, UNDECLARED_KEYS_MAX};
-use super::execution::{Execution, Inputs};
-use super::sandbox::Sandbox;
-use crate::resp::reply::Reply;
+use super::ScriptInvocation;
+use super::budget::{
+    BYTES_MAX, ScriptHeapTier, ScriptLimit, ScriptStopReason, TIME_MAX, UNDECLARED_KEYS_MAX,
+};
+use super::execution::{ScriptAttemptState, ScriptInitialState};
+use super::sandbox::LuaSandbox;
+use crate::resp::reply::RespReply;
 
 const RESTARTS_BEFORE_DRY_RUN: usize = 4;
 
@@ -32,66 +34,78 @@ thread_local! {
 }
 
 /// Why a script has no reply of its own.
-enum Aborted {
+enum ScriptAbortReason {
     Read(Error),
-    Exceeded(Limit),
+    Exceeded(ScriptLimit),
     Interpreter(mlua::Error),
 }
 
-struct Run<'a> {
-    script: &'a Script,
-    inputs: Inputs,
+struct ScriptRunner<'a> {
+    script: &'a ScriptInvocation,
+    inputs: ScriptInitialState,
     time_left: Duration,
 }
 
 /// The undeclared keys that were read into one transaction.
 #[derive(Default)]
-struct Undeclared {
+struct UndeclaredKeyReads {
     keys: Vec<Bytes>,
     bytes: usize,
 }
 
-pub async fn run(script: &Script, transaction: &mut Transaction) -> Result<Reply, Error> {
+pub async fn run(
+    script: &ScriptInvocation,
+    transaction: &mut Transaction,
+) -> Result<RespReply, Error> {
     let declared: Vec<Bytes> = script.keys.iter().filter(|it| !it.is_empty()).cloned().collect();
     transaction.prefetch(&declared).await?;
-    let inputs = Inputs::new(script.is_read_only);
-    let mut run = Run { script, inputs, time_left: TIME_MAX };
+    let inputs = ScriptInitialState::new(script.is_read_only);
+    let mut run = ScriptRunner { script, inputs, time_left: TIME_MAX };
     let result = run.attempts(transaction).await;
     if TIME_MAX - run.time_left > TIME_BEFORE_YIELD {
         tokio::task::yield_now().await;
     }
     match result {
         Ok(reply) => Ok(reply),
-        Err(Aborted::Read(error)) => Err(error),
-        Err(Aborted::Exceeded(limit)) => Ok(limit.reply()),
-        Err(Aborted::Interpreter(error)) => {
-            Ok(Reply::Error(format!("ERR the script could not be run: {error}")))
+        Err(ScriptAbortReason::Read(error)) => Err(error),
+        Err(ScriptAbortReason::Exceeded(limit)) => Ok(limit.reply()),
+        Err(ScriptAbortReason::Interpreter(error)) => {
+            Ok(RespReply::Error(format!("ERR the script could not be run: {error}")))
         }
     }
 }
 
-impl Run<'_> {
-    async fn attempts(&mut self, transaction: &mut Transaction) -> Result<Reply, Aborted> {
+impl ScriptRunner<'_> {
+    async fn attempts(
+        &mut self,
+        transaction: &mut Transaction,
+    ) -> Result<RespReply, ScriptAbortReason> {
         let script = self.script;
         // Undeclared keys stay out of the caller's transaction until the script has finished.
         let mut base = transaction.clone();
-        let mut undeclared = Undeclared::default();
-        let (mut tier, mut restarts) = (Tier::SMALL, 0);
+        let mut undeclared = UndeclaredKeyReads::default();
+        let (mut tier, mut restarts) = (ScriptHeapTier::SMALL, 0);
         loop {
             let inputs = self.inputs.clone();
             let attempt = self.timed(|deadline| {
-                let execution = Execution::new(base.clone(), inputs);
-                Sandbox::attempt(tier, script, execution, deadline)
+                let execution = ScriptAttemptState::new(base.clone(), inputs);
+                LuaSandbox::attempt(tier, script, execution, deadline)
             });
-            let (outcome, execution) = attempt.map_err(Aborted::Interpreter)?;
+            let (outcome, execution) = attempt.map_err(ScriptAbortReason::Interpreter)?;
             match outcome {
                 Ok(reply) => {
                     *transaction = execution.transaction;
                     return Ok(reply);
                 }
-                Err(Stop::Exceeded(Limit::Memory)) if tier == Tier::SMALL => tier = Tier::LARGE,
-                Err(Stop::Exceeded(limit)) => return Err(Aborted::Exceeded(limit)),
-                Err(Stop::MissingKeys) => {
+                Err(ScriptStopReason::Exceeded(ScriptLimit::Memory))
+                    if tier == ScriptHeapTier::SMALL =>
+                {
+                    tier = ScriptHeapTier::LARGE
+                }
+                Err(ScriptStopReason::Exceeded(limit)) => {
+                    return Err(ScriptAbortReason::Exceeded(limit));
+                }
+                Err(ScriptStopReason::MissingKeys) => {
                     restarts += 1;
                     undeclared.read(&execution.missing, &mut base).await?;
                     if restarts == RESTARTS_BEFORE_DRY_RUN
@@ -106,13 +120,13 @@ impl Run<'_> {
     }
 
     /// The keys that the script reads, as far as it can be suspended.
-    async fn dry_run(&mut self, transaction: Transaction) -> Result<Vec<Bytes>, Aborted> {
+    async fn dry_run(&mut self, transaction: Transaction) -> Result<Vec<Bytes>, ScriptAbortReason> {
         let script = self.script;
-        let mut execution = Execution::new(transaction, self.inputs.clone());
-        let dry_run = self.timed(|deadline| Sandbox::dry_run(script, deadline));
+        let mut execution = ScriptAttemptState::new(transaction, self.inputs.clone());
+        let dry_run = self.timed(|deadline| LuaSandbox::dry_run(script, deadline));
         // The next attempt handles a script that is too large for a dry run.
         let Ok(dry_run) = dry_run else { return Ok(Vec::new()) };
-        let mut undeclared = Undeclared::default();
+        let mut undeclared = UndeclaredKeyReads::default();
         loop {
             let is_suspended;
             (is_suspended, execution) = self.timed(|deadline| dry_run.resume(execution, deadline));
@@ -133,19 +147,23 @@ impl Run<'_> {
     }
 }
 
-impl Undeclared {
-    async fn read(&mut self, keys: &[Bytes], into: &mut Transaction) -> Result<(), Aborted> {
+impl UndeclaredKeyReads {
+    async fn read(
+        &mut self,
+        keys: &[Bytes],
+        into: &mut Transaction,
+    ) -> Result<(), ScriptAbortReason> {
         if self.keys.len() + keys.len() > UNDECLARED_KEYS_MAX {
-            return Err(Aborted::Exceeded(Limit::UndeclaredKeys));
+            return Err(ScriptAbortReason::Exceeded(ScriptLimit::UndeclaredKeys));
         }
         for batch in keys.chunks(KEYS_PER_READ) {
-            into.prefetch(batch).await.map_err(Aborted::Read)?;
+            into.prefetch(batch).await.map_err(ScriptAbortReason::Read)?;
             for key in batch {
-                let value = into.get(key.clone()).await.map_err(Aborted::Read)?;
+                let value = into.get(key.clone()).await.map_err(ScriptAbortReason::Read)?;
                 self.bytes += key.len() + value.map_or(0, |it| it.len());
             }
             if self.bytes > BYTES_MAX {
-                return Err(Aborted::Exceeded(Limit::UndeclaredKeys));
+                return Err(ScriptAbortReason::Exceeded(ScriptLimit::UndeclaredKeys));
             }
         }
         self.keys.extend_from_slice(keys);

@@ -14,12 +14,12 @@ use mlua::{
     Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, Thread, Value, VmState,
 };
 
-use super::budget::{Limit, Stop, Tier};
+use super::budget::{ScriptHeapTier, ScriptLimit, ScriptStopReason};
 use super::compile::CHUNK_NAME;
-use super::execution::Execution;
-use super::native::{Host, Library};
-use super::{Script, api, convert, failure, math, strings, tables};
-use crate::resp::reply::Reply;
+use super::execution::ScriptAttemptState;
+use super::native::{LuaHostState, LuaLibraryBuilder};
+use super::{ScriptInvocation, api, convert, failure, math, strings, tables};
+use crate::resp::reply::RespReply;
 
 /// The hook enforces the tier's heap limit. The allocator only refuses this much above it, so
 /// that the interpreter has room to unwind.
@@ -29,42 +29,44 @@ const HEAP_RESERVE_BYTES: usize = 8 << 20;
 const REUSED_HEAP_BYTES_MAX: usize = 2 << 20;
 
 thread_local! {
-    static IDLE: Cell<Option<Sandbox>> = const { Cell::new(None) };
+    static IDLE: Cell<Option<LuaSandbox>> = const { Cell::new(None) };
 }
 
-pub struct Sandbox {
+pub struct LuaSandbox {
     /// The table that `prelude.lua` returns. A `Table` would occupy one of the 8,000 slots for
     /// values that Rust holds, which the arguments of a call need.
     prelude: RegistryKey,
-    host: Rc<Host>,
+    host: Rc<LuaHostState>,
     lua: Lua,
 }
 
 /// A script that is suspended whenever it needs a key.
-pub struct DryRun {
+pub struct ScriptDryRun {
     thread: Thread,
-    sandbox: Sandbox,
+    sandbox: LuaSandbox,
 }
 
-impl Sandbox {
+impl LuaSandbox {
     /// Runs a script once, until `deadline` on the thread's processor clock at most.
     pub fn attempt(
-        tier: Tier,
-        script: &Script,
-        execution: Execution,
+        tier: ScriptHeapTier,
+        script: &ScriptInvocation,
+        execution: ScriptAttemptState,
         deadline: Duration,
-    ) -> mlua::Result<(Result<Reply, Stop>, Execution)> {
-        let idle = if tier == Tier::SMALL { IDLE.take() } else { None };
-        let sandbox = idle.map_or_else(|| Sandbox::new(tier), Ok)?;
+    ) -> mlua::Result<(Result<RespReply, ScriptStopReason>, ScriptAttemptState)> {
+        let idle = if tier == ScriptHeapTier::SMALL { IDLE.take() } else { None };
+        let sandbox = idle.map_or_else(|| LuaSandbox::new(tier), Ok)?;
         let (result, execution) = sandbox.host.during(execution, deadline, || sandbox.run(script));
         let outcome = match (sandbox.host.budget.stopped(), result) {
             (Some(stop), _) => Err(stop),
             (None, Ok(reply)) => Ok(reply),
-            (None, Err(mlua::Error::MemoryError(_))) => Err(Stop::Exceeded(Limit::Memory)),
+            (None, Err(mlua::Error::MemoryError(_))) => {
+                Err(ScriptStopReason::Exceeded(ScriptLimit::Memory))
+            }
             (None, Err(error)) => return Err(error),
         };
-        if tier == Tier::SMALL
-            && !matches!(outcome, Err(Stop::Exceeded(_)))
+        if tier == ScriptHeapTier::SMALL
+            && !matches!(outcome, Err(ScriptStopReason::Exceeded(_)))
             && sandbox.lua.used_memory() <= REUSED_HEAP_BYTES_MAX
         {
             IDLE.set(Some(sandbox));
@@ -73,18 +75,18 @@ impl Sandbox {
     }
 
     /// Prepares a dry run in an interpreter of its own.
-    pub fn dry_run(script: &Script, deadline: Duration) -> mlua::Result<DryRun> {
-        let sandbox = Sandbox::new(Tier::SMALL)?;
+    pub fn dry_run(script: &ScriptInvocation, deadline: Duration) -> mlua::Result<ScriptDryRun> {
+        let sandbox = LuaSandbox::new(ScriptHeapTier::SMALL)?;
         sandbox.host.budget.start(deadline);
         let thread = sandbox.enter("dry_run", script)?;
-        Ok(DryRun { thread, sandbox })
+        Ok(ScriptDryRun { thread, sandbox })
     }
 
-    fn new(tier: Tier) -> mlua::Result<Sandbox> {
+    fn new(tier: ScriptHeapTier) -> mlua::Result<LuaSandbox> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
-        let host = Rc::new(Host::new(tier));
-        let library = |table| Library::new(&lua, &host, table);
+        let host = Rc::new(LuaHostState::new(tier));
+        let library = |table| LuaLibraryBuilder::new(&lua, &host, table);
         let globals = lua.globals();
         // Functions that only the prelude may call.
         let private = library(lua.create_table()?);
@@ -107,10 +109,10 @@ impl Sandbox {
         lua.set_global_hook(triggers, move |lua, _| {
             hooked.budget.check_bytes(lua.used_memory()).map(|()| VmState::Continue)
         })?;
-        Ok(Sandbox { prelude, host, lua })
+        Ok(LuaSandbox { prelude, host, lua })
     }
 
-    fn run(&self, script: &Script) -> mlua::Result<Reply> {
+    fn run(&self, script: &ScriptInvocation) -> mlua::Result<RespReply> {
         match self.enter("run", script)? {
             (true, value) => convert::reply(&self.host, &value),
             (false, value) => failure::reply(&self.host, &value),
@@ -118,7 +120,11 @@ impl Sandbox {
     }
 
     /// Calls a function of the prelude with the script's function, `KEYS` and `ARGV`.
-    fn enter<R: mlua::FromLuaMulti>(&self, name: &str, script: &Script) -> mlua::Result<R> {
+    fn enter<R: mlua::FromLuaMulti>(
+        &self,
+        name: &str,
+        script: &ScriptInvocation,
+    ) -> mlua::Result<R> {
         let lua = &self.lua;
         let prelude: Table = lua.registry_value(&self.prelude)?;
         let chunk = lua.load(&script.program.bytecode[..]).set_mode(ChunkMode::Binary);
@@ -135,9 +141,13 @@ impl Sandbox {
     }
 }
 
-impl DryRun {
+impl ScriptDryRun {
     /// Continues the script. Returns whether it is suspended again.
-    pub fn resume(&self, execution: Execution, deadline: Duration) -> (bool, Execution) {
+    pub fn resume(
+        &self,
+        execution: ScriptAttemptState,
+        deadline: Duration,
+    ) -> (bool, ScriptAttemptState) {
         let resume = || self.thread.resume::<()>(()).is_ok() && self.thread.is_resumable();
         self.sandbox.host.during(execution, deadline, resume)
     }

@@ -7,10 +7,10 @@ use std::ops::Range;
 use mlua::{Function, IntoLua, LuaString, MultiValue, Value};
 
 use super::failure::without_traceback;
-use super::native::{Call, Library, until_nul};
-use super::pattern::{Capture, Failure, Matcher};
+use super::native::{LuaLibraryBuilder, NativeLuaCall, until_nul};
+use super::pattern::{LuaPatternCapture, LuaPatternError, LuaPatternMatcher};
 
-pub fn define(string: &Library, private: &Library) -> mlua::Result<()> {
+pub fn define(string: &LuaLibraryBuilder, private: &LuaLibraryBuilder) -> mlua::Result<()> {
     string.define("find", find)?;
     string.define("match", first_match)?;
     string.define("rep", rep)?;
@@ -26,14 +26,14 @@ pub fn define(string: &Library, private: &Library) -> mlua::Result<()> {
     })
 }
 
-fn rep(call: &Call) -> mlua::Result<LuaString> {
+fn rep(call: &NativeLuaCall) -> mlua::Result<LuaString> {
     let text = call.string(1)?.as_bytes();
     let count = usize::try_from(call.int(2)?).unwrap_or(0);
     call.host.budget.check_bytes(call.lua.used_memory() + text.len() * count)?;
     call.lua.create_string(if text.is_empty() { Vec::new() } else { text.repeat(count) })
 }
 
-fn char(call: &Call) -> mlua::Result<LuaString> {
+fn char(call: &NativeLuaCall) -> mlua::Result<LuaString> {
     let byte = |number| {
         u8::try_from(call.int(number)?).map_err(|_| call.bad_argument(number, "invalid value"))
     };
@@ -41,7 +41,7 @@ fn char(call: &Call) -> mlua::Result<LuaString> {
 }
 
 /// Lua's own `format`, which takes time in proportion to the total length of its arguments.
-fn format(call: &Call, original: &Function) -> mlua::Result<Value> {
+fn format(call: &NativeLuaCall, original: &Function) -> mlua::Result<Value> {
     let strings = call.arguments.iter().filter_map(Value::as_string);
     call.host.budget.check_bytes(strings.map(|it| it.as_bytes().len()).sum())?;
     original.call(&call.arguments).map_err(|error| {
@@ -57,26 +57,32 @@ fn format(call: &Call, original: &Function) -> mlua::Result<Value> {
 }
 
 /// A matcher whose results and errors are Lua values.
-struct Search<'a> {
-    call: &'a Call<'a>,
+struct LuaStringSearch<'a> {
+    call: &'a NativeLuaCall<'a>,
     subject: &'a [u8],
-    matcher: Matcher<'a>,
+    matcher: LuaPatternMatcher<'a>,
     is_anchored: bool,
 }
 
-impl<'a> Search<'a> {
+impl<'a> LuaStringSearch<'a> {
     /// In `gmatch`, a leading `^` is an ordinary character.
-    fn new(call: &'a Call, subject: &'a [u8], pattern: &'a [u8], can_anchor: bool) -> Search<'a> {
+    fn new(
+        call: &'a NativeLuaCall,
+        subject: &'a [u8],
+        pattern: &'a [u8],
+        can_anchor: bool,
+    ) -> LuaStringSearch<'a> {
         let pattern = until_nul(pattern);
         let is_anchored = can_anchor && pattern.starts_with(b"^");
-        let matcher = Matcher::new(subject, &pattern[is_anchored.into()..], &call.host.budget);
-        Search { call, subject, matcher, is_anchored }
+        let matcher =
+            LuaPatternMatcher::new(subject, &pattern[is_anchored.into()..], &call.host.budget);
+        LuaStringSearch { call, subject, matcher, is_anchored }
     }
 
-    fn error(&self, failure: Failure) -> mlua::Error {
+    fn error(&self, failure: LuaPatternError) -> mlua::Error {
         match failure {
-            Failure::Invalid(message) => self.call.error(message),
-            Failure::Stopped => mlua::Error::runtime("the script was stopped"),
+            LuaPatternError::Invalid(message) => self.call.error(message),
+            LuaPatternError::Stopped => mlua::Error::runtime("the script was stopped"),
         }
     }
 
@@ -85,13 +91,15 @@ impl<'a> Search<'a> {
     }
 
     /// A capture of the last match. If the pattern has none, the first is the whole match.
-    fn capture(&self, index: usize, whole: &Range<usize>) -> mlua::Result<Part<'a>> {
+    fn capture(&self, index: usize, whole: &Range<usize>) -> mlua::Result<CapturedValue<'a>> {
         match self.matcher.captures().get(index) {
-            None if index == 0 => Ok(Part::Text(&self.subject[whole.clone()])),
+            None if index == 0 => Ok(CapturedValue::Text(&self.subject[whole.clone()])),
             None => Err(self.call.error("invalid capture index")),
-            Some(Capture::Open(_)) => Err(self.call.error("unfinished capture")),
-            Some(Capture::Position(at)) => Ok(Part::Position(at + 1)),
-            Some(Capture::Closed(range)) => Ok(Part::Text(&self.subject[range.clone()])),
+            Some(LuaPatternCapture::Open(_)) => Err(self.call.error("unfinished capture")),
+            Some(LuaPatternCapture::Position(at)) => Ok(CapturedValue::Position(at + 1)),
+            Some(LuaPatternCapture::Closed(range)) => {
+                Ok(CapturedValue::Text(&self.subject[range.clone()]))
+            }
         }
     }
 
@@ -106,15 +114,15 @@ impl<'a> Search<'a> {
         let captures = (0..self.matcher.captures().len().max(count_min)).map(|index| {
             self.call.host.budget.check()?;
             match self.capture(index, whole)? {
-                Part::Text(text) => lua.create_string(text).map(Value::String),
-                Part::Position(position) => position.into_lua(lua),
+                CapturedValue::Text(text) => lua.create_string(text).map(Value::String),
+                CapturedValue::Position(position) => position.into_lua(lua),
             }
         });
         offsets.iter().map(|it| it.into_lua(lua)).chain(captures).collect()
     }
 }
 
-enum Part<'a> {
+enum CapturedValue<'a> {
     Text(&'a [u8]),
     Position(usize),
 }
@@ -124,14 +132,14 @@ fn no_match() -> MultiValue {
 }
 
 /// The offset that the third argument names, counted from the end if it is negative.
-fn start(call: &Call, subject: &[u8]) -> mlua::Result<usize> {
+fn start(call: &NativeLuaCall, subject: &[u8]) -> mlua::Result<usize> {
     let length = subject.len() as i64;
     let position = if call.value(3).is_nil() { 1 } else { call.offset(3)? };
     let offset = if position < 0 { length + position } else { position - 1 };
     Ok(offset.clamp(0, length) as usize)
 }
 
-fn find(call: &Call) -> mlua::Result<MultiValue> {
+fn find(call: &NativeLuaCall) -> mlua::Result<MultiValue> {
     let (subject, pattern) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
     let from = start(call, &subject)?;
     let is_plain = !matches!(call.value(4), Value::Nil | Value::Boolean(false));
@@ -142,29 +150,29 @@ fn find(call: &Call) -> mlua::Result<MultiValue> {
         let positions = [from + at + 1, from + at + pattern.len()];
         return positions.into_iter().map(|it| it.into_lua(call.lua)).collect();
     }
-    let mut search = Search::new(call, &subject, &pattern, true);
+    let mut search = LuaStringSearch::new(call, &subject, &pattern, true);
     let Some(found) = search.next(from)? else { return Ok(no_match()) };
     search.results(&[found.start + 1, found.end], &found, 0)
 }
 
-fn first_match(call: &Call) -> mlua::Result<MultiValue> {
+fn first_match(call: &NativeLuaCall) -> mlua::Result<MultiValue> {
     let (subject, pattern) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
-    let mut search = Search::new(call, &subject, &pattern, true);
+    let mut search = LuaStringSearch::new(call, &subject, &pattern, true);
     let Some(found) = search.next(start(call, &subject)?)? else { return Ok(no_match()) };
     search.results(&[], &found, 1)
 }
 
 /// `scan(subject, pattern, offset, can_anchor)`: the offsets and captures of the next match.
-fn scan(call: &Call) -> mlua::Result<MultiValue> {
+fn scan(call: &NativeLuaCall) -> mlua::Result<MultiValue> {
     let (subject, pattern) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
     let can_anchor = call.value(4).as_boolean() == Some(true);
-    let mut search = Search::new(call, &subject, &pattern, can_anchor);
+    let mut search = LuaStringSearch::new(call, &subject, &pattern, can_anchor);
     let Some(found) = search.next(call.offset(3)? as usize)? else { return Ok(no_match()) };
     search.results(&[found.start, found.end], &found, 1)
 }
 
 /// `gsub` with a string as the replacement.
-fn gsub(call: &Call) -> mlua::Result<(LuaString, i64)> {
+fn gsub(call: &NativeLuaCall) -> mlua::Result<(LuaString, i64)> {
     let (subject, pattern) = (call.string(1)?.as_bytes(), call.string(2)?.as_bytes());
     let count_max = call.int_or(4, i64::MAX)?;
     let Some(template) = call.lua.coerce_string(call.value(3).clone())? else {
@@ -177,7 +185,7 @@ fn gsub(call: &Call) -> mlua::Result<(LuaString, i64)> {
         output.extend_from_slice(text);
         mlua::Result::Ok(())
     };
-    let mut search = Search::new(call, &subject, &pattern, true);
+    let mut search = LuaStringSearch::new(call, &subject, &pattern, true);
     let (mut count, mut copied, mut from) = (0, 0, 0);
     while count < count_max
         && let Some(found) = search.next(from)?
@@ -190,8 +198,8 @@ fn gsub(call: &Call) -> mlua::Result<(LuaString, i64)> {
             match rest.get(escape + 1).copied().unwrap_or(0) {
                 b'0' => append(&subject[found.clone()])?,
                 digit @ b'1'..=b'9' => match search.capture(usize::from(digit - b'1'), &found)? {
-                    Part::Text(text) => append(text)?,
-                    Part::Position(position) => append(position.to_string().as_bytes())?,
+                    CapturedValue::Text(text) => append(text)?,
+                    CapturedValue::Position(position) => append(position.to_string().as_bytes())?,
                 },
                 other => append(&[other])?,
             }

@@ -5,7 +5,7 @@
 
 use mlua::{LuaString, MultiValue, Table, Value};
 
-use super::native::{Call, Library, as_number, type_name};
+use super::native::{LuaLibraryBuilder, NativeLuaCall, as_number, type_name};
 
 /// Lua's limit on the arguments or results of a C function.
 const STACK_SLOTS: i64 = 8_000;
@@ -13,7 +13,7 @@ const STACK_SLOTS: i64 = 8_000;
 /// Strings are copied for sorting. Larger lists are sorted by Lua with a comparison function.
 const SORTED_BYTES_MAX: usize = 16 << 20;
 
-pub fn define(table: &Library, private: &Library) -> mlua::Result<()> {
+pub fn define(table: &LuaLibraryBuilder, private: &LuaLibraryBuilder) -> mlua::Result<()> {
     // The prelude enters each read-only table here.
     let contents = table.lua.create_table()?;
     private.table.raw_set("contents", &contents)?;
@@ -39,7 +39,7 @@ fn length(list: &Table) -> i64 {
 
 /// Whether `first..=last` has no holes. Shifting such a range adds no keys to the table, so it
 /// takes about as long as this check.
-fn is_dense(call: &Call, list: &Table, first: i64, last: i64) -> mlua::Result<bool> {
+fn is_dense(call: &NativeLuaCall, list: &Table, first: i64, last: i64) -> mlua::Result<bool> {
     for index in first..=last {
         if index % 256 == 0 {
             call.host.budget.check()?;
@@ -51,12 +51,12 @@ fn is_dense(call: &Call, list: &Table, first: i64, last: i64) -> mlua::Result<bo
     Ok(true)
 }
 
-fn copy(call: &Call, list: &Table, from: i64, to: i64) -> mlua::Result<()> {
+fn copy(call: &NativeLuaCall, list: &Table, from: i64, to: i64) -> mlua::Result<()> {
     call.host.budget.check()?;
     list.raw_set(to, list.raw_get::<Value>(from)?)
 }
 
-fn insert(call: &Call, list: &Table) -> mlua::Result<()> {
+fn insert(call: &NativeLuaCall, list: &Table) -> mlua::Result<()> {
     let length = length(list);
     let position = match call.count() {
         2 => return list.raw_set(length + 1, call.value(2)),
@@ -70,7 +70,7 @@ fn insert(call: &Call, list: &Table) -> mlua::Result<()> {
     list.raw_set(position, call.value(3))
 }
 
-fn remove(call: &Call) -> mlua::Result<MultiValue> {
+fn remove(call: &NativeLuaCall) -> mlua::Result<MultiValue> {
     let list = call.table(1)?;
     let length = length(list);
     let position = call.int_or(2, length)?;
@@ -87,7 +87,7 @@ fn remove(call: &Call) -> mlua::Result<MultiValue> {
     Ok(MultiValue::from_vec(vec![removed]))
 }
 
-fn concat(call: &Call) -> mlua::Result<LuaString> {
+fn concat(call: &NativeLuaCall) -> mlua::Result<LuaString> {
     let separator = if call.value(2).is_nil() { None } else { Some(call.string(2)?.as_bytes()) };
     let separator = separator.as_deref().unwrap_or_default();
     let list = call.table(1)?;
@@ -109,7 +109,7 @@ fn concat(call: &Call) -> mlua::Result<LuaString> {
 }
 
 /// Lua's own version overflows for a wide range (CVE-2025-46817).
-fn unpack(call: &Call) -> mlua::Result<MultiValue> {
+fn unpack(call: &NativeLuaCall) -> mlua::Result<MultiValue> {
     let list = call.table(1)?;
     let (first, last) = (call.int_or(2, 1)?, call.int_or(3, length(list))?);
     if last - first + 1 + call.count() as i64 > STACK_SLOTS {
@@ -122,7 +122,7 @@ fn unpack(call: &Call) -> mlua::Result<MultiValue> {
 ///
 /// Lua's quicksort takes quadratic time for some inputs, and can only be interrupted in a
 /// comparison function, which is much slower than this.
-fn sort_plain(call: &Call) -> mlua::Result<bool> {
+fn sort_plain(call: &NativeLuaCall) -> mlua::Result<bool> {
     let list = call.table(1)?;
     let (mut numbers, mut strings, mut bytes) = (Vec::new(), Vec::new(), 0);
     for index in 1..=length(list) {

@@ -9,7 +9,7 @@ use super::socket_file::SocketFile;
 
 /// The address to listen on.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Listen {
+pub enum ListenAddress {
     /// `host:port`.
     Tcp(String),
     /// The path of a Unix socket.
@@ -17,20 +17,22 @@ pub enum Listen {
 }
 
 /// A listening socket.
-pub enum Socket {
+pub enum ListeningSocket {
     Tcp(TcpListener),
     Unix(SocketFile),
 }
 
-impl Socket {
+impl ListeningSocket {
     /// Binds a socket.
     ///
     /// # Errors
     /// The address cannot be bound.
-    pub async fn open(listen: &Listen) -> io::Result<Socket> {
+    pub async fn open(listen: &ListenAddress) -> io::Result<ListeningSocket> {
         match listen {
-            Listen::Tcp(address) => Ok(Socket::Tcp(TcpListener::bind(address).await?)),
-            Listen::Unix(path) => Ok(Socket::Unix(SocketFile::bind(path).await?)),
+            ListenAddress::Tcp(address) => {
+                Ok(ListeningSocket::Tcp(TcpListener::bind(address).await?))
+            }
+            ListenAddress::Unix(path) => Ok(ListeningSocket::Unix(SocketFile::bind(path).await?)),
         }
     }
 
@@ -38,10 +40,10 @@ impl Socket {
     #[must_use]
     pub fn address_text(&self) -> String {
         match self {
-            Socket::Tcp(socket) => {
+            ListeningSocket::Tcp(socket) => {
                 socket.local_addr().map_or_else(|_| String::new(), |it| it.to_string())
             }
-            Socket::Unix(file) => format!("unix:{}", file.path.display()),
+            ListeningSocket::Unix(file) => format!("unix:{}", file.path.display()),
         }
     }
 }

@@ -18,18 +18,18 @@ use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::task::spawn_local;
 
-use crate::connection::Connection;
+use crate::connection::RespConnection;
 use crate::execution::batch::CommandBatch;
-use crate::execution::cursors::Cursors;
+use crate::execution::cursors::ScanCursorTable;
 use crate::execution::key_locks::KeyLocks;
 use crate::execution::keyspace::random_number;
 use crate::resp::parser::RequestLimits;
-use crate::resp::reply::{Reply, RespVersion};
-use listener::Socket;
+use crate::resp::reply::{RespReply, RespVersion};
+use listener::ListeningSocket;
 
 /// The sidecar's options.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct SidecarOptions {
     pub password: Option<Vec<u8>>,
     /// Whether `FLUSHALL` may delete all keys.
     pub may_flush: bool,
@@ -69,8 +69,8 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The RESP server: the state that all connections share.
 pub struct RespServer {
     pub client: Client,
-    pub options: Options,
-    pub cursors: RefCell<Cursors>,
+    pub options: SidecarOptions,
+    pub cursors: RefCell<ScanCursorTable>,
     pub key_locks: KeyLocks,
     /// The cluster's mapping of keys to key sets, which never changes.
     partitioner: Cell<Option<Partitioner>>,
@@ -91,11 +91,11 @@ pub struct RespServer {
 
 impl RespServer {
     #[must_use]
-    pub fn new(client: Client, options: Options) -> Rc<RespServer> {
+    pub fn new(client: Client, options: SidecarOptions) -> Rc<RespServer> {
         Rc::new(RespServer {
             client,
             options,
-            cursors: RefCell::new(Cursors::new(random_number())),
+            cursors: RefCell::new(ScanCursorTable::new(random_number())),
             key_locks: KeyLocks::default(),
             partitioner: Cell::new(None),
             http_reported_at: Cell::new(None),
@@ -112,16 +112,16 @@ impl RespServer {
     }
 
     /// Accepts connections forever. Must run on a thread of `net::run_on_thread`.
-    pub async fn accept(self: Rc<RespServer>, socket: Socket) {
+    pub async fn accept(self: Rc<RespServer>, socket: ListeningSocket) {
         loop {
             let accepted = match &socket {
-                Socket::Tcp(socket) => socket.accept().await.map(|(stream, _)| {
+                ListeningSocket::Tcp(socket) => socket.accept().await.map(|(stream, _)| {
                     // Replies are already coalesced, so Nagle's algorithm would only add latency.
                     let _ = stream.set_nodelay(true);
                     let (reader, writer) = stream.into_split();
                     spawn_local(self.clone().serve(Box::new(reader), Box::new(writer)));
                 }),
-                Socket::Unix(file) => file.listener.accept().await.map(|(stream, _)| {
+                ListeningSocket::Unix(file) => file.listener.accept().await.map(|(stream, _)| {
                     let (reader, writer) = stream.into_split();
                     spawn_local(self.clone().serve(Box::new(reader), Box::new(writer)));
                 }),
@@ -140,7 +140,8 @@ impl RespServer {
     ) {
         if self.clients.get() >= self.options.clients_max {
             let mut out = BytesMut::new();
-            Reply::error("ERR max number of clients reached").write(RespVersion::Resp2, &mut out);
+            RespReply::error("ERR max number of clients reached")
+                .write(RespVersion::Resp2, &mut out);
             let _ = writer.write_all(&out).await;
             return;
         }
@@ -150,7 +151,7 @@ impl RespServer {
         let session =
             session.unwrap_or_else(|| self.client.session().with_timeout(self.options.timeout));
         let mut connection =
-            Connection::new(self.clone(), self.last_id.get(), session.clone(), reader, writer);
+            RespConnection::new(self.clone(), self.last_id.get(), session.clone(), reader, writer);
         if let Err(error) = connection.serve().await {
             tracing::debug!(client = connection.id, "a Redis connection failed: {error}");
         }
@@ -200,16 +201,16 @@ impl RespServer {
 
     /// # Errors
     /// Neither the metaserver nor a server is reachable.
-    pub async fn spread(&self) -> Result<Partitioner, Reply> {
+    pub async fn spread(&self) -> Result<Partitioner, RespReply> {
         if let Some(partitioner) = self.partitioner.get() {
             return Ok(partitioner);
         }
         let view = self.client.view(self.options.timeout).await;
         let partitioner =
-            view.map_err(|reason| Reply::Error(format!("TRYAGAIN {reason}")))?.spread();
+            view.map_err(|reason| RespReply::Error(format!("TRYAGAIN {reason}")))?.spread();
         // A cluster that waits for its first servers has no key sets yet.
         if partitioner.count == 0 {
-            return Err(Reply::error("TRYAGAIN the cluster has not created its key sets yet"));
+            return Err(RespReply::error("TRYAGAIN the cluster has not created its key sets yet"));
         }
         self.partitioner.set(Some(partitioner));
         Ok(partitioner)
@@ -222,22 +223,22 @@ impl RespServer {
 
     /// # Errors
     /// The cluster cannot store this key.
-    pub fn check_key(&self, key: &[u8]) -> Result<(), Reply> {
+    pub fn check_key(&self, key: &[u8]) -> Result<(), RespReply> {
         let bytes_max = self.options.key_bytes_max;
         if (1..=bytes_max).contains(&key.len()) {
             return Ok(());
         }
         let cause = if key.is_empty() { "empty" } else { "too large" };
-        Err(Reply::Error(format!(
+        Err(RespReply::Error(format!(
             "ERR the key is {cause}; keys must be 1 to {bytes_max} bytes long"
         )))
     }
 
     /// # Errors
     /// A reply with so many bytes of values cannot be buffered.
-    pub fn check_reply_size(&self, bytes: usize) -> Result<(), Reply> {
+    pub fn check_reply_size(&self, bytes: usize) -> Result<(), RespReply> {
         if bytes > self.options.reply_bytes_max.max(self.options.value_bytes_max) {
-            return Err(Reply::error("ERR not applied: the reply exceeds --resp-reply-buffer"));
+            return Err(RespReply::error("ERR not applied: the reply exceeds --resp-reply-buffer"));
         }
         Ok(())
     }

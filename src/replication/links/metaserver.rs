@@ -1,6 +1,6 @@
 //! The control link to the metaserver, and the heartbeats that are sent on it.
 
-use tandem_protocol::message::{SetReport, ToMeta};
+use tandem_protocol::message::{ReplicaHeartbeat, ToMeta};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 
@@ -58,7 +58,7 @@ impl MetaLink {
     /// Sends a heartbeat, split into datagrams of at most `sets_max` reports.
     pub fn send_heartbeat(
         &mut self,
-        reports: &[SetReport],
+        reports: &[ReplicaHeartbeat],
         sets_max: usize,
         effects: &mut Vec<WorkerEffect>,
     ) {

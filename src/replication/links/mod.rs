@@ -7,5 +7,5 @@ mod peers;
 mod timeouts;
 
 pub(crate) use metaserver::MetaLink;
-pub(crate) use peers::{PeerLinks, Sender};
+pub(crate) use peers::{PeerLinks, PeerMessageSource};
 pub(crate) use timeouts::PeerTimeouts;

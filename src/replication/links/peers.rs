@@ -12,7 +12,7 @@ use crate::effect::{WorkerEffect, WorkerEvent};
 
 /// The sender of a peer message, and the link that the message arrived on.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Sender {
+pub struct PeerMessageSource {
     pub member: Member,
     pub link: LinkId,
 }
@@ -45,10 +45,11 @@ impl PeerLinks {
     ///
     /// Messages from a superseded link can still be read late. They are dropped, because an old
     /// `NewEpoch` or `RunStart` must not undo a message from the newer link.
-    pub fn sender(&self, link: LinkId) -> Option<Sender> {
+    pub fn sender(&self, link: LinkId) -> Option<PeerMessageSource> {
         let member = *self.open.get(&link)?;
         let is_current = |links: &BTreeMap<Member, LinkId>| links.get(&member) == Some(&link);
-        (is_current(&self.outbound) || is_current(&self.inbound)).then_some(Sender { member, link })
+        (is_current(&self.outbound) || is_current(&self.inbound))
+            .then_some(PeerMessageSource { member, link })
     }
 
     pub fn supports_transactions(&self, peer: Member) -> bool {
@@ -99,7 +100,7 @@ impl PeerLinks {
     }
 }
 
-impl Sender {
+impl PeerMessageSource {
     /// Logs a protocol violation by this sender, and closes its link.
     pub(crate) fn disconnect(self, reason: &'static str, effects: &mut Vec<WorkerEffect>) {
         effects.push(WorkerEffect::Log {

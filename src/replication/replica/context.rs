@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
-    ChangeId, KeyRules, LeaseRequest, PeerMessage, Refusal, Reply, SizeLimits, ToMeta,
+    KeyRules, LeaseRequest, PeerMessage, ReconfigurationId, Refusal, Reply, SizeLimits, ToMeta,
 };
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::{Span, Time};
@@ -15,8 +15,8 @@ use tandem_protocol::types::{
 use tandem_protocol::view::View;
 
 use super::scan_scheduler::ScanScheduler;
-use crate::effect::{Lane, ReadToken, WorkerEffect, WorkerEvent};
-use crate::links::{MetaLink, PeerLinks, PeerTimeouts, Sender};
+use crate::effect::{PeerChannel, ReadToken, WorkerEffect, WorkerEvent};
+use crate::links::{MetaLink, PeerLinks, PeerMessageSource, PeerTimeouts};
 
 /// The worker's state as a replica sees it while it handles one input.
 pub struct ReplicaContext<'a> {
@@ -24,12 +24,12 @@ pub struct ReplicaContext<'a> {
     pub me: Member,
     pub timing: &'a Timing,
     pub limits: &'a ServerLimits,
-    pub policy: &'a ClientPolicy,
+    pub policy: &'a KeyValueRules,
     pub view: &'a View,
     pub peers: &'a PeerLinks,
     pub meta: &'a MetaLink,
     /// The TTL clock, or `None` until one is known.
-    pub clock: Option<ClockReading>,
+    pub clock: Option<TtlClockReading>,
     /// How full this server is, or `None` if that is not measured.
     pub level: Option<SpaceLevel>,
     /// The total of all replicas of this worker, before this input.
@@ -37,14 +37,14 @@ pub struct ReplicaContext<'a> {
     /// Whether flow control admits another write (`worker::write_window`).
     pub write_window_open: bool,
     pub timeouts: &'a mut PeerTimeouts,
-    pub counters: &'a mut Counters,
+    pub counters: &'a mut WorkerCounters,
     pub pending: &'a mut PendingWork,
     pub effects: &'a mut Vec<WorkerEffect>,
 }
 
 /// The rules for client requests, which the metaserver sets.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub struct ClientPolicy {
+pub struct KeyValueRules {
     /// The key and value sizes that every server accepts.
     pub sizes: SizeLimits,
     pub key_rules: KeyRules,
@@ -52,7 +52,7 @@ pub struct ClientPolicy {
 
 /// A reading of the TTL clock (rule 30).
 #[derive(Clone, Copy, Debug)]
-pub struct ClockReading {
+pub struct TtlClockReading {
     pub time: Expiry,
     /// The incarnation whose wall clock started this clock.
     pub origin: Incarnation,
@@ -85,7 +85,7 @@ impl MemoryUsage {
 
 /// Counters that all replicas of a worker share.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-pub struct Counters {
+pub struct WorkerCounters {
     reads: u64,
     resyncs: u64,
     changes: u64,
@@ -94,7 +94,7 @@ pub struct Counters {
     pub watch_bytes: u64,
 }
 
-impl Counters {
+impl WorkerCounters {
     pub fn next_read(&mut self) -> ReadToken {
         self.reads += 1;
         ReadToken(self.reads)
@@ -107,9 +107,9 @@ impl Counters {
         CopyRunId(me.incarnation.0 << 32 | self.resyncs)
     }
 
-    pub fn next_change(&mut self, me: Member) -> ChangeId {
+    pub fn next_change(&mut self, me: Member) -> ReconfigurationId {
         self.changes += 1;
-        ChangeId { member: me, number: self.changes }
+        ReconfigurationId { member: me, number: self.changes }
     }
 
     pub fn next_beacon(&mut self) -> u64 {
@@ -162,7 +162,7 @@ impl ReplicaContext<'_> {
 
     /// Sends `message` on the stream of `set`.
     pub(super) fn send(&mut self, link: LinkId, set: KeySet, message: PeerMessage) {
-        self.effects.push(WorkerEffect::SendPeer { link, lane: Lane::Set(set), message });
+        self.effects.push(WorkerEffect::SendPeer { link, lane: PeerChannel::Set(set), message });
     }
 
     pub(super) fn send_meta(&mut self, message: ToMeta) {
@@ -179,13 +179,13 @@ impl ReplicaContext<'_> {
     }
 
     /// Closes the link of a peer that violated the protocol.
-    pub(super) fn protocol_violation(&mut self, sender: Sender, reason: &'static str) {
+    pub(super) fn protocol_violation(&mut self, sender: PeerMessageSource, reason: &'static str) {
         sender.disconnect(reason, self.effects);
     }
 
     /// Sends a reading of the TTL clock. It precedes all other messages of an epoch (rule 30).
     pub(super) fn send_clock(&mut self, link: LinkId, set: KeySet) {
-        if let Some(ClockReading { time, origin }) = self.clock {
+        if let Some(TtlClockReading { time, origin }) = self.clock {
             self.send(link, set, PeerMessage::Clock { now: time, of: origin });
         }
     }

@@ -3,10 +3,12 @@
 //! Inputs can arrive after the role that they were meant for has ended. Such inputs are ignored,
 //! except that clients are redirected and a stale primary is fenced.
 
-use tandem_protocol::message::{ChangeId, ChangeRefusal, LeaseRequest, PeerMessage, Request};
+use tandem_protocol::message::{
+    LeaseRequest, PeerMessage, ReconfigurationId, ReconfigurationRefusal, Request,
+};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
-    Changes, CopyRunId, Epoch, Key, LinkId, Member, Op, Record, RecoveryId, RequestHandle,
+    ChangedKeys, CopyRunId, Epoch, Key, LinkId, Member, Op, Record, RecoveryId, RequestHandle,
     Revision, Value,
 };
 
@@ -14,11 +16,11 @@ use super::follower::{
     DeltaChunk, EpochStart, Learner, Prepare, RangeChunk, ReadIndex, ResyncStart, Secondary,
     reject_resync,
 };
-use super::primary::{Ack, Primary, RemovalCause};
+use super::primary::{FollowerAck, Primary, RemovalCause};
 use super::state::ReplicaState;
-use super::{Replica, ReplicaContext, Role};
+use super::{Replica, ReplicaContext, ReplicaRole};
 use crate::effect::ReadToken;
-use crate::links::Sender;
+use crate::links::PeerMessageSource;
 
 /// Messages from peers.
 impl Replica {
@@ -26,7 +28,7 @@ impl Replica {
     pub(crate) fn on_message(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         message: PeerMessage,
     ) {
         // The limit ensures that every promise ends.
@@ -94,19 +96,19 @@ impl Replica {
             ) => ctx.protocol_violation(sender, "datagram message received on a stream"),
 
             // From a follower to its primary.
-            (Role::Primary(primary), PeerMessage::Ack { epoch, accepted, sent, .. }) => {
-                primary.on_ack(state, ctx, sender, Ack { epoch, accepted, sent });
+            (ReplicaRole::Primary(primary), PeerMessage::Ack { epoch, accepted, sent, .. }) => {
+                primary.on_ack(state, ctx, sender, FollowerAck { epoch, accepted, sent });
             }
-            (Role::Primary(primary), PeerMessage::Space { level, .. }) => {
+            (ReplicaRole::Primary(primary), PeerMessage::Space { level, .. }) => {
                 primary.on_follower_space(state, ctx, sender, level);
             }
-            (Role::Primary(primary), PeerMessage::RunHolds { run, writes, .. }) => {
+            (ReplicaRole::Primary(primary), PeerMessage::RunHolds { run, writes, .. }) => {
                 primary.on_learner_base(state, sender, run, &writes);
             }
-            (Role::Primary(primary), PeerMessage::ChunkStored { run, through, .. }) => {
+            (ReplicaRole::Primary(primary), PeerMessage::ChunkStored { run, through, .. }) => {
                 primary.on_chunk_acknowledged(state, ctx, sender, run, through.is_none());
             }
-            (Role::Primary(primary), PeerMessage::RunLost { run, .. }) => {
+            (ReplicaRole::Primary(primary), PeerMessage::RunLost { run, .. }) => {
                 primary.on_resync_rejected(state, ctx, sender.member, run);
             }
 
@@ -115,26 +117,30 @@ impl Replica {
                 state.fence_if_stale(ctx, sender.link, epoch);
                 let prepare = Prepare { epoch, entries, commit, ask };
                 match role {
-                    Role::Secondary(secondary) => secondary.on_prepare(state, ctx, sender, prepare),
-                    Role::Learner(learner) => learner.on_prepare(state, ctx, sender, prepare),
-                    Role::Primary(_) | Role::Unassigned => {}
+                    ReplicaRole::Secondary(secondary) => {
+                        secondary.on_prepare(state, ctx, sender, prepare)
+                    }
+                    ReplicaRole::Learner(learner) => {
+                        learner.on_prepare(state, ctx, sender, prepare)
+                    }
+                    ReplicaRole::Primary(_) | ReplicaRole::Unassigned => {}
                 }
             }
-            (Role::Secondary(secondary), PeerMessage::History { epoch, starts, .. }) => {
+            (ReplicaRole::Secondary(secondary), PeerMessage::History { epoch, starts, .. }) => {
                 secondary.on_history(state, sender, epoch, &starts);
             }
-            (Role::Learner(learner), PeerMessage::RunExpiries { run, keys, .. }) => {
+            (ReplicaRole::Learner(learner), PeerMessage::RunExpiries { run, keys, .. }) => {
                 learner.on_expiries(state, ctx, sender, run, keys);
             }
             (
-                Role::Learner(learner),
+                ReplicaRole::Learner(learner),
                 PeerMessage::CopyChunk { run, after, through, read_at, records, .. },
             ) => {
                 let chunk = RangeChunk { resync: run, after, through, read_at, records };
                 learner.on_range_chunk(state, ctx, sender, chunk);
             }
             (
-                Role::Learner(learner),
+                ReplicaRole::Learner(learner),
                 PeerMessage::CopyChanges {
                     run,
                     after,
@@ -146,7 +152,7 @@ impl Replica {
                     ..
                 },
             ) => {
-                let changes = Changes { records, deleted, through: ends };
+                let changes = ChangedKeys { records, deleted, through: ends };
                 let chunk = DeltaChunk { resync: run, after, last_key: through, read_at, changes };
                 learner.on_delta_chunk(state, ctx, sender, chunk);
             }
@@ -175,7 +181,7 @@ impl Replica {
     pub(crate) fn grant_lease(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         epoch: Epoch,
         ask: LeaseRequest,
     ) -> Option<Op> {
@@ -185,9 +191,9 @@ impl Replica {
             return None;
         }
         match &self.role {
-            Role::Secondary(secondary) => secondary.grant_lease(state, ctx, sender, ask),
-            Role::Learner(learner) => learner.upstream.grant_lease(state, ctx, sender, ask),
-            Role::Primary(_) | Role::Unassigned => None,
+            ReplicaRole::Secondary(secondary) => secondary.grant_lease(state, ctx, sender, ask),
+            ReplicaRole::Learner(learner) => learner.upstream.grant_lease(state, ctx, sender, ask),
+            ReplicaRole::Primary(_) | ReplicaRole::Unassigned => None,
         }
     }
 
@@ -195,7 +201,7 @@ impl Replica {
     pub(crate) fn on_lease_granted(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         epoch: Epoch,
         sent: Time,
     ) {
@@ -204,7 +210,7 @@ impl Replica {
 
     /// Starts a read index request, and returns the link to send it on.
     pub(crate) fn request_read_index(&mut self, now: Time) -> Option<LinkId> {
-        let Role::Secondary(secondary) = &mut self.role else { return None };
+        let ReplicaRole::Secondary(secondary) = &mut self.role else { return None };
         secondary.request_read_index(now)
     }
 
@@ -216,11 +222,11 @@ impl Replica {
     pub(crate) fn on_read_index(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         epoch: Epoch,
         index: ReadIndex,
     ) {
-        if let Role::Secondary(secondary) = &mut self.role {
+        if let ReplicaRole::Secondary(secondary) = &mut self.role {
             secondary.on_read_index(&mut self.state, ctx, sender, epoch, index);
         }
     }
@@ -244,12 +250,12 @@ impl Replica {
     /// A replication link in either direction is down.
     pub(crate) fn on_peer_down(&mut self, ctx: &mut ReplicaContext<'_>, link: LinkId) {
         match &mut self.role {
-            Role::Primary(primary) => primary.on_peer_down(&self.state, ctx, link),
-            Role::Secondary(Secondary { upstream, .. })
-            | Role::Learner(Learner { upstream, .. }) => {
+            ReplicaRole::Primary(primary) => primary.on_peer_down(&self.state, ctx, link),
+            ReplicaRole::Secondary(Secondary { upstream, .. })
+            | ReplicaRole::Learner(Learner { upstream, .. }) => {
                 upstream.on_link_down(link);
             }
-            Role::Unassigned => {}
+            ReplicaRole::Unassigned => {}
         }
     }
 
@@ -270,27 +276,27 @@ impl Replica {
     ) {
         let state = &mut self.state;
         match &mut self.role {
-            Role::Primary(primary) => primary.on_request(state, ctx, handle, request),
-            Role::Secondary(secondary) => secondary.on_request(state, ctx, handle, request),
-            Role::Learner(_) | Role::Unassigned => state.redirect(ctx, handle),
+            ReplicaRole::Primary(primary) => primary.on_request(state, ctx, handle, request),
+            ReplicaRole::Secondary(secondary) => secondary.on_request(state, ctx, handle, request),
+            ReplicaRole::Learner(_) | ReplicaRole::Unassigned => state.redirect(ctx, handle),
         }
     }
 
     /// Drops the queued requests of a client that has disconnected.
     pub(crate) fn on_client_disconnected(&mut self, link: LinkId) {
         match &mut self.role {
-            Role::Primary(primary) => primary.on_client_disconnected(link),
-            Role::Secondary(secondary) => secondary.reads.on_client_disconnected(link),
-            Role::Learner(_) | Role::Unassigned => {}
+            ReplicaRole::Primary(primary) => primary.on_client_disconnected(link),
+            ReplicaRole::Secondary(secondary) => secondary.reads.on_client_disconnected(link),
+            ReplicaRole::Learner(_) | ReplicaRole::Unassigned => {}
         }
     }
 
     /// Refuses every request that has not been admitted, because the worker is shutting down.
     pub(crate) fn refuse_queued(&mut self, ctx: &mut ReplicaContext<'_>) {
         match &mut self.role {
-            Role::Primary(primary) => primary.refuse_queued(ctx),
-            Role::Secondary(secondary) => secondary.redirect_reads(&self.state, ctx),
-            Role::Learner(_) | Role::Unassigned => {}
+            ReplicaRole::Primary(primary) => primary.refuse_queued(ctx),
+            ReplicaRole::Secondary(secondary) => secondary.redirect_reads(&self.state, ctx),
+            ReplicaRole::Learner(_) | ReplicaRole::Unassigned => {}
         }
     }
 
@@ -347,8 +353,8 @@ impl Replica {
     pub(crate) fn on_change_refused(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        id: ChangeId,
-        refusal: ChangeRefusal,
+        id: ReconfigurationId,
+        refusal: ReconfigurationRefusal,
     ) {
         self.if_primary(|primary, state| primary.on_change_refused(state, ctx, id, refusal));
     }
@@ -363,7 +369,7 @@ impl Replica {
         if epoch != self.state.epoch() || self.state.is_recovering {
             return false;
         }
-        if matches!(self.role, Role::Unassigned) && !self.state.is_member(ctx.me) {
+        if matches!(self.role, ReplicaRole::Unassigned) && !self.state.is_member(ctx.me) {
             self.state.drop_data(ctx);
         }
         self.is_secondary()
@@ -377,9 +383,9 @@ impl Replica {
         let state = &mut self.state;
         let has_advanced = state.log.confirm_appended(through);
         match &mut self.role {
-            Role::Primary(primary) => primary.on_appended(state, ctx, has_advanced),
-            Role::Secondary(_) | Role::Learner(_) => state.mark_dirty(ctx),
-            Role::Unassigned => {}
+            ReplicaRole::Primary(primary) => primary.on_appended(state, ctx, has_advanced),
+            ReplicaRole::Secondary(_) | ReplicaRole::Learner(_) => state.mark_dirty(ctx),
+            ReplicaRole::Unassigned => {}
         }
     }
 
@@ -389,7 +395,7 @@ impl Replica {
         if !state.on_persisted(version) {
             return;
         }
-        if let Role::Learner(learner) = &mut self.role {
+        if let ReplicaRole::Learner(learner) = &mut self.role {
             learner.report_completion(state, ctx);
         }
         state.report_seal(ctx);
@@ -405,9 +411,11 @@ impl Replica {
     ) {
         let state = &mut self.state;
         match &mut self.role {
-            Role::Primary(primary) => primary.on_read_done(state, ctx, token, key, found),
-            Role::Secondary(secondary) => secondary.reads.on_read_done(state, ctx, token, found),
-            Role::Learner(_) | Role::Unassigned => {}
+            ReplicaRole::Primary(primary) => primary.on_read_done(state, ctx, token, key, found),
+            ReplicaRole::Secondary(secondary) => {
+                secondary.reads.on_read_done(state, ctx, token, found)
+            }
+            ReplicaRole::Learner(_) | ReplicaRole::Unassigned => {}
         }
     }
 
@@ -427,7 +435,7 @@ impl Replica {
         &mut self,
         ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
-        found: Option<Changes>,
+        found: Option<ChangedKeys>,
     ) {
         self.if_primary(|primary, state| primary.on_changes_done(state, ctx, token, found));
     }
@@ -438,14 +446,14 @@ impl Replica {
         resync: CopyRunId,
         through: Option<Key>,
     ) {
-        if let Role::Learner(learner) = &mut self.role {
+        if let ReplicaRole::Learner(learner) = &mut self.role {
             learner.on_chunk_stored(&mut self.state, ctx, resync, through);
         }
     }
 
     /// This server's space level changed. A follower reports that to its primary.
     pub(crate) fn on_space_level_changed(&mut self, ctx: &mut ReplicaContext<'_>) {
-        if matches!(self.role, Role::Secondary(_) | Role::Learner(_)) {
+        if matches!(self.role, ReplicaRole::Secondary(_) | ReplicaRole::Learner(_)) {
             self.state.mark_dirty(ctx);
         }
     }
@@ -458,12 +466,12 @@ impl Replica {
         let state = &mut self.state;
         state.is_dirty = false;
         match &mut self.role {
-            Role::Primary(primary) => primary.flush(state, ctx),
-            Role::Secondary(Secondary { upstream, .. })
-            | Role::Learner(Learner { upstream, .. }) => {
+            ReplicaRole::Primary(primary) => primary.flush(state, ctx),
+            ReplicaRole::Secondary(Secondary { upstream, .. })
+            | ReplicaRole::Learner(Learner { upstream, .. }) => {
                 upstream.flush(state, ctx);
             }
-            Role::Unassigned => {}
+            ReplicaRole::Unassigned => {}
         }
     }
 
@@ -473,9 +481,9 @@ impl Replica {
         state.release_promises(ctx);
         let has_watch_expired = state.expire_watch_history(ctx.now);
         match &mut self.role {
-            Role::Primary(primary) => primary.on_housekeeping(state, ctx, has_watch_expired),
-            Role::Secondary(secondary) => secondary.reads.on_housekeeping(state, ctx),
-            Role::Learner(_) | Role::Unassigned => {}
+            ReplicaRole::Primary(primary) => primary.on_housekeeping(state, ctx, has_watch_expired),
+            ReplicaRole::Secondary(secondary) => secondary.reads.on_housekeeping(state, ctx),
+            ReplicaRole::Learner(_) | ReplicaRole::Unassigned => {}
         }
     }
 
@@ -508,7 +516,7 @@ impl Replica {
         &mut self,
         action: impl FnOnce(&mut Primary, &mut ReplicaState) -> R,
     ) -> Option<R> {
-        let Role::Primary(primary) = &mut self.role else { return None };
+        let ReplicaRole::Primary(primary) = &mut self.role else { return None };
         Some(action(primary, &mut self.state))
     }
 

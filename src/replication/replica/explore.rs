@@ -7,7 +7,7 @@
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 
-use super::{Replica, Role};
+use super::{Replica, ReplicaRole};
 
 /// The canonical value of an irrelevant timestamp. No timeout ever fires for it.
 pub const NO_TIME: Time = Time(u64::MAX);
@@ -27,21 +27,21 @@ impl Replica {
     /// Whether this replica is a secondary that has received its epoch's first message.
     #[must_use]
     pub fn has_joined(&self) -> bool {
-        matches!(&self.role, Role::Secondary(secondary) if secondary.has_joined())
+        matches!(&self.role, ReplicaRole::Secondary(secondary) if secondary.has_joined())
     }
 
     /// Whether this replica may be waiting for a read from the store.
     pub(crate) fn is_reading(&self) -> bool {
         match &self.role {
-            Role::Primary(primary) => primary.is_reading(),
-            Role::Secondary(secondary) => !secondary.reads.is_empty(),
-            Role::Learner(_) | Role::Unassigned => false,
+            ReplicaRole::Primary(primary) => primary.is_reading(),
+            ReplicaRole::Secondary(secondary) => !secondary.reads.is_empty(),
+            ReplicaRole::Learner(_) | ReplicaRole::Unassigned => false,
         }
     }
 
     pub(crate) fn canonicalize(&mut self, now: Time, timing: &Timing, explored: ModelAssumptions) {
         self.state.canonicalize(now, explored);
-        if let Role::Primary(primary) = &mut self.role {
+        if let ReplicaRole::Primary(primary) = &mut self.role {
             primary.canonicalize(timing, explored);
         }
     }

@@ -1,8 +1,8 @@
 //! One replica of one key set, in the role that the newest configuration gives it.
 //!
-//! A replica is a `ReplicaState`, which outlasts roles and epochs, and a `Role` with the state that
-//! is valid only in that role. Each input is matched against the role once. The role's type then
-//! does the work, and receives the `ReplicaState` and a `ReplicaContext` as arguments.
+//! A replica is a `ReplicaState`, which outlasts roles and epochs, and a `ReplicaRole` with the
+//! state that is valid only in that role. Each input is matched against the role once. The role's
+//! type then does the work, and receives the `ReplicaState` and a `ReplicaContext` as arguments.
 //!
 //! | module | job |
 //! |---|---|
@@ -27,7 +27,7 @@ mod status;
 mod transitions;
 
 pub(crate) use context::{
-    ClientPolicy, ClockReading, Counters, MemoryUsage, PendingWork, ReplicaContext,
+    KeyValueRules, MemoryUsage, PendingWork, ReplicaContext, TtlClockReading, WorkerCounters,
 };
 pub(crate) use follower::ReadIndex;
 pub(crate) use primary::RemovalCause;
@@ -45,12 +45,12 @@ use crate::recovered_replica::RecoveredReplica;
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct Replica {
     state: ReplicaState,
-    role: Role,
+    role: ReplicaRole,
 }
 
 /// The role of a replica, with the state that is valid only in that role.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-enum Role {
+enum ReplicaRole {
     /// Neither a member nor a learner. The replica may still hold stale data.
     Unassigned,
     Primary(Box<Primary>),
@@ -61,31 +61,31 @@ enum Role {
 impl Replica {
     /// An empty replica without a role.
     pub(crate) fn new(set: KeySet) -> Replica {
-        Replica { state: ReplicaState::new(set), role: Role::Unassigned }
+        Replica { state: ReplicaState::new(set), role: ReplicaRole::Unassigned }
     }
 
     /// A replica that restarts from its predecessor's log. It has no role until it learns the
     /// newest configuration.
     pub(crate) fn recovered(recovered: RecoveredReplica, now: Time) -> Replica {
-        Replica { state: ReplicaState::recover(recovered, now), role: Role::Unassigned }
+        Replica { state: ReplicaState::recover(recovered, now), role: ReplicaRole::Unassigned }
     }
 }
 
-impl Role {
+impl ReplicaRole {
     fn as_primary(&self) -> Option<&Primary> {
         match self {
-            Role::Primary(primary) => Some(primary),
-            Role::Unassigned | Role::Secondary(_) | Role::Learner(_) => None,
+            ReplicaRole::Primary(primary) => Some(primary),
+            ReplicaRole::Unassigned | ReplicaRole::Secondary(_) | ReplicaRole::Learner(_) => None,
         }
     }
 
     /// The name of the role in the log.
     fn name(&self) -> &'static str {
         match self {
-            Role::Unassigned => "outside",
-            Role::Primary(_) => "primary",
-            Role::Secondary(_) => "secondary",
-            Role::Learner(_) => "learner",
+            ReplicaRole::Unassigned => "outside",
+            ReplicaRole::Primary(_) => "primary",
+            ReplicaRole::Secondary(_) => "secondary",
+            ReplicaRole::Learner(_) => "learner",
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Read-only queries about a replica, for its worker, the metaserver, metrics and the simulator.
 
 use tandem_protocol::message::{
-    KeyTtls, LogEnd, ProbeReport, ReplicaActivity, ReplicaStateReport, Seal, SetReport, ToMeta,
-    WriteStatus,
+    KeySetSeal, KeyTtls, LogEnd, ProbeReport, ReplicaActivity, ReplicaHeartbeat,
+    ReplicaStateReport, ToMeta, WriteStatus,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
@@ -12,9 +12,9 @@ use tandem_protocol::types::{
 
 use super::context::MemoryUsage;
 use super::primary::Primary;
-use super::state::log::Log;
+use super::state::log::ReplicaLog;
 use super::state::remaining_ttl_ms;
-use super::{Replica, Role};
+use super::{Replica, ReplicaRole};
 use crate::dedup::DedupTable;
 use crate::recovered_replica::RecoveredReplica;
 
@@ -43,7 +43,7 @@ impl Replica {
     }
 
     #[must_use]
-    pub fn log(&self) -> &Log {
+    pub fn log(&self) -> &ReplicaLog {
         &self.state.log
     }
 
@@ -54,17 +54,17 @@ impl Replica {
 
     #[must_use]
     pub fn is_primary(&self) -> bool {
-        matches!(self.role, Role::Primary(_))
+        matches!(self.role, ReplicaRole::Primary(_))
     }
 
     #[must_use]
     pub fn is_secondary(&self) -> bool {
-        matches!(self.role, Role::Secondary(_))
+        matches!(self.role, ReplicaRole::Secondary(_))
     }
 
     #[must_use]
     pub fn is_learner(&self) -> bool {
-        matches!(self.role, Role::Learner(_))
+        matches!(self.role, ReplicaRole::Learner(_))
     }
 
     /// Whether the key set depends on this replica: it is primary, secondary or sealed.
@@ -94,9 +94,9 @@ impl Replica {
     #[must_use]
     pub fn prefetch(&self) -> u64 {
         let accepted = match &self.role {
-            Role::Primary(primary) => primary.prefetch(),
-            Role::Secondary(secondary) => secondary.upstream.accepted().0,
-            Role::Learner(_) | Role::Unassigned => 0,
+            ReplicaRole::Primary(primary) => primary.prefetch(),
+            ReplicaRole::Secondary(secondary) => secondary.upstream.accepted().0,
+            ReplicaRole::Learner(_) | ReplicaRole::Unassigned => 0,
         };
         let first = self.log().window().next().map_or(0, |entry| entry.op.0);
         accepted.wrapping_add(first).wrapping_add(self.log().committed().0)
@@ -120,18 +120,18 @@ impl Replica {
     /// Whether every client request has been answered.
     pub(crate) fn is_drained(&self) -> bool {
         match &self.role {
-            Role::Primary(primary) => primary.is_drained(),
-            Role::Secondary(secondary) => secondary.reads.is_empty(),
-            Role::Learner(_) | Role::Unassigned => true,
+            ReplicaRole::Primary(primary) => primary.is_drained(),
+            ReplicaRole::Secondary(secondary) => secondary.reads.is_empty(),
+            ReplicaRole::Learner(_) | ReplicaRole::Unassigned => true,
         }
     }
 
     /// Whether housekeeping would only renew leases until the TTL clock reaches `until` (rule 27).
     pub(crate) fn is_quiescent(&self, until: Expiry) -> bool {
         let is_settled = match &self.role {
-            Role::Primary(primary) => primary.is_quiescent(&self.state, until),
-            Role::Secondary(_) | Role::Unassigned => true,
-            Role::Learner(_) => false,
+            ReplicaRole::Primary(primary) => primary.is_quiescent(&self.state, until),
+            ReplicaRole::Secondary(_) | ReplicaRole::Unassigned => true,
+            ReplicaRole::Learner(_) => false,
         };
         is_settled && self.state.watch.is_none() && self.is_drained()
     }
@@ -211,15 +211,23 @@ impl Replica {
 impl Replica {
     /// This replica's entry in the heartbeat, if it has a role.
     #[must_use]
-    pub fn report(&self, now: Time, timing: &Timing) -> Option<SetReport> {
+    pub fn report(&self, now: Time, timing: &Timing) -> Option<ReplicaHeartbeat> {
         let activity = match &self.role {
-            Role::Primary(primary) => primary.activity(now, timing),
-            Role::Secondary(_) => ReplicaActivity::Secondary,
-            Role::Learner(learner) => ReplicaActivity::Learner { complete: learner.is_complete() },
-            Role::Unassigned => return None,
+            ReplicaRole::Primary(primary) => primary.activity(now, timing),
+            ReplicaRole::Secondary(_) => ReplicaActivity::Secondary,
+            ReplicaRole::Learner(learner) => {
+                ReplicaActivity::Learner { complete: learner.is_complete() }
+            }
+            ReplicaRole::Unassigned => return None,
         };
         let (committed, prepared) = (self.log().committed(), self.log().prepared());
-        Some(SetReport { set: self.set(), epoch: self.epoch(), activity, committed, prepared })
+        Some(ReplicaHeartbeat {
+            set: self.set(),
+            epoch: self.epoch(),
+            activity,
+            committed,
+            prepared,
+        })
     }
 
     /// Whether `suspect` may still hold a lease from this replica, and how far its log reaches.
@@ -253,8 +261,11 @@ impl Replica {
 
     /// The report of a stale replica that `keep_for` has moved past the loss epoch of `lost`.
     pub(crate) fn kept_report(&self, lost: &Configuration) -> Option<ToMeta> {
-        let seal =
-            Seal { set: self.set(), epoch: self.epoch(), loss_epoch: self.state.loss_epoch() };
+        let seal = KeySetSeal {
+            set: self.set(),
+            epoch: self.epoch(),
+            loss_epoch: self.state.loss_epoch(),
+        };
         let is_kept = seal.epoch == lost.epoch && seal.loss_epoch > lost.loss_epoch;
         is_kept.then_some(ToMeta::StaleReplicaLossEpoch(seal))
     }

@@ -11,7 +11,7 @@
 //! A replica obeys the newest configuration that it has seen, whether that came in a view update,
 //! in the reply to its own request, or from a peer. It rejects all older ones.
 
-use tandem_protocol::message::Seal;
+use tandem_protocol::message::KeySetSeal;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{Configuration, Epoch, LossEpoch, Member, Op};
 use tandem_protocol::view::SetState;
@@ -19,18 +19,18 @@ use tandem_protocol::view::SetState;
 use super::follower::{EpochStart, Learner, ResyncStart, Secondary, reject_resync};
 use super::primary::Primary;
 use super::state::ReplicaState;
-use super::{Replica, ReplicaContext, Role};
+use super::{Replica, ReplicaContext, ReplicaRole};
 use crate::effect::WorkerEvent;
-use crate::links::Sender;
+use crate::links::PeerMessageSource;
 
 /// The circumstances of a configuration change.
-struct Reconfiguration {
+struct ConfigChangeContext {
     previous: Option<Configuration>,
     /// The key set was created, or reopened after a loss, so all of its replicas start empty.
     is_reset: bool,
 }
 
-impl Reconfiguration {
+impl ConfigChangeContext {
     fn previous_epoch(&self) -> Epoch {
         self.previous.as_ref().map_or(Epoch(0), |it| it.epoch)
     }
@@ -44,7 +44,7 @@ impl Replica {
         }
         let mut role = self.take_role();
         let state = &mut self.state;
-        let was_primary = matches!(role, Role::Primary(_));
+        let was_primary = matches!(role, ReplicaRole::Primary(_));
         let was_recovered = std::mem::take(&mut state.is_recovering) && state.is_complete();
         let sealed_for = state.sealed_for.take();
         let previous = state.configuration.replace(configuration.clone());
@@ -52,16 +52,16 @@ impl Replica {
         let loss_epoch = Some(configuration.loss_epoch);
         let is_reset =
             previous.as_ref().map(|it| it.loss_epoch) < loss_epoch && sealed_for != loss_epoch;
-        let change = Reconfiguration { previous, is_reset };
+        let change = ConfigChangeContext { previous, is_reset };
 
-        if let Role::Secondary(secondary) = &mut role {
+        if let ReplicaRole::Secondary(secondary) = &mut role {
             secondary.redirect_reads(state, ctx);
         }
         if is_reset {
             state.reset(ctx, configuration.contains(ctx.me));
-            if matches!(role, Role::Learner(_)) {
+            if matches!(role, ReplicaRole::Learner(_)) {
                 // Late chunks of the resync must not turn the emptied replica into a complete copy.
-                role = Role::Unassigned;
+                role = ReplicaRole::Unassigned;
             }
         }
         // A rebuild can name a running server in the configuration of a key set that it gave up.
@@ -80,7 +80,7 @@ impl Replica {
         if was_primary || sealed_for.is_some() || self.is_primary() {
             ctx.pending.followers_changed = true;
         }
-        if matches!(self.role, Role::Secondary(_) | Role::Learner(_)) {
+        if matches!(self.role, ReplicaRole::Secondary(_) | ReplicaRole::Learner(_)) {
             // After a restart, this replica must know whom it may have acknowledged (rule 7).
             let promise = ctx.timing.promise(ctx.timing.lease);
             self.state.promises.persist(configuration.primary, configuration.epoch, promise);
@@ -95,7 +95,7 @@ impl Replica {
     pub(super) fn on_new_epoch(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         start: &EpochStart,
     ) {
         let configuration = &start.configuration;
@@ -104,7 +104,7 @@ impl Replica {
                 .protocol_violation(sender, "epoch started by a server that is not its primary");
         }
         if configuration.epoch < self.state.epoch() {
-            if let Role::Learner(learner) = &mut self.role {
+            if let ReplicaRole::Learner(learner) = &mut self.role {
                 learner.on_stale_epoch(sender);
             }
             return self.state.fence(ctx, sender.link);
@@ -116,13 +116,15 @@ impl Replica {
         }
         match &mut self.role {
             // The disk was rolled back: it lacks writes that this server acknowledged (rule 10).
-            Role::Secondary(_) if state.log.prepared() < start.committed => self.disown(ctx),
-            Role::Secondary(secondary) => secondary.on_new_epoch(state, ctx, sender.link, start),
-            Role::Learner(learner) => learner.on_new_epoch(state, ctx, sender, start.ask),
-            Role::Primary(_) => {
+            ReplicaRole::Secondary(_) if state.log.prepared() < start.committed => self.disown(ctx),
+            ReplicaRole::Secondary(secondary) => {
+                secondary.on_new_epoch(state, ctx, sender.link, start)
+            }
+            ReplicaRole::Learner(learner) => learner.on_new_epoch(state, ctx, sender, start.ask),
+            ReplicaRole::Primary(_) => {
                 ctx.protocol_violation(sender, "start of an epoch sent to that epoch's primary");
             }
-            Role::Unassigned => {}
+            ReplicaRole::Unassigned => {}
         }
     }
 
@@ -135,7 +137,7 @@ impl Replica {
         epoch: Epoch,
         committed: Op,
     ) {
-        let (Role::Primary(primary), state) = (&mut self.role, &self.state) else { return };
+        let (ReplicaRole::Primary(primary), state) = (&mut self.role, &self.state) else { return };
         let is_secondary = state.configuration.iter().any(|it| it.secondaries.contains(&peer));
         if is_secondary && epoch == state.epoch() && committed > state.log.prepared() {
             primary.resign(state, ctx);
@@ -146,7 +148,7 @@ impl Replica {
     /// Marks this replica's data as unusable. The replica stops replying, so its primary has it
     /// removed and then resyncs it.
     fn disown(&mut self, ctx: &mut ReplicaContext<'_>) {
-        if let Role::Secondary(mut secondary) = self.take_role() {
+        if let ReplicaRole::Secondary(mut secondary) = self.take_role() {
             secondary.redirect_reads(&self.state, ctx);
         }
         self.state.invalidate_data(ctx);
@@ -157,7 +159,7 @@ impl Replica {
     pub(super) fn on_resync_start(
         &mut self,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         start: ResyncStart,
     ) {
         let configuration = &start.configuration;
@@ -168,10 +170,10 @@ impl Replica {
         let accepts_any = planted(Mutant::HeirWiped);
         if configuration.epoch < self.state.epoch() && !accepts_any {
             // The primary now streams the writes for the new resync, although that is rejected.
-            if let Role::Learner(learner) = &self.role
+            if let ReplicaRole::Learner(learner) = &self.role
                 && learner.is_superseded_by(sender.member, start.id)
             {
-                self.role = Role::Unassigned;
+                self.role = ReplicaRole::Unassigned;
                 self.state.complete_at = None;
                 self.state.persist(ctx);
             }
@@ -184,28 +186,35 @@ impl Replica {
             return ctx
                 .protocol_violation(sender, "copy sent to a server that is already a member");
         }
-        self.role = Role::Learner(Learner::start(&mut self.state, ctx, sender, start));
+        self.role = ReplicaRole::Learner(Learner::start(&mut self.state, ctx, sender, start));
     }
 
     /// Prepares this member to keep its data in a higher loss epoch (rule 31). The metaserver
     /// repeats the request until it is answered. It seals the primary first, and then passes the
     /// primary's commit point to the secondaries, so that every write gets the same revision on
     /// all members. A sealed replica has no role until it learns the next configuration.
-    pub(crate) fn seal(&mut self, ctx: &mut ReplicaContext<'_>, seal: Seal, committed: Option<Op>) {
+    pub(crate) fn seal(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        seal: KeySetSeal,
+        committed: Option<Op>,
+    ) {
         let state = &mut self.state;
         if seal.epoch != state.epoch() || seal.loss_epoch <= state.loss_epoch() {
             return;
         }
         if state.sealed_for.is_none() {
             let has_stopped = match (&mut self.role, committed) {
-                (Role::Primary(primary), None) => primary.try_stop(state, ctx),
-                (Role::Secondary(secondary), Some(op)) => secondary.try_stop_at(state, ctx, op),
+                (ReplicaRole::Primary(primary), None) => primary.try_stop(state, ctx),
+                (ReplicaRole::Secondary(secondary), Some(op)) => {
+                    secondary.try_stop_at(state, ctx, op)
+                }
                 _ => false,
             };
             if !has_stopped {
                 return;
             }
-            self.role = Role::Unassigned;
+            self.role = ReplicaRole::Unassigned;
         }
         state.sealed_for = state.sealed_for.max(Some(seal.loss_epoch));
         state.persist(ctx);
@@ -230,38 +239,40 @@ impl Replica {
         configuration.loss_epoch = loss_epoch;
         self.state.sealed_for = None;
         // A learner is never promoted, but this replica's resync has completed.
-        self.role = Role::Unassigned;
+        self.role = ReplicaRole::Unassigned;
         self.state.persist(ctx);
         self.state.is_persisted()
     }
 
-    fn take_role(&mut self) -> Role {
-        std::mem::replace(&mut self.role, Role::Unassigned)
+    fn take_role(&mut self) -> ReplicaRole {
+        std::mem::replace(&mut self.role, ReplicaRole::Unassigned)
     }
 }
 
 /// The role that follows from the old role and a new configuration, which `state` already has.
-impl Role {
+impl ReplicaRole {
     fn into_primary(
         self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        change: &Reconfiguration,
-    ) -> Role {
+        change: &ConfigChangeContext,
+    ) -> ReplicaRole {
         let is_next_epoch =
             state.epoch() == change.previous_epoch().next() || planted(Mutant::MissedEpochIgnored);
         let new = Primary::new;
         let (mut primary, is_uninterrupted) = match self {
-            Role::Primary(primary) if !change.is_reset => (primary, is_next_epoch),
-            Role::Primary(mut primary) => {
+            ReplicaRole::Primary(primary) if !change.is_reset => (primary, is_next_epoch),
+            ReplicaRole::Primary(mut primary) => {
                 primary.redirect_all(state, ctx);
                 (Box::new(new(ctx.now)), false)
             }
             // A replica without a complete copy is never promoted (rule 5). An unassigned replica
             // has one in a new key set, after a restart, or as the last removed member (rule 12).
-            Role::Unassigned if !state.is_complete() => return Role::Unassigned,
-            Role::Learner(_) if !planted(Mutant::LearnerPromoted) => return Role::Unassigned,
-            Role::Unassigned | Role::Secondary(_) | Role::Learner(_) => {
+            ReplicaRole::Unassigned if !state.is_complete() => return ReplicaRole::Unassigned,
+            ReplicaRole::Learner(_) if !planted(Mutant::LearnerPromoted) => {
+                return ReplicaRole::Unassigned;
+            }
+            ReplicaRole::Unassigned | ReplicaRole::Secondary(_) | ReplicaRole::Learner(_) => {
                 (Box::new(new(ctx.now)), false)
             }
         };
@@ -269,7 +280,7 @@ impl Role {
             primary.start_reconciling(state, change.is_reset);
         }
         primary.begin_epoch(state, ctx, change.previous.as_ref());
-        Role::Primary(primary)
+        ReplicaRole::Primary(primary)
     }
 
     /// `is_up_to_date` is true for a member of a new or reopened key set, and for a recovered or
@@ -278,36 +289,40 @@ impl Role {
         self,
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        change: &Reconfiguration,
+        change: &ConfigChangeContext,
         is_up_to_date: bool,
-    ) -> Role {
+    ) -> ReplicaRole {
         let has_data = match self {
-            Role::Primary(primary) => {
+            ReplicaRole::Primary(primary) => {
                 primary.step_down(state, ctx, change.previous_epoch());
                 true
             }
-            Role::Secondary(_) => true,
-            Role::Learner(learner) => learner.is_complete() || is_up_to_date,
-            Role::Unassigned => is_up_to_date,
+            ReplicaRole::Secondary(_) => true,
+            ReplicaRole::Learner(learner) => learner.is_complete() || is_up_to_date,
+            ReplicaRole::Unassigned => is_up_to_date,
         };
-        if has_data { Role::Secondary(Secondary::default()) } else { Role::Unassigned }
+        if has_data {
+            ReplicaRole::Secondary(Secondary::default())
+        } else {
+            ReplicaRole::Unassigned
+        }
     }
 
     fn into_non_member(
         self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        change: &Reconfiguration,
-    ) -> Role {
+        change: &ConfigChangeContext,
+    ) -> ReplicaRole {
         match self {
-            Role::Primary(primary) => primary.step_down(state, ctx, change.previous_epoch()),
+            ReplicaRole::Primary(primary) => primary.step_down(state, ctx, change.previous_epoch()),
             // A resync continues across epochs of the same primary.
-            Role::Learner(learner) if state.primary() == Some(learner.primary()) => {
-                return Role::Learner(learner);
+            ReplicaRole::Learner(learner) if state.primary() == Some(learner.primary()) => {
+                return ReplicaRole::Learner(learner);
             }
-            Role::Learner(_) => state.keep_as_resync_base(),
-            Role::Secondary(_) | Role::Unassigned => {}
+            ReplicaRole::Learner(_) => state.keep_as_resync_base(),
+            ReplicaRole::Secondary(_) | ReplicaRole::Unassigned => {}
         }
-        Role::Unassigned
+        ReplicaRole::Unassigned
     }
 }

@@ -8,21 +8,21 @@ use tandem_protocol::ttl_clock::TtlClock;
 use tandem_protocol::types::{Incarnation, Member};
 
 use super::Worker;
-use crate::effect::{Lane, WorkerEffect};
-use crate::replica::ClockReading;
+use crate::effect::{PeerChannel, WorkerEffect};
+use crate::replica::TtlClockReading;
 
 /// Machine clocks drift apart, so readings are exchanged again at this interval.
 const SYNC_INTERVAL: Span = Span::from_millis(60_000);
 
 /// This worker's copy of the TTL clock.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-pub struct ClockSync {
+pub struct TtlClockSync {
     /// `None` until the driver supplies a clock.
     clock: Option<TtlClock>,
     last_broadcast: Time,
 }
 
-impl ClockSync {
+impl TtlClockSync {
     pub fn clock(&self) -> Option<TtlClock> {
         self.clock
     }
@@ -44,9 +44,9 @@ impl ClockSync {
     }
 
     #[inline]
-    pub fn read(&self, now: Time, me: Member) -> Option<ClockReading> {
+    pub fn read(&self, now: Time, me: Member) -> Option<TtlClockReading> {
         let (time, origin) = self.clock?.now(now, me.incarnation);
-        Some(ClockReading { time, origin })
+        Some(TtlClockReading { time, origin })
     }
 
     /// Follows a reading from `source` if it has an older origin, or the same origin and an older
@@ -55,7 +55,7 @@ impl ClockSync {
         &mut self,
         now: Time,
         me: Option<Member>,
-        reading: ClockReading,
+        reading: TtlClockReading,
         source: Incarnation,
     ) -> bool {
         let Some(clock) = &mut self.clock else { return false };
@@ -69,7 +69,7 @@ impl ClockSync {
     }
 
     /// Returns a reading to broadcast, once per `SYNC_INTERVAL`.
-    fn poll_broadcast(&mut self, now: Time, me: Member) -> Option<ClockReading> {
+    fn poll_broadcast(&mut self, now: Time, me: Member) -> Option<TtlClockReading> {
         let is_due = now.since(self.last_broadcast) >= SYNC_INTERVAL;
         let reading = self.read(now, me).filter(|_| is_due)?;
         self.last_broadcast = now;
@@ -82,7 +82,7 @@ impl Worker {
     pub(super) fn on_clock_reading(
         &mut self,
         now: Time,
-        reading: ClockReading,
+        reading: TtlClockReading,
         source: Incarnation,
         effects: &mut Vec<WorkerEffect>,
     ) {
@@ -93,7 +93,8 @@ impl Worker {
 
     /// Sends this worker's reading to the metaserver, which replies with its own.
     pub(super) fn report_clock(&self, now: Time, effects: &mut Vec<WorkerEffect>) {
-        if let Some(ClockReading { time, origin }) = self.me.and_then(|me| self.clock.read(now, me))
+        if let Some(TtlClockReading { time, origin }) =
+            self.me.and_then(|me| self.clock.read(now, me))
         {
             self.meta.send_if_up(ToMeta::Clock { now: time, origin }, effects);
         }
@@ -106,7 +107,7 @@ impl Worker {
         };
         for link in self.peers.all() {
             let message = PeerMessage::Clock { now: reading.time, of: reading.origin };
-            effects.push(WorkerEffect::SendPeer { link, lane: Lane::Datagram, message });
+            effects.push(WorkerEffect::SendPeer { link, lane: PeerChannel::Datagram, message });
         }
         self.report_clock(now, effects);
     }

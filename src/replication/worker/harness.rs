@@ -7,19 +7,19 @@ use bytes::Bytes;
 use tandem_protocol::Machine;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
-    AckLevel, Command, Consistency, KeyRules, KeyUpdate, LeaseRequest, OnPending, PeerMessage,
+    AckLevel, Command, KeyRules, KeyUpdate, LeaseRequest, OnPending, PeerMessage, ReadConsistency,
     Reply, Request, ToServer,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{
-    Change, ClusterId, Configuration, Entry, Epoch, Incarnation, KeySet, LinkId, LossEpoch, Member,
-    Op, Origin, RequestNumber, Revision, ServerId, SessionId, WorkerId, Written,
+    Change, ClusterId, Configuration, Epoch, Incarnation, KeySet, LinkId, LossEpoch, Member, Op,
+    Origin, ReplicationLogEntry, RequestNumber, Revision, ServerId, SessionId, WorkerId, Written,
 };
 use tandem_protocol::view::{SetEntry, SetState, View, ViewUpdate};
 
-use super::{Worker, WorkerSettings, WorkerStart};
+use super::{Worker, WorkerIdentitySource, WorkerSettings};
 use crate::effect::{StoreEffect, StoreRead, WorkerEffect, WorkerInput};
 
 /// The worker's only key set.
@@ -41,8 +41,8 @@ pub fn configuration(epoch: u64, primary: u16, secondaries: &[u16]) -> Configura
     }
 }
 
-pub fn entry(epoch: u64, op: u64) -> Rc<Entry> {
-    Rc::new(Entry {
+pub fn entry(epoch: u64, op: u64) -> Rc<ReplicationLogEntry> {
+    Rc::new(ReplicationLogEntry {
         epoch: Epoch(epoch),
         first_epoch: Epoch(epoch),
         op: Op(op),
@@ -77,7 +77,7 @@ pub fn settings(limits: ServerLimits, key_sets: u16) -> WorkerSettings {
         workers: 1,
         timing: Timing::default(),
         limits,
-        start: WorkerStart::Attached { member: member(1), cluster, view },
+        start: WorkerIdentitySource::Attached { member: member(1), cluster, view },
         recovered_replica: Vec::new(),
         disk: None,
         stored: Vec::new(),
@@ -194,7 +194,12 @@ impl WorkerHarness {
         }
     }
 
-    pub fn prepare(&self, epoch: u64, entries: Vec<Rc<Entry>>, commit: u64) -> PeerMessage {
+    pub fn prepare(
+        &self,
+        epoch: u64,
+        entries: Vec<Rc<ReplicationLogEntry>>,
+        commit: u64,
+    ) -> PeerMessage {
         let (epoch, commit) = (Epoch(epoch), Op(commit));
         PeerMessage::Prepare { set: SET, epoch, entries, commit, lease_request: self.ask() }
     }
@@ -259,7 +264,10 @@ impl WorkerHarness {
     pub fn follower_read(&mut self, age_ms: u64, seen: u64) -> u64 {
         let seen = Revision { loss_epoch: LossEpoch(0), op: Op(seen) };
         let number = self.send(Request {
-            consistency: Consistency::Follower { staleness_max: Span::from_millis(age_ms), seen },
+            consistency: ReadConsistency::Follower {
+                staleness_max: Span::from_millis(age_ms),
+                seen,
+            },
             ..Request::new(Command::Get { key: Bytes::from_static(b"k") })
         });
         self.settle();
@@ -269,7 +277,7 @@ impl WorkerHarness {
     /// Sends a confirmed read without flushing the worker.
     pub fn read_confirmed(&mut self) -> u64 {
         let read = Request::new(Command::Get { key: Bytes::from_static(b"k") });
-        self.send(Request { consistency: Consistency::Confirmed, ..read })
+        self.send(Request { consistency: ReadConsistency::Confirmed, ..read })
     }
 
     pub fn answer(&self, request: u64) -> Option<&Reply> {

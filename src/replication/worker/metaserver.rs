@@ -8,7 +8,7 @@ use tandem_protocol::view::{SetEntry, View, ViewUpdate};
 use super::Worker;
 use super::view::changes_servers;
 use crate::effect::{WorkerEffect, WorkerEvent};
-use crate::replica::{ClockReading, RemovalCause, Replica};
+use crate::replica::{RemovalCause, Replica, TtlClockReading};
 
 impl Worker {
     /// The control link is up: sends the registration, and everything that may have been lost.
@@ -44,7 +44,7 @@ impl Worker {
             ToServer::SizeLimits(sizes) => self.policy.sizes = sizes.smaller(self.limits.sizes()),
             ToServer::Keys(rules) => self.policy.key_rules = rules,
             ToServer::Clock { now: time, origin, source } => {
-                self.on_clock_reading(now, ClockReading { time, origin }, source, effects);
+                self.on_clock_reading(now, TtlClockReading { time, origin }, source, effects);
             }
             // See `record_activity`.
             ToServer::HeartbeatEcho { .. } => {}

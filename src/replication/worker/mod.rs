@@ -15,14 +15,14 @@
 //!
 //! | component | state |
 //! |---|---|
-//! | `Startup` | the registration, and the data that was recovered from disk |
+//! | `WorkerStartupState` | the registration, and the data that was recovered from disk |
 //! | `CachedView` | the cluster view |
-//! | `Replicas` | the replicas, and the memory that they use |
+//! | `WorkerReplicas` | the replicas, and the memory that they use |
 //! | `PeerLinks`, `MetaLink`, `PeerTimeouts` | connections (`crate::links`) |
-//! | `ClockSync` | the TTL clock |
+//! | `TtlClockSync` | the TTL clock |
 //! | `WriteWindow` | flow control for writes |
 //! | `StorageReports` | disk usage, replica sizes and the disk generation |
-//! | `Shutdown` | the progress of a graceful stop |
+//! | `WorkerShutdown` | the progress of a graceful stop |
 //! | `IdleState` | whether lease renewal is suspended |
 
 mod clock;
@@ -46,7 +46,7 @@ mod write_window;
 use tandem_protocol::Machine;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
-    DiskIdentity, KeyRules, KeyTtls, Registration, SizeLimits, StoredSet, WriteStatus,
+    DiskIdentity, KeyRules, KeyTtls, Registration, SizeLimits, StoredKeySetReport, WriteStatus,
 };
 use tandem_protocol::space::{SpaceLevel, SpaceUsage};
 use tandem_protocol::time::Time;
@@ -56,22 +56,22 @@ use tandem_protocol::types::{
 };
 use tandem_protocol::view::View;
 
-use self::clock::ClockSync;
+use self::clock::TtlClockSync;
 use self::idle::IdleState;
-use self::replicas::Replicas;
-use self::shutdown::Shutdown;
-use self::startup::Startup;
+use self::replicas::WorkerReplicas;
+use self::shutdown::WorkerShutdown;
+use self::startup::WorkerStartupState;
 use self::storage::StorageReports;
 use self::view::CachedView;
 use self::write_window::WriteWindow;
 use crate::effect::{WorkerEffect, WorkerInput};
 use crate::links::{MetaLink, PeerLinks, PeerTimeouts};
 use crate::recovered_replica::{RecoveredReplica, ReplicaSnapshots};
-use crate::replica::{ClientPolicy, Counters, PendingWork, Replica, ReplicaContext};
+use crate::replica::{KeyValueRules, PendingWork, Replica, ReplicaContext, WorkerCounters};
 
 /// How a worker gets its identity.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub enum WorkerStart {
+pub enum WorkerIdentitySource {
     /// Worker 0 registers the process.
     Register(Registration),
     /// Any other worker starts after worker 0 has registered the process.
@@ -86,13 +86,13 @@ pub struct WorkerSettings {
     pub workers: u16,
     pub timing: Timing,
     pub limits: ServerLimits,
-    pub start: WorkerStart,
+    pub start: WorkerIdentitySource,
     /// The replicas of this worker that a durable engine recovered.
     pub recovered_replica: Vec<RecoveredReplica>,
     /// The server's disk, or `None` with the in-memory engine.
     pub disk: Option<DiskIdentity>,
     /// The key sets that all workers of this server found on disk, for the registration.
-    pub stored: Vec<StoredSet>,
+    pub stored: Vec<StoredKeySetReport>,
     /// The incarnation whose data was recovered, and the Unix time in seconds of its last write.
     pub written: Option<(Incarnation, i64)>,
 }
@@ -103,22 +103,22 @@ pub struct Worker {
     id: WorkerId,
     timing: Timing,
     limits: ServerLimits,
-    policy: ClientPolicy,
+    policy: KeyValueRules,
     /// `None` until the process is registered.
     me: Option<Member>,
-    startup: Startup,
+    startup: WorkerStartupState,
     view: CachedView,
-    replicas: Replicas,
+    replicas: WorkerReplicas,
     peers: PeerLinks,
     meta: MetaLink,
     timeouts: PeerTimeouts,
-    clock: ClockSync,
+    clock: TtlClockSync,
     write_window: WriteWindow,
     storage: StorageReports,
-    shutdown: Shutdown,
+    shutdown: WorkerShutdown,
     /// `None` if this worker never becomes idle.
     idle: Option<IdleState>,
-    counters: Counters,
+    counters: WorkerCounters,
     pending: PendingWork,
     next_housekeeping: Time,
 }
@@ -132,26 +132,32 @@ impl Worker {
             id,
             timing,
             limits,
-            policy: ClientPolicy { sizes: limits.sizes(), key_rules: KeyRules::default() },
+            policy: KeyValueRules { sizes: limits.sizes(), key_rules: KeyRules::default() },
             me: None,
-            startup: Startup::new(settings.recovered_replica, settings.stored, settings.written),
+            startup: WorkerStartupState::new(
+                settings.recovered_replica,
+                settings.stored,
+                settings.written,
+            ),
             view: CachedView::default(),
-            replicas: Replicas::new(id, settings.workers.max(1)),
+            replicas: WorkerReplicas::new(id, settings.workers.max(1)),
             peers: PeerLinks::default(),
             meta: MetaLink::default(),
             timeouts: PeerTimeouts::new(now),
-            clock: ClockSync::default(),
+            clock: TtlClockSync::default(),
             write_window: WriteWindow::default(),
             storage: StorageReports::new(id, settings.disk),
-            shutdown: Shutdown::default(),
+            shutdown: WorkerShutdown::default(),
             idle: None,
-            counters: Counters::default(),
+            counters: WorkerCounters::default(),
             pending: PendingWork::default(),
             next_housekeeping: Time(0),
         };
         match settings.start {
-            WorkerStart::Register(registration) => worker.startup.register_with(registration),
-            WorkerStart::Attached { member, view, .. } => worker.start(now, member, &view),
+            WorkerIdentitySource::Register(registration) => {
+                worker.startup.register_with(registration)
+            }
+            WorkerIdentitySource::Attached { member, view, .. } => worker.start(now, member, &view),
         }
         worker
     }

@@ -10,8 +10,8 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Epoch, KeySet, LinkId};
 
 use super::Worker;
-use crate::effect::{Lane, WorkerEffect};
-use crate::replica::{ClockReading, ReadIndex, Replica};
+use crate::effect::{PeerChannel, WorkerEffect};
+use crate::replica::{ReadIndex, Replica, TtlClockReading};
 
 type SetsByLink = BTreeMap<LinkId, Vec<(KeySet, Epoch)>>;
 
@@ -63,7 +63,7 @@ impl Worker {
             }
             PeerMessage::Clock { now: time, of: origin } => {
                 let source = sender.member.incarnation;
-                self.on_clock_reading(now, ClockReading { time, origin }, source, effects);
+                self.on_clock_reading(now, TtlClockReading { time, origin }, source, effects);
             }
             message => {
                 let Some(set) = message.set() else { return };
@@ -140,5 +140,5 @@ fn leases_older_than<'a>(
 }
 
 fn datagram(link: LinkId, message: PeerMessage) -> WorkerEffect {
-    WorkerEffect::SendPeer { link, lane: Lane::Datagram, message }
+    WorkerEffect::SendPeer { link, lane: PeerChannel::Datagram, message }
 }

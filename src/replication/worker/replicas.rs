@@ -15,7 +15,7 @@ const EVICTION_SLACK_DIVISOR: usize = 32;
 
 /// Invariant: `memory` is the sum of `Replica::memory` over all replicas.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub struct Replicas {
+pub struct WorkerReplicas {
     worker: WorkerId,
     /// The number of workers of this server.
     workers: u16,
@@ -24,9 +24,9 @@ pub struct Replicas {
     memory: MemoryUsage,
 }
 
-impl Replicas {
-    pub fn new(worker: WorkerId, workers: u16) -> Replicas {
-        Replicas { worker, workers, replicas: Vec::new(), memory: MemoryUsage::default() }
+impl WorkerReplicas {
+    pub fn new(worker: WorkerId, workers: u16) -> WorkerReplicas {
+        WorkerReplicas { worker, workers, replicas: Vec::new(), memory: MemoryUsage::default() }
     }
 
     /// Creates this worker's share of `key_sets` replicas, from `recovered` state where it exists.

@@ -1,6 +1,6 @@
 //! Reports about this worker's replicas to the metaserver.
 
-use tandem_protocol::message::{SetReport, StaleReplica, StateReport, ToMeta};
+use tandem_protocol::message::{ReplicaHeartbeat, StaleReplica, ToMeta, WorkerStateReport};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::Configuration;
 use tandem_protocol::view::{SetEntry, SetState};
@@ -15,7 +15,7 @@ impl Worker {
         if self.me.is_none() || !self.meta.is_up() || self.is_idle() {
             return;
         }
-        let reports: Vec<SetReport> =
+        let reports: Vec<ReplicaHeartbeat> =
             self.replicas.iter().filter_map(|it| it.report(now, &self.timing)).collect();
         self.meta.send_heartbeat(&reports, self.limits.datagram_sets_max, effects);
     }
@@ -46,7 +46,7 @@ impl Worker {
             it.seal_report().or_else(|| it.kept_report(view.configuration(it.set())?))
         });
         effects.extend(seals.map(|message| WorkerEffect::SendMeta { message }));
-        let report = StateReport {
+        let report = WorkerStateReport {
             round,
             cluster: view.cluster,
             version: view.version,

@@ -17,7 +17,7 @@ use tandem_protocol::timing::Timing;
 use tandem_protocol::types::KeySet;
 
 use super::Worker;
-use super::replicas::Replicas;
+use super::replicas::WorkerReplicas;
 use super::storage::StorageReports;
 use crate::effect::{StoreEffect, WorkerEffect, WorkerEvent};
 use crate::links::MetaLink;
@@ -32,13 +32,13 @@ const DRAIN_TIMEOUT: Span = Span::from_millis(1_000);
 
 /// The progress of a worker's shutdown.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-pub struct Shutdown {
-    leave: Option<Leave>,
-    halt: Option<Halt>,
+pub struct WorkerShutdown {
+    leave: Option<GracefulLeaveProgress>,
+    halt: Option<HaltPhase>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
-enum Halt {
+enum HaltPhase {
     /// New requests are refused. The worker reports once that all others are answered.
     Quiescing { is_reported: bool },
     /// The store is syncing everything that it was given.
@@ -50,7 +50,7 @@ enum Halt {
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-struct Leave {
+struct GracefulLeaveProgress {
     started: Time,
     /// The lowest number of memberships since the start.
     memberships: usize,
@@ -63,7 +63,7 @@ struct Leave {
     is_done: bool,
 }
 
-impl Shutdown {
+impl WorkerShutdown {
     pub fn has_started(&self) -> bool {
         self.leave.is_some() || self.halt.is_some()
     }
@@ -74,11 +74,11 @@ impl Shutdown {
     }
 
     pub fn has_ended(&self) -> bool {
-        self.halt == Some(Halt::Ended)
+        self.halt == Some(HaltPhase::Ended)
     }
 
     pub fn start_leaving(&mut self, now: Time) {
-        self.leave.get_or_insert(Leave {
+        self.leave.get_or_insert(GracefulLeaveProgress {
             started: now,
             memberships: usize::MAX,
             last_progress: now,
@@ -97,9 +97,9 @@ impl Shutdown {
 
     /// Starts or restarts quiescing. Returns false if the halt is already past that step.
     fn start_quiescing(&mut self) -> bool {
-        let may_start = matches!(self.halt, None | Some(Halt::Quiescing { .. }));
+        let may_start = matches!(self.halt, None | Some(HaltPhase::Quiescing { .. }));
         if may_start {
-            self.halt = Some(Halt::Quiescing { is_reported: false });
+            self.halt = Some(HaltPhase::Quiescing { is_reported: false });
         }
         may_start
     }
@@ -107,21 +107,21 @@ impl Shutdown {
     /// Reports once to the metaserver that a quiescing worker has answered all requests.
     pub fn report_quiesced(
         &mut self,
-        replicas: &Replicas,
+        replicas: &WorkerReplicas,
         meta: &MetaLink,
         effects: &mut Vec<WorkerEffect>,
     ) {
-        let is_due = self.halt == Some(Halt::Quiescing { is_reported: false });
+        let is_due = self.halt == Some(HaltPhase::Quiescing { is_reported: false });
         if is_due && meta.is_up() && replicas.are_drained() {
-            self.halt = Some(Halt::Quiescing { is_reported: true });
+            self.halt = Some(HaltPhase::Quiescing { is_reported: true });
             effects.push(WorkerEffect::SendMeta { message: ToMeta::Quiesced });
         }
     }
 
     /// Syncs the store, and then ends the worker.
     pub fn halt(&mut self, effects: &mut Vec<WorkerEffect>) {
-        if !matches!(self.halt, Some(Halt::Flushing | Halt::FinalGeneration)) {
-            self.halt = Some(Halt::Flushing);
+        if !matches!(self.halt, Some(HaltPhase::Flushing | HaltPhase::FinalGeneration)) {
+            self.halt = Some(HaltPhase::Flushing);
             effects.push(StoreEffect::Settle.into());
         }
     }
@@ -134,10 +134,10 @@ impl Shutdown {
         meta: &MetaLink,
         effects: &mut Vec<WorkerEffect>,
     ) {
-        if self.halt != Some(Halt::Flushing) {
+        if self.halt != Some(HaltPhase::Flushing) {
             return;
         }
-        self.halt = Some(Halt::FinalGeneration);
+        self.halt = Some(HaltPhase::FinalGeneration);
         if !storage.request_final_age(now, effects) {
             self.end(meta, effects);
         }
@@ -145,13 +145,13 @@ impl Shutdown {
 
     /// Every generation that this worker requested is durable.
     pub fn on_age_durable(&mut self, meta: &MetaLink, effects: &mut Vec<WorkerEffect>) {
-        if self.halt == Some(Halt::FinalGeneration) {
+        if self.halt == Some(HaltPhase::FinalGeneration) {
             self.end(meta, effects);
         }
     }
 
     fn end(&mut self, meta: &MetaLink, effects: &mut Vec<WorkerEffect>) {
-        self.halt = Some(Halt::Ended);
+        self.halt = Some(HaltPhase::Ended);
         meta.send_if_up(ToMeta::Halted, effects);
         if self.leave.is_some() {
             // Only this server is stopping, so the metaserver must learn that its process exits.
@@ -161,10 +161,10 @@ impl Shutdown {
     }
 }
 
-impl Leave {
+impl GracefulLeaveProgress {
     /// The key sets that may still depend on this server. A learner can be a member without knowing
     /// it yet, so it counts until the metaserver has released the server.
-    fn remaining_sets(&self, replicas: &Replicas) -> Vec<KeySet> {
+    fn remaining_sets(&self, replicas: &WorkerReplicas) -> Vec<KeySet> {
         let remains = |it: &&Replica| it.is_member() || (it.is_learner() && !self.is_released);
         replicas.iter().filter(remains).map(Replica::set).collect()
     }
@@ -174,7 +174,7 @@ impl Leave {
         &mut self,
         now: Time,
         timing: &Timing,
-        replicas: &Replicas,
+        replicas: &WorkerReplicas,
         meta: &MetaLink,
         effects: &mut Vec<WorkerEffect>,
     ) {

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use tandem_protocol::message::{DiskIdentity, Registration, StoredSet, ToMeta};
+use tandem_protocol::message::{DiskIdentity, Registration, StoredKeySetReport, ToMeta};
 use tandem_protocol::types::{Incarnation, KeySet, Member, ServerId};
 
 use crate::recovered_replica::RecoveredReplica;
 
 /// The state of a worker before registration, and the facts about its start that it reports later.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub struct Startup {
+pub struct WorkerStartupState {
     /// Sent on every new control link until it is answered. Only worker 0 has one.
     registration: Option<Registration>,
     /// Sent with the registration.
-    stored: Vec<StoredSet>,
+    stored: Vec<StoredKeySetReport>,
     /// The recovered replicas, until the process is registered.
     recovered: Vec<RecoveredReplica>,
     /// The previous incarnation, and the Unix time in seconds of its last write to the disk.
@@ -23,14 +23,21 @@ pub struct Startup {
     pid: u32,
 }
 
-impl Startup {
+impl WorkerStartupState {
     pub fn new(
         recovered: Vec<RecoveredReplica>,
-        stored: Vec<StoredSet>,
+        stored: Vec<StoredKeySetReport>,
         previous: Option<(Incarnation, i64)>,
-    ) -> Startup {
+    ) -> WorkerStartupState {
         let previous_sets = BTreeSet::new();
-        Startup { registration: None, stored, recovered, previous, previous_sets, pid: 0 }
+        WorkerStartupState {
+            registration: None,
+            stored,
+            recovered,
+            previous,
+            previous_sets,
+            pid: 0,
+        }
     }
 
     /// Makes this worker responsible for registering the process.

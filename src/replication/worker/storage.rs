@@ -15,7 +15,7 @@ use tandem_protocol::space::{DataSize, SpaceLevel, SpaceUsage};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{DiskGeneration, Epoch, KeySet, WorkerId};
 
-use super::replicas::Replicas;
+use super::replicas::WorkerReplicas;
 use crate::effect::WorkerEffect;
 use crate::links::MetaLink;
 
@@ -23,7 +23,7 @@ use crate::links::MetaLink;
 const GENERATION_INTERVAL: Span = Span::from_millis(1_000);
 
 /// The last size of each member replica, and the epoch in which it was measured.
-type Sizes = BTreeMap<KeySet, (Epoch, DataSize)>;
+type ReplicaSizes = BTreeMap<KeySet, (Epoch, DataSize)>;
 
 /// The storage measurements of one worker.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -33,7 +33,7 @@ pub struct StorageReports {
     reports_for_server: bool,
     /// `None` if space is not measured.
     space: Option<SpaceUsage>,
-    sizes: Sizes,
+    sizes: ReplicaSizes,
     /// `None` with the in-memory engine.
     generation: Option<DiskGenerationTracker>,
 }
@@ -65,7 +65,7 @@ impl StorageReports {
             requests_in_flight: 0,
         });
         let reports_for_server = worker == WorkerId(0);
-        StorageReports { reports_for_server, space: None, sizes: Sizes::new(), generation }
+        StorageReports { reports_for_server, space: None, sizes: ReplicaSizes::new(), generation }
     }
 
     pub fn disk(&self) -> Option<DiskIdentity> {
@@ -79,7 +79,7 @@ impl StorageReports {
     /// Sends all measurements, on a new control link.
     pub fn report_all(&self, meta: &MetaLink, effects: &mut Vec<WorkerEffect>) {
         self.report_space(meta, effects);
-        self.report_sizes(&Sizes::new(), meta, effects);
+        self.report_sizes(&ReplicaSizes::new(), meta, effects);
         self.report_age(meta, effects);
     }
 
@@ -97,7 +97,7 @@ impl StorageReports {
     pub fn on_sizes(
         &mut self,
         sizes: Vec<(KeySet, DataSize)>,
-        replicas: &Replicas,
+        replicas: &WorkerReplicas,
         meta: &MetaLink,
         effects: &mut Vec<WorkerEffect>,
     ) {
@@ -111,7 +111,12 @@ impl StorageReports {
         self.report_sizes(&reported, meta, effects);
     }
 
-    fn report_sizes(&self, reported: &Sizes, meta: &MetaLink, effects: &mut Vec<WorkerEffect>) {
+    fn report_sizes(
+        &self,
+        reported: &ReplicaSizes,
+        meta: &MetaLink,
+        effects: &mut Vec<WorkerEffect>,
+    ) {
         let changed = self.sizes.iter().filter(|&(set, size)| reported.get(set) != Some(size));
         let changed: Vec<_> = changed.map(|(&set, &(_, size))| (set, size)).collect();
         if !changed.is_empty() {

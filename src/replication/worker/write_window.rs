@@ -15,7 +15,7 @@ use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{KeySet, Op};
 
 use super::Worker;
-use super::replicas::Replicas;
+use super::replicas::WorkerReplicas;
 use crate::effect::WorkerEffect;
 use crate::replica::{MemoryUsage, Replica};
 
@@ -63,7 +63,7 @@ impl WriteWindow {
     pub fn adapt(
         &mut self,
         now: Time,
-        replicas: &Replicas,
+        replicas: &WorkerReplicas,
         timing: &Timing,
         limits: &ServerLimits,
     ) {

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use tandem_net::{CloseReason, Connection};
+use tandem_net::{CloseReason, QuicConnection};
 use tandem_os::clock;
 use tandem_os::token_bucket::TokenBucket;
 use tandem_protocol::identity::{Identity, IdentityRole};
@@ -16,29 +16,29 @@ use tandem_protocol::message::{Access, Grant, KeyRules, Refusal, Request};
 use tandem_protocol::time::{Span, Time};
 use tokio::sync::watch;
 
-use super::thread::Driver;
+use super::thread::WorkerDriver;
 
 /// A client may use this much of its rate in one burst.
 const BURST: Span = Span::from_millis(1_000);
 
 /// The current rules, shared by all workers of a server.
 #[derive(Default)]
-pub struct AccessControl(watch::Sender<Arc<Rules>>);
+pub struct AccessControl(watch::Sender<Arc<AccessSnapshot>>);
 
 /// The rules, and the rate limiters of each client.
 #[derive(Default)]
-pub struct Rules {
+pub struct AccessSnapshot {
     pub access: Access,
     /// `[[keys]]`. `None` under an older metaserver, which sends them to each worker directly.
     pub keys: Option<KeyRules>,
     /// The clients that have reached their storage quota.
     over_quota: BTreeSet<String>,
-    used: Arc<Mutex<BTreeMap<String, Arc<RateLimits>>>>,
+    used: Arc<Mutex<BTreeMap<String, Arc<ClientRateLimiters>>>>,
 }
 
 /// One client's rate limiters at this server.
 #[derive(Default)]
-struct RateLimits {
+struct ClientRateLimiters {
     requests: RateLimiter,
     bytes: RateLimiter,
 }
@@ -66,7 +66,7 @@ impl AccessControl {
             }
             let used = if rules.access == access { rules.used.clone() } else { Arc::default() };
             let over_quota = rules.over_quota.clone();
-            *rules = Arc::new(Rules { access, keys, over_quota, used });
+            *rules = Arc::new(AccessSnapshot { access, keys, over_quota, used });
             true
         });
     }
@@ -78,13 +78,14 @@ impl AccessControl {
                 return false;
             }
             let (access, used) = (rules.access.clone(), rules.used.clone());
-            *rules = Arc::new(Rules { access, keys: rules.keys.clone(), over_quota, used });
+            *rules =
+                Arc::new(AccessSnapshot { access, keys: rules.keys.clone(), over_quota, used });
             true
         });
     }
 
     /// Subscribes to changes of the rules.
-    pub fn subscribe(&self) -> watch::Receiver<Arc<Rules>> {
+    pub fn subscribe(&self) -> watch::Receiver<Arc<AccessSnapshot>> {
         self.0.subscribe()
     }
 
@@ -107,12 +108,12 @@ impl AccessControl {
 
 /// Authorizes the requests of one connection.
 pub struct Authorizer {
-    rules: watch::Receiver<Arc<Rules>>,
+    rules: watch::Receiver<Arc<AccessSnapshot>>,
     /// `None` for an administrator, who has all permissions.
     name: Option<String>,
     grant: Option<Grant>,
     is_over_quota: bool,
-    used: Arc<RateLimits>,
+    used: Arc<ClientRateLimiters>,
     /// The bytes that the connection had sent at the last request.
     sent: u64,
     is_refusal_logged: bool,
@@ -121,7 +122,7 @@ pub struct Authorizer {
 impl Authorizer {
     /// # Errors
     /// The client lacks the permission, or exceeds its rate limit or quota.
-    pub fn check(&mut self, connection: &Connection, request: &Request) -> Result<(), Refusal> {
+    pub fn check(&mut self, connection: &QuicConnection, request: &Request) -> Result<(), Refusal> {
         self.refresh();
         let Some(grant) = &self.grant else { return Ok(()) };
         if !grant.permits(&request.command) {
@@ -182,20 +183,21 @@ impl Authorizer {
 }
 
 /// Closes the connections of clients that lose a permission when the rules change.
-pub async fn watch(driver: Driver, access: Arc<AccessControl>) {
+pub async fn watch(driver: WorkerDriver, access: Arc<AccessControl>) {
     let mut rules = access.subscribe();
     let mut before = rules.borrow_and_update().clone();
     while rules.changed().await.is_ok() {
         let now = rules.borrow_and_update().clone();
-        let grant = |rules: &Rules, party: &Identity| {
+        let grant = |rules: &AccessSnapshot, party: &Identity| {
             rules.access.of(&party.id).unwrap_or_else(Grant::everything)
         };
         let closed = driver.with(|_, runtime| {
-            let is_over = |it: &&Connection| {
+            let is_over = |it: &&QuicConnection| {
                 it.identity().role == IdentityRole::Client
                     && grant(&now, it.identity()).takes_from(&grant(&before, it.identity()))
             };
-            let over: Vec<Connection> = runtime.clients.values().filter(is_over).cloned().collect();
+            let over: Vec<QuicConnection> =
+                runtime.clients.values().filter(is_over).cloned().collect();
             over.iter().for_each(|it| it.close(CloseReason::Done));
             over.len()
         });

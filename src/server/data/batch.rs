@@ -18,7 +18,7 @@ use tandem_replication::effect::WorkerInput;
 use tandem_replication::worker::Worker;
 
 use super::runtime::WorkerRuntime;
-use super::thread::Driver;
+use super::thread::WorkerDriver;
 
 /// The limit on prefetched writes among those that one message commits.
 const WRITES_MAX: usize = 8;
@@ -36,7 +36,7 @@ pub struct InputBatch {
     /// In arrival order. An input is taken out when it is dispatched.
     inputs: Vec<Option<WorkerInput>>,
     /// The dispatch order.
-    order: Vec<SortKey>,
+    order: Vec<InputSortKey>,
 }
 
 /// The group, key set and index of an input, packed into one integer for fast sorting.
@@ -44,25 +44,25 @@ pub struct InputBatch {
 /// Sorting is stable within a key set. An input without a key set forms a group of its own, and so
 /// is a barrier that no other input moves past.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
-struct SortKey(u64);
+struct InputSortKey(u64);
 
-impl SortKey {
+impl InputSortKey {
     const INDEX_BITS: u32 = 23;
     const SET_BITS: u32 = 17;
 
-    fn new(group: usize, set: Option<KeySet>, index: usize) -> SortKey {
+    fn new(group: usize, set: Option<KeySet>, index: usize) -> InputSortKey {
         let set = set.map_or(0, |set| u64::from(set.0) + 1);
-        assert!(index >> SortKey::INDEX_BITS == 0, "a turn has fewer inputs");
-        let group = (group as u64) << (SortKey::SET_BITS + SortKey::INDEX_BITS);
-        SortKey(group | set << SortKey::INDEX_BITS | index as u64)
+        assert!(index >> InputSortKey::INDEX_BITS == 0, "a turn has fewer inputs");
+        let group = (group as u64) << (InputSortKey::SET_BITS + InputSortKey::INDEX_BITS);
+        InputSortKey(group | set << InputSortKey::INDEX_BITS | index as u64)
     }
 
     fn index(self) -> usize {
-        (self.0 & ((1 << SortKey::INDEX_BITS) - 1)) as usize
+        (self.0 & ((1 << InputSortKey::INDEX_BITS) - 1)) as usize
     }
 
     fn set(self) -> Option<KeySet> {
-        let set = self.0 >> SortKey::INDEX_BITS & ((1 << SortKey::SET_BITS) - 1);
+        let set = self.0 >> InputSortKey::INDEX_BITS & ((1 << InputSortKey::SET_BITS) - 1);
         u16::try_from(set.checked_sub(1)?).ok().map(KeySet)
     }
 }
@@ -78,7 +78,7 @@ impl InputBatch {
     }
 
     /// Passes inputs to the driver until the time slice ends.
-    pub fn dispatch(&mut self, driver: &Driver) {
+    pub fn dispatch(&mut self, driver: &WorkerDriver) {
         let started = clock::now();
         driver.with(|machine, runtime| {
             self.sort(machine.view().spread());
@@ -110,14 +110,14 @@ impl InputBatch {
         for (index, input) in self.inputs.iter().flatten().enumerate() {
             let set = key_set(input, partitioner);
             group += usize::from(set.is_none());
-            self.order.push(SortKey::new(group, set, index));
+            self.order.push(InputSortKey::new(group, set, index));
             group += usize::from(set.is_none());
         }
         self.order.sort_unstable();
     }
 
     fn in_order(&self) -> impl Iterator<Item = (Option<KeySet>, &WorkerInput)> {
-        let at = |it: &SortKey| Some((it.set(), self.inputs[it.index()].as_ref()?));
+        let at = |it: &InputSortKey| Some((it.set(), self.inputs[it.index()].as_ref()?));
         self.order.iter().filter_map(at)
     }
 }

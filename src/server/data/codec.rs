@@ -1,7 +1,7 @@
 //! Reads requests from a client's connection and sends replies, in the encoding that the handshake
 //! negotiated. The rest of the server sees only typed messages.
 
-use tandem_net::{Connection, Lane, SendError};
+use tandem_net::{QuicConnection, SendError, StreamLane};
 use tandem_protocol::message::{FEATURE_COMMANDS, Refusal, Reply, Request};
 use tandem_protocol::wire::{self, Frame, WireError, compat};
 
@@ -11,7 +11,7 @@ use tandem_protocol::wire::{self, Frame, WireError, compat};
 /// The frame is not a request in the connection's encoding.
 #[inline]
 pub fn decode_request(
-    connection: &Connection,
+    connection: &QuicConnection,
     frame: Frame<'_>,
 ) -> Result<Result<Request, Refusal>, WireError> {
     if connection.hello().features & FEATURE_COMMANDS != 0 {
@@ -25,8 +25,8 @@ pub fn decode_request(
 ///
 /// # Errors
 /// The connection is closed, or the reply is too large for a frame.
-pub fn send_reply(connection: &Connection, id: u64, reply: &Reply) -> Result<(), SendError> {
-    let (lane, features) = (Lane::Control, connection.hello().features);
+pub fn send_reply(connection: &QuicConnection, id: u64, reply: &Reply) -> Result<(), SendError> {
+    let (lane, features) = (StreamLane::Control, connection.hello().features);
     if features & FEATURE_COMMANDS != 0 {
         return if wire::is_large_reply(reply) {
             connection.send_pieces(lane, |limits| wire::reply_pieces(limits, id, reply))

@@ -21,7 +21,7 @@ use super::metrics::WorkerMetrics;
 use super::storage::opening;
 use super::{files, settings, space};
 use crate::process::notify::Watchdog;
-use crate::process::{StateDir, StateError, StoredIdentity, open_files};
+use crate::process::{StateDir, StateDirError, StoredIdentity, open_files};
 
 /// The allowed lag of checkpoints is computed as if the log's files had at least this size, so that
 /// small checkpoints do not slow writes down.
@@ -155,7 +155,7 @@ pub fn lock(server: &ServerConfig) -> Result<StateDir> {
     let mut space_wait = opening::DiskSpaceWait::default();
     loop {
         match StateDir::lock(&server.state) {
-            Err(StateError::Io { path, error }) if is_full(&error) => {
+            Err(StateDirError::Io { path, error }) if is_full(&error) => {
                 if !opening::release_reserves(&server.state, server.workers.len())? {
                     space_wait.wait(&path, &error);
                 }

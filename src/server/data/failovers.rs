@@ -9,7 +9,7 @@ use tandem_protocol::view::{SetEntry, SetState, View};
 
 /// The pending long polls of one worker.
 #[derive(Debug, Default)]
-pub struct FailoverWaiters {
+pub struct FailoverLongPolls {
     /// The version of the first view that showed the latest failover. Before this worker has seen
     /// one, it is the version of its first view.
     latest: ViewVersion,
@@ -17,9 +17,9 @@ pub struct FailoverWaiters {
     waiting: BTreeMap<LinkId, u64>,
 }
 
-impl FailoverWaiters {
-    pub fn new(first: &View) -> FailoverWaiters {
-        FailoverWaiters { latest: first.version, waiting: BTreeMap::new() }
+impl FailoverLongPolls {
+    pub fn new(first: &View) -> FailoverLongPolls {
+        FailoverLongPolls { latest: first.version, waiting: BTreeMap::new() }
     }
 
     /// Holds the poll of a client that knows the view `known`. Returns false if the client may
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn only_a_failover_answers_a_poll() {
         let views = [view(1, 1, &[2]), view(2, 1, &[2, 3]), view(3, 2, &[1, 3]), view(4, 3, &[1])];
-        let mut waiters = FailoverWaiters::new(&views[0]);
+        let mut waiters = FailoverLongPolls::new(&views[0]);
         assert!(waiters.hold(LinkId(1), 7, ViewVersion(1)));
         let answered: Vec<_> = views.windows(2).map(|it| waiters.on_view(&it[0], &it[1])).collect();
         assert_eq!(answered, [[].into(), [].into(), [(LinkId(1), 7)].into()]);

@@ -17,7 +17,7 @@ use tandem_protocol::types::{LinkId, WorkerId};
 use tandem_replication::replica::Replica;
 
 use super::context::ServerContext;
-use super::thread::Driver;
+use super::thread::WorkerDriver;
 use super::warmup::{self, Warmup};
 use crate::metrics::{LatencyHistogram, MetricsSnapshot, MetricsSource};
 
@@ -32,7 +32,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The latency histograms that all workers share.
 #[derive(Debug, Default)]
-pub struct Latencies {
+pub struct SharedLatencyHistograms {
     requests: [LatencyHistogram; Command::NAMES.len()],
     /// The time from the first batch that waits for the disk until it is durable.
     pub syncs: LatencyHistogram,
@@ -45,7 +45,7 @@ pub struct WorkerMetrics {
     answers: [AtomicU64; Reply::NAMES.len()],
     /// The request that is being sampled, its start time and its operation. Zero if there is none.
     sample: [AtomicU64; 4],
-    latencies: Arc<Latencies>,
+    latencies: Arc<SharedLatencyHistograms>,
     replicated: AtomicU64,
     copied: AtomicU64,
     pauses: AtomicU64,
@@ -69,7 +69,7 @@ fn add(counter: &AtomicU64, more: u64) {
 
 impl WorkerMetrics {
     #[must_use]
-    pub fn new(latencies: &Arc<Latencies>) -> WorkerMetrics {
+    pub fn new(latencies: &Arc<SharedLatencyHistograms>) -> WorkerMetrics {
         WorkerMetrics { latencies: latencies.clone(), ..WorkerMetrics::default() }
     }
 
@@ -128,7 +128,7 @@ impl WorkerMetrics {
 }
 
 /// Updates a worker's gauges every second.
-pub async fn watch(driver: Driver, context: Arc<ServerContext>, worker: WorkerId) {
+pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: WorkerId) {
     if context.metrics_address.is_none() {
         return;
     }

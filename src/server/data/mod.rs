@@ -33,7 +33,7 @@ use anyhow::{Context as _, Result, bail};
 use tandem_config::ClusterConfig;
 use tandem_net as net;
 use tandem_os::clock;
-use tandem_protocol::message::{RegistrationRefusal, StoredSet};
+use tandem_protocol::message::{RegistrationRefusal, StoredKeySetReport};
 use tandem_protocol::settings::VersionedSettings;
 use tandem_protocol::ttl_clock::TtlClock;
 use tandem_protocol::types::{
@@ -46,12 +46,12 @@ use self::context::ServerContext;
 pub use self::runtime::ANSWERS_BYTES_MAX;
 use crate::process::notify::Watchdog;
 use crate::process::{
-    self, KnownCluster, StateDir, StateError, StoredIdentity, inherited, notify, open_files,
+    self, KnownCluster, StateDir, StateDirError, StoredIdentity, inherited, notify, open_files,
 };
 use crate::{finish_logs, process_config};
 
 /// The channel from the workers to the main thread.
-pub(super) type WorkerReports = mpsc::UnboundedSender<WorkerReport>;
+pub(super) type WorkerReportSender = mpsc::UnboundedSender<WorkerReport>;
 
 /// A message from a worker to the main thread.
 pub(super) enum WorkerReport {
@@ -60,7 +60,7 @@ pub(super) enum WorkerReport {
         worker: WorkerId,
         identity: Option<Incarnation>,
         /// The key sets that the worker found.
-        stored: Vec<StoredSet>,
+        stored: Vec<StoredKeySetReport>,
     },
     /// Worker 0: the process has its identity.
     Registered {
@@ -169,12 +169,12 @@ struct MainThread {
     state: StateDir,
     /// The generation of the server's disk.
     generation: DiskGeneration,
-    workers: Workers,
+    workers: WorkerChannels,
     /// The incarnation that wrote each worker's data, for the workers that have reported it.
     found: BTreeMap<WorkerId, Option<Incarnation>>,
     inherits: Option<Incarnation>,
     /// The key sets that the workers found on disk.
-    stored: Vec<StoredSet>,
+    stored: Vec<StoredKeySetReport>,
     /// The number of workers that are still running.
     waiting: usize,
     /// Worker 0 has flushed its data. It gets its final generation once all other workers have
@@ -192,7 +192,7 @@ impl MainThread {
         config: &ClusterConfig,
         id: ServerId,
         process: u32,
-        reports: &WorkerReports,
+        reports: &WorkerReportSender,
         start: impl FnMut(usize, thread::WorkerThread) -> Result<()>,
     ) -> Result<MainThread> {
         let Some(server) = config.server(id) else {
@@ -208,7 +208,7 @@ impl MainThread {
         let state = context::lock(server)?;
         let context = Arc::new(ServerContext::new(config, server, &state, process)?);
         let generation = context.disk.map_or(DiskGeneration(0), |disk| disk.generation);
-        let workers = Workers::start(&context, reports, start)?;
+        let workers = WorkerChannels::start(&context, reports, start)?;
         let (found, waiting) = (BTreeMap::new(), server.workers.len());
         if let Some(address) = context.metrics_address {
             crate::metrics::start(
@@ -357,7 +357,7 @@ impl MainThread {
     /// The incarnation whose data this process has recovered, if any.
     fn recovered_incarnation(&self) -> Result<Option<Incarnation>> {
         match self.state.identity() {
-            Err(error @ StateError::Corrupt { .. }) => {
+            Err(error @ StateDirError::Corrupt { .. }) => {
                 tracing::error!("{error}; resyncing this server's data from other replicas");
                 Ok(None)
             }
@@ -422,20 +422,21 @@ fn refusal_message(reason: RegistrationRefusal) -> String {
 }
 
 /// The worker threads.
-struct Workers {
+struct WorkerChannels {
     /// Starts the registration by worker 0. `None` once it has been used.
-    register: Option<tokio::sync::oneshot::Sender<thread::Recovered>>,
+    register: Option<tokio::sync::oneshot::Sender<thread::RecoveredDataSummary>>,
     starts: Vec<tokio::sync::oneshot::Sender<thread::ProcessIdentity>>,
     commands: Vec<mpsc::UnboundedSender<thread::WorkerCommand>>,
 }
 
-impl Workers {
+impl WorkerChannels {
     fn start(
         context: &Arc<ServerContext>,
-        reports: &WorkerReports,
+        reports: &WorkerReportSender,
         mut start_thread: impl FnMut(usize, thread::WorkerThread) -> Result<()>,
-    ) -> Result<Workers> {
-        let mut workers = Workers { register: None, starts: Vec::new(), commands: Vec::new() };
+    ) -> Result<WorkerChannels> {
+        let mut workers =
+            WorkerChannels { register: None, starts: Vec::new(), commands: Vec::new() };
         for index in 0..context.server.workers.len() {
             let worker = WorkerId(u16::try_from(index).context("too many workers")?);
             let (command, commands) = mpsc::unbounded_channel();
@@ -443,11 +444,11 @@ impl Workers {
             let start = if index == 0 {
                 let (register, found) = tokio::sync::oneshot::channel();
                 workers.register = Some(register);
-                thread::StartSignal::Register(found)
+                thread::WorkerStartSignal::Register(found)
             } else {
                 let (start, identity) = tokio::sync::oneshot::channel();
                 workers.starts.push(start);
-                thread::StartSignal::Attach(identity)
+                thread::WorkerStartSignal::Attach(identity)
             };
             let (context, reports) = (context.clone(), reports.clone());
             start_thread(
@@ -458,10 +459,10 @@ impl Workers {
         Ok(workers)
     }
 
-    fn register(&mut self, inherits: Option<Incarnation>, stored: Vec<StoredSet>) {
+    fn register(&mut self, inherits: Option<Incarnation>, stored: Vec<StoredKeySetReport>) {
         if let Some(register) = self.register.take() {
             // If the worker has failed, it has already reported the error.
-            let _ = register.send(thread::Recovered { inherits, stored });
+            let _ = register.send(thread::RecoveredDataSummary { inherits, stored });
         }
     }
 
@@ -493,7 +494,7 @@ impl Workers {
 
 /// Reports SIGTERM and SIGINT to the main thread, and reads the certificates again on SIGHUP. Also
 /// reaps child processes that this process inherited, and feeds the watchdog.
-fn watch_signals(reports: WorkerReports, watchdog: Watchdog) -> Result<()> {
+fn watch_signals(reports: WorkerReportSender, watchdog: Watchdog) -> Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (mut term, mut int, mut hangup, mut child) = {
@@ -541,7 +542,8 @@ mod tests {
     #[test]
     fn the_final_age_is_granted_after_all_other_workers_have_ended() {
         let directory = tempfile::tempdir().expect("a directory");
-        let mut workers = Workers { register: None, starts: Vec::new(), commands: Vec::new() };
+        let mut workers =
+            WorkerChannels { register: None, starts: Vec::new(), commands: Vec::new() };
         let (command, mut commands) = mpsc::unbounded_channel();
         workers.commands.push(command);
         let mut main = MainThread {

@@ -13,7 +13,7 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::Key;
 
 use super::access::AccessControl;
-use super::thread::Driver;
+use super::thread::WorkerDriver;
 
 /// The interval between reports.
 const INTERVAL: Span = Span::from_millis(500);
@@ -23,15 +23,15 @@ const TIME_SLICE: Span = Span::from_micros(500);
 const PAUSE: Duration = Duration::from_millis(4);
 
 /// The prefixes of each entry with a quota.
-type Quotas = BTreeMap<String, Vec<Key>>;
+type QuotaPrefixes = BTreeMap<String, Vec<Key>>;
 
 /// Counts and reports whenever quotas are configured, for the life of the worker.
-pub async fn watch(driver: Driver, access: Arc<AccessControl>) {
+pub async fn watch(driver: WorkerDriver, access: Arc<AccessControl>) {
     let mut rules = access.subscribe();
     loop {
         let known = rules.borrow_and_update().clone();
         let entries = known.access.quotas();
-        let quotas: Quotas =
+        let quotas: QuotaPrefixes =
             entries.map(|(name, it)| (name.clone(), outermost(&it.write))).collect();
         driver.with(|_, runtime| runtime.usage.count(quotas.values().flatten().cloned().collect()));
         tokio::select! {
@@ -51,7 +51,7 @@ fn outermost(prefixes: &[Key]) -> Vec<Key> {
     sorted
 }
 
-async fn follow(driver: &Driver, quotas: &Quotas) {
+async fn follow(driver: &WorkerDriver, quotas: &QuotaPrefixes) {
     loop {
         let next = clock::now() + INTERVAL;
         while scan(driver) && clock::now() < next {
@@ -70,7 +70,7 @@ async fn follow(driver: &Driver, quotas: &Quotas) {
 }
 
 /// Scans for one time slice. Returns false if everything is counted.
-fn scan(driver: &Driver) -> bool {
+fn scan(driver: &WorkerDriver) -> bool {
     let until = clock::now() + TIME_SLICE;
     driver.with(|machine, runtime| {
         for replica in machine.replicas().iter().filter(|it| it.is_primary() || it.is_secondary()) {

@@ -7,17 +7,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use tandem_disk::durable::base::BaseError;
-use tandem_net::{self as net, CloseReason, Connection, Endpoint};
+use tandem_disk::durable::base::BaseStoreError;
+use tandem_net::{self as net, CloseReason, QuicConnection, QuicEndpoint};
 use tandem_protocol::message::{
-    ClusterAnswer, PeerMessage, Refusal, RegistrationDelay, Reply, ToMeta,
+    ClusterAnswer, PeerMessage, Refusal, RegistrationDelayReason, Reply, ToMeta,
 };
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{Epoch, KeySet, LinkId, Member, WorkerId};
 use tandem_protocol::view::View;
 use tandem_protocol::wire;
 use tandem_replication::effect::{
-    Lane, ResyncStats, StoreRead, WorkerEffect, WorkerEvent, WorkerInput,
+    PeerChannel, ResyncStats, StoreRead, WorkerEffect, WorkerEvent, WorkerInput,
 };
 use tandem_replication::worker::Worker;
 use tokio::sync::mpsc as queue;
@@ -25,19 +25,19 @@ use tokio::task::spawn_local;
 use tracing::Level;
 
 use super::context::ServerContext;
-use super::failovers::FailoverWaiters;
+use super::failovers::FailoverLongPolls;
 use super::links::accept::send_cluster_answer;
-use super::links::bulk::{BulkQueue, maintain_bulk_link};
+use super::links::bulk::{ResyncChunkQueue, maintain_bulk_link};
 use super::links::dial;
 use super::load::LoadCounters;
 use super::metrics::WorkerMetrics;
 use super::storage::engine::WorkerStorage;
-use super::storage::usage::Usage;
+use super::storage::usage::WorkerQuotaUsage;
 use super::storage::writer::DiskEvent;
 use super::storage::{opening, recovery};
-use super::thread::Driver;
-use super::{WorkerReport, WorkerReports};
-use crate::driver::Runtime;
+use super::thread::WorkerDriver;
+use super::{WorkerReport, WorkerReportSender};
+use crate::driver::EffectRuntime;
 use crate::process;
 use crate::summary;
 
@@ -57,26 +57,26 @@ pub struct WorkerRuntime {
     context: Arc<ServerContext>,
     pub metrics: Arc<WorkerMetrics>,
     worker: WorkerId,
-    pub endpoint: Rc<Endpoint>,
-    reports: WorkerReports,
+    pub endpoint: Rc<QuicEndpoint>,
+    reports: WorkerReportSender,
     done: queue::UnboundedSender<()>,
     /// The driver of this runtime, for the tasks that it spawns. Set by `begin`.
-    driver: Option<Driver>,
+    driver: Option<WorkerDriver>,
     pub engine: WorkerStorage,
     pub load: LoadCounters,
-    pub usage: Usage,
+    pub usage: WorkerQuotaUsage,
     pub member: Option<Member>,
     pub view: Rc<View>,
-    pub failover_waiters: FailoverWaiters,
+    pub failover_waiters: FailoverLongPolls,
     last_link: u64,
     /// Replication links, dialled and accepted.
-    pub peers: BTreeMap<LinkId, Connection>,
+    pub peers: BTreeMap<LinkId, QuicConnection>,
     /// The bulk connection of each outbound link that has one.
-    pub bulk: BTreeMap<LinkId, BulkQueue>,
-    pub clients: BTreeMap<LinkId, Connection>,
-    pub meta: Option<Connection>,
+    pub bulk: BTreeMap<LinkId, ResyncChunkQueue>,
+    pub clients: BTreeMap<LinkId, QuicConnection>,
+    pub meta: Option<QuicConnection>,
     /// The followers that this worker stays connected to.
-    pub wanted: BTreeMap<Member, Rc<dial::LinkHandle>>,
+    pub wanted: BTreeMap<Member, Rc<dial::LinkStopSignal>>,
     /// The number of key sets that paused in this batch.
     paused: usize,
     /// The last read was a range read, so a page that follows belongs to a scan.
@@ -92,8 +92,8 @@ impl WorkerRuntime {
     pub fn new(
         context: Arc<ServerContext>,
         worker: WorkerId,
-        endpoint: Rc<Endpoint>,
-        reports: WorkerReports,
+        endpoint: Rc<QuicEndpoint>,
+        reports: WorkerReportSender,
         done: queue::UnboundedSender<()>,
         engine: WorkerStorage,
     ) -> WorkerRuntime {
@@ -107,10 +107,10 @@ impl WorkerRuntime {
             done,
             driver: None,
             engine,
-            usage: Usage::default(),
+            usage: WorkerQuotaUsage::default(),
             member: None,
             view: Rc::new(View::default()),
-            failover_waiters: FailoverWaiters::default(),
+            failover_waiters: FailoverLongPolls::default(),
             last_link: 0,
             peers: BTreeMap::new(),
             bulk: BTreeMap::new(),
@@ -126,14 +126,14 @@ impl WorkerRuntime {
     }
 
     /// Sets the driver, and copies the worker's identity and view.
-    pub fn begin(&mut self, driver: &Driver, machine: &Worker) {
+    pub fn begin(&mut self, driver: &WorkerDriver, machine: &Worker) {
         self.driver = Some(driver.clone());
         if let Some(member) = machine.member() {
             self.engine.set_incarnation(member.incarnation);
             self.member = Some(member);
         }
         self.view = Rc::new(machine.view().clone());
-        self.failover_waiters = FailoverWaiters::new(&self.view);
+        self.failover_waiters = FailoverLongPolls::new(&self.view);
     }
 
     pub fn context(&self) -> &Arc<ServerContext> {
@@ -227,7 +227,7 @@ impl WorkerRuntime {
         let sent = if datagram {
             connection.send_datagram(|buffer, limits| wire::encode_to_meta(buffer, limits, message))
         } else {
-            connection.send(net::Lane::Control, |buffer, limits| {
+            connection.send(net::StreamLane::Control, |buffer, limits| {
                 wire::encode_to_meta(buffer, limits, message)
             })
         };
@@ -236,10 +236,10 @@ impl WorkerRuntime {
         }
     }
 
-    fn send_peer(&mut self, link: LinkId, lane: Lane, message: &PeerMessage) {
+    fn send_peer(&mut self, link: LinkId, lane: PeerChannel, message: &PeerMessage) {
         let sent = match lane {
-            Lane::Bulk(set) => return self.send_bulk(link, set, message),
-            Lane::Datagram => {
+            PeerChannel::Bulk(set) => return self.send_bulk(link, set, message),
+            PeerChannel::Datagram => {
                 let Some(connection) = self.peers.get(&link) else { return };
                 let Some(message) = &wire::compat::for_peer(connection.ack().features, message)
                 else {
@@ -248,7 +248,7 @@ impl WorkerRuntime {
                 connection
                     .send_datagram(|buffer, limits| wire::encode_peer(buffer, limits, message))
             }
-            Lane::Set(set) => {
+            PeerChannel::Set(set) => {
                 let Some(connection) = self.peers.get(&link) else { return };
                 let Some(message) = &wire::compat::for_peer(connection.ack().features, message)
                 else {
@@ -260,7 +260,9 @@ impl WorkerRuntime {
         let Err(error) = sent else { return };
         match (lane, self.peers.get(&link)) {
             // Later messages on this stream would follow a gap, so the link must be reopened.
-            (Lane::Set(_), Some(connection)) if matches!(error, net::SendError::Frame(_)) => {
+            (PeerChannel::Set(_), Some(connection))
+                if matches!(error, net::SendError::Frame(_)) =>
+            {
                 tracing::error!(%link, "cannot send a message to a peer; closing the connection: \
                     {error}");
                 connection.close(CloseReason::ProtocolViolation("failed to send a message"));
@@ -270,10 +272,10 @@ impl WorkerRuntime {
     }
 
     /// Opens the streams on which an older server replies, because such a server cannot open any.
-    pub fn open_shared_lanes(connection: &Connection) {
+    pub fn open_shared_lanes(connection: &QuicConnection) {
         for number in 0..SHARED_LANES {
             // If the link is closed already, its reader reports that.
-            let _ = connection.send(net::Lane::Set(KeySet(number)), |_, _| Ok(()));
+            let _ = connection.send(net::StreamLane::Set(KeySet(number)), |_, _| Ok(()));
         }
     }
 
@@ -284,7 +286,7 @@ impl WorkerRuntime {
         let bulk = self.bulk.entry(link).or_insert_with(|| {
             let (driver, replication_link) = (driver.clone(), connection.clone());
             spawn_local(maintain_bulk_link(driver, replication_link, link));
-            BulkQueue::default()
+            ResyncChunkQueue::default()
         });
         bulk.send(set, message.clone());
     }
@@ -305,7 +307,7 @@ impl WorkerRuntime {
         if std::mem::replace(&mut self.failed, true) {
             return;
         }
-        let damage = matches!(error.downcast_ref(), Some(BaseError::Corrupt(_)));
+        let damage = matches!(error.downcast_ref(), Some(BaseStoreError::Corrupt(_)));
         let marked = if damage {
             opening::mark_corrupt(&recovery::directory(&self.context, self.worker))
         } else {
@@ -317,7 +319,7 @@ impl WorkerRuntime {
 
     fn connect(&mut self, peer: Member) {
         let Some(driver) = self.driver.clone() else { return };
-        let wanted = Rc::new(dial::LinkHandle::default());
+        let wanted = Rc::new(dial::LinkStopSignal::default());
         if self.wanted.insert(peer, wanted.clone()).is_none() {
             spawn_local(dial::maintain_peer_link(driver, peer, wanted));
         }
@@ -360,7 +362,7 @@ impl WorkerRuntime {
     }
 }
 
-impl Runtime<Worker> for WorkerRuntime {
+impl EffectRuntime<Worker> for WorkerRuntime {
     fn perform(&mut self, effect: WorkerEffect, inputs: &mut VecDeque<WorkerInput>) {
         if self.failed {
             return;
@@ -426,18 +428,18 @@ impl Runtime<Worker> for WorkerRuntime {
 
 /// The stream for the messages of `set`. On a link that an older server dialled, the key set may
 /// have to use a shared stream.
-fn lane_of(connection: &Connection, set: KeySet) -> net::Lane {
+fn lane_of(connection: &QuicConnection, set: KeySet) -> net::StreamLane {
     if connection.dialled() || connection.has_lane(set) {
-        net::Lane::Set(set)
+        net::StreamLane::Set(set)
     } else {
-        net::Lane::Set(KeySet(set.0 % SHARED_LANES))
+        net::StreamLane::Set(KeySet(set.0 % SHARED_LANES))
     }
 }
 
 /// Queues a message to a peer.
 pub fn queue(
-    connection: &Connection,
-    lane: net::Lane,
+    connection: &QuicConnection,
+    lane: net::StreamLane,
     message: &PeerMessage,
 ) -> Result<(), net::SendError> {
     if wire::is_large_peer(message) {
@@ -504,17 +506,21 @@ fn log_note(note: WorkerEvent, paused: &mut usize) {
             "no other server can take over these key sets: they are unavailable until this server \
              is restarted"
         ),
-        WorkerEvent::Delayed { delay: RegistrationDelay::Alive { member } } => tracing::warn!(
-            "registration delayed: the previous incarnation of this server, {member}, appears to \
-             be running elsewhere. Check whether the server was started twice or its disk was \
-             cloned"
-        ),
-        WorkerEvent::Delayed { delay: RegistrationDelay::Needed { member } } => tracing::warn!(
-            "registration delayed: this state directory is stale, and no reachable server has all \
-             the data of {member}; waiting for a server with another replica. If there is none, \
-             start this server with its most recent state directory or, if that directory is \
-             permanently lost, run `tandem admin fence {member}`"
-        ),
+        WorkerEvent::Delayed { delay: RegistrationDelayReason::Alive { member } } => {
+            tracing::warn!(
+                "registration delayed: the previous incarnation of this server, {member}, appears \
+                 to be running elsewhere. Check whether the server was started twice or its disk \
+                 was cloned"
+            )
+        }
+        WorkerEvent::Delayed { delay: RegistrationDelayReason::Needed { member } } => {
+            tracing::warn!(
+                "registration delayed: this state directory is stale, and no reachable server has \
+                 all the data of {member}; waiting for a server with another replica. If there is \
+                 none, start this server with its most recent state directory or, if that \
+                 directory is permanently lost, run `tandem admin fence {member}`"
+            )
+        }
         WorkerEvent::ProtocolViolation { peer, reason } => {
             tracing::error!(%peer, reason, "protocol violation by a peer; closing the connection");
         }

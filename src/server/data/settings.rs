@@ -11,7 +11,7 @@ use tandem_replication::effect::WorkerInput;
 use super::WorkerReport;
 use super::access::AccessControl;
 use super::context::ServerContext;
-use super::thread::Driver;
+use super::thread::WorkerDriver;
 use crate::process::StateDir;
 
 /// Enforces the stored settings from the start. The metaserver replaces a damaged copy.
@@ -50,7 +50,7 @@ pub fn store(state: &StateDir, current: &VersionedSettings) {
 }
 
 /// Reports the stored settings on a new control link of worker 0.
-pub fn report(driver: &Driver) {
+pub fn report(driver: &WorkerDriver) {
     driver.with(|_, runtime| {
         if runtime.worker() == WorkerId(0) {
             let message = cache(runtime.context()).report();
@@ -60,7 +60,7 @@ pub fn report(driver: &Driver) {
 }
 
 /// Enforces and stores the metaserver's settings, unless they are older than this server's.
-pub fn receive(driver: &Driver, offered: Box<VersionedSettings>) {
+pub fn receive(driver: &WorkerDriver, offered: Box<VersionedSettings>) {
     driver.with(|_, runtime| {
         let context = runtime.context();
         let registered = Some(runtime.view.cluster).filter(|it| *it != ClusterId::default());
@@ -75,7 +75,7 @@ pub fn receive(driver: &Driver, offered: Box<VersionedSettings>) {
 }
 
 /// Passes `[[keys]]` to a worker's state machine, now and after every change.
-pub async fn follow_key_rules(driver: Driver, access: Arc<AccessControl>) {
+pub async fn follow_key_rules(driver: WorkerDriver, access: Arc<AccessControl>) {
     let mut rules = access.subscribe();
     rules.mark_changed();
     while rules.changed().await.is_ok() {

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tandem_disk::durable::PageToCount;
-use tandem_disk::durable::base::BaseError;
+use tandem_disk::durable::RecountPageRequest;
+use tandem_disk::durable::base::BaseStoreError;
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::KeySet;
 use tandem_replication::effect::WorkerInput;
 
-use super::thread::Driver;
+use super::thread::WorkerDriver;
 
 /// The interval between two measurements.
 const INTERVAL: Span = Span::from_millis(1_000);
@@ -21,7 +21,7 @@ const PAUSE_FACTOR: u32 = 3;
 
 /// Runs as long as the worker. It does not wake up while the worker is idle and nothing is left to
 /// count.
-pub async fn watch(driver: Driver) {
+pub async fn watch(driver: WorkerDriver) {
     let mut unreadable = BTreeSet::new();
     loop {
         let next = clock::now() + INTERVAL;
@@ -42,14 +42,14 @@ pub async fn watch(driver: Driver) {
 }
 
 /// Reads pages for recounts until none is left, or until `end`.
-async fn recount(driver: &Driver, end: Time, unreadable: &mut BTreeSet<KeySet>) {
+async fn recount(driver: &WorkerDriver, end: Time, unreadable: &mut BTreeSet<KeySet>) {
     let sets: Vec<_> = driver.with(|it, _| it.replicas().iter().map(|it| it.set()).collect());
     for set in sets {
         while clock::now() < end && !unreadable.contains(&set) {
             let page = driver.with(|_, runtime| runtime.engine.durable()?.page_to_count(set));
             let Some(page) = page else { break };
             let Err(error) = count(driver, page).await else { continue };
-            if matches!(error.downcast_ref(), Some(BaseError::Full(_))) {
+            if matches!(error.downcast_ref(), Some(BaseStoreError::Full(_))) {
                 // The store is closed until the disk has space. The next round retries.
                 return;
             }
@@ -60,7 +60,7 @@ async fn recount(driver: &Driver, end: Time, unreadable: &mut BTreeSet<KeySet>) 
     }
 }
 
-async fn count(driver: &Driver, page: PageToCount) -> anyhow::Result<()> {
+async fn count(driver: &WorkerDriver, page: RecountPageRequest) -> anyhow::Result<()> {
     let read = move || {
         let begun = clock::now();
         page.read().map(|page| (page, Duration::from(clock::now().since(begun))))

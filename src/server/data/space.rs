@@ -12,14 +12,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use tandem_config::Engine;
-use tandem_disk::durable::files::{self, Usage};
+use tandem_disk::durable::files::{self, DiskSpaceUsage};
 use tandem_protocol::space::{Resource, SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::types::WorkerId;
 use tandem_replication::effect::WorkerInput;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::context::ServerContext;
-use super::thread::Driver;
+use super::thread::WorkerDriver;
 
 /// The interval between measurements. An idle worker still measures, because other processes fill
 /// disks too.
@@ -83,7 +83,7 @@ impl SpaceGauge {
 
     /// Measures the server's space. `before` is the previous level.
     fn measure(&self, before: SpaceLevel) -> Result<SpaceUsage> {
-        let space = |of, Usage { used, capacity }: Usage| {
+        let space = |of, DiskSpaceUsage { used, capacity }: DiskSpaceUsage| {
             let level = self.thresholds.level(used, capacity, before);
             SpaceUsage { level, of, used, capacity }
         };
@@ -91,7 +91,7 @@ impl SpaceGauge {
             Engine::Memory => {
                 let used = self.memory.iter().map(|it| it.load(Ordering::Relaxed)).sum();
                 let capacity = self.memory_capacity.unwrap_or(u64::MAX);
-                [Some(space(Resource::Memory, Usage { used, capacity })), None]
+                [Some(space(Resource::Memory, DiskSpaceUsage { used, capacity })), None]
             }
             Engine::Durable => {
                 let shown = || format!("cannot measure the disk usage of {}", self.state.display());
@@ -99,7 +99,7 @@ impl SpaceGauge {
                 let own = match self.disk_capacity {
                     Some(capacity) => {
                         let used = files::held(&self.state).with_context(shown)?;
-                        Some(Usage { used, capacity })
+                        Some(DiskSpaceUsage { used, capacity })
                     }
                     None => None,
                 };
@@ -112,7 +112,7 @@ impl SpaceGauge {
 }
 
 /// Measures for one worker as long as it runs.
-pub async fn watch(driver: Driver, context: Arc<ServerContext>, worker: WorkerId) {
+pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: WorkerId) {
     if !context.gauge.measures() {
         return;
     }

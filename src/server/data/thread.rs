@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use tandem_net::{self as net, Endpoint, EndpointOptions};
+use tandem_net::{self as net, EndpointOptions, QuicEndpoint};
 use tandem_os::clock;
-use tandem_protocol::message::{Registration, StoredSet, ToServer};
+use tandem_protocol::message::{Registration, StoredKeySetReport, ToServer};
 use tandem_protocol::ttl_clock::TtlClock;
 use tandem_protocol::types::{ClusterId, DiskGeneration, Incarnation, Member, WorkerId};
 use tandem_protocol::view::View;
 use tandem_protocol::wire;
 use tandem_replication::effect::WorkerInput;
-use tandem_replication::worker::{Worker, WorkerSettings, WorkerStart};
+use tandem_replication::worker::{Worker, WorkerIdentitySource, WorkerSettings};
 use tokio::sync::{mpsc as queue, oneshot};
 use tokio::task::spawn_local;
 
@@ -21,9 +21,11 @@ use super::context::ServerContext;
 use super::links::accept::LinkAcceptor;
 use super::links::dial;
 use super::runtime::WorkerRuntime;
-use super::storage::recovery::StoredData;
+use super::storage::recovery::StartupData;
 use super::storage::writer::DiskEvent;
-use super::{WorkerReport, WorkerReports, access, load, metrics, quotas, settings, sizes, space};
+use super::{
+    WorkerReport, WorkerReportSender, access, load, metrics, quotas, settings, sizes, space,
+};
 use crate::driver::{DriverHandle, Tickable};
 
 /// How long an exiting worker waits for its last replies to be sent.
@@ -41,7 +43,7 @@ pub struct ProcessIdentity {
 }
 
 /// A worker's driver.
-pub type Driver = DriverHandle<Worker, WorkerRuntime>;
+pub type WorkerDriver = DriverHandle<Worker, WorkerRuntime>;
 
 impl Tickable for Worker {
     fn tick() -> WorkerInput {
@@ -50,16 +52,16 @@ impl Tickable for Worker {
 }
 
 /// The data that the workers of a process found on disk.
-pub struct Recovered {
+pub struct RecoveredDataSummary {
     /// The incarnation that wrote the data, if any.
     pub inherits: Option<Incarnation>,
-    pub stored: Vec<StoredSet>,
+    pub stored: Vec<StoredKeySetReport>,
 }
 
 /// The signal that a worker waits for before it starts.
-pub enum StartSignal {
+pub enum WorkerStartSignal {
     /// Worker 0 waits until all workers have opened their data.
-    Register(oneshot::Receiver<Recovered>),
+    Register(oneshot::Receiver<RecoveredDataSummary>),
     /// Any other worker waits until worker 0 has registered the process.
     Attach(oneshot::Receiver<ProcessIdentity>),
 }
@@ -79,9 +81,9 @@ pub enum WorkerCommand {
 pub struct WorkerThread {
     pub context: Arc<ServerContext>,
     pub worker: WorkerId,
-    pub start: StartSignal,
+    pub start: WorkerStartSignal,
     pub commands: queue::UnboundedReceiver<WorkerCommand>,
-    pub reports: WorkerReports,
+    pub reports: WorkerReportSender,
 }
 
 impl WorkerThread {
@@ -121,8 +123,8 @@ async fn serve(thread: WorkerThread) -> Result<()> {
         ..EndpointOptions::default()
     };
     // The endpoint is bound before registration: a registered server listens (rule 11).
-    let endpoint = Rc::new(Endpoint::bind(address, context.credentials.clone(), options)?);
-    let mut stored_data = StoredData::open(&context, worker)?;
+    let endpoint = Rc::new(QuicEndpoint::bind(address, context.credentials.clone(), options)?);
+    let mut stored_data = StartupData::open(&context, worker)?;
     // The main thread drops its receiver only when the process exits.
     let _ = reports.send(WorkerReport::Recovered {
         worker,
@@ -132,16 +134,16 @@ async fn serve(thread: WorkerThread) -> Result<()> {
     let mut all_stored = Vec::new();
     spawn_local(context.watchdog.clone().follow(usize::from(worker.0)));
     let (start, inherits, ttl_clock) = match start {
-        StartSignal::Register(found) => {
-            let Ok(Recovered { inherits, stored }) = found.await else { return Ok(()) };
+        WorkerStartSignal::Register(found) => {
+            let Ok(RecoveredDataSummary { inherits, stored }) = found.await else { return Ok(()) };
             all_stored = stored;
             let registration = Registration { inherits, ..context.registration.clone() };
-            (WorkerStart::Register(registration), inherits, None)
+            (WorkerIdentitySource::Register(registration), inherits, None)
         }
-        StartSignal::Attach(identity) => {
+        WorkerStartSignal::Attach(identity) => {
             let Ok(known) = identity.await else { return Ok(()) };
             let ProcessIdentity { member, cluster, view, inherits, clock } = known;
-            (WorkerStart::Attached { member, cluster, view }, inherits, clock)
+            (WorkerIdentitySource::Attached { member, cluster, view }, inherits, clock)
         }
     };
     if inherits.is_none() {
@@ -192,9 +194,9 @@ async fn serve(thread: WorkerThread) -> Result<()> {
 
 /// Spawns the tasks that produce the worker's inputs. Each runs as long as the worker.
 fn spawn_tasks(
-    driver: &Driver,
+    driver: &WorkerDriver,
     context: &Arc<ServerContext>,
-    endpoint: &Rc<Endpoint>,
+    endpoint: &Rc<QuicEndpoint>,
     worker: WorkerId,
     disk_events: Option<queue::UnboundedReceiver<DiskEvent>>,
 ) {
@@ -224,7 +226,10 @@ fn spawn_tasks(
 }
 
 /// Forwards the events of the disk threads to the driver.
-async fn forward_disk_events(driver: Driver, mut disk_events: queue::UnboundedReceiver<DiskEvent>) {
+async fn forward_disk_events(
+    driver: WorkerDriver,
+    mut disk_events: queue::UnboundedReceiver<DiskEvent>,
+) {
     while let Some(disk_events) = disk_events.recv().await {
         let done = driver.with(|machine, runtime| runtime.on_disk_event(disk_events, machine));
         done.into_iter().for_each(|completion| driver.input(completion));

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tandem_config::{ClusterConfig, Etcd};
 
 use super::client::{EtcdClient, TIMEOUT_MAX};
-use super::error::CallError;
+use super::error::EtcdCallError;
 
 /// The longest timeout for renewing or revoking a lease, which expires after this time anyway.
 const LEASE_TIMEOUT_MAX: Duration = Duration::from_secs(2);
@@ -24,7 +24,7 @@ pub struct EtcdApi {
 
 /// A key with its value, create revision and mod revision.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct KeyValue {
+pub struct EtcdKeyValue {
     pub key: Vec<u8>,
     pub value: Vec<u8>,
     pub created: i64,
@@ -37,7 +37,7 @@ pub enum TxnResult {
     /// The transaction was applied at this revision.
     Committed { revision: i64 },
     /// A comparison failed, and nothing was written. `found` has the compared keys that exist.
-    CompareFailed { found: Vec<KeyValue> },
+    CompareFailed { found: Vec<EtcdKeyValue> },
 }
 
 impl EtcdApi {
@@ -47,12 +47,12 @@ impl EtcdApi {
         Ok(EtcdApi { client: EtcdClient::new(config, etcd)? })
     }
 
-    fn call(&self, method: &'static str, body: &Value) -> Result<Value, CallError> {
+    fn call(&self, method: &'static str, body: &Value) -> Result<Value, EtcdCallError> {
         self.client.call(method, body, TIMEOUT_MAX)
     }
 
     /// Reads all keys that start with `prefix`.
-    pub fn read(&self, prefix: &str) -> Result<Vec<KeyValue>, CallError> {
+    pub fn read(&self, prefix: &str) -> Result<Vec<EtcdKeyValue>, EtcdCallError> {
         let mut end = prefix.as_bytes().to_vec();
         // The end of the prefix range. The increment cannot overflow, because UTF-8 has no byte
         // 255.
@@ -64,12 +64,12 @@ impl EtcdApi {
     /// Writes `puts` if `conditions` hold, and otherwise reads the keys of the conditions.
     pub fn transact(
         &self,
-        conditions: &[Compare<'_>],
+        conditions: &[TxnCompare<'_>],
         puts: &[TxnPut<'_>],
-    ) -> Result<TxnResult, CallError> {
-        let read = |it: &Compare<'_>| json!({ "request_range": { "key": base64_of(it.key()) } });
+    ) -> Result<TxnResult, EtcdCallError> {
+        let read = |it: &TxnCompare<'_>| json!({ "request_range": { "key": base64_of(it.key()) } });
         let body = json!({
-            "compare": conditions.iter().map(Compare::compare).collect::<Vec<_>>(),
+            "compare": conditions.iter().map(TxnCompare::compare).collect::<Vec<_>>(),
             "success": puts.iter().map(TxnPut::request).collect::<Vec<_>>(),
             "failure": conditions.iter().map(read).collect::<Vec<_>>(),
         });
@@ -83,25 +83,25 @@ impl EtcdApi {
     }
 
     /// Whether the NOSPACE alarm is raised. Unlike listing the alarms, this writes no Raft entry.
-    pub fn is_full(&self) -> Result<bool, CallError> {
+    pub fn is_full(&self) -> Result<bool, EtcdCallError> {
         let status = self.call("maintenance/status", &json!({}))?;
         let mut errors = status["errors"].as_array().into_iter().flatten();
         Ok(errors.any(|it| it.as_str().is_some_and(|it| it.contains("NOSPACE"))))
     }
 
     /// Grants a lease with a TTL of `seconds`, or etcd's minimum. Returns its ID and actual TTL.
-    pub fn grant(&self, seconds: u64) -> Result<(String, Duration), CallError> {
+    pub fn grant(&self, seconds: u64) -> Result<(String, Duration), EtcdCallError> {
         let response = self.call("lease/grant", &json!({ "TTL": seconds }))?;
         let lease = response["ID"].as_str().unwrap_or_default().to_owned();
         Ok((lease, Duration::from_secs(number(&response["TTL"]).max(1).unsigned_abs())))
     }
 
     /// Renews a lease. Returns false if it has expired.
-    pub fn keep_alive(&self, lease: &str) -> Result<bool, CallError> {
+    pub fn keep_alive(&self, lease: &str) -> Result<bool, EtcdCallError> {
         let response =
             self.client.call("lease/keepalive", &json!({ "ID": lease }), LEASE_TIMEOUT_MAX)?;
         if !response["result"].is_object() {
-            return Err(CallError::Unavailable(
+            return Err(EtcdCallError::Unavailable(
                 "the lease keep-alive response has no result".to_owned(),
             ));
         }
@@ -109,14 +109,14 @@ impl EtcdApi {
     }
 
     /// Revokes a lease, which deletes the keys attached to it.
-    pub fn revoke(&self, lease: &str) -> Result<(), CallError> {
+    pub fn revoke(&self, lease: &str) -> Result<(), EtcdCallError> {
         self.client.call("lease/revoke", &json!({ "ID": lease }), LEASE_TIMEOUT_MAX).map(drop)
     }
 }
 
 /// A precondition of a transaction.
 #[derive(Clone, Copy, Debug)]
-pub enum Compare<'a> {
+pub enum TxnCompare<'a> {
     /// The key has this create revision. 0 means that the key does not exist.
     Created { key: &'a str, at: i64 },
     /// The key has this mod revision. 0 means that the key does not exist.
@@ -125,26 +125,26 @@ pub enum Compare<'a> {
     Value { key: &'a str, value: &'a str },
 }
 
-impl Compare<'_> {
+impl TxnCompare<'_> {
     fn key(&self) -> &str {
         match self {
-            Compare::Created { key, .. }
-            | Compare::Modified { key, .. }
-            | Compare::Value { key, .. } => key,
+            TxnCompare::Created { key, .. }
+            | TxnCompare::Modified { key, .. }
+            | TxnCompare::Value { key, .. } => key,
         }
     }
 
     fn compare(&self) -> Value {
         let key = base64_of(self.key());
         match self {
-            Compare::Created { at, .. } => json!({
+            TxnCompare::Created { at, .. } => json!({
                 "key": key, "target": "CREATE", "result": "EQUAL",
                 "create_revision": at.to_string(),
             }),
-            Compare::Modified { at, .. } => json!({
+            TxnCompare::Modified { at, .. } => json!({
                 "key": key, "target": "MOD", "result": "EQUAL", "mod_revision": at.to_string(),
             }),
-            Compare::Value { value, .. } => json!({
+            TxnCompare::Value { value, .. } => json!({
                 "key": key, "target": "VALUE", "result": "EQUAL", "value": base64_of(value),
             }),
         }
@@ -176,9 +176,9 @@ fn number(value: &Value) -> i64 {
     value.as_str().and_then(|it| it.parse().ok()).or(value.as_i64()).unwrap_or(0)
 }
 
-fn stored(list: &Value) -> Vec<KeyValue> {
+fn stored(list: &Value) -> Vec<EtcdKeyValue> {
     let bytes = |value: &Value| STANDARD.decode(value.as_str().unwrap_or("")).unwrap_or_default();
-    let one = |it: &Value| KeyValue {
+    let one = |it: &Value| EtcdKeyValue {
         key: bytes(&it["key"]),
         value: bytes(&it["value"]),
         created: number(&it["create_revision"]),

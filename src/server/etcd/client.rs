@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use tandem_config::{ClusterConfig, Etcd};
 use tandem_os::clock;
 
-use super::error::{CallError, classify};
-use super::http::Http;
+use super::error::{EtcdCallError, classify};
+use super::http::EtcdHttpClient;
 
 /// The timeout of an attempt while etcd is fast. A lease survives one silent member.
 const TIMEOUT_MIN: Duration = Duration::from_millis(700);
@@ -26,20 +26,20 @@ const AUTHENTICATE: &str = "auth/authenticate";
 /// A client of one etcd cluster.
 #[derive(Debug)]
 pub struct EtcdClient {
-    http: Http,
+    http: EtcdHttpClient,
     endpoints: Vec<String>,
     /// Counts failovers, and so selects the member in use. Each round visits every endpoint, and
     /// the next round uses the next address of each.
     failovers: AtomicUsize,
     /// The etcd user, and the file with its password.
     user: Option<(String, PathBuf)>,
-    token: Mutex<Token>,
+    token: Mutex<EtcdAuthToken>,
     /// The last attempt of each method. Reads can be fast while writes wait for a slow disk.
-    latencies: Mutex<BTreeMap<&'static str, Latency>>,
+    latencies: Mutex<BTreeMap<&'static str, EtcdCallLatency>>,
 }
 
 #[derive(Clone, Debug)]
-enum Token {
+enum EtcdAuthToken {
     NotRequested,
     /// etcd has authentication disabled.
     NotNeeded,
@@ -47,7 +47,7 @@ enum Token {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Latency {
+enum EtcdCallLatency {
     Measured(Duration),
     TimedOut,
 }
@@ -66,11 +66,11 @@ impl EtcdClient {
     pub fn new(config: &ClusterConfig, etcd: &Etcd) -> Result<EtcdClient, String> {
         let ca = etcd.ca.clone().unwrap_or_else(|| config.ca_file());
         Ok(EtcdClient {
-            http: Http::new(ca, etcd.credentials.clone())?,
+            http: EtcdHttpClient::new(ca, etcd.credentials.clone())?,
             endpoints: etcd.endpoints.clone(),
             failovers: AtomicUsize::new(0),
             user: etcd.user.clone(),
-            token: Mutex::new(Token::NotRequested),
+            token: Mutex::new(EtcdAuthToken::NotRequested),
             latencies: Mutex::default(),
         })
     }
@@ -82,7 +82,7 @@ impl EtcdClient {
         method: &'static str,
         body: &Value,
         timeout_max: Duration,
-    ) -> Result<Value, CallError> {
+    ) -> Result<Value, EtcdCallError> {
         let (body, started, endpoints) = (body.to_string(), clock::now(), self.endpoints.len());
         let (mut attempts, mut unavailable) = (0, None);
         loop {
@@ -90,9 +90,11 @@ impl EtcdClient {
             let (endpoint, round) = (&self.endpoints[turn % endpoints], turn / endpoints);
             let attempt = CallAttempt { endpoint, round, timeout_max };
             let error = match self.send_as_user(attempt, method, &body) {
-                Err(error @ CallError::Unavailable(_)) => unavailable.insert(error).clone(),
+                Err(error @ EtcdCallError::Unavailable(_)) => unavailable.insert(error).clone(),
                 // The refusal is not final while an unavailable member may recover.
-                Err(error @ CallError::MemberRefused(_)) => unavailable.clone().unwrap_or(error),
+                Err(error @ EtcdCallError::MemberRefused(_)) => {
+                    unavailable.clone().unwrap_or(error)
+                }
                 outcome => return outcome,
             };
             // Another thread may have moved on already.
@@ -113,24 +115,24 @@ impl EtcdClient {
         attempt: CallAttempt<'_>,
         method: &'static str,
         body: &str,
-    ) -> Result<Value, CallError> {
+    ) -> Result<Value, EtcdCallError> {
         let Some((name, password_file)) = &self.user else {
             return self.send(attempt, None, method, body).map_err(|error| match error {
-                CallError::Unauthenticated(why) => {
-                    CallError::Refused(format!("{why}: set `user` and `password_file` in [etcd]"))
-                }
+                EtcdCallError::Unauthenticated(why) => EtcdCallError::Refused(format!(
+                    "{why}: set `user` and `password_file` in [etcd]"
+                )),
                 other => other,
             });
         };
         // After a snapshot restore, etcd does not reject a newer token: the request hangs until the
         // Raft log reaches the index in the token. So a timeout also calls for a new token.
-        let timed_out = lock(&self.latencies).get(method) == Some(&Latency::TimedOut);
+        let timed_out = lock(&self.latencies).get(method) == Some(&EtcdCallLatency::TimedOut);
         let token = lock(&self.token).clone();
-        if !timed_out && !matches!(token, Token::NotRequested) {
+        if !timed_out && !matches!(token, EtcdAuthToken::NotRequested) {
             match self.send(attempt, token.header(), method, body) {
-                Err(CallError::Unauthenticated(_)) => {}
+                Err(EtcdCallError::Unauthenticated(_)) => {}
                 // Authentication may have been enabled since.
-                Err(CallError::Refused(_)) if matches!(token, Token::NotNeeded) => {}
+                Err(EtcdCallError::Refused(_)) if matches!(token, EtcdAuthToken::NotNeeded) => {}
                 outcome => return outcome,
             }
         }
@@ -144,9 +146,9 @@ impl EtcdClient {
         attempt: CallAttempt<'_>,
         name: &str,
         file: &Path,
-    ) -> Result<Token, CallError> {
+    ) -> Result<EtcdAuthToken, EtcdCallError> {
         let password = std::fs::read_to_string(file).map_err(|error| {
-            CallError::Refused(format!(
+            EtcdCallError::Refused(format!(
                 "cannot read the etcd password file {}: {error}",
                 file.display()
             ))
@@ -154,13 +156,13 @@ impl EtcdClient {
         let body = json!({ "name": name, "password": password.trim_end_matches(['\r', '\n']) });
         match self.send(attempt, None, AUTHENTICATE, &body.to_string()) {
             Ok(response) => match response["token"].as_str() {
-                Some(token) => Ok(Token::Issued(token.to_owned())),
-                None => {
-                    Err(CallError::Refused("the authentication response has no token".to_owned()))
-                }
+                Some(token) => Ok(EtcdAuthToken::Issued(token.to_owned())),
+                None => Err(EtcdCallError::Refused(
+                    "the authentication response has no token".to_owned(),
+                )),
             },
             Err(error) if error.to_string().contains("authentication is not enabled") => {
-                Ok(Token::NotNeeded)
+                Ok(EtcdAuthToken::NotNeeded)
             }
             Err(error) => Err(error),
         }
@@ -174,34 +176,34 @@ impl EtcdClient {
         token: Option<&str>,
         method: &'static str,
         body: &str,
-    ) -> Result<Value, CallError> {
+    ) -> Result<Value, EtcdCallError> {
         let timeout = match lock(&self.latencies).get(method) {
             None => TIMEOUT_MIN,
-            Some(&Latency::Measured(last)) => (last * 3).clamp(TIMEOUT_MIN, timeout_max),
-            Some(Latency::TimedOut) => timeout_max,
+            Some(&EtcdCallLatency::Measured(last)) => (last * 3).clamp(TIMEOUT_MIN, timeout_max),
+            Some(EtcdCallLatency::TimedOut) => timeout_max,
         };
         let started = clock::now();
         match self.http.post(&format!("{endpoint}/v3/{method}"), round, token, body, timeout) {
             Ok((status, response)) => {
-                let latency = Latency::Measured(clock::now().since(started).into());
+                let latency = EtcdCallLatency::Measured(clock::now().since(started).into());
                 lock(&self.latencies).insert(method, latency);
                 classify(endpoint, status, &response)
             }
             Err(error) => {
                 if matches!(error, ureq::Error::Timeout(_)) {
-                    lock(&self.latencies).insert(method, Latency::TimedOut);
+                    lock(&self.latencies).insert(method, EtcdCallLatency::TimedOut);
                 }
-                Err(CallError::Unavailable(format!("{endpoint}: {error}")))
+                Err(EtcdCallError::Unavailable(format!("{endpoint}: {error}")))
             }
         }
     }
 }
 
-impl Token {
+impl EtcdAuthToken {
     fn header(&self) -> Option<&str> {
         match self {
-            Token::Issued(token) => Some(token),
-            Token::NotRequested | Token::NotNeeded => None,
+            EtcdAuthToken::Issued(token) => Some(token),
+            EtcdAuthToken::NotRequested | EtcdAuthToken::NotNeeded => None,
         }
     }
 }

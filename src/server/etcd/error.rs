@@ -19,7 +19,7 @@ const QUOTED_CHARS_MAX: usize = 200;
 /// Why a call failed. No variant proves that a write was not applied: an earlier attempt may have
 /// succeeded, and etcd applies the transaction that raises its NOSPACE alarm.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum CallError {
+pub enum EtcdCallError {
     /// A timeout, a connection error, or a transient error such as "too many requests".
     Unavailable(String),
     /// etcd has reached its quota.
@@ -32,22 +32,22 @@ pub enum CallError {
     Unauthenticated(String),
 }
 
-impl CallError {
+impl EtcdCallError {
     /// Whether a retry can succeed with the same settings and credentials.
     #[must_use]
     pub fn is_transient(&self) -> bool {
-        !matches!(self, CallError::Refused(_) | CallError::MemberRefused(_))
+        !matches!(self, EtcdCallError::Refused(_) | EtcdCallError::MemberRefused(_))
     }
 }
 
-impl std::fmt::Display for CallError {
+impl std::fmt::Display for EtcdCallError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            CallError::Unavailable(why) => write!(f, "etcd is unavailable: {why}"),
-            CallError::Full => tandem_disk::journal::JournalError::EtcdFull.fmt(f),
-            CallError::Refused(why)
-            | CallError::MemberRefused(why)
-            | CallError::Unauthenticated(why) => {
+            EtcdCallError::Unavailable(why) => write!(f, "etcd is unavailable: {why}"),
+            EtcdCallError::Full => tandem_disk::journal::MetaStoreError::EtcdFull.fmt(f),
+            EtcdCallError::Refused(why)
+            | EtcdCallError::MemberRefused(why)
+            | EtcdCallError::Unauthenticated(why) => {
                 write!(f, "etcd refused the request: {why}")
             }
         }
@@ -55,7 +55,7 @@ impl std::fmt::Display for CallError {
 }
 
 /// Returns the JSON of a successful response, or the error that the response reports.
-pub fn classify(endpoint: &str, status: u16, body: &[u8]) -> Result<Value, CallError> {
+pub fn classify(endpoint: &str, status: u16, body: &[u8]) -> Result<Value, EtcdCallError> {
     let json: Value = serde_json::from_slice(body).unwrap_or_default();
     if (200..300).contains(&status) && json.is_object() && json["error"].is_null() {
         return Ok(json);
@@ -66,24 +66,26 @@ pub fn classify(endpoint: &str, status: u16, body: &[u8]) -> Result<Value, CallE
     let message = message.map_or_else(|| quote(status, body), str::to_owned);
     let code = error["code"].as_u64().or(error["grpc_code"].as_u64());
     if code == Some(UNAUTHENTICATED) || STALE_TOKEN.iter().any(|it| message.contains(it)) {
-        return Err(CallError::Unauthenticated(message));
+        return Err(EtcdCallError::Unauthenticated(message));
     }
     Err(match code {
-        Some(RESOURCE_EXHAUSTED) if message.contains("space") => CallError::Full,
-        Some(RESOURCE_EXHAUSTED) if message.contains("larger than") => CallError::Refused(message),
-        Some(INVALID_ARGUMENT | PERMISSION_DENIED) => CallError::Refused(message),
-        Some(UNIMPLEMENTED) => CallError::MemberRefused(format!("{endpoint}: {message}")),
-        None if message.contains("CommonName") => CallError::MemberRefused(format!(
+        Some(RESOURCE_EXHAUSTED) if message.contains("space") => EtcdCallError::Full,
+        Some(RESOURCE_EXHAUSTED) if message.contains("larger than") => {
+            EtcdCallError::Refused(message)
+        }
+        Some(INVALID_ARGUMENT | PERMISSION_DENIED) => EtcdCallError::Refused(message),
+        Some(UNIMPLEMENTED) => EtcdCallError::MemberRefused(format!("{endpoint}: {message}")),
+        None if message.contains("CommonName") => EtcdCallError::MemberRefused(format!(
             "with authentication enabled, etcd's HTTP gateway rejects client certificates that \
              have a common name (CN): reissue `certificate` in [etcd] without a CN ({message})"
         )),
         None if (400..500).contains(&status) && ![408, 429].contains(&status) => {
-            CallError::MemberRefused(format!(
+            EtcdCallError::MemberRefused(format!(
                 "{endpoint} returned {message}: check that it is etcd 3.4 or later with the gRPC \
                  gateway enabled"
             ))
         }
-        _ => CallError::Unavailable(format!("{endpoint}: {message}")),
+        _ => EtcdCallError::Unavailable(format!("{endpoint}: {message}")),
     })
 }
 
@@ -100,7 +102,7 @@ mod tests {
 
     use super::*;
 
-    fn error(status: u16, body: &str) -> CallError {
+    fn error(status: u16, body: &str) -> EtcdCallError {
         classify("http://etcd", status, body.as_bytes()).expect_err("an error")
     }
 
@@ -112,10 +114,10 @@ mod tests {
             (429, "slow down"),
             (502, ""),
         ] {
-            assert!(matches!(error(status, body), CallError::Unavailable(_)), "{body}");
+            assert!(matches!(error(status, body), EtcdCallError::Unavailable(_)), "{body}");
         }
         let full = r#"{"code":8,"message":"etcdserver: mvcc: database space exceeded"}"#;
-        assert_eq!(error(429, full), CallError::Full);
+        assert_eq!(error(429, full), EtcdCallError::Full);
     }
 
     #[test]
@@ -127,7 +129,7 @@ mod tests {
             (400, r#"{"code":3,"message":"etcdserver: user name is empty"}"#),
             (400, r#"{"code":3,"message":"etcdserver: revision of auth store is old"}"#),
         ] {
-            assert!(matches!(error(status, body), CallError::Unauthenticated(_)), "{body}");
+            assert!(matches!(error(status, body), EtcdCallError::Unauthenticated(_)), "{body}");
         }
     }
 

@@ -16,19 +16,19 @@ use super::resolver::CachingResolver;
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 
 /// The inode, size and change time of each file; `None` for a missing file.
-type FileVersions = Vec<Option<(u64, u64, i64, i64)>>;
+type TlsFileVersions = Vec<Option<(u64, u64, i64, i64)>>;
 
 /// A connection pool, which is replaced when a certificate file changes or a new round begins.
 #[derive(Debug)]
-pub struct Http {
+pub struct EtcdHttpClient {
     files: TlsFiles,
     resolver: CachingResolver,
-    current: Mutex<AgentPool>,
+    current: Mutex<HttpConnectionPool>,
 }
 
 #[derive(Debug)]
-struct AgentPool {
-    versions: FileVersions,
+struct HttpConnectionPool {
+    versions: TlsFileVersions,
     round: usize,
     agent: Agent,
 }
@@ -39,17 +39,21 @@ struct TlsFiles {
     own: Option<CredentialFiles>,
 }
 
-impl Http {
+impl EtcdHttpClient {
     /// # Errors
     /// A certificate or key file cannot be used.
-    pub fn new(ca: PathBuf, own: Option<CredentialFiles>) -> Result<Http, String> {
-        Http::with_resolver(TlsFiles { ca, own }, CachingResolver::new())
+    pub fn new(ca: PathBuf, own: Option<CredentialFiles>) -> Result<EtcdHttpClient, String> {
+        EtcdHttpClient::with_resolver(TlsFiles { ca, own }, CachingResolver::new())
     }
 
-    fn with_resolver(files: TlsFiles, resolver: CachingResolver) -> Result<Http, String> {
+    fn with_resolver(files: TlsFiles, resolver: CachingResolver) -> Result<EtcdHttpClient, String> {
         let versions = files.versions();
         let agent = agent(files.config()?, resolver.clone());
-        Ok(Http { files, resolver, current: Mutex::new(AgentPool { versions, round: 0, agent }) })
+        Ok(EtcdHttpClient {
+            files,
+            resolver,
+            current: Mutex::new(HttpConnectionPool { versions, round: 0, agent }),
+        })
     }
 
     /// The number of rounds that try every known address of every host.
@@ -112,7 +116,7 @@ impl TlsFiles {
         self.own.as_ref().map(|it| (it.certificate.as_path(), it.key.as_path()))
     }
 
-    fn versions(&self) -> FileVersions {
+    fn versions(&self) -> TlsFileVersions {
         let own = self.own().into_iter().flat_map(<[&Path; 2]>::from);
         let found = own.chain([self.ca.as_path()]).map(|path| path.metadata().ok());
         found.map(|it| it.map(|it| (it.ino(), it.size(), it.ctime(), it.ctime_nsec()))).collect()
@@ -165,7 +169,7 @@ mod tests {
         let issued = rcgen::generate_simple_self_signed(["ca".to_owned()]).expect("a certificate");
         fs::write(&ca, issued.cert.pem()).expect("a file");
         let files = TlsFiles { ca: ca.path().to_owned(), own: None };
-        let http = Http::with_resolver(files, resolver).expect("usable files");
+        let http = EtcdHttpClient::with_resolver(files, resolver).expect("usable files");
         let status = |round, millis| {
             let timeout = Duration::from_millis(millis);
             http.post("http://etcd.test:2379/", round, None, "", timeout).map(|it| it.0).ok()
@@ -191,7 +195,7 @@ mod tests {
         replace(&certificate, old.cert.pem());
         replace(&key, old.signing_key.serialize_pem());
         let own = CredentialFiles { certificate: certificate.clone(), key: key.clone() };
-        let http = Http::new(ca, Some(own)).expect("usable files");
+        let http = EtcdHttpClient::new(ca, Some(own)).expect("usable files");
         let in_use = || {
             let agent = http.agent(0);
             agent.config().tls_config().client_cert().expect("one").certs()[0].der().to_vec()

@@ -31,18 +31,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tandem_config::ClusterConfig;
-use tandem_disk::journal::JournalError;
-use tandem_disk::rows::{MetaStore, RowError, decode, encode, is_extension, row};
+use tandem_disk::journal::MetaStoreError;
+use tandem_disk::rows::{MetaStore, RowDecodeError, decode, encode, is_extension, row};
 use tandem_os::clock;
 use tandem_protocol::records::MetaRecord;
 
-use api::{Compare, EtcdApi, KeyValue, TxnPut, TxnResult};
+use api::{EtcdApi, EtcdKeyValue, TxnCompare, TxnPut, TxnResult};
 use backoff::RetryBackoff;
-use error::CallError;
-use parts::{PART_BYTES, PartsReference};
+use error::EtcdCallError;
+use parts::{PART_BYTES, PagePartsLocation};
 pub use registry::{StandbyRegistration, StandbyRegistry};
 use term::OUTAGE_TIMEOUT;
-pub use term::{ElectionStatus, Term};
+pub use term::{ElectionStatus, LeadershipTerm};
 
 /// The number of pages per row kind. All pages of the seven kinds, and the `batch` key, fit in one
 /// transaction.
@@ -52,32 +52,32 @@ const PAGES: u64 = 16;
 const FORMAT: u8 = 1;
 
 /// The row kind and the page number.
-type PageId = (u8, u8);
+type RowPageId = (u8, u8);
 
 /// Encoded rows by their ID.
 type RowPage = BTreeMap<u64, Vec<u8>>;
 
-type References = BTreeMap<PageId, PartsReference>;
+type PagePartsIndex = BTreeMap<RowPageId, PagePartsLocation>;
 
 /// The `MetaStore` in etcd, writable during this process's term.
 #[derive(Debug)]
 pub struct EtcdRows {
     api: Arc<EtcdApi>,
-    term: Arc<Term>,
+    term: Arc<LeadershipTerm>,
     /// The prefix of all keys.
     base: String,
     /// The revision of the latest batch, or 0 if there is none.
     newest: i64,
     /// The number of batches written in this term.
     batches: u64,
-    pages: BTreeMap<PageId, RowPage>,
+    pages: BTreeMap<RowPageId, RowPage>,
     /// The committed pages that are stored in parts.
-    references: References,
+    references: PagePartsIndex,
 }
 
 impl EtcdRows {
     /// Waits until no other metaserver is active, starts a term, and reads the rows. `name` and
-    /// `report` are as for `Term::begin`.
+    /// `report` are as for `LeadershipTerm::begin`.
     ///
     /// # Errors
     /// etcd cannot be used, or the rows are corrupt.
@@ -85,16 +85,16 @@ impl EtcdRows {
         config: &ClusterConfig,
         name: &str,
         mut report: impl FnMut(ElectionStatus) -> bool,
-    ) -> Result<EtcdRows, JournalError> {
+    ) -> Result<EtcdRows, MetaStoreError> {
         let path = location(config);
-        let refused = |detail: String| JournalError::Etcd { path: path.clone(), detail };
+        let refused = |detail: String| MetaStoreError::Etcd { path: path.clone(), detail };
         let etcd = config
             .etcd()
             .ok_or_else(|| refused("the configuration has no [etcd] section".to_owned()))?;
         let api = Arc::new(EtcdApi::new(config, etcd).map_err(refused)?);
         let base = format!("{}{}/", etcd.prefix, config.name());
         let (term, found) = loop {
-            let term = Term::begin(&api, &format!("{base}active"), name, &mut report);
+            let term = LeadershipTerm::begin(&api, &format!("{base}active"), name, &mut report);
             let term = term.map_err(|error| refused(error.to_string()))?;
             let error = match retry(&term, || api.read(&base)) {
                 Ok(found) => break (term, found),
@@ -114,7 +114,7 @@ impl EtcdRows {
 
     /// The term in which the rows may be written.
     #[must_use]
-    pub fn term(&self) -> Arc<Term> {
+    pub fn term(&self) -> Arc<LeadershipTerm> {
         self.term.clone()
     }
 
@@ -122,20 +122,23 @@ impl EtcdRows {
     ///
     /// # Errors
     /// As for `commit`.
-    pub fn clear(&mut self) -> Result<(), JournalError> {
-        let mut empty: BTreeMap<PageId, RowPage> = BTreeMap::new();
+    pub fn clear(&mut self) -> Result<(), MetaStoreError> {
+        let mut empty: BTreeMap<RowPageId, RowPage> = BTreeMap::new();
         empty.extend(self.pages.keys().map(|&id| (id, RowPage::new())));
         self.commit_pages(empty)
     }
 
     /// Writes `pages` durably, as one batch.
-    fn commit_pages(&mut self, mut pages: BTreeMap<PageId, RowPage>) -> Result<(), JournalError> {
+    fn commit_pages(
+        &mut self,
+        mut pages: BTreeMap<RowPageId, RowPage>,
+    ) -> Result<(), MetaStoreError> {
         let (mut values, mut references) = (Vec::new(), self.references.clone());
         for (&id, page) in &pages {
             let (key, mut value) = (page_key(&self.base, id), encoded(page));
             let committed = references.remove(&id);
             if is_extension(id.0) && value.len() > PART_BYTES {
-                let reference = PartsReference::next(committed, value.len());
+                let reference = PagePartsLocation::next(committed, value.len());
                 for (number, part) in reference.numbers().zip(value.chunks(PART_BYTES)) {
                     let key = page_key(&self.base, (id.0, number));
                     self.write(&[(key, envelope::wrap(part))], false)?;
@@ -152,7 +155,7 @@ impl EtcdRows {
         Ok(())
     }
 
-    fn decoded(&self) -> Result<Vec<MetaRecord>, RowError> {
+    fn decoded(&self) -> Result<Vec<MetaRecord>, RowDecodeError> {
         let mut rows = BTreeMap::new();
         for (&(kind, _), page) in &self.pages {
             for (&number, value) in page {
@@ -163,12 +166,12 @@ impl EtcdRows {
     }
 
     /// Writes `keys`, either as the next batch or as parts that precede it. Returns the revision.
-    fn write(&self, keys: &[(String, Vec<u8>)], is_batch: bool) -> Result<i64, JournalError> {
+    fn write(&self, keys: &[(String, Vec<u8>)], is_batch: bool) -> Result<i64, MetaStoreError> {
         let batch_key = format!("{}batch", self.base);
         let mark = format!("{}.{}", self.term.number, self.batches + 1);
         let conditions = [
-            Compare::Value { key: &self.term.key, value: &self.term.value },
-            Compare::Modified { key: &batch_key, at: self.newest },
+            TxnCompare::Value { key: &self.term.key, value: &self.term.value },
+            TxnCompare::Modified { key: &batch_key, at: self.newest },
         ];
         let puts = keys.iter().map(|(key, value)| TxnPut { key, value, lease: None });
         let mark_put = TxnPut { key: &batch_key, value: mark.as_bytes(), lease: None };
@@ -177,13 +180,13 @@ impl EtcdRows {
         // applied within this term, and the next term starts by reading the rows.
         let deposed = |reason: String| {
             self.term.abandon(&reason);
-            JournalError::Deposed { reason }
+            MetaStoreError::Deposed { reason }
         };
         let found = match retry(&self.term, || self.api.transact(&conditions, &puts)) {
             Ok(TxnResult::Committed { revision }) => return Ok(revision),
             Ok(TxnResult::CompareFailed { found }) => found,
             // The term is kept, because no other metaserver could start one in a full etcd.
-            Err(CallError::Full) => return Err(JournalError::EtcdFull),
+            Err(EtcdCallError::Full) => return Err(MetaStoreError::EtcdFull),
             Err(error) => return Err(deposed(format!("cannot write its state to etcd: {error}"))),
         };
         let holds = |key: &str, value: &str| {
@@ -201,11 +204,14 @@ impl EtcdRows {
 
 /// Retries `call` with backoff until it succeeds, etcd is full, the term ends or `OUTAGE_TIMEOUT`
 /// passes.
-fn retry<T>(term: &Term, call: impl Fn() -> Result<T, CallError>) -> Result<T, CallError> {
+fn retry<T>(
+    term: &LeadershipTerm,
+    call: impl Fn() -> Result<T, EtcdCallError>,
+) -> Result<T, EtcdCallError> {
     let (started, mut backoff, mut is_logged) = (clock::now(), RetryBackoff::new(), false);
     loop {
         let error = match call() {
-            Err(error) if error != CallError::Full => error,
+            Err(error) if error != EtcdCallError::Full => error,
             outcome => return outcome,
         };
         if term.has_ended() || clock::now().since(started) > OUTAGE_TIMEOUT {
@@ -219,8 +225,8 @@ fn retry<T>(term: &Term, call: impl Fn() -> Result<T, CallError>) -> Result<T, C
 }
 
 impl MetaStore for EtcdRows {
-    fn commit(&mut self, records: &[MetaRecord]) -> Result<(), JournalError> {
-        let mut changed: BTreeMap<PageId, RowPage> = BTreeMap::new();
+    fn commit(&mut self, records: &[MetaRecord]) -> Result<(), MetaStoreError> {
+        let mut changed: BTreeMap<RowPageId, RowPage> = BTreeMap::new();
         for record in records {
             let (kind, number) = row(record);
             let pages = if is_extension(kind) { 1 } else { PAGES };
@@ -240,8 +246,8 @@ impl MetaStore for EtcdRows {
         self.decoded().expect("the rows were validated when read or written")
     }
 
-    fn on_deposed(&mut self, callback: Box<dyn FnOnce(JournalError) + Send>) {
-        self.term.on_end(Box::new(|reason| callback(JournalError::Deposed { reason })));
+    fn on_deposed(&mut self, callback: Box<dyn FnOnce(MetaStoreError) + Send>) {
+        self.term.on_end(Box::new(|reason| callback(MetaStoreError::Deposed { reason })));
     }
 }
 
@@ -253,7 +259,7 @@ pub fn location(config: &ClusterConfig) -> PathBuf {
     PathBuf::from(format!("etcd ({endpoints})"))
 }
 
-fn page_key(base: &str, id: PageId) -> String {
+fn page_key(base: &str, id: RowPageId) -> String {
     let (kind, page) = id;
     format!("{base}rows/{kind}.{page}")
 }
@@ -261,10 +267,10 @@ fn page_key(base: &str, id: PageId) -> String {
 /// Parses the stored keys into the latest batch's revision, the pages, and the references to parts.
 fn parse_keys(
     base: &str,
-    found: Vec<KeyValue>,
-) -> Result<(i64, BTreeMap<PageId, RowPage>, References), RowError> {
+    found: Vec<EtcdKeyValue>,
+) -> Result<(i64, BTreeMap<RowPageId, RowPage>, PagePartsIndex), RowDecodeError> {
     let (mut newest, mut pages, mut extensions) = (0, BTreeMap::new(), BTreeMap::new());
-    for KeyValue { key, value, modified, .. } in found {
+    for EtcdKeyValue { key, value, modified, .. } in found {
         let name = std::str::from_utf8(&key).ok().and_then(|it| it.strip_prefix(base));
         match name {
             Some("active") => {}
@@ -273,8 +279,8 @@ fn parse_keys(
                 let name = name.unwrap_or("?");
                 let numbers = name.strip_prefix("rows/").and_then(|it| it.split_once('.'));
                 let id = numbers.and_then(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
-                let id: PageId =
-                    id.ok_or_else(|| RowError::Unknown(format!("unknown key {name}")))?;
+                let id: RowPageId =
+                    id.ok_or_else(|| RowDecodeError::Unknown(format!("unknown key {name}")))?;
                 let own = page(name, &value)?;
                 if !is_extension(id.0) {
                     pages.insert(id, own);
@@ -284,17 +290,17 @@ fn parse_keys(
             }
         }
     }
-    let mut references = References::new();
+    let mut references = PagePartsIndex::new();
     for (&id, value) in extensions.iter().filter(|(id, _)| id.1 == 0 && id.0 != registry::KIND) {
         let name = page_key("", id);
-        let Some(reference) = PartsReference::decode(value) else {
+        let Some(reference) = PagePartsLocation::decode(value) else {
             pages.insert(id, page(&name, value)?);
             continue;
         };
         let parts = reference.numbers().map(|it| extensions.get(&(id.0, it)).map(Vec::as_slice));
         let parts: Option<Vec<&[u8]>> = parts.collect();
         let parts =
-            parts.ok_or_else(|| RowError::Corrupt(format!("a part of {name} is missing")))?;
+            parts.ok_or_else(|| RowDecodeError::Corrupt(format!("a part of {name} is missing")))?;
         pages.insert(id, page(&name, &parts.concat())?);
         references.insert(id, reference);
     }
@@ -305,20 +311,22 @@ fn encoded(page: &RowPage) -> Vec<u8> {
     postcard::to_extend(page, vec![FORMAT]).expect("encoding a page into memory cannot fail")
 }
 
-fn page(name: &str, value: &[u8]) -> Result<RowPage, RowError> {
+fn page(name: &str, value: &[u8]) -> Result<RowPage, RowDecodeError> {
     match value.split_first() {
         Some((&FORMAT, rows)) => postcard::from_bytes(rows)
-            .map_err(|error| RowError::Corrupt(format!("cannot decode {name}: {error}"))),
-        Some((&other, _)) => Err(RowError::UnsupportedFormat(other)),
-        None => Err(RowError::Corrupt(format!("{name} is empty"))),
+            .map_err(|error| RowDecodeError::Corrupt(format!("cannot decode {name}: {error}"))),
+        Some((&other, _)) => Err(RowDecodeError::UnsupportedFormat(other)),
+        None => Err(RowDecodeError::Corrupt(format!("{name} is empty"))),
     }
 }
 
-fn row_error(path: &std::path::Path, error: RowError) -> JournalError {
+fn row_error(path: &std::path::Path, error: RowDecodeError) -> MetaStoreError {
     let path = path.to_owned();
     match error {
-        RowError::Corrupt(detail) => JournalError::Corrupt { path, detail },
-        RowError::Unknown(detail) => JournalError::Unknown { path, detail },
-        RowError::UnsupportedFormat(found) => JournalError::UnsupportedFormat { path, found },
+        RowDecodeError::Corrupt(detail) => MetaStoreError::Corrupt { path, detail },
+        RowDecodeError::Unknown(detail) => MetaStoreError::Unknown { path, detail },
+        RowDecodeError::UnsupportedFormat(found) => {
+            MetaStoreError::UnsupportedFormat { path, found }
+        }
     }
 }

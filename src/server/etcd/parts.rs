@@ -12,21 +12,21 @@ const REFERENCE: u8 = 0x80;
 
 /// The location of a page's parts.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct PartsReference {
+pub struct PagePartsLocation {
     slot: u8,
     parts: u8,
 }
 
-impl PartsReference {
+impl PagePartsLocation {
     /// The reference for a page of `bytes` that replaces the one at `committed`.
-    pub fn next(committed: Option<PartsReference>, bytes: usize) -> PartsReference {
+    pub fn next(committed: Option<PagePartsLocation>, bytes: usize) -> PagePartsLocation {
         let parts = u8::try_from(bytes.div_ceil(PART_BYTES)).expect("the settings are bounded");
-        PartsReference { slot: committed.map_or(0, |it| it.slot ^ 1), parts }
+        PagePartsLocation { slot: committed.map_or(0, |it| it.slot ^ 1), parts }
     }
 
-    pub fn decode(value: &[u8]) -> Option<PartsReference> {
+    pub fn decode(value: &[u8]) -> Option<PagePartsLocation> {
         let [REFERENCE, slot, parts] = *value else { return None };
-        Some(PartsReference { slot, parts })
+        Some(PagePartsLocation { slot, parts })
     }
 
     pub fn encode(self) -> Vec<u8> {

@@ -8,7 +8,7 @@ use tandem_config::{ClusterConfig, Etcd};
 
 use super::api::{EtcdApi, TxnPut};
 use super::envelope;
-use super::error::CallError;
+use super::error::EtcdCallError;
 
 /// The page kind of registrations. No row has this kind.
 pub const KIND: u8 = 255;
@@ -45,7 +45,7 @@ impl StandbyRegistry {
     ///
     /// # Errors
     /// A call to etcd failed.
-    pub fn renew(&mut self, own: &StandbyRegistration) -> Result<(), CallError> {
+    pub fn renew(&mut self, own: &StandbyRegistration) -> Result<(), EtcdCallError> {
         let key = format!("{}{}", self.prefix, own.id);
         let lease = match &self.lease {
             Some(lease) if self.api.keep_alive(lease)? => {
@@ -75,7 +75,7 @@ impl StandbyRegistry {
     ///
     /// # Errors
     /// The call failed, for example because etcd shows its status only to administrators.
-    pub fn is_etcd_full(&self) -> Result<bool, CallError> {
+    pub fn is_etcd_full(&self) -> Result<bool, EtcdCallError> {
         self.api.is_full()
     }
 
@@ -83,7 +83,7 @@ impl StandbyRegistry {
     ///
     /// # Errors
     /// The call to etcd failed.
-    pub fn list(&self) -> Result<Vec<StandbyRegistration>, CallError> {
+    pub fn list(&self) -> Result<Vec<StandbyRegistration>, EtcdCallError> {
         let found = self.api.read(&self.prefix)?;
         let parsed = found.iter().filter_map(|it| {
             let id = std::str::from_utf8(&it.key).ok()?.strip_prefix(&self.prefix)?.parse().ok()?;

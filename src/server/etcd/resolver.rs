@@ -20,20 +20,20 @@ use ureq::unversioned::transport::NextTimeout;
 /// The age at which addresses are looked up again.
 const TTL: Span = Span::from_millis(5_000);
 
-type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
+type DnsLookupFn = fn(&str) -> io::Result<Vec<SocketAddr>>;
 
 /// Clones share the cache, which has one entry per configured endpoint.
 #[derive(Clone, Debug)]
 pub struct CachingResolver {
-    cache: Arc<(Mutex<BTreeMap<String, CacheEntry>>, Condvar)>,
-    lookup: Lookup,
+    cache: Arc<(Mutex<BTreeMap<String, DnsCacheEntry>>, Condvar)>,
+    lookup: DnsLookupFn,
     ttl: Span,
     /// How far this clone rotates the addresses of a host.
     rotation: usize,
 }
 
 #[derive(Debug, Default)]
-struct CacheEntry {
+struct DnsCacheEntry {
     /// The last successful result. A failed lookup does not replace it.
     addresses: Vec<SocketAddr>,
     error: Option<String>,
@@ -46,7 +46,7 @@ impl CachingResolver {
         CachingResolver::with_lookup(|host| host.to_socket_addrs().map(Iterator::collect))
     }
 
-    pub fn with_lookup(lookup: Lookup) -> CachingResolver {
+    pub fn with_lookup(lookup: DnsLookupFn) -> CachingResolver {
         CachingResolver { cache: Arc::default(), lookup, ttl: TTL, rotation: 0 }
     }
 
@@ -139,7 +139,7 @@ mod tests {
     fn known_addresses_outlast_a_broken_name_server() {
         static LOOKUPS: AtomicUsize = AtomicUsize::new(0);
         let address = SocketAddr::from(([127, 0, 0, 1], 2379));
-        let lookup: Lookup = |_| match LOOKUPS.fetch_add(1, SeqCst) {
+        let lookup: DnsLookupFn = |_| match LOOKUPS.fetch_add(1, SeqCst) {
             0 => Ok(vec![SocketAddr::from(([127, 0, 0, 1], 2379))]),
             1 => Err(io::Error::other("SERVFAIL")),
             _ => loop {

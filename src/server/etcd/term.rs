@@ -16,9 +16,9 @@ use std::time::Duration;
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
-use super::api::{Compare, EtcdApi, KeyValue, TxnPut, TxnResult};
+use super::api::{EtcdApi, EtcdKeyValue, TxnCompare, TxnPut, TxnResult};
 use super::backoff::RetryBackoff;
-use super::error::CallError;
+use super::error::EtcdCallError;
 
 /// The lease TTL in seconds. etcd grants at least 1.5 times its election timeout.
 const LEASE_SECONDS: u64 = 2;
@@ -35,7 +35,7 @@ pub const OUTAGE_TIMEOUT: Span = Span::from_millis(10_000);
 
 /// The term of this process.
 #[derive(Debug)]
-pub struct Term {
+pub struct LeadershipTerm {
     lease: Arc<EtcdLease>,
     /// The name of the key `active`.
     pub key: String,
@@ -50,21 +50,21 @@ pub struct Term {
 struct EtcdLease {
     api: Arc<EtcdApi>,
     id: String,
-    end: Mutex<LeaseState>,
+    end: Mutex<EtcdLeaseState>,
 }
 
 /// Whether a lease has expired, and the callback to run when it does.
-enum LeaseState {
+enum EtcdLeaseState {
     Active(Option<Box<dyn FnOnce(String) + Send>>),
     /// The lease was lost for this reason.
     Ended(String),
 }
 
-impl std::fmt::Debug for LeaseState {
+impl std::fmt::Debug for EtcdLeaseState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            LeaseState::Active(_) => f.write_str("Open"),
-            LeaseState::Ended(reason) => f.debug_tuple("Ended").field(reason).finish(),
+            EtcdLeaseState::Active(_) => f.write_str("Open"),
+            EtcdLeaseState::Ended(reason) => f.debug_tuple("Ended").field(reason).finish(),
         }
     }
 }
@@ -74,11 +74,11 @@ impl std::fmt::Debug for LeaseState {
 pub enum ElectionStatus {
     /// The metaserver with this name is active.
     Active(String),
-    Error(CallError),
+    Error(EtcdCallError),
     Waiting,
 }
 
-impl Term {
+impl LeadershipTerm {
     /// Waits until no other metaserver is active, then starts a term and keeps it alive. `name`
     /// identifies this process. Calls `report` after each attempt, and stops waiting if it returns
     /// false.
@@ -90,7 +90,7 @@ impl Term {
         key: &str,
         name: &str,
         mut report: impl FnMut(ElectionStatus) -> bool,
-    ) -> Result<Arc<Term>, CallError> {
+    ) -> Result<Arc<LeadershipTerm>, EtcdCallError> {
         let (mut backoff, mut has_stood_by) = (RetryBackoff::new(), false);
         loop {
             let status = match try_begin(api, key, name) {
@@ -101,7 +101,7 @@ impl Term {
             };
             let failed = matches!(status, ElectionStatus::Error(_));
             if !report(status) {
-                return Err(CallError::Refused("another metaserver is active".to_owned()));
+                return Err(EtcdCallError::Refused("another metaserver is active".to_owned()));
             }
             if failed {
                 backoff.wait();
@@ -114,11 +114,12 @@ impl Term {
 
     /// Ends the term once its key is deleted or replaced. The check has its own thread, because a
     /// slow read must not delay a lease renewal.
-    fn watch_key(&self) -> Result<(), CallError> {
+    fn watch_key(&self) -> Result<(), EtcdCallError> {
         let (lease, api) = (Arc::downgrade(&self.lease), self.lease.api.clone());
         let (key, value) = (self.key.clone(), self.value.clone());
         spawn("term", move || {
-            let is_own = |it: &KeyValue| it.key == key.as_bytes() && it.value == value.as_bytes();
+            let is_own =
+                |it: &EtcdKeyValue| it.key == key.as_bytes() && it.value == value.as_bytes();
             while lease.upgrade().is_some_and(|it| !it.has_ended()) {
                 match api.read(&key) {
                     Ok(found) if found.iter().any(is_own) => thread::sleep(KEY_CHECK),
@@ -144,8 +145,8 @@ impl Term {
     /// Calls `callback` with the reason once the term has ended.
     pub fn on_end(&self, callback: Box<dyn FnOnce(String) + Send>) {
         match &mut *self.lease.lock() {
-            LeaseState::Active(listener) => *listener = Some(callback),
-            LeaseState::Ended(reason) => callback(reason.clone()),
+            EtcdLeaseState::Active(listener) => *listener = Some(callback),
+            EtcdLeaseState::Ended(reason) => callback(reason.clone()),
         }
     }
 
@@ -168,10 +169,13 @@ impl Term {
 
 impl EtcdLease {
     /// Renewal starts at once, because the transaction that uses the lease may outlast its TTL.
-    fn grant(api: &Arc<EtcdApi>) -> Result<Arc<EtcdLease>, CallError> {
+    fn grant(api: &Arc<EtcdApi>) -> Result<Arc<EtcdLease>, EtcdCallError> {
         let (id, ttl) = api.grant(LEASE_SECONDS)?;
-        let lease =
-            Arc::new(EtcdLease { api: api.clone(), id, end: Mutex::new(LeaseState::Active(None)) });
+        let lease = Arc::new(EtcdLease {
+            api: api.clone(),
+            id,
+            end: Mutex::new(EtcdLeaseState::Active(None)),
+        });
         let weak = Arc::downgrade(&lease);
         spawn("lease", move || EtcdLease::renew(&weak, ttl / 4))?;
         Ok(lease)
@@ -195,24 +199,28 @@ impl EtcdLease {
     }
 
     fn has_ended(&self) -> bool {
-        matches!(*self.lock(), LeaseState::Ended(_))
+        matches!(*self.lock(), EtcdLeaseState::Ended(_))
     }
 
     fn end(&self, reason: String) {
-        let before = std::mem::replace(&mut *self.lock(), LeaseState::Ended(reason.clone()));
-        if let LeaseState::Active(Some(callback)) = before {
+        let before = std::mem::replace(&mut *self.lock(), EtcdLeaseState::Ended(reason.clone()));
+        if let EtcdLeaseState::Active(Some(callback)) = before {
             callback(reason);
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, LeaseState> {
+    fn lock(&self) -> MutexGuard<'_, EtcdLeaseState> {
         self.end.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Starts a term, or returns the name of the active metaserver. After an unknown outcome the lease
 /// is dropped, so the key expires if it was created.
-fn try_begin(api: &Arc<EtcdApi>, key: &str, name: &str) -> Result<Result<Term, String>, CallError> {
+fn try_begin(
+    api: &Arc<EtcdApi>,
+    key: &str,
+    name: &str,
+) -> Result<Result<LeadershipTerm, String>, EtcdCallError> {
     let active = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
     if let Some(found) = api.read(key)?.first() {
         return Ok(Err(active(&found.value)));
@@ -221,7 +229,7 @@ fn try_begin(api: &Arc<EtcdApi>, key: &str, name: &str) -> Result<Result<Term, S
     // The lease ID makes the value unique to this attempt.
     let value = format!("{name}, lease {}", lease.id);
     let put = TxnPut { key, value: value.as_bytes(), lease: Some(&lease.id) };
-    let number = match api.transact(&[Compare::Created { key, at: 0 }], &[put])? {
+    let number = match api.transact(&[TxnCompare::Created { key, at: 0 }], &[put])? {
         TxnResult::Committed { revision } => revision,
         TxnResult::CompareFailed { found } => match found.first() {
             // An earlier attempt created the key, and its response was lost.
@@ -229,14 +237,14 @@ fn try_begin(api: &Arc<EtcdApi>, key: &str, name: &str) -> Result<Result<Term, S
             found => return Ok(Err(found.map(|it| active(&it.value)).unwrap_or_default())),
         },
     };
-    let term = Term { lease, key: key.to_owned(), value, number };
+    let term = LeadershipTerm { lease, key: key.to_owned(), value, number };
     term.watch_key()?;
     Ok(Ok(term))
 }
 
-fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), CallError> {
+fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), EtcdCallError> {
     match thread::Builder::new().name(name.to_owned()).spawn(body) {
         Ok(_) => Ok(()),
-        Err(error) => Err(CallError::Unavailable(format!("cannot start a thread: {error}"))),
+        Err(error) => Err(EtcdCallError::Unavailable(format!("cannot start a thread: {error}"))),
     }
 }

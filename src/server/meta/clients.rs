@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc as std_mpsc;
 
 use anyhow::Result;
-use tandem_disk::durable::files::{self, Usage};
+use tandem_disk::durable::files::{self, DiskSpaceUsage};
 use tandem_net::{
-    self as net, Acceptor, CloseReason, Connection, Endpoint, EndpointOptions, FrameHandler, Lane,
-    LiveCredentials,
+    self as net, Acceptor, CloseReason, EndpointOptions, FrameHandler, LiveCredentials,
+    QuicConnection, QuicEndpoint, StreamLane,
 };
 use tandem_protocol::identity::{Identity, IdentityRole};
 use tandem_protocol::message::{
@@ -21,7 +21,7 @@ use tandem_protocol::message::{
 };
 use tandem_protocol::space::{Resource, SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::view::View;
-use tandem_protocol::wire::{self, Frame, HelloRefusal, LocalNode};
+use tandem_protocol::wire::{self, AcceptingNode, Frame, HelloRefusal};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_local;
@@ -29,8 +29,8 @@ use tokio::task::spawn_local;
 use super::SharedView;
 use crate::meta::monitoring::backups::LastBackup;
 use crate::meta::monitoring::certificates::CertificateExpiries;
-use crate::meta::monitoring::standbys::Standbys;
-use crate::meta::servers::exits::ExitReports;
+use crate::meta::monitoring::standbys::StandbyTracker;
+use crate::meta::servers::exits::LastServerExits;
 use crate::process::notify::Watchdog;
 
 /// The capacity of the queue to the control thread. Further requests are refused as busy.
@@ -43,7 +43,7 @@ const HANDSHAKES_MAX: usize = 64;
 pub type ReplySender = oneshot::Sender<ClusterAnswer>;
 
 /// A request that is waiting for the state machine.
-pub struct PendingRequest {
+pub struct PendingClusterRequest {
     pub request: ClusterRequest,
     pub admin: bool,
     pub reply: ReplySender,
@@ -53,24 +53,24 @@ pub struct PendingRequest {
 pub struct ClientListener {
     pub address: SocketAddr,
     pub credentials: LiveCredentials,
-    pub facts: ProcessFacts,
+    pub facts: MetaStatusSources,
     pub backups: LastBackup,
     pub reset_seed: [u8; 32],
     pub view: SharedView,
-    pub requests: mpsc::Sender<PendingRequest>,
+    pub requests: mpsc::Sender<PendingClusterRequest>,
     pub watchdog: Watchdog,
 }
 
 /// Status that the process tracks outside the state machine. Clones share the state.
 #[derive(Clone)]
-pub struct ProcessFacts {
-    pub own_space: SpaceMonitor,
+pub struct MetaStatusSources {
+    pub own_space: MetaDiskMonitor,
     pub certificates: CertificateExpiries,
-    pub endings: ExitReports,
-    pub standbys: Standbys,
+    pub endings: LastServerExits,
+    pub standbys: StandbyTracker,
 }
 
-impl ProcessFacts {
+impl MetaStatusSources {
     /// Completes the state machine's overview.
     fn add_to(&self, overview: &mut Overview) {
         overview.metaserver_space = Some(self.own_space.measure());
@@ -82,17 +82,17 @@ impl ProcessFacts {
 
 /// Measures the usage of the disk that holds the metaserver's state.
 #[derive(Clone)]
-pub struct SpaceMonitor {
+pub struct MetaDiskMonitor {
     pub directory: PathBuf,
     pub thresholds: SpaceThresholds,
     /// Whether decisions are blocked because the disk or etcd is full.
     pub waits: Arc<AtomicBool>,
     pub is_in_etcd: bool,
     /// Detects a full etcd before a write fails.
-    pub standbys: Standbys,
+    pub standbys: StandbyTracker,
 }
 
-impl SpaceMonitor {
+impl MetaDiskMonitor {
     pub fn is_full(&self) -> bool {
         self.waits.load(Ordering::Relaxed) || self.standbys.is_etcd_full()
     }
@@ -103,11 +103,11 @@ impl SpaceMonitor {
                 "cannot measure the disk usage of {}: {error}",
                 self.directory.display()
             );
-            Usage { used: 0, capacity: u64::MAX }
+            DiskSpaceUsage { used: 0, capacity: u64::MAX }
         });
         let waits = self.is_full();
         let level = self.thresholds.level(usage.used, usage.capacity, SpaceLevel::Ok);
-        let Usage { used, capacity } = usage;
+        let DiskSpaceUsage { used, capacity } = usage;
         let level = if waits && !self.is_in_etcd { SpaceLevel::Hard } else { level };
         let directory = self.directory.display().to_string();
         MetaserverSpace {
@@ -139,7 +139,7 @@ impl ClientListener {
             reset_seed: Some(self.reset_seed),
             ..EndpointOptions::default()
         };
-        let endpoint = Endpoint::bind(self.address, self.credentials.clone(), options);
+        let endpoint = QuicEndpoint::bind(self.address, self.credentials.clone(), options);
         match endpoint {
             Ok(endpoint) => {
                 // The starting thread is waiting for this result.
@@ -157,11 +157,11 @@ impl Acceptor for ClientListener {
         if hello.purpose != LinkPurpose::Client {
             return Err(HelloRefusal::WrongPurpose { purpose: hello.purpose });
         }
-        LocalNode { cluster: self.view.load().cluster, member: None }.admit(hello)
+        AcceptingNode { cluster: self.view.load().cluster, member: None }.admit(hello)
     }
 
-    fn on_connection(&self, connection: Connection) {
-        let reader = ClientRequestReader {
+    fn on_connection(&self, connection: QuicConnection) {
+        let reader = ClusterRequestReader {
             admin: connection.identity().role == IdentityRole::Admin,
             connection: connection.clone(),
             view: self.view.clone(),
@@ -173,18 +173,18 @@ impl Acceptor for ClientListener {
     }
 }
 
-struct ClientRequestReader {
-    connection: Connection,
+struct ClusterRequestReader {
+    connection: QuicConnection,
     admin: bool,
     view: SharedView,
-    requests: mpsc::Sender<PendingRequest>,
-    facts: ProcessFacts,
+    requests: mpsc::Sender<PendingClusterRequest>,
+    facts: MetaStatusSources,
     backups: LastBackup,
 }
 
-fn answer(connection: &Connection, id: u64, answer: ClusterAnswer) {
+fn answer(connection: &QuicConnection, id: u64, answer: ClusterAnswer) {
     let answer = wire::compat::answer_for(connection.hello().features, answer);
-    let sent = connection.send(Lane::Control, |buffer, limits| {
+    let sent = connection.send(StreamLane::Control, |buffer, limits| {
         wire::encode_cluster_answer(buffer, limits, id, &answer)
     });
     if let Err(error) = sent {
@@ -192,8 +192,8 @@ fn answer(connection: &Connection, id: u64, answer: ClusterAnswer) {
     }
 }
 
-impl FrameHandler for ClientRequestReader {
-    fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
+impl FrameHandler for ClusterRequestReader {
+    fn on_frame(&mut self, _: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let id = frame.request;
         let request = wire::decode_cluster_request(frame).map_err(CloseReason::Wire)?;
         let request = wire::compat::upgrade_cluster_request(request);
@@ -227,7 +227,7 @@ impl FrameHandler for ClientRequestReader {
             return Ok(());
         }
         let (reply, answered) = oneshot::channel();
-        let pending = PendingRequest { request, admin: self.admin, reply };
+        let pending = PendingClusterRequest { request, admin: self.admin, reply };
         // A closed queue drops the reply, as happens when the metaserver stops.
         if let Err(TrySendError::Full(_)) = self.requests.try_send(pending) {
             answer(&self.connection, id, ClusterAnswer::Refused(ClusterRefusal::Busy));

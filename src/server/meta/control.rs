@@ -13,8 +13,8 @@ use tandem_config::ClusterConfig;
 use tandem_metaserver::effect::MetaInput;
 use tandem_metaserver::{MetaOptions, MetaServer};
 use tandem_net::{
-    self as net, Acceptor, CloseReason, Connection, Endpoint, EndpointOptions, FrameHandler, Lane,
-    LiveCredentials,
+    self as net, Acceptor, CloseReason, EndpointOptions, FrameHandler, LiveCredentials,
+    QuicConnection, QuicEndpoint, StreamLane,
 };
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
@@ -25,26 +25,26 @@ use tandem_protocol::message::{
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{LinkId, ServerId, WorkerId};
-use tandem_protocol::wire::{self, Frame, HelloRefusal, LocalNode};
+use tandem_protocol::wire::{self, AcceptingNode, Frame, HelloRefusal};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 
 use super::SharedView;
-use super::clients::PendingRequest;
+use super::clients::PendingClusterRequest;
 use super::restart::RestartHandler;
 use crate::driver::{DriverHandle, Tickable};
 use crate::meta::monitoring::certificates::CertificateExpiries;
 use crate::meta::runtime::MetaRuntime;
-use crate::meta::servers::exits::ExitReports;
+use crate::meta::servers::exits::LastServerExits;
 use crate::meta::servers::{port_probe, supervisor};
-use crate::meta::settings::file_watcher::FileWatcher;
-use crate::meta::state::writer::{StateWriter, WriterEvent};
+use crate::meta::settings::file_watcher::ConfigFileWatcher;
+use crate::meta::state::writer::{JournalEvent, JournalThreadHandle};
 use crate::process::notify::Watchdog;
 use crate::process::{inherited, notify};
 
 /// The metaserver's driver.
-pub type Driver = DriverHandle<MetaServer, MetaRuntime>;
+pub type MetaDriver = DriverHandle<MetaServer, MetaRuntime>;
 
 impl Tickable for MetaServer {
     fn tick() -> MetaInput {
@@ -57,13 +57,13 @@ pub struct ControlThread {
     pub config: ClusterConfig,
     pub credentials: LiveCredentials,
     pub certificates: CertificateExpiries,
-    pub endings: ExitReports,
+    pub endings: LastServerExits,
     pub reset_seed: [u8; 32],
     pub settings: MetaOptions,
     pub records: Vec<MetaRecord>,
-    pub disk: StateWriter,
+    pub disk: JournalThreadHandle,
     pub view: SharedView,
-    pub requests: mpsc::Receiver<PendingRequest>,
+    pub requests: mpsc::Receiver<PendingClusterRequest>,
     /// Shared with the client thread: whether decisions are blocked because the store is full.
     pub waits: Arc<AtomicBool>,
     pub watchdog: Watchdog,
@@ -112,9 +112,9 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
     let ControlThread { config, credentials, reset_seed, settings, records, disk, .. } = control;
     let (view, mut requests, waits) = (control.view, control.requests, control.waits);
     let (watchdog, child_ended) = (control.watchdog, control.child_ended);
-    let StateWriter { batches, mut events } = disk;
+    let JournalThreadHandle { batches, mut events } = disk;
     let options = EndpointOptions { reset_seed: Some(reset_seed), ..EndpointOptions::default() };
-    let endpoint = Rc::new(Endpoint::bind(config.meta().listen, credentials.clone(), options)?);
+    let endpoint = Rc::new(QuicEndpoint::bind(config.meta().listen, credentials.clone(), options)?);
     let (spawns, spawn_requests) = mpsc::unbounded_channel();
     let (ends, mut ended) = mpsc::unbounded_channel();
     let (lists, listed) = mpsc::unbounded_channel();
@@ -127,8 +127,8 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
     }
     let runtime =
         MetaRuntime::new(view, batches, spawns, ends, control.heartbeat_timeouts, credentials);
-    let driver: Driver = DriverHandle::new(machine, runtime);
-    let file = FileWatcher::start(driver.clone(), &config, &reset_seed, lists);
+    let driver: MetaDriver = DriverHandle::new(machine, runtime);
+    let file = ConfigFileWatcher::start(driver.clone(), &config, &reset_seed, lists);
     driver.with(|machine, runtime| machine.cluster_settings().map(|it| runtime.enforce(it)));
     let mut servers =
         supervisor::ServerSupervisor::new(driver.clone(), &config, control.endings.clone())?;
@@ -184,7 +184,7 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
 }
 
 /// Stops the metaserver at the end of a cluster shutdown.
-async fn end_with_all(endpoint: &Endpoint, left: &[ServerId]) -> Result<StopReason> {
+async fn end_with_all(endpoint: &QuicEndpoint, left: &[ServerId]) -> Result<StopReason> {
     tracing::info!("metaserver is shutting down with the cluster");
     endpoint.shutdown().await;
     if left.is_empty() {
@@ -198,21 +198,21 @@ async fn end_with_all(endpoint: &Endpoint, left: &[ServerId]) -> Result<StopReas
     )
 }
 
-fn on_writer_event(driver: &Driver, waits: &AtomicBool, event: WriterEvent) {
+fn on_writer_event(driver: &MetaDriver, waits: &AtomicBool, event: JournalEvent) {
     match event {
-        WriterEvent::Persisted(number) => driver.submit(MetaInput::Persisted { number }),
-        WriterEvent::Full(durable) => {
+        JournalEvent::Persisted(number) => driver.submit(MetaInput::Persisted { number }),
+        JournalEvent::Full(durable) => {
             waits.store(true, Ordering::Relaxed);
             driver.submit(MetaInput::DiskFull { durable });
         }
-        WriterEvent::SpaceAvailable => {
+        JournalEvent::SpaceAvailable => {
             waits.store(false, Ordering::Relaxed);
             driver.submit(MetaInput::DiskWritable);
         }
     }
 }
 
-fn on_request(driver: &Driver, pending: PendingRequest) {
+fn on_request(driver: &MetaDriver, pending: PendingClusterRequest) {
     // An older secondary is never sealed, so its key sets would stall until they fail over.
     if pending.admin
         && matches!(pending.request, ClusterRequest::RaiseRevisions { .. })
@@ -233,10 +233,10 @@ fn on_request(driver: &Driver, pending: PendingRequest) {
 
 /// Accepts the servers' control connections.
 struct ServerAcceptor {
-    driver: Driver,
-    file: FileWatcher,
+    driver: MetaDriver,
+    file: ConfigFileWatcher,
     certificates: CertificateExpiries,
-    endings: ExitReports,
+    endings: LastServerExits,
 }
 
 impl Acceptor for ServerAcceptor {
@@ -247,14 +247,14 @@ impl Acceptor for ServerAcceptor {
         }
         // The state machine rejects a server of another cluster, because it can give the reason.
         let hello = Hello { cluster: Default::default(), ..hello.clone() };
-        LocalNode { cluster, member: None }.admit(&hello)
+        AcceptingNode { cluster, member: None }.admit(&hello)
     }
 
     fn may_be_client(&self, _: SocketAddr) -> bool {
         false
     }
 
-    fn on_connection(&self, connection: Connection) {
+    fn on_connection(&self, connection: QuicConnection) {
         let Some(member) = connection.hello().from else { return };
         let worker = connection.hello().from_worker;
         self.endings.on_connect(member.server);
@@ -273,8 +273,12 @@ impl Acceptor for ServerAcceptor {
                 certificates.on_connect(server, link, &connection);
             }
             let (driver_here, certificates_here) = (driver.clone(), certificates.clone());
-            let reader =
-                ServerReader { driver: driver_here, certificates: certificates_here, server, link };
+            let reader = ServerMessageReader {
+                driver: driver_here,
+                certificates: certificates_here,
+                server,
+                link,
+            };
             let reason = connection.run(reader).await;
             certificates.on_disconnect(server, link);
             tracing::debug!(%member, "control connection closed: {reason}");
@@ -289,14 +293,14 @@ impl Acceptor for ServerAcceptor {
 }
 
 /// Reads a server's messages.
-struct ServerReader {
-    driver: Driver,
+struct ServerMessageReader {
+    driver: MetaDriver,
     certificates: CertificateExpiries,
     server: ServerId,
     link: LinkId,
 }
 
-impl ServerReader {
+impl ServerMessageReader {
     /// Handles a server's size limits, and announces the limits that all servers support.
     fn on_sizes(&self, own: SizeLimits, accepts: SizeLimits) {
         self.driver.with(|machine, runtime| {
@@ -312,8 +316,8 @@ impl ServerReader {
     }
 }
 
-impl FrameHandler for ServerReader {
-    fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
+impl FrameHandler for ServerMessageReader {
+    fn on_frame(&mut self, _: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let message = wire::decode_to_meta(frame).map_err(CloseReason::Wire)?;
         if let ToMeta::Credentials(facts) = message {
             self.certificates.on_report(self.server, self.link, facts);
@@ -332,7 +336,7 @@ impl FrameHandler for ServerReader {
     }
 
     fn on_datagram(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {
-        self.on_frame(Lane::Control, frame)
+        self.on_frame(StreamLane::Control, frame)
     }
 
     fn on_batch_end(&mut self) {

@@ -2,7 +2,7 @@
 //! aggregated by `summary`.
 
 use tandem_metaserver::effect::MetaEvent;
-use tandem_protocol::message::{RegistrationDelay, RegistrationRefusal, StopPhase};
+use tandem_protocol::message::{RegistrationDelayReason, RegistrationRefusal, StopPhase};
 use tandem_protocol::types::Epoch;
 use tracing::Level;
 
@@ -135,14 +135,14 @@ pub fn log_note(note: MetaEvent) {
              metaserver makes no decisions until it has caught up from all servers. If you have \
              newer state, start a metaserver with that state"
         ),
-        MetaEvent::Delayed { server, delay: RegistrationDelay::Alive { member } } => {
+        MetaEvent::Delayed { server, delay: RegistrationDelayReason::Alive { member } } => {
             tracing::warn!(
                 %server,
                 "registration delayed: the server connected from another location while {member} \
                  may still be running; waiting for the heartbeats of {member} to stop"
             )
         }
-        MetaEvent::Delayed { server, delay: RegistrationDelay::Needed { member } } => {
+        MetaEvent::Delayed { server, delay: RegistrationDelayReason::Needed { member } } => {
             tracing::warn!(
                 %server,
                 "registration delayed: the server lacks the data of {member}, and no reachable \

@@ -40,7 +40,7 @@ use std::sync::atomic::AtomicBool;
 use anyhow::{Context as _, Result, ensure};
 use arc_swap::ArcSwap;
 use tandem_config::{ClusterConfig, Engine};
-use tandem_disk::journal::JournalError;
+use tandem_disk::journal::MetaStoreError;
 use tandem_metaserver::MetaOptions;
 use tandem_net::LiveCredentials;
 use tandem_os::clock;
@@ -51,9 +51,9 @@ use tandem_protocol::view::View;
 use self::monitoring::backups::LastBackup;
 use self::monitoring::certificates::CertificateExpiries;
 use self::monitoring::cluster_metrics::ClusterMetrics;
-use self::monitoring::http::HttpEndpoint;
-use self::monitoring::standbys::Standbys;
-use self::servers::exits::ExitReports;
+use self::monitoring::http::MetaMetricsSource;
+use self::monitoring::standbys::StandbyTracker;
+use self::servers::exits::LastServerExits;
 use crate::finish_logs;
 use crate::process::notify::Watchdog;
 use crate::process::{self, inherited, open_files};
@@ -61,7 +61,7 @@ use state::MetaState;
 
 pub use rebuild::{WAIT as REBUILD_WAIT, run as rebuild};
 pub use state::own_name;
-pub use state::writer::{RecordBatch, StateWriter, WriterEvent};
+pub use state::writer::{JournalEvent, JournalThreadHandle, MetaRecordBatch};
 
 /// The latest durable view, for clients. It is replaced atomically.
 pub(super) type SharedView = Arc<ArcSwap<View>>;
@@ -77,9 +77,10 @@ pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
     open_files::raise();
     let credentials = credentials(config)?;
     process::record_executable();
-    let probes = HttpEndpoint::start(config).context("cannot start the health probe listener")?;
+    let probes =
+        MetaMetricsSource::start(config).context("cannot start the health probe listener")?;
     let (standbys, standing_by) =
-        Standbys::start(config, id).context("cannot register as a standby")?;
+        StandbyTracker::start(config, id).context("cannot register as a standby")?;
     let MetaState { state, store, records, term } = MetaState::open(config)?;
     drop(standing_by);
     report_differences(config, &records)?;
@@ -131,7 +132,7 @@ fn restart_in_place() -> Result<()> {
 }
 
 fn is_deposed(error: &anyhow::Error) -> bool {
-    matches!(error.downcast_ref(), Some(JournalError::Deposed { .. }))
+    matches!(error.downcast_ref(), Some(MetaStoreError::Deposed { .. }))
 }
 
 /// Test builds only: like `run`, but within the current `LocalSet` and until `stop`. The caller
@@ -145,7 +146,7 @@ pub async fn run_here(
     config: &ClusterConfig,
     new_cluster: ClusterId,
     records: Vec<MetaRecord>,
-    disk: StateWriter,
+    disk: JournalThreadHandle,
     stop: impl Future<Output = ()>,
 ) -> Result<()> {
     let credentials = credentials(config)?;
@@ -171,7 +172,7 @@ fn parts(
     reset_seed: [u8; 32],
     settings: MetaOptions,
     records: Vec<MetaRecord>,
-    disk: StateWriter,
+    disk: JournalThreadHandle,
 ) -> (clients::ClientListener, control::ControlThread) {
     // Clients can connect before the state machine runs.
     for record in &records {
@@ -184,7 +185,7 @@ fn parts(
     let watchdog = Watchdog::new(2);
     let (requests, inbox) = tokio::sync::mpsc::channel(clients::REQUESTS_WAITING_MAX);
     let certificates = CertificateExpiries::new(credentials.clone());
-    let endings = ExitReports::default();
+    let endings = LastServerExits::default();
     let backups = LastBackup::load(&config.meta().state);
     backups.merge(&records, &requests);
     let clients = clients::ClientListener {
@@ -195,17 +196,17 @@ fn parts(
         view: view.clone(),
         requests,
         watchdog: watchdog.clone(),
-        facts: clients::ProcessFacts {
-            own_space: clients::SpaceMonitor {
+        facts: clients::MetaStatusSources {
+            own_space: clients::MetaDiskMonitor {
                 directory: config.meta().state.clone(),
                 thresholds: config.thresholds(),
                 waits: waits.clone(),
                 is_in_etcd: config.is_meta_in_etcd(),
-                standbys: Standbys::default(),
+                standbys: StandbyTracker::default(),
             },
             certificates: certificates.clone(),
             endings: endings.clone(),
-            standbys: Standbys::default(),
+            standbys: StandbyTracker::default(),
         },
     };
     let config = config.clone();

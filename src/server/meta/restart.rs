@@ -15,8 +15,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio::task::spawn_local;
 use tokio::time::timeout;
 
-use super::clients::{PendingRequest, ReplySender};
-use super::control::Driver;
+use super::clients::{PendingClusterRequest, ReplySender};
+use super::control::MetaDriver;
 use crate::meta::runtime::MetaRuntime;
 use crate::process;
 
@@ -42,7 +42,11 @@ impl RestartHandler {
     }
 
     /// Handles a restart request. Any other request is returned to the caller.
-    pub fn take(&self, driver: &Driver, pending: PendingRequest) -> Option<PendingRequest> {
+    pub fn take(
+        &self,
+        driver: &MetaDriver,
+        pending: PendingClusterRequest,
+    ) -> Option<PendingClusterRequest> {
         let answer = match pending.request {
             ClusterRequest::Restart { .. } | ClusterRequest::RestartSelf { .. }
                 if !pending.admin =>
@@ -101,7 +105,7 @@ async fn can_restart() -> bool {
 }
 
 /// Asks `member` to restart, if it is still the latest incarnation of its server.
-fn restart(driver: &Driver, member: Member) -> ClusterAnswer {
+fn restart(driver: &MetaDriver, member: Member) -> ClusterAnswer {
     driver.with(|machine, runtime: &mut MetaRuntime| {
         if machine.registered(member.server).is_none_or(|(latest, _)| latest != member) {
             return ClusterAnswer::Noted;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tandem_metaserver::MetaServer;
 use tandem_metaserver::effect::{MetaEffect, MetaEvent, MetaInput};
-use tandem_net::{CloseReason, Connection, Lane, LiveCredentials};
+use tandem_net::{CloseReason, LiveCredentials, QuicConnection, StreamLane};
 use tandem_os::clock;
 use tandem_protocol::message::{
     Access, FEATURE_ACCESS, FEATURE_KEY_RULES, FEATURE_SETTINGS, KeyRules, ToServer,
@@ -21,20 +21,20 @@ use tokio::sync::mpsc as queue;
 use super::SharedView;
 use super::clients::ReplySender;
 use super::event_log::log_note;
-use crate::driver::Runtime;
+use crate::driver::EffectRuntime;
 use crate::meta::settings::quotas::QuotaTracker;
 use crate::meta::settings::size_limits::SizeLimitNegotiator;
-use crate::meta::state::writer::RecordBatch;
+use crate::meta::state::writer::MetaRecordBatch;
 
 /// The connections, channels and settings that the metaserver's effects act on.
 pub struct MetaRuntime {
     pub view: SharedView,
-    pub batches: queue::UnboundedSender<RecordBatch>,
+    pub batches: queue::UnboundedSender<MetaRecordBatch>,
     pub spawns: queue::UnboundedSender<ServerId>,
     /// At the end of a cluster shutdown, receives the servers that may still be running.
     pub ends: queue::UnboundedSender<Vec<ServerId>>,
     /// Servers' control links.
-    pub servers: BTreeMap<LinkId, Connection>,
+    pub servers: BTreeMap<LinkId, QuicConnection>,
     pub size_limits: SizeLimitNegotiator,
     credentials: LiveCredentials,
     /// `[access]` of the cluster settings, for quotas and for older servers.
@@ -52,7 +52,7 @@ pub struct MetaRuntime {
 impl MetaRuntime {
     pub fn new(
         view: SharedView,
-        batches: queue::UnboundedSender<RecordBatch>,
+        batches: queue::UnboundedSender<MetaRecordBatch>,
         spawns: queue::UnboundedSender<ServerId>,
         ends: queue::UnboundedSender<Vec<ServerId>>,
         heartbeat_timeouts: Arc<AtomicU64>,
@@ -87,7 +87,7 @@ impl MetaRuntime {
     /// Sends the quota state, and the parts of the settings that an older server knows. The state
     /// machine sends the settings to current servers.
     pub fn send_rules(&self, link: LinkId) {
-        let Some(hello) = self.servers.get(&link).map(Connection::hello) else { return };
+        let Some(hello) = self.servers.get(&link).map(QuicConnection::hello) else { return };
         let has = |feature: u64| hello.features & feature != 0;
         let is_first_worker = hello.from_worker == WorkerId(0);
         if !has(FEATURE_SETTINGS) {
@@ -108,7 +108,7 @@ impl MetaRuntime {
 
     /// Sends a server the list of clients that are over quota.
     fn send_quotas(&self, link: LinkId) {
-        let Some(hello) = self.servers.get(&link).map(Connection::hello) else { return };
+        let Some(hello) = self.servers.get(&link).map(QuicConnection::hello) else { return };
         let listens = hello.from_worker == WorkerId(0) && hello.features & FEATURE_ACCESS != 0;
         if let Some(over) = self.quotas.over().filter(|_| listens) {
             self.send(link, &ToServer::OverQuota(over.clone()), false);
@@ -125,7 +125,7 @@ impl MetaRuntime {
 
     /// A connected server that lacks `feature`, if there is one.
     pub fn server_without(&self, feature: u64) -> Option<ServerId> {
-        let hellos = self.servers.values().map(Connection::hello);
+        let hellos = self.servers.values().map(QuicConnection::hello);
         hellos.filter(|it| it.features & feature == 0).find_map(|it| Some(it.from?.server))
     }
 
@@ -144,7 +144,7 @@ impl MetaRuntime {
             connection
                 .send_datagram(|buffer, limits| wire::encode_to_server(buffer, limits, message))
         } else {
-            connection.send(Lane::Control, |buffer, limits| {
+            connection.send(StreamLane::Control, |buffer, limits| {
                 wire::encode_to_server(buffer, limits, message)
             })
         };
@@ -154,7 +154,7 @@ impl MetaRuntime {
     }
 }
 
-impl Runtime<MetaServer> for MetaRuntime {
+impl EffectRuntime<MetaServer> for MetaRuntime {
     fn perform(&mut self, effect: MetaEffect, _: &mut VecDeque<MetaInput>) {
         match effect {
             // The journal thread exits only after reporting its error.

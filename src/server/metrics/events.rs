@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::{CONNECTION_AGE_MAX, MetricsSource};
 
 /// The event stream of one open page.
-pub type Body = Channel<Bytes, Infallible>;
+pub type EventStreamBody = Channel<Bytes, Infallible>;
 
 /// The polling interval. A recovery step may be shorter, and its duration is then shown afterwards.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -26,7 +26,7 @@ const QUIET_MAX: u32 = 5;
 const STREAM_AGE_MAX: Duration = CONNECTION_AGE_MAX.saturating_sub(Duration::from_secs(10));
 
 /// Streams changes of the overview until the page disconnects.
-pub fn start(source: Rc<impl MetricsSource>, viewer: OwnedSemaphorePermit) -> Body {
+pub fn start(source: Rc<impl MetricsSource>, viewer: OwnedSemaphorePermit) -> EventStreamBody {
     let (mut events, body) = Channel::new(1);
     spawn_local(async move {
         let _viewer = viewer;

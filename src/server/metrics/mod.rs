@@ -35,10 +35,10 @@ use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, oneshot};
 
 use self::connections::{ConnectionActivity, HttpConnections};
-use self::snapshot::Exposition;
-use crate::https::{ReloadingAcceptor, TlsIdentity};
+use self::snapshot::MetricsTextFormat;
+use crate::https::{ReloadingTlsAcceptor, TlsIdentity};
 
-pub use snapshot::{Labels, LatencyHistogram, MetricsSnapshot};
+pub use snapshot::{LatencyHistogram, MetricLabelPairs, MetricsSnapshot};
 
 /// The maximum number of live status pages. The remaining connections are left to scrapers.
 const VIEWERS_MAX: usize = 8;
@@ -87,11 +87,11 @@ pub fn start(address: SocketAddr, tls: Option<TlsIdentity>, source: impl Metrics
 }
 
 /// Closes its port and all connections when it is dropped.
-pub struct Listener {
+pub struct HttpListenerGuard {
     close: Option<oneshot::Sender<()>>,
 }
 
-impl Drop for Listener {
+impl Drop for HttpListenerGuard {
     fn drop(&mut self) {
         // The thread may have failed.
         let _ = self.close.take().map(|close| close.send(()));
@@ -106,15 +106,15 @@ pub fn listen(
     address: SocketAddr,
     tls: Option<TlsIdentity>,
     source: impl MetricsSource + Send,
-) -> io::Result<Listener> {
+) -> io::Result<HttpListenerGuard> {
     // Reports invalid TLS files to the caller. The serving thread creates its own acceptor.
-    tls.clone().map(ReloadingAcceptor::new).transpose().map_err(io::Error::other)?;
+    tls.clone().map(ReloadingTlsAcceptor::new).transpose().map_err(io::Error::other)?;
     let listener = StdListener::bind(address)?;
     listener.set_nonblocking(true)?;
     let (close, closed) = oneshot::channel();
     std::thread::Builder::new().name("metrics".to_owned()).spawn(move || {
         let served = net::run_on_thread(async move {
-            let acceptor = tls.map(ReloadingAcceptor::new).transpose().map_err(io::Error::other);
+            let acceptor = tls.map(ReloadingTlsAcceptor::new).transpose().map_err(io::Error::other);
             match acceptor.and_then(|acceptor| Ok((TcpListener::from_std(listener)?, acceptor))) {
                 Ok((listener, acceptor)) => tokio::select! {
                     biased;
@@ -129,13 +129,13 @@ pub fn listen(
         }
     })?;
     tracing::info!(%address, "serving metrics");
-    Ok(Listener { close: Some(close) })
+    Ok(HttpListenerGuard { close: Some(close) })
 }
 
 /// Accepts connections forever. Must run within `net::run_on_thread`.
 async fn serve(
     listener: TcpListener,
-    acceptor: Option<ReloadingAcceptor>,
+    acceptor: Option<ReloadingTlsAcceptor>,
     source: impl MetricsSource,
 ) {
     let (source, acceptor) = (Rc::new(source), Rc::new(acceptor));
@@ -183,20 +183,20 @@ async fn serve(
     }
 }
 
-type Body = Either<Full<Bytes>, events::Body>;
+type HttpResponseBody = Either<Full<Bytes>, events::EventStreamBody>;
 
 async fn answer<S: MetricsSource>(
     request: &Request<Incoming>,
     source: &Rc<S>,
     viewers: &Arc<Semaphore>,
-) -> Response<Body> {
+) -> Response<HttpResponseBody> {
     if !matches!(request.method(), &Method::GET | &Method::HEAD) {
         return text(StatusCode::METHOD_NOT_ALLOWED, "method not allowed: use GET\n");
     }
     match request.uri().path() {
         "/metrics" => {
             let accept = request.headers().get(ACCEPT).and_then(|it| it.to_str().ok());
-            let format = Exposition::negotiate(accept.unwrap_or_default());
+            let format = MetricsTextFormat::negotiate(accept.unwrap_or_default());
             with_content_type(format.content_type(), source.snapshot().await.text(format))
         }
         "/livez" => text(StatusCode::OK, "ok\n"),
@@ -234,20 +234,20 @@ async fn answer<S: MetricsSource>(
     }
 }
 
-fn probe(outcome: Result<(), String>) -> Response<Body> {
+fn probe(outcome: Result<(), String>) -> Response<HttpResponseBody> {
     match outcome {
         Ok(()) => text(StatusCode::OK, "ok\n"),
         Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
     }
 }
 
-fn text(status: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
+fn text(status: StatusCode, body: impl Into<Bytes>) -> Response<HttpResponseBody> {
     let mut response = with_content_type("text/plain; charset=utf-8", body);
     *response.status_mut() = status;
     response
 }
 
-fn with_content_type(kind: &'static str, body: impl Into<Bytes>) -> Response<Body> {
+fn with_content_type(kind: &'static str, body: impl Into<Bytes>) -> Response<HttpResponseBody> {
     let mut response = Response::new(Either::Left(Full::new(body.into())));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     response

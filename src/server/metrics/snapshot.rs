@@ -13,15 +13,15 @@ use prometheus_client::registry::Registry;
 
 /// The text format of a scrape.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Exposition {
+pub enum MetricsTextFormat {
     Prometheus,
     OpenMetrics,
 }
 
-impl Exposition {
+impl MetricsTextFormat {
     /// Chooses by an `Accept` header. OpenMetrics is served only on request, because parsers of the
     /// Prometheus format lose the type and help of its counters.
-    pub fn negotiate(accept: &str) -> Exposition {
+    pub fn negotiate(accept: &str) -> MetricsTextFormat {
         let quality = |wanted: &str| {
             let of_range = |range: &str| {
                 let mut parts = range.split(';').map(str::trim);
@@ -32,22 +32,24 @@ impl Exposition {
         };
         let open = quality("application/openmetrics-text");
         if open > 0.0 && open >= quality("text/plain") {
-            Exposition::OpenMetrics
+            MetricsTextFormat::OpenMetrics
         } else {
-            Exposition::Prometheus
+            MetricsTextFormat::Prometheus
         }
     }
 
     pub fn content_type(self) -> &'static str {
         match self {
-            Exposition::Prometheus => prometheus_text::CONTENT_TYPE,
-            Exposition::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+            MetricsTextFormat::Prometheus => prometheus_text::CONTENT_TYPE,
+            MetricsTextFormat::OpenMetrics => {
+                "application/openmetrics-text; version=1.0.0; charset=utf-8"
+            }
         }
     }
 }
 
 /// The labels of one time series.
-pub type Labels = Vec<(&'static str, String)>;
+pub type MetricLabelPairs = Vec<(&'static str, String)>;
 
 /// The metrics of one scrape. Every name gets the prefix `tandem_`.
 pub struct MetricsSnapshot(Registry);
@@ -107,9 +109,9 @@ impl MetricsSnapshot {
         &mut self,
         name: &str,
         help: &str,
-        rows: impl IntoIterator<Item = (Labels, f64)>,
+        rows: impl IntoIterator<Item = (MetricLabelPairs, f64)>,
     ) {
-        let family = Family::<Labels, Gauge<f64, AtomicU64>>::default();
+        let family = Family::<MetricLabelPairs, Gauge<f64, AtomicU64>>::default();
         for (labels, value) in rows {
             family.get_or_create(&labels).set(value);
         }
@@ -125,9 +127,9 @@ impl MetricsSnapshot {
         &mut self,
         name: &str,
         help: &str,
-        rows: impl IntoIterator<Item = (Labels, u64)>,
+        rows: impl IntoIterator<Item = (MetricLabelPairs, u64)>,
     ) {
-        let family = Family::<Labels, Counter>::default();
+        let family = Family::<MetricLabelPairs, Counter>::default();
         for (labels, value) in rows {
             family.get_or_create(&labels).inc_by(value);
         }
@@ -149,12 +151,12 @@ impl MetricsSnapshot {
     }
 
     #[must_use]
-    pub fn text(&self, format: Exposition) -> String {
+    pub fn text(&self, format: MetricsTextFormat) -> String {
         let mut encoded = String::new();
         // Writing to a string does not fail.
         let _ = match format {
-            Exposition::Prometheus => prometheus_text::encode(&mut encoded, &self.0),
-            Exposition::OpenMetrics => text::encode(&mut encoded, &self.0),
+            MetricsTextFormat::Prometheus => prometheus_text::encode(&mut encoded, &self.0),
+            MetricsTextFormat::OpenMetrics => text::encode(&mut encoded, &self.0),
         };
         encoded
     }
@@ -175,7 +177,7 @@ mod tests {
         let waits = LatencyHistogram::default();
         waits.note(0.001);
         sheet.waits("request_seconds", "Waits", "operation", [(&"get", &waits)]);
-        let text = sheet.text(Exposition::OpenMetrics);
+        let text = sheet.text(MetricsTextFormat::OpenMetrics);
         for line in [
             "# TYPE tandem_requests counter",
             "tandem_requests_total{operation=\"get\"} 7",
@@ -185,7 +187,7 @@ mod tests {
         ] {
             assert!(text.lines().any(|it| it == line), "{line} in\n{text}");
         }
-        let plain = sheet.text(Exposition::Prometheus);
+        let plain = sheet.text(MetricsTextFormat::Prometheus);
         assert!(plain.contains("# TYPE tandem_requests_total counter\n"), "{plain}");
         assert!(!plain.contains("# EOF"), "{plain}");
     }
@@ -194,11 +196,19 @@ mod tests {
     fn openmetrics_is_served_only_on_request() {
         let open = "application/openmetrics-text;version=1.0.0";
         for accept in [open.to_owned(), format!("{open};q=0.5, text/plain;version=0.0.4;q=0.2")] {
-            assert_eq!(Exposition::negotiate(&accept), Exposition::OpenMetrics, "{accept}");
+            assert_eq!(
+                MetricsTextFormat::negotiate(&accept),
+                MetricsTextFormat::OpenMetrics,
+                "{accept}"
+            );
         }
         let (refused, second) = (format!("{open};q=0"), format!("{open};q=0.5,text/plain"));
         for accept in ["", "*/*", "text/plain;version=0.0.4", &refused, &second] {
-            assert_eq!(Exposition::negotiate(accept), Exposition::Prometheus, "{accept}");
+            assert_eq!(
+                MetricsTextFormat::negotiate(accept),
+                MetricsTextFormat::Prometheus,
+                "{accept}"
+            );
         }
     }
 }

@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, getpid, kill_process, set_child_subreaper};
 
 /// The fields of /proc/PID/stat that locate a process in the process tree.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Process {
+pub(super) struct ProcStat {
     pub id: i32,
     pub parent: i32,
     group: i32,
@@ -23,35 +23,36 @@ pub(super) struct Process {
     ignored: u64,
 }
 
-impl Process {
+impl ProcStat {
     pub fn ignores(&self, signal: Signal) -> bool {
         self.ignored & (1 << (signal.as_raw() - 1)) != 0
     }
 
     pub fn signal(&self, signal: Signal) {
-        // It may have exited or may belong to another user; `Descendants::kill` reports the latter.
+        // It may have exited or may belong to another user; `DescendantProcesses::kill` reports the
+        // latter.
         let _ = Pid::from_raw(self.id).map(|id| kill_process(id, signal));
     }
 }
 
 /// The processes that this process starts from now on, and all that those start.
-pub struct Descendants {
+pub struct DescendantProcesses {
     /// Children of the program that this process replaced by `exec`. They do not count.
-    inherited: Vec<Process>,
+    inherited: Vec<ProcStat>,
 }
 
-impl Descendants {
+impl DescendantProcesses {
     /// Makes this process a child subreaper.
     ///
     /// # Errors
     /// /proc is missing or belongs to another PID namespace, or `prctl` failed.
-    pub fn track() -> io::Result<Descendants> {
+    pub fn track() -> io::Result<DescendantProcesses> {
         let own = getpid();
         if !fs::read_link("/proc/self").is_ok_and(|it| it.as_os_str() == &*own.to_string()) {
             return Err(io::Error::other("/proc is not mounted for this PID namespace"));
         }
         set_child_subreaper(Some(own))?;
-        let mut descendants = Descendants { inherited: Vec::new() };
+        let mut descendants = DescendantProcesses { inherited: Vec::new() };
         descendants.inherited = descendants.list()?;
         Ok(descendants)
     }
@@ -68,7 +69,7 @@ impl Descendants {
     ///
     /// # Errors
     /// /proc cannot be read.
-    pub fn any_in(&self, session: Session) -> io::Result<bool> {
+    pub fn any_in(&self, session: UnixSessionId) -> io::Result<bool> {
         Ok(self.list()?.iter().any(|it| it.session == session.0))
     }
 
@@ -120,8 +121,8 @@ impl Descendants {
     }
 
     /// All descendants, parents before their children.
-    pub(super) fn list(&self) -> io::Result<Vec<Process>> {
-        let mut children: BTreeMap<i32, Vec<Process>> = BTreeMap::new();
+    pub(super) fn list(&self) -> io::Result<Vec<ProcStat>> {
+        let mut children: BTreeMap<i32, Vec<ProcStat>> = BTreeMap::new();
         for entry in fs::read_dir("/proc")? {
             let Some(id) = entry?.file_name().to_str().and_then(|it| it.parse().ok()) else {
                 continue;
@@ -146,33 +147,33 @@ impl Descendants {
         Ok(found)
     }
 
-    fn is_inherited(&self, process: &Process) -> bool {
+    fn is_inherited(&self, process: &ProcStat) -> bool {
         self.inherited.iter().any(|it| (it.id, it.started) == (process.id, process.started))
     }
 }
 
 /// A session ID, as shown in /proc.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Session(i32);
+pub struct UnixSessionId(i32);
 
 /// The session of this process.
 ///
 /// # Errors
 /// /proc cannot be read.
-pub fn own_session() -> io::Result<Session> {
-    Ok(Session(own_process()?.session))
+pub fn own_session() -> io::Result<UnixSessionId> {
+    Ok(UnixSessionId(own_process()?.session))
 }
 
-fn own_process() -> io::Result<Process> {
+fn own_process() -> io::Result<ProcStat> {
     let own = parse(getpid().as_raw_pid(), &fs::read("/proc/self/stat")?);
     own.ok_or_else(|| io::Error::other("cannot parse /proc/self/stat"))
 }
 
 /// Parses /proc/PID/stat. The name in parentheses may contain any bytes.
-fn parse(id: i32, stat: &[u8]) -> Option<Process> {
+fn parse(id: i32, stat: &[u8]) -> Option<ProcStat> {
     let name_end = stat.iter().rposition(|&byte| byte == b')')?;
     let mut fields = std::str::from_utf8(&stat[name_end + 1..]).ok()?.split_ascii_whitespace();
-    Some(Process {
+    Some(ProcStat {
         id,
         parent: fields.nth(1)?.parse().ok()?,
         group: fields.next()?.parse().ok()?,
@@ -193,7 +194,7 @@ mod tests {
         let stat = b"7 (a) \xff (b) S 1 2 3 0 -1 4194304 90 0 0 0 0 0 0 0 20 0 1 0 4711 5 6 \
                      0 0 0 0 0 0 0 0 6 0\n";
         let expected =
-            Process { id: 7, parent: 1, group: 2, session: 3, started: 4711, ignored: 6 };
+            ProcStat { id: 7, parent: 1, group: 2, session: 3, started: 4711, ignored: 6 };
         assert_eq!(parse(7, stat), Some(expected));
     }
 }

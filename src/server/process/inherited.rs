@@ -79,25 +79,25 @@ pub fn survive_hangup() -> io::Result<()> {
     Ok(())
 }
 
-/// The last signal that `Interrupts` caught, or 0.
+/// The last signal that `SignalCatchGuard` caught, or 0.
 static CAUGHT: AtomicUsize = AtomicUsize::new(0);
 
 /// While this guard exists, SIGINT and SIGTERM are recorded and do not terminate the process.
-pub struct Interrupts {
+pub struct SignalCatchGuard {
     terminated_on_signal: bool,
 }
 
 /// A signal that was caught.
-pub struct Signal {
+pub struct CaughtSignal {
     pub name: &'static str,
     /// The exit code that a shell reports for a process that this signal killed.
     pub exit_code: u8,
 }
 
-impl Interrupts {
+impl SignalCatchGuard {
     /// # Errors
     /// The handlers cannot be installed.
-    pub fn catch() -> io::Result<Interrupts> {
+    pub fn catch() -> io::Result<SignalCatchGuard> {
         static REGISTERED: AtomicBool = AtomicBool::new(false);
         CAUGHT.store(0, Ordering::SeqCst);
         if !REGISTERED.swap(true, Ordering::SeqCst) {
@@ -107,18 +107,20 @@ impl Interrupts {
                 flag::register_usize(signal, &CAUGHT, signal as usize)?;
             }
         }
-        Ok(Interrupts { terminated_on_signal: TERMINATES_ON_SIGNAL.swap(false, Ordering::SeqCst) })
+        Ok(SignalCatchGuard {
+            terminated_on_signal: TERMINATES_ON_SIGNAL.swap(false, Ordering::SeqCst),
+        })
     }
 
     #[must_use]
-    pub fn caught(&self) -> Option<Signal> {
+    pub fn caught(&self) -> Option<CaughtSignal> {
         let signal = u8::try_from(CAUGHT.load(Ordering::SeqCst)).ok().filter(|&it| it != 0)?;
         let name = if i32::from(signal) == SIGINT { "SIGINT" } else { "SIGTERM" };
-        Some(Signal { name, exit_code: 128 + signal })
+        Some(CaughtSignal { name, exit_code: 128 + signal })
     }
 }
 
-impl Drop for Interrupts {
+impl Drop for SignalCatchGuard {
     fn drop(&mut self) {
         TERMINATES_ON_SIGNAL.store(self.terminated_on_signal, Ordering::SeqCst);
     }

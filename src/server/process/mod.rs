@@ -19,7 +19,7 @@ use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
-use tandem_os::persist::{self, FileAccess, SyncPolicy};
+use tandem_os::persist::{self, FileReadPermission, SyncPolicy};
 
 pub mod descendants;
 pub mod inherited;
@@ -33,8 +33,8 @@ pub mod spawner;
 pub mod state_dir;
 
 pub use proof::DeathUnproven;
-pub use spawner::{Exited, Launch, SpawnError, Spawner};
-pub use state_dir::{KnownCluster, StateDir, StateError, StoredIdentity};
+pub use spawner::{ServerExitEvent, ServerLaunchSpec, ServerSpawner, SpawnError};
+pub use state_dir::{KnownCluster, StateDir, StateDirError, StoredIdentity};
 
 #[cfg(test)]
 mod tests;
@@ -113,7 +113,7 @@ pub fn was_restarted() -> bool {
 
 /// Identifies a process among all past and future ones of this machine.
 #[derive(Clone, Debug, Eq, PartialEq)]
-struct ProcessRecord {
+struct UniqueProcessId {
     process: u32,
     /// In clock ticks since the machine's boot.
     started: u64,
@@ -121,13 +121,13 @@ struct ProcessRecord {
     boot: String,
 }
 
-impl ProcessRecord {
+impl UniqueProcessId {
     /// Describes this process. If /proc is unreadable, only the PID is known, and the record never
     /// matches any process.
-    fn own() -> ProcessRecord {
+    fn own() -> UniqueProcessId {
         let process = std::process::id();
-        let nameless = ProcessRecord { process, started: 0, boot: "unknown".to_owned() };
-        ProcessRecord::of(process).ok().flatten().unwrap_or(nameless)
+        let nameless = UniqueProcessId { process, started: 0, boot: "unknown".to_owned() };
+        UniqueProcessId::of(process).ok().flatten().unwrap_or(nameless)
     }
 
     /// Describes the process that currently has this PID, or returns `None` if no live process is
@@ -135,7 +135,7 @@ impl ProcessRecord {
     ///
     /// # Errors
     /// /proc is missing, or belongs to another PID namespace.
-    fn of(process: u32) -> io::Result<Option<ProcessRecord>> {
+    fn of(process: u32) -> io::Result<Option<UniqueProcessId>> {
         let shown = fs::read_link("/proc/self")?;
         if shown.as_os_str() != std::process::id().to_string().as_str() {
             return Err(io::Error::other("/proc belongs to another PID namespace"));
@@ -151,7 +151,7 @@ impl ProcessRecord {
         if matches!(state, "Z" | "X" | "x") {
             return Ok(None);
         }
-        Ok(Some(ProcessRecord { process, started, boot: proof::boot()? }))
+        Ok(Some(UniqueProcessId { process, started, boot: proof::boot()? }))
     }
 
     /// A pidfd for exactly this process, or `None` if it is dead.
@@ -166,35 +166,35 @@ impl ProcessRecord {
             Err(rustix::io::Errno::SRCH) => return Ok(None),
             Err(error) => return Err(error.into()),
         };
-        let alive = ProcessRecord::of(self.process)?.as_ref() == Some(self);
+        let alive = UniqueProcessId::of(self.process)?.as_ref() == Some(self);
         Ok(alive.then_some(handle))
     }
 
     /// Reads a PID file, or returns `None` if it is missing or malformed. The file is only a hint:
     /// the directory lock excludes a second process.
-    fn read(path: &Path) -> io::Result<Option<ProcessRecord>> {
+    fn read(path: &Path) -> io::Result<Option<UniqueProcessId>> {
         match fs::read_to_string(path) {
-            Ok(text) => Ok(ProcessRecord::parse(&text)),
+            Ok(text) => Ok(UniqueProcessId::parse(&text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    fn parse(text: &str) -> Option<ProcessRecord> {
+    fn parse(text: &str) -> Option<UniqueProcessId> {
         let [process, started, boot] = fields(text, ["process", "started", "boot"])?;
         let (process, started) = (process.parse().ok()?, started.parse().ok()?);
-        Some(ProcessRecord { process, started, boot: boot.to_owned() })
+        Some(UniqueProcessId { process, started, boot: boot.to_owned() })
     }
 
     fn text(&self) -> String {
-        let ProcessRecord { process, started, boot } = self;
+        let UniqueProcessId { process, started, boot } = self;
         format!("process {process}\nstarted {started}\nboot {boot}\n")
     }
 
     /// Writes the record atomically. It need not survive a reboot.
     fn write(&self, path: &Path) -> io::Result<()> {
-        persist::replace(path, &self.text(), FileAccess::All, SyncPolicy::Unsynced)
+        persist::replace(path, &self.text(), FileReadPermission::All, SyncPolicy::Unsynced)
     }
 }
 

@@ -134,8 +134,8 @@ impl Watchdog {
     }
 
     /// A guard through which loop `number` records its progress.
-    pub(super) fn enter_loop(&self, number: usize) -> LoopGuard<'_> {
-        LoopGuard(&self.loops[number])
+    pub(super) fn enter_loop(&self, number: usize) -> WatchdogLoopGuard<'_> {
+        WatchdogLoopGuard(&self.loops[number])
     }
 
     /// Sends keep-alives whenever all loops have made progress. Never returns.
@@ -165,15 +165,15 @@ impl Watchdog {
 }
 
 /// Marks its loop as inactive when dropped.
-pub(super) struct LoopGuard<'a>(&'a AtomicU8);
+pub(super) struct WatchdogLoopGuard<'a>(&'a AtomicU8);
 
-impl LoopGuard<'_> {
+impl WatchdogLoopGuard<'_> {
     pub(super) fn record_progress(&self) {
         self.0.store(PROGRESSED, Ordering::Relaxed);
     }
 }
 
-impl Drop for LoopGuard<'_> {
+impl Drop for WatchdogLoopGuard<'_> {
     fn drop(&mut self) {
         self.0.store(INACTIVE, Ordering::Relaxed);
     }

@@ -81,7 +81,7 @@ mod tests {
     //! Method: directories with one file each, locked as a server locks them.
 
     use super::*;
-    use crate::process::{StateDir, StateError};
+    use crate::process::{StateDir, StateDirError};
 
     #[test]
     fn a_directory_with_foreign_files_of_reserved_names_is_refused() {
@@ -92,7 +92,7 @@ mod tests {
             fs::create_dir_all(persist::parent(&file)).expect("the directory is writable");
             fs::write(&file, "my notes").expect("the directory is writable");
             let locked = StateDir::lock(directory.path());
-            assert!(matches!(locked, Err(StateError::NotOwned { .. })), "{name}: {locked:?}");
+            assert!(matches!(locked, Err(StateDirError::NotOwned { .. })), "{name}: {locked:?}");
             assert_eq!(fs::read_to_string(&file).expect("the file is kept"), "my notes");
             assert_eq!(fs::read_dir(directory.path()).expect("the read succeeds").count(), 1);
         }

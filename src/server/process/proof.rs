@@ -19,8 +19,8 @@ use rustix::fs::statfs;
 use tandem_protocol::types::Member;
 use tokio::sync::oneshot;
 
-use super::ProcessRecord;
-use super::state_dir::{LOCK, PROCESS, StateDir, StateError, unlock};
+use super::UniqueProcessId;
+use super::state_dir::{LOCK, PROCESS, StateDir, StateDirError, unlock};
 
 /// The retry interval if waiting for a lock fails.
 const LOCK_RETRY: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ pub enum DeathUnproven {
         state: PathBuf,
     },
     State {
-        error: StateError,
+        error: StateDirError,
     },
 }
 
@@ -101,7 +101,7 @@ pub(super) fn prove_dead(
     }
     let taken = StateDir::take(state).map_err(|error| DeathUnproven::State { error })?;
     let lock = taken.ok_or_else(|| DeathUnproven::Held { state: state.to_owned() })?;
-    let holder = ProcessRecord::read(&state.join(PROCESS)).ok().flatten();
+    let holder = UniqueProcessId::read(&state.join(PROCESS)).ok().flatten();
     let registered = lock.identity().ok().flatten().map(|it| it.member);
     // A process that died right after its registration has not stored its new incarnation yet.
     let same = registered.is_some_and(|it| it.server == member.server && it >= member)
@@ -121,7 +121,7 @@ fn is_local(state: &Path) -> bool {
 }
 
 /// Whether the last holder locked the same file, on the same kernel and mount, as this process.
-pub(super) fn is_same_lock_file(state: &Path, holder: Option<&ProcessRecord>) -> bool {
+pub(super) fn is_same_lock_file(state: &Path, holder: Option<&UniqueProcessId>) -> bool {
     let path = state.join(LOCK);
     let current = File::open(&path).ok().and_then(|it| lock_identity(&it));
     match fs::read_to_string(&path) {

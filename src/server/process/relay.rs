@@ -9,24 +9,24 @@ use std::{fs, io};
 
 use rustix::process::{Signal, getpid};
 
-use super::descendants::{Descendants, Process};
+use super::descendants::{DescendantProcesses, ProcStat};
 
 const SHELLS: [&str; 8] = ["sh", "ash", "bash", "busybox", "dash", "ksh", "mksh", "zsh"];
 
 /// A signal that is being delivered to the descendants.
-pub struct Relay {
+pub struct SignalForwarder {
     signal: Signal,
     /// The PID and start time of each process that was signalled.
     reached: BTreeSet<(i32, u64)>,
 }
 
-impl Relay {
+impl SignalForwarder {
     /// Sends the signal, and resumes stopped processes so that they can handle it.
     ///
     /// # Errors
     /// /proc cannot be read.
-    pub fn start(descendants: &Descendants, signal: Signal) -> io::Result<Relay> {
-        let mut relay = Relay { signal, reached: BTreeSet::new() };
+    pub fn start(descendants: &DescendantProcesses, signal: Signal) -> io::Result<SignalForwarder> {
+        let mut relay = SignalForwarder { signal, reached: BTreeSet::new() };
         relay.reach_orphans(descendants)?;
         descendants.list()?.iter().for_each(|it| it.signal(Signal::CONT));
         Ok(relay)
@@ -37,10 +37,10 @@ impl Relay {
     ///
     /// # Errors
     /// /proc cannot be read.
-    pub fn reach_orphans(&mut self, descendants: &Descendants) -> io::Result<()> {
+    pub fn reach_orphans(&mut self, descendants: &DescendantProcesses) -> io::Result<()> {
         let own = getpid().as_raw_pid();
         // Only shells that are signalled in this pass: later commands belong to their traps.
-        let mut shells: Vec<Process> = Vec::new();
+        let mut shells: Vec<ProcStat> = Vec::new();
         let mut targets = Vec::new();
         for process in descendants.list()? {
             let is_due =
@@ -55,13 +55,13 @@ impl Relay {
     }
 }
 
-fn is_shell(process: &Process) -> bool {
+fn is_shell(process: &ProcStat) -> bool {
     let program = fs::read_link(format!("/proc/{}/exe", process.id)).unwrap_or_default();
     SHELLS.iter().any(|shell| program.ends_with(shell))
 }
 
 /// A shell starts background commands with SIGINT ignored. If the shell ignores SIGINT too, all of
 /// its children count, because a second signal is better than none.
-fn is_in_foreground(process: &Process, shell: &Process) -> bool {
+fn is_in_foreground(process: &ProcStat, shell: &ProcStat) -> bool {
     process.parent == shell.id && (!process.ignores(Signal::INT) || shell.ignores(Signal::INT))
 }

@@ -25,8 +25,8 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::oneshot;
 
-use super::state_dir::{LOG, LOG_BEFORE, PROCESS, SPAWNED, StateDir, StateError};
-use super::{DeathUnproven, ProcessRecord, notify, proof};
+use super::state_dir::{LOG, LOG_BEFORE, PROCESS, SPAWNED, StateDir, StateDirError};
+use super::{DeathUnproven, UniqueProcessId, notify, proof};
 
 /// A log that exceeds this size is rotated when its server next starts. One old log is kept.
 pub(super) const LOG_BYTES_MAX: u64 = 16 << 20;
@@ -36,28 +36,28 @@ const PROCESS_OVERRIDES: [&str; 3] = ["TANDEM_ID", "TANDEM_ADVERTISE", "TANDEM_S
 
 /// How to start one server.
 #[derive(Clone, Debug)]
-pub struct Launch {
+pub struct ServerLaunchSpec {
     /// The server's state directory.
     pub state: PathBuf,
     pub executable: PathBuf,
     pub arguments: Vec<OsString>,
 }
 
-impl Launch {
+impl ServerLaunchSpec {
     /// The command that runs `server` with this process's binary.
-    pub fn server(config: &Path, server: ServerId, state: PathBuf) -> io::Result<Launch> {
+    pub fn server(config: &Path, server: ServerId, state: PathBuf) -> io::Result<ServerLaunchSpec> {
         let program = current_executable()?;
         let id = server.0.to_string();
         let flags = ["--role", "server", "--config"].map(OsString::from);
         let mut arguments = Vec::from(flags);
         arguments.extend([config.into(), "--id".into(), id.into()]);
-        Ok(Launch { state, executable: program, arguments })
+        Ok(ServerLaunchSpec { state, executable: program, arguments })
     }
 }
 
 /// The exit of a server's process.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Exited {
+pub struct ServerExitEvent {
     pub server: ServerId,
     pub process: u32,
     /// The exit status, which is unknown for adopted processes.
@@ -72,7 +72,7 @@ pub enum SpawnError {
     /// An unknown process holds the server's state directory lock.
     Held { server: ServerId, state: PathBuf },
     /// The server's state directory cannot be used.
-    State { server: ServerId, error: StateError },
+    State { server: ServerId, error: StateDirError },
     /// The process could not be spawned.
     Start { server: ServerId, executable: PathBuf, error: io::Error },
 }
@@ -127,11 +127,11 @@ pub(super) fn current_executable() -> io::Result<PathBuf> {
 /// A process that is watched until its exit is reported.
 struct WatchedProcess {
     process: u32,
-    end: ExitSource,
+    end: ExitDetector,
 }
 
 /// How a process's exit is detected.
-enum ExitSource {
+enum ExitDetector {
     /// A child: its pidfd, its handle, and its exit status if it has already been reaped.
     Child(AsyncFd<OwnedFd>, Child, Option<ExitStatus>),
     /// The pidfd of an adopted process, which another process reaps.
@@ -143,19 +143,19 @@ enum ExitSource {
 /// Starts, adopts and watches the listed servers, with at most one process each.
 ///
 /// All methods must be called on a tokio runtime with IO, which may be single-threaded.
-pub struct Spawner {
-    launches: BTreeMap<ServerId, Launch>,
+pub struct ServerSpawner {
+    launches: BTreeMap<ServerId, ServerLaunchSpec>,
     watches: BTreeMap<ServerId, WatchedProcess>,
 }
 
-impl Spawner {
+impl ServerSpawner {
     #[must_use]
-    pub fn new(launches: BTreeMap<ServerId, Launch>) -> Spawner {
-        Spawner { launches, watches: BTreeMap::new() }
+    pub fn new(launches: BTreeMap<ServerId, ServerLaunchSpec>) -> ServerSpawner {
+        ServerSpawner { launches, watches: BTreeMap::new() }
     }
 
     /// Adds a server that can be started, or changes how it is started from now on.
-    pub fn list(&mut self, server: ServerId, launch: Launch) {
+    pub fn list(&mut self, server: ServerId, launch: ServerLaunchSpec) {
         self.launches.insert(server, launch);
     }
 
@@ -171,16 +171,16 @@ impl Spawner {
         let seen =
             [PROCESS, SPAWNED].iter().find_map(|name| find(&state.join(name)).ok().flatten());
         let (process, end) = match seen {
-            Some((process, handle)) => (process, ExitSource::Other(handle)),
+            Some((process, handle)) => (process, ExitDetector::Other(handle)),
             None => {
                 let refused = |error| SpawnError::State { server, error };
                 if !state.is_dir() || StateDir::take(state).map_err(refused)?.is_some() {
                     return Ok(None);
                 }
-                let holder = ProcessRecord::read(&state.join(PROCESS)).ok().flatten();
+                let holder = UniqueProcessId::read(&state.join(PROCESS)).ok().flatten();
                 let held = || SpawnError::Held { server, state: state.clone() };
                 let process = holder.ok_or_else(held)?.process;
-                (process, ExitSource::Lock(proof::until_free(state).map_err(|_| held())?))
+                (process, ExitDetector::Lock(proof::until_free(state).map_err(|_| held())?))
             }
         };
         self.watches.insert(server, WatchedProcess { process, end });
@@ -229,7 +229,7 @@ impl Spawner {
         while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
             let status = ExitStatus::from_raw(status.as_raw());
             for watch in self.watches.values_mut() {
-                if let ExitSource::Child(_, child, ended) = &mut watch.end
+                if let ExitDetector::Child(_, child, ended) = &mut watch.end
                     && child.id() == pid.as_raw_nonzero().get().cast_unsigned()
                 {
                     *ended = Some(status);
@@ -240,14 +240,14 @@ impl Spawner {
 
     /// Waits until any watched process exits, or forever if there is none. Each exit is reported
     /// once. The future is cancel safe.
-    pub async fn exited(&mut self) -> Exited {
+    pub async fn exited(&mut self) -> ServerExitEvent {
         poll_fn(|context| self.poll_exited(context)).await
     }
 
-    fn poll_exited(&mut self, context: &mut Context<'_>) -> Poll<Exited> {
+    fn poll_exited(&mut self, context: &mut Context<'_>) -> Poll<ServerExitEvent> {
         let ended = self.watches.iter_mut().find_map(|(&server, watch)| {
             let Poll::Ready(status) = watch.poll_ended(context) else { return None };
-            Some(Exited { server, process: watch.process, status })
+            Some(ServerExitEvent { server, process: watch.process, status })
         });
         let Some(exited) = ended else { return Poll::Pending };
         self.watches.remove(&exited.server);
@@ -260,9 +260,9 @@ impl WatchedProcess {
         loop {
             let (handle, child) = match &mut self.end {
                 // The waiting thread always sends before it exits.
-                ExitSource::Lock(free) => return Pin::new(free).poll(context).map(|_| None),
-                ExitSource::Other(handle) => (handle, None),
-                ExitSource::Child(handle, child, ended) => (handle, Some((child, ended))),
+                ExitDetector::Lock(free) => return Pin::new(free).poll(context).map(|_| None),
+                ExitDetector::Other(handle) => (handle, None),
+                ExitDetector::Child(handle, child, ended) => (handle, Some((child, ended))),
             };
             let ready = ready!(handle.poll_read_ready(context));
             let mut guard = ready.expect("the runtime outlives its spawner");
@@ -283,7 +283,7 @@ impl WatchedProcess {
 
 /// The PID and pidfd of the process in a PID file, if that process is alive.
 fn find(path: &Path) -> io::Result<Option<(u32, AsyncFd<OwnedFd>)>> {
-    let Some(record) = ProcessRecord::read(path)? else { return Ok(None) };
+    let Some(record) = UniqueProcessId::read(path)? else { return Ok(None) };
     let Some(handle) = record.handle()? else { return Ok(None) };
     Ok(Some((record.process, watched(handle)?)))
 }
@@ -297,7 +297,7 @@ fn watched(handle: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::with_interest(handle, Interest::READABLE)
 }
 
-fn spawn(launch: &Launch) -> io::Result<WatchedProcess> {
+fn spawn(launch: &ServerLaunchSpec) -> io::Result<WatchedProcess> {
     let mut command = Command::new(&launch.executable);
     command.args(&launch.arguments).stdin(Stdio::null()).process_group(0);
     for name in notify::ENVIRONMENT.into_iter().chain(PROCESS_OVERRIDES) {
@@ -315,9 +315,10 @@ fn spawn(launch: &Launch) -> io::Result<WatchedProcess> {
     };
     let mut child = command.spawn()?;
     match record(&child, &launch.state) {
-        Ok(handle) => {
-            Ok(WatchedProcess { process: child.id(), end: ExitSource::Child(handle, child, None) })
-        }
+        Ok(handle) => Ok(WatchedProcess {
+            process: child.id(),
+            end: ExitDetector::Child(handle, child, None),
+        }),
         Err(error) => {
             // This child's exit would never be detected, so it must not run.
             child.kill()?;
@@ -344,7 +345,7 @@ fn open_log(state: &Path) -> io::Result<File> {
 fn record(child: &Child, state: &Path) -> io::Result<AsyncFd<OwnedFd>> {
     // The PID file is only a hint until the child holds its lock, so the child runs even without
     // /proc or disk space.
-    let written = match ProcessRecord::of(child.id()) {
+    let written = match UniqueProcessId::of(child.id()) {
         Ok(Some(record)) => record.write(&state.join(SPAWNED)),
         Ok(None) => Ok(()),
         Err(error) => Err(error),

@@ -32,13 +32,13 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rustix::rand::{GetRandomFlags, getrandom};
-use tandem_os::persist::{self, FileAccess, SyncPolicy};
+use tandem_os::persist::{self, FileReadPermission, SyncPolicy};
 use tandem_protocol::types::{
-    ClusterId, DirectoryId, DiskGeneration, Epoch, Incarnation, Member, ServerId,
+    ClusterId, DiskGeneration, Epoch, Incarnation, Member, ServerId, StateDirectoryId,
 };
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{ProcessRecord, fields, ownership, proof};
+use super::{UniqueProcessId, fields, ownership, proof};
 
 /// The kernel's boot ID.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -89,7 +89,7 @@ pub struct StoredIdentity {
 
 /// Why a state directory cannot be used.
 #[derive(Debug)]
-pub enum StateError {
+pub enum StateDirError {
     /// Another process holds the lock.
     InUse { path: PathBuf, holder: Option<u32> },
     /// A file in the directory is corrupt.
@@ -102,10 +102,10 @@ pub enum StateError {
     Io { path: PathBuf, error: io::Error },
 }
 
-impl fmt::Display for StateError {
+impl fmt::Display for StateDirError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            StateError::InUse { path, holder } => {
+            StateDirError::InUse { path, holder } => {
                 write!(f, "the state directory {} is in use by ", path.display())?;
                 match holder {
                     Some(process) => write!(f, "process {process}")?,
@@ -113,25 +113,25 @@ impl fmt::Display for StateError {
                 }
                 f.write_str(": stop that process first, or configure another directory")
             }
-            StateError::Corrupt { path } => write!(
+            StateDirError::Corrupt { path } => write!(
                 f,
                 "the file {} is corrupt: restore an intact copy, or, if you can afford to lose \
                  this server's data, remove its state directory and restart the server",
                 path.display()
             ),
-            StateError::UnsupportedFormat { path } => write!(
+            StateDirError::UnsupportedFormat { path } => write!(
                 f,
                 "the file {} was written by another version of Tandem in a format that this \
                  version cannot read: run that version; nothing was changed",
                 path.display()
             ),
-            StateError::NotOwned { path } => write!(
+            StateDirError::NotOwned { path } => write!(
                 f,
                 "{} was not created by Tandem and would be overwritten: move it elsewhere, or set \
                  `state` to a dedicated directory",
                 path.display()
             ),
-            StateError::Io { path, error } => write!(
+            StateDirError::Io { path, error } => write!(
                 f,
                 "cannot read or write {} ({error}): check the disk, its free space and the \
                  permissions",
@@ -141,12 +141,12 @@ impl fmt::Display for StateError {
     }
 }
 
-impl std::error::Error for StateError {}
+impl std::error::Error for StateDirError {}
 
 impl StateDir {
     /// Locks the directory until the value is dropped, and records this process as its holder. A
     /// missing directory is created.
-    pub fn lock(path: &Path) -> Result<StateDir, StateError> {
+    pub fn lock(path: &Path) -> Result<StateDir, StateDirError> {
         let mut taken = StateDir::take(path)?;
         for _ in 1..LOCK_TRIES {
             if taken.is_some() {
@@ -156,9 +156,9 @@ impl StateDir {
             taken = StateDir::take(path)?;
         }
         let Some(state) = taken else {
-            let holder = ProcessRecord::read(&path.join(PROCESS)).ok().flatten();
+            let holder = UniqueProcessId::read(&path.join(PROCESS)).ok().flatten();
             let holder = holder.map(|record| record.process);
-            return Err(StateError::InUse { path: path.to_owned(), holder });
+            return Err(StateDirError::InUse { path: path.to_owned(), holder });
         };
         // A directory that another user owns keeps its mode.
         let _ = fs::set_permissions(path, Permissions::from_mode(PRIVATE_MODE));
@@ -166,8 +166,8 @@ impl StateDir {
         let record = path.join(PROCESS);
         // The record is durable: after a power failure it identifies a holder that had registered
         // but not yet stored its identity.
-        let own = ProcessRecord::own().text();
-        persist::replace(&record, &own, FileAccess::All, SyncPolicy::Durable)
+        let own = UniqueProcessId::own().text();
+        persist::replace(&record, &own, FileReadPermission::All, SyncPolicy::Durable)
             .map_err(|error| failed(&record, error))?;
         if let Some(directory_id) = proof::lock_identity(&state.lock) {
             // Only network file systems need this text, and an empty file is safer than a partial
@@ -182,7 +182,7 @@ impl StateDir {
     }
 
     /// Makes the files durable. An earlier process's writes may be only in the page cache.
-    fn renew(&self) -> Result<(), StateError> {
+    fn renew(&self) -> Result<(), StateDirError> {
         let files = [AGE, CLUSTER, IDENTITY, WORKERS, RESET_SEED, SETTINGS]
             .map(|name| self.path.join(name));
         persist::renew(&files).map_err(|error| failed(&self.path, error))?;
@@ -191,7 +191,7 @@ impl StateDir {
 
     /// Locks the directory without recording this process, or returns `None` if it is already
     /// locked.
-    pub fn take(path: &Path) -> Result<Option<StateDir>, StateError> {
+    pub fn take(path: &Path) -> Result<Option<StateDir>, StateDirError> {
         let lock = try_lock(path)?;
         Ok(lock.map(|lock| StateDir { path: path.to_owned(), lock }))
     }
@@ -202,7 +202,7 @@ impl StateDir {
     }
 
     /// The cluster that this directory belongs to, if it ever joined one.
-    pub fn cluster(&self) -> Result<Option<KnownCluster>, StateError> {
+    pub fn cluster(&self) -> Result<Option<KnownCluster>, StateDirError> {
         self.read(CLUSTER, |text| {
             let [cluster, epoch] = fields(text, ["cluster", "highest_epoch"])?;
             let highest_epoch = Epoch(epoch.parse().ok()?);
@@ -211,13 +211,13 @@ impl StateDir {
     }
 
     /// Stores the cluster durably.
-    pub fn store_cluster(&self, known: KnownCluster) -> Result<(), StateError> {
+    pub fn store_cluster(&self, known: KnownCluster) -> Result<(), StateDirError> {
         let KnownCluster { cluster, highest_epoch } = known;
         self.write(CLUSTER, &format!("cluster {cluster}\nhighest_epoch {}\n", highest_epoch.0))
     }
 
     /// The identity with which this directory's last process was registered, if it was.
-    pub fn identity(&self) -> Result<Option<StoredIdentity>, StateError> {
+    pub fn identity(&self) -> Result<Option<StoredIdentity>, StateDirError> {
         self.read(IDENTITY, |text| {
             let [server, incarnation, memory] = fields(text, ["server", "incarnation", "memory"])?;
             let server = ServerId(server.parse().ok()?);
@@ -227,7 +227,7 @@ impl StateDir {
     }
 
     /// Durably stores the identity under which this process has registered.
-    pub fn store_identity(&self, identity: StoredIdentity) -> Result<(), StateError> {
+    pub fn store_identity(&self, identity: StoredIdentity) -> Result<(), StateDirError> {
         let StoredIdentity { member: Member { server, incarnation }, memory } = identity;
         let lines = [("server", u64::from(server.0)), ("incarnation", incarnation.0)];
         let lines = lines.into_iter().chain([("memory", memory.0)]);
@@ -236,16 +236,16 @@ impl StateDir {
     }
 
     /// The generation of this directory (rule 10).
-    pub fn age(&self) -> Result<DiskGeneration, StateError> {
+    pub fn age(&self) -> Result<DiskGeneration, StateDirError> {
         Ok(self.read_generation()?.map(|it| it.0).unwrap_or_default())
     }
 
     /// The Unix time in seconds at which the generation was last stored, if known.
-    pub fn written(&self) -> Result<Option<i64>, StateError> {
+    pub fn written(&self) -> Result<Option<i64>, StateDirError> {
         Ok(self.read_generation()?.and_then(|it| it.1))
     }
 
-    fn read_generation(&self) -> Result<Option<(DiskGeneration, Option<i64>)>, StateError> {
+    fn read_generation(&self) -> Result<Option<(DiskGeneration, Option<i64>)>, StateDirError> {
         self.read(AGE, |text| {
             if let Some([generation, written]) = fields(text, ["age", "written"]) {
                 return Some((
@@ -258,12 +258,12 @@ impl StateDir {
     }
 
     /// Durably stores a new generation. `written` is the current Unix time in seconds.
-    pub fn store_age(&self, generation: DiskGeneration, written: i64) -> Result<(), StateError> {
+    pub fn store_age(&self, generation: DiskGeneration, written: i64) -> Result<(), StateDirError> {
         self.write(AGE, &format!("age {}\nwritten {written}\n", generation.0))
     }
 
     /// Identifies this directory on this machine, until the next reboot.
-    pub fn directory_id(&self) -> Result<DirectoryId, StateError> {
+    pub fn directory_id(&self) -> Result<StateDirectoryId, StateDirError> {
         let found = fs::metadata(&self.path).map_err(|error| failed(&self.path, error))?;
         let mut named = self.reset_seed()?.to_vec();
         match fs::read(BOOT_ID) {
@@ -272,21 +272,21 @@ impl StateDir {
             Err(_) => named.extend(random()?),
         }
         named.extend([found.dev(), found.ino()].iter().flat_map(|it| it.to_le_bytes()));
-        Ok(DirectoryId(xxh3_128(&named).to_le_bytes()))
+        Ok(StateDirectoryId(xxh3_128(&named).to_le_bytes()))
     }
 
     /// The number of workers that store data here, if any ever did.
-    pub fn workers(&self) -> Result<Option<usize>, StateError> {
+    pub fn workers(&self) -> Result<Option<usize>, StateDirError> {
         self.read(WORKERS, |text| fields(text, ["workers"])?[0].parse().ok())
     }
 
     /// Stores the number of workers durably.
-    pub fn store_workers(&self, count: usize) -> Result<(), StateError> {
+    pub fn store_workers(&self, count: usize) -> Result<(), StateDirError> {
         self.write(WORKERS, &format!("workers {count}\n"))
     }
 
     /// The encoded cluster settings that were stored last, if any.
-    pub fn settings(&self) -> Result<Option<Vec<u8>>, StateError> {
+    pub fn settings(&self) -> Result<Option<Vec<u8>>, StateDirError> {
         self.read(SETTINGS, |text| {
             let [data, checksum] = fields(text, ["settings-1", "checksum"])?;
             let data = STANDARD.decode(data).ok()?;
@@ -295,19 +295,19 @@ impl StateDir {
     }
 
     /// Stores the encoded cluster settings durably.
-    pub fn store_settings(&self, data: &[u8]) -> Result<(), StateError> {
+    pub fn store_settings(&self, data: &[u8]) -> Result<(), StateDirError> {
         let (text, checksum) = (STANDARD.encode(data), xxh3_128(data));
         self.write(SETTINGS, &format!("settings-1 {text}\nchecksum {checksum}\n"))
     }
 
     /// The stateless reset secret, generated once: see `net::EndpointOptions`. A corrupt file is
     /// replaced, so peers detect that one restart more slowly.
-    pub fn reset_seed(&self) -> Result<[u8; 32], StateError> {
+    pub fn reset_seed(&self) -> Result<[u8; 32], StateDirError> {
         let path = self.path.join(RESET_SEED);
         let known = self.read(RESET_SEED, |text| parse_hex(fields(text, ["seed"])?[0]));
         match known {
             Ok(Some(seed)) => return Ok(seed),
-            Ok(None) | Err(StateError::Corrupt { .. }) => {}
+            Ok(None) | Err(StateDirError::Corrupt { .. }) => {}
             Err(error) => return Err(error),
         }
         let seed = random()?;
@@ -317,7 +317,8 @@ impl StateDir {
             let _ = write!(text, "{byte:02x}");
         }
         text.push('\n');
-        let replaced = persist::replace(&path, &text, FileAccess::Owner, SyncPolicy::Durable);
+        let replaced =
+            persist::replace(&path, &text, FileReadPermission::Owner, SyncPolicy::Durable);
         replaced.map_err(|error| failed(&path, error))?;
         Ok(seed)
     }
@@ -326,27 +327,27 @@ impl StateDir {
         &self,
         name: &str,
         parse: impl Fn(&str) -> Option<T>,
-    ) -> Result<Option<T>, StateError> {
+    ) -> Result<Option<T>, StateDirError> {
         let path = self.path.join(name);
         match fs::read_to_string(&path) {
             Ok(text) => match parse(&text) {
                 Some(found) => Ok(Some(found)),
                 None if has_unknown_fields(&text, &parse) => {
-                    Err(StateError::UnsupportedFormat { path })
+                    Err(StateDirError::UnsupportedFormat { path })
                 }
-                None => Err(StateError::Corrupt { path }),
+                None => Err(StateDirError::Corrupt { path }),
             },
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                Err(StateError::Corrupt { path })
+                Err(StateDirError::Corrupt { path })
             }
             Err(error) => Err(failed(&path, error)),
         }
     }
 
-    fn write(&self, name: &str, text: &str) -> Result<(), StateError> {
+    fn write(&self, name: &str, text: &str) -> Result<(), StateDirError> {
         let path = self.path.join(name);
-        let replaced = persist::replace(&path, text, FileAccess::All, SyncPolicy::Durable);
+        let replaced = persist::replace(&path, text, FileReadPermission::All, SyncPolicy::Durable);
         replaced.map_err(|error| failed(&path, error))
     }
 }
@@ -367,10 +368,10 @@ fn has_unknown_fields<T>(text: &str, parse: impl Fn(&str) -> Option<T>) -> bool 
 }
 
 /// Takes the directory's lock, or returns `None` if another process holds it.
-fn try_lock(path: &Path) -> Result<Option<File>, StateError> {
+fn try_lock(path: &Path) -> Result<Option<File>, StateDirError> {
     persist::create_directory(path).map_err(|error| failed(path, error))?;
     if let Some(path) = ownership::foreign_entry(path).map_err(|error| failed(path, error))? {
-        return Err(StateError::NotOwned { path });
+        return Err(StateDirError::NotOwned { path });
     }
     let name = path.join(LOCK);
     let file = File::options().create(true).append(true).open(&name);
@@ -388,7 +389,7 @@ pub(super) fn unlock(lock: &File) {
     lock.unlock().expect("an open file can be unlocked");
 }
 
-fn random() -> Result<[u8; 32], StateError> {
+fn random() -> Result<[u8; 32], StateDirError> {
     let mut bytes = [0; 32];
     let drawn = getrandom(&mut bytes, GetRandomFlags::empty());
     let drawn = drawn
@@ -397,8 +398,8 @@ fn random() -> Result<[u8; 32], StateError> {
     Ok(bytes)
 }
 
-fn failed(path: &Path, error: io::Error) -> StateError {
-    StateError::Io { path: path.to_owned(), error }
+fn failed(path: &Path, error: io::Error) -> StateDirError {
+    StateDirError::Io { path: path.to_owned(), error }
 }
 
 /// Reads a UUID in exactly the form in which it is displayed.

@@ -26,16 +26,16 @@ use super::*;
 
 const SERVER: ServerId = ServerId(1);
 
-fn spawner(state: &Path, program: &str, arguments: &[&str]) -> Spawner {
-    let launch = Launch {
+fn spawner(state: &Path, program: &str, arguments: &[&str]) -> ServerSpawner {
+    let launch = ServerLaunchSpec {
         state: state.to_owned(),
         executable: program.into(),
         arguments: arguments.iter().map(Into::into).collect(),
     };
-    Spawner::new(BTreeMap::from([(SERVER, launch)]))
+    ServerSpawner::new(BTreeMap::from([(SERVER, launch)]))
 }
 
-fn sleeper(state: &Path) -> Spawner {
+fn sleeper(state: &Path) -> ServerSpawner {
     spawner(state, "/bin/sleep", &["600"])
 }
 
@@ -54,7 +54,7 @@ fn a_directory_has_one_holder() {
     let held = StateDir::lock(&dir).expect("no process has it");
     let error = StateDir::lock(&dir).expect_err("it is taken");
     let own = std::process::id();
-    assert!(matches!(error, StateError::InUse { holder: Some(holder), .. } if holder == own));
+    assert!(matches!(error, StateDirError::InUse { holder: Some(holder), .. } if holder == own));
     assert!(error.to_string().contains("stop that process first"), "{error}");
     drop(held);
     StateDir::lock(&dir).expect("it is free again");
@@ -119,10 +119,10 @@ fn a_corrupt_file_is_reported_with_its_path() {
     for text in cases {
         fs::write(&file, &text).expect("writes");
         let error = state.cluster().expect_err(&text);
-        assert!(matches!(&error, StateError::Corrupt { path } if *path == file), "{error}");
+        assert!(matches!(&error, StateDirError::Corrupt { path } if *path == file), "{error}");
     }
     fs::write(&file, [0xff, 0xfe]).expect("writes");
-    assert!(matches!(state.cluster(), Err(StateError::Corrupt { .. })));
+    assert!(matches!(state.cluster(), Err(StateDirError::Corrupt { .. })));
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn a_process_name_may_contain_spaces_and_parentheses() {
     let stat = "7 (a ) S (b) R 1 7 7 0 -1 4194560 1 2 3 4 5 6 7 8 20 0 1 0 4242 9 9";
     assert_eq!(parse_stat(stat), Some(("R", 4242)));
     assert_eq!(parse_stat("7 (short) R 1 2"), None);
-    let own = ProcessRecord::of(std::process::id()).expect("reads").expect("alive");
+    let own = UniqueProcessId::of(std::process::id()).expect("reads").expect("alive");
     assert!(own.handle().expect("reads").is_some());
 }
 
@@ -203,7 +203,7 @@ async fn a_second_spawner_adopts_a_process_and_reports_its_exit() {
     assert_eq!(second.start(SERVER).expect("adopted"), process, "never started twice");
     kill(process);
     let exited = second.exited().await;
-    assert_eq!(exited, Exited { server: SERVER, process, status: None });
+    assert_eq!(exited, ServerExitEvent { server: SERVER, process, status: None });
     let mut third = sleeper(scratch.path());
     assert_eq!(third.adopt(SERVER).expect("reads"), None, "dead, though not reaped yet");
     assert_eq!(first.exited().await.process, process);
@@ -212,13 +212,13 @@ async fn a_second_spawner_adopts_a_process_and_reports_its_exit() {
 #[tokio::test]
 async fn a_reused_pid_is_not_adopted() {
     let scratch = tempdir().expect("a temporary directory");
-    let own = ProcessRecord::of(std::process::id()).expect("reads").expect("alive");
+    let own = UniqueProcessId::of(std::process::id()).expect("reads").expect("alive");
     let mut spawner = sleeper(scratch.path());
     let strangers = [
-        ProcessRecord { started: own.started + 1, ..own.clone() },
-        ProcessRecord { boot: "another".to_owned(), ..own.clone() },
-        ProcessRecord { process: 0, ..own.clone() },
-        ProcessRecord { process: u32::MAX, ..own.clone() },
+        UniqueProcessId { started: own.started + 1, ..own.clone() },
+        UniqueProcessId { boot: "another".to_owned(), ..own.clone() },
+        UniqueProcessId { process: 0, ..own.clone() },
+        UniqueProcessId { process: u32::MAX, ..own.clone() },
     ];
     for stranger in strangers {
         stranger.write(&scratch.path().join(SPAWNED)).expect("writes");
@@ -253,8 +253,8 @@ async fn start_errors_name_the_server_and_the_program() {
 }
 
 /// A process in another container, whose PID is meaningless here.
-fn unseen() -> ProcessRecord {
-    ProcessRecord { process: 7, started: 1, boot: "another".to_owned() }
+fn unseen() -> UniqueProcessId {
+    UniqueProcessId { process: 7, started: 1, boot: "another".to_owned() }
 }
 
 #[tokio::test]
@@ -266,7 +266,10 @@ async fn a_process_missing_in_proc_is_adopted_by_its_lock() {
     assert_eq!(spawner.adopt(SERVER).expect("reads"), Some(7));
     assert_eq!(spawner.start(SERVER).expect("adopted"), 7, "never started twice");
     drop(held);
-    assert_eq!(spawner.exited().await, Exited { server: SERVER, process: 7, status: None });
+    assert_eq!(
+        spawner.exited().await,
+        ServerExitEvent { server: SERVER, process: 7, status: None }
+    );
     assert_eq!(spawner.adopt(SERVER).expect("reads"), None);
 }
 
@@ -306,7 +309,7 @@ fn a_lock_of_another_machine_is_recognised() {
     drop(StateDir::lock(scratch.path()).expect("free"));
     let lock = scratch.path().join(LOCK);
     let text = fs::read_to_string(&lock).expect("it was written");
-    let own = ProcessRecord::own();
+    let own = UniqueProcessId::own();
     assert!(proof::is_same_lock_file(scratch.path(), None));
     fs::write(&lock, text.replace("device ", "device 1")).expect("writes");
     assert!(

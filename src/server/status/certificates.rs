@@ -10,18 +10,18 @@ use super::timestamp;
 
 /// The certificates of all processes, evaluated at one time.
 #[derive(Clone, Debug)]
-pub struct CertificateExpiry {
+pub struct CertificateStatusReport {
     pub report: CredentialsReport,
     /// Unix time in seconds.
     pub now: i64,
 }
 
-impl CertificateExpiry {
+impl CertificateStatusReport {
     /// None if the metaserver did not report certificates.
     #[must_use]
-    pub fn of(overview: &Overview) -> Option<CertificateExpiry> {
+    pub fn of(overview: &Overview) -> Option<CertificateStatusReport> {
         let report = overview.certificates.clone()?;
-        Some(CertificateExpiry { report, now: clock::wall_clock().unix_timestamp() })
+        Some(CertificateStatusReport { report, now: clock::wall_clock().unix_timestamp() })
     }
 
     /// The metaserver's certificate as JSON.

@@ -11,14 +11,14 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, KeySet, Member, Op, ServerId};
 
 use super::{
-    CertificateExpiry, is_in_etcd, is_ready, of_server, resource, server_state, set_state, step,
-    total_size,
+    CertificateStatusReport, is_in_etcd, is_ready, of_server, resource, server_state, set_state,
+    step, total_size,
 };
 
 /// All sections of the status.
 pub fn overview(overview: &Overview) -> Value {
     let status = &overview.status;
-    let certificates = CertificateExpiry::of(overview);
+    let certificates = CertificateStatusReport::of(overview);
     let certificates = certificates.as_ref();
     let causes = overview.causes.as_ref();
     let ended = |server| {
@@ -95,7 +95,7 @@ pub fn overview(overview: &Overview) -> Value {
             "directory": own.directory,
             "waits_for_room": own.waits,
             "etcd_full": own.waits && is_in_etcd(overview),
-            "certificate": certificates.map(CertificateExpiry::metaserver),
+            "certificate": certificates.map(CertificateStatusReport::metaserver),
         })),
         "metaservers": overview.metaservers.iter().map(metaserver).collect::<Vec<Value>>(),
         "data": data_size(overview),

@@ -12,7 +12,7 @@ use tandem_protocol::types::ServerId;
 use tandem_protocol::view::SetState;
 use time::OffsetDateTime;
 
-pub use self::certificates::{CertificateExpiry, expiry_warning};
+pub use self::certificates::{CertificateStatusReport, expiry_warning};
 
 /// Whether every key set is available and fully replicated.
 pub fn is_ready(status: &Status) -> bool {

@@ -10,7 +10,7 @@ use std::ops::Bound;
 const BLOCK_SLOTS_MAX: usize = 256;
 
 /// Maps a slot to its key.
-pub trait SlotKeys {
+pub trait SlotKeyLookup {
     fn key(&self, slot: u32) -> &[u8];
 }
 
@@ -22,7 +22,7 @@ pub struct SortedIndex {
 
 impl SortedIndex {
     /// Inserts a slot whose key is new.
-    pub fn insert(&mut self, slot: u32, keys: &impl SlotKeys) {
+    pub fn insert(&mut self, slot: u32, keys: &impl SlotKeyLookup) {
         let key = keys.key(slot);
         let (block, position) = self.lower_bound(key, keys);
         let Some(slots) = self.blocks.get_mut(block) else {
@@ -40,7 +40,7 @@ impl SortedIndex {
     }
 
     /// Removes a slot. `keys` must still have its key.
-    pub fn remove(&mut self, slot: u32, keys: &impl SlotKeys) {
+    pub fn remove(&mut self, slot: u32, keys: &impl SlotKeyLookup) {
         let (block, position) = self.lower_bound(keys.key(slot), keys);
         let Some(slots) = self.blocks.get_mut(block) else { return };
         if slots.get(position) == Some(&slot) {
@@ -52,7 +52,11 @@ impl SortedIndex {
     }
 
     /// The slots in key order, starting at `bound`.
-    pub fn from(&self, bound: Bound<&[u8]>, keys: &impl SlotKeys) -> impl Iterator<Item = u32> {
+    pub fn from(
+        &self,
+        bound: Bound<&[u8]>,
+        keys: &impl SlotKeyLookup,
+    ) -> impl Iterator<Item = u32> {
         let (block, position) = match bound {
             Bound::Unbounded => (0, 0),
             Bound::Included(key) => self.lower_bound(key, keys),
@@ -69,7 +73,7 @@ impl SortedIndex {
 
     /// The block and position of the first key that is at least `key`. The position is one past the
     /// block's last slot if that key starts the next block or does not exist.
-    fn lower_bound(&self, key: &[u8], keys: &impl SlotKeys) -> (usize, usize) {
+    fn lower_bound(&self, key: &[u8], keys: &impl SlotKeyLookup) -> (usize, usize) {
         let after = self.blocks.partition_point(|block| keys.key(block[0]) <= key);
         let block = after.saturating_sub(1);
         let position = self
@@ -91,7 +95,7 @@ mod tests {
 
     struct Keys(Vec<[u8; 4]>);
 
-    impl SlotKeys for Keys {
+    impl SlotKeyLookup for Keys {
         fn key(&self, slot: u32) -> &[u8] {
             &self.0[slot as usize]
         }

@@ -54,13 +54,21 @@ fn revision(op: u64) -> Revision {
     Revision { loss_epoch: LossEpoch(0), op: Op(op) }
 }
 
-fn entry(op: u64, key: Key, change: Change) -> Entry {
+fn entry(op: u64, key: Key, change: Change) -> ReplicationLogEntry {
     let written = Written::Stored;
-    Entry { epoch: Epoch(1), first_epoch: Epoch(1), op: Op(op), origin: None, key, change, written }
+    ReplicationLogEntry {
+        epoch: Epoch(1),
+        first_epoch: Epoch(1),
+        op: Op(op),
+        origin: None,
+        key,
+        change,
+        written,
+    }
 }
 
 fn everything(engine: &MemoryEngine) -> Vec<Record> {
-    let page = engine.range(SET, b"", None, PageSize::ALL);
+    let page = engine.range(SET, b"", None, PageLimits::ALL);
     assert_eq!(page.through, None);
     page.records
 }
@@ -75,7 +83,7 @@ impl Model {
         self.0.push((key.clone(), value, revision));
     }
 
-    fn apply(&mut self, revision: Revision, entry: &Entry, keep_tombstone: bool) {
+    fn apply(&mut self, revision: Revision, entry: &ReplicationLogEntry, keep_tombstone: bool) {
         for KeyChange { key, value, .. } in entry.changes() {
             let newest = self.0.iter().find(|row| row.0 == key).map(|row| row.2);
             if keep_tombstone && newest >= Some(revision) {
@@ -110,7 +118,7 @@ impl Model {
     }
 
     /// A range read by its definition: as many of the first matching records as fit.
-    fn range(&self, prefix: &[u8], after: Option<&[u8]>, size: PageSize) -> Page {
+    fn range(&self, prefix: &[u8], after: Option<&[u8]>, size: PageLimits) -> RangeReadPage {
         let mut matching = self.records();
         matching.retain(|record| record.key.starts_with(prefix));
         matching.retain(|record| after.is_none_or(|after| after < &record.key[..]));
@@ -127,7 +135,7 @@ impl Model {
         let more = count < matching.len();
         matching.truncate(count);
         let last = matching.last().filter(|_| more);
-        Page { through: last.map(|last| last.key.clone()), records: matching }
+        RangeReadPage { through: last.map(|last| last.key.clone()), records: matching }
     }
 }
 
@@ -141,7 +149,7 @@ fn compare(engine: &MemoryEngine, model: &Model, rng: &mut TestRng, case: &str) 
     let prefix = if rng.below(2) == 0 { Key::new() } else { rng.key() };
     let after = rng.bound();
     let (items_max, bytes_max) = (rng.below(6) as u32, rng.below(24) as u32);
-    let size = PageSize { items_max, bytes_max, keys_only: rng.below(4) == 0 };
+    let size = PageLimits { items_max, bytes_max, keys_only: rng.below(4) == 0 };
     let page = engine.range(SET, &prefix, after.as_deref(), size);
     let expected = model.range(&prefix, after.as_deref(), size);
     assert_eq!(page, expected, "{case}: range {prefix:?} after {after:?}, {size:?}");
@@ -208,7 +216,7 @@ fn race(seed: u64) -> (MemoryEngine, MemoryEngine) {
     let mut rng = TestRng::new(seed);
     let mut primary = MemoryEngine::new(2);
     let mut learner = MemoryEngine::new(2);
-    let mut log: Vec<Entry> = Vec::new();
+    let mut log: Vec<ReplicationLogEntry> = Vec::new();
     let mut chunks: Vec<Chunk> = Vec::new();
     let before_run = rng.below(30);
     let (mut fed, mut stored) = (usize::MAX, 0);
@@ -227,8 +235,9 @@ fn race(seed: u64) -> (MemoryEngine, MemoryEngine) {
             0 if running && cursor.is_some() => {
                 let after = cursor.take().flatten();
                 let items = rng.below(3) as u32 + 1;
-                let size = PageSize::new(items, u32::MAX);
-                let Page { records, through } = primary.range(SET, b"", after.as_deref(), size);
+                let size = PageLimits::new(items, u32::MAX);
+                let RangeReadPage { records, through } =
+                    primary.range(SET, b"", after.as_deref(), size);
                 cursor = through.clone().map(Some);
                 let read_at = revision(op - 1);
                 chunks.push(Chunk { after, through, read_at, records });

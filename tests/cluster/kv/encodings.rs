@@ -14,12 +14,14 @@ use tandem::client::{
     WatchEvent, WatchFrom, WriteTo, block_on,
 };
 use tandem_local::{CLIENT, ClusterSpec, on_this_thread};
-use tandem_net::{CloseReason, Credentials, Endpoint, EndpointOptions, FrameHandler, Lane};
+use tandem_net::{
+    CloseReason, EndpointOptions, FrameHandler, QuicEndpoint, StreamLane, TlsCredentials,
+};
 use tandem_protocol::message::{
     AckLevel, Command, FEATURE_COMMANDS, FEATURES, Hello, Reply, Request,
 };
 use tandem_protocol::types::{Origin, RequestNumber, Revision, SessionId, Written};
-use tandem_protocol::wire::compat::{self, Fallback};
+use tandem_protocol::wire::compat::{self, StrictUpdateFallback};
 use tandem_protocol::wire::{self, Frame, FrameBuf};
 use tokio::sync::mpsc;
 
@@ -94,7 +96,7 @@ fn each_operation_has_its_own_result_and_metric_in_both_encodings() {
 struct Forward(mpsc::Sender<FrameBuf>);
 
 impl FrameHandler for Forward {
-    fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
+    fn on_frame(&mut self, _: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         self.0.try_send(frame.into()).map_err(|_| CloseReason::Done)
     }
 
@@ -110,17 +112,17 @@ async fn attempt(cluster: &TestCluster, features: u64, request: &Request) -> any
     let (config, is_typed) = (cluster.config(), features & FEATURE_COMMANDS != 0);
     let files = config.credential_files(&config.client_or_admin(CLIENT).expect("it is listed"));
     let credentials =
-        Arc::new(Credentials::load(&config.ca_file(), &files.certificate, &files.key)?);
+        Arc::new(TlsCredentials::load(&config.ca_file(), &files.certificate, &files.key)?);
     let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let endpoint = Endpoint::bind(local, credentials, EndpointOptions::default())?;
+    let endpoint = QuicEndpoint::bind(local, credentials, EndpointOptions::default())?;
     let (server, hello) = (&config.servers()[0], Hello { features, ..wire::client_hello(None) });
     let connection =
         endpoint.dial(server.advertise[0], &config.server_identity(server.id), hello).await?;
     let (sender, mut frames) = mpsc::channel(1);
     tokio::task::spawn_local(connection.clone().run(Forward(sender)));
-    let old =
-        compat::downgrade_request(request, features, Fallback::Refuse).expect("it is supported");
-    connection.send(Lane::Control, |buffer, limits| {
+    let old = compat::downgrade_request(request, features, StrictUpdateFallback::Refuse)
+        .expect("it is supported");
+    connection.send(StreamLane::Control, |buffer, limits| {
         if is_typed {
             wire::encode_command(buffer, limits, 1, request)
         } else {

@@ -9,7 +9,7 @@ use std::os::unix::net::UnixDatagram;
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
 use std::time::Duration;
 
-use tandem_disk::journal::JournalError;
+use tandem_disk::journal::MetaStoreError;
 use tandem_disk::rows::MetaStore;
 use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::records::{DrainRow, MetaRecord};
@@ -125,7 +125,7 @@ fn a_metaserver_that_cannot_write_steps_down() {
     let mut rows = setup.open();
     setup.etcd().rejections = Some((OVERLOADED, usize::MAX));
     let outcome = rows.commit(&[row(1)]);
-    assert!(matches!(outcome, Err(JournalError::Deposed { .. })), "{outcome:?}");
+    assert!(matches!(outcome, Err(MetaStoreError::Deposed { .. })), "{outcome:?}");
     setup.etcd().rejections = None;
     assert_eq!(setup.open().records(), []);
 }
@@ -139,7 +139,7 @@ fn a_snapshot_restore_leads_to_a_new_term() {
     rows.commit(&[row(2)]).expect("a write");
     setup.etcd().restore(snapshot);
     let outcome = rows.commit(&[row(3)]);
-    assert!(matches!(outcome, Err(JournalError::Deposed { .. })), "{outcome:?}");
+    assert!(matches!(outcome, Err(MetaStoreError::Deposed { .. })), "{outcome:?}");
     assert_eq!(setup.open().records(), [row(1)]);
 }
 
@@ -151,7 +151,7 @@ fn a_term_from_before_a_restore_cannot_write_in_one_with_the_same_number() {
     let new = setup.open();
     assert_eq!(old.term().number, new.term().number);
     let outcome = old.commit(&[row(1)]);
-    assert!(matches!(outcome, Err(JournalError::Deposed { .. })), "{outcome:?}");
+    assert!(matches!(outcome, Err(MetaStoreError::Deposed { .. })), "{outcome:?}");
     assert_eq!(setup.stored(&new), []);
 }
 

@@ -20,7 +20,7 @@ use rustix::io::Errno;
 use tandem_os::persist;
 
 use super::super::damaged;
-use super::segment::{self, Marker, Segment, SegmentState};
+use super::segment::{self, ArchiveSegment, SegmentMarker, SegmentState};
 use super::unwritable;
 use crate::failure::CommandError;
 
@@ -29,17 +29,18 @@ const LOCK: &str = "lock";
 
 /// The segments in `path`, which is an archive or one of its segments. Returns none if it is
 /// neither.
-pub fn segments(path: &Path) -> Result<Option<Vec<Segment>>, CommandError> {
+pub fn segments(path: &Path) -> Result<Option<Vec<ArchiveSegment>>, CommandError> {
     let segments = list(path)?;
     if !segments.is_empty() || is_marked(path) {
         return Ok(Some(segments));
     }
-    let single = Segment::load(path.to_owned(), 0).map_err(|error| unreadable(path, &error))?;
+    let single =
+        ArchiveSegment::load(path.to_owned(), 0).map_err(|error| unreadable(path, &error))?;
     Ok(single.map(|it| vec![it.standalone()]))
 }
 
-fn list(path: &Path) -> Result<Vec<Segment>, CommandError> {
-    Segment::list(path).map_err(|error| unreadable(path, &error))
+fn list(path: &Path) -> Result<Vec<ArchiveSegment>, CommandError> {
+    ArchiveSegment::list(path).map_err(|error| unreadable(path, &error))
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> CommandError {
@@ -60,7 +61,8 @@ impl ArchiveDirectory {
     /// Creates or opens an archive, and locks it. A directory that is refused is not changed.
     pub fn lock(path: &Path) -> Result<ArchiveDirectory, CommandError> {
         persist::create_directory(path).map_err(|error| unwritable(path, &error))?;
-        let is_ours = |it: &Segment| it.marker != Marker::Absent || it.taken_ms.is_some();
+        let is_ours =
+            |it: &ArchiveSegment| it.marker != SegmentMarker::Absent || it.taken_ms.is_some();
         let has_segment = list(path)?.iter().any(|it| is_ours(it) || it.is_proven_format_1());
         if !is_marked(path) && !has_segment {
             refuse_other_files(path)?;
@@ -82,12 +84,12 @@ impl ArchiveDirectory {
         }
     }
 
-    pub fn segments(&self) -> Result<Vec<Segment>, CommandError> {
+    pub fn segments(&self) -> Result<Vec<ArchiveSegment>, CommandError> {
         list(&self.path)
     }
 
     /// Whether the archiver may delete `segment`.
-    pub fn owns(&self, segment: &Segment) -> bool {
+    pub fn owns(&self, segment: &ArchiveSegment) -> bool {
         segment.is_owned() || (!is_marked(&self.path) && segment.is_proven_format_1())
     }
 
@@ -98,7 +100,7 @@ impl ArchiveDirectory {
         }
         let segments = self.segments()?;
         let newest = segments.last().map(|it| it.number);
-        for mut segment in segments.into_iter().filter(Segment::is_proven_format_1) {
+        for mut segment in segments.into_iter().filter(ArchiveSegment::is_proven_format_1) {
             // Format 1 deleted unfinished segments before it began the next one. So in all but the
             // newest segment, a missing `based.json` is damage.
             let state = match &segment.damage {

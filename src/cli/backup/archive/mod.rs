@@ -23,7 +23,7 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use self::timeline::Now;
+use self::timeline::ClockReadings;
 use crate::failure::CommandError;
 
 /// The retention settings of an archive.
@@ -38,7 +38,7 @@ pub struct RetentionPolicy {
 impl RetentionPolicy {
     /// The oldest recovery point that must be retained. It advances no faster than the time since
     /// the archiver `started`, so a forward step of the wall clock deletes nothing.
-    pub fn since_ms(&self, started: Now, now: Now) -> u64 {
+    pub fn since_ms(&self, started: ClockReadings, now: ClockReadings) -> u64 {
         let elapsed = i128::from(now.monotonic.since(started.monotonic).0);
         let now_ms = u64::try_from(now.wall.min(started.wall + elapsed) / 1_000_000).unwrap_or(0);
         now_ms.saturating_sub(u64::try_from(self.keep.as_millis()).unwrap_or(u64::MAX))

@@ -1,15 +1,15 @@
 //! Verifies an archive, and reports its restorable ranges, its gaps and its damage.
 
-use super::segment::{Marker, Segment, SegmentState};
-use super::survey::{self, SegmentEnd, SegmentScan, TimeRange};
+use super::segment::{ArchiveSegment, SegmentMarker, SegmentState};
+use super::survey::{self, RecoveryWindow, SegmentEnd, SegmentScan};
 use crate::backup::verify::verify_backup;
 
 /// The recovery points of one segment.
 #[derive(Debug)]
-pub struct Range {
+pub struct SegmentRecoveryRange {
     pub segment: String,
     pub cluster: String,
-    pub times: TimeRange,
+    pub times: RecoveryWindow,
     pub end: SegmentEnd,
     /// The last recovery point of the previous range, if the recovery points between the two are
     /// not restorable.
@@ -18,14 +18,14 @@ pub struct Range {
 
 #[derive(Debug, Default)]
 pub struct ArchiveReport {
-    pub ranges: Vec<Range>,
+    pub ranges: Vec<SegmentRecoveryRange>,
     pub warnings: Vec<String>,
     pub damage: Vec<String>,
 }
 
 impl ArchiveReport {
     /// Reads every file of the segments.
-    pub fn of(segments: &[Segment]) -> ArchiveReport {
+    pub fn of(segments: &[ArchiveSegment]) -> ArchiveReport {
         let mut report = ArchiveReport::default();
         for mut survey in survey::all(segments) {
             let segment = survey.segment;
@@ -56,12 +56,12 @@ impl ArchiveReport {
         };
         let gap_from = self.ranges.last().map(|it| it.times.to).filter(|&to| to < range.from);
         let (segment, cluster) = (segment.name(), manifest.cluster);
-        self.ranges.push(Range { segment, cluster, times: range, end, gap_from });
+        self.ranges.push(SegmentRecoveryRange { segment, cluster, times: range, end, gap_from });
     }
 }
 
 /// Whether a running archiver has deleted the segment since it was listed.
-fn was_deleted(segment: &Segment) -> bool {
-    let reloaded = Segment::load(segment.path.clone(), segment.number);
-    reloaded.is_ok_and(|it| it.is_none_or(|it| it.marker == Marker::Tombstone))
+fn was_deleted(segment: &ArchiveSegment) -> bool {
+    let reloaded = ArchiveSegment::load(segment.path.clone(), segment.number);
+    reloaded.is_ok_and(|it| it.is_none_or(|it| it.marker == SegmentMarker::Tombstone))
 }

@@ -10,9 +10,9 @@ use tandem_protocol::types::KeySet;
 use tandem_server::print_stderr;
 
 use super::super::file::{BackupBlock, BackupFileReader};
-use super::super::manifest::Manifest;
+use super::super::manifest::BackupManifest;
 use super::directory::ArchiveDirectory;
-use super::segment::Segment;
+use super::segment::ArchiveSegment;
 use super::survey::SegmentScan;
 use crate::failure::CommandError;
 
@@ -24,16 +24,16 @@ pub fn apply(
     cancel: &AtomicBool,
 ) -> Result<(), CommandError> {
     let (unfinished, segments): (Vec<_>, Vec<_>) =
-        directory.segments()?.into_iter().partition(Segment::is_unfinished);
+        directory.segments()?.into_iter().partition(ArchiveSegment::is_unfinished);
     unfinished.iter().filter(|it| directory.owns(it)).for_each(delete);
 
     // After the wall clock stepped backwards, an older segment can have later recovery points.
-    let is_expired = |segment: &Segment| {
+    let is_expired = |segment: &ArchiveSegment| {
         let last_ms = segment.metadata().and_then(|it| it.synced).map(|it| it.complete_ms);
         directory.owns(segment) && last_ms.or(segment.taken_ms).is_none_or(|it| it <= since_ms)
     };
     let Some(first) = segments.iter().position(is_expired) else { return Ok(()) };
-    let is_anchor = |segment: &Segment| {
+    let is_anchor = |segment: &ArchiveSegment| {
         segment.taken_ms.is_some_and(|it| it <= since_ms)
             && !SegmentScan::of(segment).is_damaged()
             && read_base(segment, cancel).is_ok()
@@ -60,16 +60,16 @@ pub fn apply(
 }
 
 /// A segment that cannot be deleted is no reason to stop archiving.
-fn delete(segment: &Segment) {
+fn delete(segment: &ArchiveSegment) {
     if let Err(error) = segment.delete() {
         print_stderr(format_args!("tandem: cannot delete {}: {error}", segment.path.display()));
     }
 }
 
 /// Checks every checksum of a base backup in constant memory. Returns early if it is cancelled.
-pub fn read_base(segment: &Segment, cancel: &AtomicBool) -> Result<(), CommandError> {
+pub fn read_base(segment: &ArchiveSegment, cancel: &AtomicBool) -> Result<(), CommandError> {
     let backup = segment.backup();
-    for file in Manifest::load(&backup)?.sets {
+    for file in BackupManifest::load(&backup)?.sets {
         let mut reader = BackupFileReader::open(file.path(&backup), KeySet(file.set))?;
         while !matches!(reader.next()?.0, BackupBlock::End { .. }) {
             if cancel.load(Ordering::Relaxed) {

@@ -15,10 +15,10 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use tandem_os::persist::{self, FileAccess, SyncPolicy};
+use tandem_os::persist::{self, FileReadPermission, SyncPolicy};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::super::manifest::{self, Manifest};
+use super::super::manifest::{self, BackupManifest};
 use super::log;
 
 const FORMAT: u32 = 2;
@@ -76,13 +76,13 @@ pub enum SegmentState {
 }
 
 #[derive(Deserialize, Serialize)]
-struct Sealed {
+struct ChecksummedSegmentMetadata {
     segment: SegmentMetadata,
     xxh3: String,
 }
 
 #[derive(Deserialize, Serialize)]
-struct Based {
+struct BaseBackupTime {
     taken_ms: u64,
 }
 
@@ -92,7 +92,8 @@ impl SegmentMetadata {
     }
 
     fn read(path: &Path) -> io::Result<SegmentMetadata> {
-        let Sealed { segment, xxh3 } = serde_json::from_slice(&fs::read(path)?)?;
+        let ChecksummedSegmentMetadata { segment, xxh3 } =
+            serde_json::from_slice(&fs::read(path)?)?;
         if segment.format != FORMAT {
             let found = segment.format;
             return Err(io::Error::other(format!("it has format {found}, expected {FORMAT}")));
@@ -106,7 +107,7 @@ impl SegmentMetadata {
 
 /// The ownership marker of a segment.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub enum Marker {
+pub enum SegmentMarker {
     Valid(SegmentMetadata),
     /// Format 1.
     Absent,
@@ -116,10 +117,10 @@ pub enum Marker {
 }
 
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Segment {
+pub struct ArchiveSegment {
     pub path: PathBuf,
     pub number: u32,
-    pub marker: Marker,
+    pub marker: SegmentMarker,
     /// The first recovery point, if it is known.
     pub taken_ms: Option<u64>,
     /// A description of any corruption in `segment.json` or `based.json`.
@@ -132,14 +133,14 @@ pub fn number_of(name: &std::ffi::OsStr) -> Option<u32> {
     name.parse().ok().filter(|number| format!("{number:06}") == name)
 }
 
-impl Segment {
+impl ArchiveSegment {
     /// All segments of an archive, oldest first. Other entries of the directory are ignored.
-    pub fn list(archive: &Path) -> io::Result<Vec<Segment>> {
+    pub fn list(archive: &Path) -> io::Result<Vec<ArchiveSegment>> {
         let mut segments = Vec::new();
         for entry in fs::read_dir(archive)? {
             let entry = entry?;
             let Some(number) = number_of(&entry.file_name()) else { continue };
-            let segment = Segment::load(entry.path(), number)?;
+            let segment = ArchiveSegment::load(entry.path(), number)?;
             segments
                 .extend(segment.filter(|it| it.metadata().is_none_or(|it| it.number == number)));
         }
@@ -148,11 +149,16 @@ impl Segment {
     }
 
     /// Reads the metadata in `path`. Returns none if the directory is not a segment.
-    pub fn load(path: PathBuf, number: u32) -> io::Result<Option<Segment>> {
-        let mut segment =
-            Segment { path, number, marker: Marker::Absent, taken_ms: None, damage: None };
+    pub fn load(path: PathBuf, number: u32) -> io::Result<Option<ArchiveSegment>> {
+        let mut segment = ArchiveSegment {
+            path,
+            number,
+            marker: SegmentMarker::Absent,
+            taken_ms: None,
+            damage: None,
+        };
         if segment.has(TOMBSTONE)? {
-            return Ok(Some(Segment { marker: Marker::Tombstone, ..segment }));
+            return Ok(Some(ArchiveSegment { marker: SegmentMarker::Tombstone, ..segment }));
         }
         if segment.has(METADATA)? {
             segment.read_metadata();
@@ -188,10 +194,10 @@ impl Segment {
             |read: io::Result<SegmentMetadata>, _| read.or_else(|_| SegmentMetadata::read(&path));
         match (1..READ_ATTEMPTS).fold(SegmentMetadata::read(&path), retry) {
             Ok(metadata) => {
-                (self.taken_ms, self.marker) = (metadata.taken_ms, Marker::Valid(metadata));
+                (self.taken_ms, self.marker) = (metadata.taken_ms, SegmentMarker::Valid(metadata));
             }
             Err(error) => {
-                self.marker = Marker::Unreadable;
+                self.marker = SegmentMarker::Unreadable;
                 self.damage = Some(format!("cannot read {}: {error}", path.display()));
             }
         }
@@ -201,10 +207,15 @@ impl Segment {
     /// agree.
     fn read_based(&mut self) {
         let path = self.path.join(BASED);
-        let read = fs::read(&path).and_then(|it| Ok(serde_json::from_slice::<Based>(&it)?));
+        let read =
+            fs::read(&path).and_then(|it| Ok(serde_json::from_slice::<BaseBackupTime>(&it)?));
         let path = path.display();
         let damage = match read {
-            Ok(Based { taken_ms }) if *self.taken_ms.get_or_insert(taken_ms) == taken_ms => return,
+            Ok(BaseBackupTime { taken_ms })
+                if *self.taken_ms.get_or_insert(taken_ms) == taken_ms =>
+            {
+                return;
+            }
             Ok(_) => format!("{path} does not match {METADATA}"),
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 format!("cannot read {path}: {error}")
@@ -225,12 +236,12 @@ impl Segment {
             return false;
         }
         match &self.marker {
-            Marker::Valid(metadata) => metadata.state == SegmentState::Unconfirmed,
-            Marker::Absent => {
+            SegmentMarker::Valid(metadata) => metadata.state == SegmentState::Unconfirmed,
+            SegmentMarker::Absent => {
                 let has_records = fs::metadata(self.log()).is_ok_and(|it| it.len() > log::START);
                 has_records && self.has_manifest()
             }
-            Marker::Unreadable | Marker::Tombstone => false,
+            SegmentMarker::Unreadable | SegmentMarker::Tombstone => false,
         }
     }
 
@@ -242,12 +253,16 @@ impl Segment {
 
     /// Whether the segment is marked as Tandem's. A symbolic link and its target never are.
     pub fn is_owned(&self) -> bool {
-        matches!(self.marker, Marker::Valid(_) | Marker::Tombstone) && is_directory(&self.path)
+        matches!(self.marker, SegmentMarker::Valid(_) | SegmentMarker::Tombstone)
+            && is_directory(&self.path)
     }
 
     /// Whether the content proves that an archiver wrote this segment in format 1.
     pub fn is_proven_format_1(&self) -> bool {
-        if self.marker != Marker::Absent || !is_directory(&self.path) || !is_file(&self.log()) {
+        if self.marker != SegmentMarker::Absent
+            || !is_directory(&self.path)
+            || !is_file(&self.log())
+        {
             return false;
         }
         if log::has_header(&self.log()) {
@@ -261,13 +276,13 @@ impl Segment {
     }
 
     pub fn metadata(&self) -> Option<&SegmentMetadata> {
-        if let Marker::Valid(metadata) = &self.marker { Some(metadata) } else { None }
+        if let SegmentMarker::Valid(metadata) = &self.marker { Some(metadata) } else { None }
     }
 
     /// The id of the cluster whose data the segment has.
     pub fn cluster(&self) -> Option<String> {
         let recorded = self.metadata().and_then(|it| it.cluster.clone());
-        recorded.or_else(|| Manifest::load(&self.backup()).ok().map(|it| it.cluster))
+        recorded.or_else(|| BackupManifest::load(&self.backup()).ok().map(|it| it.cluster))
     }
 
     /// The name of its directory.
@@ -276,9 +291,11 @@ impl Segment {
     }
 
     /// The segment as an archive of its own, in which no later segment is expected.
-    pub fn standalone(mut self) -> Segment {
-        if let Marker::Valid(SegmentMetadata { state: state @ SegmentState::Superseded, .. }) =
-            &mut self.marker
+    pub fn standalone(mut self) -> ArchiveSegment {
+        if let SegmentMarker::Valid(SegmentMetadata {
+            state: state @ SegmentState::Superseded,
+            ..
+        }) = &mut self.marker
         {
             *state = SegmentState::Closed;
         }
@@ -300,8 +317,8 @@ impl Segment {
     }
 
     /// Creates and marks the next segment of an archive. Names that are in use are skipped.
-    pub fn create(archive: &Path, cluster: &str) -> io::Result<Segment> {
-        let mut number = Segment::list(archive)?.last().map_or(0, |it| it.number);
+    pub fn create(archive: &Path, cluster: &str) -> io::Result<ArchiveSegment> {
+        let mut number = ArchiveSegment::list(archive)?.last().map_or(0, |it| it.number);
         let path = loop {
             number = number.checked_add(1).ok_or_else(|| io::Error::other("too many segments"))?;
             let path = archive.join(format!("{number:06}"));
@@ -311,8 +328,13 @@ impl Segment {
                 Err(error) => return Err(error),
             }
         };
-        let mut segment =
-            Segment { path, number, marker: Marker::Absent, taken_ms: None, damage: None };
+        let mut segment = ArchiveSegment {
+            path,
+            number,
+            marker: SegmentMarker::Absent,
+            taken_ms: None,
+            damage: None,
+        };
         let marked = segment.update(|it| it.cluster = Some(cluster.to_owned()));
         if let Err(error) = marked.and_then(|()| persist::sync_directory(archive)) {
             // On a full disk, each restart would otherwise leave one more directory behind.
@@ -334,10 +356,15 @@ impl Segment {
         });
         segment.taken_ms = self.taken_ms;
         change(&mut segment);
-        let sealed = Sealed { xxh3: segment.checksum()?, segment };
+        let sealed = ChecksummedSegmentMetadata { xxh3: segment.checksum()?, segment };
         let text = serde_json::to_string_pretty(&sealed)?;
-        persist::replace(&self.path.join(METADATA), &text, FileAccess::Owner, SyncPolicy::Durable)?;
-        self.marker = Marker::Valid(sealed.segment);
+        persist::replace(
+            &self.path.join(METADATA),
+            &text,
+            FileReadPermission::Owner,
+            SyncPolicy::Durable,
+        )?;
+        self.marker = SegmentMarker::Valid(sealed.segment);
         Ok(())
     }
 
@@ -345,7 +372,7 @@ impl Segment {
     pub fn finish(&mut self, taken_ms: u64) -> io::Result<()> {
         let temporary = self.path.join(BASED_TEMPORARY);
         let mut file = File::create_new(&temporary)?;
-        file.write_all(&serde_json::to_vec(&Based { taken_ms })?)?;
+        file.write_all(&serde_json::to_vec(&BaseBackupTime { taken_ms })?)?;
         file.sync_all()?;
         fs::rename(temporary, self.path.join(BASED))?;
         persist::sync_directory(&self.path)?;
@@ -360,8 +387,8 @@ impl Segment {
         if matches!(directory.try_lock(), Err(fs::TryLockError::WouldBlock)) {
             return Err(io::Error::other("a restore is reading it"));
         }
-        if self.marker != Marker::Tombstone {
-            let proof = if self.marker == Marker::Absent { LOG } else { METADATA };
+        if self.marker != SegmentMarker::Tombstone {
+            let proof = if self.marker == SegmentMarker::Absent { LOG } else { METADATA };
             fs::rename(self.path.join(proof), self.path.join(TOMBSTONE))?;
         }
         persist::sync_directory(&self.path)?;

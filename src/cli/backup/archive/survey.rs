@@ -5,9 +5,9 @@
 
 use std::ops::Range;
 
-use super::super::manifest::Manifest;
+use super::super::manifest::BackupManifest;
 use super::log::{self, ArchiveLogError, ArchiveRecord};
-use super::segment::{Segment, SegmentState};
+use super::segment::{ArchiveSegment, SegmentState};
 use crate::backup::format_time;
 
 /// How the log of a segment ends.
@@ -27,7 +27,7 @@ pub enum SegmentEnd {
 
 /// The recovery points of a segment, as Unix times in milliseconds, both inclusive.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct TimeRange {
+pub struct RecoveryWindow {
     pub from: u64,
     pub to: u64,
     pub changes: u64,
@@ -35,25 +35,25 @@ pub struct TimeRange {
 
 /// A `Complete` record.
 #[derive(Clone, Debug)]
-pub struct Checkpoint {
+pub struct ArchiveCheckpoint {
     pub position: String,
     pub offsets: Range<u64>,
 }
 
 pub struct SegmentScan<'a> {
-    pub segment: &'a Segment,
+    pub segment: &'a ArchiveSegment,
     /// None if it cannot be read.
-    pub manifest: Option<Manifest>,
+    pub manifest: Option<BackupManifest>,
     /// The recovery points before any damage.
-    pub range: Option<TimeRange>,
+    pub range: Option<RecoveryWindow>,
     /// The last checkpoint before any damage.
-    pub checkpoint: Option<Checkpoint>,
+    pub checkpoint: Option<ArchiveCheckpoint>,
     pub end: SegmentEnd,
 }
 
 /// The segments that have or had recovery points, oldest first. A log is read when the iterator
 /// reaches its segment.
-pub fn all(segments: &[Segment]) -> impl DoubleEndedIterator<Item = SegmentScan<'_>> {
+pub fn all(segments: &[ArchiveSegment]) -> impl DoubleEndedIterator<Item = SegmentScan<'_>> {
     let newest = segments.iter().rfind(|it| !it.is_unfinished()).map(|it| it.number);
     let finished = segments.iter().filter(|it| !it.is_unfinished());
     finished.map(move |segment| {
@@ -68,7 +68,7 @@ pub fn all(segments: &[Segment]) -> impl DoubleEndedIterator<Item = SegmentScan<
 }
 
 impl SegmentScan<'_> {
-    pub fn of(segment: &Segment) -> SegmentScan<'_> {
+    pub fn of(segment: &ArchiveSegment) -> SegmentScan<'_> {
         let end = match segment.metadata().map(|it| it.state) {
             Some(SegmentState::Open) => SegmentEnd::Open,
             Some(SegmentState::Closed | SegmentState::Superseded) => SegmentEnd::Closed,
@@ -115,7 +115,7 @@ impl SegmentScan<'_> {
 
     fn read_manifest(&mut self) -> Result<(), String> {
         let backup = self.segment.backup();
-        let manifest = Manifest::load(&backup).map_err(|failure| failure.message)?;
+        let manifest = BackupManifest::load(&backup).map_err(|failure| failure.message)?;
         let recorded = self.segment.metadata().and_then(|it| it.cluster.as_ref());
         if let Some(recorded) = recorded.filter(|it| **it != manifest.cluster) {
             let (backup, found) = (backup.display(), &manifest.cluster);
@@ -164,9 +164,9 @@ impl SegmentScan<'_> {
                     // In format 1, times follow the wall clock when it steps backwards.
                     to = at.max(to);
                     let from = self.segment.taken_ms.filter(|&from| from <= to);
-                    self.range = from.map(|from| TimeRange { from, to, changes: count });
+                    self.range = from.map(|from| RecoveryWindow { from, to, changes: count });
                     let offsets = start..reader.offset();
-                    self.checkpoint = Some(Checkpoint { position, offsets });
+                    self.checkpoint = Some(ArchiveCheckpoint { position, offsets });
                 }
                 None => return Ok(()),
             }

@@ -15,14 +15,14 @@ use tempfile::TempDir;
 use walkdir::WalkDir;
 
 use super::super::file::{self, BLOCK_BYTES_MAX, BackupBlock};
-use super::super::manifest::{Manifest, SetFile, path_of};
+use super::super::manifest::{BackupManifest, ManifestKeySet, path_of};
 use super::directory::{self, ArchiveDirectory};
 use super::log::{self, ArchiveRecord, ArchivedChange};
 use super::report::ArchiveReport;
 use super::retention;
-use super::segment::{Segment, SegmentState};
+use super::segment::{ArchiveSegment, SegmentState};
 use super::survey::{SegmentEnd, SegmentScan};
-use super::timeline::Now;
+use super::timeline::ClockReadings;
 use super::writer::{CommittedChange, SegmentWriter};
 use crate::backup::format_time;
 use crate::backup::recovery_point::RecoveryPoint;
@@ -42,8 +42,8 @@ fn revision(op: u64) -> Revision {
     Revision { loss_epoch: LossEpoch(0), op: Op(op) }
 }
 
-fn now(ms: u64) -> Now {
-    Now { monotonic: Time(ms * 1_000_000), wall: i128::from(T0 + ms) * 1_000_000 }
+fn now(ms: u64) -> ClockReadings {
+    ClockReadings { monotonic: Time(ms * 1_000_000), wall: i128::from(T0 + ms) * 1_000_000 }
 }
 
 fn put(op: u64, key: &'static str, value: impl Into<Value>, ms: u64) -> CommittedChange {
@@ -71,7 +71,8 @@ fn begin(archive: &Path, cluster: &str, from: u64) -> SegmentWriter {
         |key: &'static str| Record { key: key.into(), value: "0".into(), revision: revision(1) };
     file.write(&BackupBlock::Records(vec![record("base"), record("lock")])).expect("writable");
     let bytes = file.end(revision(1), vec![("lock".into(), 250)]).expect("writable");
-    let manifest = Manifest::new(cluster.to_owned(), vec![SetFile::new(SET, revision(1), bytes)]);
+    let manifest =
+        BackupManifest::new(cluster.to_owned(), vec![ManifestKeySet::new(SET, revision(1), bytes)]);
     manifest.store(&backup).expect("writable");
     writer.end_base(now(from - 1));
     checkpoint(&mut writer, from);
@@ -120,7 +121,7 @@ fn start(archive: &Path, since: u64) {
     directory.mark().expect("writable");
 }
 
-fn segments(archive: &Path) -> Vec<Segment> {
+fn segments(archive: &Path) -> Vec<ArchiveSegment> {
     directory::segments(archive).ok().flatten().expect("an archive")
 }
 
@@ -347,7 +348,8 @@ fn times_do_not_follow_the_wall_clock_backwards() {
     let archive = archive(&[]);
     let mut writer = filled(archive.path(), "a", 1_000);
     assert!(!writer.has_clock_stepped());
-    let stepped = |ms| Now { wall: now(ms).wall - i128::from(HOUR_MS) * 1_000_000, ..now(ms) };
+    let stepped =
+        |ms| ClockReadings { wall: now(ms).wall - i128::from(HOUR_MS) * 1_000_000, ..now(ms) };
     let change = put(5, "count", "after the step", 1_350);
     let change = CommittedChange { at: change.at - Duration::from_millis(HOUR_MS), ..change };
     writer.append(change, stepped(1_360)).expect("writable");
@@ -364,7 +366,7 @@ fn times_do_not_follow_the_wall_clock_backwards() {
 fn a_segment_does_not_claim_the_times_that_the_wall_clock_skipped() {
     let archive = archive(&[]);
     let mut writer = filled(archive.path(), "a", 1_000);
-    let stepped = Now { wall: now(3_600_000).wall, ..now(1_400) };
+    let stepped = ClockReadings { wall: now(3_600_000).wall, ..now(1_400) };
     writer.checkpoint(stepped.monotonic, "position", stepped).expect("writable");
     assert!(writer.has_clock_stepped());
     assert_eq!(writer.complete_ms(), Some(T0 + 1_400));
@@ -403,7 +405,7 @@ fn a_deleted_log_fails_the_next_checkpoint() {
 #[test]
 fn a_segment_is_not_deleted_during_its_restore() {
     let archive = archive(&["a", "a"]);
-    let oldest = Segment::list(archive.path()).expect("readable").remove(0);
+    let oldest = ArchiveSegment::list(archive.path()).expect("readable").remove(0);
     let point = RecoveryPoint::new(archive.path(), Some(T0 + 1_200)).expect("restorable");
     assert!(oldest.delete().is_err() && oldest.log().exists());
     drop(point);
@@ -518,7 +520,7 @@ fn format_1_is_adopted_even_without_a_finished_backup() {
     to_format_1(archive.path());
     start(archive.path(), 2_500);
     assert_eq!(numbers(archive.path()), [2, 3]);
-    assert!(segments(archive.path()).iter().all(Segment::is_owned));
+    assert!(segments(archive.path()).iter().all(ArchiveSegment::is_owned));
 
     let unfinished = TempDir::new().expect("a temporary directory");
     let path = unfinished.path();

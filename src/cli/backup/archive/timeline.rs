@@ -20,20 +20,20 @@ const READING_ATTEMPTS: usize = 10;
 
 /// Simultaneous readings of both clocks.
 #[derive(Clone, Copy, Debug)]
-pub struct Now {
+pub struct ClockReadings {
     pub monotonic: Time,
     /// The wall clock, in nanoseconds of Unix time.
     pub wall: i128,
 }
 
-impl Now {
-    pub fn read() -> Now {
+impl ClockReadings {
+    pub fn read() -> ClockReadings {
         let mut attempts = 1;
         loop {
             let (before, wall) = (clock::now(), clock::wall_clock().unix_timestamp_nanos());
             let monotonic = clock::now();
             if monotonic.since(before) <= READING_MAX || attempts == READING_ATTEMPTS {
-                return Now { monotonic, wall };
+                return ClockReadings { monotonic, wall };
             }
             attempts += 1;
         }
@@ -45,23 +45,23 @@ impl Now {
 }
 
 #[derive(Debug)]
-pub struct Timeline {
+pub struct ArchiveClock {
     initial_offset: i128,
     offset: i128,
     has_stepped: bool,
 }
 
-impl Timeline {
+impl ArchiveClock {
     /// A timeline that is at `earliest_ms` or later.
-    pub fn new(now: Now, earliest_ms: u64) -> Timeline {
+    pub fn new(now: ClockReadings, earliest_ms: u64) -> ArchiveClock {
         let wall = now.wall.max(i128::from(earliest_ms) * NANOS_PER_MS);
-        let offset = Now { wall, ..now }.offset();
-        let mut timeline = Timeline { initial_offset: offset, offset, has_stepped: false };
+        let offset = ClockReadings { wall, ..now }.offset();
+        let mut timeline = ArchiveClock { initial_offset: offset, offset, has_stepped: false };
         timeline.observe(now);
         timeline
     }
 
-    pub fn observe(&mut self, now: Now) {
+    pub fn observe(&mut self, now: ClockReadings) {
         if (now.offset() - self.initial_offset).abs() > STEP_MAX_NANOS {
             // Following a wrong step forwards would claim recovery points in the future.
             self.has_stepped = true;
@@ -81,7 +81,7 @@ impl Timeline {
     }
 
     /// A past time by the wall clock as it is `now`, in milliseconds on this timeline.
-    pub fn convert(&self, past: SystemTime, now: Now) -> u64 {
+    pub fn convert(&self, past: SystemTime, now: ClockReadings) -> u64 {
         let age = now.wall - time::OffsetDateTime::from(past).unix_timestamp_nanos();
         let age = u64::try_from(age).unwrap_or(0);
         let at = i128::from(now.monotonic.0) - i128::from(age) + self.offset;

@@ -11,9 +11,9 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, Revision, Value};
 
 use super::log::{self, ArchiveRecord, ArchivedChange};
-use super::segment::{Segment, SegmentState, SyncedPosition};
-use super::survey::Checkpoint;
-use super::timeline::{Now, Timeline};
+use super::segment::{ArchiveSegment, SegmentState, SyncedPosition};
+use super::survey::ArchiveCheckpoint;
+use super::timeline::{ArchiveClock, ClockReadings};
 
 /// The most changes in a record, and the most bytes of their keys and values. A larger change is
 /// alone in its record.
@@ -40,9 +40,9 @@ struct ChangeBatch {
 }
 
 pub struct SegmentWriter {
-    segment: Segment,
+    segment: ArchiveSegment,
     log: log::ArchiveLogWriter,
-    timeline: Timeline,
+    timeline: ArchiveClock,
     batch: ChangeBatch,
     synced: SyncedPosition,
     /// When the base backup ended, until a checkpoint at or after that time finishes the segment.
@@ -50,8 +50,8 @@ pub struct SegmentWriter {
 }
 
 impl SegmentWriter {
-    pub fn create(archive: &Path, cluster: &str, now: Now) -> io::Result<SegmentWriter> {
-        let segment = Segment::create(archive, cluster)?;
+    pub fn create(archive: &Path, cluster: &str, now: ClockReadings) -> io::Result<SegmentWriter> {
+        let segment = ArchiveSegment::create(archive, cluster)?;
         let log = log::ArchiveLogWriter::create(&segment.log())?;
         Ok(SegmentWriter::new(
             segment,
@@ -63,10 +63,10 @@ impl SegmentWriter {
 
     /// Continues an undamaged segment after its last checkpoint.
     pub fn resume(
-        mut segment: Segment,
-        checkpoint: &Checkpoint,
+        mut segment: ArchiveSegment,
+        checkpoint: &ArchiveCheckpoint,
         complete_ms: u64,
-        now: Now,
+        now: ClockReadings,
     ) -> io::Result<SegmentWriter> {
         let log = log::ArchiveLogWriter::reopen(&segment.log(), checkpoint.offsets.clone())?;
         let synced = SyncedPosition { bytes: checkpoint.offsets.end, complete_ms };
@@ -75,12 +75,12 @@ impl SegmentWriter {
     }
 
     fn new(
-        segment: Segment,
+        segment: ArchiveSegment,
         log: log::ArchiveLogWriter,
         synced: SyncedPosition,
-        now: Now,
+        now: ClockReadings,
     ) -> SegmentWriter {
-        let timeline = Timeline::new(now, synced.complete_ms);
+        let timeline = ArchiveClock::new(now, synced.complete_ms);
         SegmentWriter {
             segment,
             log,
@@ -91,7 +91,7 @@ impl SegmentWriter {
         }
     }
 
-    pub fn segment(&self) -> &Segment {
+    pub fn segment(&self) -> &ArchiveSegment {
         &self.segment
     }
 
@@ -104,7 +104,7 @@ impl SegmentWriter {
         self.timeline.has_stepped()
     }
 
-    pub fn append(&mut self, change: CommittedChange, now: Now) -> io::Result<()> {
+    pub fn append(&mut self, change: CommittedChange, now: ClockReadings) -> io::Result<()> {
         let CommittedChange { set, key, value, revision, at, ttl } = change;
         let bytes = key.len() + value.as_ref().map_or(0, Value::len);
         let is_full = self.batch.changes.len() >= BATCH_CHANGES_MAX
@@ -131,13 +131,18 @@ impl SegmentWriter {
     }
 
     /// Records that the base backup is complete. The backup has no write that is later than `now`.
-    pub fn end_base(&mut self, now: Now) {
+    pub fn end_base(&mut self, now: ClockReadings) {
         self.timeline.observe(now);
         self.base_end_ms = Some(self.timeline.at(now.monotonic) + 1);
     }
 
     /// Records durably that every change committed before `complete` has been appended.
-    pub fn checkpoint(&mut self, complete: Time, position: &str, now: Now) -> io::Result<()> {
+    pub fn checkpoint(
+        &mut self,
+        complete: Time,
+        position: &str,
+        now: ClockReadings,
+    ) -> io::Result<()> {
         if !self.segment.log().try_exists()? {
             return Err(io::Error::other("the change log of the open segment was deleted"));
         }

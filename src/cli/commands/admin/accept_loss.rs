@@ -5,11 +5,11 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_server::Exit;
 
 use super::KeySets;
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 
 /// Clear the warning about lost writes; changes no data.
 ///
@@ -21,8 +21,8 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(self))
     }
 }
 

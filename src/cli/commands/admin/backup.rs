@@ -9,11 +9,11 @@ use tandem_server::Exit;
 
 use crate::backup::snapshot::take_backup;
 use crate::backup::{now_ms, report_to_metaserver};
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile, Workload};
+use crate::command::{CliCommand, ClientTask, TaskProfile, TaskWorkload, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat, counted};
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 
 /// Back up all keys online, as one snapshot per key set.
 ///
@@ -32,14 +32,14 @@ Examples:
   tandem admin verify-backup ./backup";
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(self))
     }
 }
 
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
-        TaskProfile { workload: Workload::Bulk, ..TaskProfile::ADMIN }
+        TaskProfile { workload: TaskWorkload::Bulk, ..TaskProfile::ADMIN }
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {

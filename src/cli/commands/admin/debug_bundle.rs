@@ -18,11 +18,11 @@ use tandem_protocol::types::ServerId;
 use tandem_server::process::log_in;
 use tandem_server::{Exit, https};
 
-use crate::command::{CliCommand, LocalTask, Task, TaskProfile, Workload};
+use crate::command::{CliCommand, LocalTask, TaskProfile, TaskWorkload, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat, counted};
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::{runner, status};
 
 /// The default timeout of the requests to the metaserver.
@@ -50,13 +50,13 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::local(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::local(self))
     }
 }
 
 impl LocalTask for Args {
-    fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
+    fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
         let (config, directory) = (&globals.load_config()?, &self.directory);
         fs::create_dir_all(directory)
             .map_err(|error| CommandError::unwritable(directory, &error))?;
@@ -67,7 +67,8 @@ impl LocalTask for Args {
                 directory.display()
             )));
         }
-        let mut bundle = Bundle { directory, written: Vec::new(), missing: String::new() };
+        let mut bundle =
+            DebugBundleWriter { directory, written: Vec::new(), missing: String::new() };
         let about = format!(
             "tandem {}, {}, {} {}\n",
             env!("CARGO_PKG_VERSION"),
@@ -94,7 +95,7 @@ impl LocalTask for Args {
             let tail = tail(&log).map_err(|error| format!("{}: {error}", log.display()));
             bundle.add(&name, tail.map(|it| redact(&String::from_utf8_lossy(&it)).into_bytes()))?;
         }
-        let Bundle { written, missing, .. } = bundle;
+        let DebugBundleWriter { written, missing, .. } = bundle;
         let path = directory.join("missing.txt");
         if !missing.is_empty() {
             fs::write(&path, &missing).map_err(|error| CommandError::unwritable(&path, &error))?;
@@ -124,13 +125,13 @@ impl LocalTask for Args {
 }
 
 /// The parts that were written, and the reasons for the missing parts.
-struct Bundle<'a> {
+struct DebugBundleWriter<'a> {
     directory: &'a Path,
     written: Vec<String>,
     missing: String,
 }
 
-impl Bundle<'_> {
+impl DebugBundleWriter<'_> {
     /// Writes a part of the bundle, or records why it is missing.
     fn add(&mut self, name: &str, content: Result<Vec<u8>, String>) -> Result<(), CommandError> {
         match content {
@@ -148,9 +149,9 @@ impl Bundle<'_> {
 }
 
 /// The status as text and as JSON.
-fn overview(config: &ClusterConfig, globals: &Globals) -> Result<(String, String), String> {
+fn overview(config: &ClusterConfig, globals: &GlobalOptions) -> Result<(String, String), String> {
     let identity = runner::identity(config, globals, &TaskProfile::CLIENT);
-    let client = runner::connect(config, &identity, globals, Workload::Brief);
+    let client = runner::connect(config, &identity, globals, TaskWorkload::Brief);
     let context = CommandContext {
         client: client.map_err(|error| error.to_string())?,
         config: config.clone(),

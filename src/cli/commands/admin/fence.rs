@@ -5,11 +5,11 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::types::{Incarnation, Member, ServerId};
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::{metaserver, status};
 
 /// Declare a server process dead and abandon its data.
@@ -38,8 +38,8 @@ fn member(text: &str) -> Result<Member, String> {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(self))
     }
 }
 

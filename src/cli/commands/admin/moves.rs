@@ -13,7 +13,7 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 use tandem_server::Exit;
 
-use crate::command::{ClientTask, Task, TaskProfile};
+use crate::command::{ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
@@ -122,25 +122,29 @@ pub struct MembershipArgs {
 }
 
 impl MembershipArgs {
-    pub fn into_task(self, membership: Membership) -> Task {
-        Task::client(SetMembership { server: self.server, membership, dry_run: self.dry_run })
+    pub fn into_task(self, membership: Membership) -> ValidatedTask {
+        ValidatedTask::client(ChangeMembershipTask {
+            server: self.server,
+            membership,
+            dry_run: self.dry_run,
+        })
     }
 }
 
 #[derive(Debug)]
-struct SetMembership {
+struct ChangeMembershipTask {
     server: ServerId,
     membership: Membership,
     dry_run: bool,
 }
 
-impl ClientTask for SetMembership {
+impl ClientTask for ChangeMembershipTask {
     fn profile(&self) -> TaskProfile {
         profile(!self.dry_run)
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let SetMembership { server, membership, .. } = *self;
+        let ChangeMembershipTask { server, membership, .. } = *self;
         if self.dry_run {
             return dry_run(context, MoveCommand::Membership(server, membership));
         }

@@ -5,12 +5,12 @@ use tandem_protocol::message::{ClusterRequest, ElasticRequest, MoveCommand};
 use tandem_server::Exit;
 
 use super::moves;
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
 use crate::output::{self, OutputFormat, counted};
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 
 /// Balance replicas, primaries and load across servers.
 ///
@@ -28,8 +28,8 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(self))
     }
 }
 

@@ -16,11 +16,11 @@ use tandem_server::status::timestamp;
 use time::OffsetDateTime;
 
 use super::KeySets;
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::parser::values;
 use crate::{metaserver, status};
 
@@ -49,8 +49,8 @@ Recovering a lost key set:
   tandem admin recover 3 --from 1 --accept-loss";
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(self))
     }
 }
 

@@ -3,8 +3,8 @@
 use tandem_protocol::message::Membership;
 
 use super::moves::MembershipArgs;
-use crate::command::{CliCommand, Task};
-use crate::parser::globals::Globals;
+use crate::command::{CliCommand, ValidatedTask};
+use crate::parser::globals::GlobalOptions;
 
 /// Remove a drained server; it rejoins if started again.
 ///
@@ -18,7 +18,7 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         Ok(self.server.into_task(Membership::Removed))
     }
 }

@@ -10,12 +10,12 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::parser::values;
 use crate::status::{self, shortages};
 
@@ -34,8 +34,8 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(self))
     }
 }
 

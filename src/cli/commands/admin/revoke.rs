@@ -14,11 +14,11 @@ use tandem_server::status::timestamp;
 use tandem_server::{Exit, print_stderr};
 use time::OffsetDateTime;
 
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 
 /// Only this much of a PEM file is read.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -44,8 +44,8 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(self))
     }
 }
 

@@ -5,11 +5,11 @@ use tandem_protocol::message::{ClusterRequest, MoveCommand};
 use tandem_server::Exit;
 
 use super::moves;
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat, counted};
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 
 /// Change the replication factor (replicas=N).
 ///
@@ -38,8 +38,8 @@ fn replicas(text: &str) -> Result<u16, String> {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(self))
     }
 }
 

@@ -12,12 +12,12 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRequest, StopPhase, StopRep
 use tandem_protocol::time::{Span, Time};
 use tandem_server::{Exit, print_stderr};
 
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
 use crate::output::{self, OutputFormat, counted};
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 
 /// Longer than the time for which the metaserver waits for its servers.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -40,8 +40,8 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(self))
     }
 }
 

@@ -6,16 +6,16 @@ use serde_json::json;
 use tandem_server::{Exit, print_stderr};
 
 use crate::backup::archive::directory;
-use crate::backup::archive::report::{ArchiveReport, Range};
+use crate::backup::archive::report::{ArchiveReport, SegmentRecoveryRange};
 use crate::backup::archive::survey::SegmentEnd;
-use crate::backup::manifest::Manifest;
+use crate::backup::manifest::BackupManifest;
 use crate::backup::recovery_point::no_recovery_point;
 use crate::backup::verify::verify_backup;
 use crate::backup::{damaged, format_time};
-use crate::command::{CliCommand, LocalTask, Task};
+use crate::command::{CliCommand, LocalTask, ValidatedTask};
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat, counted};
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 
 /// Verify a backup or an archive and summarize its contents.
 ///
@@ -28,18 +28,18 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::local(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::local(self))
     }
 }
 
 impl LocalTask for Args {
-    fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
+    fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
         let (path, format) = (&self.directory, globals.format);
         if let Some(segments) = directory::segments(path)? {
             return print_archive(&ArchiveReport::of(&segments), format);
         }
-        let manifest = Manifest::load(path)?;
+        let manifest = BackupManifest::load(path)?;
         let content = verify_backup(path, &manifest)?;
         let digest = format!("{:032x}", content.digest);
         match format {
@@ -78,8 +78,8 @@ fn print_archive(report: &ArchiveReport, format: OutputFormat) -> Result<Exit, C
     if report.ranges.is_empty() { Err(no_recovery_point()) } else { Ok(Exit::Success) }
 }
 
-fn print_range(range: &Range, format: OutputFormat) -> Result<(), CommandError> {
-    let Range { segment, cluster, times, .. } = range;
+fn print_range(range: &SegmentRecoveryRange, format: OutputFormat) -> Result<(), CommandError> {
+    let SegmentRecoveryRange { segment, cluster, times, .. } = range;
     let (from, to, changes) = (format_time(times.from), format_time(times.to), times.changes);
     let gap_from = range.gap_from.map(format_time);
     let (end, ending) = match range.end {

@@ -10,13 +10,15 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tandem_protocol::types::ServerId;
 use tandem_server::Exit;
 
-use self::offline::OfflineExport;
-use super::scan::Scan;
-use crate::command::{CliCommand, ClientTask, KeyCompletion, Syntax, Task, TaskProfile, Workload};
+use self::offline::OfflineExportTask;
+use super::scan::ScanTask;
+use crate::command::{
+    CliCommand, ClientTask, CommandSyntax, KeyCompletion, TaskProfile, TaskWorkload, ValidatedTask,
+};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::parser::globals::{Globals, Role};
-use crate::parser::options::Prefix;
+use crate::parser::globals::{GlobalOptions, ProcessRole};
+use crate::parser::options::KeyPrefixArgs;
 
 const OFFLINE: &str = "Offline export options (with --role server)";
 
@@ -27,7 +29,7 @@ const OFFLINE: &str = "Offline export options (with --role server)";
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
-    prefix: Prefix,
+    prefix: KeyPrefixArgs,
     /// Read this state directory of a stopped server.
     #[arg(long, value_name = "DIR", help_heading = OFFLINE)]
     state: Option<PathBuf>,
@@ -49,16 +51,16 @@ Offline export:
   tandem --role server export --state /var/lib/tandem/server-1";
 
 impl CliCommand for Args {
-    const SYNTAX: Syntax = Syntax {
+    const SYNTAX: CommandSyntax = CommandSyntax {
         has_prefix_switch: true,
-        roles: &[Role::Client, Role::Server],
+        roles: &[ProcessRole::Client, ProcessRole::Server],
         key_completion: KeyCompletion::First,
-        ..Syntax::DEFAULT
+        ..CommandSyntax::DEFAULT
     };
 
-    fn validate(self, globals: &Globals) -> Result<Task, String> {
-        if globals.role == Role::Server {
-            return Ok(Task::process(OfflineExport {
+    fn validate(self, globals: &GlobalOptions) -> Result<ValidatedTask, String> {
+        if globals.role == ProcessRole::Server {
+            return Ok(ValidatedTask::process(OfflineExportTask {
                 server: self.id.or(globals.id).map(ServerId),
                 state: self.state.or_else(|| globals.overrides.state.clone()),
                 prefix: self.prefix.validate()?,
@@ -69,22 +71,22 @@ impl CliCommand for Args {
                         `tandem --role server export`"
                 .to_owned());
         }
-        Ok(Task::client(Export { prefix: self.prefix.validate()? }))
+        Ok(ValidatedTask::client(ExportTask { prefix: self.prefix.validate()? }))
     }
 }
 
 #[derive(Debug)]
-struct Export {
+struct ExportTask {
     prefix: Bytes,
 }
 
-impl ClientTask for Export {
+impl ClientTask for ExportTask {
     fn profile(&self) -> TaskProfile {
-        TaskProfile { workload: Workload::Bulk, ..TaskProfile::CLIENT }
+        TaskProfile { workload: TaskWorkload::Bulk, ..TaskProfile::CLIENT }
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let scan = Scan { prefix: self.prefix.clone(), limit: None, keys_only: false };
+        let scan = ScanTask { prefix: self.prefix.clone(), limit: None, keys_only: false };
         let is_terminal = io::stdout().is_terminal();
         let progress = if is_terminal { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
         if let Ok(style) =

@@ -11,10 +11,10 @@ use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use tandem_config::KEY_SETS_MAX;
 use tandem_disk::durable::RecoveredEngine;
-use tandem_disk::durable::base::BaseError;
+use tandem_disk::durable::base::BaseStoreError;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::types::{Key, KeySet, Record, Revision, ServerId, Value};
-use tandem_replication::effect::PageSize;
+use tandem_replication::effect::PageLimits;
 use tandem_replication::recovered_replica::RecoveredReplica;
 use tandem_server::data::storage::opening;
 use tandem_server::process::StateDir;
@@ -23,10 +23,10 @@ use tandem_server::{Exit, print_stderr};
 use crate::command::LocalTask;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 
 /// The size of each read.
-const PAGE: PageSize = PageSize::new(1_024, 1 << 20);
+const PAGE: PageLimits = PageLimits::new(1_024, 1 << 20);
 
 /// The maximum number of open tables.
 const FILES: usize = 64;
@@ -36,14 +36,14 @@ const FILE_BYTES: u64 = 1 << 20;
 
 /// `state` takes precedence over the directory that `cluster.toml` lists for `server`.
 #[derive(Debug)]
-pub struct OfflineExport {
+pub struct OfflineExportTask {
     pub server: Option<ServerId>,
     pub state: Option<PathBuf>,
     pub prefix: Bytes,
 }
 
-impl LocalTask for OfflineExport {
-    fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
+impl LocalTask for OfflineExportTask {
+    fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
         let state = match (&self.state, self.server) {
             (Some(state), _) => state.clone(),
             (None, Some(id)) => {
@@ -138,7 +138,7 @@ fn print(
         keys += 1;
         Ok(output::record(out, format, key, Some(value), revision)?)
     };
-    for record in Records::new(recovered, set, prefix) {
+    for record in OfflineRecordIter::new(recovered, set, prefix) {
         let record = record?;
         while let Some(first) = prepared.first_entry().filter(|it| *it.key() < record.key) {
             let (key, (value, revision)) = first.remove_entry();
@@ -161,7 +161,7 @@ fn print(
 }
 
 /// The committed records of a key set, a page at a time.
-struct Records<'a> {
+struct OfflineRecordIter<'a> {
     recovered: &'a RecoveredEngine,
     set: KeySet,
     prefix: &'a [u8],
@@ -170,14 +170,20 @@ struct Records<'a> {
     after: Option<Option<Key>>,
 }
 
-impl<'a> Records<'a> {
-    fn new(recovered: &'a RecoveredEngine, set: KeySet, prefix: &'a [u8]) -> Records<'a> {
-        Records { recovered, set, prefix, page: Vec::new().into_iter(), after: Some(None) }
+impl<'a> OfflineRecordIter<'a> {
+    fn new(recovered: &'a RecoveredEngine, set: KeySet, prefix: &'a [u8]) -> OfflineRecordIter<'a> {
+        OfflineRecordIter {
+            recovered,
+            set,
+            prefix,
+            page: Vec::new().into_iter(),
+            after: Some(None),
+        }
     }
 }
 
-impl Iterator for Records<'_> {
-    type Item = Result<Record, BaseError>;
+impl Iterator for OfflineRecordIter<'_> {
+    type Item = Result<Record, BaseStoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {

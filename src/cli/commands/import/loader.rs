@@ -12,7 +12,7 @@ use tandem_protocol::time::Time;
 use tandem_server::{Exit, finish_logs, print_stderr};
 
 use crate::failure::exit_of;
-use crate::import::item::Record;
+use crate::import::item::ImportRecord;
 
 /// The maximum total size of the values in flight.
 const BYTES_MAX: usize = 8 << 20;
@@ -20,11 +20,11 @@ const BYTES_MAX: usize = 8 << 20;
 /// Only this many failures are printed individually.
 const REPORTED_MAX: u64 = 10;
 
-type Reply = Pin<Box<dyn Future<Output = ClientResult<Answer>>>>;
+type PendingWriteReply = Pin<Box<dyn Future<Output = ClientResult<Answer>>>>;
 
 /// The number of keys with each outcome.
 #[derive(Debug)]
-pub(super) struct Tally {
+pub(super) struct ImportCounts {
     pub done: u64,
     pub not_done: u64,
     pub unknown: u64,
@@ -34,9 +34,9 @@ pub(super) struct Tally {
     last_success: Time,
 }
 
-impl Tally {
-    pub fn new() -> Tally {
-        Tally { done: 0, not_done: 0, unknown: 0, exit: None, last_success: clock::now() }
+impl ImportCounts {
+    pub fn new() -> ImportCounts {
+        ImportCounts { done: 0, not_done: 0, unknown: 0, exit: None, last_success: clock::now() }
     }
 
     fn count(&mut self, progress: &ProgressBar, result: ClientResult<Answer>) {
@@ -82,28 +82,28 @@ pub(super) fn warn(progress: &ProgressBar, message: &str) {
 }
 
 /// The writes in flight.
-pub(super) struct Loader<'a> {
+pub(super) struct ImportWriter<'a> {
     session: Session,
     outstanding_max: usize,
     /// The import stops if no write succeeds for this long.
     stall_timeout: Duration,
     progress: &'a ProgressBar,
-    pub tally: Tally,
-    in_flight: VecDeque<(Bytes, usize, Reply)>,
+    pub tally: ImportCounts,
+    in_flight: VecDeque<(Bytes, usize, PendingWriteReply)>,
     keys: HashSet<Bytes>,
     bytes: usize,
 }
 
-impl<'a> Loader<'a> {
+impl<'a> ImportWriter<'a> {
     pub fn new(
         session: Session,
         outstanding_max: usize,
         stall_timeout: Duration,
         progress: &'a ProgressBar,
-    ) -> Loader<'a> {
+    ) -> ImportWriter<'a> {
         let (in_flight, keys) = (VecDeque::new(), HashSet::new());
-        let tally = Tally::new();
-        Loader {
+        let tally = ImportCounts::new();
+        ImportWriter {
             session,
             outstanding_max,
             stall_timeout,
@@ -117,7 +117,7 @@ impl<'a> Loader<'a> {
 
     /// Starts a write once the window has space. Writes to the same key are serialized, so the last
     /// record of a key wins.
-    pub fn put(&mut self, Record { key, value, ttl }: Record) {
+    pub fn put(&mut self, ImportRecord { key, value, ttl }: ImportRecord) {
         let bytes = value.len();
         while self.in_flight.len() >= self.outstanding_max
             || self.bytes + bytes > BYTES_MAX
@@ -153,7 +153,7 @@ impl<'a> Loader<'a> {
             && Duration::from(clock::now().since(self.tally.last_success)) >= self.stall_timeout
     }
 
-    pub fn finish(mut self) -> Tally {
+    pub fn finish(mut self) -> ImportCounts {
         while self.complete_oldest() {}
         self.tally
     }
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn the_most_severe_outcome_determines_the_exit_code() {
         let progress = ProgressBar::hidden();
-        let mut tally = Tally::new();
+        let mut tally = ImportCounts::new();
         let what = || "put \"a\"".to_owned();
         tally.miss(&progress, "cannot read b");
         assert_eq!(tally.exit, Some(Exit::Usage));

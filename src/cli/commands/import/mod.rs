@@ -17,16 +17,16 @@ use serde_json::json;
 use tandem_protocol::limits::ServerLimits;
 use tandem_server::Exit;
 
-use self::loader::{Loader, Tally, warn};
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile, Workload};
+use self::loader::{ImportCounts, ImportWriter, warn};
+use crate::command::{CliCommand, ClientTask, TaskProfile, TaskWorkload, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::import::decoding::Text;
-use crate::import::detect::{self, ReadOptions};
-use crate::import::item::{Item, Items, Record};
-use crate::import::{LINE_OVERHEAD_BYTES, Layout, Leased, files, signature};
+use crate::import::decoding::PeekedInput;
+use crate::import::detect::{self, ImportReadOptions};
+use crate::import::item::{ImportItem, ImportItems, ImportRecord};
+use crate::import::{ImportTextFormat, LINE_OVERHEAD_BYTES, LeasedKeyPolicy, files, signature};
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::parser::values::{self, MaybeEmpty};
 
 /// The most characters that one byte can take in a text: `\u0000` in JSON.
@@ -67,7 +67,7 @@ pub struct Args {
     /// How to import keys that have an etcd lease or a Consul session: skip them, keep them
     /// without a TTL, or set a TTL such as 60s [default: report them as not stored]
     #[arg(long, value_name = "skip|keep|TIME", value_parser = parse_leased)]
-    leased: Option<Leased>,
+    leased: Option<LeasedKeyPolicy>,
 }
 
 const EXAMPLES: &str = "\
@@ -90,16 +90,23 @@ Input formats:
   binary data), and an optional ttl in seconds.";
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let Args { path, prefix, outstanding, csv, encoding, verbatim, leased } = self;
         let layout = match csv {
-            _ if verbatim => Layout::Verbatim,
-            Some(separator) => Layout::Csv(separator.0),
-            None => Layout::Detect,
+            _ if verbatim => ImportTextFormat::Verbatim,
+            Some(separator) => ImportTextFormat::Csv(separator.0),
+            None => ImportTextFormat::Detect,
         };
         let (prefix, outstanding) = (values::bytes("--prefix", prefix)?, usize::from(outstanding));
         let leased = leased.unwrap_or_default();
-        Ok(Task::client(Import { path, prefix, outstanding, layout, encoding, leased }))
+        Ok(ValidatedTask::client(ImportTask {
+            path,
+            prefix,
+            outstanding,
+            layout,
+            encoding,
+            leased,
+        }))
     }
 }
 
@@ -122,29 +129,29 @@ fn parse_encoding(text: &str) -> Result<&'static Encoding, String> {
 }
 
 /// Parses the policy of `--leased`.
-fn parse_leased(text: &str) -> Result<Leased, String> {
+fn parse_leased(text: &str) -> Result<LeasedKeyPolicy, String> {
     match text {
-        "skip" => Ok(Leased::Skip),
-        "keep" => Ok(Leased::Keep),
+        "skip" => Ok(LeasedKeyPolicy::Skip),
+        "keep" => Ok(LeasedKeyPolicy::Keep),
         ttl => values::ttl(ttl)
-            .map(Leased::Expire)
+            .map(LeasedKeyPolicy::Expire)
             .map_err(|_| "expected skip, keep, or a TTL of at least 1ms, such as 60s".to_owned()),
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Import {
+pub(super) struct ImportTask {
     pub(super) path: PathBuf,
     pub(super) prefix: Bytes,
     pub(super) outstanding: usize,
-    pub(super) layout: Layout,
+    pub(super) layout: ImportTextFormat,
     pub(super) encoding: Option<&'static Encoding>,
-    pub(super) leased: Leased,
+    pub(super) leased: LeasedKeyPolicy,
 }
 
-impl ClientTask for Import {
+impl ClientTask for ImportTask {
     fn profile(&self) -> TaskProfile {
-        TaskProfile { workload: Workload::Bulk, ..TaskProfile::CLIENT }
+        TaskProfile { workload: TaskWorkload::Bulk, ..TaskProfile::CLIENT }
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
@@ -155,16 +162,16 @@ impl ClientTask for Import {
         })?;
         progress.enable_steady_tick(TICK);
         let session = context.session();
-        let mut loader = Loader::new(session, self.outstanding, context.timeout, &progress);
+        let mut loader = ImportWriter::new(session, self.outstanding, context.timeout, &progress);
         let mut stopped = None;
         for item in items {
             match item {
-                Ok(Item::Record(record)) => {
+                Ok(ImportItem::Record(record)) => {
                     let key = [&self.prefix[..], &record.key].concat().into();
-                    loader.put(Record { key, ..record });
+                    loader.put(ImportRecord { key, ..record });
                 }
-                Ok(Item::Note(message)) => warn(&progress, &message),
-                Ok(Item::Missing(message)) => loader.tally.miss(&progress, &message),
+                Ok(ImportItem::Note(message)) => warn(&progress, &message),
+                Ok(ImportItem::Missing(message)) => loader.tally.miss(&progress, &message),
                 Err(message) => {
                     stopped = Some((Exit::Usage, format!("{message} ({})", name(self))));
                     break;
@@ -190,8 +197,12 @@ impl ClientTask for Import {
     }
 }
 
-fn print_summary(context: &CommandContext, tally: &Tally, stopped: Option<&str>) -> io::Result<()> {
-    let Tally { done, not_done, unknown, .. } = tally;
+fn print_summary(
+    context: &CommandContext,
+    tally: &ImportCounts,
+    stopped: Option<&str>,
+) -> io::Result<()> {
+    let ImportCounts { done, not_done, unknown, .. } = tally;
     let keys = if *done == 1 { "key" } else { "keys" };
     match (context.format, stopped) {
         (OutputFormat::Json, None) => {
@@ -213,7 +224,7 @@ fn print_summary(context: &CommandContext, tally: &Tally, stopped: Option<&str>)
     }
 }
 
-fn name(import: &Import) -> String {
+fn name(import: &ImportTask) -> String {
     if is_stdin(&import.path) {
         return "standard input".to_owned();
     }
@@ -226,10 +237,10 @@ fn is_stdin(path: &Path) -> bool {
 
 /// Opens the input. ReadOptions the items advances `progress`.
 fn open<'a>(
-    import: &'a Import,
+    import: &'a ImportTask,
     limits: &ServerLimits,
     progress: &ProgressBar,
-) -> Result<Items<'a>, String> {
+) -> Result<ImportItems<'a>, String> {
     let value_max = limits.value_bytes_max as usize;
     let length_max =
         CHARACTERS_PER_BYTE_MAX * (limits.key_bytes_max as usize + value_max) + LINE_OVERHEAD_BYTES;
@@ -245,8 +256,8 @@ fn open<'a>(
             return Ok(files::with_redis_warning(files::items(path, value_max)));
         }
         let is_csv = path.extension().is_some_and(|it| it.eq_ignore_ascii_case("csv"));
-        if is_csv && layout == Layout::Detect {
-            layout = Layout::Csv(None);
+        if is_csv && layout == ImportTextFormat::Detect {
+            layout = ImportTextFormat::Csv(None);
         }
         let file = File::open(path).map_err(|error| error.to_string())?;
         (Box::new(file), metadata.is_file().then_some(metadata.len()))
@@ -258,10 +269,10 @@ fn open<'a>(
         }
         None => style(progress, "{spinner} {msg} keys stored, {bytes}, {elapsed}"),
     }
-    let text = Text::raw(progress.wrap_read(from));
+    let text = PeekedInput::raw(progress.wrap_read(from));
     signature::refuse_database(&text.head)?;
-    let Import { encoding, leased, .. } = *import;
-    detect::items(text, ReadOptions { layout, encoding, leased, length_max })
+    let ImportTask { encoding, leased, .. } = *import;
+    detect::items(text, ImportReadOptions { layout, encoding, leased, length_max })
 }
 
 fn style(progress: &ProgressBar, template: &str) {

@@ -11,10 +11,10 @@ use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::{Exit, print_stderr};
 
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::parser::values;
 
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
@@ -34,7 +34,7 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         // In etcdctl the argument is the TTL, so such a name is probably a mistake.
         let name = self.lease.display();
         if self.ttl.is_none() && is_number(&self.lease) {
@@ -52,7 +52,7 @@ impl CliCommand for Args {
             ));
         }
         let (name, ttl) = (values::bytes("NAME", self.lease)?, self.ttl.unwrap_or(DEFAULT_TTL));
-        Ok(Task::client(Grant { name, ttl }))
+        Ok(ValidatedTask::client(LeaseGrantTask { name, ttl }))
     }
 }
 
@@ -65,18 +65,18 @@ fn is_number(word: &OsString) -> bool {
 }
 
 #[derive(Debug)]
-struct Grant {
+struct LeaseGrantTask {
     name: Key,
     ttl: Duration,
 }
 
-impl ClientTask for Grant {
+impl ClientTask for LeaseGrantTask {
     fn profile(&self) -> TaskProfile {
         TaskProfile::SUSTAINED
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let Grant { ref name, ttl } = *self;
+        let LeaseGrantTask { ref name, ttl } = *self;
         if block_on(context.session().grant_lease(name.clone(), ttl))?.is_none() {
             print_stderr(format_args!("tandem: lease {} already exists", text::in_quotes(name)));
             return Ok(Exit::NotFound);
@@ -101,7 +101,7 @@ mod tests {
         assert!(message.contains("tandem lease grant NAME --ttl 60s"), "{message}");
         assert!(message.contains("tandem lease grant 60 --ttl 30s"), "{message}");
         assert!(error("lease grant 5m").contains("NAME --ttl 5m"));
-        let grant = Grant { name: "60".into(), ttl: Duration::from_secs(30) };
+        let grant = LeaseGrantTask { name: "60".into(), ttl: Duration::from_secs(30) };
         assert_eq!(task("lease grant 60 --ttl 30s"), client(grant));
     }
 }

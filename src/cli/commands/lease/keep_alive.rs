@@ -10,12 +10,12 @@ use tandem_protocol::types::Key;
 use tandem_server::{Exit, print_stderr};
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::parser::values;
-use crate::signals::{self, Signals};
+use crate::signals::{self, ShutdownSignals};
 
 /// Renew a lease and its keys until Ctrl-C.
 ///
@@ -31,18 +31,21 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(KeepAlive { name: values::bytes("NAME", self.lease)?, once: self.once }))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(LeaseKeepAliveTask {
+            name: values::bytes("NAME", self.lease)?,
+            once: self.once,
+        }))
     }
 }
 
 #[derive(Debug)]
-struct KeepAlive {
+struct LeaseKeepAliveTask {
     name: Key,
     once: bool,
 }
 
-impl ClientTask for KeepAlive {
+impl ClientTask for LeaseKeepAliveTask {
     fn profile(&self) -> TaskProfile {
         TaskProfile::SUSTAINED
     }
@@ -58,7 +61,7 @@ impl ClientTask for KeepAlive {
 fn renew(mut lease: Lease, once: bool, timeout: Duration) -> Result<Exit, CommandError> {
     let runtime = signals::runtime()?;
     runtime.block_on(async {
-        let mut signals = Signals::listen()?;
+        let mut signals = ShutdownSignals::listen()?;
         let period = (lease.lifetime() / 4).max(Duration::from_millis(1));
         if !once {
             // A key set that does not answer must not delay the next renewal of the other keys.

@@ -6,10 +6,10 @@ use tandem_client::block_on;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::parser::values;
 
 /// Revoke a lease and delete its keys.
@@ -21,17 +21,17 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(Revoke { name: values::bytes("NAME", self.lease)? }))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(LeaseRevokeTask { name: values::bytes("NAME", self.lease)? }))
     }
 }
 
 #[derive(Debug)]
-struct Revoke {
+struct LeaseRevokeTask {
     name: Key,
 }
 
-impl ClientTask for Revoke {
+impl ClientTask for LeaseRevokeTask {
     fn profile(&self) -> TaskProfile {
         TaskProfile::SUSTAINED
     }

@@ -16,8 +16,8 @@ use rustix::process::{Pid, Signal, WaitOptions, setsid, wait};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tandem_server::print_stderr;
-use tandem_server::process::descendants::{Descendants, Session, own_session};
-use tandem_server::process::relay::Relay;
+use tandem_server::process::descendants::{DescendantProcesses, UnixSessionId, own_session};
+use tandem_server::process::relay::SignalForwarder;
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::timeout;
 
@@ -28,23 +28,26 @@ const RECHECK: Duration = Duration::from_millis(200);
 /// A shorter wait for those processes is not reported.
 const QUIET_WAIT: Span = Span::from_millis(2_000);
 
-pub(super) struct Job {
-    descendants: Descendants,
+pub(super) struct LockedProcessTree {
+    descendants: DescendantProcesses,
     child_exits: unix::Signal,
     command: Pid,
     /// The session in which the command started.
-    session: Session,
+    session: UnixSessionId,
     /// The command's exit status, once it has exited.
     status: Option<ExitStatus>,
     /// When to report that other processes have outlived the command.
     report_at: Option<Time>,
     is_signalled: bool,
     /// The latest signal.
-    relay: Option<Relay>,
+    relay: Option<SignalForwarder>,
 }
 
-impl Job {
-    pub(super) fn start(descendants: Descendants, command: &mut Command) -> io::Result<Job> {
+impl LockedProcessTree {
+    pub(super) fn start(
+        descendants: DescendantProcesses,
+        command: &mut Command,
+    ) -> io::Result<LockedProcessTree> {
         let child_exits = unix::signal(SignalKind::child())?;
         let has_terminal = File::open("/dev/tty").is_ok();
         if !has_terminal {
@@ -57,7 +60,7 @@ impl Job {
             // This fails only in a process group leader, which the keeper is not.
             let _ = setsid();
         }
-        Ok(Job {
+        Ok(LockedProcessTree {
             descendants,
             child_exits,
             command,
@@ -76,7 +79,7 @@ impl Job {
     /// Starts to deliver a signal to all processes; `finished` continues the delivery.
     pub(super) fn signal(&mut self, signal: Signal) -> io::Result<()> {
         self.is_signalled = true;
-        self.relay = Some(Relay::start(&self.descendants, signal)?);
+        self.relay = Some(SignalForwarder::start(&self.descendants, signal)?);
         Ok(())
     }
 
@@ -138,7 +141,7 @@ fn spawn_in_new_group(command: &mut Command) -> io::Result<Child> {
     let mut leader = placeholder.process_group(0).spawn()?;
     // The group exists until its leader is reaped.
     let child = command.process_group(Pid::from_child(&leader).as_raw_pid()).spawn();
-    // If this fails, the placeholder exits on its own and `Job::reap` reaps it.
+    // If this fails, the placeholder exits on its own and `LockedProcessTree::reap` reaps it.
     let _ = leader.kill().and_then(|()| leader.wait());
     child
 }

@@ -12,17 +12,17 @@ use tandem_client::Lock;
 use tandem_os::clock;
 use tandem_protocol::text;
 use tandem_protocol::time::{Span, Time};
-use tandem_server::process::descendants::Descendants;
+use tandem_server::process::descendants::DescendantProcesses;
 use tandem_server::{Exit, print_stderr};
 
-use super::job::{Job, exit_code};
-use super::link::{self, SupervisorLink};
+use super::job::{LockedProcessTree, exit_code};
+use super::link::{self, PipeToSupervisor};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::lock::LockRequest;
 use crate::lock::acquire::acquire;
-use crate::lock::schedule::{Schedule, release, renew_when_due, sleep_until};
-use crate::signals::Signals;
+use crate::lock::schedule::{LockDeadlines, release, renew_when_due, sleep_until};
+use crate::signals::ShutdownSignals;
 
 /// The keeper's process name. It does not contain "tandem", so that `killall -9 tandem` leaves one
 /// process to stop the command.
@@ -41,7 +41,7 @@ pub(super) async fn run(
     context: &CommandContext,
     request: &LockRequest,
     command: &[OsString],
-    signals: &mut Signals,
+    signals: &mut ShutdownSignals,
 ) -> Result<Exit, CommandError> {
     let Some((program, arguments)) = command.split_first() else {
         return Err(CommandError::usage("there is no command to run".to_owned()));
@@ -51,8 +51,8 @@ pub(super) async fn run(
     };
     // The name is cosmetic, so a failure is ignored.
     let _ = rustix::thread::set_name(NAME);
-    let mut link = SupervisorLink::open().map_err(unsupervised)?;
-    let descendants = Descendants::track().map_err(unsupervised)?;
+    let mut link = PipeToSupervisor::open().map_err(unsupervised)?;
+    let descendants = DescendantProcesses::track().map_err(unsupervised)?;
     let lock = acquire(context, request, &holder().into(), signals).await?;
     let mut command = Command::new(program);
     command
@@ -60,9 +60,9 @@ pub(super) async fn run(
         .env_remove(link::VARIABLE)
         .env("TANDEM_LOCK", text::escaped(&request.name).to_string())
         .env("TANDEM_LOCK_TOKEN", lock.token().to_string());
-    let schedule = Schedule::of(&lock);
+    let schedule = LockDeadlines::of(&lock);
     link.set_deadline(Some(schedule.backstop)).map_err(unsupervised)?;
-    let job = match Job::start(descendants, &mut command) {
+    let job = match LockedProcessTree::start(descendants, &mut command) {
         Ok(job) => job,
         Err(error) => {
             link.set_deadline(None).map_err(unsupervised)?;
@@ -73,7 +73,8 @@ pub(super) async fn run(
     };
     link.set_command(job.command());
     link.set_deadline(Some(schedule.backstop)).map_err(unsupervised)?;
-    let mut keeper = Keeper { lock, job, link, schedule, is_lost: false, phase: Phase::Running };
+    let mut keeper =
+        LockKeeper { lock, job, link, schedule, is_lost: false, phase: TerminationPhase::Running };
     // After an error the supervisor still has its deadline, and stops the command.
     let status = keeper.keep(signals).await.map_err(unsupervised)?;
     keeper.link.set_deadline(None).map_err(unsupervised)?;
@@ -81,7 +82,7 @@ pub(super) async fn run(
         release(keeper.lock).await;
     }
     // A command that was signalled to stop may have left its work unfinished.
-    let is_cut_short = keeper.phase != Phase::Running && status.success();
+    let is_cut_short = keeper.phase != TerminationPhase::Running && status.success();
     Ok(if is_cut_short { Exit::Unknown } else { Exit::Command(exit_code(status)) })
 }
 
@@ -94,7 +95,7 @@ fn holder() -> String {
 
 /// How far the keeper has gone to stop the job. Forwarded signals do not count.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Phase {
+enum TerminationPhase {
     Running,
     /// SIGTERM was sent. SIGKILL follows at `kill_by`, or earlier if the lock could expire.
     Terminating {
@@ -105,24 +106,24 @@ enum Phase {
     },
 }
 
-struct Keeper {
+struct LockKeeper {
     lock: Lock,
-    job: Job,
-    link: SupervisorLink,
+    job: LockedProcessTree,
+    link: PipeToSupervisor,
     /// As of the last successful renewal.
-    schedule: Schedule,
+    schedule: LockDeadlines,
     is_lost: bool,
-    phase: Phase,
+    phase: TerminationPhase,
 }
 
-impl Keeper {
+impl LockKeeper {
     /// Renews the lock until the job has finished, and stops the job if the lock is in danger.
-    async fn keep(&mut self, signals: &mut Signals) -> io::Result<ExitStatus> {
+    async fn keep(&mut self, signals: &mut ShutdownSignals) -> io::Result<ExitStatus> {
         loop {
             let deadline = match self.phase {
-                Phase::Running => self.schedule.terminate,
-                Phase::Terminating { kill_by } => kill_by.min(self.schedule.kill),
-                Phase::Killed { again_at } => again_at,
+                TerminationPhase::Running => self.schedule.terminate,
+                TerminationPhase::Terminating { kill_by } => kill_by.min(self.schedule.kill),
+                TerminationPhase::Killed { again_at } => again_at,
             };
             tokio::select! {
                 biased;
@@ -142,8 +143,8 @@ impl Keeper {
             return self
                 .abort("the lock is lost: its key has expired, or was deleted or overwritten");
         }
-        self.schedule = Schedule::of(&self.lock);
-        if let Phase::Killed { .. } = self.phase {
+        self.schedule = LockDeadlines::of(&self.lock);
+        if let TerminationPhase::Killed { .. } = self.phase {
             return Ok(());
         }
         self.link.set_deadline(Some(self.schedule.backstop))
@@ -159,14 +160,16 @@ impl Keeper {
 
     fn on_deadline(&mut self) -> io::Result<()> {
         let now = clock::now();
-        if self.phase == Phase::Running && now < self.schedule.kill {
+        if self.phase == TerminationPhase::Running && now < self.schedule.kill {
             // If a renewal succeeds after all, the command may take its time.
             return self.terminate(NEVER, "the lock could not be renewed, and may be lost");
         }
         let killed = self.job.kill();
-        let before =
-            std::mem::replace(&mut self.phase, Phase::Killed { again_at: now + KILL_INTERVAL });
-        if let Phase::Killed { .. } = before {
+        let before = std::mem::replace(
+            &mut self.phase,
+            TerminationPhase::Killed { again_at: now + KILL_INTERVAL },
+        );
+        if let TerminationPhase::Killed { .. } = before {
             return Ok(());
         }
         self.link.set_deadline(None)?;
@@ -186,13 +189,13 @@ impl Keeper {
 
     fn terminate(&mut self, kill_by: Time, reason: &str) -> io::Result<()> {
         match &mut self.phase {
-            Phase::Running => {
-                self.phase = Phase::Terminating { kill_by };
+            TerminationPhase::Running => {
+                self.phase = TerminationPhase::Terminating { kill_by };
                 self.job.signal(Signal::TERM)?;
                 print_stderr(format_args!("tandem: {reason}; sent SIGTERM to the command"));
             }
-            Phase::Terminating { kill_by: known } => *known = kill_by.min(*known),
-            Phase::Killed { .. } => {}
+            TerminationPhase::Terminating { kill_by: known } => *known = kill_by.min(*known),
+            TerminationPhase::Killed { .. } => {}
         }
         Ok(())
     }

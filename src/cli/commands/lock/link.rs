@@ -26,7 +26,7 @@ const MESSAGE_BYTES: usize = size_of::<u64>() + size_of::<i32>();
 const BACKLOG_BYTES_MAX: u64 = 256;
 
 /// The supervisor's end.
-pub(super) struct KeeperLink {
+pub(super) struct PipeFromKeeper {
     pipe: PipeReader,
     /// Keeps the pipe from reporting its end, which would wake the supervisor in a loop.
     _writer: io::PipeWriter,
@@ -34,14 +34,14 @@ pub(super) struct KeeperLink {
     command: Option<Pid>,
 }
 
-impl KeeperLink {
+impl PipeFromKeeper {
     /// Starts the keeper with the other end.
-    pub(super) fn spawn(keeper: &mut Command) -> io::Result<(KeeperLink, Child)> {
+    pub(super) fn spawn(keeper: &mut Command) -> io::Result<(PipeFromKeeper, Child)> {
         let (pipe, writer) = io::pipe()?;
         ioctl_fionbio(&pipe, true)?;
         fcntl_setfd(&writer, FdFlags::empty())?;
         let child = keeper.env(VARIABLE, format!("{} {}", getpid(), writer.as_raw_fd())).spawn()?;
-        Ok((KeeperLink { pipe, _writer: writer, deadline: None, command: None }, child))
+        Ok((PipeFromKeeper { pipe, _writer: writer, deadline: None, command: None }, child))
     }
 
     /// The keeper's latest deadline; none while no command is running.
@@ -67,22 +67,22 @@ impl KeeperLink {
     }
 }
 
-impl AsFd for KeeperLink {
+impl AsFd for PipeFromKeeper {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.pipe.as_fd()
     }
 }
 
 /// The keeper's end.
-pub(super) struct SupervisorLink {
+pub(super) struct PipeToSupervisor {
     pipe: File,
     supervisor: Pid,
     command: Option<Pid>,
 }
 
-impl SupervisorLink {
+impl PipeToSupervisor {
     /// Takes over the inherited end, and asks for SIGTERM when the supervisor dies.
-    pub(super) fn open() -> io::Result<SupervisorLink> {
+    pub(super) fn open() -> io::Result<PipeToSupervisor> {
         let parse = |text: String| {
             let (supervisor, descriptor) = text.split_once(' ')?;
             Some((Pid::from_raw(supervisor.parse().ok()?)?, descriptor.parse::<RawFd>().ok()?))
@@ -100,7 +100,7 @@ impl SupervisorLink {
         let pipe = File::options().read(true).write(true).open(path)?;
         nix::unistd::close(descriptor)?;
         ioctl_fionbio(&pipe, true)?;
-        Ok(SupervisorLink { pipe, supervisor, command: None })
+        Ok(PipeToSupervisor { pipe, supervisor, command: None })
     }
 
     pub(super) fn is_supervisor_alive(&self) -> bool {
@@ -138,8 +138,9 @@ mod tests {
         let path = format!("/proc/self/fd/{}", writer.as_raw_fd());
         let end = File::options().read(true).write(true).open(path).expect("/proc is mounted");
         ioctl_fionbio(&pipe, true).and(ioctl_fionbio(&end, true)).expect("they are pipes");
-        let mut keeper = SupervisorLink { pipe: end, supervisor: getpid(), command: None };
-        let mut supervisor = KeeperLink { pipe, _writer: writer, deadline: None, command: None };
+        let mut keeper = PipeToSupervisor { pipe: end, supervisor: getpid(), command: None };
+        let mut supervisor =
+            PipeFromKeeper { pipe, _writer: writer, deadline: None, command: None };
         for time in 0..=20_000 {
             keeper.set_deadline(Some(Time(time))).expect("the pipe is not full");
         }

@@ -18,13 +18,13 @@ use std::ffi::OsString;
 
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, ClientTask, Syntax, Task, TaskProfile};
+use crate::command::{CliCommand, ClientTask, CommandSyntax, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::lock::LockRequest;
-use crate::parser::globals::Globals;
-use crate::parser::options::LockOptions;
-use crate::signals::{self, Signals};
+use crate::parser::globals::GlobalOptions;
+use crate::parser::options::LockArgs;
+use crate::signals::{self, ShutdownSignals};
 
 /// Run a command while holding a distributed lock.
 ///
@@ -41,7 +41,7 @@ pub struct Args {
     #[arg(required = true, value_name = "COMMAND")]
     command: Vec<OsString>,
     #[command(flatten)]
-    options: LockOptions,
+    options: LockArgs,
 }
 
 const EXAMPLES: &str = "\
@@ -61,28 +61,28 @@ Exit codes:
   4  COMMAND exited with 0 after it was signaled because the lock was at risk";
 
 impl CliCommand for Args {
-    const SYNTAX: Syntax = Syntax { is_in_repl: false, ..Syntax::DEFAULT };
+    const SYNTAX: CommandSyntax = CommandSyntax { is_in_repl: false, ..CommandSyntax::DEFAULT };
 
-    fn validate(self, _: &Globals) -> Result<Task, String> {
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let lock = LockRequest::new(self.lock, self.options)?;
-        Ok(Task::client(RunLocked { lock, command: self.command }))
+        Ok(ValidatedTask::client(RunUnderLockTask { lock, command: self.command }))
     }
 }
 
 #[derive(Debug)]
-struct RunLocked {
+struct RunUnderLockTask {
     lock: LockRequest,
     command: Vec<OsString>,
 }
 
-impl ClientTask for RunLocked {
+impl ClientTask for RunUnderLockTask {
     fn profile(&self) -> TaskProfile {
         TaskProfile { supervise: Some(supervisor::supervise), ..TaskProfile::SUSTAINED }
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         signals::runtime()?.block_on(async {
-            let mut signals = Signals::listen_for_command()?;
+            let mut signals = ShutdownSignals::listen_for_command()?;
             keeper::run(context, &self.lock, &self.command, &mut signals).await
         })
     }

@@ -16,13 +16,13 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
-use tandem_server::process::descendants::Descendants;
-use tandem_server::process::relay::Relay;
+use tandem_server::process::descendants::DescendantProcesses;
+use tandem_server::process::relay::SignalForwarder;
 use tandem_server::{Exit, print_stderr};
 
 use super::job::exit_code;
 use super::keeper::{self, ABRUPT_GRACE_MAX};
-use super::link::{self, KeeperLink};
+use super::link::{self, PipeFromKeeper};
 use crate::signals::stop_signals_for_command;
 
 /// `poll` does not count the time during which the machine is suspended, so it waits no longer.
@@ -35,24 +35,26 @@ pub(super) fn supervise() -> Option<Exit> {
     if std::env::var_os(link::VARIABLE).is_some() {
         return None;
     }
-    Some(Supervisor::start().and_then(Supervisor::run).unwrap_or_else(|error| {
-        print_stderr(format_args!("tandem: cannot supervise the command: {error}"));
-        Exit::Usage
-    }))
+    Some(LockKeeperSupervisor::start().and_then(LockKeeperSupervisor::run).unwrap_or_else(
+        |error| {
+            print_stderr(format_args!("tandem: cannot supervise the command: {error}"));
+            Exit::Usage
+        },
+    ))
 }
 
-struct Supervisor {
-    descendants: Descendants,
+struct LockKeeperSupervisor {
+    descendants: DescendantProcesses,
     signals: SignalFd,
-    link: KeeperLink,
+    link: PipeFromKeeper,
     keeper: Pid,
     /// The keeper's exit status, once it has exited.
     status: Option<ExitStatus>,
 }
 
-impl Supervisor {
-    fn start() -> io::Result<Supervisor> {
-        let descendants = Descendants::track()?;
+impl LockKeeperSupervisor {
+    fn start() -> io::Result<LockKeeperSupervisor> {
+        let descendants = DescendantProcesses::track()?;
         let mut mask = SigSet::from(signal::SIGCHLD);
         for stop in stop_signals_for_command() {
             mask.add(signal::Signal::try_from(stop.as_raw())?);
@@ -61,8 +63,14 @@ impl Supervisor {
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?;
         let mut command = Command::new("/proc/self/exe");
         command.arg0(keeper::NAME.to_string_lossy().as_ref()).args(std::env::args_os().skip(1));
-        let (link, child) = KeeperLink::spawn(&mut command)?;
-        Ok(Supervisor { descendants, signals, link, keeper: Pid::from_child(&child), status: None })
+        let (link, child) = PipeFromKeeper::spawn(&mut command)?;
+        Ok(LockKeeperSupervisor {
+            descendants,
+            signals,
+            link,
+            keeper: Pid::from_child(&child),
+            status: None,
+        })
     }
 
     fn run(mut self) -> io::Result<Exit> {
@@ -89,7 +97,7 @@ impl Supervisor {
     fn replace_keeper(mut self, status: ExitStatus, deadline: Time) -> io::Result<Exit> {
         let deadline = deadline.min(clock::now() + ABRUPT_GRACE_MAX);
         if clock::now() < deadline {
-            let mut relay = Relay::start(&self.descendants, Signal::TERM)?;
+            let mut relay = SignalForwarder::start(&self.descendants, Signal::TERM)?;
             while clock::now() < deadline && !self.descendants.is_empty()? {
                 self.step(Some(deadline))?;
                 relay.reach_orphans(&self.descendants)?;

@@ -5,13 +5,13 @@
 use bytes::Bytes;
 use serde_json::Value;
 
-use super::super::item::Output;
+use super::super::item::ImportItemQueue;
 use super::super::scanner::at;
-use super::objects::Object;
-use super::{Entry, base64};
+use super::objects::JsonObject;
+use super::{ForeignExportEntry, base64};
 
 /// The names of an entry's fields.
-pub struct Names {
+pub struct ConsulFieldNames {
     key: &'static str,
     value: &'static str,
     flags: &'static str,
@@ -19,16 +19,24 @@ pub struct Names {
     scope: [&'static str; 2],
 }
 
-const EXPORT: Names =
-    Names { key: "key", value: "value", flags: "flags", scope: ["namespace", "partition"] };
+const EXPORT: ConsulFieldNames = ConsulFieldNames {
+    key: "key",
+    value: "value",
+    flags: "flags",
+    scope: ["namespace", "partition"],
+};
 
-const HTTP: Names =
-    Names { key: "Key", value: "Value", flags: "Flags", scope: ["Namespace", "Partition"] };
+const HTTP: ConsulFieldNames = ConsulFieldNames {
+    key: "Key",
+    value: "Value",
+    flags: "Flags",
+    scope: ["Namespace", "Partition"],
+};
 
 /// None if the object is not from Consul. Objects from elsewhere can have a field `flags`, so an
 /// entry of an export must have no field that Consul does not write.
-pub fn names_of(object: &Object) -> Option<&'static Names> {
-    let has = |names: &Names| {
+pub fn names_of(object: &JsonObject) -> Option<&'static ConsulFieldNames> {
+    let has = |names: &ConsulFieldNames| {
         object.fields.contains_key(names.key)
             && object.fields.get(names.flags).is_some_and(Value::is_number)
     };
@@ -43,18 +51,18 @@ pub fn names_of(object: &Object) -> Option<&'static Names> {
 }
 
 #[derive(Default)]
-pub struct Consul {
+pub struct ConsulExportParser {
     /// The namespace and partition of the first entry.
     scope: Option<[String; 2]>,
 }
 
-impl Consul {
+impl ConsulExportParser {
     pub fn entry(
         &mut self,
-        object: &Object,
-        names: &Names,
-        out: &mut Output,
-    ) -> Result<Entry, String> {
+        object: &JsonObject,
+        names: &ConsulFieldNames,
+        out: &mut ImportItemQueue,
+    ) -> Result<ForeignExportEntry, String> {
         let text = |name: &str| object.fields.get(name).and_then(Value::as_str);
         let key = text(names.key).ok_or("has a key that is not a string")?;
         let value = base64(object, names.value, "Consul")?;
@@ -71,6 +79,6 @@ impl Consul {
             out.note_once("flags", || at(object.line, "has Consul flags, which are not stored"));
         }
         let is_leased = text("Session").is_some_and(|session| !session.is_empty());
-        Ok(Entry { key: Bytes::copy_from_slice(key.as_bytes()), value, is_leased })
+        Ok(ForeignExportEntry { key: Bytes::copy_from_slice(key.as_bytes()), value, is_leased })
     }
 }

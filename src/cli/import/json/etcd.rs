@@ -5,18 +5,19 @@
 
 use serde_json::Value;
 
-use super::super::item::{Item, Output};
-use super::objects::{Nesting, Object};
-use super::{Entry, base64};
+use super::super::item::{ImportItem, ImportItemQueue};
+use super::objects::{JsonNesting, JsonObject};
+use super::{ForeignExportEntry, base64};
 
-pub fn is_entry(object: &Object) -> bool {
+pub fn is_entry(object: &JsonObject) -> bool {
     let has = |name| object.fields.contains_key(name);
-    object.nesting == Nesting::Kvs || (has("key") && has("create_revision") && has("mod_revision"))
+    object.nesting == JsonNesting::Kvs
+        || (has("key") && has("create_revision") && has("mod_revision"))
 }
 
 /// Whether the object is the document around the entries.
-pub fn is_response(object: &Object) -> bool {
-    let Object { fields, nesting, .. } = object;
+pub fn is_response(object: &JsonObject) -> bool {
+    let JsonObject { fields, nesting, .. } = object;
     let is_known = |name: &String| ["header", "kvs", "more", "count"].contains(&&name[..]);
     let has_header = fields.get("header").is_some_and(|it| it.get("revision").is_some());
     let has_kvs = match fields.get("kvs") {
@@ -25,19 +26,23 @@ pub fn is_response(object: &Object) -> bool {
         // These entries were not streamed, so accepting the document would drop them.
         Some(_) => return false,
     };
-    *nesting == Nesting::Top && (has_header || has_kvs) && fields.keys().all(is_known)
+    *nesting == JsonNesting::Top && (has_header || has_kvs) && fields.keys().all(is_known)
 }
 
 #[derive(Default)]
-pub struct Etcd {
+pub struct EtcdExportParser {
     has_entries: bool,
     has_values: bool,
     /// The latest response says that the range has more keys. Another page can follow.
     has_more: bool,
 }
 
-impl Etcd {
-    pub fn entry(&mut self, object: &Object, out: &mut Output) -> Result<Entry, String> {
+impl EtcdExportParser {
+    pub fn entry(
+        &mut self,
+        object: &JsonObject,
+        out: &mut ImportItemQueue,
+    ) -> Result<ForeignExportEntry, String> {
         let (key, value) = (base64(object, "key", "etcd")?, base64(object, "value", "etcd")?);
         if key.is_empty() {
             return Err("has an etcd entry without a key".to_owned());
@@ -45,10 +50,10 @@ impl Etcd {
         out.note_once("etcd", || "reading an etcd export: keys and values are base64".to_owned());
         self.has_entries = true;
         self.has_values |= !value.is_empty();
-        Ok(Entry { key, value, is_leased: is_nonzero(object, "lease") })
+        Ok(ForeignExportEntry { key, value, is_leased: is_nonzero(object, "lease") })
     }
 
-    pub fn response(&mut self, object: &Object) -> Result<(), String> {
+    pub fn response(&mut self, object: &JsonObject) -> Result<(), String> {
         if is_nonzero(object, "count") && !object.fields.get("kvs").is_some_and(Value::is_array) {
             return Err("has a count but no keys: export without --count-only".to_owned());
         }
@@ -57,10 +62,10 @@ impl Etcd {
     }
 
     /// Reports the errors that can only be detected at the end of the input.
-    pub fn finish(&self, out: &mut Output) -> Result<(), String> {
+    pub fn finish(&self, out: &mut ImportItemQueue) -> Result<(), String> {
         if self.has_entries && !self.has_values {
             let message = "all values of the etcd export are empty: was it made with --keys-only?";
-            out.push(Item::Note(message.to_owned()));
+            out.push(ImportItem::Note(message.to_owned()));
         }
         if self.has_more {
             let message = "the etcd export is incomplete (\"more\": true): export without --limit";
@@ -70,6 +75,6 @@ impl Etcd {
     }
 }
 
-fn is_nonzero(object: &Object, name: &str) -> bool {
+fn is_nonzero(object: &JsonObject, name: &str) -> bool {
     object.fields.get(name).is_some_and(|it| !it.is_null() && *it != 0 && *it != "0")
 }

@@ -13,30 +13,30 @@ use bytes::Bytes;
 use serde_json::Value;
 use tandem_protocol::text;
 
-use self::consul::Consul;
-use self::etcd::Etcd;
-use self::objects::{Nesting, Object, Objects};
-use super::Leased;
-use super::item::{Item, Output, Reader, Record};
-use super::scanner::{Scanner, at};
+use self::consul::ConsulExportParser;
+use self::etcd::EtcdExportParser;
+use self::objects::{JsonNesting, JsonObject, JsonObjectStream};
+use super::LeasedKeyPolicy;
+use super::item::{ImportFormatReader, ImportItem, ImportItemQueue, ImportRecord};
+use super::scanner::{ImportTextScanner, at};
 
-pub struct Json<'a> {
-    objects: Objects<'a>,
-    leased: Leased,
-    consul: Consul,
-    etcd: Etcd,
+pub struct JsonImportReader<'a> {
+    objects: JsonObjectStream<'a>,
+    leased: LeasedKeyPolicy,
+    consul: ConsulExportParser,
+    etcd: EtcdExportParser,
 }
 
 /// An entry of another store's export.
-struct Entry {
+struct ForeignExportEntry {
     key: Bytes,
     value: Bytes,
     /// The key is bound to an etcd lease or a Consul session, whose TTL is not in the export.
     is_leased: bool,
 }
 
-impl Reader for Json<'_> {
-    fn advance(&mut self, out: &mut Output) -> Result<bool, String> {
+impl ImportFormatReader for JsonImportReader<'_> {
+    fn advance(&mut self, out: &mut ImportItemQueue) -> Result<bool, String> {
         let Some(object) = self.objects.read()? else {
             self.etcd.finish(out)?;
             return Ok(false);
@@ -46,20 +46,20 @@ impl Reader for Json<'_> {
     }
 }
 
-impl<'a> Json<'a> {
-    pub fn new(from: Scanner<'a>, leased: Leased) -> Json<'a> {
-        let (consul, etcd) = (Consul::default(), Etcd::default());
-        Json { objects: Objects::new(from), leased, consul, etcd }
+impl<'a> JsonImportReader<'a> {
+    pub fn new(from: ImportTextScanner<'a>, leased: LeasedKeyPolicy) -> JsonImportReader<'a> {
+        let (consul, etcd) = (ConsulExportParser::default(), EtcdExportParser::default());
+        JsonImportReader { objects: JsonObjectStream::new(from), leased, consul, etcd }
     }
 
-    fn emit(&mut self, object: &Object, out: &mut Output) -> Result<(), String> {
+    fn emit(&mut self, object: &JsonObject, out: &mut ImportItemQueue) -> Result<(), String> {
         let entry = if etcd::is_entry(object) {
             self.etcd.entry(object, out)?
         } else if etcd::is_response(object) {
             return self.etcd.response(object);
         } else if let Some(names) = consul::names_of(object) {
             self.consul.entry(object, names, out)?
-        } else if object.nesting == Nesting::Array {
+        } else if object.nesting == JsonNesting::Array {
             // `consul kv import` also accepts entries without flags.
             return Err(
                 "has an array entry whose value may be text or base64: for text, pipe the file \
@@ -68,21 +68,29 @@ impl<'a> Json<'a> {
             );
         } else {
             let record = plain::record(object, out)?;
-            out.push(Item::Record(record));
+            out.push(ImportItem::Record(record));
             return Ok(());
         };
         self.store(entry, out);
         Ok(())
     }
 
-    fn store(&self, Entry { key, value, is_leased }: Entry, out: &mut Output) {
-        match if is_leased { self.leased } else { Leased::Keep } {
-            Leased::Keep => out.push(Item::Record(Record { key, value, ttl: None })),
-            Leased::Expire(ttl) => out.push(Item::Record(Record { key, value, ttl: Some(ttl) })),
-            Leased::Skip => {
+    fn store(
+        &self,
+        ForeignExportEntry { key, value, is_leased }: ForeignExportEntry,
+        out: &mut ImportItemQueue,
+    ) {
+        match if is_leased { self.leased } else { LeasedKeyPolicy::Keep } {
+            LeasedKeyPolicy::Keep => {
+                out.push(ImportItem::Record(ImportRecord { key, value, ttl: None }))
+            }
+            LeasedKeyPolicy::Expire(ttl) => {
+                out.push(ImportItem::Record(ImportRecord { key, value, ttl: Some(ttl) }))
+            }
+            LeasedKeyPolicy::Skip => {
                 out.note_once("leased", || "keys with a lease or session are skipped".to_owned());
             }
-            Leased::Refuse => out.push(Item::Missing(format!(
+            LeasedKeyPolicy::Refuse => out.push(ImportItem::Missing(format!(
                 "{} is not stored, because the TTL of its lease or session is not in the export: \
                  use --leased skip, --leased keep, or a TTL such as --leased 60s",
                 text::in_quotes(&key)
@@ -92,7 +100,7 @@ impl<'a> Json<'a> {
 }
 
 /// Decodes a field of `store`'s export. Both stores omit an empty value or write null.
-fn base64(object: &Object, name: &str, store: &str) -> Result<Bytes, String> {
+fn base64(object: &JsonObject, name: &str, store: &str) -> Result<Bytes, String> {
     let bytes = match object.fields.get(name) {
         None | Some(Value::Null) => Some(Vec::new()),
         Some(Value::String(text)) => STANDARD.decode(text).ok(),

@@ -10,52 +10,52 @@
 
 use serde_json::{Map, Value};
 
-use super::super::scanner::{Scanner, at};
+use super::super::scanner::{ImportTextScanner, at};
 
 const TRUNCATED: &str = "starts JSON that is never closed: is the input truncated?";
 
 /// Where in its document an object is.
 #[derive(Clone, Copy, Eq, PartialEq)]
-pub enum Nesting {
+pub enum JsonNesting {
     /// The document itself. An array `kvs` in it is empty, because its entries came before.
     Top,
     Array,
     Kvs,
 }
 
-pub struct Object {
+pub struct JsonObject {
     pub line: u64,
-    pub nesting: Nesting,
+    pub nesting: JsonNesting,
     pub fields: Map<String, Value>,
 }
 
-pub struct Objects<'a> {
-    from: Scanner<'a>,
-    array: Option<OpenArray>,
+pub struct JsonObjectStream<'a> {
+    from: ImportTextScanner<'a>,
+    array: Option<OpenJsonArray>,
 }
 
 /// The array whose entries are being read.
-struct OpenArray {
+struct OpenJsonArray {
     line: u64,
     has_entries: bool,
     /// The object around `kvs`, up to and including the opening bracket.
-    outer: Option<Partial>,
+    outer: Option<PartialJsonObject>,
 }
 
 /// The text of an object so far.
-struct Partial {
+struct PartialJsonObject {
     line: u64,
     text: Vec<u8>,
     depth: usize,
 }
 
-impl<'a> Objects<'a> {
-    pub fn new(from: Scanner<'a>) -> Objects<'a> {
-        Objects { from, array: None }
+impl<'a> JsonObjectStream<'a> {
+    pub fn new(from: ImportTextScanner<'a>) -> JsonObjectStream<'a> {
+        JsonObjectStream { from, array: None }
     }
 
     /// The next object, or none at the end of the input.
-    pub fn read(&mut self) -> Result<Option<Object>, String> {
+    pub fn read(&mut self) -> Result<Option<JsonObject>, String> {
         loop {
             let next = self.next_token()?;
             let object = match (self.array.take(), next) {
@@ -63,14 +63,14 @@ impl<'a> Objects<'a> {
                 (None, Some(b'[')) => {
                     let line = self.from.line();
                     self.consume()?;
-                    self.array = Some(OpenArray { line, has_entries: false, outer: None });
+                    self.array = Some(OpenJsonArray { line, has_entries: false, outer: None });
                     None
                 }
-                (None, Some(_)) => self.start(Nesting::Top)?,
+                (None, Some(_)) => self.start(JsonNesting::Top)?,
                 (Some(array), None) => return Err(at(array.line, TRUNCATED)),
-                (Some(OpenArray { outer: Some(outer), .. }), Some(b']')) => {
+                (Some(OpenJsonArray { outer: Some(outer), .. }), Some(b']')) => {
                     self.from.start_record();
-                    self.finish(outer, Nesting::Top)?
+                    self.finish(outer, JsonNesting::Top)?
                 }
                 (Some(_), Some(b']')) => self.consume().map(|()| None)?,
                 (Some(array), Some(next)) => self.entry(array, next)?,
@@ -81,7 +81,7 @@ impl<'a> Objects<'a> {
         }
     }
 
-    fn entry(&mut self, array: OpenArray, next: u8) -> Result<Option<Object>, String> {
+    fn entry(&mut self, array: OpenJsonArray, next: u8) -> Result<Option<JsonObject>, String> {
         if array.has_entries {
             if next != b',' {
                 return Err(at(self.from.line(), "is not valid JSON: expected `,` or `]`"));
@@ -89,8 +89,8 @@ impl<'a> Objects<'a> {
             self.consume()?;
             self.next_token()?.ok_or_else(|| at(array.line, TRUNCATED))?;
         }
-        let place = if array.outer.is_some() { Nesting::Kvs } else { Nesting::Array };
-        self.array = Some(OpenArray { has_entries: true, ..array });
+        let place = if array.outer.is_some() { JsonNesting::Kvs } else { JsonNesting::Array };
+        self.array = Some(OpenJsonArray { has_entries: true, ..array });
         self.start(place)
     }
 
@@ -106,21 +106,25 @@ impl<'a> Objects<'a> {
         self.from.take().map(drop).map_err(|message| at(line, &message))
     }
 
-    fn start(&mut self, place: Nesting) -> Result<Option<Object>, String> {
+    fn start(&mut self, place: JsonNesting) -> Result<Option<JsonObject>, String> {
         let next = self.next_token()?;
         let line = self.from.start_record();
         if next != Some(b'{') {
             return Err(at(line, "has no JSON object where one is expected"));
         }
-        self.finish(Partial { line, text: Vec::new(), depth: 0 }, place)
+        self.finish(PartialJsonObject { line, text: Vec::new(), depth: 0 }, place)
     }
 
     /// Reads to the end of an object. Returns none if it reaches an array `kvs` first.
-    fn finish(&mut self, mut object: Partial, place: Nesting) -> Result<Option<Object>, String> {
+    fn finish(
+        &mut self,
+        mut object: PartialJsonObject,
+        place: JsonNesting,
+    ) -> Result<Option<JsonObject>, String> {
         let line = object.line;
         self.scan(&mut object, place).map_err(|message| at(line, &message))?;
         if object.depth > 0 {
-            self.array = Some(OpenArray { line, has_entries: false, outer: Some(object) });
+            self.array = Some(OpenJsonArray { line, has_entries: false, outer: Some(object) });
             return Ok(None);
         }
         let text = str::from_utf8(&object.text).map_err(|_| {
@@ -132,13 +136,13 @@ impl<'a> Objects<'a> {
             let cause = message.split(" at line ").next().unwrap_or_default();
             at(line, &format!("starts an object that is not valid JSON: {cause}"))
         })?;
-        Ok(Some(Object { line, nesting: place, fields }))
+        Ok(Some(JsonObject { line, nesting: place, fields }))
     }
 
-    fn scan(&mut self, object: &mut Partial, place: Nesting) -> Result<(), String> {
-        let Partial { text, depth, .. } = object;
+    fn scan(&mut self, object: &mut PartialJsonObject, place: JsonNesting) -> Result<(), String> {
+        let PartialJsonObject { text, depth, .. } = object;
         // The size of the text is bounded only if the entries interrupt it at most once.
-        let may_stream = place == Nesting::Top && text.is_empty();
+        let may_stream = place == JsonNesting::Top && text.is_empty();
         loop {
             self.from.copy_until(text, |byte| matches!(byte, b'"' | b'{' | b'}' | b'[' | b']'))?;
             let byte = self.from.take()?.ok_or(TRUNCATED)?;

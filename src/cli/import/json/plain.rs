@@ -6,20 +6,20 @@ use bytes::Bytes;
 use serde_json::{Map, Value};
 use tandem_protocol::text;
 
-use super::super::item::{Output, Record};
+use super::super::item::{ImportItemQueue, ImportRecord};
 use super::super::scanner::at;
-use super::super::ttl::TtlField;
-use super::objects::Object;
+use super::super::ttl::TtlFieldUnit;
+use super::objects::JsonObject;
 
 /// The fields that Tandem prints, apart from the TTL.
 const KNOWN: [&str; 8] =
     ["key", "key_hex", "value", "value_hex", "revision", "position", "found", "age_ms_max"];
 
-pub fn record(object: &Object, out: &mut Output) -> Result<Record, String> {
+pub fn record(object: &JsonObject, out: &mut ImportItemQueue) -> Result<ImportRecord, String> {
     let (key, value) = (field(&object.fields, "key")?, field(&object.fields, "value")?);
     let mut ttl = None;
     for (name, content) in object.fields.iter().filter(|(name, _)| !KNOWN.contains(&&name[..])) {
-        match TtlField::named(name) {
+        match TtlFieldUnit::named(name) {
             Some(field) => match (ttl, ttl_of(field, content)?) {
                 (Some(one), Some(other)) if one != other => {
                     return Err("has two different TTLs".to_owned());
@@ -33,10 +33,10 @@ pub fn record(object: &Object, out: &mut Output) -> Result<Record, String> {
             }
         }
     }
-    Ok(Record { key, value, ttl })
+    Ok(ImportRecord { key, value, ttl })
 }
 
-fn ttl_of(field: TtlField, content: &Value) -> Result<Option<Duration>, String> {
+fn ttl_of(field: TtlFieldUnit, content: &Value) -> Result<Option<Duration>, String> {
     match content {
         Value::Null => Ok(None),
         Value::String(text) => field.read(text),

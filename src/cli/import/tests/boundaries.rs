@@ -8,10 +8,10 @@ use encoding_rs::{
     Encoding, GB18030, ISO_2022_JP, SHIFT_JIS, UTF_8, UTF_16BE, UTF_16LE, WINDOWS_1252,
 };
 
-use super::super::decoding::{BUFFER_BYTES, HEAD_BYTES, Text};
-use super::super::detect::{ReadOptions, items};
-use super::super::item::Item;
-use super::{LENGTH_MAX, Layout, assert_items, read, reading};
+use super::super::decoding::{BUFFER_BYTES, HEAD_BYTES, PeekedInput};
+use super::super::detect::{ImportReadOptions, items};
+use super::super::item::ImportItem;
+use super::{ImportTextFormat, LENGTH_MAX, assert_items, read, reading};
 
 /// Returns at most this many bytes per read, and is interrupted before each read, as a pipe can be.
 struct Pipe<R> {
@@ -47,21 +47,24 @@ fn encoded(text: &str, encoding: &'static Encoding) -> Vec<u8> {
 
 /// Repeats one case of a table: byte by byte, in UTF-16, and across the end of the head.
 #[track_caller]
-pub fn check(text: &[u8], reading: ReadOptions) {
+pub fn check(text: &[u8], reading: ImportReadOptions) {
     let context = text.escape_ascii();
     let expected = read(text, reading);
-    let is_verbatim = reading.layout == Layout::Verbatim;
+    let is_verbatim = reading.layout == ImportTextFormat::Verbatim;
     // With one byte per read, the parser's buffer ends after every byte.
-    let bytewise = items(Text { head: text.to_vec(), all: Box::new(pipe(text, 1)) }, reading);
+    let bytewise =
+        items(PeekedInput { head: text.to_vec(), all: Box::new(pipe(text, 1)) }, reading);
     let bytewise: Vec<_> = bytewise.expect("a text").map(super::shown).collect();
     assert_eq!(bytewise, expected, "{context}");
     // A long first line moves the text to the end of the head, and only shifts its line numbers.
     // In JSON it is white space after a first document.
     let is_json = matches!(text, [b'{', b'"' | b'\n', ..] | [b'[', ..]);
     let filler = |length: usize| match reading.layout {
-        Layout::Verbatim => "\n".repeat(length),
-        Layout::Detect if is_json => format!("[]{}\n", " ".repeat(length - 3)),
-        Layout::Detect | Layout::Csv(_) => format!("{}\n", " ".repeat(length - 1)),
+        ImportTextFormat::Verbatim => "\n".repeat(length),
+        ImportTextFormat::Detect if is_json => format!("[]{}\n", " ".repeat(length - 3)),
+        ImportTextFormat::Detect | ImportTextFormat::Csv(_) => {
+            format!("{}\n", " ".repeat(length - 1))
+        }
     };
     let unnumbered = |items: Vec<String>| -> Vec<String> {
         let is_record = |it: &str| !it.contains("line ");
@@ -70,9 +73,9 @@ pub fn check(text: &[u8], reading: ReadOptions) {
     };
     // The separator and the quoting of a text are detected in its head.
     let reading = match reading.layout {
-        Layout::Csv(None) => {
+        ImportTextFormat::Csv(None) => {
             let separator = super::super::csv::separator_of(text).expect("one separator");
-            ReadOptions { layout: Layout::Csv(Some(separator)), ..reading }
+            ImportReadOptions { layout: ImportTextFormat::Csv(Some(separator)), ..reading }
         }
         _ => reading,
     };
@@ -101,7 +104,7 @@ fn every_encoding_is_read_at_every_size() {
         (GB18030, "", "中𝄞"),
     ];
     for (encoding, mark, word) in encodings {
-        let reading = reading(Layout::Detect, mark.is_empty().then_some(encoding));
+        let reading = reading(ImportTextFormat::Detect, mark.is_empty().then_some(encoding));
         // The first value grows byte by byte, so each byte of the last lines meets each boundary.
         let boundaries = [32, 64, BUFFER_BYTES / 2, BUFFER_BYTES, HEAD_BYTES];
         let lengths = boundaries.into_iter().flat_map(|it| it - 18..it);
@@ -129,7 +132,7 @@ fn a_malformed_character_is_reported_on_its_line() {
     for (encoding, tail) in table {
         for lines in [0, 1, HEAD_BYTES / 4 - 1, HEAD_BYTES / 4, HEAD_BYTES / 2] {
             let bytes = [&encoded(&"a\t1\n".repeat(lines), encoding), tail].concat();
-            let items = read(&bytes[..], reading(Layout::Detect, Some(encoding)));
+            let items = read(&bytes[..], reading(ImportTextFormat::Detect, Some(encoding)));
             let expected = format!("error: line {} is not valid {}", lines + 1, encoding.name());
             assert_eq!(items[lines..], [expected]);
         }
@@ -148,7 +151,7 @@ fn a_read_error_is_never_the_end_of_the_input() {
         for lines in [0, 1, HEAD_BYTES / 4, HEAD_BYTES / 4 + 1] {
             let text = "a\t1\r".repeat(lines);
             let from = text.as_bytes().chain(FailsOnce(true));
-            let items = read(from, reading(Layout::Detect, encoding));
+            let items = read(from, reading(ImportTextFormat::Detect, encoding));
             let expected = format!("error: line {} cannot be read: bad disk", lines + 1);
             assert_eq!(items[lines..], [expected]);
         }
@@ -157,14 +160,14 @@ fn a_read_error_is_never_the_end_of_the_input() {
 
 #[test]
 fn an_endless_record_is_refused() {
-    let table: [(Layout, &[u8], u8, &str); 7] = [
-        (Layout::Detect, b"a\t", b'x', "error: line 1 exceeds the maximum"),
-        (Layout::Verbatim, b"a\t", b'x', "error: line 1 exceeds the maximum"),
-        (Layout::Csv(None), b"a,\"", b'\n', "error: check for an unterminated quote"),
-        (Layout::Csv(None), b"a", b',', "error: columns"),
-        (Layout::Detect, b"[{\"key\":\"", b'x', "error: line 1 exceeds the maximum"),
-        (Layout::Detect, b"{\"a\":", b'[', "error: line 1 exceeds the maximum"),
-        (Layout::Detect, b"{\"kvs\":[]", b'\n', "error: line 1 exceeds the maximum"),
+    let table: [(ImportTextFormat, &[u8], u8, &str); 7] = [
+        (ImportTextFormat::Detect, b"a\t", b'x', "error: line 1 exceeds the maximum"),
+        (ImportTextFormat::Verbatim, b"a\t", b'x', "error: line 1 exceeds the maximum"),
+        (ImportTextFormat::Csv(None), b"a,\"", b'\n', "error: check for an unterminated quote"),
+        (ImportTextFormat::Csv(None), b"a", b',', "error: columns"),
+        (ImportTextFormat::Detect, b"[{\"key\":\"", b'x', "error: line 1 exceeds the maximum"),
+        (ImportTextFormat::Detect, b"{\"a\":", b'[', "error: line 1 exceeds the maximum"),
+        (ImportTextFormat::Detect, b"{\"kvs\":[]", b'\n', "error: line 1 exceeds the maximum"),
     ];
     for (layout, start, byte, expected) in table {
         let items = read(start.chain(io::repeat(byte)), reading(layout, None));
@@ -172,7 +175,7 @@ fn an_endless_record_is_refused() {
     }
     let longest = "x".repeat(LENGTH_MAX - 2);
     let text = format!("a\t{longest}\nb\t{longest}x");
-    let items = read(text.as_bytes(), reading(Layout::Detect, None));
+    let items = read(text.as_bytes(), reading(ImportTextFormat::Detect, None));
     assert_items(
         &items,
         &[&format!("a={longest}"), "error: line 2 exceeds the maximum"],
@@ -197,9 +200,9 @@ fn one_large_document_is_streamed() {
         let text = format!("{start}{}{end}", vec![entry; ENTRIES].join(","));
         assert!(text.len() > 2 * LENGTH_MAX);
         let (consumed, mut count) = (Cell::new(0), 0);
-        let from = Text::raw(Counted(text.as_bytes(), &consumed));
-        for item in items(from, reading(Layout::Detect, None)).expect("JSON") {
-            if let Item::Record(record) = item.expect("a valid document") {
+        let from = PeekedInput::raw(Counted(text.as_bytes(), &consumed));
+        for item in items(from, reading(ImportTextFormat::Detect, None)).expect("JSON") {
+            if let ImportItem::Record(record) = item.expect("a valid document") {
                 assert_eq!((&record.key[..], &record.value[..]), (&b"a"[..], &b"1"[..]));
                 count += 1;
                 assert!(consumed.get() <= count * (entry.len() + 1) + HEAD_BYTES, "{count}");

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::{Case, Layout, Leased, ReadOptions, check, reading};
+use super::{Case, ImportReadOptions, ImportTextFormat, LeasedKeyPolicy, check, reading};
 
 const ETCD: &[u8] = br#"{"header":{"cluster_id":14841639068965178418,"revision":5},"kvs":[
 {"key":"Ymlu/w==","create_revision":4,"mod_revision":4,"version":1,"value":"AP8K"},
@@ -12,7 +12,7 @@ const ETCD: &[u8] = br#"{"header":{"cluster_id":14841639068965178418,"revision":
 "lease":7587899832291821578}],"count":3}"#;
 
 fn check_json(cases: &[Case]) {
-    check(reading(Layout::Detect, None), cases);
+    check(reading(ImportTextFormat::Detect, None), cases);
 }
 
 #[test]
@@ -41,7 +41,8 @@ fn objects() {
         (br#"{"key" "a"}"#, &["error: not valid JSON: expected `:`"]),
         (b"{\"key\":1,\"value\":1}\na\t1", &["1=1", "error: line 2 has no JSON object"]),
     ]);
-    let tabs = super::read(&b"{\"key\":\t1,\t\"value\":\t2}"[..], reading(Layout::Detect, None));
+    let tabs =
+        super::read(&b"{\"key\":\t1,\t\"value\":\t2}"[..], reading(ImportTextFormat::Detect, None));
     assert_eq!(tabs, ["1=2"]);
 }
 
@@ -127,9 +128,9 @@ fn etcd() {
 #[test]
 fn leased_keys_follow_the_option() {
     const LEASED: &[u8] = br#"{"kvs":[{"key":"YQ==","value":"MQ==","lease":"7"},{"key":"Yg=="}]}"#;
-    let with = |leased| ReadOptions { leased, ..reading(Layout::Detect, None) };
-    check(with(Leased::Keep), &[(LEASED, &["note: etcd", "a=1", "b="])]);
-    check(with(Leased::Skip), &[(LEASED, &["note: etcd", "note: skipped", "b="])]);
-    let minute = Leased::Expire(Duration::from_secs(60));
+    let with = |leased| ImportReadOptions { leased, ..reading(ImportTextFormat::Detect, None) };
+    check(with(LeasedKeyPolicy::Keep), &[(LEASED, &["note: etcd", "a=1", "b="])]);
+    check(with(LeasedKeyPolicy::Skip), &[(LEASED, &["note: etcd", "note: skipped", "b="])]);
+    let minute = LeasedKeyPolicy::Expire(Duration::from_secs(60));
     check(with(minute), &[(LEASED, &["note: etcd", "a=1 for 60s", "b="])]);
 }

@@ -9,10 +9,10 @@ use std::io::Read;
 
 use encoding_rs::Encoding;
 
-use super::decoding::Text;
-use super::detect::{ReadOptions, items};
-use super::item::{Item, Record};
-use super::{Layout, Leased};
+use super::decoding::PeekedInput;
+use super::detect::{ImportReadOptions, items};
+use super::item::{ImportItem, ImportRecord};
+use super::{ImportTextFormat, LeasedKeyPolicy};
 
 /// A text and its items. A record is `key=value`, followed by its TTL. A message starts with
 /// `note: `, `missing: ` or `error: `, and the rest is a part of it.
@@ -20,20 +20,20 @@ type Case = (&'static [u8], &'static [&'static str]);
 
 const LENGTH_MAX: usize = 100_000;
 
-fn reading(layout: Layout, encoding: Option<&'static Encoding>) -> ReadOptions {
-    ReadOptions { layout, encoding, leased: Leased::Refuse, length_max: LENGTH_MAX }
+fn reading(layout: ImportTextFormat, encoding: Option<&'static Encoding>) -> ImportReadOptions {
+    ImportReadOptions { layout, encoding, leased: LeasedKeyPolicy::Refuse, length_max: LENGTH_MAX }
 }
 
-fn read(from: impl Read, reading: ReadOptions) -> Vec<String> {
-    match items(Text::raw(from), reading) {
+fn read(from: impl Read, reading: ImportReadOptions) -> Vec<String> {
+    match items(PeekedInput::raw(from), reading) {
         Ok(items) => items.map(shown).collect(),
         Err(message) => vec![shown(Err(message))],
     }
 }
 
-fn shown(item: Result<Item, String>) -> String {
+fn shown(item: Result<ImportItem, String>) -> String {
     match item {
-        Ok(Item::Record(Record { key, value, ttl })) => {
+        Ok(ImportItem::Record(ImportRecord { key, value, ttl })) => {
             let ttl = ttl.map(|it| format!(" for {it:?}")).unwrap_or_default();
             format!(
                 "{}={}{ttl}",
@@ -41,8 +41,8 @@ fn shown(item: Result<Item, String>) -> String {
                 tandem_protocol::text::escaped(&value)
             )
         }
-        Ok(Item::Note(message)) => format!("note: {message}"),
-        Ok(Item::Missing(message)) => format!("missing: {message}"),
+        Ok(ImportItem::Note(message)) => format!("note: {message}"),
+        Ok(ImportItem::Missing(message)) => format!("missing: {message}"),
         Err(message) => format!("error: {message}"),
     }
 }
@@ -61,7 +61,7 @@ fn assert_items(items: &[String], expected: &[&str], context: &str) {
 
 /// Checks each case as it is, and then with a buffer boundary at each of its bytes.
 #[track_caller]
-fn check(reading: ReadOptions, cases: &[Case]) {
+fn check(reading: ImportReadOptions, cases: &[Case]) {
     for (text, expected) in cases {
         assert_items(&read(*text, reading), expected, &text.escape_ascii().to_string());
         boundaries::check(text, reading);

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 use tandem_protocol::types::{LossEpoch, Op, Revision};
 
-use super::{Layout, assert_items, check, read, reading};
+use super::{ImportTextFormat, assert_items, check, read, reading};
 use crate::output::{self, OutputFormat};
 
 #[test]
 fn tab_separated_lines() {
     check(
-        reading(Layout::Detect, None),
+        reading(ImportTextFormat::Detect, None),
         &[
             (b"a\t1\r\n\r\n\t\t\r\nb\t\r\nc\t2", &["a=1", "b=", "c=2"]),
             ("é\t1\r\r𝄞\t2\r".as_bytes(), &["é=1", "𝄞=2"]),
@@ -36,7 +36,7 @@ fn tab_separated_lines() {
 #[test]
 fn quotes_in_tab_separated_lines() {
     check(
-        reading(Layout::Detect, None),
+        reading(ImportTextFormat::Detect, None),
         &[
             (b"a\t1\nb\t\"{\"\"c\"\": 1}\"", &["a=1", "error: line 2 uses CSV-style quoting"]),
             (b"a\t\"1\"\nb\t\"2\"", &["note: line 1 has a cell in double", "a=\"1\"", "b=\"2\""]),
@@ -52,10 +52,14 @@ fn quotes_in_tab_separated_lines() {
         ("\"a\"\t1\nb\t2", &["note: line 1 has a cell in double quotes", "\"a\"=1", "b=2"]),
     ];
     for (text, expected) in table {
-        assert_items(&read(text.as_bytes(), reading(Layout::Detect, None)), expected, text);
+        assert_items(
+            &read(text.as_bytes(), reading(ImportTextFormat::Detect, None)),
+            expected,
+            text,
+        );
     }
     check(
-        reading(Layout::Csv(Some(b'\t')), None),
+        reading(ImportTextFormat::Csv(Some(b'\t')), None),
         &[(b"\"key\"\t\"value\"\n\"a\"\t\"one\"\n", &["note: header", "a=one"])],
     );
 }
@@ -63,7 +67,7 @@ fn quotes_in_tab_separated_lines() {
 #[test]
 fn headers() {
     check(
-        reading(Layout::Detect, None),
+        reading(ImportTextFormat::Detect, None),
         &[
             (b"Key\tValue\na\t1", &["note: line 1 is a header", "a=1"]),
             (b"May\t\n\nkey\tvalue\na\t1", &["note: line 3 is a header (key, value)", "a=1"]),
@@ -89,7 +93,7 @@ fn headers() {
         ],
     );
     check(
-        reading(Layout::Csv(None), None),
+        reading(ImportTextFormat::Csv(None), None),
         &[
             (
                 b"value,key\ntwo,b\nvalue,key\nx,c",
@@ -109,7 +113,7 @@ fn headers() {
 #[test]
 fn csv() {
     check(
-        reading(Layout::Csv(Some(b',')), None),
+        reading(ImportTextFormat::Csv(Some(b',')), None),
         &[
             (
                 b"a,1\r\n,\r\n\"b\",\"x, \"\"y\"\"\r\nz\"\r\nc,\"\"",
@@ -132,7 +136,7 @@ fn csv() {
 #[test]
 fn concatenated_files_have_byte_order_marks() {
     check(
-        reading(Layout::Csv(Some(b',')), None),
+        reading(ImportTextFormat::Csv(Some(b',')), None),
         &[
             ("a,1\r\n\u{feff}b,2\r\n\u{feff}\u{feff}\r\n\u{feff}".as_bytes(), &["a=1", "b=2"]),
             (
@@ -149,9 +153,12 @@ fn concatenated_files_have_byte_order_marks() {
         ],
     );
     const LINES: &[u8] = "a\t1\n\u{feff}key\tvalue\n\u{fefb}\t2".as_bytes();
-    check(reading(Layout::Detect, None), &[(LINES, &["a=1", "note: header", "\u{fefb}=2"])]);
     check(
-        reading(Layout::Verbatim, None),
+        reading(ImportTextFormat::Detect, None),
+        &[(LINES, &["a=1", "note: header", "\u{fefb}=2"])],
+    );
+    check(
+        reading(ImportTextFormat::Verbatim, None),
         &[(LINES, &["a=1", r"$'\xef\xbb\xbfkey'=value", "\u{fefb}=2"])],
     );
 }
@@ -169,14 +176,18 @@ fn the_separator_is_detected() {
         ("a;24\"\nb;27\",x", &["a=24\"", "b=27\",x"]),
     ];
     for (text, expected) in table {
-        assert_items(&read(text.as_bytes(), reading(Layout::Csv(None), None)), expected, text);
+        assert_items(
+            &read(text.as_bytes(), reading(ImportTextFormat::Csv(None), None)),
+            expected,
+            text,
+        );
     }
 }
 
 #[test]
 fn verbatim_lines_are_bytes() {
     check(
-        reading(Layout::Verbatim, None),
+        reading(ImportTextFormat::Verbatim, None),
         &[(
             b"key\tvalue\n\n \t\xff\t\r\nc",
             &["key=value", r"$' '=$'\xff\t\r'", "error: line 4 has no tab"],
@@ -201,7 +212,7 @@ fn binary_files_are_named() {
         (b"\xff\xfe\0\0a\0\0\0", "error: UTF-32"),
     ];
     for (bytes, expected) in table {
-        assert_items(&read(bytes, reading(Layout::Detect, None)), &[expected], expected);
+        assert_items(&read(bytes, reading(ImportTextFormat::Detect, None)), &[expected], expected);
     }
 }
 
@@ -234,7 +245,7 @@ fn every_exported_line_is_imported_unchanged() {
             let (mut line, value) = (Vec::new(), Bytes::from_static(value.as_bytes()));
             output::record(&mut line, format, key.as_bytes(), Some(&value), revision)
                 .expect("a vector grows");
-            let records: Vec<_> = super::super::records(&line, Layout::Detect).collect();
+            let records: Vec<_> = super::super::records(&line, ImportTextFormat::Detect).collect();
             assert_eq!(records, [Ok((key.into(), value))], "{}", line.escape_ascii());
         }
     }

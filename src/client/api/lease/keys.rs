@@ -9,32 +9,32 @@ use std::time::Duration;
 use tandem_protocol::message::{Action, Command, Only, Reply, Ttl, Update, When};
 use tandem_protocol::types::{Key, LossEpoch, Op, Revision, Value};
 
-use super::record::{Claim, LeaseRecord};
+use super::record::{KeyOwnershipProof, LeaseRecord};
 use crate::api::error::{Error, ErrorKind, Result};
 use crate::api::handle::Session;
 use crate::api::pipeline::CommandPipeline;
-use crate::api::renewals::{Renewals, expiry, renewal, unanswered};
+use crate::api::renewals::{InFlightRenewals, expiry, renewal, unanswered};
 
 /// The maximum number of requests in flight per lease.
 const IN_FLIGHT_MAX: usize = 1_024;
 
 /// The renewals of a lease's keys. Their results are kept until they are saved in the lease's
 /// record.
-pub(super) struct KeyRenewals {
-    renewals: Renewals,
+pub(super) struct LeaseKeyRenewals {
+    renewals: InFlightRenewals,
     /// By tag.
-    in_flight: BTreeMap<u64, (Key, Claim)>,
+    in_flight: BTreeMap<u64, (Key, KeyOwnershipProof)>,
     next_tag: u64,
     /// The keys' revisions after their renewals.
-    renewed: BTreeMap<Key, Claim>,
+    renewed: BTreeMap<Key, KeyOwnershipProof>,
     /// Claims whose keys were deleted or overwritten.
-    void: BTreeMap<Key, Claim>,
+    void: BTreeMap<Key, KeyOwnershipProof>,
 }
 
-impl KeyRenewals {
-    pub(super) fn new(session: &Session, ttl: Duration) -> KeyRenewals {
-        KeyRenewals {
-            renewals: Renewals::new(session, ttl),
+impl LeaseKeyRenewals {
+    pub(super) fn new(session: &Session, ttl: Duration) -> LeaseKeyRenewals {
+        LeaseKeyRenewals {
+            renewals: InFlightRenewals::new(session, ttl),
             in_flight: BTreeMap::new(),
             next_tag: 0,
             renewed: BTreeMap::new(),
@@ -49,7 +49,7 @@ impl KeyRenewals {
         self.apply(&mut record);
         // A key whose earlier renewal is unanswered has no known revision.
         let waiting: BTreeSet<Key> = self.in_flight.values().map(|(key, _)| key.clone()).collect();
-        let mut due: Vec<(Key, Claim)> = record
+        let mut due: Vec<(Key, KeyOwnershipProof)> = record
             .keys()
             .iter()
             .filter(|(key, _)| !waiting.contains(*key))
@@ -88,11 +88,11 @@ impl KeyRenewals {
         }
     }
 
-    fn submit(&mut self, key: Key, claim: Claim, ttl: Duration) {
+    fn submit(&mut self, key: Key, claim: KeyOwnershipProof, ttl: Duration) {
         let update = match claim {
-            Claim::Revision(revision) => renewal(revision, ttl),
+            KeyOwnershipProof::Revision(revision) => renewal(revision, ttl),
             // The key may have another owner by now, so its TTL is never shortened.
-            Claim::Legacy => {
+            KeyOwnershipProof::Legacy => {
                 Update { only: Only::Present, action: Action::Expire(expiry(ttl), When::Later) }
             }
         };
@@ -102,15 +102,20 @@ impl KeyRenewals {
     }
 
     /// Records the result of a renewal, and returns the new claim.
-    fn note(&mut self, key: &Key, claim: Claim, renewed: Option<Revision>) -> Option<Claim> {
+    fn note(
+        &mut self,
+        key: &Key,
+        claim: KeyOwnershipProof,
+        renewed: Option<Revision>,
+    ) -> Option<KeyOwnershipProof> {
         match (claim, renewed) {
             // Earlier versions list a key before they store it, so its absence proves nothing.
-            (Claim::Legacy, _) => Some(claim),
-            (Claim::Revision(_), Some(revision)) => {
-                self.renewed.insert(key.clone(), Claim::Revision(revision));
-                Some(Claim::Revision(revision))
+            (KeyOwnershipProof::Legacy, _) => Some(claim),
+            (KeyOwnershipProof::Revision(_), Some(revision)) => {
+                self.renewed.insert(key.clone(), KeyOwnershipProof::Revision(revision));
+                Some(KeyOwnershipProof::Revision(revision))
             }
-            (Claim::Revision(_), None) => {
+            (KeyOwnershipProof::Revision(_), None) => {
                 self.void.insert(key.clone(), claim);
                 None
             }
@@ -135,13 +140,13 @@ impl KeyRenewals {
 }
 
 /// Deletes the keys that still belong to the lease.
-pub(super) async fn delete(session: &Session, claims: &[(Key, Claim)]) -> Result<()> {
+pub(super) async fn delete(session: &Session, claims: &[(Key, KeyOwnershipProof)]) -> Result<()> {
     let results = for_each(session, claims, |pipeline, (key, claim), tag| {
         let update = match *claim {
-            Claim::Revision(revision) => {
+            KeyOwnershipProof::Revision(revision) => {
                 Update { only: Only::Revision(revision), action: Action::Delete }
             }
-            Claim::Legacy => {
+            KeyOwnershipProof::Legacy => {
                 let action = Action::Expire(Ttl::EXPIRED, When::Expiring);
                 Update { only: Only::Present, action }
             }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tandem_os::clock;
 use tandem_protocol::message::Refusal;
 use tandem_protocol::message::{Action, Expect, Only, Ttl, Update, When};
-use tandem_protocol::session::{Ambiguity, Failure, Waiting};
+use tandem_protocol::session::{NotDoneReason, UnknownOutcomeReason, Waiting};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, Revision, Value};
 
@@ -28,8 +28,8 @@ use super::renewals::{expiry, new_revision, renewal};
 use super::scan::ScanOptions;
 use super::update::ReadWithTtl;
 use crate::compat::{NotDone, Unknown};
-use keys::KeyRenewals;
-use record::{Claim, LeaseId, LeaseRecord};
+use keys::LeaseKeyRenewals;
+use record::{KeyOwnershipProof, LeaseId, LeaseRecord};
 
 /// The prefix of all lease records.
 const LEASES: &str = "lease/";
@@ -45,7 +45,7 @@ pub struct Lease {
     record: LeaseRecord,
     /// The revision at which the stored record equalled `record`, if known.
     revision: Option<Revision>,
-    key_renewals: KeyRenewals,
+    key_renewals: LeaseKeyRenewals,
     /// Whether this client is known to have write access to the record.
     is_writable: bool,
     /// When this handle was created, or last renewed the lease.
@@ -107,7 +107,7 @@ impl Session {
 
 /// The revision and remaining TTL of the lease's record, as last read.
 #[derive(Clone, Copy)]
-struct RecordState {
+struct LeaseRecordState {
     revision: Revision,
     /// The remaining TTL, at most that of the lease.
     left: Duration,
@@ -117,7 +117,7 @@ impl Lease {
     fn new(session: &Session, name: Key, record: LeaseRecord) -> Lease {
         let session = session.with_writes(WriteTo::Every).with_reads(ReadFrom::Primary);
         Lease {
-            key_renewals: KeyRenewals::new(&session, record.ttl),
+            key_renewals: LeaseKeyRenewals::new(&session, record.ttl),
             session,
             name,
             record,
@@ -172,7 +172,7 @@ impl Lease {
         if !self.record.has_room_for(&key, bytes_max) {
             let what = format!("{} to a lease whose key list is full", describe("attach", &key));
             let refusal = Refusal::ValueTooLarge { bytes_max: bytes_max as u32 };
-            return Err(Error::NotDone { what, why: Failure::Refused(refusal).into() });
+            return Err(Error::NotDone { what, why: NotDoneReason::Refused(refusal).into() });
         }
         if !self.is_writable {
             keys::check_writable(&self.session, &[&key_of(&self.name)]).await?;
@@ -201,7 +201,7 @@ impl Lease {
         &mut self,
         key: &Key,
         mut revision: Revision,
-        mut state: RecordState,
+        mut state: LeaseRecordState,
     ) -> Result<bool> {
         let give_up = self.deadline();
         loop {
@@ -221,7 +221,7 @@ impl Lease {
             }
             self.check_deadline(give_up)?;
             let Some(current) = self.refresh().await? else {
-                let claims = [(key.clone(), Claim::Revision(revision))];
+                let claims = [(key.clone(), KeyOwnershipProof::Revision(revision))];
                 return keys::delete(&self.session, &claims).await.map(|()| false);
             };
             // A renewal in between has missed the key.
@@ -330,12 +330,12 @@ impl Lease {
     }
 
     /// The error of a `revoke` that may have deleted the keys of these claims.
-    fn unfinished(&self, deleted: &BTreeSet<(Key, Claim)>, error: Error) -> Error {
+    fn unfinished(&self, deleted: &BTreeSet<(Key, KeyOwnershipProof)>, error: Error) -> Error {
         if deleted.is_empty() { error } else { partly_done("revoke", &key_of(&self.name), error) }
     }
 
     /// Reads the record. Returns `None` if this lease no longer exists.
-    async fn refresh(&mut self) -> Result<Option<RecordState>> {
+    async fn refresh(&mut self) -> Result<Option<LeaseRecordState>> {
         let ReadWithTtl { item, expires_in, .. } =
             self.session.get_with_ttl(key_of(&self.name)).await?;
         let Some(Item { value, revision }) = item else { return Ok(None) };
@@ -345,7 +345,7 @@ impl Lease {
             (self.record, self.revision) = (record, Some(revision));
         }
         let left = expires_in.map_or(self.record.ttl, |left| left.min(self.record.ttl));
-        Ok(Some(RecordState { revision, left }))
+        Ok(Some(LeaseRecordState { revision, left }))
     }
 
     /// Updates the record's key if it has not changed since `state` was read. The update must leave
@@ -353,7 +353,7 @@ impl Lease {
     /// which also resolves an unknown outcome.
     async fn write_record(
         &mut self,
-        state: RecordState,
+        state: LeaseRecordState,
         action: Action,
         operand: String,
     ) -> Result<bool> {
@@ -374,7 +374,7 @@ impl Lease {
         if clock::now() < deadline {
             return Ok(());
         }
-        let why = Failure::Deadline { waiting: Waiting::Turn, refusal: Some(Refusal::Busy) };
+        let why = NotDoneReason::Deadline { waiting: Waiting::Turn, refusal: Some(Refusal::Busy) };
         Err(Error::NotDone { what: describe("update", &key_of(&self.name)), why: why.into() })
     }
 }
@@ -389,7 +389,7 @@ fn partly_done(verb: &str, key: &Key, error: Error) -> Error {
             Unknown::Deadline { waiting }
         }
         Error::NotDone { why: NotDone::TooMany { .. }, .. } => {
-            Ambiguity::Refused(Refusal::Busy).into()
+            UnknownOutcomeReason::Refused(Refusal::Busy).into()
         }
         Error::NotDone { why: NotDone::Misfit, .. } | Error::Rejected { .. } => Unknown::Misfit,
         Error::Closed { .. } => return Error::Closed { what, sent: true },

@@ -30,7 +30,7 @@ pub(super) struct LeaseId(pub(super) u128);
 
 /// The evidence that a key still belongs to the lease.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
-pub(super) enum Claim {
+pub(super) enum KeyOwnershipProof {
     /// The key has a TTL. Earlier versions recorded nothing better.
     Legacy,
     /// The key has this revision, which a put or a renewal of the lease gave it.
@@ -42,7 +42,7 @@ pub(super) struct LeaseRecord {
     /// None in the format of earlier versions.
     pub(super) id: Option<LeaseId>,
     pub(super) ttl: Duration,
-    keys: BTreeMap<Key, Claim>,
+    keys: BTreeMap<Key, KeyOwnershipProof>,
     /// The length of the encoding, with the longest possible first line.
     bytes_max: usize,
 }
@@ -72,9 +72,9 @@ impl LeaseRecord {
                     let (loss_epoch, op) = revision.split_once('.')?;
                     let (loss_epoch, op) =
                         (LossEpoch(loss_epoch.parse().ok()?), Op(op.parse().ok()?));
-                    (Claim::Revision(Revision { loss_epoch, op }), key)
+                    (KeyOwnershipProof::Revision(Revision { loss_epoch, op }), key)
                 }
-                None => (Claim::Legacy, line),
+                None => (KeyOwnershipProof::Legacy, line),
             };
             record.insert(text::unescaped(key.as_bytes()).ok()?.into_owned().into(), claim);
         }
@@ -92,13 +92,13 @@ impl LeaseRecord {
         (self.id, self.ttl) == (other.id, other.ttl)
     }
 
-    pub(super) fn keys(&self) -> &BTreeMap<Key, Claim> {
+    pub(super) fn keys(&self) -> &BTreeMap<Key, KeyOwnershipProof> {
         &self.keys
     }
 
     /// The claim to a key that this lease has written at `revision`.
-    pub(super) fn claim_at(&self, revision: Revision) -> Claim {
-        self.id.map_or(Claim::Legacy, |_| Claim::Revision(revision))
+    pub(super) fn claim_at(&self, revision: Revision) -> KeyOwnershipProof {
+        self.id.map_or(KeyOwnershipProof::Legacy, |_| KeyOwnershipProof::Revision(revision))
     }
 
     /// Whether the record fits into `bytes_max` with `key`.
@@ -107,7 +107,7 @@ impl LeaseRecord {
     }
 
     /// Adds a claim. The newer of two claims to a key wins, so merging is commutative.
-    pub(super) fn insert(&mut self, key: Key, claim: Claim) {
+    pub(super) fn insert(&mut self, key: Key, claim: KeyOwnershipProof) {
         if let Some(known) = self.keys.get_mut(&key) {
             *known = claim.max(*known);
         } else {
@@ -117,7 +117,7 @@ impl LeaseRecord {
     }
 
     /// Removes a claim that has turned out to be void, unless the key has a newer one.
-    pub(super) fn remove(&mut self, key: &Key, claim: Claim) {
+    pub(super) fn remove(&mut self, key: &Key, claim: KeyOwnershipProof) {
         if self.keys.get(key).is_some_and(|&known| known <= claim) {
             self.keys.remove(key);
             self.bytes_max -= self.line_bytes(key);
@@ -130,10 +130,10 @@ impl LeaseRecord {
 }
 
 /// The text that adds a claim when it is appended to a record.
-pub(super) fn line(key: &Key, claim: Claim) -> String {
+pub(super) fn line(key: &Key, claim: KeyOwnershipProof) -> String {
     match claim {
-        Claim::Legacy => format!("\n{}", text::escaped(key)),
-        Claim::Revision(it) => {
+        KeyOwnershipProof::Legacy => format!("\n{}", text::escaped(key)),
+        KeyOwnershipProof::Revision(it) => {
             format!("\n{:010}.{:020} {}", it.loss_epoch.0, it.op.0, text::escaped(key))
         }
     }
@@ -146,8 +146,8 @@ mod tests {
 
     use super::*;
 
-    fn at(op: u64) -> Claim {
-        Claim::Revision(Revision { loss_epoch: LossEpoch(1), op: Op(op) })
+    fn at(op: u64) -> KeyOwnershipProof {
+        KeyOwnershipProof::Revision(Revision { loss_epoch: LossEpoch(1), op: Op(op) })
     }
 
     #[test]
@@ -155,7 +155,9 @@ mod tests {
         let current = "lease 000000000000000000000000000000ff 30000\n\
                        0000000001.00000000000000000007 a key\n\
                        0000000001.00000000000000000009 $'b\\n\\xff'";
-        for (text, claim) in [(current, at(7)), ("30000\na key\n$'b\\n\\xff'", Claim::Legacy)] {
+        for (text, claim) in
+            [(current, at(7)), ("30000\na key\n$'b\\n\\xff'", KeyOwnershipProof::Legacy)]
+        {
             let record = LeaseRecord::parse(text.as_bytes()).expect("a lease");
             assert_eq!(record.ttl, Duration::from_secs(30));
             assert_eq!(record.keys().get(&b"a key"[..]), Some(&claim));
@@ -185,7 +187,7 @@ mod tests {
         let mut record = LeaseRecord::new(Some(LeaseId(u128::MAX)), Duration::MAX);
         for key in (0..1_000).map(|it| Key::from(format!("key {it}"))) {
             if record.has_room_for(&key, 1_000) {
-                record.insert(key, Claim::Revision(longest));
+                record.insert(key, KeyOwnershipProof::Revision(longest));
             }
         }
         assert!((950..=1_000).contains(&record.encode().len()), "{}", record.encode().len());

@@ -33,7 +33,7 @@ const ATTEMPTS_MAX: u32 = 10;
 
 /// A request to the key set's primary.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) enum Read {
+pub(super) enum SnapshotRequest {
     Page {
         after: Option<Key>,
     },
@@ -51,7 +51,7 @@ pub(super) enum Read {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Phase {
+enum SnapshotPhase {
     Scan,
     /// Reads the changes up to the position of the last page.
     CatchUp {
@@ -76,24 +76,24 @@ enum Phase {
 
 /// The source of changes, and how far it has been read.
 #[derive(Clone, Copy, Debug)]
-enum Cursor {
+enum SnapshotChangeCursor {
     Trail(Revision),
     Log(Position),
 }
 
-impl Cursor {
+impl SnapshotChangeCursor {
     fn revision(self) -> Revision {
         match self {
-            Cursor::Trail(revision) => revision,
-            Cursor::Log(position) => position.revision(),
+            SnapshotChangeCursor::Trail(revision) => revision,
+            SnapshotChangeCursor::Log(position) => position.revision(),
         }
     }
 }
 
-pub(super) struct Progress {
-    phase: Phase,
+pub(super) struct SnapshotProgress {
+    phase: SnapshotPhase,
     /// None before the first reply.
-    cursor: Option<Cursor>,
+    cursor: Option<SnapshotChangeCursor>,
     /// The last key of the last page.
     after: Option<Key>,
     /// The last page was read.
@@ -103,49 +103,72 @@ pub(super) struct Progress {
     attempts: u32,
 }
 
-impl Progress {
-    pub(super) fn new() -> Progress {
-        let phase = Phase::Scan;
-        Progress { phase, cursor: None, after: None, scanned: false, has_log: true, attempts: 1 }
+impl SnapshotProgress {
+    pub(super) fn new() -> SnapshotProgress {
+        let phase = SnapshotPhase::Scan;
+        SnapshotProgress {
+            phase,
+            cursor: None,
+            after: None,
+            scanned: false,
+            has_log: true,
+            attempts: 1,
+        }
     }
 
     /// The next request, or a piece that needs none.
-    pub(super) fn next(&mut self) -> ControlFlow<Piece, Read> {
+    pub(super) fn next(&mut self) -> ControlFlow<Piece, SnapshotRequest> {
         loop {
             let Some(cursor) = self.cursor else {
                 return Continue(match self.phase {
-                    Phase::OpenLog => Read::OpenLog,
-                    _ => Read::Page { after: None },
+                    SnapshotPhase::OpenLog => SnapshotRequest::OpenLog,
+                    _ => SnapshotRequest::Page { after: None },
                 });
             };
             let op = cursor.revision().op;
             self.phase = match (self.phase, cursor) {
-                (Phase::CatchUp { to }, _) if op >= to && !self.scanned => Phase::Scan,
-                (Phase::CatchUp { to }, Cursor::Trail(_)) if op >= to => Phase::Settle,
-                (Phase::CatchUp { to }, Cursor::Log(_)) if op >= to => Phase::Bound,
-                (Phase::Drain { log }, _) if op >= log.op => {
-                    self.cursor = Some(Cursor::Log(log));
-                    Phase::Bound
+                (SnapshotPhase::CatchUp { to }, _) if op >= to && !self.scanned => {
+                    SnapshotPhase::Scan
                 }
-                (Phase::Replay { to }, _) if op >= to => Phase::Done,
-                (Phase::Done, _) => return Break(Piece::End(cursor.revision())),
-                (Phase::Restart, _) => return Break(self.restart(Phase::Scan)),
-                (Phase::Scan, _) => return Continue(Read::Page { after: self.after.clone() }),
-                (Phase::Bound, _) => return Continue(Read::Position { after: self.after.clone() }),
-                (Phase::OpenLog, _) => return Continue(Read::OpenLog),
-                (_, Cursor::Trail(after)) => return Continue(Read::Trail { after }),
-                (_, Cursor::Log(after)) => return Continue(Read::Log { after }),
+                (SnapshotPhase::CatchUp { to }, SnapshotChangeCursor::Trail(_)) if op >= to => {
+                    SnapshotPhase::Settle
+                }
+                (SnapshotPhase::CatchUp { to }, SnapshotChangeCursor::Log(_)) if op >= to => {
+                    SnapshotPhase::Bound
+                }
+                (SnapshotPhase::Drain { log }, _) if op >= log.op => {
+                    self.cursor = Some(SnapshotChangeCursor::Log(log));
+                    SnapshotPhase::Bound
+                }
+                (SnapshotPhase::Replay { to }, _) if op >= to => SnapshotPhase::Done,
+                (SnapshotPhase::Done, _) => return Break(Piece::End(cursor.revision())),
+                (SnapshotPhase::Restart, _) => return Break(self.restart(SnapshotPhase::Scan)),
+                (SnapshotPhase::Scan, _) => {
+                    return Continue(SnapshotRequest::Page { after: self.after.clone() });
+                }
+                (SnapshotPhase::Bound, _) => {
+                    return Continue(SnapshotRequest::Position { after: self.after.clone() });
+                }
+                (SnapshotPhase::OpenLog, _) => return Continue(SnapshotRequest::OpenLog),
+                (_, SnapshotChangeCursor::Trail(after)) => {
+                    return Continue(SnapshotRequest::Trail { after });
+                }
+                (_, SnapshotChangeCursor::Log(after)) => {
+                    return Continue(SnapshotRequest::Log { after });
+                }
             };
         }
     }
 
     /// See `Snapshot::advance_to`.
     pub(super) fn advance_to(&mut self, revision: Revision) {
-        assert!(matches!(self.phase, Phase::Done), "only a complete snapshot advances");
+        assert!(matches!(self.phase, SnapshotPhase::Done), "only a complete snapshot advances");
         self.phase = match self.cursor {
-            Some(cursor) if cursor.revision().loss_epoch != revision.loss_epoch => Phase::Restart,
-            Some(Cursor::Log(_)) => Phase::Replay { to: revision.op },
-            Some(Cursor::Trail(_)) | None => Phase::OpenLog,
+            Some(cursor) if cursor.revision().loss_epoch != revision.loss_epoch => {
+                SnapshotPhase::Restart
+            }
+            Some(SnapshotChangeCursor::Log(_)) => SnapshotPhase::Replay { to: revision.op },
+            Some(SnapshotChangeCursor::Trail(_)) | None => SnapshotPhase::OpenLog,
         };
     }
 
@@ -158,12 +181,12 @@ impl Progress {
         let position = answer.position().ok_or_else(unexpected_reply)?;
         // After a loss of data, revisions belong to another history.
         if self.cursor.is_some_and(|it| it.revision().loss_epoch != position.loss_epoch) {
-            return Ok(Some(self.restart(Phase::Scan)));
+            return Ok(Some(self.restart(SnapshotPhase::Scan)));
         }
         match (self.phase, self.cursor, answer) {
-            (Phase::Scan, _, Reply::Page { records, more, .. }) => {
-                self.cursor.get_or_insert(Cursor::Trail(position.revision()));
-                self.phase = Phase::CatchUp { to: position.op };
+            (SnapshotPhase::Scan, _, Reply::Page { records, more, .. }) => {
+                self.cursor.get_or_insert(SnapshotChangeCursor::Trail(position.revision()));
+                self.phase = SnapshotPhase::CatchUp { to: position.op };
                 // An empty page that announces more would be requested again indefinitely.
                 self.scanned = !more || records.is_empty();
                 if let Some(last) = records.last() {
@@ -171,23 +194,35 @@ impl Progress {
                 }
                 return Ok(Some(Piece::Records(records)));
             }
-            (Phase::OpenLog, None, _) => {
-                (self.cursor, self.phase) = (Some(Cursor::Log(position)), Phase::Scan);
+            (SnapshotPhase::OpenLog, None, _) => {
+                (self.cursor, self.phase) =
+                    (Some(SnapshotChangeCursor::Log(position)), SnapshotPhase::Scan);
             }
-            (Phase::OpenLog, Some(_), _) => self.phase = Phase::Drain { log: position },
-            (Phase::Bound, _, _) => self.phase = Phase::Replay { to: position.op },
-            (phase, Some(Cursor::Trail(after)), Reply::Changes { ends, records, deleted, .. }) => {
-                self.cursor = Some(Cursor::Trail(Revision { op: ends, ..position.revision() }));
+            (SnapshotPhase::OpenLog, Some(_), _) => {
+                self.phase = SnapshotPhase::Drain { log: position }
+            }
+            (SnapshotPhase::Bound, _, _) => self.phase = SnapshotPhase::Replay { to: position.op },
+            (
+                phase,
+                Some(SnapshotChangeCursor::Trail(after)),
+                Reply::Changes { ends, records, deleted, .. },
+            ) => {
+                self.cursor =
+                    Some(SnapshotChangeCursor::Trail(Revision { op: ends, ..position.revision() }));
                 match phase {
-                    Phase::Settle if after.op == position.op => self.phase = Phase::Done,
+                    SnapshotPhase::Settle if after.op == position.op => {
+                        self.phase = SnapshotPhase::Done
+                    }
                     // Values that wait for the disk may be newer than the reply's position.
-                    Phase::Settle if self.has_log => self.phase = Phase::OpenLog,
-                    Phase::Settle if ends == position.op => self.phase = Phase::Done,
+                    SnapshotPhase::Settle if self.has_log => self.phase = SnapshotPhase::OpenLog,
+                    SnapshotPhase::Settle if ends == position.op => {
+                        self.phase = SnapshotPhase::Done
+                    }
                     _ => {}
                 }
                 return Ok(Some(Piece::Changes { records, deleted }));
             }
-            (_, Some(Cursor::Log(after)), Reply::Events { events, .. }) => {
+            (_, Some(SnapshotChangeCursor::Log(after)), Reply::Events { events, .. }) => {
                 return self.on_log(after, position, events);
             }
             _ => return Err(unexpected_reply()),
@@ -198,18 +233,22 @@ impl Progress {
     fn on_error(&mut self, error: Error) -> Result<Option<Piece>> {
         match error {
             Error::NotDone { why: NotDone::Refused(Refusal::Unsupported), .. }
-                if matches!(self.phase, Phase::OpenLog) && self.has_log =>
+                if matches!(self.phase, SnapshotPhase::OpenLog) && self.has_log =>
             {
                 self.has_log = false;
-                self.phase = if self.scanned { Phase::Settle } else { Phase::Scan };
+                self.phase = if self.scanned { SnapshotPhase::Settle } else { SnapshotPhase::Scan };
                 Ok(None)
             }
             Error::Rejected { why: Rejection::ChangesForgotten, .. }
                 if self.attempts < ATTEMPTS_MAX =>
             {
                 self.attempts += 1;
-                let was_trail = matches!(self.cursor, Some(Cursor::Trail(_)));
-                let phase = if was_trail && self.has_log { Phase::OpenLog } else { Phase::Scan };
+                let was_trail = matches!(self.cursor, Some(SnapshotChangeCursor::Trail(_)));
+                let phase = if was_trail && self.has_log {
+                    SnapshotPhase::OpenLog
+                } else {
+                    SnapshotPhase::Scan
+                };
                 Ok(Some(self.restart(phase)))
             }
             error => Err(error),
@@ -231,10 +270,10 @@ impl Progress {
             return self.on_error(Error::Rejected { what, position, why });
         }
         let through = match self.phase {
-            Phase::Replay { to } => to.min(position.op),
+            SnapshotPhase::Replay { to } => to.min(position.op),
             _ => position.op,
         };
-        self.cursor = Some(Cursor::Log(Position { op: through, ..position }));
+        self.cursor = Some(SnapshotChangeCursor::Log(Position { op: through, ..position }));
         let changes = changes.into_iter().take_while(|it| it.revision.op <= through);
         let newest: BTreeMap<Key, ChangeEvent> = changes.map(|it| (it.key.clone(), it)).collect();
         let (mut records, mut deleted) = (Vec::new(), Vec::new());
@@ -247,9 +286,9 @@ impl Progress {
         Ok(Some(Piece::Changes { records, deleted }))
     }
 
-    fn restart(&mut self, phase: Phase) -> Piece {
-        let Progress { has_log, attempts, .. } = *self;
-        *self = Progress { phase, has_log, attempts, ..Progress::new() };
+    fn restart(&mut self, phase: SnapshotPhase) -> Piece {
+        let SnapshotProgress { has_log, attempts, .. } = *self;
+        *self = SnapshotProgress { phase, has_log, attempts, ..SnapshotProgress::new() };
         Piece::Again
     }
 }

@@ -11,7 +11,7 @@ use tandem_protocol::types::{Key, Op, Position, Record, Revision, Value};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Piece;
-use super::progress::{Progress, Read};
+use super::progress::{SnapshotProgress, SnapshotRequest};
 use crate::compat::Refusal;
 use crate::{Error, NotDone, Result};
 
@@ -76,11 +76,11 @@ impl Primary {
         state
     }
 
-    fn answer(&mut self, read: Read) -> Result<Reply> {
+    fn answer(&mut self, read: SnapshotRequest) -> Result<Reply> {
         self.write(self.load);
         let now = position(self.committed());
         match read {
-            Read::Page { after } | Read::Position { after } => {
+            SnapshotRequest::Page { after } | SnapshotRequest::Position { after } => {
                 // The page is read some writes after the position that it names.
                 self.write(self.load / 2);
                 let state = self.state_at(self.committed()).into_iter();
@@ -89,16 +89,16 @@ impl Primary {
                 let records = rest.by_ref().take(PAGE_KEYS).map(record).collect();
                 Ok(Reply::Page { position: now, records, more: rest.next().is_some() })
             }
-            Read::Trail { after } => self.trail(after.op.0),
-            Read::OpenLog if self.refuses_watches => Err(Error::NotDone {
+            SnapshotRequest::Trail { after } => self.trail(after.op.0),
+            SnapshotRequest::OpenLog if self.refuses_watches => Err(Error::NotDone {
                 what: String::new(),
                 why: NotDone::Refused(Refusal::Unsupported),
             }),
-            Read::OpenLog => {
+            SnapshotRequest::OpenLog => {
                 self.log_start.get_or_insert(now.op.0);
                 Ok(Reply::Events { position: now, events: Vec::new() })
             }
-            Read::Log { after } => Ok(self.log(after.op.0)),
+            SnapshotRequest::Log { after } => Ok(self.log(after.op.0)),
         }
     }
 
@@ -149,7 +149,7 @@ impl Primary {
 }
 
 /// Reads until the end, checks the state against the primary's history, and returns the end.
-fn read_to_end(primary: &mut Primary, progress: &mut Progress, state: &mut State) -> u64 {
+fn read_to_end(primary: &mut Primary, progress: &mut SnapshotProgress, state: &mut State) -> u64 {
     for _ in 0..5_000 {
         let piece = match progress.next() {
             ControlFlow::Break(piece) => Some(piece),
@@ -185,7 +185,7 @@ fn a_snapshot_is_exact_and_terminates_under_constant_writes() {
         let (load, transaction_keys_max) = (seed % 4, [1, 6, 20][seed as usize % 3]);
         let primary = Primary { seed, load, transaction_keys_max, ..Primary::default() };
         let mut primary = filled(Primary { trail_keys_max: 16, ..primary });
-        let (mut progress, mut state) = (Progress::new(), State::new());
+        let (mut progress, mut state) = (SnapshotProgress::new(), State::new());
         read_to_end(&mut primary, &mut progress, &mut state);
         let is_exact = |_| {
             primary.write(3);
@@ -202,7 +202,7 @@ fn a_snapshot_is_exact_and_terminates_under_constant_writes() {
 #[test]
 fn an_idle_key_set_is_read_without_the_log() {
     let mut primary = filled(Primary { transaction_keys_max: 1, ..Primary::default() });
-    read_to_end(&mut primary, &mut Progress::new(), &mut State::new());
+    read_to_end(&mut primary, &mut SnapshotProgress::new(), &mut State::new());
     assert_eq!(primary.log_start, None);
 }
 
@@ -211,6 +211,6 @@ fn a_server_without_watches_is_read_through_the_trail() {
     for seed in 0..20 {
         let primary = Primary { seed, load: 2, transaction_keys_max: 4, ..Primary::default() };
         let mut primary = filled(Primary { trail_keys_max: 8, refuses_watches: true, ..primary });
-        read_to_end(&mut primary, &mut Progress::new(), &mut State::new());
+        read_to_end(&mut primary, &mut SnapshotProgress::new(), &mut State::new());
     }
 }

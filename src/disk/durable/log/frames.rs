@@ -34,7 +34,7 @@ const SECTOR_BYTES: usize = 512;
 
 /// The information in a header about the preceding files.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Predecessor {
+pub struct PreviousLogFileInfo {
     /// The end offset of the previous file's last frame.
     pub end: u64,
     /// Whether all preceding files are synced.
@@ -42,7 +42,7 @@ pub struct Predecessor {
 }
 
 /// Encodes the header of file `number`.
-pub fn header(number: u64, predecessor: Predecessor) -> [u8; HEADER_BYTES] {
+pub fn header(number: u64, predecessor: PreviousLogFileInfo) -> [u8; HEADER_BYTES] {
     header_with_flags(
         number,
         predecessor.end,
@@ -63,7 +63,7 @@ pub(crate) fn header_with_flags(number: u64, end_before: u64, flags: u32) -> [u8
 }
 
 /// Validates and decodes a file's header.
-pub fn read_header(name: &str, number: u64, bytes: &[u8]) -> Result<Predecessor, LogError> {
+pub fn read_header(name: &str, number: u64, bytes: &[u8]) -> Result<PreviousLogFileInfo, LogError> {
     let Some(header) = bytes.get(..HEADER_BYTES) else {
         return Err(LogError::corrupt(name, "the header is truncated"));
     };
@@ -81,7 +81,7 @@ pub fn read_header(name: &str, number: u64, bytes: &[u8]) -> Result<Predecessor,
             detail: format!("unknown header flags {flags:#x}"),
         });
     }
-    Ok(Predecessor { end: read_u64(header, 24), synced: flags & PREDECESSORS_SYNCED != 0 })
+    Ok(PreviousLogFileInfo { end: read_u64(header, 24), synced: flags & PREDECESSORS_SYNCED != 0 })
 }
 
 /// The size of a frame with a payload of this length.

@@ -27,7 +27,7 @@ use std::io;
 use super::files::{LogDirectory, LogFile};
 #[cfg(test)]
 use super::tests::is_planted;
-use crate::durable::log::frames::{FORMAT, HEADER_BYTES, Predecessor, header};
+use crate::durable::log::frames::{FORMAT, HEADER_BYTES, PreviousLogFileInfo, header};
 use crate::durable::log::recovery::{LogSegment, RecoveredLog};
 
 const NEW_NAME: &str = "next.log.new";
@@ -131,7 +131,7 @@ impl ReplayError {
 
 /// A log that is open for writing.
 #[derive(Debug)]
-pub struct Log {
+pub struct WriteAheadLog {
     directory: Box<dyn LogDirectory>,
     file: Box<dyn LogFile>,
     /// The number of the active file.
@@ -148,7 +148,7 @@ pub struct Log {
     file_bytes: u64,
 }
 
-impl Log {
+impl WriteAheadLog {
     /// Opens the log in `directory`, and passes every payload from file number `from` onwards to
     /// `found`, oldest first. All these payloads are durable on return. Older files are kept until
     /// `forget_below`.
@@ -161,7 +161,7 @@ impl Log {
         from: u64,
         file_bytes: u64,
         found: impl FnMut(&[u8]) -> Result<(), ReplayError>,
-    ) -> Result<Log, LogError> {
+    ) -> Result<WriteAheadLog, LogError> {
         let names = directory.names().map_err(|error| io_error("(log directory)", error))?;
         // A reserve that is truncated, or was sized for smaller files, cannot serve as a log file.
         let reserved = directory.length(RESERVE_NAME).is_ok_and(|it| it >= file_bytes);
@@ -169,16 +169,25 @@ impl Log {
         let retained: Vec<u64> = numbers.iter().copied().filter(|&it| it >= from).collect();
         check_complete(&retained, from)?;
         let mut opened = RecoveredLog::read(&*directory, &retained, found)?;
-        if !is_planted(Bug::NotSyncedAtOpen) {
+        if !is_planted(InjectedLogBug::NotSyncedAtOpen) {
             opened.make_durable(&*directory)?;
         }
         let newest = opened.segments.last();
-        let current = ActiveFile::begin(&*directory, from, newest, file_bytes, reserved)?;
-        let ActiveFile { file, number, end, bytes, took_reserve } = current;
+        let current = ActiveLogFile::begin(&*directory, from, newest, file_bytes, reserved)?;
+        let ActiveLogFile { file, number, end, bytes, took_reserve } = current;
         let files = numbers.into_iter().filter(|&it| it < number).collect();
         let reserved = reserved && !took_reserve;
-        let mut log =
-            Log { directory, file, number, end, bytes, files, spare: None, reserved, file_bytes };
+        let mut log = WriteAheadLog {
+            directory,
+            file,
+            number,
+            end,
+            bytes,
+            files,
+            spare: None,
+            reserved,
+            file_bytes,
+        };
         log.preallocate()?;
         Ok(log)
     }
@@ -213,7 +222,7 @@ impl Log {
     /// first one lost pages.
     pub fn sync(&mut self) -> Result<(), LogError> {
         let mut synced = self.file.sync();
-        if synced.is_err() && is_planted(Bug::SyncTriedAgain) {
+        if synced.is_err() && is_planted(InjectedLogBug::SyncTriedAgain) {
             synced = self.file.sync();
         }
         synced.map_err(|error| io_error(&name_of(self.number), error))
@@ -278,7 +287,7 @@ impl Log {
 }
 
 /// The file to which a newly opened log appends.
-struct ActiveFile {
+struct ActiveLogFile {
     file: Box<dyn LogFile>,
     number: u64,
     end: u64,
@@ -286,7 +295,7 @@ struct ActiveFile {
     took_reserve: bool,
 }
 
-impl ActiveFile {
+impl ActiveLogFile {
     /// Chooses, in order of preference: a new file, the free space of the newest file, or a new
     /// file made from the reserve.
     fn begin(
@@ -295,9 +304,9 @@ impl ActiveFile {
         newest: Option<&LogSegment>,
         file_bytes: u64,
         reserved: bool,
-    ) -> Result<ActiveFile, LogError> {
+    ) -> Result<ActiveLogFile, LogError> {
         let (number, end_before) = newest.map_or((from, 0), |it| (it.number + 1, it.end));
-        let new = |file, bytes, took_reserve| ActiveFile {
+        let new = |file, bytes, took_reserve| ActiveLogFile {
             file,
             number,
             end: HEADER_BYTES as u64,
@@ -328,7 +337,7 @@ impl ActiveFile {
         let name = name_of(newest.number);
         let file = directory.open(&name).map_err(|error| io_error(&name, error))?;
         let LogSegment { number, end, bytes, .. } = *newest;
-        Ok(ActiveFile { file, number, end, bytes, took_reserve: false })
+        Ok(ActiveLogFile { file, number, end, bytes, took_reserve: false })
     }
 }
 
@@ -383,7 +392,7 @@ fn begin(
             Some(spare) => spare,
             None => directory.create(NEW_NAME, bytes)?,
         };
-        file.write_at(0, &header(number, Predecessor { end: end_before, synced: true }))?;
+        file.write_at(0, &header(number, PreviousLogFileInfo { end: end_before, synced: true }))?;
         file.sync()?;
         directory.rename(NEW_NAME, &name_of(number))?;
         directory.sync()?;
@@ -397,7 +406,7 @@ fn begin(
 
 /// Bugs that tests plant to prove that they detect them.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Bug {
+pub(super) enum InjectedLogBug {
     /// Opening the log trusts content that may exist only in the page cache.
     NotSyncedAtOpen,
     /// A failed sync is retried, and succeeds.
@@ -405,6 +414,6 @@ pub(super) enum Bug {
 }
 
 #[cfg(not(test))]
-const fn is_planted(_: Bug) -> bool {
+const fn is_planted(_: InjectedLogBug) -> bool {
     false
 }

@@ -10,7 +10,9 @@ use std::collections::VecDeque;
 use tandem_os::persist::written;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::frames::{HEADER_BYTES, LogFrame, Predecessor, frame, header, read_header, unmask};
+use super::frames::{
+    HEADER_BYTES, LogFrame, PreviousLogFileInfo, frame, header, read_header, unmask,
+};
 use crate::durable::files::LogDirectory;
 use crate::durable::log::{LogError, ReplayError, io_error, name_of};
 
@@ -22,7 +24,7 @@ pub struct LogSegment {
     pub end: u64,
     /// The file's length.
     pub bytes: u64,
-    predecessor: Predecessor,
+    predecessor: PreviousLogFileInfo,
     /// Checksum of the bytes before `end`.
     checksum: u64,
 }
@@ -35,18 +37,18 @@ pub struct RecoveredLog {
     discarded: Vec<u64>,
 }
 
-struct LoadedFile {
+struct LoadedLogFile {
     name: String,
     number: u64,
     bytes: Vec<u8>,
-    predecessor: Predecessor,
+    predecessor: PreviousLogFileInfo,
 }
 
-fn read(directory: &dyn LogDirectory, number: u64) -> Result<LoadedFile, LogError> {
+fn read(directory: &dyn LogDirectory, number: u64) -> Result<LoadedLogFile, LogError> {
     let name = name_of(number);
     let bytes = directory.read(&name).map_err(|error| io_error(&name, error))?;
     let predecessor = read_header(&name, number, &bytes)?;
-    Ok(LoadedFile { name, number, bytes, predecessor })
+    Ok(LoadedLogFile { name, number, bytes, predecessor })
 }
 
 impl RecoveredLog {
@@ -95,7 +97,7 @@ impl RecoveredLog {
             let synced = next.is_some_and(|next| next.predecessor.synced);
             if !synced || !synced_before {
                 let name = name_of(segment.number);
-                let predecessor = Predecessor {
+                let predecessor = PreviousLogFileInfo {
                     synced: segment.predecessor.synced || index > 0,
                     ..segment.predecessor
                 };
@@ -113,7 +115,7 @@ impl LogSegment {
     fn rewrite(
         &self,
         directory: &dyn LogDirectory,
-        predecessor: Predecessor,
+        predecessor: PreviousLogFileInfo,
         is_newest: bool,
     ) -> std::io::Result<()> {
         let name = name_of(self.number);
@@ -136,10 +138,10 @@ impl LogSegment {
 /// has a frame, and none of their headers claims that earlier files were synced.
 fn is_discardable(
     directory: &dyn LogDirectory,
-    next: &LoadedFile,
+    next: &LoadedLogFile,
     later: &VecDeque<u64>,
 ) -> Result<bool, LogError> {
-    let is_empty = |it: &LoadedFile| {
+    let is_empty = |it: &LoadedLogFile| {
         let first = frame(it.number, &it.bytes, HEADER_BYTES);
         !it.predecessor.synced && !matches!(first, LogFrame::Intact(_) | LogFrame::Corrupt)
     };
@@ -159,12 +161,12 @@ fn is_discardable(
 /// write. For a truncated file, `lost` returns the new end, or `None` if the truncation is
 /// corruption.
 fn replay(
-    file: &LoadedFile,
-    until: Option<Predecessor>,
+    file: &LoadedLogFile,
+    until: Option<PreviousLogFileInfo>,
     lost: impl FnOnce(usize) -> Result<Option<usize>, LogError>,
     replay_payload: &mut impl FnMut(&[u8]) -> Result<(), ReplayError>,
 ) -> Result<usize, LogError> {
-    let LoadedFile { name, number, bytes, .. } = file;
+    let LoadedLogFile { name, number, bytes, .. } = file;
     let limit = until.map_or(bytes.len() as u64, |it| it.end);
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let Some(bytes) = bytes.get(..limit) else {

@@ -17,9 +17,9 @@ use std::sync::Arc;
 use tandem_protocol::space::DataSize;
 use tandem_protocol::types::{Key, KeySet};
 
-use super::base::{BaseError, BaseStore, ScanLimit};
-use super::layers::Layers;
-use super::overlay::SetChanges;
+use super::base::{BaseStore, BaseStoreError, ScanLimit};
+use super::layers::LayeredStore;
+use super::overlay::KeySetChanges;
 use crate::durable::sizes::sample::SizeSample;
 
 /// The total number of sampled keys over all key sets, and the range for one key set. A sampled key
@@ -31,29 +31,29 @@ const CAPACITY_MAX: usize = 4_096;
 /// Small, because completing a checkpoint waits for a running read, and requests queue behind that.
 const PAGE: ScanLimit = ScanLimit { rows: 1_024, bytes: 128 << 10 };
 
-pub struct SetSizes {
-    sets: Vec<SetSize>,
+pub struct KeySetSizeEstimator {
+    sets: Vec<KeySetSizeEstimate>,
     capacity: usize,
     /// Incremented whenever the pages in flight become stale.
     generation: u64,
 }
 
 #[derive(Clone)]
-struct SetSize {
+struct KeySetSizeEstimate {
     /// `None` until the first recount completes.
     sample: Option<SizeSample>,
-    recount: Option<Recount>,
+    recount: Option<SizeRecount>,
 }
 
 #[derive(Clone)]
-struct Recount {
+struct SizeRecount {
     sample: SizeSample,
     /// Where the next page of the store begins.
     from: Bound<Key>,
 }
 
 /// A page of a recount, to be read outside the worker's thread.
-pub struct PageToCount {
+pub struct RecountPageRequest {
     base: Arc<dyn BaseStore>,
     set: KeySet,
     from: Bound<Key>,
@@ -61,41 +61,42 @@ pub struct PageToCount {
 }
 
 /// The keys of a recount page, with the lengths of their values.
-pub struct CountedPage {
+pub struct RecountPageResult {
     set: KeySet,
     generation: u64,
     lengths: Vec<(Key, usize)>,
     through: Option<Key>,
 }
 
-impl PageToCount {
+impl RecountPageRequest {
     /// # Errors
     /// The store cannot be read.
-    pub fn read(self) -> Result<CountedPage, BaseError> {
-        let PageToCount { base, set, from, generation } = self;
+    pub fn read(self) -> Result<RecountPageResult, BaseStoreError> {
+        let RecountPageRequest { base, set, from, generation } = self;
         let page = base.range(set, from.as_ref().map(|key| &key[..]), PAGE)?;
         let lengths = page.records.into_iter().map(|it| (it.key, it.value.len())).collect();
-        Ok(CountedPage { set, generation, lengths, through: page.through })
+        Ok(RecountPageResult { set, generation, lengths, through: page.through })
     }
 }
 
-impl SetSizes {
+impl KeySetSizeEstimator {
     /// Starts with a recount of every key set, unless the store `is_empty`.
-    pub fn new(key_sets: usize, is_empty: bool) -> SetSizes {
+    pub fn new(key_sets: usize, is_empty: bool) -> KeySetSizeEstimator {
         let capacity = (SAMPLED_KEYS / key_sets.max(1)).clamp(CAPACITY_MIN, CAPACITY_MAX);
         let sample = SizeSample::new(capacity);
         let set = match is_empty {
-            true => SetSize { sample: Some(sample), recount: None },
-            false => {
-                SetSize { sample: None, recount: Some(Recount { sample, from: Bound::Unbounded }) }
-            }
+            true => KeySetSizeEstimate { sample: Some(sample), recount: None },
+            false => KeySetSizeEstimate {
+                sample: None,
+                recount: Some(SizeRecount { sample, from: Bound::Unbounded }),
+            },
         };
-        SetSizes { sets: vec![set; key_sets], capacity, generation: 0 }
+        KeySetSizeEstimator { sets: vec![set; key_sets], capacity, generation: 0 }
     }
 
     /// Records a write, or a delete for `None`.
     pub fn record_write(&mut self, set: KeySet, key: &[u8], value_bytes: Option<usize>) {
-        let SetSize { sample, recount } = &mut self.sets[usize::from(set.0)];
+        let KeySetSizeEstimate { sample, recount } = &mut self.sets[usize::from(set.0)];
         for sample in sample.iter_mut().chain(recount.as_mut().map(|it| &mut it.sample)) {
             sample.set(key, value_bytes);
         }
@@ -103,7 +104,7 @@ impl SetSizes {
 
     pub fn clear(&mut self, set: KeySet) {
         let sample = Some(SizeSample::new(self.capacity));
-        self.sets[usize::from(set.0)] = SetSize { sample, recount: None };
+        self.sets[usize::from(set.0)] = KeySetSizeEstimate { sample, recount: None };
         self.invalidate_pages();
     }
 
@@ -114,7 +115,7 @@ impl SetSizes {
     }
 }
 
-impl Layers {
+impl LayeredStore {
     /// The estimated size of `set`, or `None` until it has been recounted after a restart.
     #[must_use]
     pub fn size(&self, set: KeySet) -> Option<DataSize> {
@@ -122,33 +123,38 @@ impl Layers {
     }
 
     /// The next page that a recount of `set` needs, or `None` if the estimate is current.
-    pub fn page_to_count(&mut self, set: KeySet) -> Option<PageToCount> {
+    pub fn page_to_count(&mut self, set: KeySet) -> Option<RecountPageRequest> {
         let size = &self.sizes.sets[usize::from(set.0)];
         if size.recount.is_none() && size.sample.as_ref().is_some_and(SizeSample::is_depleted) {
             self.begin_recount(set);
         }
         let from = self.sizes.sets[usize::from(set.0)].recount.as_ref()?.from.clone();
-        Some(PageToCount { base: self.base.clone(), set, from, generation: self.sizes.generation })
+        Some(RecountPageRequest {
+            base: self.base.clone(),
+            set,
+            from,
+            generation: self.sizes.generation,
+        })
     }
 
     fn begin_recount(&mut self, set: KeySet) {
         let mut sample = SizeSample::new(self.sizes.capacity);
         let recent = self.recent.set(set);
         let frozen = self.frozen.as_deref().map(|it| it.set(set)).filter(|_| !recent.cleared);
-        let older = frozen.into_iter().flat_map(SetChanges::iter);
+        let older = frozen.into_iter().flat_map(KeySetChanges::iter);
         let older = older.filter(|(key, it)| it.value.is_some() && recent.get(key).is_none());
         for (key, changed) in older.chain(recent.iter()) {
             if let Some(value) = &changed.value {
                 sample.set(key, Some(value.len()));
             }
         }
-        let recount = Recount { sample, from: Bound::Unbounded };
+        let recount = SizeRecount { sample, from: Bound::Unbounded };
         self.sizes.sets[usize::from(set.0)].recount = Some(recount);
     }
 
     /// Adds a page to its recount. A stale page is ignored, and `page_to_count` repeats it.
-    pub fn count_page(&mut self, page: CountedPage) {
-        let CountedPage { set, generation, lengths, through } = page;
+    pub fn count_page(&mut self, page: RecountPageResult) {
+        let RecountPageResult { set, generation, lengths, through } = page;
         let size = &mut self.sizes.sets[usize::from(set.0)];
         let is_current = generation == self.sizes.generation;
         let Some(recount) = size.recount.as_mut().filter(|_| is_current) else { return };

@@ -17,13 +17,16 @@ const SEED: u64 = 0x7369_7a65_7321;
 /// dominate the bytes but say nothing about the number of keys.
 #[derive(Clone, Debug)]
 pub struct SizeSample {
-    keys: Sample,
-    bytes: Sample,
+    keys: WeightedKeySample,
+    bytes: WeightedKeySample,
 }
 
 impl SizeSample {
     pub fn new(capacity: usize) -> SizeSample {
-        SizeSample { keys: Sample::new(capacity), bytes: Sample::new(capacity) }
+        SizeSample {
+            keys: WeightedKeySample::new(capacity),
+            bytes: WeightedKeySample::new(capacity),
+        }
     }
 
     /// Records the current value length of `key`, or its deletion for `None`. This is idempotent.
@@ -45,7 +48,7 @@ impl SizeSample {
 }
 
 #[derive(Clone, Debug)]
-struct Sample {
+struct WeightedKeySample {
     capacity: usize,
     threshold: u64,
     /// Hashes and weights.
@@ -62,9 +65,15 @@ fn is_sampled(hash: u64, weight: u64, threshold: u64) -> bool {
     u128::from(hash.rotate_left(8)) * u128::from(threshold) < u128::from(weight) << 64
 }
 
-impl Sample {
-    fn new(capacity: usize) -> Sample {
-        Sample { capacity, threshold: 1, entries: HashTable::new(), total: 0, thinned_to: 0 }
+impl WeightedKeySample {
+    fn new(capacity: usize) -> WeightedKeySample {
+        WeightedKeySample {
+            capacity,
+            threshold: 1,
+            entries: HashTable::new(),
+            total: 0,
+            thinned_to: 0,
+        }
     }
 
     fn set(&mut self, hash: u64, weight: u64) {

@@ -19,8 +19,8 @@ use std::time::Duration;
 use fjall::{AbstractTree as _, SeqNo};
 use lsm_tree::compaction::{CompactionStrategy, Leveled, PullDown};
 
-use super::tables::Tables;
-use crate::durable::base::BaseError;
+use super::tables::FjallDatabase;
+use crate::durable::base::BaseStoreError;
 use crate::durable::store::error::storage;
 
 /// A checkpoint stalls while level 0 has this many runs.
@@ -75,7 +75,7 @@ impl CompactionLock {
     }
 }
 
-impl Tables {
+impl FjallDatabase {
     /// The number of runs in level 0.
     pub fn runs(&self) -> usize {
         self.rows.tree.l0_run_count()
@@ -92,7 +92,7 @@ impl Tables {
 
     /// Compacts level 0 into a single run within level 0, if that writes far less than rewriting
     /// the next level. Returns whether it did.
-    pub fn compact_within_level0(&self) -> Result<bool, BaseError> {
+    pub fn compact_within_level0(&self) -> Result<bool, BaseStoreError> {
         let version = self.rows.tree.current_version();
         let mut levels = version.iter_levels().map(|level| level.size());
         let first = levels.next().unwrap_or(0);
@@ -105,12 +105,12 @@ impl Tables {
     }
 
     /// Runs the most urgent compaction. Returns false if none is needed.
-    pub fn compact_once(&self) -> Result<bool, BaseError> {
+    pub fn compact_once(&self) -> Result<bool, BaseStoreError> {
         self.compact(Arc::new(Leveled::default()))
     }
 
     /// Compacts until level 0 can take another run.
-    pub fn compact_until_level0_has_space(&self) -> Result<(), BaseError> {
+    pub fn compact_until_level0_has_space(&self) -> Result<(), BaseStoreError> {
         while self.runs() >= RUNS_MAX {
             if !self.compact_once()? {
                 let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
@@ -122,7 +122,7 @@ impl Tables {
 
     /// Compacts each level below level 0 into a single run, as `lsm-tree` assumes. A manifest
     /// repair may have put several runs there.
-    pub fn compact_repaired_levels(&self) -> Result<(), BaseError> {
+    pub fn compact_repaired_levels(&self) -> Result<(), BaseStoreError> {
         for level in 1..u8::try_from(self.rows.tree.current_version().level_count()).unwrap_or(0) {
             let version = self.rows.tree.current_version();
             if version.level(usize::from(level)).is_some_and(|it| it.run_count() > 1) {
@@ -134,7 +134,7 @@ impl Tables {
 
     /// Compacts with `strategy`, and returns whether anything changed. Old row versions are
     /// dropped, because Tandem takes no snapshots.
-    fn compact(&self, strategy: Arc<dyn CompactionStrategy>) -> Result<bool, BaseError> {
+    fn compact(&self, strategy: Arc<dyn CompactionStrategy>) -> Result<bool, BaseStoreError> {
         let before = self.rows.tree.current_version().id();
         self.rows.tree.compact(strategy, SeqNo::MAX).map_err(storage)?;
         Ok(self.rows.tree.current_version().id() != before)

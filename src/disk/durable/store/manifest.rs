@@ -4,7 +4,7 @@
 //! level still has all its data, but `lsm-tree` cannot parse the manifest. The true count follows
 //! from the section's length. The repair moves the excess runs to the next level, where they still
 //! shadow older data. `lsm-tree` expects a single run there, so they are compacted immediately
-//! (`Tables::compact_repaired_levels`).
+//! (`FjallDatabase::compact_repaired_levels`).
 //!
 //! ```text
 //!   current   manifest number (u64), manifest checksum (u128), checksum type (u8)
@@ -18,7 +18,7 @@ use std::path::Path;
 
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::durable::base::BaseError;
+use crate::durable::base::BaseStoreError;
 use crate::durable::store::error::io;
 
 const TABLE_BYTES: usize = 33;
@@ -41,7 +41,7 @@ pub fn runs_on_disk(worker: &Path) -> Option<usize> {
 ///
 /// # Errors
 /// An I/O error.
-pub fn repair(keyspaces: &Path) -> Result<(), BaseError> {
+pub fn repair(keyspaces: &Path) -> Result<(), BaseStoreError> {
     let directories = match fs::read_dir(keyspaces) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         directories => directories.map_err(io)?,

@@ -33,40 +33,40 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError, RwLock};
 
 use tandem_protocol::types::{KeySet, Record, Revision, Value};
-use tandem_store::Page;
+use tandem_store::RangeReadPage;
 
-use super::base::{BaseError, BaseStore, CheckpointMeta, ScanLimit};
+use super::base::{BaseStore, BaseStoreError, CheckpointMeta, ScanLimit};
 use super::files;
 use super::overlay::Overlay;
 use crate::durable::store::compaction::{CompactionLock, RUNS_MAX};
 use crate::durable::store::error::{from_fjall, io, storage};
 use crate::durable::store::rows::{KEY_MAX, decode, page, row_key};
-use crate::durable::store::tables::{StoreResources, Tables};
-use crate::durable::store::view::StoreView;
+use crate::durable::store::tables::{FjallDatabase, StoreResourceLimits};
+use crate::durable::store::view::KeyspaceSnapshot;
 
 /// The `BaseStore` on disk.
-pub struct Store {
+pub struct FjallStore {
     path: PathBuf,
-    resources: StoreResources,
+    resources: StoreResourceLimits,
     /// The snapshot that reads use. The lock is held for long only during a reopen. `None` if the
     /// disk was too full to reopen the store. Dropped before `tables`, because it pins their files.
-    view: RwLock<Option<StoreView>>,
+    view: RwLock<Option<KeyspaceSnapshot>>,
     /// Held while the view is replaced, so that an older view never replaces a newer one.
     viewing: Mutex<()>,
     /// The write path of checkpoints and compactions. `None` as for `view`.
-    tables: RwLock<Option<Tables>>,
+    tables: RwLock<Option<FjallDatabase>>,
     compactions: CompactionLock,
 }
 
-impl Store {
+impl FjallStore {
     /// Opens the store in the directory `path`, creating it if necessary.
     ///
     /// # Errors
     /// The store is corrupt or unreadable.
-    pub fn open(path: &Path, resources: StoreResources) -> Result<Store, BaseError> {
-        let (tables, view) = Tables::open(path, resources)?;
+    pub fn open(path: &Path, resources: StoreResourceLimits) -> Result<FjallStore, BaseStoreError> {
+        let (tables, view) = FjallDatabase::open(path, resources)?;
         let (tables, view) = (RwLock::new(Some(tables)), RwLock::new(Some(view)));
-        Ok(Store {
+        Ok(FjallStore {
             path: path.to_path_buf(),
             resources,
             view,
@@ -82,7 +82,10 @@ impl Store {
         self.with(|tables| Ok(tables.rows.disk_space())).unwrap_or_default()
     }
 
-    fn with<R>(&self, act: impl FnOnce(&Tables) -> Result<R, BaseError>) -> Result<R, BaseError> {
+    fn with<R>(
+        &self,
+        act: impl FnOnce(&FjallDatabase) -> Result<R, BaseStoreError>,
+    ) -> Result<R, BaseStoreError> {
         let tables = self.tables.read().unwrap_or_else(PoisonError::into_inner);
         match &*tables {
             Some(tables) => act(tables),
@@ -93,38 +96,38 @@ impl Store {
     /// Reads through the view, which never waits for a sync in `lsm-tree`.
     fn read<R>(
         &self,
-        act: impl FnOnce(&StoreView) -> Result<R, BaseError>,
-    ) -> Result<R, BaseError> {
+        act: impl FnOnce(&KeyspaceSnapshot) -> Result<R, BaseStoreError>,
+    ) -> Result<R, BaseStoreError> {
         let view = self.view.read().unwrap_or_else(PoisonError::into_inner);
         view.as_ref().map_or_else(|| Err(closed()), act)
     }
 
     /// Publishes the current tables to reads, and deletes obsolete tables.
-    fn refresh(&self) -> Result<(), BaseError> {
+    fn refresh(&self) -> Result<(), BaseStoreError> {
         let _viewing = self.viewing.lock().unwrap_or_else(PoisonError::into_inner);
-        let fresh = self.with(Tables::view)?;
+        let fresh = self.with(FjallDatabase::view)?;
         let mut view = self.view.write().unwrap_or_else(PoisonError::into_inner);
         let outdated = view.replace(fresh);
         drop(view);
         drop(outdated);
-        self.with(Tables::drop_old_manifests)
+        self.with(FjallDatabase::drop_old_manifests)
     }
 
     /// Runs the most urgent compaction. Returns false if none is needed or the disk is full. The
     /// caller must hold `compactions`.
-    fn compact_once(&self) -> Result<bool, BaseError> {
-        match self.with(Tables::compact_once) {
+    fn compact_once(&self) -> Result<bool, BaseStoreError> {
+        match self.with(FjallDatabase::compact_once) {
             Ok(true) => self.refresh().map(|()| true),
-            Err(BaseError::Full(_)) => self.reopen().map(|()| false),
+            Err(BaseStoreError::Full(_)) => self.reopen().map(|()| false),
             merged => merged,
         }
     }
 
     /// Returns once level 0 can take another run. Compacts unless another thread is doing so.
-    fn wait_for_level0_space(&self) -> Result<(), BaseError> {
+    fn wait_for_level0_space(&self) -> Result<(), BaseStoreError> {
         while self.with(|tables| Ok(tables.runs()))? >= RUNS_MAX {
             let Some(_running) = self.compactions.try_begin() else { continue };
-            self.with(Tables::compact_until_level0_has_space)?;
+            self.with(FjallDatabase::compact_until_level0_has_space)?;
             self.refresh()?;
         }
         Ok(())
@@ -132,7 +135,7 @@ impl Store {
 
     /// Closes and reopens the store, blocking reads. The old view is dropped first, because a later
     /// drop would delete files by names that new tables may have reused.
-    fn reopen(&self) -> Result<(), BaseError> {
+    fn reopen(&self) -> Result<(), BaseStoreError> {
         let _viewing = self.viewing.lock().unwrap_or_else(PoisonError::into_inner);
         // This may wait for a long compaction. The view is locked afterwards, so that reads do not
         // wait as well.
@@ -140,14 +143,14 @@ impl Store {
         let mut view = self.view.write().unwrap_or_else(PoisonError::into_inner);
         drop(view.take());
         drop(tables.take());
-        let (opened, seen) = Tables::open(&self.path, self.resources)?;
+        let (opened, seen) = FjallDatabase::open(&self.path, self.resources)?;
         (*tables, *view) = (Some(opened), Some(seen));
         Ok(())
     }
 }
 
-impl BaseStore for Store {
-    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseError> {
+impl BaseStore for FjallStore {
+    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseStoreError> {
         if key.len() > KEY_MAX {
             return Ok(None);
         }
@@ -157,29 +160,34 @@ impl BaseStore for Store {
         })
     }
 
-    fn range(&self, set: KeySet, from: Bound<&[u8]>, limit: ScanLimit) -> Result<Page, BaseError> {
+    fn range(
+        &self,
+        set: KeySet,
+        from: Bound<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<RangeReadPage, BaseStoreError> {
         self.read(|view| page(view, set, from, limit))
     }
 
-    fn oversized(&self) -> Result<Vec<(KeySet, Record)>, BaseError> {
+    fn oversized(&self) -> Result<Vec<(KeySet, Record)>, BaseStoreError> {
         self.read(tables::oversized)
     }
 
-    fn meta(&self) -> Result<CheckpointMeta, BaseError> {
-        self.with(Tables::meta)
+    fn meta(&self) -> Result<CheckpointMeta, BaseStoreError> {
+        self.with(FjallDatabase::meta)
     }
 
-    fn checkpoint(&self, changes: &Overlay, meta: &CheckpointMeta) -> Result<(), BaseError> {
+    fn checkpoint(&self, changes: &Overlay, meta: &CheckpointMeta) -> Result<(), BaseStoreError> {
         let is_open = self.tables.read().unwrap_or_else(PoisonError::into_inner).is_some();
         let is_healthy =
-            if is_open { self.with(Tables::persist).map(|()| true) } else { Ok(false) };
+            if is_open { self.with(FjallDatabase::persist).map(|()| true) } else { Ok(false) };
         match is_healthy {
             Ok(true) => {}
-            Err(error @ BaseError::Corrupt(_)) => return Err(error),
+            Err(error @ BaseStoreError::Corrupt(_)) => return Err(error),
             Ok(false) | Err(_) => {
                 // An earlier write failed. Reopening recovers in the same way as a restart.
                 self.reopen()?;
-                self.with(Tables::persist)?;
+                self.with(FjallDatabase::persist)?;
             }
         }
         let cleared = changes.sets().filter(|(_, changes)| changes.cleared).map(|(set, _)| set);
@@ -191,7 +199,7 @@ impl BaseStore for Store {
         });
         match written {
             Ok(()) => self.refresh(),
-            Err(error @ BaseError::Full(_)) => {
+            Err(error @ BaseStoreError::Full(_)) => {
                 self.reopen()?;
                 Err(error)
             }
@@ -203,23 +211,23 @@ impl BaseStore for Store {
         self.read(|view| Ok(view.count())).unwrap_or_default()
     }
 
-    fn merge(&self) -> Result<(), BaseError> {
+    fn merge(&self) -> Result<(), BaseStoreError> {
         // A store that is closed because of a full disk has nothing to compact.
         if !self.with(|tables| Ok(tables.wants_compaction())).unwrap_or(false) {
             return Ok(());
         }
         let Some(_running) = self.compactions.begin() else { return Ok(()) };
-        match self.with(Tables::compact_within_level0) {
+        match self.with(FjallDatabase::compact_within_level0) {
             Ok(true) => return self.refresh(),
             Ok(false) => {}
-            Err(BaseError::Full(_)) => return self.reopen(),
+            Err(BaseStoreError::Full(_)) => return self.reopen(),
             Err(error) => return Err(error),
         }
         while self.compact_once()? {}
         Ok(())
     }
 
-    fn reclaim(&self) -> Result<(), BaseError> {
+    fn reclaim(&self) -> Result<(), BaseStoreError> {
         let Some(_running) = self.compactions.begin() else { return Ok(()) };
         let free = files::usage(&self.path).map(|it| it.capacity.saturating_sub(it.used));
         let free = free.map_err(io)?;
@@ -230,7 +238,7 @@ impl BaseStore for Store {
         }
         match self.with(|tables| tables.rows.major_compact().map_err(from_fjall)) {
             // Another writer took the space. The existing content is unchanged.
-            Err(BaseError::Full(_)) => self.reopen(),
+            Err(BaseStoreError::Full(_)) => self.reopen(),
             merged => merged.and_then(|()| self.refresh()),
         }
     }
@@ -240,8 +248,8 @@ impl BaseStore for Store {
     }
 }
 
-fn closed() -> BaseError {
-    BaseError::Full("cannot reopen the store".to_owned())
+fn closed() -> BaseStoreError {
+    BaseStoreError::Full("cannot reopen the store".to_owned())
 }
 
 #[cfg(test)]
@@ -262,12 +270,13 @@ mod tests {
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_secs(20);
-    const RESOURCES: StoreResources = StoreResources { cache_bytes: 1 << 20, files: 32 };
+    const RESOURCES: StoreResourceLimits = StoreResourceLimits { cache_bytes: 1 << 20, files: 32 };
 
     #[test]
     fn reads_do_not_wait_for_a_sync() {
         let directory = tempdir().expect("a temporary directory");
-        let store = Store::open(directory.path(), RESOURCES).expect("a new directory is usable");
+        let store =
+            FjallStore::open(directory.path(), RESOURCES).expect("a new directory is usable");
         let revision = Revision { loss_epoch: LossEpoch(0), op: Op(1) };
         let mut changes = Overlay::new(1);
         changes.put(KeySet(0), b"deleted", Some(b"1"), revision);
@@ -303,7 +312,8 @@ mod tests {
     #[test]
     fn a_checkpoint_is_visible_once_written_even_during_compactions() {
         let directory = tempdir().expect("a temporary directory");
-        let store = Store::open(directory.path(), RESOURCES).expect("a new directory is usable");
+        let store =
+            FjallStore::open(directory.path(), RESOURCES).expect("a new directory is usable");
         let over = AtomicBool::new(false);
         std::thread::scope(|scope| {
             for _ in 0..2 {

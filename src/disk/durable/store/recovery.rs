@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use tandem_os::persist;
 
-use crate::durable::base::BaseError;
+use crate::durable::base::BaseStoreError;
 use crate::durable::store::error::io as failed;
 
 const VERSION: &str = "version";
@@ -43,7 +43,7 @@ const LOCK_RETRY: Duration = Duration::from_millis(1);
 ///
 /// # Errors
 /// An I/O error, or another process has the store open.
-pub fn prepare(path: &Path) -> Result<(), BaseError> {
+pub fn prepare(path: &Path) -> Result<(), BaseStoreError> {
     persist::create_directory(path).map_err(failed)?;
     let lock = lock(path)?;
     let renewed = renew(path).map_err(failed);
@@ -56,7 +56,7 @@ pub fn prepare(path: &Path) -> Result<(), BaseError> {
 ///
 /// # Errors
 /// An I/O error.
-pub fn remove_incomplete(path: &Path) -> Result<bool, BaseError> {
+pub fn remove_incomplete(path: &Path) -> Result<bool, BaseStoreError> {
     let remove = || {
         for entry in optional(fs::read_dir(path.join(KEYSPACES)))?.into_iter().flatten() {
             let entry = entry?;
@@ -74,7 +74,7 @@ pub fn remove_incomplete(path: &Path) -> Result<bool, BaseError> {
 }
 
 /// Locks the store while its files are rewritten. Afterwards `fjall` takes the lock itself.
-fn lock(path: &Path) -> Result<Option<File>, BaseError> {
+fn lock(path: &Path) -> Result<Option<File>, BaseStoreError> {
     let file = match File::options().read(true).write(true).open(path.join(LOCK)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened.map_err(failed)?,
@@ -86,7 +86,7 @@ fn lock(path: &Path) -> Result<Option<File>, BaseError> {
             Err(TryLockError::Error(error)) => return Err(failed(error)),
         }
     }
-    Err(BaseError::InUse)
+    Err(BaseStoreError::InUse)
 }
 
 fn renew(path: &Path) -> io::Result<()> {

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use fjall::Slice;
 use tandem_protocol::limits::{KEY_BYTES_MAX, LARGE_BYTES};
 use tandem_protocol::types::{KeySet, LossEpoch, Op, Record, Revision, Value};
-use tandem_store::Page;
+use tandem_store::RangeReadPage;
 
-use super::view::StoreView;
-use crate::durable::base::{BaseError, ScanLimit};
-use crate::durable::overlay::{KeyVersion, SetChanges};
+use super::view::KeyspaceSnapshot;
+use crate::durable::base::{BaseStoreError, ScanLimit};
+use crate::durable::overlay::{KeySetChanges, KeyVersion};
 use crate::durable::store::error::storage;
 
 /// The size of the key set number that prefixes each row key.
@@ -31,13 +31,13 @@ const STEP: ScanLimit = ScanLimit { rows: 1_024, bytes: 16 << 20 };
 /// Writes the changes of one key set in key order. If the key set was cleared, also writes
 /// tombstones for its existing rows.
 pub fn ingest(
-    before: &StoreView,
-    write: &mut impl FnMut(Vec<u8>, Option<&[u8]>) -> Result<(), BaseError>,
+    before: &KeyspaceSnapshot,
+    write: &mut impl FnMut(Vec<u8>, Option<&[u8]>) -> Result<(), BaseStoreError>,
     set: KeySet,
-    changes: &SetChanges,
-) -> Result<(), BaseError> {
+    changes: &KeySetChanges,
+) -> Result<(), BaseStoreError> {
     let mut encoded = Vec::new();
-    let mut outdated = ClearedKeys::new(before, set, changes.cleared);
+    let mut outdated = ClearedKeysCursor::new(before, set, changes.cleared);
     let storable = changes.iter().filter(|(key, _)| key.len() <= KEY_MAX);
     for (key, KeyVersion { revision, value }) in storable {
         while let Some(old) = outdated.next_below(key)? {
@@ -58,20 +58,20 @@ pub fn ingest(
 }
 
 /// A cursor over the old keys of a cleared key set, in ascending order.
-struct ClearedKeys<'a> {
-    view: &'a StoreView,
+struct ClearedKeysCursor<'a> {
+    view: &'a KeyspaceSnapshot,
     set: KeySet,
     found: std::iter::Peekable<std::vec::IntoIter<Record>>,
     from: Option<Bound<Bytes>>,
 }
 
-impl ClearedKeys<'_> {
-    fn new(view: &StoreView, set: KeySet, cleared: bool) -> ClearedKeys<'_> {
+impl ClearedKeysCursor<'_> {
+    fn new(view: &KeyspaceSnapshot, set: KeySet, cleared: bool) -> ClearedKeysCursor<'_> {
         let found = Vec::new().into_iter().peekable();
-        ClearedKeys { view, set, found, from: cleared.then_some(Bound::Unbounded) }
+        ClearedKeysCursor { view, set, found, from: cleared.then_some(Bound::Unbounded) }
     }
 
-    fn peek(&mut self) -> Result<Option<&Record>, BaseError> {
+    fn peek(&mut self) -> Result<Option<&Record>, BaseStoreError> {
         while self.found.peek().is_none()
             && let Some(from) = self.from.take()
         {
@@ -83,13 +83,13 @@ impl ClearedKeys<'_> {
         Ok(self.found.peek())
     }
 
-    fn next(&mut self) -> Result<Option<Bytes>, BaseError> {
+    fn next(&mut self) -> Result<Option<Bytes>, BaseStoreError> {
         self.peek()?;
         Ok(self.found.next().map(|record| record.key))
     }
 
     /// The next key below `key`. Skips `key` itself.
-    fn next_below(&mut self, key: &[u8]) -> Result<Option<Bytes>, BaseError> {
+    fn next_below(&mut self, key: &[u8]) -> Result<Option<Bytes>, BaseStoreError> {
         let Some(next) = self.peek()? else { return Ok(None) };
         match next.key[..].cmp(key) {
             std::cmp::Ordering::Less => self.next(),
@@ -104,11 +104,11 @@ impl ClearedKeys<'_> {
 
 /// Reads the records of a key set, starting at `from`, up to `limit`.
 pub fn page(
-    view: &StoreView,
+    view: &KeyspaceSnapshot,
     set: KeySet,
     from: Bound<&[u8]>,
     limit: ScanLimit,
-) -> Result<Page, BaseError> {
+) -> Result<RangeReadPage, BaseStoreError> {
     let from = match from {
         Bound::Unbounded => Bound::Included(row_key(set, b"")),
         // No row has a key this long, so the next row is the first one after its `KEY_MAX`-byte
@@ -119,7 +119,7 @@ pub fn page(
         bound => bound.map(|key| row_key(set, key)),
     };
     let until = Bound::Excluded(row_key(KeySet(set.0 + 1), b""));
-    let (mut page, mut bytes) = (Page::default(), 0);
+    let (mut page, mut bytes) = (RangeReadPage::default(), 0);
     for (rows, row) in (1..).zip(view.range((from, until))) {
         let (key, stored) = row.map_err(storage)?;
         let key = || Bytes::copy_from_slice(&key[KEY_SET_BYTES..]);
@@ -149,8 +149,8 @@ fn encode(into: &mut Vec<u8>, value: &[u8], revision: Revision) {
 }
 
 /// Decodes a row. A large value shares the row's memory.
-pub fn decode(set: KeySet, stored: &Slice) -> Result<(Value, Revision), BaseError> {
-    let corrupt = || BaseError::Corrupt(format!("a record of key set {set} has no revision"));
+pub fn decode(set: KeySet, stored: &Slice) -> Result<(Value, Revision), BaseStoreError> {
+    let corrupt = || BaseStoreError::Corrupt(format!("a record of key set {set} has no revision"));
     let (head, value) = stored.split_at_checked(REVISION_BYTES).ok_or_else(corrupt)?;
     let read_u64 = |at: usize| {
         let mut read_u64 = [0; 8];
@@ -175,27 +175,27 @@ mod tests {
 
     use std::sync::Arc;
 
-    use tandem_replication::effect::PageSize;
+    use tandem_replication::effect::PageLimits;
     use tempfile::{TempDir, tempdir};
 
-    use super::super::tables::StoreResources;
+    use super::super::tables::StoreResourceLimits;
     use super::*;
     use crate::durable::base::{BaseStore as _, CheckpointMeta};
-    use crate::durable::layers::Layers;
-    use crate::durable::store::Store;
+    use crate::durable::layers::LayeredStore;
+    use crate::durable::store::FjallStore;
 
     const SET: KeySet = KeySet(0);
 
-    fn open(directory: &TempDir) -> Arc<Store> {
-        let resources = StoreResources { cache_bytes: 1 << 20, files: 64 };
-        Arc::new(Store::open(directory.path(), resources).expect("a new directory is usable"))
+    fn open(directory: &TempDir) -> Arc<FjallStore> {
+        let resources = StoreResourceLimits { cache_bytes: 1 << 20, files: 64 };
+        Arc::new(FjallStore::open(directory.path(), resources).expect("a new directory is usable"))
     }
 
     fn revision(op: u64) -> Revision {
         Revision { loss_epoch: LossEpoch(0), op: Op(op) }
     }
 
-    fn checkpoint(store: &Store, layers: &mut Layers) {
+    fn checkpoint(store: &FjallStore, layers: &mut LayeredStore) {
         let changes = layers.freeze();
         store.checkpoint(&changes, &CheckpointMeta::default()).expect("a checkpoint");
         layers.frozen = None;
@@ -206,9 +206,10 @@ mod tests {
         let directory = tempdir().expect("a temporary directory");
         let keys = [KEY_MAX - 1, KEY_MAX, KEY_MAX + 1, KEY_MAX + 3];
         let keys = keys.map(|bytes| vec![b'k'; bytes]);
-        let complete = |layers: &Layers| {
-            let page =
-                layers.range(SET, b"k", None, PageSize::new(9, u32::MAX)).expect("it is readable");
+        let complete = |layers: &LayeredStore| {
+            let page = layers
+                .range(SET, b"k", None, PageLimits::new(9, u32::MAX))
+                .expect("it is readable");
             let found: Vec<_> = page.records.iter().map(|it| &it.key[..]).collect();
             assert_eq!(found, keys.each_ref().map(|key| &key[..]));
             for (op, key) in (1..).zip(&keys) {
@@ -217,7 +218,7 @@ mod tests {
             }
         };
         let store = open(&directory);
-        let mut layers = Layers::new(1, store.clone());
+        let mut layers = LayeredStore::new(1, store.clone());
         for (op, key) in (1..).zip(&keys) {
             layers.recent.put(SET, key, Some(b"v"), revision(op));
         }
@@ -227,7 +228,7 @@ mod tests {
         }
         drop((layers, store));
         let store = open(&directory);
-        let mut layers = Layers::new(1, store.clone());
+        let mut layers = LayeredStore::new(1, store.clone());
         layers.restore_oversized().expect("the read succeeds");
         complete(&layers);
         for (op, key) in (9..).zip(&keys) {
@@ -236,7 +237,7 @@ mod tests {
         checkpoint(&store, &mut layers);
         assert_eq!(store.oversized().expect("the read succeeds"), []);
         assert_eq!(
-            layers.range(SET, b"", None, PageSize::new(9, 99)).expect("it is readable").records,
+            layers.range(SET, b"", None, PageLimits::new(9, 99)).expect("it is readable").records,
             []
         );
     }
@@ -245,7 +246,7 @@ mod tests {
     fn a_range_after_an_overlong_key_finds_the_next_records() {
         let directory = tempdir().expect("a temporary directory");
         let store = open(&directory);
-        let mut layers = Layers::new(1, store.clone());
+        let mut layers = LayeredStore::new(1, store.clone());
         layers.recent.put(SET, &vec![b'k'; KEY_MAX], Some(b"1"), revision(1));
         layers.recent.put(SET, b"l", Some(b"2"), revision(2));
         checkpoint(&store, &mut layers);
@@ -253,10 +254,11 @@ mod tests {
             let long = vec![b'k'; bytes];
             assert_eq!(layers.get(SET, &long).expect("the read succeeds"), None);
             let page =
-                layers.range(SET, &long, None, PageSize::new(9, 99)).expect("the read succeeds");
+                layers.range(SET, &long, None, PageLimits::new(9, 99)).expect("the read succeeds");
             assert_eq!(page.records, []);
-            let page =
-                layers.range(SET, b"", Some(&long), PageSize::new(9, 99)).expect("it is readable");
+            let page = layers
+                .range(SET, b"", Some(&long), PageLimits::new(9, 99))
+                .expect("it is readable");
             assert_eq!(page.records.iter().map(|it| &it.key[..]).collect::<Vec<_>>(), [b"l"]);
         }
     }
@@ -266,7 +268,7 @@ mod tests {
         const DELETED: u32 = 10_000;
         let directory = tempdir().expect("a temporary directory");
         let store = open(&directory);
-        let mut layers = Layers::new(1, store.clone());
+        let mut layers = LayeredStore::new(1, store.clone());
         for number in 0..=DELETED {
             layers.recent.put(SET, &number.to_be_bytes(), Some(b"v"), revision(1));
         }
@@ -280,7 +282,7 @@ mod tests {
         }
         let (mut after, mut pages) = (None, 0);
         let found = loop {
-            let size = PageSize::new(9, u32::MAX);
+            let size = PageLimits::new(9, u32::MAX);
             let page = layers.range(SET, b"", after.as_deref(), size).expect("it is readable");
             pages += 1;
             if !page.records.is_empty() {
@@ -298,14 +300,14 @@ mod tests {
     fn a_keys_only_page_is_limited_by_the_skipped_values() {
         let directory = tempdir().expect("a temporary directory");
         let store = open(&directory);
-        let mut layers = Layers::new(1, store.clone());
+        let mut layers = LayeredStore::new(1, store.clone());
         for (value, keys) in [(1_000, 0..100_u8), (500_000, 100..110)] {
             for key in keys {
                 layers.recent.put(SET, &[key], Some(&vec![key; value]), revision(1));
             }
         }
         checkpoint(&store, &mut layers);
-        let size = PageSize { keys_only: true, ..PageSize::new(1_000, 1_000) };
+        let size = PageLimits { keys_only: true, ..PageLimits::new(1_000, 1_000) };
         let page = layers.range(SET, b"", None, size).expect("it is readable");
         assert_eq!(page.records.len(), 102, "one megabyte was scanned");
         assert!(page.records.iter().all(|it| it.value.is_empty()));
@@ -316,7 +318,7 @@ mod tests {
     fn large_records_are_read_a_few_at_a_time() {
         let directory = tempdir().expect("a temporary directory");
         let store = open(&directory);
-        let mut layers = Layers::new(1, store.clone());
+        let mut layers = LayeredStore::new(1, store.clone());
         let value = vec![7; STEP.bytes / 2];
         for number in 0..5_u8 {
             layers.recent.put(SET, &[number], Some(&value), revision(u64::from(number)));
@@ -325,7 +327,7 @@ mod tests {
         let page = store.range(SET, Bound::Unbounded, STEP).expect("the read succeeds");
         assert_eq!((page.records.len(), page.through), (2, Some(Bytes::from_static(&[1]))));
         let page =
-            layers.range(SET, b"", None, PageSize::new(100, u32::MAX)).expect("it is readable");
+            layers.range(SET, b"", None, PageLimits::new(100, u32::MAX)).expect("it is readable");
         assert_eq!(page.records.len(), 5, "later batches are read too");
     }
 }

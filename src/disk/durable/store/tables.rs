@@ -10,8 +10,8 @@ use tandem_protocol::limits::KEY_SETS_MAX;
 use tandem_protocol::types::{Incarnation, KeySet, Record};
 
 use super::rows::{KEY_MAX, ingest, row_key};
-use super::view::StoreView;
-use crate::durable::base::{BaseError, CheckpointMeta};
+use super::view::KeyspaceSnapshot;
+use crate::durable::base::{BaseStoreError, CheckpointMeta};
 use crate::durable::overlay::Overlay;
 use crate::durable::store::error::{from_fjall, storage};
 use crate::durable::store::incremental_sync::{self, IncrementalSync, IncrementalSyncFactory};
@@ -30,14 +30,14 @@ const _: () = assert!(KEY_SETS_MAX < 0xffff && HEAD_KEY[2] < SET_STATE_PREFIX[2]
 const _: () = assert!(SET_STATE_PREFIX[2] < OVERSIZED_KEY[2]);
 
 #[derive(Serialize, Deserialize)]
-struct HeadRow {
+struct CheckpointHeaderRow {
     log_from: u64,
     identity: Option<Incarnation>,
 }
 
 /// The memory and file descriptors that a store may use.
 #[derive(Clone, Copy, Debug)]
-pub struct StoreResources {
+pub struct StoreResourceLimits {
     /// Size of the block cache.
     pub cache_bytes: u64,
     /// The maximum number of open table files.
@@ -45,7 +45,7 @@ pub struct StoreResources {
 }
 
 /// An open `fjall` database and its only keyspace.
-pub struct Tables {
+pub struct FjallDatabase {
     database: Database,
     pub rows: Keyspace,
     /// The directory that contains the SSTables.
@@ -55,16 +55,21 @@ pub struct Tables {
     pub writing: Mutex<()>,
 }
 
-impl Tables {
+impl FjallDatabase {
     /// Opens the tables and a view of them.
-    pub fn open(path: &Path, resources: StoreResources) -> Result<(Tables, StoreView), BaseError> {
+    pub fn open(
+        path: &Path,
+        resources: StoreResourceLimits,
+    ) -> Result<(FjallDatabase, KeyspaceSnapshot), BaseStoreError> {
         let open = || {
             recovery::prepare(path)?;
-            Tables::open_in(path, resources)
+            FjallDatabase::open_in(path, resources)
         };
         let tables = match open() {
             Err(
-                error @ (BaseError::Full(_) | BaseError::InUse | BaseError::UnsupportedFormat(_)),
+                error @ (BaseStoreError::Full(_)
+                | BaseStoreError::InUse
+                | BaseStoreError::UnsupportedFormat(_)),
             ) => {
                 return Err(error);
             }
@@ -77,7 +82,10 @@ impl Tables {
         Ok((tables, view))
     }
 
-    fn open_in(path: &Path, resources: StoreResources) -> Result<Tables, BaseError> {
+    fn open_in(
+        path: &Path,
+        resources: StoreResourceLimits,
+    ) -> Result<FjallDatabase, BaseStoreError> {
         manifest::repair(&path.join("keyspaces"))?;
         // No background threads, because `compaction` schedules all compactions.
         let builder = Database::builder(path).worker_threads_unchecked(0);
@@ -88,43 +96,45 @@ impl Tables {
             .max_cached_files(Some(resources.files))
             .with_compaction_filter_factories(Arc::new(move |_: &str| Some(syncer.clone())));
         let database = builder.open().map_err(|error| match from_fjall(error) {
-            BaseError::UnsupportedFormat(_) if !has_version_magic(path) => {
-                BaseError::Corrupt("the version file has an invalid header".to_owned())
+            BaseStoreError::UnsupportedFormat(_) if !has_version_magic(path) => {
+                BaseStoreError::Corrupt("the version file has an invalid header".to_owned())
             }
             error => error,
         })?;
         let rows = database.keyspace("rows", KeyspaceCreateOptions::default).map_err(from_fjall)?;
-        Ok(Tables { database, rows, directory, writing: Mutex::default() })
+        Ok(FjallDatabase { database, rows, directory, writing: Mutex::default() })
     }
 
-    pub fn view(&self) -> Result<StoreView, BaseError> {
-        let other = || BaseError::Corrupt("unexpected table layout".to_owned());
-        StoreView::of(&self.rows).ok_or_else(other)
+    pub fn view(&self) -> Result<KeyspaceSnapshot, BaseStoreError> {
+        let other = || BaseStoreError::Corrupt("unexpected table layout".to_owned());
+        KeyspaceSnapshot::of(&self.rows).ok_or_else(other)
     }
 
     /// Reports a failure of an earlier write or compaction, which an ingestion does not check for.
-    pub fn persist(&self) -> Result<(), BaseError> {
+    pub fn persist(&self) -> Result<(), BaseStoreError> {
         self.database.persist(PersistMode::SyncData).map_err(|error| self.cause(error))
     }
 
     /// Drops all manifests except the latest, and the files that only they reference. `lsm-tree`
     /// retains them for snapshots, which Tandem does not use, and collects them only on writes.
-    pub fn drop_old_manifests(&self) -> Result<(), BaseError> {
+    pub fn drop_old_manifests(&self) -> Result<(), BaseStoreError> {
         let mut lists = self.rows.tree.get_version_history_lock();
         lists.maintenance(self.rows.path(), SeqNo::MAX).map_err(storage)
     }
 
-    pub fn meta(&self) -> Result<CheckpointMeta, BaseError> {
+    pub fn meta(&self) -> Result<CheckpointMeta, BaseStoreError> {
         let Some(stored) = self.rows.get(HEAD_KEY).map_err(from_fjall)? else {
             return Ok(CheckpointMeta::default());
         };
         let (format, encoded) = stored.split_first().unwrap_or((&0, &[]));
         if *format != FORMAT {
-            return Err(BaseError::UnsupportedFormat(format.to_string()));
+            return Err(BaseStoreError::UnsupportedFormat(format.to_string()));
         }
         // The tables' checksums rule out corruption.
-        let unknown = |what| BaseError::UnsupportedFormat(format!("unknown ({what})"));
-        let Ok((HeadRow { log_from, identity }, [])) = postcard::take_from_bytes(encoded) else {
+        let unknown = |what| BaseStoreError::UnsupportedFormat(format!("unknown ({what})"));
+        let Ok((CheckpointHeaderRow { log_from, identity }, [])) =
+            postcard::take_from_bytes(encoded)
+        else {
             return Err(unknown("cannot decode the header"));
         };
         let mut sets = Vec::new();
@@ -140,7 +150,11 @@ impl Tables {
         Ok(CheckpointMeta { log_from, identity, sets })
     }
 
-    pub fn checkpoint(&self, changes: &Overlay, meta: &CheckpointMeta) -> Result<(), BaseError> {
+    pub fn checkpoint(
+        &self,
+        changes: &Overlay,
+        meta: &CheckpointMeta,
+    ) -> Result<(), BaseStoreError> {
         let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut syncer = IncrementalSync::new(&self.directory);
         let mut rows = self.rows.start_ingestion().map_err(from_fjall)?;
@@ -156,7 +170,7 @@ impl Tables {
         for (set, changes) in changes.sets().filter(|(_, changes)| !changes.is_empty()) {
             ingest(&before, &mut write, set, changes)?;
         }
-        let head = HeadRow { log_from: meta.log_from, identity: meta.identity };
+        let head = CheckpointHeaderRow { log_from: meta.log_from, identity: meta.identity };
         let encoded = postcard::to_extend(&head, vec![FORMAT]);
         let encoded = encoded.expect("encoding the head row into memory cannot fail");
         rows.write(HEAD_KEY, encoded).map_err(from_fjall)?;
@@ -177,14 +191,14 @@ impl Tables {
     /// Drops the tables that contain only rows of the cleared key set `set`. This may expose older
     /// rows of `set` in other tables. Readers never see them, because the key set stays marked as
     /// cleared until the next ingestion has deleted them.
-    pub fn drop_tables(&self, set: KeySet) -> Result<(), BaseError> {
+    pub fn drop_tables(&self, set: KeySet) -> Result<(), BaseStoreError> {
         let (first, end) = (row_key(set, b""), row_key(KeySet(set.0 + 1), b""));
         self.rows.tree.drop_range(first..end).map_err(|error| from_fjall(error.into()))
     }
 
     /// Finds the cause of a failed compaction, which `fjall` does not report. A full scan detects
     /// corruption again. Without this, a server with a corrupt store would restart forever.
-    fn cause(&self, error: fjall::Error) -> BaseError {
+    fn cause(&self, error: fjall::Error) -> BaseStoreError {
         let met = match error {
             fjall::Error::Poisoned => self.rows.iter().find_map(|row| row.into_inner().err()),
             _ => None,
@@ -194,10 +208,10 @@ impl Tables {
 }
 
 /// Reads the records whose keys are too long for a row.
-pub fn oversized(view: &StoreView) -> Result<Vec<(KeySet, Record)>, BaseError> {
+pub fn oversized(view: &KeyspaceSnapshot) -> Result<Vec<(KeySet, Record)>, BaseStoreError> {
     let Some(stored) = view.get(&OVERSIZED_KEY).map_err(storage)? else { return Ok(Vec::new()) };
     postcard::from_bytes(&stored)
-        .map_err(|error| BaseError::Corrupt(format!("cannot decode the long keys: {error}")))
+        .map_err(|error| BaseStoreError::Corrupt(format!("cannot decode the long keys: {error}")))
 }
 
 /// Whether the store's version file has `fjall`'s magic bytes, followed by a version.

@@ -17,22 +17,22 @@ use lsm_tree::table::filter::standard_bloom::Builder as BloomFilter;
 use lsm_tree::{InternalValue, Result, UserKey};
 
 type GetFn = dyn Fn(&[u8]) -> Result<Option<Slice>> + Send + Sync;
-type Bounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
+type KeyRangeBounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 type RowIterator<'a> = Box<dyn Iterator<Item = Result<(Slice, Option<Slice>)>> + 'a>;
-type RangeFn = dyn Fn(Bounds) -> RowIterator<'static> + Send + Sync;
+type RangeFn = dyn Fn(KeyRangeBounds) -> RowIterator<'static> + Send + Sync;
 
 /// A snapshot of a keyspace that is written only by ingestions.
-pub struct StoreView {
+pub struct KeyspaceSnapshot {
     /// Closures, because `lsm-tree` does not export the type that they capture.
     point: Box<GetFn>,
     span: Box<RangeFn>,
     count: u64,
 }
 
-impl StoreView {
+impl KeyspaceSnapshot {
     /// Takes a snapshot, which waits for `lsm-tree`'s lock. `None` if the keyspace is not a
     /// standard tree.
-    pub fn of(rows: &Keyspace) -> Option<StoreView> {
+    pub fn of(rows: &Keyspace) -> Option<KeyspaceSnapshot> {
         let AnyTree::Standard(tree) = &rows.tree else { return None };
         let version = tree.current_version();
         let tables = version.clone();
@@ -46,7 +46,7 @@ impl StoreView {
             }
             Ok(None)
         };
-        let span = move |(from, until): Bounds| {
+        let span = move |(from, until): KeyRangeBounds| {
             let bounds = (from.map(UserKey::from), until.map(UserKey::from));
             let runs = version.iter_levels().flat_map(|level| level.iter());
             let runs = runs.filter_map(|run| {
@@ -64,7 +64,7 @@ impl StoreView {
             Box::new(rows.map(move |it| it.map(row))) as RowIterator<'static>
         };
         let count = rows.approximate_len() as u64;
-        Some(StoreView { point: Box::new(point), span: Box::new(span), count })
+        Some(KeyspaceSnapshot { point: Box::new(point), span: Box::new(span), count })
     }
 
     /// Reads the value of a row.
@@ -77,7 +77,7 @@ impl StoreView {
 
     /// The rows within `bounds` in key order, including tombstones, which have no value.
     /// `lsm-tree`'s own iterator would skip any number of tombstones while the worker is blocked.
-    pub fn range(&self, bounds: Bounds) -> RowIterator<'_> {
+    pub fn range(&self, bounds: KeyRangeBounds) -> RowIterator<'_> {
         (self.span)(bounds)
     }
 

@@ -5,26 +5,26 @@
 use std::sync::Arc;
 
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Revision};
-use tandem_replication::effect::{PageSize, ReadToken, StoreRead, WorkerInput};
+use tandem_replication::effect::{PageLimits, ReadToken, StoreRead, WorkerInput};
 
-use crate::durable::async_reads::AsyncReads;
+use crate::durable::async_reads::DiskReadQueue;
 use crate::durable::base::CheckpointMeta;
-use crate::durable::layers::Layers;
+use crate::durable::layers::LayeredStore;
 use crate::durable::tests::sim_disk::SimDisk;
 use crate::durable::tests::sim_store::SimStore;
 
 const SET: KeySet = KeySet(0);
 
 struct Engine {
-    reads: AsyncReads,
-    layers: Layers,
+    reads: DiskReadQueue,
+    layers: LayeredStore,
 }
 
 impl Engine {
     fn new() -> Engine {
         let base = SimStore::open(SimDisk::default()).expect("an empty disk");
-        let (reads, base) = AsyncReads::new(Arc::new(base));
-        Engine { reads, layers: Layers::new(1, base) }
+        let (reads, base) = DiskReadQueue::new(Arc::new(base));
+        Engine { reads, layers: LayeredStore::new(1, base) }
     }
 
     fn put(&mut self, key: &'static str, op: u64) {
@@ -49,7 +49,7 @@ impl Engine {
 
     fn scan(&mut self, token: u64) -> Option<WorkerInput> {
         let (set, token, prefix, after) = (SET, ReadToken(token), Key::new(), None);
-        let size = PageSize::new(10, 1_000);
+        let size = PageLimits::new(10, 1_000);
         let read = StoreRead::Range { set, token, prefix, after, size };
         self.reads.begin(&self.layers, read).expect("the read succeeds")
     }

@@ -8,15 +8,17 @@ use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::types::Incarnation;
 use tandem_replication::effect::StoreEffect;
 
-use super::super::base::BaseError;
-use super::super::log::{Log, LogError};
-use super::super::{Batch, Checkpoint, DurableEngine, DurableError, RecoveredEngine};
+use super::super::base::BaseStoreError;
+use super::super::log::{LogError, WriteAheadLog};
+use super::super::{
+    DurableEngine, EngineOpenError, GroupCommitBatch, PreparedCheckpoint, RecoveredEngine,
+};
 use super::model::{EffectGenerator, Model};
 use super::{FILE_BYTES, KEY_SETS, TestRng};
 use crate::durable::tests::sim_disk::SimDisk;
 use crate::durable::tests::sim_store::SimStore;
 
-pub fn open(disk: &SimDisk) -> Result<RecoveredEngine, DurableError> {
+pub fn open(disk: &SimDisk) -> Result<RecoveredEngine, EngineOpenError> {
     let base = SimStore::open(disk.clone())?;
     let directory = Box::new(disk.clone());
     DurableEngine::open(directory, Arc::new(base), KEY_SETS, &ServerLimits::default(), FILE_BYTES)
@@ -29,13 +31,13 @@ pub struct DiskFailure;
 /// are known to be durable.
 pub struct WorkerRun {
     pub engine: DurableEngine,
-    pub log: Log,
+    pub log: WriteAheadLog,
     effects: Vec<StoreEffect>,
     /// The number of effects up to the end of each batch written so far.
     written: Vec<usize>,
     /// The number of effects that are known to be durable.
     synced: usize,
-    checkpoint: Option<(Checkpoint, u64)>,
+    checkpoint: Option<(PreparedCheckpoint, u64)>,
     /// Work that waits for disk space.
     pending: VecDeque<PendingWork>,
 }
@@ -43,17 +45,17 @@ pub struct WorkerRun {
 /// A queued operation on the log.
 enum PendingWork {
     /// A batch, and the number of effects up to its end.
-    Batch(Batch, usize),
-    Cut(Checkpoint),
+    Batch(GroupCommitBatch, usize),
+    Cut(PreparedCheckpoint),
 }
 
 impl WorkerRun {
-    pub fn of(engine: DurableEngine, log: Log) -> WorkerRun {
+    pub fn of(engine: DurableEngine, log: WriteAheadLog) -> WorkerRun {
         let (effects, written, pending) = (Vec::new(), Vec::new(), VecDeque::new());
         WorkerRun { engine, log, effects, written, synced: 0, checkpoint: None, pending }
     }
 
-    pub fn write_batch(&mut self, batch: Batch) -> Result<(), DiskFailure> {
+    pub fn write_batch(&mut self, batch: GroupCommitBatch) -> Result<(), DiskFailure> {
         self.pending.push_back(PendingWork::Batch(batch, self.effects.len()));
         self.write_pending()
     }
@@ -123,7 +125,7 @@ impl WorkerRun {
                 if let Some((mut checkpoint, from)) = self.checkpoint.take() {
                     match checkpoint.write(from) {
                         Ok(()) => {}
-                        Err(BaseError::Full(_)) => {
+                        Err(BaseStoreError::Full(_)) => {
                             self.checkpoint = Some((checkpoint, from));
                             return Ok(());
                         }
@@ -166,7 +168,8 @@ fn restart(
         }
         match open(disk) {
             Err(
-                DurableError::Log(LogError::Io { .. }) | DurableError::BaseStore(BaseError::Io(_)),
+                EngineOpenError::Log(LogError::Io { .. })
+                | EngineOpenError::BaseStore(BaseStoreError::Io(_)),
             ) if kind == FaultMode::AllFaults => {
                 end(disk, kind, fault_rng);
             }

@@ -26,14 +26,14 @@ const GOLDEN: &str = include_str!("golden.txt");
 const SET: KeySet = KeySet(300);
 const REVISION: Revision = Revision { loss_epoch: LossEpoch(1), op: Op(1_000) };
 
-fn entry(op: u64, change: Change) -> Rc<Entry> {
+fn entry(op: u64, change: Change) -> Rc<ReplicationLogEntry> {
     let origin = Origin {
         session: SessionId(77),
         number: RequestNumber(11),
         answered_below: RequestNumber(9),
         base: REVISION,
     };
-    Rc::new(Entry {
+    Rc::new(ReplicationLogEntry {
         epoch: Epoch(7),
         first_epoch: Epoch(6),
         op: Op(op),
@@ -118,7 +118,7 @@ fn records() -> Vec<(&'static str, LogRecord)> {
 
 fn row() -> (RecoveredReplica, Tombstones) {
     let mut history = EpochHistory::default();
-    history.record(LogId { epoch: Epoch(6), op: Op(900) });
+    history.record(LogEntryId { epoch: Epoch(6), op: Op(900) });
     let recovered_replica = RecoveredReplica {
         set: SET,
         persistent_state: persistent_state(),

@@ -9,9 +9,9 @@ use fjall::{Database, KeyspaceCreateOptions};
 use tandem_protocol::types::{KeySet, LossEpoch, Op, Revision};
 use tempfile::tempdir;
 
-use super::super::base::{BaseError, BaseStore, CheckpointMeta};
+use super::super::base::{BaseStore, BaseStoreError, CheckpointMeta};
 use super::super::overlay::Overlay;
-use super::super::store::Store;
+use super::super::store::FjallStore;
 use super::RESOURCES;
 
 /// All paths below `directory`, in the order in which `fjall` creates them: two trees, and then the
@@ -59,7 +59,7 @@ fn name_latest(part: &Path) {
 }
 
 fn check_use(path: &Path, at: &str) {
-    let store = Store::open(path, RESOURCES).unwrap_or_else(|error| panic!("{at}: {error}"));
+    let store = FjallStore::open(path, RESOURCES).unwrap_or_else(|error| panic!("{at}: {error}"));
     let revision = Revision { loss_epoch: LossEpoch(0), op: Op(1) };
     let mut changes = Overlay::new(1);
     changes.put(KeySet(0), b"key", Some(b"value"), revision);
@@ -67,7 +67,7 @@ fn check_use(path: &Path, at: &str) {
         .checkpoint(&changes, &CheckpointMeta::default())
         .unwrap_or_else(|error| panic!("{at}: {error}"));
     drop(store);
-    let store = Store::open(path, RESOURCES).unwrap_or_else(|error| panic!("{at}: {error}"));
+    let store = FjallStore::open(path, RESOURCES).unwrap_or_else(|error| panic!("{at}: {error}"));
     assert!(store.get(KeySet(0), b"key").is_ok_and(|it| it.is_some()), "{at}");
 }
 
@@ -116,7 +116,7 @@ fn a_store_without_its_version_file_is_corrupt() {
     let directory = scratch.path();
     check_use(directory, "a new log opens");
     fs::write(directory.join("version"), "").expect("the file exists");
-    let error = Store::open(directory, RESOURCES).err().expect("the store is corrupt");
-    assert!(matches!(error, BaseError::Corrupt(_)), "{error}");
+    let error = FjallStore::open(directory, RESOURCES).err().expect("the store is corrupt");
+    assert!(matches!(error, BaseStoreError::Corrupt(_)), "{error}");
     assert!(directory.join("keyspaces/1").exists(), "nothing was removed");
 }

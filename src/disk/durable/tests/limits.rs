@@ -10,11 +10,11 @@ use tandem_protocol::types::{Incarnation, KeySet, LossEpoch, Op, Revision};
 use tempfile::{TempDir, tempdir};
 
 use super::super::base::{BaseStore as _, CheckpointMeta, ScanLimit};
-use super::super::store::Store;
+use super::super::store::FjallStore;
 use super::model::Model;
 use super::{FILE_BYTES, KEY_SETS, Overlay, RESOURCES};
 use crate::durable::store::compaction::RUNS_MAX;
-use crate::durable::store::tables::Tables;
+use crate::durable::store::tables::FjallDatabase;
 use crate::durable::tests::sim_disk::SimDisk;
 
 #[test]
@@ -23,7 +23,7 @@ fn the_longest_keys_are_kept() {
     let longest = |last| [vec![0xff; KEY_BYTES_MAX as usize - 1], vec![last]].concat();
     let keys: Vec<_> = (0..4).map(longest).collect();
     let revision = |op| Revision { loss_epoch: LossEpoch(0), op: Op(op) };
-    let store = Store::open(directory.path(), RESOURCES).expect("a new directory is usable");
+    let store = FjallStore::open(directory.path(), RESOURCES).expect("a new directory is usable");
     for (key, op) in keys.iter().zip(1..) {
         let mut changes = Overlay::new(1);
         changes.put(KeySet(0), key, Some(b"value"), revision(op));
@@ -31,7 +31,7 @@ fn the_longest_keys_are_kept() {
     }
     store.reclaim().expect("the disk has space");
     drop(store);
-    let store = Store::open(directory.path(), RESOURCES).expect("the store reopens");
+    let store = FjallStore::open(directory.path(), RESOURCES).expect("the store reopens");
     for (key, op) in keys.iter().zip(1..) {
         let found = store.get(KeySet(0), key).expect("the read succeeds");
         assert_eq!(found.map(|(_, revision)| revision), Some(revision(op)));
@@ -50,7 +50,7 @@ fn changes(number: u64) -> Overlay {
 }
 
 /// Checks that all `count` changes are present, and that reads return the latest value.
-fn check_complete(store: &Store, count: u64) {
+fn check_complete(store: &FjallStore, count: u64) {
     let found = store.get(KeySet(0), b"every").expect("it can be read").map(|it| it.1.op);
     assert_eq!(found, Some(Op(count)));
     let page = store.range(KeySet(0), Bound::Unbounded, ScanLimit::ALL).expect("the read succeeds");
@@ -64,7 +64,8 @@ fn check_complete(store: &Store, count: u64) {
 /// A store that was never compacted, as earlier versions could leave it.
 fn unmerged(count: u64) -> TempDir {
     let directory = tempdir().expect("a temporary directory");
-    let (tables, _) = Tables::open(directory.path(), RESOURCES).expect("a new directory is usable");
+    let (tables, _) =
+        FjallDatabase::open(directory.path(), RESOURCES).expect("a new directory is usable");
     for number in 1..=count {
         tables.checkpoint(&changes(number), &CheckpointMeta::default()).expect("a checkpoint");
     }
@@ -77,7 +78,7 @@ fn runs_left_by_an_earlier_version_are_compacted() {
     const COUNT: u64 = u8::MAX as u64;
     let directory = unmerged(COUNT);
     let store =
-        Store::open(directory.path(), RESOURCES).expect("the run count fits in the manifest");
+        FjallStore::open(directory.path(), RESOURCES).expect("the run count fits in the manifest");
     check_complete(&store, COUNT);
     store.merge().expect("the disk has space");
     assert!(store.runs() < RUNS_MAX / 2, "{} runs are left", store.runs());
@@ -88,12 +89,13 @@ fn runs_left_by_an_earlier_version_are_compacted() {
 fn a_manifest_with_an_overflowed_run_count_is_repaired() {
     for count in [256, 300, 520] {
         let directory = unmerged(count);
-        let store = Store::open(directory.path(), RESOURCES).expect("the manifest is repaired");
+        let store =
+            FjallStore::open(directory.path(), RESOURCES).expect("the manifest is repaired");
         check_complete(&store, count);
         store.merge().expect("the disk has space");
         check_complete(&store, count);
         drop(store);
-        let store = Store::open(directory.path(), RESOURCES).expect("the store reopens");
+        let store = FjallStore::open(directory.path(), RESOURCES).expect("the store reopens");
         check_complete(&store, count);
     }
 }
@@ -102,7 +104,7 @@ fn a_manifest_with_an_overflowed_run_count_is_repaired() {
 fn a_checkpoint_compacts_if_no_other_thread_does() {
     const COUNT: u64 = 3 * RUNS_MAX as u64;
     let directory = tempdir().expect("a temporary directory");
-    let store = Store::open(directory.path(), RESOURCES).expect("a new directory is usable");
+    let store = FjallStore::open(directory.path(), RESOURCES).expect("a new directory is usable");
     for number in 1..=COUNT {
         store.checkpoint(&changes(number), &CheckpointMeta::default()).expect("a checkpoint");
         assert!(store.runs() <= RUNS_MAX, "{} runs after {number}", store.runs());
@@ -136,7 +138,7 @@ fn writers_are_throttled_while_a_checkpoint_waits() {
 #[test]
 fn small_checkpoints_over_a_large_store_are_compacted_within_level_0() {
     let directory = tempdir().expect("a temporary directory");
-    let store = Store::open(directory.path(), RESOURCES).expect("a new directory is usable");
+    let store = FjallStore::open(directory.path(), RESOURCES).expect("a new directory is usable");
     let mut large = changes(1);
     let revision = Revision { loss_epoch: LossEpoch(0), op: Op(1) };
     large.put(KeySet(0), b"large", Some(&vec![1; 8 << 20]), revision);

@@ -3,7 +3,7 @@
 //! Method: explicitly constructed files on the simulated disk.
 
 use super::super::files::LogDirectory;
-use super::super::log::{Log, LogError, ReplayError};
+use super::super::log::{LogError, ReplayError, WriteAheadLog};
 use super::{FILE_BYTES, TestRng};
 use crate::durable::log::frames::{HEADER_BYTES, encode, header_with_flags};
 use crate::durable::tests::crash_cycles;
@@ -34,7 +34,7 @@ fn sync(disk: &SimDisk, number: u64) {
 fn read(disk: &SimDisk) -> Result<Vec<Vec<u8>>, LogError> {
     let mut found = Vec::new();
     let directory = Box::new(disk.clone());
-    Log::open(directory, 1, FILE_BYTES, |payload| {
+    WriteAheadLog::open(directory, 1, FILE_BYTES, |payload| {
         found.push(payload.to_vec());
         Ok(())
     })?;
@@ -84,7 +84,8 @@ fn a_truncated_file_is_not_corrupt_if_nothing_depends_on_it() {
 fn a_hole_in_synced_data_is_corruption() {
     let disk = SimDisk::default();
     let directory = Box::new(disk.clone());
-    let mut log = Log::open(directory, 1, FILE_BYTES, |_| Ok(())).expect("a new log opens");
+    let mut log =
+        WriteAheadLog::open(directory, 1, FILE_BYTES, |_| Ok(())).expect("a new log opens");
     log.append(&[7; 1_500]).expect("the disk has space");
     log.cut().expect("the disk has space");
     drop(log);
@@ -103,7 +104,8 @@ fn files_of_a_later_version_are_refused_and_unchanged() {
     for flags in [1, 3] {
         let disk = SimDisk::default();
         let directory = || Box::new(disk.clone());
-        let mut log = Log::open(directory(), 1, FILE_BYTES, |_| Ok(())).expect("a new log opens");
+        let mut log =
+            WriteAheadLog::open(directory(), 1, FILE_BYTES, |_| Ok(())).expect("a new log opens");
         log.append(b"known").expect("the disk has space");
         log.append(if flags == 1 { b"later" } else { b"known" }).expect("the disk has space");
         log.sync().expect("the sync succeeds");
@@ -115,7 +117,7 @@ fn files_of_a_later_version_are_refused_and_unchanged() {
             names.into_iter().map(|name| (disk.read(&name).expect("reads"), name)).collect()
         };
         let before: Vec<_> = content();
-        let error = Log::open(directory(), 1, FILE_BYTES, unknown)
+        let error = WriteAheadLog::open(directory(), 1, FILE_BYTES, unknown)
             .expect_err("unknown content is rejected");
         assert!(matches!(error, LogError::Unknown { .. }), "{error}");
         assert!(error.to_string().contains("run that version"), "{error}");
@@ -145,7 +147,7 @@ fn a_log_reopens_repeatedly_on_a_full_disk() {
     disk.fill(true);
     for start in 0..200_u8 {
         let mut found = Vec::new();
-        let log = Log::open(Box::new(disk.clone()), 1, FILE_BYTES, |payload| {
+        let log = WriteAheadLog::open(Box::new(disk.clone()), 1, FILE_BYTES, |payload| {
             found.push(payload.to_vec());
             Ok(())
         });

@@ -30,13 +30,13 @@ use self::crash_cycles::{FaultMode, WorkerRun, open, run_crash_cycles};
 use self::model::{EffectGenerator, KINDS, KINDS_WITHOUT_CHANGES, Model};
 use self::sim_disk::SimDisk;
 use super::base::{BaseStore, CheckpointMeta, ScanLimit};
-use super::files::Directory;
-use super::log::{Bug, Log, LogError};
-use super::store::Store;
-use super::{DurableEngine, Overlay, RecoveredEngine, StoreResources};
+use super::files::FsLogDirectory;
+use super::log::{InjectedLogBug, LogError, WriteAheadLog};
+use super::store::FjallStore;
+use super::{DurableEngine, Overlay, RecoveredEngine, StoreResourceLimits};
 
 const KEY_SETS: u16 = 3;
-const RESOURCES: StoreResources = StoreResources { cache_bytes: 1 << 20, files: 32 };
+const RESOURCES: StoreResourceLimits = StoreResourceLimits { cache_bytes: 1 << 20, files: 32 };
 /// Small, so that there are many files.
 const FILE_BYTES: u64 = 4 << 10;
 
@@ -53,11 +53,11 @@ impl TestRng {
 }
 
 thread_local! {
-    static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
+    static PLANTED: Cell<Option<InjectedLogBug>> = const { Cell::new(None) };
 }
 
 /// Whether this bug is planted in this thread's logs.
-pub(super) fn is_planted(bug: Bug) -> bool {
+pub(super) fn is_planted(bug: InjectedLogBug) -> bool {
     PLANTED.get() == Some(bug)
 }
 
@@ -103,7 +103,7 @@ fn recovered_state_survives_every_kind_of_failure() {
 
 #[test]
 fn planted_bugs_are_found() {
-    for bug in [Bug::NotSyncedAtOpen, Bug::SyncTriedAgain] {
+    for bug in [InjectedLogBug::NotSyncedAtOpen, InjectedLogBug::SyncTriedAgain] {
         PLANTED.set(Some(bug));
         let found =
             (0..1_000).find(|&seed| run_crash_cycles(seed, FaultMode::AllFaults, KINDS).is_err());
@@ -171,8 +171,10 @@ fn store_and_model_agree() {
     let mut rng = TestRng(7);
     let mut all = Model::new(KEY_SETS);
     for _ in 0..6 {
-        let store = Store::open(&location.join("store"), RESOURCES).expect("a store opens again");
-        let directory = Directory::open(&location.join("log")).expect("the directory is created");
+        let store =
+            FjallStore::open(&location.join("store"), RESOURCES).expect("a store opens again");
+        let directory =
+            FsLogDirectory::open(&location.join("log")).expect("the directory is created");
         let limits = ServerLimits::default();
         let (directory, store) = (Box::new(directory), Arc::new(store));
         let found = DurableEngine::open(directory, store, KEY_SETS, &limits, FILE_BYTES);
@@ -197,7 +199,7 @@ fn a_full_disk_rejects_batches_atomically_and_loses_none() {
     let disk = SimDisk::default();
     let open = || {
         let mut found = Vec::new();
-        let log = Log::open(Box::new(disk.clone()), 1, FILE_BYTES, |payload| {
+        let log = WriteAheadLog::open(Box::new(disk.clone()), 1, FILE_BYTES, |payload| {
             found.push(payload.to_vec());
             Ok(())
         });
@@ -224,9 +226,9 @@ fn a_full_disk_rejects_batches_atomically_and_loses_none() {
 }
 
 /// A store with 200 records of 4 KiB in each of two key sets, in a temporary directory.
-fn filled_store() -> (TempDir, Store) {
+fn filled_store() -> (TempDir, FjallStore) {
     let directory = tempdir().expect("a temporary directory");
-    let store = Store::open(directory.path(), RESOURCES).expect("a new directory is usable");
+    let store = FjallStore::open(directory.path(), RESOURCES).expect("a new directory is usable");
     let mut changes = Overlay::new(2);
     let mut rng = TestRng(1);
     for number in 0..400_u64 {
@@ -274,7 +276,7 @@ fn compactions_leave_no_files_behind() {
 fn tables_of_a_cleared_key_set_are_removed_at_once() {
     const LARGE: usize = 1 << 20;
     let directory = tempdir().expect("a temporary directory");
-    let store = Store::open(directory.path(), RESOURCES).expect("a new directory is usable");
+    let store = FjallStore::open(directory.path(), RESOURCES).expect("a new directory is usable");
     let mut changes = Overlay::new(3);
     let mut rng = TestRng(2);
     let revision = Revision { loss_epoch: LossEpoch(0), op: Op(1) };

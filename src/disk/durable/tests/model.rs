@@ -7,10 +7,10 @@ use bytes::Bytes;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::DedupSnapshot;
 use tandem_protocol::types::{
-    Change, CopyRunId, Entry, Epoch, Expiry, KeySet, LossEpoch, Op, Origin, Record, RequestNumber,
-    Revision, SessionId, TransactionChange, Written,
+    Change, CopyRunId, Epoch, Expiry, KeySet, LossEpoch, Op, Origin, Record, ReplicationLogEntry,
+    RequestNumber, Revision, SessionId, TransactionChange, Written,
 };
-use tandem_replication::effect::{PageSize, StoreEffect};
+use tandem_replication::effect::{PageLimits, StoreEffect};
 use tandem_replication::recovered_replica::{PersistentState, RecoveredReplica, ReplicaSnapshots};
 use tandem_store::change_log::CHANGE_LOG_BYTES_MAX;
 use tandem_store::reference::ReferenceStore;
@@ -44,9 +44,9 @@ impl Model {
     pub fn matches_recovered(&self, found: &RecoveredEngine) -> bool {
         let kept = self.store.recovered_replicas().eq(found.recovered_replica.iter().cloned());
         kept && (0..KEY_SETS).map(KeySet).all(|set| {
-            let expected = self.store.records().range(set, b"", None, PageSize::ALL);
+            let expected = self.store.records().range(set, b"", None, PageLimits::ALL);
             let layers = &found.engine.layers;
-            let recovered = layers.range(set, b"", None, PageSize::ALL).expect("it is readable");
+            let recovered = layers.range(set, b"", None, PageLimits::ALL).expect("it is readable");
             let point = |record: &Record| {
                 layers.get(set, &record.key).expect("the read succeeds")
                     == Some((record.value.clone(), record.revision))
@@ -69,8 +69,8 @@ impl Model {
             }
         }
         for set in (0..KEY_SETS).map(KeySet) {
-            let expected = self.store.records().range(set, b"", None, PageSize::ALL).records;
-            let recovered = found.engine.layers.range(set, b"", None, PageSize::ALL);
+            let expected = self.store.records().range(set, b"", None, PageLimits::ALL).records;
+            let recovered = found.engine.layers.range(set, b"", None, PageLimits::ALL);
             let recovered = recovered.expect("the read succeeds").records;
             let short = |it: &Record| (it.key.clone(), it.revision, it.value.len());
             let (expected, recovered): (Vec<_>, Vec<_>) =
@@ -99,7 +99,7 @@ pub const KINDS_WITHOUT_CHANGES: u64 = 16;
 struct Progress {
     epoch: u64,
     committed: u64,
-    window: Vec<Rc<Entry>>,
+    window: Vec<Rc<ReplicationLogEntry>>,
     copying: bool,
 }
 
@@ -223,7 +223,7 @@ impl Progress {
                 answered_below: RequestNumber(number.saturating_sub(rng.below(9)) * 4),
                 base: Revision::default(),
             });
-            self.window.push(Rc::new(Entry {
+            self.window.push(Rc::new(ReplicationLogEntry {
                 epoch: Epoch(self.epoch),
                 first_epoch: Epoch(self.epoch),
                 op,

@@ -7,9 +7,9 @@ use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
 use tandem_protocol::types::{Incarnation, KeySet, LossEpoch, Op, Record, Revision, Value};
-use tandem_store::Page;
+use tandem_store::RangeReadPage;
 
-use super::super::base::{BaseError, BaseStore, CheckpointMeta, ScanLimit};
+use super::super::base::{BaseStore, BaseStoreError, CheckpointMeta, ScanLimit};
 use super::super::files::LogDirectory;
 use super::super::overlay::Overlay;
 use crate::durable::tests::sim_disk::SimDisk;
@@ -26,11 +26,11 @@ pub struct SimStore {
 }
 
 impl SimStore {
-    pub fn open(disk: SimDisk) -> Result<SimStore, BaseError> {
+    pub fn open(disk: SimDisk) -> Result<SimStore, BaseStoreError> {
         let mut state = (Records::new(), CheckpointMeta::default());
         if disk.names().is_ok_and(|names| names.iter().any(|name| name == NAME)) {
-            let bytes = disk.read(NAME).map_err(|error| BaseError::Io(error.to_string()))?;
-            let wrong = || BaseError::Corrupt("the file of the store".to_owned());
+            let bytes = disk.read(NAME).map_err(|error| BaseStoreError::Io(error.to_string()))?;
+            let wrong = || BaseStoreError::Corrupt("the file of the store".to_owned());
             let (sum, encoded) = bytes.split_at_checked(8).ok_or_else(wrong)?;
             if xxhash_rust::xxh3::xxh3_64(encoded).to_le_bytes() != *sum {
                 return Err(wrong());
@@ -45,7 +45,7 @@ impl SimStore {
                 file.sync()?;
                 LogDirectory::sync(&disk)
             };
-            renew().map_err(|error: io::Error| BaseError::Io(error.to_string()))?;
+            renew().map_err(|error: io::Error| BaseStoreError::Io(error.to_string()))?;
         }
         Ok(SimStore { disk, state: Mutex::new(state) })
     }
@@ -58,13 +58,18 @@ fn record(key: &[u8], stored: &(Vec<u8>, u64)) -> Record {
 }
 
 impl BaseStore for SimStore {
-    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseError> {
+    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseStoreError> {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let found = state.0.get(&(set.0, key.to_vec())).map(|stored| record(key, stored));
         Ok(found.map(|record| (record.value, record.revision)))
     }
 
-    fn range(&self, set: KeySet, from: Bound<&[u8]>, limit: ScanLimit) -> Result<Page, BaseError> {
+    fn range(
+        &self,
+        set: KeySet,
+        from: Bound<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<RangeReadPage, BaseStoreError> {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let from = match from {
             Bound::Unbounded => Bound::Included((set.0, Vec::new())),
@@ -75,14 +80,14 @@ impl BaseStore for SimStore {
         let records: Vec<_> = found.map(|((_, key), stored)| record(key, stored)).collect();
         let last = records.last().filter(|_| records.len() == limit.rows);
         let through = last.map(|it| it.key.clone());
-        Ok(Page { records, through })
+        Ok(RangeReadPage { records, through })
     }
 
-    fn meta(&self) -> Result<CheckpointMeta, BaseError> {
+    fn meta(&self) -> Result<CheckpointMeta, BaseStoreError> {
         Ok(self.state.lock().unwrap_or_else(PoisonError::into_inner).1.clone())
     }
 
-    fn checkpoint(&self, changes: &Overlay, meta: &CheckpointMeta) -> Result<(), BaseError> {
+    fn checkpoint(&self, changes: &Overlay, meta: &CheckpointMeta) -> Result<(), BaseStoreError> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let records = &mut state.0.clone();
         for (set, changes) in changes.sets() {
@@ -111,8 +116,8 @@ impl BaseStore for SimStore {
             LogDirectory::sync(&self.disk)
         };
         write().map_err(|error| match error.kind() {
-            io::ErrorKind::StorageFull => BaseError::Full(error.to_string()),
-            _ => BaseError::Io(error.to_string()),
+            io::ErrorKind::StorageFull => BaseStoreError::Full(error.to_string()),
+            _ => BaseStoreError::Io(error.to_string()),
         })?;
         *state = (std::mem::take(records), meta.clone());
         Ok(())
@@ -122,7 +127,7 @@ impl BaseStore for SimStore {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).0.len() as u64
     }
 
-    fn merge(&self) -> Result<(), BaseError> {
+    fn merge(&self) -> Result<(), BaseStoreError> {
         Ok(())
     }
 
@@ -130,7 +135,7 @@ impl BaseStore for SimStore {
         1
     }
 
-    fn reclaim(&self) -> Result<(), BaseError> {
+    fn reclaim(&self) -> Result<(), BaseStoreError> {
         Ok(())
     }
 }

@@ -8,12 +8,14 @@ use std::sync::Arc;
 
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::space::DataSize;
-use tandem_protocol::types::{Change, Entry, Epoch, Key, KeySet, Op, Revision, Value, Written};
+use tandem_protocol::types::{
+    Change, Epoch, Key, KeySet, Op, ReplicationLogEntry, Revision, Value, Written,
+};
 use tandem_replication::effect::StoreEffect;
 use tempfile::tempdir;
 
-use super::super::files::Directory;
-use super::super::store::Store;
+use super::super::files::FsLogDirectory;
+use super::super::store::FjallStore;
 use super::super::{DurableEngine, RecoveredEngine};
 use super::model::{EffectGenerator, KINDS, Model};
 use super::{FILE_BYTES, KEY_SETS, RESOURCES, TestRng};
@@ -74,8 +76,9 @@ fn sizes_agree_with_the_model_across_restarts_and_concurrent_writes() {
 }
 
 fn open_real(path: &Path) -> DurableEngine {
-    let store = Arc::new(Store::open(&path.join("store"), RESOURCES).expect("a store"));
-    let directory = Box::new(Directory::open(&path.join("log")).expect("a temporary directory"));
+    let store = Arc::new(FjallStore::open(&path.join("store"), RESOURCES).expect("a store"));
+    let directory =
+        Box::new(FsLogDirectory::open(&path.join("log")).expect("a temporary directory"));
     let found =
         DurableEngine::open(directory, store, KEY_SETS, &ServerLimits::default(), FILE_BYTES);
     found.expect("the state is intact").engine
@@ -85,8 +88,15 @@ fn apply(engine: &mut DurableEngine, keys: std::ops::Range<u64>, change: &Change
     for key in keys {
         let (key, change) = (Key::copy_from_slice(&key.to_be_bytes()), change.clone());
         let (epoch, born, op, written) = (Epoch(1), Epoch(1), Op(1), Written::Stored);
-        let entry =
-            Rc::new(Entry { epoch, first_epoch: born, op, origin: None, key, change, written });
+        let entry = Rc::new(ReplicationLogEntry {
+            epoch,
+            first_epoch: born,
+            op,
+            origin: None,
+            key,
+            change,
+            written,
+        });
         let revision = Revision { op, ..Revision::default() };
         let effect = StoreEffect::Apply { set: SET, revision, entry, keep_tombstone: false };
         engine.perform(effect).expect("the store is readable");

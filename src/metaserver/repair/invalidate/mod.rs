@@ -12,7 +12,7 @@ use tandem_protocol::types::KeySet;
 
 use super::batch::MessageBatch;
 use super::{Repair, recovery};
-use crate::context::{ClusterState, MetaContext};
+use crate::context::{ClusterStateRef, MetaContext};
 
 impl Repair {
     pub(super) fn invalidate(
@@ -27,6 +27,6 @@ impl Repair {
 }
 
 /// Whether the failed member has left all key sets of `recovery`.
-pub(super) fn is_complete(state: ClusterState, recovery: &Recovery) -> bool {
+pub(super) fn is_complete(state: ClusterStateRef, recovery: &Recovery) -> bool {
     recovery::sets_of(recovery).all(|set| !state.ledger.is_member(set, recovery.failed))
 }

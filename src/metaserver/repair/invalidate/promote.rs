@@ -15,13 +15,13 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, Epoch, KeySet, Member, Op, ServerId};
 use tandem_protocol::view::Resignation;
 
-use crate::context::{ClusterState, MetaContext};
+use crate::context::{ClusterStateRef, MetaContext};
 use crate::effect::MetaEvent;
 use crate::repair::batch::{BatchHeader, MessageBatch};
-use crate::repair::recovery::Role;
+use crate::repair::recovery::FailedMemberRole;
 use crate::repair::{Repair, learners, recovery};
-use crate::retry::QueryId;
-use crate::scheduler::Agenda;
+use crate::retry::QueryAttemptId;
+use crate::scheduler::ReconcileQueue;
 
 /// A primary that resigned or stalled while its server was up regains its role after this time.
 const RESUME_BACKOFF: Span = Span::from_millis(10_000);
@@ -93,7 +93,7 @@ impl Repair {
 
     fn diagnose(
         &mut self,
-        state: ClusterState,
+        state: ClusterStateRef,
         set: KeySet,
         primary: Member,
         batch: &mut MessageBatch,
@@ -190,7 +190,7 @@ impl Repair {
         };
         let Some(report) = self.probe(cx.state(), failover, member, batch) else { return };
         if report.last_op >= required {
-            recovery::record(cx, configuration.primary, set, Role::Primary);
+            recovery::record(cx, configuration.primary, set, FailedMemberRole::Primary);
             let epoch = self.install(cx, set, member, Vec::new()).epoch;
             cx.outbox.log(MetaEvent::Promoted { set, epoch, primary: member });
         } else if elapsed >= EX_MEMBER_TIMEOUT {
@@ -224,7 +224,7 @@ impl Repair {
             if stays {
                 secondaries.push(member);
             } else {
-                recovery::record(cx, member, set, Role::of(member, configuration));
+                recovery::record(cx, member, set, FailedMemberRole::of(member, configuration));
             }
         }
         let epoch = self.install(cx, set, primary, secondaries).epoch;
@@ -244,7 +244,7 @@ impl Repair {
     /// Probes `member` if a probe is due, and returns its recent reply.
     fn probe(
         &mut self,
-        state: ClusterState,
+        state: ClusterStateRef,
         failover: &Failover,
         member: Member,
         batch: &mut MessageBatch,
@@ -264,9 +264,9 @@ impl Repair {
     /// Stores the replies of `member` to a probe. Returns whether any was expected.
     pub(crate) fn on_probe_reply(
         &mut self,
-        state: ClusterState,
+        state: ClusterStateRef,
         member: Member,
-        id: QueryId,
+        id: QueryAttemptId,
         reports: &[ProbeReport],
     ) -> bool {
         let mut is_expected = false;
@@ -286,7 +286,7 @@ impl Repair {
     pub(crate) fn on_resigned(
         &mut self,
         cx: &mut MetaContext,
-        agenda: &mut Agenda,
+        agenda: &mut ReconcileQueue,
         resignation: Resignation,
     ) -> bool {
         let Resignation { set, epoch, member } = resignation;
@@ -325,7 +325,7 @@ fn rank(
 }
 
 /// Only for a planted bug: a learner's replica must never count.
-fn any_learner(state: ClusterState, set: KeySet) -> Option<Member> {
+fn any_learner(state: ClusterStateRef, set: KeySet) -> Option<Member> {
     let mut available = state.ledger.server_ids().filter_map(|id| state.available(id));
     available.find(|&it| learners::is_learning(state, it, set))
 }

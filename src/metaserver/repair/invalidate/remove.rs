@@ -10,14 +10,14 @@
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{Configuration, Epoch, KeySet, Member, Op};
 
-use crate::context::{ClusterState, MetaContext};
+use crate::context::{ClusterStateRef, MetaContext};
 use crate::effect::MetaEvent;
 use crate::repair::batch::{BatchHeader, MessageBatch};
-use crate::repair::recovery::Role;
-use crate::repair::set_state::Complaints;
+use crate::repair::recovery::FailedMemberRole;
+use crate::repair::set_state::SecondaryComplaintPeriod;
 use crate::repair::{Repair, recovery, surplus};
-use crate::retry::QueryId;
-use crate::scheduler::Agenda;
+use crate::retry::QueryAttemptId;
+use crate::scheduler::ReconcileQueue;
 use crate::state::Ledger;
 
 /// After this many consecutive complaints, the primary is asked about a secondary that the
@@ -66,7 +66,7 @@ impl Repair {
     }
 
     /// Whether a secondary is down, or its primary has been complaining about it.
-    fn seems_faulty(&self, state: ClusterState, set: KeySet, member: Member) -> bool {
+    fn seems_faulty(&self, state: ClusterStateRef, set: KeySet, member: Member) -> bool {
         let timing = &state.options.timing;
         let complaints = self.epoch(set).recent_complaints(state.now, member, timing);
         let duration_min = timing.complain.scaled(COMPLAINTS_MIN - 1, 1);
@@ -77,7 +77,7 @@ impl Repair {
     /// primary is not suspected proves nothing, so the primary still has to confirm.
     fn may_leave(
         &self,
-        state: ClusterState,
+        state: ClusterStateRef,
         set: KeySet,
         configuration: &Configuration,
         member: Member,
@@ -93,8 +93,8 @@ impl Repair {
     /// current.
     pub(crate) fn on_complaint(
         &mut self,
-        state: ClusterState,
-        agenda: &mut Agenda,
+        state: ClusterStateRef,
+        agenda: &mut ReconcileQueue,
         primary: Member,
         secondary: Member,
         sets: &[(KeySet, Epoch)],
@@ -107,7 +107,7 @@ impl Repair {
             let (now, epoch) = (state.now, self.epoch_mut(set));
             let series = epoch.recent_complaints(now, secondary, &state.options.timing);
             let first = series.map_or(now, |it| it.first);
-            epoch.complaints.insert(secondary, Complaints { first, last: now });
+            epoch.complaints.insert(secondary, SecondaryComplaintPeriod { first, last: now });
             agenda.add(set);
             is_current = true;
         }
@@ -120,10 +120,10 @@ impl Repair {
         &mut self,
         cx: &mut MetaContext,
         primary: Member,
-        id: QueryId,
+        id: QueryAttemptId,
         member: Member,
         sets: &[(KeySet, Epoch, Op)],
-    ) -> Vec<Removal> {
+    ) -> Vec<SecondaryRemoval> {
         let mut removals = Vec::new();
         for &(set, epoch, prepared) in sets {
             if !has_roles(cx.ledger, set, epoch, primary, member) {
@@ -149,7 +149,7 @@ impl Repair {
                 // The secondary requested its removal, but is needed again.
                 continue;
             }
-            removals.push(Removal { set, is_surplus });
+            removals.push(SecondaryRemoval { set, is_surplus });
         }
         removals
     }
@@ -164,7 +164,7 @@ impl Repair {
         prepared: Option<Op>,
     ) {
         for &member in members {
-            recovery::record(cx, member, set, Role::Secondary);
+            recovery::record(cx, member, set, FailedMemberRole::Secondary);
         }
         let epoch = self.install_without(cx, set, members, prepared);
         for &member in members {
@@ -198,7 +198,7 @@ impl Repair {
 
 /// A confirmed removal of a secondary.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Removal {
+pub(crate) struct SecondaryRemoval {
     pub(crate) set: KeySet,
     /// The replica had moved to another server, so no replacement is needed.
     pub(crate) is_surplus: bool,

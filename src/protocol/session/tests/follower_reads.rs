@@ -3,7 +3,7 @@
 //! Method: as in the parent module. The session's seed selects the secondary, S2.
 
 use super::*;
-use crate::message::Consistency;
+use crate::message::ReadConsistency;
 
 /// A session that has seen op 5, and has links 1 and 2 to both servers.
 fn connected() -> Harness {
@@ -23,13 +23,13 @@ fn connected() -> Harness {
 fn read(harness: &mut Harness) -> Vec<SessionEffect> {
     harness.calls += 1;
     let (call, deadline) = (CallId(harness.calls), harness.now + Span::from_millis(5_000));
-    let consistency = Consistency::follower(Span::from_millis(100));
+    let consistency = ReadConsistency::follower(Span::from_millis(100));
     let request = Request { consistency, ..Request::new(get()) };
     harness.input(SessionInput::Submit { call, request, deadline })
 }
 
-fn follower(seen: u64) -> Consistency {
-    Consistency::Follower { staleness_max: Span::from_millis(100), seen: revision(seen) }
+fn follower(seen: u64) -> ReadConsistency {
+    ReadConsistency::Follower { staleness_max: Span::from_millis(100), seen: revision(seen) }
 }
 
 fn is_plain(sent: &Sent) -> bool {
@@ -42,7 +42,7 @@ fn a_follower_read_carries_the_newest_seen_revision() {
     let sent = only(sends(read(&mut harness)));
     assert_eq!((sent.link, sent.request.consistency), (LinkId(2), follower(5)));
     let ended = harness.answer(&sent, absent(1, 9));
-    assert_eq!(outcomes(&ended), [Outcome::Done(absent(1, 9))]);
+    assert_eq!(outcomes(&ended), [SessionCallOutcome::Done(absent(1, 9))]);
     let next = only(sends(read(&mut harness)));
     assert_eq!(next.request.consistency, follower(9), "a session's reads are monotonic");
 }

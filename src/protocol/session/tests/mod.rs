@@ -117,7 +117,7 @@ impl Harness {
         only(sends(self.tick_until(is_send)))
     }
 
-    fn tick_until_complete(&mut self) -> Outcome {
+    fn tick_until_complete(&mut self) -> SessionCallOutcome {
         let is_end = |effect: &SessionEffect| matches!(effect, SessionEffect::Complete { .. });
         only(outcomes(&self.tick_until(is_end)))
     }
@@ -153,7 +153,7 @@ fn dials(effects: &[SessionEffect]) -> Vec<Member> {
     dialled.collect()
 }
 
-fn outcomes(effects: &[SessionEffect]) -> Vec<Outcome> {
+fn outcomes(effects: &[SessionEffect]) -> Vec<SessionCallOutcome> {
     let ended = effects.iter().filter_map(|effect| match effect {
         SessionEffect::Complete { outcome, .. } => Some(outcome.clone()),
         SessionEffect::Send { .. } | SessionEffect::FetchView | SessionEffect::Connect { .. } => {

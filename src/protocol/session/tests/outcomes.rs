@@ -11,7 +11,7 @@ fn an_answer_completes_its_call_once() {
     let mut harness = Harness::connected();
     let (_, sent) = harness.send(put());
     let effects = harness.answer(&sent, stored(1, 6));
-    assert_eq!(outcomes(&effects), vec![Outcome::Done(stored(1, 6))]);
+    assert_eq!(outcomes(&effects), vec![SessionCallOutcome::Done(stored(1, 6))]);
     assert!(harness.answer(&sent, stored(1, 6)).is_empty(), "a second answer is ignored");
     assert_eq!(harness.session.outstanding(), 0);
 }
@@ -31,8 +31,8 @@ fn an_unsent_write_has_no_effect() {
     let mut harness = Harness::new();
     harness.submit(put());
     let waiting = Waiting::Primary;
-    let expected = Failure::Deadline { waiting, refusal: None };
-    assert_eq!(harness.tick_until_complete(), Outcome::NotDone(expected));
+    let expected = NotDoneReason::Deadline { waiting, refusal: None };
+    assert_eq!(harness.tick_until_complete(), SessionCallOutcome::NotDone(expected));
 }
 
 #[test]
@@ -50,8 +50,8 @@ fn a_refused_write_has_no_effect() {
         }
         sent = only(sends(effects));
     };
-    let expected = Failure::Deadline { waiting: Waiting::Turn, refusal: Some(floor) };
-    assert_eq!(outcome, Outcome::NotDone(expected));
+    let expected = NotDoneReason::Deadline { waiting: Waiting::Turn, refusal: Some(floor) };
+    assert_eq!(outcome, SessionCallOutcome::NotDone(expected));
 }
 
 #[test]
@@ -59,10 +59,13 @@ fn an_unanswered_write_is_unknown_at_its_deadline_and_a_read_is_not_done() {
     let mut harness = Harness::connected();
     harness.send(put());
     let waiting = Waiting::Answer;
-    assert_eq!(harness.tick_until_complete(), Outcome::Unknown(Ambiguity::Deadline { waiting }));
+    assert_eq!(
+        harness.tick_until_complete(),
+        SessionCallOutcome::Unknown(UnknownOutcomeReason::Deadline { waiting })
+    );
     harness.send(get());
-    let expected = Failure::Deadline { waiting, refusal: None };
-    assert_eq!(harness.tick_until_complete(), Outcome::NotDone(expected));
+    let expected = NotDoneReason::Deadline { waiting, refusal: None };
+    assert_eq!(harness.tick_until_complete(), SessionCallOutcome::NotDone(expected));
 }
 
 #[test]
@@ -73,7 +76,10 @@ fn a_write_whose_link_broke_stays_unknown_although_its_retry_is_refused() {
     harness.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
     let retry = only(harness.link_up(S1, 2));
     let effects = harness.refuse(&retry, Refusal::Lost);
-    assert_eq!(outcomes(&effects), vec![Outcome::Unknown(Ambiguity::Refused(Refusal::Lost))]);
+    assert_eq!(
+        outcomes(&effects),
+        vec![SessionCallOutcome::Unknown(UnknownOutcomeReason::Refused(Refusal::Lost))]
+    );
 }
 
 #[test]
@@ -91,7 +97,10 @@ fn final_refusals_end_a_call_at_once() {
         let mut harness = Harness::connected();
         let (_, sent) = harness.send(put());
         let effects = harness.refuse(&sent, refusal.clone());
-        assert_eq!(outcomes(&effects), vec![Outcome::NotDone(Failure::Refused(refusal))]);
+        assert_eq!(
+            outcomes(&effects),
+            vec![SessionCallOutcome::NotDone(NotDoneReason::Refused(refusal))]
+        );
     }
 }
 
@@ -169,7 +178,10 @@ fn a_newer_base_is_never_given_to_a_write_that_may_be_done() {
     harness.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
     let retry = only(harness.link_up(S1, 2));
     let effects = harness.refuse(&retry, Refusal::BaseNeeded { base: revision(40) });
-    assert_eq!(outcomes(&effects), vec![Outcome::Unknown(Ambiguity::Forgotten)]);
+    assert_eq!(
+        outcomes(&effects),
+        vec![SessionCallOutcome::Unknown(UnknownOutcomeReason::Forgotten)]
+    );
 }
 
 #[test]
@@ -183,12 +195,15 @@ fn a_forgotten_retry_is_unknown_and_a_forgotten_first_attempt_begins_anew() {
     harness.tick_until(|it| matches!(it, SessionEffect::Connect { .. }));
     let retry = only(harness.link_up(S1, 2));
     let effects = harness.answer(&retry, forgotten);
-    assert_eq!(outcomes(&effects), vec![Outcome::Unknown(Ambiguity::Forgotten)]);
+    assert_eq!(
+        outcomes(&effects),
+        vec![SessionCallOutcome::Unknown(UnknownOutcomeReason::Forgotten)]
+    );
 }
 
 /// A compare-and-swap is lost with its link, and its retry at S2 gets a mismatch. `dead` is whether
 /// S1 was proven dead before the retry was sent.
-fn mismatch_after_lost_attempt(dead: bool) -> Vec<Outcome> {
+fn mismatch_after_lost_attempt(dead: bool) -> Vec<SessionCallOutcome> {
     let mut harness = Harness::connected();
     harness.send(cas());
     harness.input(LOST);
@@ -203,8 +218,8 @@ fn mismatch_after_lost_attempt(dead: bool) -> Vec<Outcome> {
 
 #[test]
 fn a_mismatch_is_conclusive_only_if_older_attempts_are_fenced() {
-    let done = Outcome::Done(mismatch(2, 8));
-    let unknown = Outcome::Unknown(Ambiguity::Earlier(mismatch(2, 8)));
+    let done = SessionCallOutcome::Done(mismatch(2, 8));
+    let unknown = SessionCallOutcome::Unknown(UnknownOutcomeReason::Earlier(mismatch(2, 8)));
     assert_eq!(mismatch_after_lost_attempt(true), vec![done]);
     assert_eq!(mismatch_after_lost_attempt(false), vec![unknown]);
 }
@@ -221,7 +236,10 @@ fn the_new_primary_resolves_a_write_that_a_deposed_primary_admitted() {
         assert_eq!(retry.origin(), first.origin());
         // The new primary has everything that the old primary's followers had, so the first attempt
         // cannot take effect later.
-        assert_eq!(outcomes(&harness.answer(&retry, told.clone())), vec![Outcome::Done(told)]);
+        assert_eq!(
+            outcomes(&harness.answer(&retry, told.clone())),
+            vec![SessionCallOutcome::Done(told)]
+        );
     }
 }
 
@@ -231,7 +249,10 @@ fn a_write_that_a_deposed_primary_admitted_stays_unknown_without_a_new_primary()
     let (_, first) = harness.send(put());
     harness.answer(&first, Reply::Moved { configuration: None });
     harness.input(LOST);
-    assert!(matches!(harness.tick_until_complete(), Outcome::Unknown(Ambiguity::Deadline { .. })));
+    assert!(matches!(
+        harness.tick_until_complete(),
+        SessionCallOutcome::Unknown(UnknownOutcomeReason::Deadline { .. })
+    ));
 }
 
 #[test]
@@ -239,10 +260,16 @@ fn an_unexpected_reply_is_an_error() {
     let mut harness = Harness::connected();
     let (_, write) = harness.send(put());
     let effects = harness.answer(&write, mismatch(1, 6));
-    assert_eq!(outcomes(&effects), vec![Outcome::Unknown(Ambiguity::UnexpectedReply)]);
+    assert_eq!(
+        outcomes(&effects),
+        vec![SessionCallOutcome::Unknown(UnknownOutcomeReason::UnexpectedReply)]
+    );
     let (_, read) = harness.send(get());
     let effects = harness.answer(&read, stored(1, 6));
-    assert_eq!(outcomes(&effects), vec![Outcome::NotDone(Failure::UnexpectedReply)]);
+    assert_eq!(
+        outcomes(&effects),
+        vec![SessionCallOutcome::NotDone(NotDoneReason::UnexpectedReply)]
+    );
 }
 
 #[test]
@@ -252,7 +279,7 @@ fn outstanding_operations_are_bounded() {
         harness.send(put());
     }
     let (_, effects) = harness.submit(put());
-    let expected = Outcome::NotDone(Failure::TooMany { outstanding_max: 4 });
+    let expected = SessionCallOutcome::NotDone(NotDoneReason::TooMany { outstanding_max: 4 });
     assert_eq!(outcomes(&effects), vec![expected]);
 }
 

@@ -54,8 +54,9 @@ fn a_revocation_ends_calls_without_a_link_and_keeps_unanswered_writes_unknown() 
     assert!(outcomes(&harness.input(SessionInput::Revoked)).is_empty(), "it may still be answered");
     harness.input(SessionInput::LinkDown { link: LinkId(1) });
     harness.submit(put());
-    let unknown = Outcome::Unknown(Ambiguity::Refused(Refusal::CertificateRevoked));
-    let not_done = Outcome::NotDone(Failure::Refused(Refusal::CertificateRevoked));
+    let unknown =
+        SessionCallOutcome::Unknown(UnknownOutcomeReason::Refused(Refusal::CertificateRevoked));
+    let not_done = SessionCallOutcome::NotDone(NotDoneReason::Refused(Refusal::CertificateRevoked));
     assert_eq!(outcomes(&harness.input(SessionInput::Revoked)), vec![unknown, not_done]);
 }
 
@@ -97,7 +98,7 @@ fn a_replaced_primary_s_calls_go_to_the_new_one_at_once_and_either_may_answer() 
     let retry = only(harness.link_up(S2, 2));
     assert_eq!(retry.origin(), first.origin());
     let effects = harness.answer(&first, stored(1, 6));
-    assert_eq!(outcomes(&effects), vec![Outcome::Done(stored(1, 6))]);
+    assert_eq!(outcomes(&effects), vec![SessionCallOutcome::Done(stored(1, 6))]);
     assert!(harness.answer(&retry, stored(1, 6)).is_empty());
 }
 
@@ -141,7 +142,7 @@ fn calls_to_a_lost_key_set_are_refused() {
     lost.sets[0].state = SetState::Lost;
     lost.dead = vec![S1, S2];
     let effects = harness.input(SessionInput::ViewLearned(Rc::new(lost)));
-    let expected = Outcome::NotDone(Failure::Refused(Refusal::Lost));
+    let expected = SessionCallOutcome::NotDone(NotDoneReason::Refused(Refusal::Lost));
     assert_eq!(outcomes(&effects), vec![expected]);
 }
 
@@ -158,7 +159,7 @@ fn a_scan_of_no_key_set_is_refused() {
         keys_only: false,
     });
     let effects = harness.input(SessionInput::ViewLearned(Rc::new(view(1, S1, &[S1, S2]))));
-    let expected = Outcome::NotDone(Failure::Refused(Refusal::UnknownSet));
+    let expected = SessionCallOutcome::NotDone(NotDoneReason::Refused(Refusal::UnknownSet));
     assert_eq!(outcomes(&effects), vec![expected]);
 }
 
@@ -198,7 +199,7 @@ impl SessionHost for Abandoned {
         self.0.fetch_view();
     }
 
-    fn complete(&mut self, call: CallId, operation: &Command, outcome: Outcome) {
+    fn complete(&mut self, call: CallId, operation: &Command, outcome: SessionCallOutcome) {
         self.0.complete(call, operation, outcome);
     }
 
@@ -215,7 +216,7 @@ fn a_cancelled_call_is_not_retried() {
     let due = harness.session.deadline().expect("a retry is scheduled");
     let mut host = Abandoned::default();
     harness.session.feed(due, SessionInput::Tick, &mut host);
-    assert!(matches!(only(outcomes(&host.0)), Outcome::NotDone(_)));
+    assert!(matches!(only(outcomes(&host.0)), SessionCallOutcome::NotDone(_)));
     assert!(sends(host.0).is_empty());
 }
 

@@ -217,13 +217,13 @@ mod tests {
     //! Method: the features of the last released version.
 
     use super::*;
-    use crate::message::{FEATURES, Seal};
+    use crate::message::{FEATURES, KeySetSeal};
     use crate::types::{Epoch, Expiry, Incarnation, KeySet, LossEpoch, Op};
 
     #[test]
     fn clock_readings_and_seals_go_only_to_sides_that_know_them() {
         let (now, origin) = (Expiry(1), Incarnation(1));
-        let seal = Seal { set: KeySet(0), epoch: Epoch(1), loss_epoch: LossEpoch(16) };
+        let seal = KeySetSeal { set: KeySet(0), epoch: Epoch(1), loss_epoch: LossEpoch(16) };
         for (features, knows) in [(FEATURE_CLOCK_RELAY - 1, false), (FEATURES, true)] {
             for message in
                 [ToMeta::Clock { now, origin }, ToMeta::Sealed { seal, committed: Op(0) }]

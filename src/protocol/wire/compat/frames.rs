@@ -15,15 +15,15 @@ use crate::wire::frame::{
 };
 use crate::wire::limits::{Kind, Limits};
 use crate::wire::pieces::{VectoredBuffer, find};
-use crate::wire::raw::Raw;
+use crate::wire::raw::BorrowedBytes;
 use crate::wire::reply::{RecordHeader, record_headers, records_of};
 use crate::wire::request::ExpectHeader;
 
 /// A `Request` without the value that is in the tail.
 #[derive(Serialize, Deserialize)]
-struct RequestHeader<'a> {
+struct LegacyRequestHeader<'a> {
     #[serde(borrow)]
-    operation: OperationHeader<'a>,
+    operation: LegacyOperationHeader<'a>,
     origin: Option<Origin>,
     read_level: ReadLevel,
     ack_level: AckLevel,
@@ -31,39 +31,39 @@ struct RequestHeader<'a> {
 }
 
 #[derive(Serialize, Deserialize)]
-enum OperationHeader<'a> {
+enum LegacyOperationHeader<'a> {
     Get {
         #[serde(borrow)]
-        key: Raw<'a>,
+        key: BorrowedBytes<'a>,
     },
     /// The value is the tail.
     Put {
         #[serde(borrow)]
-        key: Raw<'a>,
+        key: BorrowedBytes<'a>,
     },
     Delete {
         #[serde(borrow)]
-        key: Raw<'a>,
+        key: BorrowedBytes<'a>,
     },
     /// The new value, if there is one, is the tail.
     Cas {
         #[serde(borrow)]
-        key: Raw<'a>,
+        key: BorrowedBytes<'a>,
         #[serde(borrow)]
         expect: ExpectHeader<'a>,
         stores: bool,
     },
     Incr {
         #[serde(borrow)]
-        key: Raw<'a>,
+        key: BorrowedBytes<'a>,
         by: i64,
     },
     Scan {
         set: KeySet,
         #[serde(borrow)]
-        prefix: Raw<'a>,
+        prefix: BorrowedBytes<'a>,
         #[serde(borrow)]
-        after: Option<Raw<'a>>,
+        after: Option<BorrowedBytes<'a>>,
         items_max: u32,
         bytes_max: u32,
     },
@@ -76,13 +76,13 @@ enum OperationHeader<'a> {
     /// The value is the tail.
     PutFor {
         #[serde(borrow)]
-        key: Raw<'a>,
+        key: BorrowedBytes<'a>,
         lifetime_ms: u64,
     },
     /// The value is the tail.
     CasFor {
         #[serde(borrow)]
-        key: Raw<'a>,
+        key: BorrowedBytes<'a>,
         #[serde(borrow)]
         expect: ExpectHeader<'a>,
         lifetime_ms: u64,
@@ -91,7 +91,7 @@ enum OperationHeader<'a> {
 
 /// An `Answer` without the value that is in the tail.
 #[derive(Serialize, Deserialize)]
-enum AnswerHeader<'a> {
+enum LegacyAnswerHeader<'a> {
     /// The value is the tail.
     Found {
         position: Position,
@@ -131,7 +131,7 @@ enum AnswerHeader<'a> {
         #[serde(borrow)]
         records: Vec<RecordHeader<'a>>,
         #[serde(borrow)]
-        deleted: Vec<Raw<'a>>,
+        deleted: Vec<BorrowedBytes<'a>>,
     },
 }
 
@@ -173,9 +173,9 @@ pub fn request_pieces(
     in_pieces(limits, Kind::Request, id, body)
 }
 
-fn request_header(request: &Request) -> (RequestHeader<'_>, &[u8]) {
+fn request_header(request: &Request) -> (LegacyRequestHeader<'_>, &[u8]) {
     let (operation, tail) = operation_header(&request.operation);
-    let header = RequestHeader {
+    let header = LegacyRequestHeader {
         operation,
         origin: request.origin,
         read_level: request.read_level,
@@ -185,36 +185,44 @@ fn request_header(request: &Request) -> (RequestHeader<'_>, &[u8]) {
     (header, tail)
 }
 
-fn operation_header(operation: &Operation) -> (OperationHeader<'_>, &[u8]) {
+fn operation_header(operation: &Operation) -> (LegacyOperationHeader<'_>, &[u8]) {
     match operation {
-        Operation::Get { key } => (OperationHeader::Get { key: Raw(key) }, &[]),
-        Operation::Put { key, value } => (OperationHeader::Put { key: Raw(key) }, value),
-        Operation::Delete { key } => (OperationHeader::Delete { key: Raw(key) }, &[]),
+        Operation::Get { key } => (LegacyOperationHeader::Get { key: BorrowedBytes(key) }, &[]),
+        Operation::Put { key, value } => {
+            (LegacyOperationHeader::Put { key: BorrowedBytes(key) }, value)
+        }
+        Operation::Delete { key } => {
+            (LegacyOperationHeader::Delete { key: BorrowedBytes(key) }, &[])
+        }
         Operation::Cas { key, expect, value } => {
-            let (key, expect) = (Raw(key), ExpectHeader::of(expect));
-            let header = OperationHeader::Cas { key, expect, stores: value.is_some() };
+            let (key, expect) = (BorrowedBytes(key), ExpectHeader::of(expect));
+            let header = LegacyOperationHeader::Cas { key, expect, stores: value.is_some() };
             (header, value.as_deref().unwrap_or_default())
         }
-        Operation::Incr { key, by } => (OperationHeader::Incr { key: Raw(key), by: *by }, &[]),
+        Operation::Incr { key, by } => {
+            (LegacyOperationHeader::Incr { key: BorrowedBytes(key), by: *by }, &[])
+        }
         Operation::Scan { set, prefix, after, items_max, bytes_max } => {
-            let header = OperationHeader::Scan {
+            let header = LegacyOperationHeader::Scan {
                 set: *set,
-                prefix: Raw(prefix),
-                after: after.as_deref().map(Raw),
+                prefix: BorrowedBytes(prefix),
+                after: after.as_deref().map(BorrowedBytes),
                 items_max: *items_max,
                 bytes_max: *bytes_max,
             };
             (header, &[])
         }
         &Operation::Changes { set, after, items_max, bytes_max } => {
-            (OperationHeader::Changes { set, after, items_max, bytes_max }, &[])
+            (LegacyOperationHeader::Changes { set, after, items_max, bytes_max }, &[])
         }
-        Operation::PutFor { key, value, lifetime_ms } => {
-            (OperationHeader::PutFor { key: Raw(key), lifetime_ms: *lifetime_ms }, value)
-        }
+        Operation::PutFor { key, value, lifetime_ms } => (
+            LegacyOperationHeader::PutFor { key: BorrowedBytes(key), lifetime_ms: *lifetime_ms },
+            value,
+        ),
         Operation::CasFor { key, expect, value, lifetime_ms } => {
-            let (key, expect, lifetime_ms) = (Raw(key), ExpectHeader::of(expect), *lifetime_ms);
-            (OperationHeader::CasFor { key, expect, lifetime_ms }, value)
+            let (key, expect, lifetime_ms) =
+                (BorrowedBytes(key), ExpectHeader::of(expect), *lifetime_ms);
+            (LegacyOperationHeader::CasFor { key, expect, lifetime_ms }, value)
         }
     }
 }
@@ -225,7 +233,7 @@ fn operation_header(operation: &Operation) -> (OperationHeader<'_>, &[u8]) {
 /// The frame is not exactly one request.
 pub fn decode_request<'a>(frame: impl Into<Frame<'a>>) -> Result<Request, WireError> {
     let frame = frame.into();
-    let (header, tail) = decode_header::<RequestHeader<'_>>(frame, Kind::Request)?;
+    let (header, tail) = decode_header::<LegacyRequestHeader<'_>>(frame, Kind::Request)?;
     let (operation, tail_used) = operation_of(header.operation, frame, tail);
     if !tail_used {
         no_tail(frame.kind, tail)?;
@@ -240,33 +248,39 @@ pub fn decode_request<'a>(frame: impl Into<Frame<'a>>) -> Result<Request, WireEr
 }
 
 /// The operation, and whether it uses the tail.
-fn operation_of(header: OperationHeader<'_>, frame: Frame<'_>, tail: &[u8]) -> (Operation, bool) {
-    let key_of = |key: Raw<'_>| key.share(frame);
+fn operation_of(
+    header: LegacyOperationHeader<'_>,
+    frame: Frame<'_>,
+    tail: &[u8],
+) -> (Operation, bool) {
+    let key_of = |key: BorrowedBytes<'_>| key.share(frame);
     match header {
-        OperationHeader::Get { key } => (Operation::Get { key: key_of(key) }, false),
-        OperationHeader::Put { key } => {
-            (Operation::Put { key: key_of(key), value: Raw(tail).share(frame) }, true)
+        LegacyOperationHeader::Get { key } => (Operation::Get { key: key_of(key) }, false),
+        LegacyOperationHeader::Put { key } => {
+            (Operation::Put { key: key_of(key), value: BorrowedBytes(tail).share(frame) }, true)
         }
-        OperationHeader::Delete { key } => (Operation::Delete { key: key_of(key) }, false),
-        OperationHeader::Cas { key, expect, stores } => {
+        LegacyOperationHeader::Delete { key } => (Operation::Delete { key: key_of(key) }, false),
+        LegacyOperationHeader::Cas { key, expect, stores } => {
             let expect = expect.share(frame);
-            let value: Option<Value> = stores.then(|| Raw(tail).share(frame));
+            let value: Option<Value> = stores.then(|| BorrowedBytes(tail).share(frame));
             (Operation::Cas { key: key_of(key), expect, value }, stores)
         }
-        OperationHeader::Incr { key, by } => (Operation::Incr { key: key_of(key), by }, false),
-        OperationHeader::Scan { set, prefix, after, items_max, bytes_max } => {
+        LegacyOperationHeader::Incr { key, by } => {
+            (Operation::Incr { key: key_of(key), by }, false)
+        }
+        LegacyOperationHeader::Scan { set, prefix, after, items_max, bytes_max } => {
             let (prefix, after) = (key_of(prefix), after.map(key_of));
             (Operation::Scan { set, prefix, after, items_max, bytes_max }, false)
         }
-        OperationHeader::Changes { set, after, items_max, bytes_max } => {
+        LegacyOperationHeader::Changes { set, after, items_max, bytes_max } => {
             (Operation::Changes { set, after, items_max, bytes_max }, false)
         }
-        OperationHeader::PutFor { key, lifetime_ms } => {
-            let value = Raw(tail).share(frame);
+        LegacyOperationHeader::PutFor { key, lifetime_ms } => {
+            let value = BorrowedBytes(tail).share(frame);
             (Operation::PutFor { key: key_of(key), value, lifetime_ms }, true)
         }
-        OperationHeader::CasFor { key, expect, lifetime_ms } => {
-            let (expect, value) = (expect.share(frame), Raw(tail).share(frame));
+        LegacyOperationHeader::CasFor { key, expect, lifetime_ms } => {
+            let (expect, value) = (expect.share(frame), BorrowedBytes(tail).share(frame));
             (Operation::CasFor { key: key_of(key), expect, value, lifetime_ms }, true)
         }
     }
@@ -324,26 +338,31 @@ fn contents(answer: &Answer) -> (Option<&Value>, &[Record]) {
     }
 }
 
-fn answer_header(answer: &Answer) -> (AnswerHeader<'_>, &[u8]) {
+fn answer_header(answer: &Answer) -> (LegacyAnswerHeader<'_>, &[u8]) {
     let header = match *answer {
         Answer::Found { position, revision, ref value } => {
-            return (AnswerHeader::Found { position, revision }, value);
+            return (LegacyAnswerHeader::Found { position, revision }, value);
         }
-        Answer::Absent { position } => AnswerHeader::Absent { position },
-        Answer::Written { position, written } => AnswerHeader::Written { position, written },
-        Answer::Mismatch { position, found } => AnswerHeader::Mismatch { position, found },
-        Answer::Rejected { position, reason } => AnswerHeader::Rejected { position, reason },
+        Answer::Absent { position } => LegacyAnswerHeader::Absent { position },
+        Answer::Written { position, written } => LegacyAnswerHeader::Written { position, written },
+        Answer::Mismatch { position, found } => LegacyAnswerHeader::Mismatch { position, found },
+        Answer::Rejected { position, reason } => LegacyAnswerHeader::Rejected { position, reason },
         Answer::Page { position, ref records, more } => {
-            AnswerHeader::Page { position, records: record_headers(records), more }
+            LegacyAnswerHeader::Page { position, records: record_headers(records), more }
         }
-        Answer::Refused(ref refusal) => AnswerHeader::Refused(refusal.clone()),
-        Answer::Forgotten { position } => AnswerHeader::Forgotten { position },
+        Answer::Refused(ref refusal) => LegacyAnswerHeader::Refused(refusal.clone()),
+        Answer::Forgotten { position } => LegacyAnswerHeader::Forgotten { position },
         Answer::Moved { ref configuration } => {
-            AnswerHeader::Moved { configuration: configuration.clone() }
+            LegacyAnswerHeader::Moved { configuration: configuration.clone() }
         }
         Answer::Changes { position, ends, ref records, ref deleted } => {
-            let deleted = deleted.iter().map(|key| Raw(key)).collect();
-            AnswerHeader::Changes { position, ends, records: record_headers(records), deleted }
+            let deleted = deleted.iter().map(|key| BorrowedBytes(key)).collect();
+            LegacyAnswerHeader::Changes {
+                position,
+                ends,
+                records: record_headers(records),
+                deleted,
+            }
         }
     };
     (header, &[])
@@ -355,22 +374,26 @@ fn answer_header(answer: &Answer) -> (AnswerHeader<'_>, &[u8]) {
 /// The frame is not exactly one answer.
 pub fn decode_answer<'a>(frame: impl Into<Frame<'a>>) -> Result<Answer, WireError> {
     let frame = frame.into();
-    let (header, tail) = decode_header::<AnswerHeader<'_>>(frame, Kind::Answer)?;
+    let (header, tail) = decode_header::<LegacyAnswerHeader<'_>>(frame, Kind::Answer)?;
     let answer = match header {
-        AnswerHeader::Found { position, revision } => {
-            return Ok(Answer::Found { position, revision, value: Raw(tail).share(frame) });
+        LegacyAnswerHeader::Found { position, revision } => {
+            return Ok(Answer::Found {
+                position,
+                revision,
+                value: BorrowedBytes(tail).share(frame),
+            });
         }
-        AnswerHeader::Absent { position } => Answer::Absent { position },
-        AnswerHeader::Written { position, written } => Answer::Written { position, written },
-        AnswerHeader::Mismatch { position, found } => Answer::Mismatch { position, found },
-        AnswerHeader::Rejected { position, reason } => Answer::Rejected { position, reason },
-        AnswerHeader::Page { position, records, more } => {
+        LegacyAnswerHeader::Absent { position } => Answer::Absent { position },
+        LegacyAnswerHeader::Written { position, written } => Answer::Written { position, written },
+        LegacyAnswerHeader::Mismatch { position, found } => Answer::Mismatch { position, found },
+        LegacyAnswerHeader::Rejected { position, reason } => Answer::Rejected { position, reason },
+        LegacyAnswerHeader::Page { position, records, more } => {
             Answer::Page { position, records: records_of(records, frame), more }
         }
-        AnswerHeader::Refused(refusal) => Answer::Refused(refusal),
-        AnswerHeader::Forgotten { position } => Answer::Forgotten { position },
-        AnswerHeader::Moved { configuration } => Answer::Moved { configuration },
-        AnswerHeader::Changes { position, ends, records, deleted } => {
+        LegacyAnswerHeader::Refused(refusal) => Answer::Refused(refusal),
+        LegacyAnswerHeader::Forgotten { position } => Answer::Forgotten { position },
+        LegacyAnswerHeader::Moved { configuration } => Answer::Moved { configuration },
+        LegacyAnswerHeader::Changes { position, ends, records, deleted } => {
             let deleted = deleted.into_iter().map(|key| key.share(frame)).collect();
             Answer::Changes { position, ends, records: records_of(records, frame), deleted }
         }

@@ -10,7 +10,7 @@
 //! | `Command::Transaction` | `Cas` with the updates in `value`, and `expiry_ms` = 4 |
 //! | `Command::Watch` | `Scan` with the position in `after`, and `expiry_ms` = 5 |
 //! | `keys_only` | `bytes_max` = `KEYS_ALONE` |
-//! | `Consistency::Follower` | the staleness in `expiry_ms`, and `seen` in `origin.base` |
+//! | `ReadConsistency::Follower` | the staleness in `expiry_ms`, and `seen` in `origin.base` |
 //! | `Reply::FoundWithTtl`, `Stat` | `Page` of one record, with the TTL in its key |
 //! | `Reply::Events`, `PeerMessage::Backfill` | records with age, TTL and type after the key |
 //! | `Reply::Unchanged`, `Records` | `Absent`, `Page` |
@@ -49,4 +49,6 @@ pub use replies::{
     EARLY_BY_RULE, answer_id, downgrade_refusal, downgrade_reply, split_answer_id, upgrade_answer,
     upgrade_refusal,
 };
-pub use requests::{Fallback, KEYS_ALONE, downgrade_request, upgrade_operation, upgrade_request};
+pub use requests::{
+    KEYS_ALONE, StrictUpdateFallback, downgrade_request, upgrade_operation, upgrade_request,
+};

@@ -4,12 +4,12 @@ use serde::Serialize;
 
 use super::released::{self, Operation, ReadLevel};
 use crate::message::{
-    Action, Command, Consistency, Expect, FEATURE_STRICT_UPDATES, KeyUpdate, Only, Refusal,
+    Action, Command, Expect, FEATURE_STRICT_UPDATES, KeyUpdate, Only, ReadConsistency, Refusal,
     Request, Update,
 };
 use crate::time::Span;
 use crate::types::{Key, Origin, RequestNumber, SessionId, Value};
-use crate::wire::request::UpdateList;
+use crate::wire::request::TransactionUpdates;
 
 // The opcodes in the `expiry_ms` of a linearizable request.
 const UPDATE: u64 = 1;
@@ -23,7 +23,7 @@ pub const KEYS_ALONE: u32 = 0xb75e_41d3;
 
 /// A client's fallback for an update that needs `FEATURE_STRICT_UPDATES`, if the server lacks it.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub enum Fallback {
+pub enum StrictUpdateFallback {
     /// Refuses the update as unsupported.
     #[default]
     Refuse,
@@ -39,11 +39,11 @@ pub enum Fallback {
 pub fn downgrade_request(
     request: &Request,
     features: u64,
-    fallback: Fallback,
+    fallback: StrictUpdateFallback,
 ) -> Result<released::Request, Refusal> {
     let Request { mut command, mut origin, consistency, ack_level } = request.clone();
     if features & FEATURE_STRICT_UPDATES == 0 {
-        if fallback == Fallback::Weaken {
+        if fallback == StrictUpdateFallback::Weaken {
             command = weaken(command);
         }
         if command.updates().iter().any(|it| is_strict(&it.update)) {
@@ -52,10 +52,10 @@ pub fn downgrade_request(
     }
     let (operation, opcode) = downgrade_command(command)?;
     let (read_level, expiry_ms) = match consistency {
-        Consistency::Linearizable => (ReadLevel::Linearizable, opcode),
+        ReadConsistency::Linearizable => (ReadLevel::Linearizable, opcode),
         _ if opcode.is_some() => return Err(Refusal::Unsupported),
-        Consistency::Confirmed => (ReadLevel::Confirmed, None),
-        Consistency::Follower { staleness_max, seen } => {
+        ReadConsistency::Confirmed => (ReadLevel::Confirmed, None),
+        ReadConsistency::Follower { staleness_max, seen } => {
             let (session, number) = (SessionId::default(), RequestNumber::default());
             origin = Some(Origin { session, number, answered_below: number, base: seen });
             (ReadLevel::Any, Some(staleness_max.as_millis()))
@@ -107,7 +107,7 @@ fn is_strict(update: &Update) -> bool {
         || matches!(update.action, Action::Increment(_) | Action::Get)
 }
 
-/// Applies `Fallback::Weaken`.
+/// Applies `StrictUpdateFallback::Weaken`.
 fn weaken(mut command: Command) -> Command {
     let updates: &mut [KeyUpdate] = match &mut command {
         Command::Update(it) => match it.update {
@@ -134,13 +134,13 @@ fn weaken(mut command: Command) -> Command {
 pub fn upgrade_request(request: released::Request) -> Result<Request, Refusal> {
     let released::Request { operation, mut origin, read_level, ack_level, expiry_ms } = request;
     let (consistency, opcode) = match read_level {
-        ReadLevel::Linearizable => (Consistency::Linearizable, expiry_ms),
+        ReadLevel::Linearizable => (ReadConsistency::Linearizable, expiry_ms),
         ReadLevel::Confirmed if expiry_ms.is_some() => return Err(Refusal::Unsupported),
-        ReadLevel::Confirmed => (Consistency::Confirmed, None),
+        ReadLevel::Confirmed => (ReadConsistency::Confirmed, None),
         ReadLevel::Any => {
             let staleness_max = Span(expiry_ms.unwrap_or_default().saturating_mul(1_000_000));
             let seen = origin.take().map(|it| it.base).unwrap_or_default();
-            (Consistency::Follower { staleness_max, seen }, None)
+            (ReadConsistency::Follower { staleness_max, seen }, None)
         }
     };
     let command = match opcode {
@@ -186,7 +186,7 @@ fn upgrade_with_opcode(operation: Operation, opcode: u64) -> Result<Command, Ref
             Ok(Command::update(key, postcard::from_bytes(&update).map_err(malformed)?, operand))
         }
         (TRANSACTION, Operation::Cas { key, value: Some(list), .. }) => {
-            let UpdateList(updates) = postcard::from_bytes(&list).map_err(malformed)?;
+            let TransactionUpdates(updates) = postcard::from_bytes(&list).map_err(malformed)?;
             if updates.first().is_none_or(|first| first.key != key) {
                 return Err(Refusal::Malformed);
             }

@@ -7,11 +7,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::get;
 use crate::types::{
-    Change, Entry, Epoch, Expiry, LossEpoch, Op, Origin, Record, RequestNumber, Revision,
-    SessionId, Written,
+    Change, Epoch, Expiry, LossEpoch, Op, Origin, Record, ReplicationLogEntry, RequestNumber,
+    Revision, SessionId, Written,
 };
 use crate::wire::peer::{entry_bytes, record_bytes};
-use crate::wire::{Decoder, FrameBuf, Limits, WireError, encode_command};
+use crate::wire::{FrameBuf, FrameDecoder, Limits, WireError, encode_command};
 
 fn stream(count: u64) -> BytesMut {
     let mut stream = BytesMut::new();
@@ -23,7 +23,7 @@ fn stream(count: u64) -> BytesMut {
 }
 
 fn ids(buffer: &mut BytesMut, count_max: usize) -> Result<Vec<u64>, WireError> {
-    let frames = Decoder::new(Limits::default()).batch(buffer, count_max)?;
+    let frames = FrameDecoder::new(Limits::default()).batch(buffer, count_max)?;
     Ok(frames.iter().map(|frame| frame.request).collect())
 }
 
@@ -51,7 +51,7 @@ fn frames_before_an_invalid_one_are_taken_first() {
 
 #[test]
 fn a_batch_has_the_same_frames_as_single_reads() {
-    let decoder = Decoder::new(Limits::default());
+    let decoder = FrameDecoder::new(Limits::default());
     let (mut together, mut single) = (stream(9), stream(9));
     let frames = decoder.batch(&mut together, 100).expect("good frames");
     let mut one_by_one = Vec::new();
@@ -65,7 +65,7 @@ fn a_batch_has_the_same_frames_as_single_reads() {
 #[test]
 fn the_estimated_size_fits_the_longest_message() {
     let base = Revision { loss_epoch: LossEpoch(u32::MAX), op: Op(u64::MAX) };
-    let entry = Entry {
+    let entry = ReplicationLogEntry {
         epoch: Epoch(u64::MAX),
         first_epoch: Epoch(u64::MAX),
         op: Op(u64::MAX),

@@ -6,9 +6,9 @@ use super::round_trips::damaged;
 use super::samples::commands;
 use super::*;
 use crate::message::{
-    AckLevel, Action, Consistency, ElasticRequest, Expect, FEATURE_COMMANDS, FEATURE_KEY_RULES,
-    FEATURE_STRICT_UPDATES, KeyUpdate, Membership, Only, Refusal, SizeLimits, TRANSACTION_KEYS_MAX,
-    Update,
+    AckLevel, Action, ElasticRequest, Expect, FEATURE_COMMANDS, FEATURE_KEY_RULES,
+    FEATURE_STRICT_UPDATES, KeyUpdate, Membership, Only, ReadConsistency, Refusal, SizeLimits,
+    TRANSACTION_KEYS_MAX, Update,
 };
 use crate::time::Span;
 use crate::types::{Epoch, KeySet, Op, Record};
@@ -21,7 +21,7 @@ const LEGACY: u64 = FEATURES & !FEATURE_COMMANDS;
 fn mutations(sample: Message) -> impl Iterator<Item = Message> {
     let mut buffer = BytesMut::new();
     sample.encode(&mut buffer, 0).expect("samples are within the limits");
-    let frame = Decoder::new(Limits::default()).datagram(buffer.freeze()).expect("one frame");
+    let frame = FrameDecoder::new(Limits::default()).datagram(buffer.freeze()).expect("one frame");
     let mutate = move |seed| {
         let body = damaged(&mut Rng(seed), &frame.body);
         Message::decode(&FrameBuf { body, ..frame.clone() }).ok()
@@ -32,14 +32,14 @@ fn mutations(sample: Message) -> impl Iterator<Item = Message> {
 fn downgraded(
     command: Command,
     features: u64,
-    fallback: Fallback,
+    fallback: StrictUpdateFallback,
 ) -> Result<released::Request, Refusal> {
     downgrade_request(&Request::new(command), features, fallback)
 }
 
 /// Applies the roundings of the old encoding, none of which changes a server's behavior.
 fn rounded(mut request: Request) -> Request {
-    if let Consistency::Follower { staleness_max, .. } = &mut request.consistency {
+    if let ReadConsistency::Follower { staleness_max, .. } = &mut request.consistency {
         *staleness_max = Span::from_millis(staleness_max.as_millis());
         request.origin = None;
     }
@@ -57,7 +57,8 @@ fn valid_requests_survive_the_old_encoding() {
         for message in mutations(Message::Command(sample)) {
             let Message::Command(request) = message else { unreachable!("the kind is unchanged") };
             if request.validate(limits).is_ok() {
-                let old = downgrade_request(&request, LEGACY, Fallback::Refuse).expect(name);
+                let old =
+                    downgrade_request(&request, LEGACY, StrictUpdateFallback::Refuse).expect(name);
                 assert_eq!(upgrade_request(old), Ok(rounded(request)), "{name}");
                 checked += 1;
             }
@@ -113,7 +114,8 @@ fn merged(refusal: Refusal) -> Refusal {
 fn the_old_encoding_is_that_of_the_second_release() {
     let (key, set) = (|| Bytes::from("k"), KeySet(1));
     let old = |command| {
-        let request = downgraded(command, LEGACY, Fallback::Refuse).expect("it is supported");
+        let request =
+            downgraded(command, LEGACY, StrictUpdateFallback::Refuse).expect("it is supported");
         (request.operation, request.expiry_ms)
     };
     let append = Update { only: Only::Present, action: Action::Append };
@@ -151,11 +153,17 @@ fn an_update_is_weakened_only_on_request() {
         (update(Action::Increment(2)), Command::Incr { key: key(), by: 2 }),
         (check(Only::AbsentSince(Revision::default())), check(Only::Absent)),
     ] {
-        assert_eq!(downgraded(strict.clone(), old, Fallback::Refuse), Err(Refusal::Unsupported));
-        let weak = downgraded(weak, old, Fallback::Refuse);
-        assert!(weak.is_ok() && downgraded(strict, old, Fallback::Weaken) == weak);
+        assert_eq!(
+            downgraded(strict.clone(), old, StrictUpdateFallback::Refuse),
+            Err(Refusal::Unsupported)
+        );
+        let weak = downgraded(weak, old, StrictUpdateFallback::Refuse);
+        assert!(weak.is_ok() && downgraded(strict, old, StrictUpdateFallback::Weaken) == weak);
     }
-    assert_eq!(downgraded(update(Action::Get), old, Fallback::Weaken), Err(Refusal::Unsupported));
+    assert_eq!(
+        downgraded(update(Action::Get), old, StrictUpdateFallback::Weaken),
+        Err(Refusal::Unsupported)
+    );
 }
 
 #[test]
@@ -165,9 +173,11 @@ fn a_transaction_with_too_many_keys_does_not_decode() {
         let (request, mut buffer) =
             (Request::new(Command::Transaction { updates }), BytesMut::new());
         encode_command(&mut buffer, &Limits::default(), 1, &request).expect("within the limits");
-        let frame = Decoder::new(Limits::default()).datagram(buffer.freeze()).expect("one frame");
+        let frame =
+            FrameDecoder::new(Limits::default()).datagram(buffer.freeze()).expect("one frame");
         assert_eq!(decode_command(&frame).is_ok(), decodes);
-        let old = downgrade_request(&request, LEGACY, Fallback::Refuse).expect("it is supported");
+        let old = downgrade_request(&request, LEGACY, StrictUpdateFallback::Refuse)
+            .expect("it is supported");
         assert_eq!(upgrade_request(old).err(), (!decodes).then_some(Refusal::Malformed));
     }
 }

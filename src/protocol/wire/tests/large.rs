@@ -66,7 +66,7 @@ fn large_values_are_not_copied() {
     assert!(pieces.iter().any(|piece| piece.as_ptr() == value.as_ptr()), "sent as a copy");
 
     let mut stream = BytesMut::from(&pieces.concat()[..]);
-    let frame = Decoder::new(LARGEST).next(&mut stream).expect("good").expect("complete");
+    let frame = FrameDecoder::new(LARGEST).next(&mut stream).expect("good").expect("complete");
     let decoded = decode_peer(&frame).expect("a message");
     assert!(decoded == message, "another message");
     let PeerMessage::CopyChunk { records, .. } = decoded else { unreachable!("it is the same") };
@@ -84,7 +84,7 @@ fn an_oversized_message_is_not_sent_in_pieces() {
 
 #[test]
 fn memory_is_reserved_only_for_large_frames_that_have_begun() {
-    let decoder = Decoder::new(LARGEST);
+    let decoder = FrameDecoder::new(LARGEST);
     let front = |length: usize, there: usize| {
         let mut bytes = BytesMut::new();
         bytes.put_u32_le(u32::try_from(length - 4).expect("a length"));

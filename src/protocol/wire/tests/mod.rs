@@ -52,7 +52,7 @@ fn samples_survive_any_cut_of_the_stream() {
     for (message, id) in messages.iter().zip(0..) {
         message.encode(&mut stream, id).expect("samples are within the limits");
     }
-    let decoder = Decoder::new(Limits::default());
+    let decoder = FrameDecoder::new(Limits::default());
     for seed in 1..40 {
         let mut rng = Rng(seed);
         let mut rest = stream.clone().freeze();
@@ -76,7 +76,7 @@ fn keys_and_values_of_any_bytes_survive_and_share_the_frame() {
     for id in 0..500 {
         let request = put(rng.bytes(1_024), rng.bytes(5_000));
         encode_command(&mut buffer, &limits, id, &request).expect("within the limits");
-        let frame = Decoder::new(limits).next(&mut buffer).expect("good").expect("complete");
+        let frame = FrameDecoder::new(limits).next(&mut buffer).expect("good").expect("complete");
         let decoded = decode_command(&frame).expect("a request");
         assert_eq!((frame.request, &decoded), (id, &request));
         if let Command::Put { key, value } = decoded.command {
@@ -90,7 +90,7 @@ fn keys_and_values_of_any_bytes_survive_and_share_the_frame() {
 
 #[test]
 fn an_excessive_length_is_refused_after_five_bytes() {
-    let decoder = Decoder::new(Limits::default());
+    let decoder = FrameDecoder::new(Limits::default());
     for kind in Kind::ALL {
         let mut buffer = BytesMut::new();
         buffer.put_u32_le(u32::MAX);
@@ -106,7 +106,7 @@ fn an_excessive_length_is_refused_after_five_bytes() {
 
 #[test]
 fn invalid_frames_are_refused_with_the_reason() {
-    let decoder = Decoder::new(Limits::default());
+    let decoder = FrameDecoder::new(Limits::default());
     let refuse = |bytes: &[u8]| decoder.next(&mut BytesMut::from(bytes)).expect_err("bad");
     assert_eq!(refuse(&[9, 0, 0, 0, 0]), WireError::UnknownKind { number: 0 });
     assert_eq!(refuse(&[9, 0, 0, 0, 14]), WireError::UnknownKind { number: 14 });
@@ -145,7 +145,7 @@ fn damaged_bytes_never_panic() {
     for (_, message) in samples::all() {
         message.encode(&mut stream, 3).expect("within the limits");
     }
-    let (decoder, mut refused) = (Decoder::new(Limits::default()), 0);
+    let (decoder, mut refused) = (FrameDecoder::new(Limits::default()), 0);
     for seed in 1..3_000 {
         let mut rng = Rng(seed);
         let mut damaged = stream.clone();
@@ -174,7 +174,7 @@ fn an_empty_value_is_not_an_absent_one() {
     let (position, revision) = (Position::default(), Revision::default());
     let answer = Reply::Found { position, revision, value: Bytes::new() };
     encode_reply(&mut buffer, &limits, 1, &answer).expect("within the limits");
-    let frame = Decoder::new(limits).next(&mut buffer).expect("good").expect("complete");
+    let frame = FrameDecoder::new(limits).next(&mut buffer).expect("good").expect("complete");
     assert_eq!(decode_reply(&frame), Ok(answer));
 }
 
@@ -202,7 +202,7 @@ fn a_client_of_the_first_version_gets_only_answers_that_it_knows() {
 
 #[test]
 fn peers_agree_on_the_newest_common_minor_version() {
-    let local = LocalNode { cluster: Default::default(), member: None };
+    let local = AcceptingNode { cluster: Default::default(), member: None };
     let of = |version_min, version_max, features| Hello {
         version_min,
         version_max,

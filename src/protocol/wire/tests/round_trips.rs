@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use super::Rng;
 use super::samples::{self, Message};
 use crate::message::PeerMessage;
-use crate::wire::{Decoder, FrameBuf, Kind, Limits, decode_peer};
+use crate::wire::{FrameBuf, FrameDecoder, Kind, Limits, decode_peer};
 
 /// At least this many damaged messages of each kind must decode, so that every kind is tested.
 const EACH_MIN: usize = 50;
@@ -17,7 +17,7 @@ const EACH_MIN: usize = 50;
 /// Writes have a decoder of their own, which shares the frame's memory.
 #[test]
 fn writes_decode_as_the_library_decodes_them() {
-    let decoder = Decoder::new(Limits::default());
+    let decoder = FrameDecoder::new(Limits::default());
     let (mut good, mut bad) = (0, 0);
     for (_, message) in samples::all() {
         if !matches!(message, Message::Peer(PeerMessage::Prepare { .. })) {
@@ -41,7 +41,7 @@ fn writes_decode_as_the_library_decodes_them() {
 
 #[test]
 fn every_decoded_message_survives_a_round_trip() {
-    let decoder = Decoder::new(Limits::default());
+    let decoder = FrameDecoder::new(Limits::default());
     let samples: Vec<FrameBuf> = samples::all()
         .into_iter()
         .map(|(_, message)| {

@@ -122,9 +122,9 @@ fn origin() -> Origin {
     }
 }
 
-fn entry(change: Change, written: Written) -> Rc<Entry> {
+fn entry(change: Change, written: Written) -> Rc<ReplicationLogEntry> {
     let origin = Some(origin());
-    Rc::new(Entry {
+    Rc::new(ReplicationLogEntry {
         epoch: EPOCH,
         first_epoch: Epoch(6),
         op: Op(1_000),
@@ -174,7 +174,7 @@ fn update() -> ViewUpdate {
     }
 }
 
-fn state_report() -> StateReport {
+fn state_report() -> WorkerStateReport {
     let View { cluster, version, sets, servers, dead } = view();
     let replica = ReplicaStateReport {
         set: SET,
@@ -183,7 +183,7 @@ fn state_report() -> StateReport {
         proposed: Some(member(3)),
     };
     let replicas = vec![replica, ReplicaStateReport { activity: None, proposed: None, ..replica }];
-    StateReport { round: 5, cluster, version, process: 4_242, servers, dead, sets, replicas }
+    WorkerStateReport { round: 5, cluster, version, process: 4_242, servers, dead, sets, replicas }
 }
 
 /// All samples, in the order of the kinds and of their variants.
@@ -367,7 +367,7 @@ fn to_metas() -> Vec<(&'static str, ToMeta)> {
     let (set, epoch, nonce) = (SET, EPOCH, 8);
     let report = |activity| {
         let (committed, prepared) = (Op(999), Op(1_000));
-        SetReport { set, epoch, activity, committed, prepared }
+        ReplicaHeartbeat { set, epoch, activity, committed, prepared }
     };
     let activities = [Open, Paused, Reconciling, Resigned, Secondary, Learner { complete: true }];
     let registration = Registration {
@@ -380,9 +380,9 @@ fn to_metas() -> Vec<(&'static str, ToMeta)> {
     };
     let probe =
         ProbeReport { set, epoch, lease_may_be_held: true, last_epoch: epoch, last_op: Op(1_000) };
-    let id = ChangeId { member: member(1), number: 2 };
+    let id = ReconfigurationId { member: member(1), number: 2 };
     let change = |kind| ToMeta::Change { id, set, epoch, kind };
-    let add = ChangeKind::Add { learner: member(3), recovery: RecoveryId(6) };
+    let add = ReconfigurationKind::Add { learner: member(3), recovery: RecoveryId(6) };
     vec![
         ("to_meta.register", ToMeta::Register(registration)),
         (
@@ -403,8 +403,8 @@ fn to_metas() -> Vec<(&'static str, ToMeta)> {
             ToMeta::FollowerUnresponsive { member: member(2), sets: vec![(set, epoch)] },
         ),
         ("to_meta.change.add", change(add)),
-        ("to_meta.change.hand_over", change(ChangeKind::HandOver { to: member(2) })),
-        ("to_meta.change.reaffirm", change(ChangeKind::Reaffirm)),
+        ("to_meta.change.hand_over", change(ReconfigurationKind::HandOver { to: member(2) })),
+        ("to_meta.change.reaffirm", change(ReconfigurationKind::Reaffirm)),
         ("to_meta.resigned", ToMeta::Resigned { set, epoch, member: member(1) }),
         ("to_meta.leaving", ToMeta::Leaving),
         ("to_meta.left", ToMeta::Left),
@@ -418,12 +418,12 @@ fn to_metas() -> Vec<(&'static str, ToMeta)> {
 }
 
 fn to_servers() -> Vec<(&'static str, ToServer)> {
-    use ChangeRefusal::{
+    use ReconfigurationRefusal::{
         NotAllowed, RefusedBefore, StaleRecovery, Superseded, WrongEpoch, WrongRole,
     };
     let sets = vec![(SET, EPOCH)];
     let (nonce, recovery, learner, to) = (8, RecoveryId(6), member(3), member(2));
-    let id = ChangeId { member: member(1), number: 2 };
+    let id = ReconfigurationId { member: member(1), number: 2 };
     let changed = |outcome| ToServer::Changed { id, set: SET, outcome };
     let refused = ToServer::RegistrationRefused;
     vec![

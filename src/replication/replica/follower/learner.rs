@@ -7,12 +7,12 @@
 use tandem_protocol::message::{DedupSnapshot, LeaseRequest, PeerMessage};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{
-    Changes, Configuration, CopyRunId, Expiry, Key, KeySet, LinkId, Member, Op, Record,
+    ChangedKeys, Configuration, CopyRunId, Expiry, Key, KeySet, LinkId, Member, Op, Record,
 };
 
-use super::upstream::{Prepare, Upstream};
+use super::upstream::{Prepare, StreamFromPrimary};
 use crate::effect::{ResyncStats, StoreEffect, WorkerEvent};
-use crate::links::Sender;
+use crate::links::PeerMessageSource;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
@@ -43,7 +43,7 @@ pub struct DeltaChunk {
     /// `None` in the last chunk.
     pub last_key: Option<Key>,
     pub read_at: Op,
-    pub changes: Changes,
+    pub changes: ChangedKeys,
 }
 
 /// The state of a learner during one resync.
@@ -51,16 +51,16 @@ pub struct DeltaChunk {
 pub struct Learner {
     primary: Member,
     resync: CopyRunId,
-    received: Received,
+    received: ResyncCoverage,
     /// The last chunk is stored.
     is_complete: bool,
     is_completion_reported: bool,
-    pub upstream: Upstream,
+    pub upstream: StreamFromPrimary,
 }
 
 /// The range that the chunks have covered so far.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-enum Received {
+enum ResyncCoverage {
     Nothing,
     KeysThrough(Key),
     ChangesThrough(Op),
@@ -71,7 +71,7 @@ impl Learner {
     pub fn start(
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         start: ResyncStart,
     ) -> Learner {
         let set = state.set;
@@ -80,7 +80,7 @@ impl Learner {
             let writes = state.resync_base().to_vec();
             ctx.send(sender.link, set, PeerMessage::RunHolds { set, run: start.id, writes });
         }
-        let mut upstream = Upstream::default();
+        let mut upstream = StreamFromPrimary::default();
         upstream.attach(sender.link);
         upstream.start_after(start.committed);
         upstream.schedule_ack(start.ask);
@@ -89,7 +89,7 @@ impl Learner {
         Learner {
             primary: sender.member,
             resync: start.id,
-            received: Received::Nothing,
+            received: ResyncCoverage::Nothing,
             is_complete: false,
             is_completion_reported: false,
             upstream,
@@ -115,7 +115,7 @@ impl Learner {
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         ask: LeaseRequest,
     ) {
         let may_continue = self.is_complete || self.upstream.link() == Some(sender.link);
@@ -127,7 +127,7 @@ impl Learner {
     }
 
     /// The same for a primary that has not learned the newest epoch yet. It gets no lease.
-    pub fn on_stale_epoch(&mut self, sender: Sender) {
+    pub fn on_stale_epoch(&mut self, sender: PeerMessageSource) {
         if self.primary == sender.member && self.is_complete {
             self.upstream.attach(sender.link);
         }
@@ -137,7 +137,7 @@ impl Learner {
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         prepare: Prepare,
     ) {
         let is_current = prepare.epoch == state.epoch() || planted(Mutant::OldEpochAccepted);
@@ -161,7 +161,7 @@ impl Learner {
         &self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         resync: CopyRunId,
         keys: Vec<(Key, Expiry)>,
     ) {
@@ -179,21 +179,21 @@ impl Learner {
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         chunk: RangeChunk,
     ) {
         let RangeChunk { resync: run, after, through, read_at, records } = chunk;
         let is_contiguous = match &self.received {
             // The primary falls back to a full copy if it no longer knows the next changes.
-            Received::Nothing | Received::ChangesThrough(_) => after.is_none(),
-            Received::KeysThrough(key) => after.as_ref() == Some(key),
+            ResyncCoverage::Nothing | ResyncCoverage::ChangesThrough(_) => after.is_none(),
+            ResyncCoverage::KeysThrough(key) => after.as_ref() == Some(key),
         };
         let is_next = self.resync == run && is_contiguous || planted(Mutant::StaleChunk);
         if !is_next || !self.expects_chunks_from(sender) {
             return reject_resync(ctx, state.set, sender.link, run);
         }
         if let Some(key) = &through {
-            self.received = Received::KeysThrough(key.clone());
+            self.received = ResyncCoverage::KeysThrough(key.clone());
         }
         state.on_chunk(read_at);
         let read_at = if planted(Mutant::CopyOverwrites) { Op(u64::MAX) } else { read_at };
@@ -205,26 +205,26 @@ impl Learner {
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         chunk: DeltaChunk,
     ) {
         let DeltaChunk { resync: run, after, last_key: through, read_at, changes } = chunk;
         let expected = match self.received {
-            Received::Nothing => state.resync_base().first().map(|write| write.op),
-            Received::ChangesThrough(op) => Some(op),
-            Received::KeysThrough(_) => None,
+            ResyncCoverage::Nothing => state.resync_base().first().map(|write| write.op),
+            ResyncCoverage::ChangesThrough(op) => Some(op),
+            ResyncCoverage::KeysThrough(_) => None,
         };
         if self.resync != run || expected != Some(after) || !self.expects_chunks_from(sender) {
             return reject_resync(ctx, state.set, sender.link, run);
         }
-        self.received = Received::ChangesThrough(changes.through);
+        self.received = ResyncCoverage::ChangesThrough(changes.through);
         state.on_chunk(read_at);
         let (set, read_at) = (state.set, state.revision_at(read_at));
-        let Changes { records, deleted, .. } = changes;
+        let ChangedKeys { records, deleted, .. } = changes;
         ctx.effect(StoreEffect::StoreChanges { set, run, through, read_at, records, deleted });
     }
 
-    fn expects_chunks_from(&self, sender: Sender) -> bool {
+    fn expects_chunks_from(&self, sender: PeerMessageSource) -> bool {
         self.primary == sender.member && !self.is_complete
     }
 

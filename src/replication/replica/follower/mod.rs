@@ -1,7 +1,8 @@
 //! Followers: secondaries and learners append their primary's entries and acknowledge them.
 //!
-//! Both roles contain an `Upstream`, which implements their side of log replication. A `Secondary`
-//! is a member, and also serves follower reads. A `Learner` also receives the chunks of a resync.
+//! Both roles contain an `StreamFromPrimary`, which implements their side of log replication. A
+//! `Secondary` is a member, and also serves follower reads. A `Learner` also receives the chunks of
+//! a resync.
 
 mod learner;
 mod reads;

@@ -12,14 +12,14 @@
 
 use std::collections::VecDeque;
 
-use tandem_protocol::message::{Command, Consistency, Reply, Request};
+use tandem_protocol::message::{Command, ReadConsistency, Reply, Request};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, LinkId, Op, RequestHandle};
 
 use crate::effect::{ReadToken, StoreRead};
 use crate::replica::ReplicaContext;
-use crate::replica::state::{Found, ReplicaState};
+use crate::replica::state::{ReplicaState, ValueIfPresent};
 
 /// The limit on read indexes that are ahead of the commit point. Only one request is in flight at a
 /// time, so few are needed.
@@ -43,14 +43,14 @@ pub struct FollowerReads {
     request_sent: Option<Time>,
     /// The primary does not reply, so reads are redirected immediately until this time.
     redirect_until: Option<Time>,
-    waiting: VecDeque<WaitingRead>,
+    waiting: VecDeque<WaitingFollowerRead>,
     /// Ordered by token.
-    running: VecDeque<RunningRead>,
+    running: VecDeque<RunningFollowerRead>,
 }
 
 /// A read that waits until the committed state is recent enough.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-struct WaitingRead {
+struct WaitingFollowerRead {
     handle: RequestHandle,
     key: Key,
     /// The newest op that the client's session has seen.
@@ -62,7 +62,7 @@ struct WaitingRead {
 
 /// A read from the store.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-struct RunningRead {
+struct RunningFollowerRead {
     token: ReadToken,
     handle: RequestHandle,
     /// The commit point when the read started.
@@ -82,7 +82,7 @@ impl FollowerReads {
         handle: RequestHandle,
         request: Request,
     ) {
-        let (Command::Get { key }, Consistency::Follower { staleness_max, seen }) =
+        let (Command::Get { key }, ReadConsistency::Follower { staleness_max, seen }) =
             (request.command, request.consistency)
         else {
             return state.redirect(ctx, handle);
@@ -92,7 +92,7 @@ impl FollowerReads {
         if is_overloaded || is_cut_off || seen.loss_epoch > state.loss_epoch() {
             return state.redirect(ctx, handle);
         }
-        let read = WaitingRead {
+        let read = WaitingFollowerRead {
             handle,
             key,
             seen: if seen.loss_epoch < state.loss_epoch() { Op(0) } else { seen.op },
@@ -131,7 +131,7 @@ impl FollowerReads {
         &mut self,
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        read: WaitingRead,
+        read: WaitingFollowerRead,
     ) -> bool {
         let committed = state.log.committed();
         let is_monotonic = read.seen <= committed || planted(Mutant::SeenForgotten);
@@ -140,7 +140,11 @@ impl FollowerReads {
             return false;
         }
         let token = ctx.counters.next_read();
-        self.running.push_back(RunningRead { token, handle: read.handle, started_at: committed });
+        self.running.push_back(RunningFollowerRead {
+            token,
+            handle: read.handle,
+            started_at: committed,
+        });
         ctx.effect(StoreRead::Get { set: state.set, token, key: read.key });
         true
     }
@@ -174,10 +178,10 @@ impl FollowerReads {
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
-        found: Found,
+        found: ValueIfPresent,
     ) {
         let index = self.running.binary_search_by_key(&token, |read| read.token);
-        let Some(RunningRead { handle, started_at, .. }) =
+        let Some(RunningFollowerRead { handle, started_at, .. }) =
             index.ok().and_then(|it| self.running.remove(it))
         else {
             return;

@@ -3,12 +3,12 @@
 use tandem_protocol::message::{LeaseRequest, PeerMessage, Request};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{Configuration, Epoch, LinkId, LogId, Op, RequestHandle};
+use tandem_protocol::types::{Configuration, Epoch, LinkId, LogEntryId, Op, RequestHandle};
 
 use super::reads::{FollowerReads, ReadIndex};
-use super::upstream::{Prepare, Upstream};
+use super::upstream::{Prepare, StreamFromPrimary};
 use crate::effect::StoreEffect;
-use crate::links::Sender;
+use crate::links::PeerMessageSource;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
@@ -25,7 +25,7 @@ pub struct EpochStart {
 pub struct Secondary {
     /// The epoch's first message has arrived, and the log has been reconciled with the primary's.
     has_joined: bool,
-    pub upstream: Upstream,
+    pub upstream: StreamFromPrimary,
     pub reads: FollowerReads,
 }
 
@@ -71,9 +71,9 @@ impl Secondary {
     pub fn on_history(
         &self,
         state: &mut ReplicaState,
-        sender: Sender,
+        sender: PeerMessageSource,
         epoch: Epoch,
-        starts: &[LogId],
+        starts: &[LogEntryId],
     ) {
         if epoch == state.epoch() && self.has_joined && self.upstream.link() == Some(sender.link) {
             state.log.extend_history(starts);
@@ -84,7 +84,7 @@ impl Secondary {
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         prepare: Prepare,
     ) {
         let is_current = prepare.epoch == state.epoch() || planted(Mutant::OldEpochAccepted);
@@ -102,7 +102,7 @@ impl Secondary {
         &self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         ask: LeaseRequest,
     ) -> Option<Op> {
         if self.has_joined { self.upstream.grant_lease(state, ctx, sender, ask) } else { None }
@@ -140,7 +140,7 @@ impl Secondary {
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         epoch: Epoch,
         index: ReadIndex,
     ) {

@@ -9,24 +9,24 @@ use std::rc::Rc;
 use tandem_protocol::message::{LeaseRequest, PeerMessage};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::space::SpaceLevel;
-use tandem_protocol::types::{Entry, Epoch, LinkId, Member, Op};
+use tandem_protocol::types::{Epoch, LinkId, Member, Op, ReplicationLogEntry};
 
 use crate::effect::StoreEffect;
-use crate::links::Sender;
+use crate::links::PeerMessageSource;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
 /// Entries from the primary, or only its commit point.
 pub struct Prepare {
     pub epoch: Epoch,
-    pub entries: Vec<Rc<Entry>>,
+    pub entries: Vec<Rc<ReplicationLogEntry>>,
     pub commit: Op,
     pub ask: LeaseRequest,
 }
 
 /// A follower's replication stream from its primary.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-pub struct Upstream {
+pub struct StreamFromPrimary {
     link: Option<LinkId>,
     /// The last op that was accepted from this primary.
     accepted: Op,
@@ -36,7 +36,7 @@ pub struct Upstream {
     reported_level: Option<SpaceLevel>,
 }
 
-impl Upstream {
+impl StreamFromPrimary {
     pub fn link(&self) -> Option<LinkId> {
         self.link
     }
@@ -74,8 +74,8 @@ impl Upstream {
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
-        entries: Vec<Rc<Entry>>,
+        sender: PeerMessageSource,
+        entries: Vec<Rc<ReplicationLogEntry>>,
     ) -> bool {
         if self.link != Some(sender.link) && !planted(Mutant::OldEpochAccepted) {
             return false;
@@ -140,7 +140,7 @@ impl Upstream {
         &self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         ask: LeaseRequest,
     ) -> Option<Op> {
         (self.link == Some(sender.link) && try_promise(state, ctx, sender.member, ask))

@@ -5,7 +5,7 @@ use tandem_protocol::message::{Command, Refusal, Request};
 use tandem_protocol::types::{LinkId, RequestHandle};
 
 use super::Primary;
-use super::requests::{Queue, QueuedRequest};
+use super::requests::{QueuedRequest, RequestQueueKind};
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
@@ -36,26 +36,28 @@ impl Primary {
         queued: QueuedRequest,
     ) {
         let queue = queued.queue();
-        if matches!(queue, Queue::Reads | Queue::Writes) {
+        if matches!(queue, RequestQueueKind::Reads | RequestQueueKind::Writes) {
             ctx.pending.scans.on_other_request();
         }
         match queue {
-            Queue::Reads if self.serves_reads(ctx.now, ctx.timing) => {
+            RequestQueueKind::Reads if self.serves_reads(ctx.now, ctx.timing) => {
                 self.start_read(state, ctx, queued)
             }
-            Queue::Writes
+            RequestQueueKind::Writes
                 if self.accepts_writes(state, ctx) && fits_worker_budget(ctx, &queued) =>
             {
                 self.start_write(state, ctx, queued);
             }
-            Queue::Scans
+            RequestQueueKind::Scans
                 if ctx.pending.scans.may_start(ctx.now)
                     && self.serves_reads(ctx.now, ctx.timing) =>
             {
                 self.start_scan(state, ctx, queued);
             }
-            Queue::UnconfirmedReads => self.on_confirmed_read(state, ctx, queued),
-            Queue::Reads | Queue::Writes | Queue::Scans => self.requests.queue.push(ctx, queued),
+            RequestQueueKind::UnconfirmedReads => self.on_confirmed_read(state, ctx, queued),
+            RequestQueueKind::Reads | RequestQueueKind::Writes | RequestQueueKind::Scans => {
+                self.requests.queue.push(ctx, queued)
+            }
         }
     }
 
@@ -73,7 +75,7 @@ impl Primary {
     pub(super) fn admit_queued(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
         self.start_confirmed_reads(state, ctx);
         if self.serves_reads(ctx.now, ctx.timing) {
-            while let Some(queued) = self.requests.queue.pop_if(Queue::Reads, |_| true) {
+            while let Some(queued) = self.requests.queue.pop_if(RequestQueueKind::Reads, |_| true) {
                 self.start_read(state, ctx, queued);
             }
         }
@@ -90,7 +92,8 @@ impl Primary {
         if !self.accepts_writes(state, ctx) {
             return false;
         }
-        let first = self.requests.queue.pop_if(Queue::Writes, |it| fits_worker_budget(ctx, it));
+        let first =
+            self.requests.queue.pop_if(RequestQueueKind::Writes, |it| fits_worker_budget(ctx, it));
         let Some(queued) = first else { return false };
         self.start_write(state, ctx, queued);
         true

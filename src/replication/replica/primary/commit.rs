@@ -6,18 +6,18 @@
 use tandem_protocol::message::{AckLevel, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{Entry, Epoch, Op, Position};
+use tandem_protocol::types::{Epoch, Op, Position, ReplicationLogEntry};
 
 use super::Primary;
 use super::progress::FollowerProgress;
 use super::requests::CommitWaiter;
-use crate::links::Sender;
+use crate::links::PeerMessageSource;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
 /// A follower's acknowledgement.
 #[derive(Clone, Copy, Debug)]
-pub struct Ack {
+pub struct FollowerAck {
     pub epoch: Epoch,
     /// The follower has all entries up to this op.
     pub accepted: Op,
@@ -30,10 +30,10 @@ impl Primary {
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
-        ack: Ack,
+        sender: PeerMessageSource,
+        ack: FollowerAck,
     ) {
-        let Ack { epoch, accepted, sent } = ack;
+        let FollowerAck { epoch, accepted, sent } = ack;
         let Some(follower) = self.replying_follower(state, sender, epoch, sent) else { return };
         if accepted > state.log.prepared() || sent > ctx.now {
             return ctx
@@ -53,7 +53,7 @@ impl Primary {
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         epoch: Epoch,
         sent: Time,
     ) {
@@ -69,7 +69,7 @@ impl Primary {
     fn replying_follower(
         &mut self,
         state: &ReplicaState,
-        sender: Sender,
+        sender: PeerMessageSource,
         epoch: Epoch,
         sent: Time,
     ) -> Option<&mut FollowerProgress> {
@@ -129,7 +129,7 @@ impl Primary {
         &mut self,
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        entry: &Entry,
+        entry: &ReplicationLogEntry,
     ) {
         self.requests.uncommitted.remove(entry);
         if let Some(handle) = self.requests.primary_acks.on_commit(entry) {
@@ -151,7 +151,11 @@ impl Primary {
 }
 
 /// The reply to the write of `entry`. Its position has the epoch in which the entry was created.
-pub fn write_reply(state: &ReplicaState, entry: &Entry, ack_level: AckLevel) -> Reply {
+pub fn write_reply(
+    state: &ReplicaState,
+    entry: &ReplicationLogEntry,
+    ack_level: AckLevel,
+) -> Reply {
     let position =
         Position { loss_epoch: state.loss_epoch(), epoch: entry.first_epoch, op: entry.op };
     Reply::Written { position, written: entry.written, ack_level }

@@ -2,10 +2,10 @@
 
 use tandem_protocol::message::{PeerMessage, ToMeta};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::types::{Configuration, Epoch, KeySet, LinkId, LogId, Member};
+use tandem_protocol::types::{Configuration, Epoch, KeySet, LinkId, LogEntryId, Member};
 
 use super::progress::FollowerProgress;
-use super::watch::Backfill;
+use super::watch::WatchBackfillProgress;
 use super::{Primary, PrimaryPhase};
 use crate::effect::WorkerEvent;
 use crate::replica::ReplicaContext;
@@ -42,7 +42,11 @@ impl Primary {
             let is_restarted = previous.is_some_and(|it| !it.contains(member));
             let follower = self.followers.get_or_insert_with(member, || {
                 let mut new = FollowerProgress::new(ctx.now, ctx.peers.outbound(member), None);
-                new.backfill = if is_restarted { Backfill::Needed } else { Backfill::Done };
+                new.backfill = if is_restarted {
+                    WatchBackfillProgress::Needed
+                } else {
+                    WatchBackfillProgress::Done
+                };
                 new
             });
             follower.resync = None;
@@ -80,7 +84,7 @@ impl Primary {
         );
         if !follower.is_learner() {
             (follower.sent, follower.commit_sent) = (committed, committed);
-            let starts: Vec<LogId> = state.log.history().starts().collect();
+            let starts: Vec<LogEntryId> = state.log.history().starts().collect();
             if !starts.is_empty() {
                 ctx.send(link, set, PeerMessage::History { set, epoch, starts });
             }
@@ -99,9 +103,9 @@ impl Primary {
         let is_proposed = self.followers.is_proposed(peer);
         let Some(follower) = self.followers.get_mut(peer) else { return };
         follower.link = Some(link);
-        if follower.backfill != Backfill::Done {
+        if follower.backfill != WatchBackfillProgress::Done {
             // Pages may have been lost with the old link.
-            follower.backfill = Backfill::Needed;
+            follower.backfill = WatchBackfillProgress::Needed;
         }
         match &follower.resync {
             None => self.send_new_epoch(state, ctx, peer),

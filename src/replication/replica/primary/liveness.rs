@@ -12,22 +12,22 @@ use tandem_protocol::timing::Timing;
 
 use super::Primary;
 use crate::effect::WorkerEvent;
-use crate::links::Sender;
+use crate::links::PeerMessageSource;
 use crate::replica::ReplicaContext;
 use crate::replica::explore::{ModelAssumptions, NO_TIME};
 use crate::replica::state::ReplicaState;
 
 /// The timers of a primary's failure detection.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub struct Liveness {
+pub struct FailureDetectionTimers {
     /// Since when the primary has been unable to serve.
     paused_since: Option<Time>,
     last_complaint: Time,
 }
 
-impl Liveness {
-    pub fn new(now: Time) -> Liveness {
-        Liveness { paused_since: None, last_complaint: now }
+impl FailureDetectionTimers {
+    pub fn new(now: Time) -> FailureDetectionTimers {
+        FailureDetectionTimers { paused_since: None, last_complaint: now }
     }
 
     pub fn is_paused(&self) -> bool {
@@ -106,7 +106,7 @@ impl Primary {
         &mut self,
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         level: SpaceLevel,
     ) {
         let Some(follower) = self.followers.sender_mut(sender) else { return };

@@ -33,7 +33,7 @@ mod scan;
 mod watch;
 mod write;
 
-pub use commit::Ack;
+pub use commit::FollowerAck;
 pub use reconfigure::RemovalCause;
 
 use tandem_protocol::message::ReplicaActivity;
@@ -42,11 +42,11 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{Expiry, LinkId, Member, Op};
 
-use self::liveness::Liveness;
+use self::liveness::FailureDetectionTimers;
 use self::progress::{FollowerProgress, Followers};
 use self::reconfigure::MembershipChange;
-use self::replicate::LocalLog;
-use self::requests::Requests;
+use self::replicate::LocalLogProgress;
+use self::requests::UnansweredRequests;
 use super::ReplicaContext;
 use super::explore::ModelAssumptions;
 use super::state::ReplicaState;
@@ -69,10 +69,10 @@ pub struct Primary {
     /// them before its first write (rule 20).
     must_skip_ops: bool,
     followers: Followers,
-    local_log: LocalLog,
-    liveness: Liveness,
+    local_log: LocalLogProgress,
+    liveness: FailureDetectionTimers,
     membership: MembershipChange,
-    requests: Requests,
+    requests: UnansweredRequests,
 }
 
 impl Primary {
@@ -82,10 +82,10 @@ impl Primary {
             reconcile_to: Op(0),
             must_skip_ops: true,
             followers: Followers::default(),
-            local_log: LocalLog::new(now),
-            liveness: Liveness::new(now),
+            local_log: LocalLogProgress::new(now),
+            liveness: FailureDetectionTimers::new(now),
             membership: MembershipChange::new(now),
-            requests: Requests::default(),
+            requests: UnansweredRequests::default(),
         }
     }
 

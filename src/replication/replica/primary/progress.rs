@@ -10,16 +10,16 @@ use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{LinkId, Member, Op, ServerId};
 
 use super::resync::Resync;
-use super::watch::Backfill;
-use crate::links::Sender;
-use crate::members::Members;
+use super::watch::WatchBackfillProgress;
+use crate::links::PeerMessageSource;
+use crate::members::MemberMap;
 use crate::replica::ReplicaContext;
 use crate::replica::explore::{ModelAssumptions, NO_TIME};
 
 /// The secondaries and learners of a primary.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct Followers {
-    by_member: Members<FollowerProgress>,
+    by_member: MemberMap<FollowerProgress>,
     /// The learner whose addition was requested, while the outcome is unknown.
     pub proposed: Option<Member>,
 }
@@ -45,7 +45,7 @@ pub struct FollowerProgress {
     pub level: SpaceLevel,
     /// Present for a learner.
     pub resync: Option<Resync>,
-    pub backfill: Backfill,
+    pub backfill: WatchBackfillProgress,
 }
 
 impl Followers {
@@ -58,7 +58,7 @@ impl Followers {
     }
 
     /// The follower that sent a message, if the message arrived on its current link.
-    pub fn sender_mut(&mut self, sender: Sender) -> Option<&mut FollowerProgress> {
+    pub fn sender_mut(&mut self, sender: PeerMessageSource) -> Option<&mut FollowerProgress> {
         self.get_mut(sender.member).filter(|it| it.link == Some(sender.link))
     }
 
@@ -152,7 +152,7 @@ impl FollowerProgress {
             last_progress: now,
             level: SpaceLevel::Ok,
             resync,
-            backfill: Backfill::Done,
+            backfill: WatchBackfillProgress::Done,
         }
     }
 
@@ -180,7 +180,7 @@ impl FollowerProgress {
         (self.sent, self.commit_sent, self.accepted) = (committed, committed, committed);
         self.lease_start = None;
         self.last_heard = now;
-        self.backfill = Backfill::Needed;
+        self.backfill = WatchBackfillProgress::Needed;
     }
 
     /// Records that `bytes` of entries up to `through` were sent.

@@ -7,15 +7,15 @@
 //! acknowledged a message that was sent after the read arrived. None of them knew a later primary
 //! at that time, and any later primary would be one of them.
 
-use tandem_protocol::message::{Command, Consistency, Reply, Request};
+use tandem_protocol::message::{Command, ReadConsistency, Reply, Request};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{Epoch, Expiry, Key, Op, Position};
 
 use super::Primary;
-use super::requests::{PendingRead, PointRead, Queue, QueuedRequest};
+use super::requests::{PendingRead, PointRead, QueuedRequest, RequestQueueKind};
 use crate::effect::{ReadToken, StoreRead};
 use crate::replica::ReplicaContext;
-use crate::replica::state::{Found, ReplicaState, remaining_ttl_ms};
+use crate::replica::state::{ReplicaState, ValueIfPresent, remaining_ttl_ms};
 
 impl Primary {
     pub(super) fn start_read(
@@ -47,7 +47,7 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
         key: Key,
-        found: Found,
+        found: ValueIfPresent,
     ) {
         match self.requests.reads.finish(token) {
             Some(PendingRead::Point { handle, kind, started_at, .. })
@@ -111,12 +111,14 @@ impl Primary {
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
     ) {
-        while let Some(mut queued) = self.requests.queue.pop_if(Queue::UnconfirmedReads, |read| {
-            let arrival = read.deadline - ctx.timing.queue;
-            self.followers.required().all(|it| it.lease_start() > Some(arrival))
-                || planted(Mutant::ConfirmedByLease)
-        }) {
-            queued.request.consistency = Consistency::Linearizable;
+        while let Some(mut queued) =
+            self.requests.queue.pop_if(RequestQueueKind::UnconfirmedReads, |read| {
+                let arrival = read.deadline - ctx.timing.queue;
+                self.followers.required().all(|it| it.lease_start() > Some(arrival))
+                    || planted(Mutant::ConfirmedByLease)
+            })
+        {
+            queued.request.consistency = ReadConsistency::Linearizable;
             self.admit(state, ctx, queued);
         }
     }
@@ -136,7 +138,7 @@ impl PointRead {
         self,
         ctx: &ReplicaContext<'_>,
         position: Position,
-        found: Found,
+        found: ValueIfPresent,
         expiry: impl FnOnce() -> Option<Expiry>,
     ) -> Reply {
         let Some((value, revision)) = found else { return Reply::Absent { position } };

@@ -4,7 +4,9 @@
 //! request from the reply or from a higher epoch. Until then it satisfies both possible outcomes:
 //! for example, it needs the acknowledgements and leases of a proposed learner.
 
-use tandem_protocol::message::{ChangeId, ChangeKind, ChangeRefusal, ToMeta};
+use tandem_protocol::message::{
+    ReconfigurationId, ReconfigurationKind, ReconfigurationRefusal, ToMeta,
+};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
 use tandem_protocol::timing::Timing;
@@ -12,7 +14,7 @@ use tandem_protocol::types::{Epoch, KeySet, Member, Op};
 
 use super::Primary;
 use super::progress::FollowerProgress;
-use super::watch::Backfill;
+use super::watch::WatchBackfillProgress;
 use crate::replica::ReplicaContext;
 use crate::replica::explore::{ModelAssumptions, NO_TIME};
 use crate::replica::state::ReplicaState;
@@ -26,7 +28,7 @@ const BARRIER_PERIOD: u64 = 20;
 /// The membership change that a primary has in progress.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct MembershipChange {
-    request: Option<ChangeRequest>,
+    request: Option<PendingConfigChange>,
     handover: Option<Handover>,
     /// Writes are blocked until this time, so that the window drains.
     write_barrier: Option<Time>,
@@ -39,14 +41,14 @@ pub struct MembershipChange {
 
 /// A request that the metaserver has not answered yet.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
-struct ChangeRequest {
-    id: ChangeId,
+struct PendingConfigChange {
+    id: ReconfigurationId,
     epoch: Epoch,
-    kind: ChangeKind,
+    kind: ReconfigurationKind,
     first_sent: Time,
     last_sent: Time,
     /// The earlier request that this `Reaffirm` withdraws. A refusal of that request still counts.
-    withdraws: Option<ChangeId>,
+    withdraws: Option<ReconfigurationId>,
 }
 
 /// A leadership transfer. Writes are blocked until its outcome is known (rule 9).
@@ -65,7 +67,7 @@ pub enum RemovalCause {
     Leaving,
 }
 
-impl ChangeRequest {
+impl PendingConfigChange {
     fn send(&mut self, ctx: &mut ReplicaContext<'_>, set: KeySet) {
         self.last_sent = ctx.now;
         ctx.send_meta(ToMeta::Change { id: self.id, set, epoch: self.epoch, kind: self.kind });
@@ -128,11 +130,12 @@ impl MembershipChange {
         &mut self,
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        kind: ChangeKind,
-        withdraws: Option<ChangeId>,
+        kind: ReconfigurationKind,
+        withdraws: Option<ReconfigurationId>,
     ) {
         let (id, epoch, now) = (ctx.counters.next_change(ctx.me), state.epoch(), ctx.now);
-        let request = ChangeRequest { id, epoch, kind, first_sent: now, last_sent: now, withdraws };
+        let request =
+            PendingConfigChange { id, epoch, kind, first_sent: now, last_sent: now, withdraws };
         self.request.insert(request).send(ctx, state.set);
     }
 
@@ -176,7 +179,12 @@ impl Primary {
         if let Some((learner, recovery)) = ready {
             self.followers.proposed = Some(learner);
             self.membership.lift_write_barrier();
-            self.membership.request(state, ctx, ChangeKind::Add { learner, recovery }, None);
+            self.membership.request(
+                state,
+                ctx,
+                ReconfigurationKind::Add { learner, recovery },
+                None,
+            );
             self.admit_queued(state, ctx);
         }
     }
@@ -189,7 +197,7 @@ impl Primary {
         to: Member,
     ) {
         let is_ready = |it: &FollowerProgress| {
-            !it.is_learner() && it.has_joined && it.backfill == Backfill::Done
+            !it.is_learner() && it.has_joined && it.backfill == WatchBackfillProgress::Done
         };
         if self.is_open()
             && self.membership.is_idle()
@@ -205,7 +213,7 @@ impl Primary {
         let Some(Handover { to, .. }) = self.membership.handover else { return };
         let is_drained = state.log.window_ops() == 0 && self.requests.latches.is_empty();
         if is_drained && self.membership.request.is_none() {
-            self.membership.request(state, ctx, ChangeKind::HandOver { to }, None);
+            self.membership.request(state, ctx, ReconfigurationKind::HandOver { to }, None);
         }
     }
 
@@ -215,10 +223,11 @@ impl Primary {
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        id: ChangeId,
-        refusal: ChangeRefusal,
+        id: ReconfigurationId,
+        refusal: ReconfigurationRefusal,
     ) {
-        let request = self.membership.request.filter(|_| refusal != ChangeRefusal::WrongEpoch);
+        let request =
+            self.membership.request.filter(|_| refusal != ReconfigurationRefusal::WrongEpoch);
         let Some(request) = request else { return };
         if request.withdraws == Some(id) {
             self.followers.proposed = None;
@@ -227,13 +236,13 @@ impl Primary {
             self.membership.request = None;
             match request.kind {
                 // The metaserver restarts the resync if it still wants the learner.
-                ChangeKind::Add { .. } => {
+                ReconfigurationKind::Add { .. } => {
                     if let Some(learner) = self.followers.proposed.take() {
                         self.remove_learner(ctx, learner);
                     }
                 }
-                ChangeKind::HandOver { .. } => self.membership.handover = None,
-                ChangeKind::Reaffirm => {}
+                ReconfigurationKind::HandOver { .. } => self.membership.handover = None,
+                ReconfigurationKind::Reaffirm => {}
             }
         }
         self.advance_commit_point(state, ctx);
@@ -270,14 +279,14 @@ impl Primary {
         if is_overdue && ctx.meta.is_up() {
             self.resend_change(state, ctx);
         }
-        if let ChangeKind::Add { learner, .. } = request.kind
+        if let ReconfigurationKind::Add { learner, .. } = request.kind
             && self.followers.get(learner).is_none_or(|it| now.since(it.last_heard) >= complain)
             && now.since(request.first_sent) >= complain
         {
             if planted(Mutant::ForgetsOnWithdrawal) {
                 self.followers.proposed = None;
             }
-            self.membership.request(state, ctx, ChangeKind::Reaffirm, Some(request.id));
+            self.membership.request(state, ctx, ReconfigurationKind::Reaffirm, Some(request.id));
         }
     }
 

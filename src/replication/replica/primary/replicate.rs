@@ -5,7 +5,7 @@ use std::rc::Rc;
 use tandem_protocol::message::PeerMessage;
 use tandem_protocol::time::Time;
 use tandem_protocol::timing::Timing;
-use tandem_protocol::types::{Entry, LinkId, Op};
+use tandem_protocol::types::{LinkId, Op, ReplicationLogEntry};
 
 use super::Primary;
 use super::progress::FollowerProgress;
@@ -13,20 +13,20 @@ use crate::effect::StoreEffect;
 use crate::replica::ReplicaContext;
 use crate::replica::explore::{ModelAssumptions, NO_TIME};
 use crate::replica::state::ReplicaState;
-use crate::replica::state::log::{Log, entry_bytes};
+use crate::replica::state::log::{ReplicaLog, entry_bytes};
 
 /// The progress of the primary's own log in the store.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub struct LocalLog {
+pub struct LocalLogProgress {
     /// The last op that was sent to the store in this epoch.
     submitted: Op,
     /// When the store last confirmed an entry, or had none outstanding.
     last_progress: Time,
 }
 
-impl LocalLog {
-    pub fn new(now: Time) -> LocalLog {
-        LocalLog { submitted: Op(0), last_progress: now }
+impl LocalLogProgress {
+    pub fn new(now: Time) -> LocalLogProgress {
+        LocalLogProgress { submitted: Op(0), last_progress: now }
     }
 
     /// Makes the next flush submit all entries after `op` again.
@@ -39,7 +39,7 @@ impl LocalLog {
     }
 
     /// Whether the store has confirmed none of the outstanding entries for too long.
-    pub fn is_hung(&self, log: &Log, ctx: &ReplicaContext<'_>) -> bool {
+    pub fn is_hung(&self, log: &ReplicaLog, ctx: &ReplicaContext<'_>) -> bool {
         log.appended() < self.submitted
             && ctx.now.since(self.last_progress) >= ctx.progress_timeout()
     }
@@ -119,7 +119,7 @@ pub fn send_prepare(
     state: &ReplicaState,
     ctx: &mut ReplicaContext<'_>,
     link: LinkId,
-    entries: Vec<Rc<Entry>>,
+    entries: Vec<Rc<ReplicationLogEntry>>,
     commit: Op,
 ) {
     let (set, epoch, ask) = (state.set, state.epoch(), ctx.lease_request());
@@ -128,9 +128,9 @@ pub fn send_prepare(
 
 /// The first entries of `window` that fit into `bytes_max`, but at least one, and their size.
 fn batch<'a>(
-    window: impl Iterator<Item = &'a Rc<Entry>>,
+    window: impl Iterator<Item = &'a Rc<ReplicationLogEntry>>,
     bytes_max: usize,
-) -> (Vec<Rc<Entry>>, usize) {
+) -> (Vec<Rc<ReplicationLogEntry>>, usize) {
     let (mut entries, mut total) = (Vec::new(), 0);
     for entry in window {
         let bytes = entry_bytes(entry);

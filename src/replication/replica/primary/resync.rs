@@ -21,15 +21,16 @@ use tandem_protocol::message::{DedupSnapshot, PeerMessage};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{
-    Change, Changes, CopyRunId, Entry, Expiry, Key, LinkId, LogId, Member, Op, Record, RecoveryId,
+    Change, ChangedKeys, CopyRunId, Expiry, Key, LinkId, LogEntryId, Member, Op, Record,
+    RecoveryId, ReplicationLogEntry,
 };
 
 use super::Primary;
 use super::progress::FollowerProgress;
 use super::replicate::send_new_entries;
 use super::requests::PendingRead;
-use crate::effect::{Lane, PageSize, ResyncStats, StoreRead, WorkerEffect, WorkerEvent};
-use crate::links::Sender;
+use crate::effect::{PageLimits, PeerChannel, ResyncStats, StoreRead, WorkerEffect, WorkerEvent};
+use crate::links::PeerMessageSource;
 use crate::replica::ReplicaContext;
 use crate::replica::explore::NO_TIME;
 use crate::replica::state::ReplicaState;
@@ -63,7 +64,7 @@ enum ResyncStage {
     },
     /// `RunStart` was sent.
     Starting,
-    Sending(ChunkStream),
+    Sending(ChunkFlowControl),
     Complete {
         since: Time,
     },
@@ -71,8 +72,8 @@ enum ResyncStage {
 
 /// The flow control of the chunks: one read from the store at a time, and a few chunks in flight.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-struct ChunkStream {
-    cursor: Cursor,
+struct ChunkFlowControl {
+    cursor: ResyncCursor,
     is_reading: bool,
     is_exhausted: bool,
     in_flight: u32,
@@ -80,7 +81,7 @@ struct ChunkStream {
 
 /// Where the next chunk starts.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-enum Cursor {
+enum ResyncCursor {
     /// The records after this key, or from the first key.
     Records(Option<Key>),
     /// The changes after this op.
@@ -96,8 +97,8 @@ pub struct ChunkRead {
     read_at: Op,
 }
 
-impl ChunkStream {
-    fn on_chunk_sent(&mut self, next: Cursor, is_last: bool) {
+impl ChunkFlowControl {
+    fn on_chunk_sent(&mut self, next: ResyncCursor, is_last: bool) {
         self.cursor = next;
         self.is_exhausted = is_last;
         self.in_flight += 1;
@@ -145,7 +146,7 @@ impl Resync {
         }
     }
 
-    fn chunks(&mut self) -> Option<&mut ChunkStream> {
+    fn chunks(&mut self) -> Option<&mut ChunkFlowControl> {
         let ResyncStage::Sending(chunks) = &mut self.stage else { return None };
         Some(chunks)
     }
@@ -240,7 +241,8 @@ impl Primary {
     ) {
         let Some(configuration) = state.configuration.clone() else { return };
         // A learner of an older version has to wait until no transaction is in the window.
-        let is_transaction = |entry: &Rc<Entry>| matches!(entry.change, Change::Several(_));
+        let is_transaction =
+            |entry: &Rc<ReplicationLogEntry>| matches!(entry.change, Change::Several(_));
         if !ctx.peers.supports_transactions(learner) && state.log.window().any(is_transaction) {
             return;
         }
@@ -378,12 +380,12 @@ impl Primary {
     pub fn on_learner_base(
         &mut self,
         state: &ReplicaState,
-        sender: Sender,
+        sender: PeerMessageSource,
         id: CopyRunId,
-        writes: &[LogId],
+        writes: &[LogEntryId],
     ) {
         let Some(base) = writes.first().map(|write| write.op) else { return };
-        let is_shared = |write: &LogId| state.log.id_of(write.op) == Some(*write);
+        let is_shared = |write: &LogEntryId| state.log.id_of(write.op) == Some(*write);
         if !writes.iter().all(is_shared) && !planted(Mutant::BaseByOpAlone) {
             return;
         }
@@ -405,9 +407,9 @@ impl Primary {
     ) {
         let Some(resync) = self.resync_mut(learner) else { return };
         if resync.stage == ResyncStage::Starting {
-            let cursor = resync.base.map_or(Cursor::Records(None), Cursor::Changes);
+            let cursor = resync.base.map_or(ResyncCursor::Records(None), ResyncCursor::Changes);
             let chunks =
-                ChunkStream { cursor, is_reading: false, is_exhausted: false, in_flight: 0 };
+                ChunkFlowControl { cursor, is_reading: false, is_exhausted: false, in_flight: 0 };
             resync.stage = ResyncStage::Sending(chunks);
             self.resume_resync(state, ctx, learner);
         }
@@ -447,13 +449,13 @@ impl Primary {
         let chunk = ChunkRead { learner, resync: resync.id, read_at: state.log.committed() };
         let (items_max, bytes_max) = (ctx.limits.chunk_items_max, ctx.limits.chunk_bytes_max);
         match chunks.cursor.clone() {
-            Cursor::Records(after) => {
+            ResyncCursor::Records(after) => {
                 let token =
                     reads.start(ctx, PendingRead::RangeChunk { chunk, after: after.clone() });
-                let size = PageSize::new(items_max, bytes_max);
+                let size = PageLimits::new(items_max, bytes_max);
                 ctx.effect(StoreRead::Range { set, token, prefix: Key::new(), after, size });
             }
-            Cursor::Changes(after) => {
+            ResyncCursor::Changes(after) => {
                 let token = reads.start(ctx, PendingRead::DeltaChunk { chunk, after });
                 let span = (after, resync.stream_start);
                 let items_max = items_max.min(ctx.limits.changes_items_max);
@@ -483,12 +485,12 @@ impl Primary {
     ) {
         let Some((link, resync)) = self.finish_chunk_read(chunk) else { return };
         let Some(chunks) = resync.chunks() else { return };
-        chunks.on_chunk_sent(Cursor::Records(through.clone()), through.is_none());
+        chunks.on_chunk_sent(ResyncCursor::Records(through.clone()), through.is_none());
         resync.count_sent(&records, &[]);
         resync.copied.base = None;
         let (set, ChunkRead { learner, resync: run, read_at }) = (state.set, chunk);
         let message = PeerMessage::CopyChunk { set, run, after, through, read_at, records };
-        ctx.effect(WorkerEffect::SendPeer { link, lane: Lane::Bulk(set), message });
+        ctx.effect(WorkerEffect::SendPeer { link, lane: PeerChannel::Bulk(set), message });
         self.read_next_chunk(state, ctx, learner);
     }
 
@@ -500,13 +502,13 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         chunk: ChunkRead,
         after: Op,
-        changes: Option<Changes>,
+        changes: Option<ChangedKeys>,
     ) {
         let (set, ChunkRead { learner, resync: run, read_at }) = (state.set, chunk);
         let Some((link, resync)) = self.finish_chunk_read(chunk) else { return };
         let ResyncStage::Sending(chunks) = &mut resync.stage else { return };
-        let Some(Changes { records, mut deleted, through: ends }) = changes else {
-            chunks.cursor = Cursor::Records(None);
+        let Some(ChangedKeys { records, mut deleted, through: ends }) = changes else {
+            chunks.cursor = ResyncCursor::Records(None);
             return self.read_next_chunk(state, ctx, learner);
         };
         if planted(Mutant::ChangesWithoutDeletes) {
@@ -514,12 +516,12 @@ impl Primary {
         }
         let last_key = records.last().map(|it| &it.key).or(deleted.last());
         let through = last_key.filter(|_| ends < resync.stream_start).cloned();
-        chunks.on_chunk_sent(Cursor::Changes(ends), through.is_none());
+        chunks.on_chunk_sent(ResyncCursor::Changes(ends), through.is_none());
         resync.count_sent(&records, &deleted);
         resync.copied.base = resync.base;
         let message =
             PeerMessage::CopyChanges { set, run, after, ends, through, read_at, records, deleted };
-        ctx.effect(WorkerEffect::SendPeer { link, lane: Lane::Bulk(set), message });
+        ctx.effect(WorkerEffect::SendPeer { link, lane: PeerChannel::Bulk(set), message });
         self.read_next_chunk(state, ctx, learner);
     }
 
@@ -528,7 +530,7 @@ impl Primary {
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        sender: Sender,
+        sender: PeerMessageSource,
         id: CopyRunId,
         is_last: bool,
     ) {

@@ -4,12 +4,12 @@
 //! (rule 2). The worker's `ScanScheduler` decides when the next page may start.
 
 use tandem_protocol::message::{Command, Rejection, Reply};
-use tandem_protocol::types::{Changes, Entry, Key, Op, Position, Record};
+use tandem_protocol::types::{ChangedKeys, Key, Op, Position, Record, ReplicationLogEntry};
 
 use super::Primary;
-use super::requests::{PendingRead, Queue, QueuedRequest};
+use super::requests::{PendingRead, QueuedRequest, RequestQueueKind};
 use super::watch::reply_with_position;
-use crate::effect::{PageSize, ReadToken, StoreRead};
+use crate::effect::{PageLimits, ReadToken, StoreRead};
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
@@ -21,7 +21,7 @@ impl Primary {
         if !self.serves_reads(ctx.now, ctx.timing) {
             return;
         }
-        let first = self.requests.queue.pop_if(Queue::Scans, |_| true);
+        let first = self.requests.queue.pop_if(RequestQueueKind::Scans, |_| true);
         self.requests.queue.schedule_scans(ctx, state.set);
         if let Some(queued) = first {
             self.start_scan(state, ctx, queued);
@@ -37,7 +37,7 @@ impl Primary {
         let (set, committed, limits) = (state.set, state.log.committed(), ctx.limits);
         match queued.request.command {
             Command::Scan { ref prefix, ref after, items_max, bytes_max, keys_only, .. } => {
-                let size = PageSize {
+                let size = PageLimits {
                     items_max: items_max.clamp(1, limits.page_items_max),
                     bytes_max: bytes_max
                         .clamp(1, ctx.pending.scans.page_bytes(limits.page_bytes_max)),
@@ -139,7 +139,7 @@ impl Primary {
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
-        changes: Option<Changes>,
+        changes: Option<ChangedKeys>,
     ) {
         match self.requests.reads.finish(token) {
             Some(PendingRead::Scan { queued, .. }) if !self.may_return_read(ctx) => {
@@ -147,10 +147,10 @@ impl Primary {
             }
             Some(PendingRead::Scan { queued, started_at }) => {
                 let position = state.position_at(started_at);
-                let Some(Changes { records, mut deleted, through: ends }) = changes else {
+                let Some(ChangedKeys { records, mut deleted, through: ends }) = changes else {
                     return ctx.reply(queued.handle, changes_forgotten(position));
                 };
-                deleted.retain(|key| !Entry::is_no_op_key(key));
+                deleted.retain(|key| !ReplicationLogEntry::is_no_op_key(key));
                 ctx.reply(queued.handle, Reply::Changes { position, ends, records, deleted });
             }
             Some(PendingRead::DeltaChunk { chunk, after }) => {

@@ -7,14 +7,14 @@
 
 use tandem_protocol::message::DedupSnapshot;
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::types::{LogId, Op};
+use tandem_protocol::types::{LogEntryId, Op};
 
 use super::ReplicaState;
 use super::deletes::RecentDeletes;
-use super::log::Log;
+use super::log::ReplicaLog;
 use crate::dedup::DedupTable;
 use crate::effect::StoreEffect;
-use crate::expiries::Expiries;
+use crate::expiries::ExpiryIndex;
 use crate::replica::ReplicaContext;
 
 /// A copy whose base would have more writes than this is replaced completely.
@@ -27,30 +27,30 @@ impl ReplicaState {
     }
 
     /// The base of the current resync. Empty if the resync started from nothing.
-    pub fn resync_base(&self) -> &[LogId] {
+    pub fn resync_base(&self) -> &[LogEntryId] {
         &self.resync_base
     }
 
     /// Empties this replica. For a member of a new or reopened key set, that is a complete copy.
     pub fn reset(&mut self, ctx: &mut ReplicaContext<'_>, is_complete: bool) {
-        self.restart_log(Log::default(), DedupTable::default());
+        self.restart_log(ReplicaLog::default(), DedupTable::default());
         self.complete_at = is_complete.then_some(Op(0));
         self.resync_base.clear();
         self.tombstones_until = None;
         ctx.effect(StoreEffect::Clear { set: self.set, at: Op(0), dedup: self.dedup.snapshot() });
     }
 
-    fn restart_log(&mut self, log: Log, dedup: DedupTable) {
+    fn restart_log(&mut self, log: ReplicaLog, dedup: DedupTable) {
         self.log = log;
         self.dedup = dedup;
-        self.expiries = Expiries::default();
+        self.expiries = ExpiryIndex::default();
         self.deletes = RecentDeletes::default();
         self.watch = None;
     }
 
     /// Deletes the data of a former member, if any is left.
     pub fn drop_data(&mut self, ctx: &mut ReplicaContext<'_>) {
-        let is_empty = self.log == Log::default()
+        let is_empty = self.log == ReplicaLog::default()
             && self.complete_at.is_none()
             && self.resync_base.is_empty()
             && self.tombstones_until.is_none();
@@ -75,7 +75,7 @@ impl ReplicaState {
         self.complete_at = None;
     }
 
-    fn describe_base(&self) -> Vec<LogId> {
+    fn describe_base(&self) -> Vec<LogEntryId> {
         let committed = self.log.committed();
         if planted(Mutant::BaseFromPrepared) && self.is_complete() {
             return self.log.id_of(self.log.prepared()).into_iter().collect();
@@ -107,7 +107,10 @@ impl ReplicaState {
         if self.resync_base.last().is_some_and(|newest| newest.op > committed) {
             self.resync_base.clear();
         }
-        self.restart_log(Log::starting_at(committed, &dedup), DedupTable::from_snapshot(dedup));
+        self.restart_log(
+            ReplicaLog::starting_at(committed, &dedup),
+            DedupTable::from_snapshot(dedup),
+        );
         self.tombstones_until = Some(committed);
         self.persist(ctx);
         let (set, at, dedup) = (self.set, committed, self.dedup.snapshot());

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use tandem_protocol::types::{Entry, Key, Op};
+use tandem_protocol::types::{Key, Op, ReplicationLogEntry};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Invariant: `recent` has every delete in the ops `after + 1 ..= through`.
@@ -18,7 +18,7 @@ pub struct RecentDeletes {
 
 impl RecentDeletes {
     /// Records a committed entry, and evicts the oldest deletes beyond `capacity`.
-    pub fn record(&mut self, entry: &Entry, capacity: usize) {
+    pub fn record(&mut self, entry: &ReplicationLogEntry, capacity: usize) {
         if entry.op != self.through.next() {
             // The log began with a restart or a resync.
             self.recent.clear();

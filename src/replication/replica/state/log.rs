@@ -11,19 +11,19 @@ use std::rc::Rc;
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::DedupSnapshot;
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::types::{Entry, Epoch, KeyChange, LogId, Op};
+use tandem_protocol::types::{Epoch, KeyChange, LogEntryId, Op, ReplicationLogEntry};
 
 use crate::history::EpochHistory;
 
 /// Invariant: the entries of the window are contiguous, and start at `committed + 1`.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-pub struct Log {
+pub struct ReplicaLog {
     committed: Op,
     /// The epoch in which the last committed entry was prepared.
     committed_epoch: Epoch,
     /// The epochs of the committed entries.
     history: EpochHistory,
-    window: VecDeque<Rc<Entry>>,
+    window: VecDeque<Rc<ReplicationLogEntry>>,
     bytes: usize,
     /// The part of `bytes` that is in entries larger than `LARGE_BYTES`.
     large_bytes: usize,
@@ -32,15 +32,15 @@ pub struct Log {
 }
 
 /// The size of an entry's keys and values.
-pub(crate) fn entry_bytes(entry: &Entry) -> usize {
+pub(crate) fn entry_bytes(entry: &ReplicationLogEntry) -> usize {
     entry.changes().map(|it| it.key.len() + it.value.map_or(0, |value| value.len())).sum()
 }
 
-impl Log {
+impl ReplicaLog {
     /// An empty log that starts after `committed`. `dedup` is the deduplication table at that op.
-    pub(crate) fn starting_at(committed: Op, dedup: &DedupSnapshot) -> Log {
+    pub(crate) fn starting_at(committed: Op, dedup: &DedupSnapshot) -> ReplicaLog {
         let history = EpochHistory::starting_at(committed, dedup);
-        Log { committed, history, appended: committed, ..Log::default() }
+        ReplicaLog { committed, history, appended: committed, ..ReplicaLog::default() }
     }
 
     /// A log that was recovered from the store.
@@ -51,9 +51,9 @@ impl Log {
         committed: Op,
         committed_epoch: Epoch,
         history: EpochHistory,
-        window: Vec<Rc<Entry>>,
-    ) -> Log {
-        let mut log = Log { committed, committed_epoch, history, ..Log::default() };
+        window: Vec<Rc<ReplicationLogEntry>>,
+    ) -> ReplicaLog {
+        let mut log = ReplicaLog { committed, committed_epoch, history, ..ReplicaLog::default() };
         for entry in window {
             log.push(entry);
         }
@@ -95,17 +95,17 @@ impl Log {
     }
 
     /// Extends the history backwards with the epoch starts that the primary knows.
-    pub(crate) fn extend_history(&mut self, starts: &[LogId]) {
+    pub(crate) fn extend_history(&mut self, starts: &[LogEntryId]) {
         self.history.extend_backwards(self.committed, starts);
     }
 
     /// The id of the write at `op`. `None` if `op` is past the log or before the known history.
     #[must_use]
-    pub fn id_of(&self, op: Op) -> Option<LogId> {
+    pub fn id_of(&self, op: Op) -> Option<LogEntryId> {
         if op > self.committed {
             return self.uncommitted(op).map(|entry| entry.id());
         }
-        self.history.epoch_of(op).map(|epoch| LogId { epoch, op })
+        self.history.epoch_of(op).map(|epoch| LogEntryId { epoch, op })
     }
 
     #[must_use]
@@ -125,18 +125,18 @@ impl Log {
     }
 
     /// The window, oldest entry first.
-    pub fn window(&self) -> impl DoubleEndedIterator<Item = &Rc<Entry>> {
+    pub fn window(&self) -> impl DoubleEndedIterator<Item = &Rc<ReplicationLogEntry>> {
         self.window.iter()
     }
 
     /// The entries of the window above `after`.
-    pub fn window_after(&self, after: Op) -> impl Iterator<Item = &Rc<Entry>> {
+    pub fn window_after(&self, after: Op) -> impl Iterator<Item = &Rc<ReplicationLogEntry>> {
         let skip = after.0.saturating_sub(self.committed.0) as usize;
         self.window.iter().skip(skip)
     }
 
     /// The entry at `op`, which must be above the commit point.
-    pub(crate) fn uncommitted(&self, op: Op) -> Option<&Rc<Entry>> {
+    pub(crate) fn uncommitted(&self, op: Op) -> Option<&Rc<ReplicationLogEntry>> {
         self.window_after(Op(op.0 - 1)).next()
     }
 
@@ -156,7 +156,7 @@ impl Log {
     ///
     /// # Panics
     /// If `entry` does not have the next op. Use `insert` for entries from a peer.
-    pub(crate) fn push(&mut self, entry: Rc<Entry>) {
+    pub(crate) fn push(&mut self, entry: Rc<ReplicationLogEntry>) {
         assert_eq!(entry.op, self.prepared().next(), "entries are contiguous");
         self.add_bytes(&entry);
         self.window.push_back(entry);
@@ -164,7 +164,7 @@ impl Log {
 
     /// Adds an entry at the end, or replaces the entry of an older epoch at its op. Committed
     /// entries are never replaced. Returns false if the entry would leave a gap.
-    pub(crate) fn insert(&mut self, entry: Rc<Entry>) -> bool {
+    pub(crate) fn insert(&mut self, entry: Rc<ReplicationLogEntry>) -> bool {
         if entry.op <= self.committed {
             return true;
         }
@@ -203,7 +203,7 @@ impl Log {
     }
 
     /// Advances the commit point by one entry, and returns that entry.
-    pub(crate) fn commit_next(&mut self) -> Option<Rc<Entry>> {
+    pub(crate) fn commit_next(&mut self) -> Option<Rc<ReplicationLogEntry>> {
         let entry = self.window.pop_front()?;
         assert_eq!(entry.op, self.committed.next(), "the window starts above the commit point");
         self.subtract_bytes(&entry);
@@ -213,13 +213,13 @@ impl Log {
         Some(entry)
     }
 
-    fn add_bytes(&mut self, entry: &Entry) {
+    fn add_bytes(&mut self, entry: &ReplicationLogEntry) {
         let bytes = entry_bytes(entry);
         self.bytes += bytes;
         self.large_bytes += if bytes > LARGE_BYTES { bytes } else { 0 };
     }
 
-    fn subtract_bytes(&mut self, entry: &Entry) {
+    fn subtract_bytes(&mut self, entry: &ReplicationLogEntry) {
         let bytes = entry_bytes(entry);
         self.bytes -= bytes;
         self.large_bytes -= if bytes > LARGE_BYTES { bytes } else { 0 };

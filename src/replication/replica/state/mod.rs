@@ -19,19 +19,19 @@ use tandem_protocol::message::{PeerMessage, Refusal, WriteStatus};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{
-    Configuration, Entry, Epoch, Expiry, Key, KeySet, LinkId, LogId, LossEpoch, Member, Op,
-    Position, RequestHandle, Revision, Value,
+    Configuration, Epoch, Expiry, Key, KeySet, LinkId, LogEntryId, LossEpoch, Member, Op, Position,
+    ReplicationLogEntry, RequestHandle, Revision, Value,
 };
 
 use self::deletes::RecentDeletes;
-use self::log::Log;
-use self::persistence::Persistence;
+use self::log::ReplicaLog;
+use self::persistence::PersistentStateTracker;
 use super::ReplicaContext;
 use super::explore::ModelAssumptions;
 use crate::dedup::DedupTable;
 use crate::effect::StoreEffect;
-use crate::expiries::Expiries;
-use crate::lease::Promises;
+use crate::expiries::ExpiryIndex;
+use crate::lease::LeasePromises;
 
 /// The role-independent state of a replica.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -39,48 +39,48 @@ pub struct ReplicaState {
     pub set: KeySet,
     /// The newest configuration that this replica has learned.
     pub configuration: Option<Configuration>,
-    pub log: Log,
+    pub log: ReplicaLog,
     pub dedup: DedupTable,
-    pub expiries: Expiries,
+    pub expiries: ExpiryIndex,
     deletes: RecentDeletes,
     /// Present while the key set is watched.
     pub watch: Option<Box<WatchState>>,
-    pub promises: Promises,
+    pub promises: LeasePromises,
     /// The replica is a complete copy once its log reaches this op. `None` during a resync.
     pub complete_at: Option<Op>,
     /// Describes an incomplete copy: see `copy`.
-    resync_base: Vec<LogId>,
+    resync_base: Vec<LogEntryId>,
     /// Deletes leave tombstones until this op commits, so that they mask older chunks of a resync.
     tombstones_until: Option<Op>,
     /// The replica has restarted from disk, and has not learned the newest configuration yet.
     pub is_recovering: bool,
     /// The loss epoch in which this replica keeps its data, while it is sealed (rule 31).
     pub sealed_for: Option<LossEpoch>,
-    persistence: Persistence,
+    persistence: PersistentStateTracker,
     /// The replica is listed in `PendingWork::dirty`.
     pub is_dirty: bool,
 }
 
 /// A stored value and its revision, or `None` if the key does not exist.
-pub type Found = Option<(Value, Revision)>;
+pub type ValueIfPresent = Option<(Value, Revision)>;
 
 impl ReplicaState {
     pub fn new(set: KeySet) -> ReplicaState {
         ReplicaState {
             set,
             configuration: None,
-            log: Log::default(),
+            log: ReplicaLog::default(),
             dedup: DedupTable::default(),
-            expiries: Expiries::default(),
+            expiries: ExpiryIndex::default(),
             deletes: RecentDeletes::default(),
             watch: None,
-            promises: Promises::default(),
+            promises: LeasePromises::default(),
             complete_at: None,
             resync_base: Vec::new(),
             tombstones_until: None,
             is_recovering: false,
             sealed_for: None,
-            persistence: Persistence::default(),
+            persistence: PersistentStateTracker::default(),
             is_dirty: false,
         }
     }
@@ -162,7 +162,7 @@ impl ReplicaState {
     }
 
     /// Commits the next entry: records it in all tables, and applies it to the store.
-    pub fn commit_next(&mut self, ctx: &mut ReplicaContext<'_>) -> Option<Rc<Entry>> {
+    pub fn commit_next(&mut self, ctx: &mut ReplicaContext<'_>) -> Option<Rc<ReplicationLogEntry>> {
         let entry = self.log.commit_next()?;
         let revision = self.revision_at(entry.op);
         self.dedup.record(&entry, revision.loss_epoch, ctx.limits.dedup_records_max);
@@ -181,7 +181,7 @@ impl ReplicaState {
     }
 
     /// The newest uncommitted write to `key`: its op, and the value that it leaves.
-    pub fn uncommitted_value(&self, key: &[u8]) -> Option<(Op, Found)> {
+    pub fn uncommitted_value(&self, key: &[u8]) -> Option<(Op, ValueIfPresent)> {
         let (op, change) = self.log.last_change(key)?;
         Some((op, change.value.map(|value| (value.clone(), self.revision_at(op)))))
     }

@@ -11,28 +11,28 @@
 //! previous process acknowledged. It gets its role from the configurations that come with its
 //! registration. Where the previous process was a member, those have a later epoch.
 
-use tandem_protocol::message::{Seal, ToMeta};
+use tandem_protocol::message::{KeySetSeal, ToMeta};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
 
 use super::ReplicaState;
-use super::log::Log;
+use super::log::ReplicaLog;
 use crate::dedup::DedupTable;
 use crate::effect::StoreEffect;
-use crate::expiries::Expiries;
-use crate::lease::Promises;
+use crate::expiries::ExpiryIndex;
+use crate::lease::LeasePromises;
 use crate::recovered_replica::{PersistentState, RecoveredReplica};
 use crate::replica::ReplicaContext;
 
 /// The last persistent state that was sent to the store.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-pub struct Persistence {
+pub struct PersistentStateTracker {
     latest: PersistentState,
     latest_version: u64,
     durable_version: u64,
 }
 
-impl Persistence {
+impl PersistentStateTracker {
     fn is_durable(&self) -> bool {
         self.durable_version == self.latest_version
     }
@@ -49,7 +49,7 @@ impl ReplicaState {
     /// The state after a restart at `now`.
     pub fn recover(recovered: RecoveredReplica, now: Time) -> ReplicaState {
         let RecoveredReplica { set, persistent_state: stored, committed, .. } = recovered;
-        let mut log = Log::recovered(
+        let mut log = ReplicaLog::recovered(
             committed,
             recovered.committed_epoch,
             recovered.history,
@@ -63,11 +63,14 @@ impl ReplicaState {
             configuration: stored.configuration.clone(),
             log,
             dedup: DedupTable::from_snapshot(recovered.dedup),
-            expiries: Expiries::from_snapshot(&recovered.expiries),
-            promises: Promises::inherited(promises, now),
+            expiries: ExpiryIndex::from_snapshot(&recovered.expiries),
+            promises: LeasePromises::inherited(promises, now),
             complete_at: stored.complete_at,
             is_recovering: true,
-            persistence: Persistence { latest: stored, ..Persistence::default() },
+            persistence: PersistentStateTracker {
+                latest: stored,
+                ..PersistentStateTracker::default()
+            },
             ..ReplicaState::new(set)
         }
     }
@@ -114,14 +117,14 @@ impl ReplicaState {
 
     /// Records that `version` is durable. Returns whether it is the latest version.
     pub fn on_persisted(&mut self, version: u64) -> bool {
-        let Persistence { latest_version, durable_version, .. } = &mut self.persistence;
+        let PersistentStateTracker { latest_version, durable_version, .. } = &mut self.persistence;
         *durable_version = version.min(*latest_version).max(*durable_version);
         self.is_persisted()
     }
 
     /// The report of this replica's seal, once that is durable (rule 31).
     pub fn seal_report(&self) -> Option<ToMeta> {
-        let seal = Seal { set: self.set, epoch: self.epoch(), loss_epoch: self.sealed_for? };
+        let seal = KeySetSeal { set: self.set, epoch: self.epoch(), loss_epoch: self.sealed_for? };
         let is_durable = self.is_persisted() || planted(Mutant::SealNotDurable);
         is_durable.then(|| ToMeta::Sealed { seal, committed: self.log.committed() })
     }

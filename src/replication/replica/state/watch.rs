@@ -2,18 +2,18 @@
 //!
 //! Followers keep a history too, so that watches resume after a failover. A new follower records
 //! changes from the moment it joins, and the primary backfills the older ones. The histories of a
-//! worker's replicas share one memory budget: see `Replicas::evict_watch_history`.
+//! worker's replicas share one memory budget: see `WorkerReplicas::evict_watch_history`.
 
 use std::collections::VecDeque;
 
 use tandem_protocol::message::ChangeEvent;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{Entry, Expiry, KeyChange, Op};
+use tandem_protocol::types::{Expiry, KeyChange, Op, ReplicationLogEntry};
 
 use super::ReplicaState;
 use super::log::entry_bytes;
-use super::watch_history::{CHANGE_BYTES, PastChange, WatchHistory};
+use super::watch_history::{CHANGE_BYTES, WatchHistory, WatchHistoryEntry};
 use crate::replica::ReplicaContext;
 
 /// How long a history is kept after the last watch request.
@@ -43,7 +43,7 @@ pub struct WatchState {
 pub struct WatchTimers {
     pub last_renewal: Time,
     pub last_sweep: Time,
-    /// The value of `Counters::watch_bytes` at the last progress notification.
+    /// The value of `WorkerCounters::watch_bytes` at the last progress notification.
     pub bytes_at_last_progress: u64,
 }
 
@@ -97,7 +97,7 @@ impl ReplicaState {
             return None;
         }
         let page = history.page(after, prefix, bytes_max);
-        let event = |PastChange { op, committed_at, key, value, expiry }| ChangeEvent {
+        let event = |WatchHistoryEntry { op, committed_at, key, value, expiry }| ChangeEvent {
             key,
             value,
             revision: self.revision_at(op),
@@ -137,7 +137,7 @@ impl WatchState {
     }
 
     /// Records a committed entry.
-    pub(super) fn record(&mut self, ctx: &mut ReplicaContext<'_>, entry: &Entry) {
+    pub(super) fn record(&mut self, ctx: &mut ReplicaContext<'_>, entry: &ReplicationLogEntry) {
         assert_eq!(entry.op, self.history.last().next(), "the history follows the log");
         while self.arrivals.pop_front_if(|(last, _)| *last < entry.op).is_some() {}
         let committed_at = self.arrivals.front().map_or(ctx.now, |&(_, at)| at);
@@ -169,7 +169,7 @@ impl WatchState {
             let committed_at = Time(ctx.now.0.saturating_sub(u64::from(age_ms) * 1_000_000));
             let expiry =
                 ttl_ms.zip(ctx.clock).map(|(ttl, clock)| Expiry(clock.time.0.saturating_add(ttl)));
-            if !Entry::is_no_op_key(&key) {
+            if !ReplicationLogEntry::is_no_op_key(&key) {
                 older.push(
                     revision.op,
                     committed_at,

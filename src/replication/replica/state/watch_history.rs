@@ -16,11 +16,11 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::{Expiry, Key, KeyChange, Op, Value};
 
 /// The memory that a change takes in addition to its key and value.
-pub const CHANGE_BYTES: usize = size_of::<Packed>();
+pub const CHANGE_BYTES: usize = size_of::<PackedHistoryEntry>();
 
 /// A committed change, as the history returns it.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct PastChange {
+pub struct WatchHistoryEntry {
     pub op: Op,
     pub committed_at: Time,
     pub key: Key,
@@ -31,8 +31,8 @@ pub struct PastChange {
 
 /// Consecutive changes under one prefix.
 #[derive(Debug, Eq, PartialEq)]
-pub struct Page {
-    pub changes: Vec<PastChange>,
+pub struct WatchHistoryPage {
+    pub changes: Vec<WatchHistoryEntry>,
     /// The page holds every matching change up to this op.
     pub through: Op,
 }
@@ -42,7 +42,7 @@ pub struct Page {
 pub struct WatchHistory {
     after: Op,
     last: Op,
-    blocks: VecDeque<Block>,
+    blocks: VecDeque<WatchHistoryBlock>,
     bytes: usize,
     /// A block is closed once it has this many bytes.
     block_bytes: usize,
@@ -50,14 +50,14 @@ pub struct WatchHistory {
 
 /// The changes of one or more consecutive ops. It is never empty.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-struct Block {
-    changes: Vec<Packed>,
+struct WatchHistoryBlock {
+    changes: Vec<PackedHistoryEntry>,
     buffer: Vec<u8>,
     bytes: usize,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-struct Packed {
+struct PackedHistoryEntry {
     op: Op,
     committed_at: Time,
     /// The key's location in the block's buffer.
@@ -97,13 +97,13 @@ impl WatchHistory {
 
     /// Records one change. Ops must not decrease.
     pub fn push(&mut self, op: Op, committed_at: Time, change: KeyChange<'_>) {
-        let is_open = |it: &Block| it.bytes < self.block_bytes || it.last().op == op;
+        let is_open = |it: &WatchHistoryBlock| it.bytes < self.block_bytes || it.last().op == op;
         if !self.blocks.back().is_some_and(is_open) {
             if let Some(closed) = self.blocks.back_mut() {
                 closed.changes.shrink_to_fit();
                 closed.buffer.shrink_to_fit();
             }
-            self.blocks.push_back(Block::default());
+            self.blocks.push_back(WatchHistoryBlock::default());
         }
         let block = self.blocks.back_mut().expect("there is an open block");
         self.bytes += block.push(op, committed_at, change);
@@ -143,9 +143,9 @@ impl WatchHistory {
 
     /// The changes after the op `after` of keys with `prefix`. The page ends with the op that fills
     /// `bytes_max`. It is incomplete if `after` is before `self.after()`: callers check that.
-    pub fn page(&self, after: Op, prefix: &[u8], bytes_max: usize) -> Page {
+    pub fn page(&self, after: Op, prefix: &[u8], bytes_max: usize) -> WatchHistoryPage {
         let first = self.blocks.partition_point(|block| block.last().op <= after);
-        let mut page = Page { changes: Vec::new(), through: after };
+        let mut page = WatchHistoryPage { changes: Vec::new(), through: after };
         let mut bytes = 0;
         for block in self.blocks.range(first..) {
             let start = block.changes.partition_point(|it| it.op <= after);
@@ -161,12 +161,12 @@ impl WatchHistory {
             }
         }
         // A watch can be ahead of a new primary, which commits its predecessor's last ops again.
-        Page { through: self.last.max(after), ..page }
+        WatchHistoryPage { through: self.last.max(after), ..page }
     }
 }
 
-impl Block {
-    fn last(&self) -> &Packed {
+impl WatchHistoryBlock {
+    fn last(&self) -> &PackedHistoryEntry {
         self.changes.last().expect("a block is never empty")
     }
 
@@ -185,7 +185,7 @@ impl Block {
                 PackedValue::Inline(offset(value.len()))
             }
         };
-        let packed = Packed { op, committed_at, key, value, expiry: change.expiry };
+        let packed = PackedHistoryEntry { op, committed_at, key, value, expiry: change.expiry };
         let bytes = packed.bytes();
         self.bytes += bytes;
         self.changes.push(packed);
@@ -200,11 +200,11 @@ impl Block {
         }
     }
 
-    fn key(&self, packed: &Packed) -> &[u8] {
+    fn key(&self, packed: &PackedHistoryEntry) -> &[u8] {
         &self.buffer[packed.key.start as usize..packed.key.end as usize]
     }
 
-    fn unpack(&self, packed: &Packed) -> PastChange {
+    fn unpack(&self, packed: &PackedHistoryEntry) -> WatchHistoryEntry {
         let value = match &packed.value {
             PackedValue::Deleted => None,
             PackedValue::Shared(value) => Some(Value::clone(value)),
@@ -213,12 +213,18 @@ impl Block {
                 Some(Value::copy_from_slice(&self.buffer[start..][..*length as usize]))
             }
         };
-        let Packed { op, committed_at, expiry, .. } = *packed;
-        PastChange { op, committed_at, key: Key::copy_from_slice(self.key(packed)), value, expiry }
+        let PackedHistoryEntry { op, committed_at, expiry, .. } = *packed;
+        WatchHistoryEntry {
+            op,
+            committed_at,
+            key: Key::copy_from_slice(self.key(packed)),
+            value,
+            expiry,
+        }
     }
 }
 
-impl Packed {
+impl PackedHistoryEntry {
     fn bytes(&self) -> usize {
         let value = match &self.value {
             PackedValue::Deleted => 0,
@@ -237,8 +243,8 @@ mod tests {
     use super::*;
 
     /// The changes of an op: one to three keys, some of them deleted.
-    fn changes_of(op: u64) -> impl Iterator<Item = PastChange> {
-        (0..=op % 3).map(move |part| PastChange {
+    fn changes_of(op: u64) -> impl Iterator<Item = WatchHistoryEntry> {
+        (0..=op % 3).map(move |part| WatchHistoryEntry {
             op: Op(op),
             committed_at: Time(op),
             key: Key::from(format!("{}/{part}", ["a", "b"][op as usize % 2])),
@@ -280,7 +286,10 @@ mod tests {
             history.evict();
         }
         assert_eq!((history.after(), history.bytes()), (Op(100), 0));
-        assert_eq!(history.page(Op(120), b"", 1), Page { changes: Vec::new(), through: Op(120) });
+        assert_eq!(
+            history.page(Op(120), b"", 1),
+            WatchHistoryPage { changes: Vec::new(), through: Op(120) }
+        );
     }
 
     #[test]

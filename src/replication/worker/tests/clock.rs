@@ -41,7 +41,7 @@ fn last_idle_heartbeat(harness: &WorkerHarness) -> Option<u64> {
 
 /// Worker 0 of a process that is sent the clock of incarnation 2, and then registered.
 fn restarted(ahead_ms: u64) -> WorkerHarness {
-    let start = WorkerStart::Register(Registration {
+    let start = WorkerIdentitySource::Register(Registration {
         server: RECOVERED.server,
         workers: Vec::new(),
         cluster: None,

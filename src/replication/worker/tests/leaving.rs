@@ -4,7 +4,7 @@
 //! while the server waits for a successor.
 
 use tandem_protocol::message::DiskIdentity;
-use tandem_protocol::types::{DirectoryId, DiskGeneration, KeySet};
+use tandem_protocol::types::{DiskGeneration, KeySet, StateDirectoryId};
 use tandem_protocol::view::{SetEntry, ViewUpdate};
 
 use super::*;
@@ -21,8 +21,10 @@ fn learn(harness: &mut WorkerHarness, set: KeySet, configuration: Configuration)
 
 #[test]
 fn an_aborted_resync_does_not_delay_the_exit() {
-    let disk =
-        Some(DiskIdentity { directory_id: DirectoryId([7; 16]), generation: DiskGeneration(1) });
+    let disk = Some(DiskIdentity {
+        directory_id: StateDirectoryId([7; 16]),
+        generation: DiskGeneration(1),
+    });
     let mut harness =
         WorkerHarness::of(WorkerSettings { disk, ..settings(ServerLimits::default(), 2) });
     harness.accept(9, 20);

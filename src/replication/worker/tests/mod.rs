@@ -34,8 +34,8 @@ use tandem_protocol::types::{
 };
 use tandem_protocol::view::{SetState, View};
 
-use super::{Worker, WorkerSettings, WorkerStart};
-use crate::effect::{Lane, StoreEffect, StoreRead, WorkerEffect, WorkerEvent, WorkerInput};
+use super::{Worker, WorkerIdentitySource, WorkerSettings};
+use crate::effect::{PeerChannel, StoreEffect, StoreRead, WorkerEffect, WorkerEvent, WorkerInput};
 use crate::worker::harness::{
     CLIENT, SET, WorkerHarness, configuration, entry, member, open_primary,
 };
@@ -233,7 +233,7 @@ fn only_resync_chunks_use_the_bulk_connection() {
     for effect in &harness.effects {
         if let WorkerEffect::SendPeer { lane, message, .. } = effect {
             let is_chunk = matches!(message, PeerMessage::CopyChunk { .. });
-            assert_eq!(is_chunk, matches!(lane, Lane::Bulk(_)));
+            assert_eq!(is_chunk, matches!(lane, PeerChannel::Bulk(_)));
         }
     }
     assert!(harness.sent().any(|it| matches!(it, PeerMessage::CopyChunk { .. })));

@@ -48,7 +48,7 @@ pub(super) fn come_back(
         workers: 1,
         timing: Timing::default(),
         limits: ServerLimits { primary_only_ops_max: 0, ..ServerLimits::default() },
-        start: WorkerStart::Register(registration),
+        start: WorkerIdentitySource::Register(registration),
         recovered_replica: vec![recovered_replica],
         disk: None,
         stored: Vec::new(),

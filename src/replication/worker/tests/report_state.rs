@@ -3,19 +3,21 @@
 
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
-    Registration, RegistrationRefusal, ReplicaActivity, StateReport, ToMeta, ToServer,
+    Registration, RegistrationRefusal, ReplicaActivity, ToMeta, ToServer, WorkerStateReport,
 };
 use tandem_protocol::types::{Epoch, WorkerId};
 
 use crate::effect::WorkerEffect;
 use crate::worker::harness::{SET, WorkerHarness, configuration, member, open_primary};
-use crate::worker::{Worker, WorkerInput, WorkerSettings, WorkerStart};
+use crate::worker::{Worker, WorkerIdentitySource, WorkerInput, WorkerSettings};
 
-fn state_report(harness: &mut WorkerHarness, round: u64) -> Option<StateReport> {
+fn state_report(harness: &mut WorkerHarness, round: u64) -> Option<WorkerStateReport> {
     harness.effects.clear();
     harness.input(WorkerInput::FromMeta(ToServer::ReportState { round }));
     harness.effects.iter().find_map(|effect| match effect {
-        WorkerEffect::SendMeta { message: ToMeta::StateReport(it) } => Some(StateReport::clone(it)),
+        WorkerEffect::SendMeta { message: ToMeta::StateReport(it) } => {
+            Some(WorkerStateReport::clone(it))
+        }
         _ => None,
     })
 }
@@ -73,7 +75,7 @@ fn an_unregistered_process_sends_no_report() {
         workers: 1,
         timing: Default::default(),
         limits: ServerLimits::default(),
-        start: WorkerStart::Register(registration),
+        start: WorkerIdentitySource::Register(registration),
         recovered_replica: Vec::new(),
         disk: None,
         stored: Vec::new(),

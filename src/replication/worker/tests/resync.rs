@@ -3,7 +3,7 @@
 //! Method: one worker becomes a learner. Its messages are passed to a primary that has the same
 //! writes, or different writes at the same ops.
 
-use tandem_protocol::types::{LogId, RecoveryId};
+use tandem_protocol::types::{LogEntryId, RecoveryId};
 
 use super::*;
 
@@ -87,7 +87,7 @@ fn a_diverged_history_needs_a_full_resync() {
 }
 
 /// The writes that the learner reports as its base.
-fn reported_base(harness: &WorkerHarness) -> Option<Vec<LogId>> {
+fn reported_base(harness: &WorkerHarness) -> Option<Vec<LogEntryId>> {
     harness.sent().find_map(|message| match message {
         PeerMessage::RunHolds { writes, .. } => Some(writes.clone()),
         _ => None,
@@ -96,7 +96,7 @@ fn reported_base(harness: &WorkerHarness) -> Option<Vec<LogId>> {
 
 #[test]
 fn the_base_includes_the_writes_of_an_unfinished_resync() {
-    let id = |epoch, op| LogId { epoch: Epoch(epoch), op: Op(op) };
+    let id = |epoch, op| LogEntryId { epoch: Epoch(epoch), op: Op(op) };
     let mut harness = former_member(1);
     start_run(&mut harness, RUN, 2);
     assert_eq!(reported_base(&harness), Some(vec![id(1, 2)]));

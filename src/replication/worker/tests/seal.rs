@@ -2,13 +2,13 @@
 //! resumes in the old one if the attempt fails (rule 31).
 //! Method: one worker; the test plays the metaserver and the other member.
 
-use tandem_protocol::message::Seal;
+use tandem_protocol::message::KeySetSeal;
 use tandem_protocol::types::Revision;
 
 use super::recovered::{RECOVERED, come_back};
 use super::*;
 
-const SEAL: Seal = Seal { set: SET, epoch: Epoch(1), loss_epoch: LossEpoch(16) };
+const SEAL: KeySetSeal = KeySetSeal { set: SET, epoch: Epoch(1), loss_epoch: LossEpoch(16) };
 
 fn seal(harness: &mut WorkerHarness, committed: Option<Op>) {
     harness.input(WorkerInput::FromMeta(ToServer::Seal { seal: SEAL, committed }));

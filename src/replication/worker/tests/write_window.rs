@@ -14,7 +14,8 @@ const SETS: [KeySet; 2] = [KeySet(0), KeySet(1)];
 fn primary_of_two() -> WorkerHarness {
     let mut harness = WorkerHarness::new(ServerLimits::default());
     let view = View::unborn(ClusterId([1; 16]), 2);
-    let start = WorkerStart::Attached { member: member(1), cluster: ClusterId([1; 16]), view };
+    let start =
+        WorkerIdentitySource::Attached { member: member(1), cluster: ClusterId([1; 16]), view };
     let settings = WorkerSettings {
         worker: WorkerId(0),
         workers: 1,

@@ -3,35 +3,35 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tandem_net::{self as net, Acceptor, CloseReason, Connection, FrameHandler};
+use tandem_net::{self as net, Acceptor, CloseReason, FrameHandler, QuicConnection};
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{
-    AckLevel, ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_KEY_RULES, Fate, Hello,
-    HelloAck, LinkPurpose, PeerMessage, Refusal, Reply, RequestTarget, ToMeta,
+    AckLevel, ClusterAnswer, ClusterRefusal, ClusterRequest, ClusterRequestTarget,
+    FEATURE_KEY_RULES, Fate, Hello, HelloAck, LinkPurpose, PeerMessage, Refusal, Reply, ToMeta,
 };
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{LinkId, Member};
-use tandem_protocol::wire::{self, Frame, HelloRefusal, Kind, LocalNode};
+use tandem_protocol::wire::{self, AcceptingNode, Frame, HelloRefusal, Kind};
 use tandem_replication::effect::WorkerInput;
 
 use super::super::access::Authorizer;
 use super::super::batch::InputBatch;
 use super::super::metrics::WorkerMetrics;
-use super::super::thread::Driver;
+use super::super::thread::WorkerDriver;
 use crate::data::codec;
 
 /// Admits connections according to the view, and hands them to the driver.
 pub struct LinkAcceptor {
-    driver: Driver,
+    driver: WorkerDriver,
 }
 
 impl LinkAcceptor {
-    pub fn new(driver: Driver) -> LinkAcceptor {
+    pub fn new(driver: WorkerDriver) -> LinkAcceptor {
         LinkAcceptor { driver }
     }
 
-    fn on_peer(&self, connection: Connection, peer: Member) {
+    fn on_peer(&self, connection: QuicConnection, peer: Member) {
         let driver = self.driver.clone();
         tokio::task::spawn_local(async move {
             let link = driver.with(|_, runtime| {
@@ -55,15 +55,15 @@ impl LinkAcceptor {
         });
     }
 
-    fn on_bulk(&self, connection: Connection, peer: Member) {
-        let reader = BulkReader { driver: Some(self.driver.clone()), peer: Some(peer) };
+    fn on_bulk(&self, connection: QuicConnection, peer: Member) {
+        let reader = ResyncChunkReader { driver: Some(self.driver.clone()), peer: Some(peer) };
         tokio::task::spawn_local(async move {
             let reason = connection.run(reader).await;
             tracing::debug!(%peer, "inbound bulk connection closed: {reason}");
         });
     }
 
-    fn on_client(&self, connection: Connection) {
+    fn on_client(&self, connection: QuicConnection) {
         let driver = self.driver.clone();
         tokio::task::spawn_local(async move {
             let (link, metrics, authorizer) = driver.with(|_, runtime| {
@@ -95,7 +95,7 @@ impl LinkAcceptor {
 impl Acceptor for LinkAcceptor {
     fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         self.driver.with(|machine, runtime| {
-            let local = LocalNode { cluster: runtime.view.cluster, member: runtime.member };
+            let local = AcceptingNode { cluster: runtime.view.cluster, member: runtime.member };
             let mut ack = local.admit(hello)?;
             if let Some(from) = hello.from
                 && runtime.view.is_dead(from)
@@ -121,7 +121,7 @@ impl Acceptor for LinkAcceptor {
         })
     }
 
-    fn on_connection(&self, connection: Connection) {
+    fn on_connection(&self, connection: QuicConnection) {
         match (connection.hello().purpose, connection.hello().from) {
             (LinkPurpose::Replication, Some(peer)) => self.on_peer(connection, peer),
             (LinkPurpose::Bulk, Some(peer)) => self.on_bulk(connection, peer),
@@ -135,19 +135,19 @@ impl Acceptor for LinkAcceptor {
 
 /// Reads a replication link, dialled or accepted.
 pub struct PeerReader {
-    driver: Driver,
+    driver: WorkerDriver,
     link: LinkId,
     batch: InputBatch,
 }
 
 impl PeerReader {
-    pub fn new(driver: Driver, link: LinkId) -> PeerReader {
+    pub fn new(driver: WorkerDriver, link: LinkId) -> PeerReader {
         PeerReader { driver, link, batch: InputBatch::default() }
     }
 }
 
 impl FrameHandler for PeerReader {
-    fn on_frame(&mut self, _: net::Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
+    fn on_frame(&mut self, _: net::StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let message = wire::decode_peer(frame).map_err(CloseReason::Wire)?;
         let message = wire::compat::upgrade_peer(message);
         self.batch.push(WorkerInput::FromPeer { link: self.link, message });
@@ -155,7 +155,7 @@ impl FrameHandler for PeerReader {
     }
 
     fn on_datagram(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {
-        self.on_frame(net::Lane::Control, frame)
+        self.on_frame(net::StreamLane::Control, frame)
     }
 
     fn on_batch_end(&mut self) {
@@ -168,19 +168,19 @@ impl FrameHandler for PeerReader {
 }
 
 /// Reads resync chunks. On the sending side of a bulk connection, any message is an error.
-pub struct BulkReader {
-    driver: Option<Driver>,
+pub struct ResyncChunkReader {
+    driver: Option<WorkerDriver>,
     peer: Option<Member>,
 }
 
-impl BulkReader {
-    pub fn sender() -> BulkReader {
-        BulkReader { driver: None, peer: None }
+impl ResyncChunkReader {
+    pub fn sender() -> ResyncChunkReader {
+        ResyncChunkReader { driver: None, peer: None }
     }
 }
 
-impl FrameHandler for BulkReader {
-    fn on_frame(&mut self, _: net::Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
+impl FrameHandler for ResyncChunkReader {
+    fn on_frame(&mut self, _: net::StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let message = wire::decode_peer(frame).map_err(CloseReason::Wire)?;
         let (Some(driver), Some(peer)) = (&self.driver, self.peer) else {
             return Err(CloseReason::ProtocolViolation(
@@ -213,11 +213,11 @@ impl FrameHandler for BulkReader {
 
 /// Reads a client's requests.
 struct ClientReader {
-    driver: Driver,
+    driver: WorkerDriver,
     metrics: Arc<WorkerMetrics>,
     authorizer: Authorizer,
     link: LinkId,
-    connection: Connection,
+    connection: QuicConnection,
     batch: InputBatch,
 }
 
@@ -262,7 +262,7 @@ impl ClientReader {
                 }
             }
             request => {
-                debug_assert_eq!(request.target(), RequestTarget::Metaserver);
+                debug_assert_eq!(request.target(), ClusterRequestTarget::Metaserver);
                 ClusterAnswer::Refused(ClusterRefusal::NotMetaserver)
             }
         };
@@ -271,8 +271,8 @@ impl ClientReader {
     }
 }
 
-pub fn send_cluster_answer(connection: &Connection, request: u64, answer: &ClusterAnswer) {
-    let sent = connection.send(net::Lane::Control, |buffer, limits| {
+pub fn send_cluster_answer(connection: &QuicConnection, request: u64, answer: &ClusterAnswer) {
+    let sent = connection.send(net::StreamLane::Control, |buffer, limits| {
         wire::encode_cluster_answer(buffer, limits, request, answer)
     });
     if let Err(error) = sent {
@@ -295,8 +295,8 @@ impl ClientReader {
 }
 
 impl FrameHandler for ClientReader {
-    fn on_frame(&mut self, lane: net::Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
-        if lane != net::Lane::Control {
+    fn on_frame(&mut self, lane: net::StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
+        if lane != net::StreamLane::Control {
             return Err(CloseReason::ProtocolViolation("client message on a replication stream"));
         }
         if frame.kind == Kind::ClusterRequest {

@@ -4,30 +4,30 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use tandem_net::{self as net, CloseReason, Connection};
+use tandem_net::{self as net, CloseReason, QuicConnection};
 use tandem_protocol::message::{LinkPurpose, PeerMessage};
 use tandem_protocol::types::{KeySet, LinkId};
 use tandem_replication::effect::WorkerInput;
 use tokio::sync::Notify;
 
 use super::super::runtime::queue;
-use super::super::thread::Driver;
-use super::accept::BulkReader;
+use super::super::thread::WorkerDriver;
+use super::accept::ResyncChunkReader;
 use super::dial::dial_peer;
 
 /// The limit on queued bytes in a bulk connection, and also on bytes in flight. Further chunks wait
-/// in the `BulkQueue`. A learner's lease grants wait behind the data that it has not read yet, and
-/// once the learner is proposed, so do the clients of its primaries.
+/// in the `ResyncChunkQueue`. A learner's lease grants wait behind the data that it has not read
+/// yet, and once the learner is proposed, so do the clients of its primaries.
 const BYTES_MAX: usize = 512 << 10;
 
 /// The chunks that wait for a bulk connection. Each resync's flow control bounds their number.
 #[derive(Default)]
-pub struct BulkQueue {
+pub struct ResyncChunkQueue {
     waiting: VecDeque<(KeySet, PeerMessage)>,
     notify: Rc<Notify>,
 }
 
-impl BulkQueue {
+impl ResyncChunkQueue {
     pub fn send(&mut self, set: KeySet, message: PeerMessage) {
         self.waiting.push_back((set, message));
         self.notify.notify_one();
@@ -35,7 +35,7 @@ impl BulkQueue {
 }
 
 /// Sends chunks as fast as the connection accepts them, until the replication link closes.
-async fn feed_bulk(driver: Driver, link: LinkId, connection: Connection) {
+async fn feed_bulk(driver: WorkerDriver, link: LinkId, connection: QuicConnection) {
     let metrics = driver.with(|_, runtime| runtime.metrics.clone());
     let mut counted = 0;
     loop {
@@ -56,15 +56,19 @@ async fn feed_bulk(driver: Driver, link: LinkId, connection: Connection) {
     }
 }
 
-fn send_chunk(connection: &Connection, set: KeySet, message: &PeerMessage) {
-    if let Err(error) = queue(connection, net::Lane::Set(set), message) {
+fn send_chunk(connection: &QuicConnection, set: KeySet, message: &PeerMessage) {
+    if let Err(error) = queue(connection, net::StreamLane::Set(set), message) {
         tracing::debug!(%set, "cannot send a copy chunk: {error}");
     }
 }
 
 /// Runs the bulk connection of `replication_link`. If it breaks, the resyncs that use it are
 /// aborted.
-pub async fn maintain_bulk_link(driver: Driver, replication_link: Connection, link: LinkId) {
+pub async fn maintain_bulk_link(
+    driver: WorkerDriver,
+    replication_link: QuicConnection,
+    link: LinkId,
+) {
     let Some(peer) = replication_link.hello().to else { return };
     let connection = dial_peer(&driver, peer, LinkPurpose::Bulk).await;
     if let Some(connection) = connection {
@@ -72,7 +76,7 @@ pub async fn maintain_bulk_link(driver: Driver, replication_link: Connection, li
         let feeder = feed_bulk(driver.clone(), link, connection.clone());
         tokio::select! {
             biased;
-            reason = connection.clone().run(BulkReader::sender()) => {
+            reason = connection.clone().run(ResyncChunkReader::sender()) => {
                 tracing::debug!(%peer, "bulk connection closed: {reason}");
             }
             // The replication link is gone.

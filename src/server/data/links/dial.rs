@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use tandem_config::Party;
-use tandem_net::{self as net, CloseReason, Connection, Endpoint, FrameHandler, SendError};
+use tandem_net::{self as net, CloseReason, FrameHandler, QuicConnection, QuicEndpoint, SendError};
 use tandem_os::clock;
 use tandem_protocol::identity::{Identity, IdentityRole};
 use tandem_protocol::message::FEATURES;
@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use super::super::context::ServerContext;
 use super::super::runtime::WorkerRuntime;
 use super::super::settings;
-use super::super::thread::Driver;
+use super::super::thread::WorkerDriver;
 use super::accept::PeerReader;
 use super::failures::DialFailures;
 
@@ -41,12 +41,12 @@ const SILENCE: Span = Span::from_millis(1_000);
 
 /// Keeps a link alive until `end` is called.
 #[derive(Default)]
-pub struct LinkHandle {
+pub struct LinkStopSignal {
     ended: Cell<bool>,
     changed: Notify,
 }
 
-impl LinkHandle {
+impl LinkStopSignal {
     pub fn end(&self) {
         self.ended.set(true);
         self.changed.notify_one();
@@ -60,11 +60,11 @@ impl LinkHandle {
 }
 
 /// Exponential backoff.
-struct Backoff(Duration);
+struct RedialBackoff(Duration);
 
-impl Backoff {
-    fn new() -> Backoff {
-        Backoff(BACKOFF_MIN)
+impl RedialBackoff {
+    fn new() -> RedialBackoff {
+        RedialBackoff(BACKOFF_MIN)
     }
 
     fn next(&mut self) -> Duration {
@@ -95,12 +95,12 @@ fn hello(
 
 /// Maintains the control link to the metaserver, for the life of the worker.
 pub async fn maintain_control_link(
-    driver: Driver,
+    driver: WorkerDriver,
     context: Arc<ServerContext>,
-    endpoint: Rc<Endpoint>,
+    endpoint: Rc<QuicEndpoint>,
     worker: WorkerId,
 ) {
-    let mut backoff = Backoff::new();
+    let mut backoff = RedialBackoff::new();
     let mut reported = false;
     let mut reported_revocation = None;
     loop {
@@ -116,14 +116,14 @@ pub async fn maintain_control_link(
         match endpoint.dial_any(&addresses, &context.meta_identity, hello).await {
             Ok(connection) => {
                 (reported, reported_revocation) = (false, None);
-                backoff = Backoff::new();
+                backoff = RedialBackoff::new();
                 report_sizes(&connection, &context);
                 driver.with(|_, runtime| runtime.meta = Some(connection.clone()));
                 settings::report(&driver);
                 driver.submit(WorkerInput::MetaUp);
                 let heard = Rc::new(Cell::new(clock::now()));
                 let (driver_here, heard_here) = (driver.clone(), heard.clone());
-                let reader = ControlReader {
+                let reader = MetaserverMessageReader {
                     driver: driver_here,
                     context: context.clone(),
                     heard: heard_here,
@@ -167,7 +167,7 @@ pub async fn maintain_control_link(
 }
 
 /// Waits until the metaserver has been silent for so long that another one may be active.
-async fn until_silent(driver: &Driver, heard: &Cell<Time>) {
+async fn until_silent(driver: &WorkerDriver, heard: &Cell<Time>) {
     while clock::now().since(heard.get()) < SILENCE {
         if driver.with(|machine, _| machine.is_idle()) {
             // An idle worker wakes up when an echo is missing.
@@ -179,10 +179,10 @@ async fn until_silent(driver: &Driver, heard: &Cell<Time>) {
 
 /// Reports the key and value sizes that this server supports. The reply precedes all other
 /// messages, so the server never accepts more than the agreed sizes.
-fn report_sizes(connection: &Connection, context: &ServerContext) {
+fn report_sizes(connection: &QuicConnection, context: &ServerContext) {
     let message = ToMeta::SizeLimits { own: context.limits.sizes(), accepts: context.accepts() };
     if let Some(message) = wire::compat::for_metaserver(connection.ack().features, &message) {
-        let sent = connection.send(net::Lane::Control, |buffer, limits| {
+        let sent = connection.send(net::StreamLane::Control, |buffer, limits| {
             wire::encode_to_meta(buffer, limits, &message)
         });
         // If the link has closed, it is dialled again.
@@ -193,7 +193,7 @@ fn report_sizes(connection: &Connection, context: &ServerContext) {
 /// Reports to the metaserver how long this process's credentials are valid, and reports again after
 /// each renewal, while `connection` is open.
 async fn report_credentials(
-    connection: &Connection,
+    connection: &QuicConnection,
     context: &ServerContext,
     worker: WorkerId,
 ) -> CloseReason {
@@ -201,7 +201,7 @@ async fn report_credentials(
     let asked = connection.ack().features & FEATURE_CREDENTIALS != 0;
     while asked && worker == WorkerId(0) {
         let message = ToMeta::Credentials(renewals.borrow_and_update().facts());
-        let sent = connection.send(net::Lane::Control, |buffer, limits| {
+        let sent = connection.send(net::StreamLane::Control, |buffer, limits| {
             wire::encode_to_meta(buffer, limits, &message)
         });
         if let Err(SendError::Closed(reason)) = sent {
@@ -220,8 +220,8 @@ async fn pause(time: Duration) {
 }
 
 /// Maintains a replication link to a follower for as long as it is wanted.
-pub async fn maintain_peer_link(driver: Driver, peer: Member, wanted: Rc<LinkHandle>) {
-    let mut backoff = Backoff::new();
+pub async fn maintain_peer_link(driver: WorkerDriver, peer: Member, wanted: Rc<LinkStopSignal>) {
+    let mut backoff = RedialBackoff::new();
     let mut failures = DialFailures::default();
     while !wanted.ended.get() {
         match try_dial_peer(&driver, peer, LinkPurpose::Replication).await {
@@ -229,7 +229,7 @@ pub async fn maintain_peer_link(driver: Driver, peer: Member, wanted: Rc<LinkHan
             Ok(connection) if wanted.ended.get() => connection.close(CloseReason::Done),
             Ok(connection) => {
                 failures = DialFailures::default();
-                backoff = Backoff::new();
+                backoff = RedialBackoff::new();
                 let link = driver.with(|_, runtime| {
                     let link = runtime.next_link();
                     WorkerRuntime::open_shared_lanes(&connection);
@@ -272,12 +272,20 @@ pub async fn maintain_peer_link(driver: Driver, peer: Member, wanted: Rc<LinkHan
     }
 }
 
-pub async fn dial_peer(driver: &Driver, peer: Member, purpose: LinkPurpose) -> Option<Connection> {
+pub async fn dial_peer(
+    driver: &WorkerDriver,
+    peer: Member,
+    purpose: LinkPurpose,
+) -> Option<QuicConnection> {
     let dialled = try_dial_peer(driver, peer, purpose).await;
     dialled.inspect_err(|error| tracing::debug!(%peer, "cannot connect: {error:#}")).ok()
 }
 
-async fn try_dial_peer(driver: &Driver, peer: Member, purpose: LinkPurpose) -> Result<Connection> {
+async fn try_dial_peer(
+    driver: &WorkerDriver,
+    peer: Member,
+    purpose: LinkPurpose,
+) -> Result<QuicConnection> {
     let (endpoint, from, worker, view, cluster) = driver.with(|_, runtime| {
         let cluster = runtime.context().cluster_name.clone();
         (runtime.endpoint.clone(), runtime.member, runtime.worker(), runtime.view.clone(), cluster)
@@ -297,15 +305,15 @@ async fn try_dial_peer(driver: &Driver, peer: Member, purpose: LinkPurpose) -> R
 }
 
 /// Reads the metaserver's messages.
-struct ControlReader {
-    driver: Driver,
+struct MetaserverMessageReader {
+    driver: WorkerDriver,
     context: Arc<ServerContext>,
     /// When the last message arrived.
     heard: Rc<Cell<Time>>,
 }
 
-impl FrameHandler for ControlReader {
-    fn on_frame(&mut self, _: net::Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
+impl FrameHandler for MetaserverMessageReader {
+    fn on_frame(&mut self, _: net::StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         self.heard.set(clock::now());
         let message = wire::decode_to_server(frame).map_err(CloseReason::Wire)?;
         if let ToServer::Access(access) = message {
@@ -332,7 +340,7 @@ impl FrameHandler for ControlReader {
     }
 
     fn on_datagram(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {
-        self.on_frame(net::Lane::Control, frame)
+        self.on_frame(net::StreamLane::Control, frame)
     }
 
     fn on_batch_end(&mut self) {

@@ -6,9 +6,9 @@ use anyhow::Result;
 use tandem_disk::durable::DurableEngine;
 use tandem_protocol::space::DataSize;
 use tandem_protocol::types::{Incarnation, KeySet};
-use tandem_replication::effect::{PageSize, StoreEffect, StoreRead, WorkerInput};
+use tandem_replication::effect::{PageLimits, StoreEffect, StoreRead, WorkerInput};
 use tandem_replication::worker::Worker;
-use tandem_store::{MemoryEngine, Page};
+use tandem_store::{MemoryEngine, RangeReadPage};
 
 use super::writer::{DiskEvent, DiskThreads};
 
@@ -71,8 +71,8 @@ impl WorkerStorage {
         set: KeySet,
         prefix: &[u8],
         after: Option<&[u8]>,
-        size: PageSize,
-    ) -> Result<Page> {
+        size: PageLimits,
+    ) -> Result<RangeReadPage> {
         Ok(match self {
             WorkerStorage::Memory(engine) => engine.range(set, prefix, after, size),
             WorkerStorage::Durable(engine, _) => engine.layers().range(set, prefix, after, size)?,
@@ -201,10 +201,10 @@ mod tests {
     use tandem_protocol::timing::Timing;
     use tandem_protocol::types::Member;
     use tandem_protocol::types::{
-        Change, ClusterId, Entry, Epoch, Key, Op, ServerId, Value, WorkerId, Written,
+        Change, ClusterId, Epoch, Key, Op, ReplicationLogEntry, ServerId, Value, WorkerId, Written,
     };
     use tandem_protocol::view::View;
-    use tandem_replication::worker::{WorkerSettings, WorkerStart};
+    use tandem_replication::worker::{WorkerIdentitySource, WorkerSettings};
     use tempfile::tempdir;
     use tokio::sync::mpsc as queue;
 
@@ -219,11 +219,19 @@ mod tests {
         opened.expect("a private directory")
     }
 
-    fn entry(op: u64) -> Rc<Entry> {
+    fn entry(op: u64) -> Rc<ReplicationLogEntry> {
         let change = Change::Put(Value::from(vec![1; 1_000]));
         let (epoch, born, key) = (Epoch(1), Epoch(1), Key::from_static(b"key"));
         let written = Written::Stored;
-        Rc::new(Entry { epoch, first_epoch: born, op: Op(op), origin: None, key, change, written })
+        Rc::new(ReplicationLogEntry {
+            epoch,
+            first_epoch: born,
+            op: Op(op),
+            origin: None,
+            key,
+            change,
+            written,
+        })
     }
 
     #[test]
@@ -275,11 +283,11 @@ mod tests {
         };
         engine.set_low_on_space(true);
         assert!(wants(&engine), "the log is long enough");
-        engine.checkpoint_if_due(&worker(WorkerStart::Register(registration)));
+        engine.checkpoint_if_due(&worker(WorkerIdentitySource::Register(registration)));
         assert!(wants(&engine), "no replica has adopted the recovered data");
         let (cluster, member) = (ClusterId([1; 16]), Member { server, incarnation });
         let view = View::unborn(cluster, KEY_SETS);
-        engine.checkpoint_if_due(&worker(WorkerStart::Attached { member, cluster, view }));
+        engine.checkpoint_if_due(&worker(WorkerIdentitySource::Attached { member, cluster, view }));
         assert!(!wants(&engine), "it has begun");
         // The disk's threads write until they have no work left.
         drop(engine);

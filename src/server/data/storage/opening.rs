@@ -5,10 +5,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Error, Result};
-use tandem_disk::durable::files::Directory;
+use tandem_disk::durable::files::FsLogDirectory;
 use tandem_disk::durable::log::{LogError, RESERVE_NAME, is_full};
-use tandem_disk::durable::store::Store;
-use tandem_disk::durable::{DurableEngine, DurableError, RecoveredEngine, StoreResources};
+use tandem_disk::durable::store::FjallStore;
+use tandem_disk::durable::{DurableEngine, EngineOpenError, RecoveredEngine, StoreResourceLimits};
 use tandem_os::persist;
 use tandem_protocol::limits::ServerLimits;
 
@@ -93,9 +93,9 @@ pub fn open_once(
     limits: &ServerLimits,
     file_bytes: u64,
     files: usize,
-) -> Result<RecoveredEngine, DurableError> {
+) -> Result<RecoveredEngine, EngineOpenError> {
     let log_folder = directory.join("log");
-    let log = Directory::open(&log_folder).map_err(|error| {
+    let log = FsLogDirectory::open(&log_folder).map_err(|error| {
         let file = log_folder.display().to_string();
         if is_full(&error) {
             LogError::Full { file, bytes: 0 }
@@ -103,9 +103,9 @@ pub fn open_once(
             LogError::Io { file, error }
         }
     })?;
-    let store = Arc::new(Store::open(
+    let store = Arc::new(FjallStore::open(
         &directory.join("store"),
-        StoreResources { cache_bytes: CACHE_BYTES, files },
+        StoreResourceLimits { cache_bytes: CACHE_BYTES, files },
     )?);
     DurableEngine::open(Box::new(log), store, key_sets, limits, file_bytes)
 }

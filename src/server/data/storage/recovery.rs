@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use anyhow::Result;
 use tandem_config as config;
 use tandem_disk::durable::RecoveredEngine;
-use tandem_protocol::message::StoredSet;
+use tandem_protocol::message::StoredKeySetReport;
 use tandem_protocol::types::{Incarnation, WorkerId};
 use tandem_replication::recovered_replica::RecoveredReplica;
 use tandem_store::MemoryEngine;
@@ -17,21 +17,21 @@ use super::opening;
 use super::writer::{DiskEvent, DiskThreads};
 
 /// The data that a worker starts with.
-pub enum StoredData {
+pub enum StartupData {
     /// An empty engine in memory.
     Empty(MemoryEngine),
     Found(Box<RecoveredEngine>),
 }
 
 /// An engine, its recovered replicas, and the events of its disk threads.
-pub type Started =
+pub type StartedStorage =
     (WorkerStorage, Vec<RecoveredReplica>, Option<queue::UnboundedReceiver<DiskEvent>>);
 
-impl StoredData {
+impl StartupData {
     /// Opens the data of `worker` in the state directory.
-    pub fn open(context: &ServerContext, worker: WorkerId) -> Result<StoredData> {
+    pub fn open(context: &ServerContext, worker: WorkerId) -> Result<StartupData> {
         match context.engine {
-            config::Engine::Memory => Ok(StoredData::Empty(MemoryEngine::new(context.key_sets))),
+            config::Engine::Memory => Ok(StartupData::Empty(MemoryEngine::new(context.key_sets))),
             config::Engine::Durable => {
                 let (directory, file_bytes) = (directory(context, worker), context.log_file_bytes);
                 let files = context.store_files;
@@ -42,7 +42,7 @@ impl StoredData {
                     file_bytes,
                     files,
                 )?;
-                Ok(StoredData::Found(Box::new(found)))
+                Ok(StartupData::Found(Box::new(found)))
             }
         }
     }
@@ -50,16 +50,16 @@ impl StoredData {
     /// The incarnation that wrote the data.
     pub fn identity(&self) -> Option<Incarnation> {
         match self {
-            StoredData::Empty(_) => None,
-            StoredData::Found(found) => found.identity,
+            StartupData::Empty(_) => None,
+            StartupData::Found(found) => found.identity,
         }
     }
 
     /// The key sets that this worker has stored.
-    pub fn stored(&self) -> Vec<StoredSet> {
+    pub fn stored(&self) -> Vec<StoredKeySetReport> {
         let recovered_replica = match self {
-            StoredData::Empty(_) => &[][..],
-            StoredData::Found(found) => &found.recovered_replica,
+            StartupData::Empty(_) => &[][..],
+            StartupData::Found(found) => &found.recovered_replica,
         };
         // Here, other workers' key sets have no configuration.
         let known =
@@ -68,21 +68,21 @@ impl StoredData {
     }
 
     /// Quarantines the data of earlier incarnations, because the process does not recover from it.
-    pub fn discard_data(self, context: &ServerContext, worker: WorkerId) -> Result<StoredData> {
+    pub fn discard_data(self, context: &ServerContext, worker: WorkerId) -> Result<StartupData> {
         if self.identity().is_none() {
             return Ok(self);
         }
         tracing::warn!("this worker's stored data is unusable; resyncing from other replicas");
         drop(self);
         opening::discard(&directory(context, worker))?;
-        StoredData::open(context, worker)
+        StartupData::open(context, worker)
     }
 
     /// Starts the engine.
-    pub fn start(self, context: &ServerContext) -> Result<Started> {
+    pub fn start(self, context: &ServerContext) -> Result<StartedStorage> {
         match self {
-            StoredData::Empty(engine) => Ok((WorkerStorage::Memory(engine), Vec::new(), None)),
-            StoredData::Found(found) => {
+            StartupData::Empty(engine) => Ok((WorkerStorage::Memory(engine), Vec::new(), None)),
+            StartupData::Found(found) => {
                 let RecoveredEngine { mut engine, log, recovered_replica, identity } = *found;
                 engine.set_lag_limit(context.log_lag_bytes);
                 let (events, heard) = queue::unbounded_channel();

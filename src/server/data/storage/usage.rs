@@ -8,25 +8,25 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use anyhow::Result;
 use tandem_protocol::types::{Key, KeySet};
-use tandem_replication::effect::{PageSize, StoreEffect, WorkerInput};
+use tandem_replication::effect::{PageLimits, StoreEffect, WorkerInput};
 
 use super::engine::WorkerStorage;
 
-const PAGE: PageSize = PageSize::new(256, 64 << 10);
+const PAGE: PageLimits = PageLimits::new(256, 64 << 10);
 
 /// The quota usage of one worker's key sets.
 #[derive(Default)]
-pub struct Usage {
+pub struct WorkerQuotaUsage {
     /// The prefixes that have a quota, sorted.
     prefixes: Vec<Key>,
     /// The distinct lengths of the prefixes. A key is looked up once for each length.
     lengths: BTreeSet<usize>,
-    sets: BTreeMap<KeySet, SetUsage>,
+    sets: BTreeMap<KeySet, KeySetQuotaUsage>,
 }
 
 /// The quota usage of one key set.
 #[derive(Default)]
-struct SetUsage {
+struct KeySetQuotaUsage {
     /// The index of the prefix that is being scanned, and the last key counted under that prefix.
     scanning: usize,
     through: Option<Key>,
@@ -34,18 +34,22 @@ struct SetUsage {
     bytes: BTreeMap<usize, u64>,
 }
 
-impl SetUsage {
+impl KeySetQuotaUsage {
     fn has_passed(&self, prefix: usize, key: &Key) -> bool {
         (prefix, Some(key)) <= (self.scanning, self.through.as_ref())
     }
 }
 
-impl Usage {
+impl WorkerQuotaUsage {
     /// Counts these prefixes from now on.
     pub fn count(&mut self, prefixes: BTreeSet<Key>) {
         if !prefixes.iter().eq(&self.prefixes) {
             let lengths = prefixes.iter().map(Key::len).collect();
-            *self = Usage { prefixes: Vec::from_iter(prefixes), lengths, sets: BTreeMap::new() };
+            *self = WorkerQuotaUsage {
+                prefixes: Vec::from_iter(prefixes),
+                lengths,
+                sets: BTreeMap::new(),
+            };
         }
     }
 
@@ -134,7 +138,7 @@ mod tests {
 
     use std::rc::Rc;
 
-    use tandem_protocol::types::{Change, Entry, Epoch, Op, Revision, Written};
+    use tandem_protocol::types::{Change, Epoch, Op, ReplicationLogEntry, Revision, Written};
     use tandem_store::MemoryEngine;
     use xxhash_rust::xxh3::xxh3_64;
 
@@ -143,7 +147,7 @@ mod tests {
     #[test]
     fn writes_during_the_scan_are_counted_once() {
         let (mut engine, set) = (WorkerStorage::Memory(MemoryEngine::new(1)), KeySet(0));
-        let (mut usage, mut stored) = (Usage::default(), BTreeMap::new());
+        let (mut usage, mut stored) = (WorkerQuotaUsage::default(), BTreeMap::new());
         let prefixes = ["1", "12", "3"].map(Key::from);
         usage.count(prefixes.clone().into());
         for op in (1..20_000).map(Op) {
@@ -155,8 +159,15 @@ mod tests {
             };
             stored.insert(key.clone(), if length < 16 { 0 } else { (key.len() + length) as u64 });
             let (epoch, born, written) = (Epoch(1), Epoch(1), Written::Stored);
-            let entry =
-                Rc::new(Entry { epoch, first_epoch: born, op, origin: None, key, change, written });
+            let entry = Rc::new(ReplicationLogEntry {
+                epoch,
+                first_epoch: born,
+                op,
+                origin: None,
+                key,
+                change,
+                written,
+            });
             let revision = Revision { op, ..Revision::default() };
             let effect = StoreEffect::Apply { set, revision, entry, keep_tombstone: false };
             usage.perform(&mut engine, effect, &mut VecDeque::new()).expect("it is in memory");

@@ -19,9 +19,11 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use anyhow::{Context, Error, Result};
-use tandem_disk::durable::base::{BaseError, BaseStore};
-use tandem_disk::durable::log::{Log, LogError};
-use tandem_disk::durable::{Batch, Checkpoint, DiskRead, DiskReadResult, Overlay};
+use tandem_disk::durable::base::{BaseStore, BaseStoreError};
+use tandem_disk::durable::log::{LogError, WriteAheadLog};
+use tandem_disk::durable::{
+    DiskRead, DiskReadResult, GroupCommitBatch, Overlay, PreparedCheckpoint,
+};
 use tandem_os::clock;
 use tokio::sync::mpsc as queue;
 
@@ -31,13 +33,13 @@ use crate::metrics::LatencyHistogram;
 pub(super) const FULL_RETRY: Duration = Duration::from_millis(250);
 
 /// A task for the writer of a worker's log.
-enum WriterTask {
+enum LogWriterTask {
     /// Append this batch, and sync it after at least this delay.
-    Write(Batch, Duration),
+    Write(GroupCommitBatch, Duration),
     /// Append this batch, then cut the log and write this checkpoint.
-    Checkpoint(Batch, Checkpoint),
+    Checkpoint(GroupCommitBatch, PreparedCheckpoint),
     /// Begin a new log file, and write this checkpoint, which covers everything before that file.
-    Cut(Checkpoint),
+    Cut(PreparedCheckpoint),
     /// Remove the log files below this number, and free the overlay that a checkpoint has written.
     Forget(u64, Option<Arc<Overlay>>),
 }
@@ -56,7 +58,7 @@ pub enum DiskEvent {
 
 /// The disk threads of one worker. They exit when this handle is dropped.
 pub struct DiskThreads {
-    work: mpsc::Sender<WriterTask>,
+    work: mpsc::Sender<LogWriterTask>,
     events: queue::UnboundedSender<DiskEvent>,
     /// The longest delay of a sync.
     hold_max: Duration,
@@ -66,7 +68,7 @@ impl DiskThreads {
     /// Starts the writer of `log` and the thread that compacts the tables of `base`. Both report
     /// their results on `events`. The writer records the latency of each batch in `syncs`.
     pub fn start(
-        log: Log,
+        log: WriteAheadLog,
         base: Arc<dyn BaseStore>,
         events: queue::UnboundedSender<DiskEvent>,
         hold_max: Duration,
@@ -81,7 +83,8 @@ impl DiskThreads {
             .context("cannot start the compaction thread")?;
         let thread = std::thread::Builder::new().name("log".to_owned());
         let teller = events.clone();
-        let writer = Writer { log, events, merges, waiting: VecDeque::new(), full: false, syncs };
+        let writer =
+            WalWriter { log, events, merges, waiting: VecDeque::new(), full: false, syncs };
         thread
             .spawn(move || writer.run(&inbox))
             .context("cannot start the storage writer thread")?;
@@ -89,17 +92,17 @@ impl DiskThreads {
     }
 
     /// Queues a batch. `strain` sets the delay of its sync, from 0 (no delay) to 1 (`hold_max`).
-    pub fn write(&self, batch: Batch, strain: f64) {
-        self.ask(WriterTask::Write(batch, self.hold_max.mul_f64(strain)));
+    pub fn write(&self, batch: GroupCommitBatch, strain: f64) {
+        self.ask(LogWriterTask::Write(batch, self.hold_max.mul_f64(strain)));
     }
 
-    pub fn checkpoint(&self, batch: Batch, checkpoint: Checkpoint) {
-        self.ask(WriterTask::Checkpoint(batch, checkpoint));
+    pub fn checkpoint(&self, batch: GroupCommitBatch, checkpoint: PreparedCheckpoint) {
+        self.ask(LogWriterTask::Checkpoint(batch, checkpoint));
     }
 
     /// Removes the log files below `file`, and frees the overlay that a checkpoint has written.
     pub fn forget_below(&self, file: u64, written: Option<Arc<Overlay>>) {
-        self.ask(WriterTask::Forget(file, written));
+        self.ask(LogWriterTask::Forget(file, written));
     }
 
     /// Runs a read on its own thread, so that the worker does not wait for it.
@@ -120,17 +123,17 @@ impl DiskThreads {
         Ok(())
     }
 
-    fn ask(&self, work: WriterTask) {
+    fn ask(&self, work: LogWriterTask) {
         // The writer exits only after it has reported the error.
         let _ = self.work.send(work);
     }
 }
 
-impl WriterTask {
+impl LogWriterTask {
     fn hold(&self) -> Duration {
         match self {
-            WriterTask::Write(_, hold) => *hold,
-            WriterTask::Checkpoint(..) | WriterTask::Cut(_) | WriterTask::Forget(..) => {
+            LogWriterTask::Write(_, hold) => *hold,
+            LogWriterTask::Checkpoint(..) | LogWriterTask::Cut(_) | LogWriterTask::Forget(..) => {
                 Duration::ZERO
             }
         }
@@ -157,21 +160,21 @@ fn merge(
     }
 }
 
-struct Writer {
-    log: Log,
+struct WalWriter {
+    log: WriteAheadLog,
     events: queue::UnboundedSender<DiskEvent>,
     /// Wakes the compaction thread.
     merges: mpsc::Sender<bool>,
     /// The pending tasks.
-    waiting: VecDeque<WriterTask>,
+    waiting: VecDeque<LogWriterTask>,
     /// The first task in `waiting` failed because the disk is full.
     full: bool,
     /// The latency of batches.
     syncs: LatencyHistogram,
 }
 
-impl Writer {
-    fn run(mut self, inbox: &mpsc::Receiver<WriterTask>) {
+impl WalWriter {
+    fn run(mut self, inbox: &mpsc::Receiver<LogWriterTask>) {
         loop {
             let next = if self.full {
                 inbox.recv_timeout(FULL_RETRY)
@@ -184,7 +187,7 @@ impl Writer {
                 Err(RecvTimeoutError::Disconnected) => return,
             }
             self.waiting.extend(inbox.try_iter());
-            let held = self.waiting.iter().map(WriterTask::hold).max().unwrap_or_default();
+            let held = self.waiting.iter().map(LogWriterTask::hold).max().unwrap_or_default();
             if !held.is_zero() && !self.full {
                 std::thread::sleep(held);
                 self.waiting.extend(inbox.try_iter());
@@ -227,12 +230,12 @@ impl Writer {
                 Err(error) => return Err(error.into()),
             }
             match work {
-                WriterTask::Checkpoint(_, checkpoint) => {
-                    self.waiting.push_front(WriterTask::Cut(checkpoint))
+                LogWriterTask::Checkpoint(_, checkpoint) => {
+                    self.waiting.push_front(LogWriterTask::Cut(checkpoint))
                 }
-                WriterTask::Cut(checkpoint) => self.start_checkpoint(checkpoint)?,
-                WriterTask::Forget(_, written) => drop(written),
-                WriterTask::Write(..) => {}
+                LogWriterTask::Cut(checkpoint) => self.start_checkpoint(checkpoint)?,
+                LogWriterTask::Forget(_, written) => drop(written),
+                LogWriterTask::Write(..) => {}
             }
             if std::mem::take(&mut self.full) {
                 tracing::info!("disk space is available again");
@@ -245,14 +248,14 @@ impl Writer {
     }
 
     /// Performs the log operations of a task. Returns the number of the appended batch, if any.
-    fn perform(&mut self, work: &WriterTask) -> Result<Option<u64>, LogError> {
+    fn perform(&mut self, work: &LogWriterTask) -> Result<Option<u64>, LogError> {
         match work {
-            WriterTask::Write(batch, _) | WriterTask::Checkpoint(batch, _) => {
+            LogWriterTask::Write(batch, _) | LogWriterTask::Checkpoint(batch, _) => {
                 self.log.append(&batch.payload.joined())?;
                 Ok(Some(batch.number))
             }
-            WriterTask::Cut(_) => self.log.cut().map(|_| None),
-            WriterTask::Forget(file, _) => self.log.remove_below(*file).map(|()| None),
+            LogWriterTask::Cut(_) => self.log.cut().map(|_| None),
+            LogWriterTask::Forget(file, _) => self.log.remove_below(*file).map(|()| None),
         }
     }
 
@@ -261,7 +264,7 @@ impl Writer {
     fn forget_first(&mut self) -> Result<(), LogError> {
         for work in std::mem::take(&mut self.waiting) {
             match work {
-                WriterTask::Forget(file, _) => self.log.remove_below(file)?,
+                LogWriterTask::Forget(file, _) => self.log.remove_below(file)?,
                 work => self.waiting.push_back(work),
             }
         }
@@ -269,7 +272,7 @@ impl Writer {
     }
 
     /// Writes a checkpoint of everything before the log's newest file.
-    fn start_checkpoint(&self, mut checkpoint: Checkpoint) -> Result<()> {
+    fn start_checkpoint(&self, mut checkpoint: PreparedCheckpoint) -> Result<()> {
         let (events, log_from) = (self.events.clone(), self.log.number());
         let merges = self.merges.clone();
         let thread = std::thread::Builder::new().name("checkpoint".to_owned());
@@ -279,7 +282,7 @@ impl Writer {
                 match checkpoint.write(log_from) {
                     Ok(()) => break DiskEvent::Checkpointed(log_from),
                     // The log keeps everything until the checkpoint is written.
-                    Err(BaseError::Full(detail)) if !events.is_closed() => {
+                    Err(BaseStoreError::Full(detail)) if !events.is_closed() => {
                         if !std::mem::replace(&mut put_off, true) {
                             tracing::error!(detail, "checkpoint postponed: the disk is full");
                         }

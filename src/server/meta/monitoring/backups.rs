@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use tandem_os::persist::{self, FileAccess, SyncPolicy};
+use tandem_os::persist::{self, FileReadPermission, SyncPolicy};
 use tandem_protocol::message::ClusterRequest;
 use tandem_protocol::records::MetaRecord;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::meta::clients::PendingRequest;
+use crate::meta::clients::PendingClusterRequest;
 
 const NAME: &str = "backup";
 
@@ -36,7 +36,7 @@ impl LastBackup {
     }
 
     /// Adopts the time in `records`, or submits the file's time if that is newer.
-    pub fn merge(&self, records: &[MetaRecord], requests: &mpsc::Sender<PendingRequest>) {
+    pub fn merge(&self, records: &[MetaRecord], requests: &mpsc::Sender<PendingClusterRequest>) {
         let stored = records.iter().find_map(|record| match record {
             MetaRecord::LastBackup(at) => Some(*at),
             _ => None,
@@ -46,7 +46,7 @@ impl LastBackup {
         if at > stored {
             let (request, reply) = (ClusterRequest::BackedUp { at }, oneshot::channel().0);
             // The queue is new, so it cannot be full.
-            let _ = requests.try_send(PendingRequest { request, admin: true, reply });
+            let _ = requests.try_send(PendingClusterRequest { request, admin: true, reply });
         }
     }
 
@@ -67,7 +67,7 @@ impl LastBackup {
                 "the file does not contain a backup timestamp: move it elsewhere",
             ));
         }
-        persist::replace(path, &format!("at {at}\n"), FileAccess::All, SyncPolicy::Durable)
+        persist::replace(path, &format!("at {at}\n"), FileReadPermission::All, SyncPolicy::Durable)
     }
 
     pub fn newest(&self) -> Option<u64> {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tandem_net::{Connection, LiveCredentials};
+use tandem_net::{LiveCredentials, QuicConnection};
 use tandem_protocol::message::{CertificateValidity, CredentialsReport};
 use tandem_protocol::types::{LinkId, ServerId};
 
@@ -29,7 +29,7 @@ impl CertificateExpiries {
 
     /// Handles a new connection from a server. Its handshake certificate is used until the server
     /// sends a report, which the first release never does.
-    pub fn on_connect(&self, server: ServerId, link: LinkId, connection: &Connection) {
+    pub fn on_connect(&self, server: ServerId, link: LinkId, connection: &QuicConnection) {
         if let Some(shown) = connection.certificate() {
             let facts = CertificateValidity {
                 ends: shown.valid_until,

@@ -13,10 +13,10 @@ use tandem_protocol::status::{ServerState, SetStatus, Status};
 use tandem_protocol::view::SetState;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::meta::clients::{PendingRequest, SpaceMonitor};
+use crate::meta::clients::{MetaDiskMonitor, PendingClusterRequest};
 use crate::meta::monitoring::backups::LastBackup;
 use crate::meta::monitoring::certificates::CertificateExpiries;
-use crate::meta::monitoring::standbys::Standbys;
+use crate::meta::monitoring::standbys::StandbyTracker;
 use crate::metrics::{MetricsSnapshot, MetricsSource};
 use crate::{safety, status};
 
@@ -28,19 +28,19 @@ const NO_STATUS: &str = "the metaserver is busy or shutting down";
 /// The active metaserver's metrics source. It queries the control thread like a client.
 pub struct ClusterMetrics {
     pub name: String,
-    pub requests: mpsc::Sender<PendingRequest>,
+    pub requests: mpsc::Sender<PendingClusterRequest>,
     pub certificates: CertificateExpiries,
     pub backups: LastBackup,
     /// The number of server heartbeat timeouts.
     pub heartbeat_timeouts: Arc<AtomicU64>,
-    pub standbys: Standbys,
-    pub own_space: SpaceMonitor,
+    pub standbys: StandbyTracker,
+    pub own_space: MetaDiskMonitor,
 }
 
 impl ClusterMetrics {
     async fn ask(&self, request: ClusterRequest) -> Option<ClusterAnswer> {
         let (reply, answer) = oneshot::channel();
-        self.requests.try_send(PendingRequest { request, admin: false, reply }).ok()?;
+        self.requests.try_send(PendingClusterRequest { request, admin: false, reply }).ok()?;
         tokio::time::timeout(REQUEST_TIMEOUT, answer).await.ok()?.ok()
     }
 

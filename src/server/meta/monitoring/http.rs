@@ -26,12 +26,12 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// Answers as a standby until `activate`. A metaserver that steps down restarts, so there is no way
 /// back. Clones share the state.
 #[derive(Clone, Default)]
-pub struct HttpEndpoint(Arc<OnceLock<ClusterMetrics>>);
+pub struct MetaMetricsSource(Arc<OnceLock<ClusterMetrics>>);
 
-impl HttpEndpoint {
+impl MetaMetricsSource {
     /// Starts to serve if this metaserver may have to stand by.
-    pub fn start(config: &ClusterConfig) -> io::Result<HttpEndpoint> {
-        let probes = HttpEndpoint::default();
+    pub fn start(config: &ClusterConfig) -> io::Result<MetaMetricsSource> {
+        let probes = MetaMetricsSource::default();
         if let Some(address) = config.metrics().filter(|_| config.is_meta_in_etcd()) {
             let claim = net::SocketAddr::from_abstract_name(format!("tandem/metrics/{address}"))?;
             let (source, tls) = (probes.clone(), process_config::metrics_tls(config));
@@ -86,7 +86,7 @@ impl HttpEndpoint {
     }
 }
 
-impl MetricsSource for HttpEndpoint {
+impl MetricsSource for MetaMetricsSource {
     async fn snapshot(&self) -> MetricsSnapshot {
         let active = self.0.get();
         let mut sheet = match active {

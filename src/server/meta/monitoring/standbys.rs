@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use tandem_config::{ClusterConfig, ConfigFile};
+use tandem_config::{ClusterConfig, ReloadableConfig};
 use tandem_os::clock;
 use tandem_protocol::message::{MetaserverState, MetaserverStatus};
 use tandem_protocol::time::{Span, Time};
@@ -28,9 +28,9 @@ const ALARM_BACKOFF: Span = Span::from_millis(30_000);
 
 /// The metaservers of this cluster. Clones share the state.
 #[derive(Clone, Default)]
-pub struct Standbys {
+pub struct StandbyTracker {
     /// `None` if the metaserver's state is in a file, which allows no standby.
-    known: Option<Arc<Mutex<StandbyState>>>,
+    known: Option<Arc<Mutex<StandbyTrackerState>>>,
 }
 
 /// Keeps this process registered as a standby until it is dropped.
@@ -38,7 +38,7 @@ pub struct StandbyGuard {
     _registered: Option<mpsc::Sender<()>>,
 }
 
-struct StandbyState {
+struct StandbyTrackerState {
     own: StandbyRegistration,
     /// The addresses in `cluster.toml`, by metaserver ID.
     listed: BTreeMap<u16, String>,
@@ -47,16 +47,19 @@ struct StandbyState {
     is_etcd_full: bool,
 }
 
-impl Standbys {
+impl StandbyTracker {
     /// Registers this process as the standby `id`.
-    pub fn start(config: &ClusterConfig, id: Option<u16>) -> io::Result<(Standbys, StandbyGuard)> {
+    pub fn start(
+        config: &ClusterConfig,
+        id: Option<u16>,
+    ) -> io::Result<(StandbyTracker, StandbyGuard)> {
         let Some(etcd) = config.etcd().filter(|_| config.is_meta_in_etcd()) else {
-            return Ok((Standbys::default(), StandbyGuard { _registered: None }));
+            return Ok((StandbyTracker::default(), StandbyGuard { _registered: None }));
         };
         let listed = listed(config);
         let id = id.filter(|it| listed.contains_key(it)).unwrap_or(1);
         let own = StandbyRegistration { id, process: std::process::id() };
-        let known = Arc::new(Mutex::new(StandbyState {
+        let known = Arc::new(Mutex::new(StandbyTrackerState {
             own: own.clone(),
             listed,
             registered: None,
@@ -77,7 +80,7 @@ impl Standbys {
             registry.withdraw();
             follow(&registry, &config, &shared);
         })?;
-        Ok((Standbys { known: Some(known) }, StandbyGuard { _registered: Some(registered) }))
+        Ok((StandbyTracker { known: Some(known) }, StandbyGuard { _registered: Some(registered) }))
     }
 
     /// Whether etcd reports its NOSPACE alarm. An idle metaserver has no write that could fail.
@@ -91,7 +94,7 @@ impl Standbys {
     }
 }
 
-impl StandbyState {
+impl StandbyTrackerState {
     fn report(&self, now: Time) -> Vec<MetaserverStatus> {
         let status = |id, state, process| {
             let address = self.listed.get(&id).cloned();
@@ -135,9 +138,9 @@ fn stay_registered(
 }
 
 /// Follows the registry, etcd's alarm and the `[[standby]]` sections until the process exits.
-fn follow(registry: &StandbyRegistry, config: &ClusterConfig, known: &Mutex<StandbyState>) {
+fn follow(registry: &StandbyRegistry, config: &ClusterConfig, known: &Mutex<StandbyTrackerState>) {
     // `config` dates from the start of the process, so the first round always reloads.
-    let (mut file, mut is_first, mut is_failing) = (ConfigFile::new(config), true, false);
+    let (mut file, mut is_first, mut is_failing) = (ReloadableConfig::new(config), true, false);
     let mut alarm_due = clock::now();
     loop {
         // An invalid file changes nothing. `file_watcher` reports it.
@@ -170,7 +173,7 @@ fn listed(config: &ClusterConfig) -> BTreeMap<u16, String> {
     all.map(|(id, addresses)| (id, addresses.advertise.to_string())).collect()
 }
 
-fn lock(known: &Mutex<StandbyState>) -> MutexGuard<'_, StandbyState> {
+fn lock(known: &Mutex<StandbyTrackerState>) -> MutexGuard<'_, StandbyTrackerState> {
     known.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -186,7 +189,7 @@ mod tests {
     fn standbys_are_unknown_while_the_registry_cannot_be_read() {
         let running = |id| StandbyRegistration { id, process: 7 };
         let read_at = Time(0);
-        let known = StandbyState {
+        let known = StandbyTrackerState {
             own: running(2),
             listed: [1, 2, 3].map(|id| (id, format!("meta-{id}:4700"))).into(),
             registered: Some((vec![running(2), running(3), running(4)], read_at)),

@@ -7,14 +7,14 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tandem_metaserver::rebuild::{Rebuild, RebuildBlocker, RebuiltState, RestartedServer};
-use tandem_net::{Acceptor, CloseReason, Connection, FrameHandler, Lane};
+use tandem_metaserver::rebuild::{RebuildBlocker, RebuildRound, RebuiltState, RestartedServer};
+use tandem_net::{Acceptor, CloseReason, FrameHandler, QuicConnection, StreamLane};
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{Hello, HelloAck, Registration, ToMeta, ToServer};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{LinkId, Member, ServerId, WorkerId};
-use tandem_protocol::wire::{self, Frame, HelloRefusal, LocalNode};
+use tandem_protocol::wire::{self, AcceptingNode, Frame, HelloRefusal};
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
 use tokio::time::timeout;
@@ -24,22 +24,25 @@ const ROUND: Span = Span::from_millis(1_000);
 
 /// The reports received so far. Clones share the state.
 #[derive(Clone)]
-pub struct ReportCollector {
-    state: Rc<RefCell<CollectorState>>,
+pub struct RebuildReportCollector {
+    state: Rc<RefCell<RebuildCollectorState>>,
     /// Notified when a server reports or disconnects.
     changed: Rc<Notify>,
 }
 
-struct CollectorState {
-    rebuild: Rebuild,
-    links: BTreeMap<LinkId, Connection>,
+struct RebuildCollectorState {
+    rebuild: RebuildRound,
+    links: BTreeMap<LinkId, QuicConnection>,
     links_last: u64,
 }
 
-impl ReportCollector {
-    pub fn new(rebuild: Rebuild) -> ReportCollector {
-        let state = CollectorState { rebuild, links: BTreeMap::new(), links_last: 0 };
-        ReportCollector { state: Rc::new(RefCell::new(state)), changed: Rc::new(Notify::new()) }
+impl RebuildReportCollector {
+    pub fn new(rebuild: RebuildRound) -> RebuildReportCollector {
+        let state = RebuildCollectorState { rebuild, links: BTreeMap::new(), links_last: 0 };
+        RebuildReportCollector {
+            state: Rc::new(RefCell::new(state)),
+            changed: Rc::new(Notify::new()),
+        }
     }
 
     /// The servers that have not answered yet.
@@ -52,10 +55,10 @@ impl ReportCollector {
     pub async fn collect(
         &self,
         wait: Duration,
-        mut show: impl FnMut(&Rebuild),
+        mut show: impl FnMut(&RebuildRound),
     ) -> Result<RebuiltState, Vec<RebuildBlocker>> {
         let until = clock::now() + Span::from(wait);
-        let mut earlier: Option<Rebuild> = None;
+        let mut earlier: Option<RebuildRound> = None;
         let mut round_ends = clock::now() + ROUND;
         loop {
             let reports = self.state.borrow().rebuild.clone();
@@ -86,7 +89,7 @@ impl ReportCollector {
         state.links.values().for_each(|link| request_report(link, state.rebuild.round()));
     }
 
-    fn on_up(&self, connection: &Connection) -> LinkId {
+    fn on_up(&self, connection: &QuicConnection) -> LinkId {
         let state = &mut *self.state.borrow_mut();
         state.links_last += 1;
         let link = LinkId(state.links_last);
@@ -164,7 +167,7 @@ impl ReportCollector {
 
 /// Handles the registration of a restarted server.
 fn on_registration(
-    rebuild: &mut Rebuild,
+    rebuild: &mut RebuildRound,
     server: ServerId,
     newcomer: RestartedServer,
 ) -> Result<(), CloseReason> {
@@ -176,42 +179,43 @@ fn on_registration(
 }
 
 /// The peer worker of a connection, as identified by its certificate and handshake.
-fn peer_of(connection: &Connection) -> Option<(Member, WorkerId)> {
+fn peer_of(connection: &QuicConnection) -> Option<(Member, WorkerId)> {
     let hello = connection.hello();
     Some((hello.from?, hello.from_worker))
 }
 
 /// Asks a registered server for its report. An unregistered server registers automatically.
-fn request_report(connection: &Connection, round: u64) {
+fn request_report(connection: &QuicConnection, round: u64) {
     if peer_of(connection).is_none_or(|(member, _)| !member.is_registered()) {
         return;
     }
     let message = ToServer::ReportState { round };
-    let sent = connection
-        .send(Lane::Control, |buffer, limits| wire::encode_to_server(buffer, limits, &message));
+    let sent = connection.send(StreamLane::Control, |buffer, limits| {
+        wire::encode_to_server(buffer, limits, &message)
+    });
     if let Err(error) = sent {
         tracing::debug!("cannot send a state request: {error}");
     }
 }
 
-impl Acceptor for ReportCollector {
+impl Acceptor for RebuildReportCollector {
     fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         if hello.from.is_none() {
             return Err(HelloRefusal::WrongPurpose { purpose: hello.purpose });
         }
-        LocalNode { cluster: Default::default(), member: None }.admit(hello)
+        AcceptingNode { cluster: Default::default(), member: None }.admit(hello)
     }
 
     fn may_be_client(&self, _: SocketAddr) -> bool {
         false
     }
 
-    fn on_connection(&self, connection: Connection) {
+    fn on_connection(&self, connection: QuicConnection) {
         let Some((member, worker)) = peer_of(&connection) else { return };
         let collector = self.clone();
         spawn_local(async move {
             let link = collector.on_up(&connection);
-            let reader = ReportReader { collector: collector.clone(), member, worker };
+            let reader = RebuildReportReader { collector: collector.clone(), member, worker };
             let reason = connection.run(reader).await;
             tracing::debug!(%member, "control connection closed: {reason}");
             collector.on_down(link, member, worker);
@@ -220,20 +224,20 @@ impl Acceptor for ReportCollector {
 }
 
 /// Reads a server's messages.
-struct ReportReader {
-    collector: ReportCollector,
+struct RebuildReportReader {
+    collector: RebuildReportCollector,
     member: Member,
     worker: WorkerId,
 }
 
-impl FrameHandler for ReportReader {
-    fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
+impl FrameHandler for RebuildReportReader {
+    fn on_frame(&mut self, _: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let message = wire::decode_to_meta(frame).map_err(CloseReason::Wire)?;
         self.collector.on_message(self.member, self.worker, message)
     }
 
     fn on_datagram(&mut self, frame: Frame<'_>) -> Result<(), CloseReason> {
-        self.on_frame(Lane::Control, frame)
+        self.on_frame(StreamLane::Control, frame)
     }
 
     fn on_batch_end(&mut self) {}

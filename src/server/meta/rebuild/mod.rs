@@ -11,16 +11,16 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use indicatif::{ProgressBar, ProgressStyle};
 use tandem_config::ClusterConfig;
-use tandem_metaserver::rebuild::{Rebuild, RebuildBlocker, RebuildSettings, RebuiltState};
-use tandem_net::{Endpoint, EndpointOptions};
+use tandem_metaserver::rebuild::{RebuildBlocker, RebuildRound, RebuildSettings, RebuiltState};
+use tandem_net::{EndpointOptions, QuicEndpoint};
 use tandem_os::clock;
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::types::ServerId;
 use tokio::task::{LocalSet, spawn_local};
 
-use crate::meta::rebuild::collector::ReportCollector;
+use crate::meta::rebuild::collector::RebuildReportCollector;
 use crate::meta::state::MetaState;
-use crate::process::{Launch, Spawner};
+use crate::process::{ServerLaunchSpec, ServerSpawner};
 use crate::{Exit, print_stderr};
 
 /// The default time that servers have to respond.
@@ -52,7 +52,7 @@ pub fn run(
         return Ok(Exit::Refused);
     }
     let small = |number: usize| u16::try_from(number).unwrap_or(u16::MAX);
-    let rebuild = Rebuild::new(RebuildSettings {
+    let rebuild = RebuildRound::new(RebuildSettings {
         servers: config.servers().iter().map(|it| it.id).collect(),
         key_sets: config.key_sets(),
         copies: small(config.replicas()),
@@ -64,12 +64,12 @@ pub fn run(
         EndpointOptions { reset_seed: Some(state.reset_seed()?), ..EndpointOptions::default() };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     LocalSet::new().block_on(&runtime, async {
-        let bind = |address| Endpoint::bind(address, credentials.clone(), options.clone());
+        let bind = |address| QuicEndpoint::bind(address, credentials.clone(), options.clone());
         let endpoint = Rc::new(bind(config.meta().listen)?);
         // Holding this port keeps a metaserver from running concurrently. Clients fall back to
         // asking the servers.
         let clients = bind(config.meta().client_listen)?;
-        let collector = ReportCollector::new(rebuild);
+        let collector = RebuildReportCollector::new(rebuild);
         let (listener, acceptor) = (endpoint.clone(), Rc::new(collector.clone()));
         spawn_local(async move { listener.serve(acceptor).await });
         spawn_local(start_silent(config.clone(), collector.clone()));
@@ -91,12 +91,12 @@ pub fn run(
 
 /// Starts the servers with `spawn = true` that have not responded. They keep running, and the
 /// metaserver adopts them later.
-async fn start_silent(config: ClusterConfig, collector: ReportCollector) {
+async fn start_silent(config: ClusterConfig, collector: RebuildReportCollector) {
     tokio::time::sleep(START_AFTER).await;
     let silent = collector.silent();
     let mut launches = BTreeMap::new();
     for server in config.servers().iter().filter(|it| it.spawn && silent.contains(&it.id)) {
-        match Launch::server(config.path(), server.id, server.state.clone()) {
+        match ServerLaunchSpec::server(config.path(), server.id, server.state.clone()) {
             Ok(launch) => drop(launches.insert(server.id, launch)),
             Err(error) => {
                 print_stderr(format_args!("tandem: cannot locate the tandem binary: {error}"))
@@ -104,7 +104,7 @@ async fn start_silent(config: ClusterConfig, collector: ReportCollector) {
         }
     }
     let started: Vec<ServerId> = launches.keys().copied().collect();
-    let mut spawner = Spawner::new(launches);
+    let mut spawner = ServerSpawner::new(launches);
     for server in started {
         match spawner.start(server) {
             Ok(process) => {
@@ -169,7 +169,7 @@ impl RebuildProgress {
         RebuildProgress { bar, shown: None }
     }
 
-    fn show(&mut self, reports: &Rebuild) {
+    fn show(&mut self, reports: &RebuildRound) {
         let (silent, expected) = (reports.silent(), reports.expected().len());
         // From the second round on, every server has answered before.
         if self.shown.as_ref() == Some(&silent) || reports.round() > 1 {

@@ -15,9 +15,9 @@ const LINE_CHARS_MAX: usize = 400;
 
 /// The last exit of each disconnected server. Clones share the state.
 #[derive(Clone, Default)]
-pub struct ExitReports(Arc<Mutex<BTreeMap<ServerId, ProcessExit>>>);
+pub struct LastServerExits(Arc<Mutex<BTreeMap<ServerId, ProcessExit>>>);
 
-impl ExitReports {
+impl LastServerExits {
     fn all(&self) -> MutexGuard<'_, BTreeMap<ServerId, ProcessExit>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

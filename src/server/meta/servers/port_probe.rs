@@ -17,7 +17,7 @@ use tandem_metaserver::effect::MetaInput;
 use tandem_os::clock;
 use tandem_protocol::types::Member;
 
-use crate::meta::control::Driver;
+use crate::meta::control::MetaDriver;
 
 /// Rejections are trusted after this many probes were accepted while heartbeats were arriving.
 const ACCEPTED_MIN: u8 = 3;
@@ -78,7 +78,7 @@ impl PortProbe {
 }
 
 /// Probes the servers every `interval`, unless all of them are idle.
-pub async fn watch(driver: Driver, interval: Duration) {
+pub async fn watch(driver: MetaDriver, interval: Duration) {
     let mut probes: BTreeMap<Member, PortProbe> = BTreeMap::new();
     loop {
         let paused_until = driver.with(|machine, _| machine.paused_until()).unwrap_or_default();

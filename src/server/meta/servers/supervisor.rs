@@ -17,31 +17,31 @@ use tandem_protocol::types::ServerId;
 use tokio::signal::unix::Signal;
 use tokio::sync::mpsc;
 
-use crate::meta::control::Driver;
-use crate::meta::servers::exits::{ExitReports, last_log_line};
-use crate::process::{Exited, Launch, Spawner, log_in, notify};
+use crate::meta::control::MetaDriver;
+use crate::meta::servers::exits::{LastServerExits, last_log_line};
+use crate::process::{ServerExitEvent, ServerLaunchSpec, ServerSpawner, log_in, notify};
 
 /// The interval between checks of servers whose status is unknown.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Supervises the servers with `spawn = true`.
 pub struct ServerSupervisor {
-    driver: Driver,
-    spawner: Spawner,
+    driver: MetaDriver,
+    spawner: ServerSpawner,
     /// The log file of each supervised server.
     logs: BTreeMap<ServerId, PathBuf>,
-    endings: ExitReports,
+    endings: LastServerExits,
     /// The servers whose status is unknown, with the reason.
     unclear: BTreeMap<ServerId, String>,
 }
 
 impl ServerSupervisor {
     pub fn new(
-        driver: Driver,
+        driver: MetaDriver,
         config: &ClusterConfig,
-        endings: ExitReports,
+        endings: LastServerExits,
     ) -> Result<ServerSupervisor> {
-        let (spawner, unclear) = (Spawner::new(BTreeMap::new()), BTreeMap::new());
+        let (spawner, unclear) = (ServerSpawner::new(BTreeMap::new()), BTreeMap::new());
         let mut servers =
             ServerSupervisor { driver, spawner, logs: BTreeMap::new(), endings, unclear };
         servers.list(config)?;
@@ -51,8 +51,9 @@ impl ServerSupervisor {
     /// Adds the spawned servers of `config`. Servers that were removed from it stay supervised.
     fn list(&mut self, config: &ClusterConfig) -> Result<()> {
         for server in config.servers().iter().filter(|it| it.spawn) {
-            let launch = Launch::server(config.path(), server.id, server.state.clone())
-                .context("cannot locate the tandem binary, which is needed to spawn servers")?;
+            let launch =
+                ServerLaunchSpec::server(config.path(), server.id, server.state.clone())
+                    .context("cannot locate the tandem binary, which is needed to spawn servers")?;
             self.spawner.list(server.id, launch);
             self.logs.insert(server.id, log_in(&server.state));
         }
@@ -147,8 +148,8 @@ impl ServerSupervisor {
         }
     }
 
-    fn on_exited(&mut self, exited: Exited) {
-        let Exited { server, process, status } = exited;
+    fn on_exited(&mut self, exited: ServerExitEvent) {
+        let ServerExitEvent { server, process, status } = exited;
         let was_asked = self.driver.with(|machine, _| machine.was_asked_to_stop(server, process));
         let is_planned = was_asked && status.is_none_or(|it| it.success());
         let status = status.map_or("ended".to_owned(), |status| status.to_string());

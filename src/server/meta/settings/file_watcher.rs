@@ -5,15 +5,15 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tandem_config::{ClusterConfig, ConfigFile, Stamp};
-use tandem_metaserver::effect::{MetaInput, SettingsCause};
-use tandem_protocol::settings::{FileOrigin, SettingsDiff, SettingsFile};
+use tandem_config::{ClusterConfig, FileFingerprint, ReloadableConfig};
+use tandem_metaserver::effect::{MetaInput, SettingsChangeSource};
+use tandem_protocol::settings::{SettingsDiff, SettingsFile, SettingsFileOrigin};
 use tandem_protocol::types::ServerId;
 use tokio::sync::mpsc;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::open_writer::OpenWriter;
-use crate::meta::control::Driver;
+use super::open_writer::UnfinishedWriteDetector;
+use crate::meta::control::MetaDriver;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -29,28 +29,28 @@ const LOGGED_MAX: usize = 50;
 
 /// Clones share their state.
 #[derive(Clone)]
-pub struct FileWatcher {
-    driver: Driver,
+pub struct ConfigFileWatcher {
+    driver: MetaDriver,
     metaserver: u64,
-    file: Rc<RefCell<ConfigFile>>,
+    file: Rc<RefCell<ReloadableConfig>>,
     /// The spawner gets a new file first, because the machine may ask it for a new server
     /// immediately.
     spawner: mpsc::UnboundedSender<ClusterConfig>,
 }
 
-impl FileWatcher {
+impl ConfigFileWatcher {
     /// Hands the file to the machine. It is read again, because a standby may have waited for long.
     pub fn start(
-        driver: Driver,
+        driver: MetaDriver,
         config: &ClusterConfig,
         reset_seed: &[u8],
         spawner: mpsc::UnboundedSender<ClusterConfig>,
-    ) -> FileWatcher {
+    ) -> ConfigFileWatcher {
         // A state directory that is moved to another machine finds a different file there.
         let machine = std::fs::read("/etc/machine-id").unwrap_or_default();
         let metaserver = xxh3_64(&[reset_seed, &machine].concat());
-        let file = Rc::new(RefCell::new(ConfigFile::new(config)));
-        let watcher = FileWatcher { driver, metaserver, file, spawner };
+        let file = Rc::new(RefCell::new(ReloadableConfig::new(config)));
+        let watcher = ConfigFileWatcher { driver, metaserver, file, spawner };
         let loaded = watcher.load();
         // The content from the start of the process is outdated. It must not become the baseline,
         // and serves only where there are no settings yet.
@@ -67,7 +67,7 @@ impl FileWatcher {
     /// Polls the file until the process exits.
     pub async fn watch(self) {
         let path = self.file.borrow().config().path().to_owned();
-        let mut writer = OpenWriter::watch(&path);
+        let mut writer = UnfinishedWriteDetector::watch(&path);
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             writer.poll(&path);
@@ -100,8 +100,8 @@ impl FileWatcher {
         }
     }
 
-    fn stamp(&self) -> Option<Stamp> {
-        Stamp::of(self.file.borrow().config().path())
+    fn stamp(&self) -> Option<FileFingerprint> {
+        FileFingerprint::of(self.file.borrow().config().path())
     }
 
     fn reload(&self) {
@@ -124,7 +124,7 @@ impl FileWatcher {
         let file = self.file.borrow();
         let (config, modified_ms) = (file.config(), file.modified_ms());
         MetaInput::SettingsFile(Ok(Box::new(SettingsFile {
-            origin: FileOrigin { metaserver: self.metaserver, modified_ms },
+            origin: SettingsFileOrigin { metaserver: self.metaserver, modified_ms },
             settings: config.cluster_settings(),
             spawn: config.servers().iter().filter(|it| it.spawn).map(|it| it.id).collect(),
         })))
@@ -132,12 +132,12 @@ impl FileWatcher {
 }
 
 /// Logs a new version of the cluster settings.
-pub fn log_change(version: u64, cause: SettingsCause, changes: &SettingsDiff) {
+pub fn log_change(version: u64, cause: SettingsChangeSource, changes: &SettingsDiff) {
     let source = match cause {
-        SettingsCause::File => "cluster.toml".to_owned(),
-        SettingsCause::Apply => "admin config apply".to_owned(),
-        SettingsCause::Revoke => "admin revoke".to_owned(),
-        SettingsCause::Server(server) => format!("recovered from server {}", server.0),
+        SettingsChangeSource::File => "cluster.toml".to_owned(),
+        SettingsChangeSource::Apply => "admin config apply".to_owned(),
+        SettingsChangeSource::Revoke => "admin revoke".to_owned(),
+        SettingsChangeSource::Server(server) => format!("recovered from server {}", server.0),
     };
     if changes.added.iter().any(|it| it.starts_with("access = off")) {
         tracing::warn!(version, "[access] was removed: every client can read and write every key");

@@ -6,14 +6,14 @@ use std::path::Path;
 
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, Reader, WatchFlags};
 
-pub struct OpenWriter {
+pub struct UnfinishedWriteDetector {
     /// `None` if inotify is unavailable, in which case no writer is detected.
     events: Option<OwnedFd>,
     is_open: bool,
 }
 
-impl OpenWriter {
-    pub fn watch(path: &Path) -> OpenWriter {
+impl UnfinishedWriteDetector {
+    pub fn watch(path: &Path) -> UnfinishedWriteDetector {
         let events = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK);
         if let Err(error) = &events {
             tracing::warn!(
@@ -23,7 +23,7 @@ impl OpenWriter {
                 path.display()
             );
         }
-        let mut writer = OpenWriter { events: events.ok(), is_open: false };
+        let mut writer = UnfinishedWriteDetector { events: events.ok(), is_open: false };
         writer.poll(path);
         writer
     }
@@ -56,7 +56,7 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let path = directory.path().join("cluster.toml");
         std::fs::write(&path, "old").expect("it is written");
-        let mut writer = OpenWriter::watch(&path);
+        let mut writer = UnfinishedWriteDetector::watch(&path);
         assert!(!writer.poll(&path));
         let mut file = std::fs::File::create(&path).expect("it is truncated");
         file.write_all(b"half").expect("it is written");

@@ -11,12 +11,12 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use tandem_config::ClusterConfig;
 use tandem_disk::durable::log;
-use tandem_disk::journal::{Journal, JournalError, release_reserve};
+use tandem_disk::journal::{Journal, MetaStoreError, release_reserve};
 use tandem_disk::rows::MetaStore;
 use tandem_protocol::records::MetaRecord;
 
-use crate::etcd::{self, ElectionStatus, EtcdRows, Term};
-use crate::process::{self, StateDir, StateError, notify};
+use crate::etcd::{self, ElectionStatus, EtcdRows, LeadershipTerm};
+use crate::process::{self, StateDir, StateDirError, notify};
 
 /// The retry interval after etcd has rejected a metaserver that must keep running.
 const REFUSED_RETRY: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ pub struct MetaState {
     pub store: Box<dyn MetaStore>,
     pub records: Vec<MetaRecord>,
     /// With etcd: the term during which the state may be written.
-    pub term: Option<Arc<Term>>,
+    pub term: Option<Arc<LeadershipTerm>>,
 }
 
 impl MetaState {
@@ -78,7 +78,7 @@ pub fn own_name(config: &ClusterConfig) -> String {
 
 /// Waits for a term. A rejection by etcd is fatal only for a new process, where it indicates wrong
 /// settings. Later it is probably temporary, as during a password or certificate rotation.
-fn open_in_etcd(config: &ClusterConfig) -> Result<EtcdRows, JournalError> {
+fn open_in_etcd(config: &ClusterConfig) -> Result<EtcdRows, MetaStoreError> {
     let (mut has_run, mut logged) = (process::was_restarted(), String::new());
     loop {
         let mut log = stand_by();
@@ -87,7 +87,7 @@ fn open_in_etcd(config: &ClusterConfig) -> Result<EtcdRows, JournalError> {
             log(status)
         };
         match EtcdRows::open(config, &own_name(config), report) {
-            Err(JournalError::Etcd { detail, .. }) if has_run => {
+            Err(MetaStoreError::Etcd { detail, .. }) if has_run => {
                 if detail != logged {
                     tracing::error!("cannot use etcd yet: {detail}; retrying");
                     logged = detail;
@@ -136,8 +136,8 @@ fn open_state(path: &Path) -> Result<(StateDir, (Journal, Vec<MetaRecord>))> {
 
 fn is_full(error: &anyhow::Error) -> bool {
     match (error.downcast_ref(), error.downcast_ref()) {
-        (Some(JournalError::Full { .. }), _) => true,
-        (_, Some(StateError::Io { error, .. })) => log::is_full(error),
+        (Some(MetaStoreError::Full { .. }), _) => true,
+        (_, Some(StateDirError::Io { error, .. })) => log::is_full(error),
         _ => false,
     }
 }

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use tandem_disk::journal::JournalError;
+use tandem_disk::journal::MetaStoreError;
 use tandem_disk::rows::MetaStore;
 use tandem_protocol::records::MetaRecord;
 use tokio::sync::mpsc;
@@ -15,11 +15,11 @@ use tokio::sync::mpsc;
 const FULL_RETRY: Duration = Duration::from_millis(250);
 
 /// The number of a `Persist` effect, and its records.
-pub type RecordBatch = (u64, Vec<MetaRecord>);
+pub type MetaRecordBatch = (u64, Vec<MetaRecord>);
 
 /// An event from the journal thread.
 #[derive(Debug)]
-pub enum WriterEvent {
+pub enum JournalEvent {
     /// All batches up to this number are durable.
     Persisted(u64),
     /// The store is full, and the next batch is blocked. Contains the records that are durable.
@@ -29,22 +29,22 @@ pub enum WriterEvent {
 }
 
 /// The channels to and from the journal thread.
-pub struct StateWriter {
-    pub batches: mpsc::UnboundedSender<RecordBatch>,
+pub struct JournalThreadHandle {
+    pub batches: mpsc::UnboundedSender<MetaRecordBatch>,
     /// An error is the last message.
-    pub events: mpsc::UnboundedReceiver<Result<WriterEvent>>,
+    pub events: mpsc::UnboundedReceiver<Result<JournalEvent>>,
 }
 
 /// Starts the thread. It exits on the first error, because a change that is not durable must never
 /// be announced.
-pub fn start(mut journal: Box<dyn MetaStore>) -> Result<StateWriter> {
+pub fn start(mut journal: Box<dyn MetaStore>) -> Result<JournalThreadHandle> {
     let (sender, events) = mpsc::unbounded_channel();
     let deposed = sender.clone();
     journal.on_deposed(Box::new(move |error| {
         // The receiver is dropped only when the process exits.
         let _ = deposed.send(Err(error.into()));
     }));
-    let (batches, mut inbox) = mpsc::unbounded_channel::<RecordBatch>();
+    let (batches, mut inbox) = mpsc::unbounded_channel::<MetaRecordBatch>();
     std::thread::Builder::new().name("journal".to_owned()).spawn(move || {
         while let Some((mut number, mut records)) = inbox.blocking_recv() {
             while let Ok((later, more)) = inbox.try_recv() {
@@ -53,29 +53,29 @@ pub fn start(mut journal: Box<dyn MetaStore>) -> Result<StateWriter> {
             }
             let outcome = commit(&mut *journal, &records, &sender);
             let outcome =
-                outcome.map(|()| WriterEvent::Persisted(number)).map_err(anyhow::Error::from);
+                outcome.map(|()| JournalEvent::Persisted(number)).map_err(anyhow::Error::from);
             let failed = outcome.is_err();
             if sender.send(outcome).is_err() || failed {
                 return;
             }
         }
     })?;
-    Ok(StateWriter { batches, events })
+    Ok(JournalThreadHandle { batches, events })
 }
 
 /// Makes `records` durable, retrying for as long as the store is full.
 fn commit(
     journal: &mut dyn MetaStore,
     records: &[MetaRecord],
-    sender: &mpsc::UnboundedSender<Result<WriterEvent>>,
-) -> Result<(), JournalError> {
+    sender: &mpsc::UnboundedSender<Result<JournalEvent>>,
+) -> Result<(), MetaStoreError> {
     let mut full = false;
     loop {
         match journal.commit(records) {
-            Err(JournalError::Full { .. }) if journal.release_reserve()? => {
+            Err(MetaStoreError::Full { .. }) if journal.release_reserve()? => {
                 tracing::error!("the disk is full: continuing with the reserved space");
             }
-            Err(error @ (JournalError::Full { .. } | JournalError::EtcdFull))
+            Err(error @ (MetaStoreError::Full { .. } | MetaStoreError::EtcdFull))
                 if !sender.is_closed() =>
             {
                 if !std::mem::replace(&mut full, true) {
@@ -84,14 +84,14 @@ fn commit(
                          available"
                     );
                     // The receiver is dropped only when the process exits.
-                    let _ = sender.send(Ok(WriterEvent::Full(journal.records())));
+                    let _ = sender.send(Ok(JournalEvent::Full(journal.records())));
                 }
                 std::thread::sleep(FULL_RETRY);
             }
             outcome => {
                 if full && outcome.is_ok() {
                     tracing::info!("the metaserver can write its state again");
-                    let _ = sender.send(Ok(WriterEvent::SpaceAvailable));
+                    let _ = sender.send(Ok(JournalEvent::SpaceAvailable));
                 }
                 return outcome;
             }

@@ -30,9 +30,9 @@ use tokio::task::coop::consume_budget;
 use tokio::time::sleep;
 
 use crate::backup::archive::directory::ArchiveDirectory;
-use crate::backup::archive::segment::{self, Segment, SegmentState};
+use crate::backup::archive::segment::{self, ArchiveSegment, SegmentState};
 use crate::backup::archive::survey::{self, SegmentScan};
-use crate::backup::archive::timeline::Now;
+use crate::backup::archive::timeline::ClockReadings;
 use crate::backup::archive::writer::{CommittedChange, SegmentWriter};
 use crate::backup::archive::{RetentionPolicy, retention, unwritable};
 use crate::backup::snapshot::take_backup;
@@ -68,7 +68,7 @@ const STOP_TIMEOUT: Span = Span::from_millis(8_000);
 const STOP_CHECKPOINTS: u8 = 2;
 
 /// The result of a shutdown by a signal.
-pub struct Stopped {
+pub struct ArchiverShutdownResult {
     /// The last recovery point of this cluster.
     pub complete_ms: Option<u64>,
     /// Why the archive may lack writes from before the signal.
@@ -80,7 +80,7 @@ pub fn run(
     context: &CommandContext,
     directory: &ArchiveDirectory,
     policy: RetentionPolicy,
-) -> Result<Stopped, CommandError> {
+) -> Result<ArchiverShutdownResult, CommandError> {
     let runtime = signals::runtime()?;
     let view = runtime.block_on(context.client.view(context.timeout));
     let view = view.map_err(|message| CommandError { exit: Exit::Unavailable, message })?;
@@ -90,7 +90,7 @@ pub fn run(
             context,
             directory,
             policy,
-            started: Now::read(),
+            started: ClockReadings::read(),
             cluster: view.cluster.to_string(),
             partitioner: view.spread(),
             threads,
@@ -110,19 +110,19 @@ pub fn run(
         let closed = archiver.close_segments();
         let incomplete = ended?;
         closed?;
-        Ok(Stopped { complete_ms: archiver.complete_ms, incomplete })
+        Ok(ArchiverShutdownResult { complete_ms: archiver.complete_ms, incomplete })
     })
 }
 
 /// Work that runs on another thread, one job at a time.
-enum Job {
+enum ArchiverJob {
     /// Reads the base backup of the segment that was resumed.
-    CheckBase(Box<Segment>),
+    CheckBase(Box<ArchiveSegment>),
     Retention,
     Backup,
 }
 
-enum Outcome {
+enum ArchiverJobResult {
     CheckBase(Result<(), CommandError>),
     Retention(Result<(), CommandError>),
     /// The cluster of the backup.
@@ -130,12 +130,12 @@ enum Outcome {
 }
 
 /// Every change that was committed before `time` is at or before `position`.
-struct Mark {
+struct TimedWatchPosition {
     time: Time,
     position: WatchPosition,
 }
 
-impl Mark {
+impl TimedWatchPosition {
     /// Whether a checkpoint can be written for it. A checkpoint never splits a transaction.
     fn is_reached(&self, watch: &Watch) -> bool {
         watch.position().is_past(&self.position) && !watch.is_in_transaction()
@@ -143,7 +143,7 @@ impl Mark {
 }
 
 /// A shutdown in progress.
-struct Stop {
+struct PendingShutdown {
     requested: Time,
     checkpoints: u8,
 }
@@ -152,13 +152,13 @@ struct Archiver<'scope, 'env> {
     context: &'env CommandContext,
     directory: &'env ArchiveDirectory,
     policy: RetentionPolicy,
-    started: Now,
+    started: ClockReadings,
     cluster: String,
     partitioner: Partitioner,
     threads: &'scope Scope<'scope, 'env>,
-    done: mpsc::UnboundedSender<Outcome>,
-    outcomes: mpsc::UnboundedReceiver<Outcome>,
-    jobs: VecDeque<Job>,
+    done: mpsc::UnboundedSender<ArchiverJobResult>,
+    outcomes: mpsc::UnboundedReceiver<ArchiverJobResult>,
+    jobs: VecDeque<ArchiverJob>,
     /// Cancels the running job.
     running: Option<Arc<AtomicBool>>,
     /// None from when a base backup is queued until its segment is finished or abandoned.
@@ -182,8 +182,8 @@ impl Archiver<'_, '_> {
         let interval = Span::from_millis(MARK_INTERVAL_MS.max(self.partitioner.count.into()));
         let mut watch = watch_all(&session, self.resume()?);
         let mut marking = Box::pin(mark(&session, Duration::ZERO));
-        let mut awaited: Option<Mark> = None;
-        let mut stop: Option<Stop> = None;
+        let mut awaited: Option<TimedWatchPosition> = None;
+        let mut stop: Option<PendingShutdown> = None;
         let mut warn_at = Some(clock::now() + STALL_WARNING);
         loop {
             // A watch that always has an event must not starve timers and signals.
@@ -235,11 +235,11 @@ impl Archiver<'_, '_> {
                 () = sleep(wake.unwrap_or(Span::ZERO).into()), if wake.is_some() => {}
             }
             if is_signalled {
-                stop = Some(Stop { requested: clock::now(), checkpoints: 0 });
+                stop = Some(PendingShutdown { requested: clock::now(), checkpoints: 0 });
                 marking.set(mark(&session, Duration::ZERO));
             }
             let reached = awaited.take_if(|it| it.is_reached(&watch));
-            let Some(Mark { time, .. }) = reached else { continue };
+            let Some(TimedWatchPosition { time, .. }) = reached else { continue };
             self.checkpoint(time, watch.position())?;
             warn_at = Some(clock::now() + STALL_WARNING);
             if let Some(stop) = &mut stop
@@ -280,8 +280,8 @@ impl Archiver<'_, '_> {
             return Ok(WatchFrom::Now);
         };
         let segment = newest.segment.clone();
-        self.jobs.push_back(Job::CheckBase(Box::new(segment.clone())));
-        let writer = SegmentWriter::resume(segment, checkpoint, range.to, Now::read());
+        self.jobs.push_back(ArchiverJob::CheckBase(Box::new(segment.clone())));
+        let writer = SegmentWriter::resume(segment, checkpoint, range.to, ClockReadings::read());
         self.current = Some(writer.map_err(|error| self.failed(&error))?);
         self.complete_ms = Some(range.to);
         let age = Duration::from_millis(now_ms().saturating_sub(range.from));
@@ -306,14 +306,14 @@ impl Archiver<'_, '_> {
     }
 
     fn append(&mut self, change: &CommittedChange) -> Result<(), CommandError> {
-        let now = Now::read();
+        let now = ClockReadings::read();
         let mut writers = self.current.iter_mut().chain(&mut self.next);
         let appended = writers.try_for_each(|it| it.append(change.clone(), now));
         appended.map_err(|error| self.failed(&error))
     }
 
     fn checkpoint(&mut self, complete: Time, position: &WatchPosition) -> Result<(), CommandError> {
-        let (now, position) = (Now::read(), position.to_string());
+        let (now, position) = (ClockReadings::read(), position.to_string());
         let mut writers = self.current.iter_mut().chain(&mut self.next);
         let written = writers.try_for_each(|it| it.checkpoint(complete, &position, now));
         written.map_err(|error| self.failed(&error))?;
@@ -322,7 +322,7 @@ impl Archiver<'_, '_> {
                 previous.close(SegmentState::Superseded).map_err(|error| self.failed(&error))?;
             }
             self.backup_due = Some(clock::now() + self.policy.full_every.into());
-            self.jobs.push_back(Job::Retention);
+            self.jobs.push_back(ArchiverJob::Retention);
         }
         let Some(current) = &self.current else { return Ok(()) };
         let soon = clock::now() + RETRY_DELAY;
@@ -369,47 +369,50 @@ impl Archiver<'_, '_> {
             return Ok(());
         }
         if self.jobs.is_empty() && self.backup_due.take_if(|due| *due <= clock::now()).is_some() {
-            self.jobs.extend([Job::Retention, Job::Backup]);
+            self.jobs.extend([ArchiverJob::Retention, ArchiverJob::Backup]);
         }
         let (context, directory) = (self.context, self.directory);
         match self.jobs.pop_front() {
             None => {}
-            Some(Job::CheckBase(segment)) => {
+            Some(ArchiverJob::CheckBase(segment)) => {
                 self.spawn(move |cancel| {
-                    Outcome::CheckBase(retention::read_base(&segment, cancel))
+                    ArchiverJobResult::CheckBase(retention::read_base(&segment, cancel))
                 });
             }
-            Some(Job::Retention) => {
-                let since = self.policy.since_ms(self.started, Now::read());
+            Some(ArchiverJob::Retention) => {
+                let since = self.policy.since_ms(self.started, ClockReadings::read());
                 self.spawn(move |cancel| {
-                    Outcome::Retention(retention::apply(directory, since, cancel))
+                    ArchiverJobResult::Retention(retention::apply(directory, since, cancel))
                 });
             }
-            Some(Job::Backup) => {
-                let writer = SegmentWriter::create(&directory.path, &self.cluster, Now::read());
+            Some(ArchiverJob::Backup) => {
+                let writer =
+                    SegmentWriter::create(&directory.path, &self.cluster, ClockReadings::read());
                 let writer = writer.map_err(|error| self.failed(&error))?;
                 let path = writer.segment().backup();
                 self.next = Some(writer);
                 self.spawn(move |cancel| {
-                    Outcome::Backup(take_backup(context, &path, cancel).map(|it| it.cluster))
+                    ArchiverJobResult::Backup(
+                        take_backup(context, &path, cancel).map(|it| it.cluster),
+                    )
                 });
             }
         }
         Ok(())
     }
 
-    fn on_outcome(&mut self, outcome: Outcome) -> Result<(), CommandError> {
+    fn on_outcome(&mut self, outcome: ArchiverJobResult) -> Result<(), CommandError> {
         self.running = None;
         match outcome {
-            Outcome::CheckBase(Ok(())) => {}
-            Outcome::CheckBase(Err(failure)) => {
+            ArchiverJobResult::CheckBase(Ok(())) => {}
+            ArchiverJobResult::CheckBase(Err(failure)) => {
                 print_stderr(format_args!("tandem: {}; starting a new segment", failure.message));
                 self.backup_due = Some(clock::now());
             }
-            Outcome::Retention(applied) => applied?,
+            ArchiverJobResult::Retention(applied) => applied?,
             // A gap cancelled the backup, and another one is due.
-            Outcome::Backup(_) if self.next.is_none() => {}
-            Outcome::Backup(Ok(cluster)) if cluster != self.cluster => {
+            ArchiverJobResult::Backup(_) if self.next.is_none() => {}
+            ArchiverJobResult::Backup(Ok(cluster)) if cluster != self.cluster => {
                 let message = format!(
                     "the cluster was re-created: its id changed from {} to {cluster}; restart the \
                      archiver to begin a new segment",
@@ -417,9 +420,13 @@ impl Archiver<'_, '_> {
                 );
                 return Err(CommandError { exit: Exit::Refused, message });
             }
-            Outcome::Backup(Ok(_)) => self.next.iter_mut().for_each(|it| it.end_base(Now::read())),
-            Outcome::Backup(Err(failure)) if failure.exit == Exit::Usage => return Err(failure),
-            Outcome::Backup(Err(failure)) => {
+            ArchiverJobResult::Backup(Ok(_)) => {
+                self.next.iter_mut().for_each(|it| it.end_base(ClockReadings::read()))
+            }
+            ArchiverJobResult::Backup(Err(failure)) if failure.exit == Exit::Usage => {
+                return Err(failure);
+            }
+            ArchiverJobResult::Backup(Err(failure)) => {
                 print_stderr(format_args!(
                     "tandem: a base backup failed: {}; retrying",
                     failure.message
@@ -433,7 +440,7 @@ impl Archiver<'_, '_> {
 }
 
 impl<'scope> Archiver<'scope, '_> {
-    fn spawn(&mut self, job: impl FnOnce(&AtomicBool) -> Outcome + Send + 'scope) {
+    fn spawn(&mut self, job: impl FnOnce(&AtomicBool) -> ArchiverJobResult + Send + 'scope) {
         let (cancel, done) = (Arc::new(AtomicBool::new(false)), self.done.clone());
         self.running = Some(cancel.clone());
         self.threads.spawn(move || {
@@ -457,11 +464,11 @@ async fn next_event(watch: &mut Watch) -> client::Result<Option<WatchEvent>> {
 }
 
 /// Takes a mark after `pause`. During an outage it waits until every key set answers.
-async fn mark(session: &Session, pause: Duration) -> client::Result<Mark> {
+async fn mark(session: &Session, pause: Duration) -> client::Result<TimedWatchPosition> {
     sleep(pause).await;
     retry_while_lost(async || {
         let time = clock::now();
-        Ok(Mark { time, position: session.watch_position().await? })
+        Ok(TimedWatchPosition { time, position: session.watch_position().await? })
     })
     .await
 }

@@ -12,16 +12,16 @@ use serde_json::json;
 use tandem_server::process::inherited;
 use tandem_server::{Exit, print_stderr};
 
-use self::archiver::Stopped;
+use self::archiver::ArchiverShutdownResult;
 use crate::backup::archive::directory::ArchiveDirectory;
-use crate::backup::archive::timeline::Now;
+use crate::backup::archive::timeline::ClockReadings;
 use crate::backup::archive::{RetentionPolicy, retention};
 use crate::backup::format_time;
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile, Workload};
+use crate::command::{CliCommand, ClientTask, TaskProfile, TaskWorkload, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::parser::values;
 
 /// Archive all changes continuously for point-in-time recovery.
@@ -58,15 +58,15 @@ Point-in-time recovery:
   tandem admin restore ./archive --at 15m       # as of 15 minutes ago";
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(self))
     }
 }
 
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
         // An archiver that waits for a CPU records late commit times.
-        TaskProfile { workload: Workload::TimelyBulk, ..TaskProfile::ADMIN }
+        TaskProfile { workload: TaskWorkload::TimelyBulk, ..TaskProfile::ADMIN }
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
@@ -74,7 +74,7 @@ impl ClientTask for Args {
         inherited::restrict_umask();
         let directory = ArchiveDirectory::lock(&self.directory)?;
         // Retention comes before the first write, because the disk may be full.
-        let now = Now::read();
+        let now = ClockReadings::read();
         retention::apply(&directory, policy.since_ms(now, now), &AtomicBool::new(false))?;
         directory.mark()?;
         for segment in directory.segments()?.iter().filter(|it| !it.is_owned()) {
@@ -83,7 +83,8 @@ impl ClientTask for Args {
                 segment.path.display()
             ));
         }
-        let Stopped { complete_ms, incomplete } = archiver::run(context, &directory, policy)?;
+        let ArchiverShutdownResult { complete_ms, incomplete } =
+            archiver::run(context, &directory, policy)?;
         let complete = complete_ms.map(format_time);
         match (context.format, &complete) {
             (OutputFormat::Json, _) => output::json(&json!({ "complete": complete }))?,

@@ -7,11 +7,11 @@ use tandem_protocol::wire::{Kind, Limits};
 use tandem_server::Exit;
 
 use super::{SCOPE, load, print_changes};
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 
 /// Replace the settings with those in a configuration file.
 ///
@@ -28,8 +28,8 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(self))
     }
 }
 

@@ -6,11 +6,11 @@ use tandem_protocol::message::SettingsRequest;
 use tandem_server::Exit;
 
 use super::{SCOPE, load, print_changes};
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 
 /// Print the changes that `apply` would make.
 ///
@@ -22,8 +22,8 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(self))
     }
 }
 

@@ -8,11 +8,11 @@ use tandem_protocol::settings::ClusterSettings;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
 
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile};
+use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::{metaserver, status};
 
 /// Print the current settings and their version.
@@ -20,8 +20,8 @@ use crate::{metaserver, status};
 pub struct Args {}
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::client(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(self))
     }
 }
 

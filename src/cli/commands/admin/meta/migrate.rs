@@ -15,10 +15,10 @@ use tandem_server::etcd::{ElectionStatus, EtcdRows};
 use tandem_server::meta::own_name;
 use tandem_server::process::StateDir;
 
-use crate::command::{CliCommand, LocalTask, Task};
+use crate::command::{CliCommand, LocalTask, ValidatedTask};
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat, counted};
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 
 /// How often the leader is checked before it counts as running. A metaserver that has just exited
 /// keeps its etcd lease for a few seconds.
@@ -36,27 +36,27 @@ const LEADER_CHECKS_MAX: u32 = 60;
 pub struct Args {
     /// Destination: the etcd cluster in cluster.toml, or a file in the state directory.
     #[arg(long, value_enum, value_name = "STORE")]
-    to: RowStore,
+    to: MetaStateBackend,
     /// State directory of the metaserver [default: from cluster.toml]
     #[arg(long, value_name = "DIR")]
     state: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
-enum RowStore {
+enum MetaStateBackend {
     Etcd,
     File,
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
-        Ok(Task::local(self))
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::local(self))
     }
 }
 
 impl LocalTask for Args {
-    fn run(&self, globals: &Globals) -> Result<Exit, CommandError> {
-        let (config, to_etcd) = (&globals.load_config()?, self.to == RowStore::Etcd);
+    fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
+        let (config, to_etcd) = (&globals.load_config()?, self.to == MetaStateBackend::Etcd);
         let refused = |message: String| CommandError { exit: Exit::Refused, message };
         let directory = self.state.clone().unwrap_or_else(|| config.meta().state.clone());
         if config.etcd().is_none() {
@@ -90,7 +90,7 @@ impl LocalTask for Args {
         let in_etcd = rows.records();
         let (from, to) = if to_etcd { (&in_file, &in_etcd) } else { (&in_etcd, &in_file) };
         let moved = needs_copy(from, to).and_then(|is_new| {
-            let message = |error: tandem_disk::journal::JournalError| error.to_string();
+            let message = |error: tandem_disk::journal::MetaStoreError| error.to_string();
             match (to_etcd, is_new) {
                 (true, true) => rows.commit(from).map_err(message)?,
                 (false, true) => journal.commit(from).map_err(message)?,

@@ -24,20 +24,20 @@ use tandem_client::{ErrorKind, ScanOptions, Session, block_on};
 use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
-use tandem_server::process::inherited::Interrupts;
+use tandem_server::process::inherited::SignalCatchGuard;
 
 use self::key::ConflictPolicy;
 use self::rate_limit::RateLimit;
-use self::selection::Selection;
-use self::summary::Summary;
-use self::writer::{RestoreWriter, Shared};
+use self::selection::RestoreSelection;
+use self::summary::RestoreSummary;
+use self::writer::{RestoreWriter, SharedRestoreState};
 use crate::backup::recovery_point::RecoveryPoint;
 use crate::backup::verify::verify_backup;
 use crate::backup::{in_parallel, progress_bar, threads, threads_under_load};
-use crate::command::{CliCommand, ClientTask, Task, TaskProfile, Workload};
+use crate::command::{CliCommand, ClientTask, TaskProfile, TaskWorkload, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 use crate::parser::timestamp::parse_timestamp;
 use crate::parser::values;
 
@@ -97,16 +97,24 @@ fn rate(text: &str) -> Result<u64, String> {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         let Args { directory, prefixes, over, over_ttl, dry_run, at, rate } = self;
         let prefixes = prefixes.into_iter().map(|prefix| values::bytes("PREFIX", prefix));
         let (prefixes, over) = (prefixes.collect::<Result<_, _>>()?, over || over_ttl);
-        Ok(Task::client(Restore { directory, prefixes, over, over_ttl, dry_run, at, rate }))
+        Ok(ValidatedTask::client(RestoreTask {
+            directory,
+            prefixes,
+            over,
+            over_ttl,
+            dry_run,
+            at,
+            rate,
+        }))
     }
 }
 
 #[derive(Debug)]
-struct Restore {
+struct RestoreTask {
     directory: PathBuf,
     /// Only keys with one of these prefixes are restored; all keys if there is none.
     prefixes: Vec<Key>,
@@ -121,17 +129,17 @@ struct Restore {
     rate: Option<u64>,
 }
 
-impl ClientTask for Restore {
+impl ClientTask for RestoreTask {
     fn profile(&self) -> TaskProfile {
-        TaskProfile { workload: Workload::Bulk, ..TaskProfile::ADMIN }
+        TaskProfile { workload: TaskWorkload::Bulk, ..TaskProfile::ADMIN }
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let point = RecoveryPoint::new(&self.directory, self.at)?;
         verify_backup(&point.directory, &point.manifest)?;
         let session = context.session();
-        let selection = Selection { point: &point, prefixes: &self.prefixes };
-        let target = Target::inspect(&session, &self.prefixes)?;
+        let selection = RestoreSelection { point: &point, prefixes: &self.prefixes };
+        let target = TargetClusterState::inspect(&session, &self.prefixes)?;
         let refusal = target.occupied.as_ref().filter(|_| !self.over).map(occupied);
         // A dry run first shows the effect of --over.
         let refusal = match refusal {
@@ -152,21 +160,21 @@ impl ClientTask for Restore {
 }
 
 /// The state of the cluster before the restore.
-struct Target {
+struct TargetClusterState {
     holds_keys: bool,
     /// A restored prefix under which the cluster has keys; the empty prefix in a full restore.
     occupied: Option<Key>,
 }
 
-impl Target {
-    fn inspect(session: &Session, prefixes: &[Key]) -> Result<Target, CommandError> {
+impl TargetClusterState {
+    fn inspect(session: &Session, prefixes: &[Key]) -> Result<TargetClusterState, CommandError> {
         let has_keys = |prefix: &Key| {
             let options = ScanOptions { page_items_max: 1, ..ScanOptions::default() };
             block_on(session.scan_keys(prefix.clone(), options).next()).map(|it| it.is_some())
         };
         for prefix in prefixes {
             if has_keys(prefix)? {
-                return Ok(Target { holds_keys: true, occupied: Some(prefix.clone()) });
+                return Ok(TargetClusterState { holds_keys: true, occupied: Some(prefix.clone()) });
             }
         }
         let holds_keys = match has_keys(&Key::new()) {
@@ -176,7 +184,10 @@ impl Target {
             }
             found => found?,
         };
-        Ok(Target { holds_keys, occupied: (holds_keys && prefixes.is_empty()).then(Key::new) })
+        Ok(TargetClusterState {
+            holds_keys,
+            occupied: (holds_keys && prefixes.is_empty()).then(Key::new),
+        })
     }
 }
 
@@ -194,21 +205,21 @@ fn occupied(prefix: &Key) -> CommandError {
 /// Restores all key sets, or only counts in a dry run. The summary is valid after a failure too.
 fn write_all(
     context: &CommandContext,
-    restore: &Restore,
-    selection: &Selection<'_>,
-    target: &Target,
-) -> (Summary, Result<(), CommandError>) {
-    let interrupts = match Interrupts::catch() {
+    restore: &RestoreTask,
+    selection: &RestoreSelection<'_>,
+    target: &TargetClusterState,
+) -> (RestoreSummary, Result<(), CommandError>) {
+    let interrupts = match SignalCatchGuard::catch() {
         Ok(interrupts) => interrupts,
         Err(error) => {
             let failure = CommandError::usage(format!("cannot handle signals: {error}"));
-            return (Summary::default(), Err(failure));
+            return (RestoreSummary::default(), Err(failure));
         }
     };
     let rate = restore.rate.unwrap_or(if target.holds_keys { RATE_UNDER_LOAD } else { 0 });
     let limits = &context.limits;
     let threads = if rate == 0 { threads(limits) } else { threads_under_load(limits) };
-    let shared = Shared {
+    let shared = SharedRestoreState {
         policy: ConflictPolicy {
             expects_keys: target.occupied.is_some(),
             over: restore.over,

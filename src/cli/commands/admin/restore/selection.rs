@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use tandem_protocol::types::Key;
 
 use crate::backup::file::BackupBlock;
-use crate::backup::manifest::SetFile;
+use crate::backup::manifest::ManifestKeySet;
 use crate::backup::recovery_point::RecoveryPoint;
 use crate::failure::CommandError;
 
 /// A backup and the prefixes to restore from it.
-pub(super) struct Selection<'a> {
+pub(super) struct RestoreSelection<'a> {
     pub(super) point: &'a RecoveryPoint,
     /// None selects all keys.
     pub(super) prefixes: &'a [Key],
@@ -18,7 +18,7 @@ pub(super) struct Selection<'a> {
 
 /// The last version of a key.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Version {
+pub(super) struct LatestKeyVersion {
     /// The number of the block that contains this version.
     pub(super) block: u32,
     pub(super) value_bytes: usize,
@@ -26,13 +26,13 @@ pub(super) struct Version {
 }
 
 /// The selected keys of one key set.
-pub(super) type Index = BTreeMap<Key, Version>;
+pub(super) type SelectedKeyIndex = BTreeMap<Key, LatestKeyVersion>;
 
-impl Selection<'_> {
+impl RestoreSelection<'_> {
     /// Reads a key set once, without keeping its values.
-    pub(super) fn index(&self, file: &SetFile) -> Result<Index, CommandError> {
+    pub(super) fn index(&self, file: &ManifestKeySet) -> Result<SelectedKeyIndex, CommandError> {
         let mut source = self.point.source(file)?;
-        let mut index = Index::new();
+        let mut index = SelectedKeyIndex::new();
         for number in 0.. {
             match source.next()?.0 {
                 BackupBlock::End { .. } => break,
@@ -43,7 +43,7 @@ impl Selection<'_> {
     }
 }
 
-fn apply(index: &mut Index, prefixes: &[Key], block: BackupBlock, number: u32) {
+fn apply(index: &mut SelectedKeyIndex, prefixes: &[Key], block: BackupBlock, number: u32) {
     let (records, deleted) = match block {
         BackupBlock::Records(records) => (records, Vec::new()),
         BackupBlock::Changes { records, deleted } => (records, deleted),
@@ -57,7 +57,8 @@ fn apply(index: &mut Index, prefixes: &[Key], block: BackupBlock, number: u32) {
     };
     for record in records {
         if prefixes.is_empty() || prefixes.iter().any(|prefix| record.key.starts_with(prefix)) {
-            let version = Version { block: number, value_bytes: record.value.len(), ttl_ms: None };
+            let version =
+                LatestKeyVersion { block: number, value_bytes: record.value.len(), ttl_ms: None };
             index.insert(record.key, version);
         }
     }
@@ -92,7 +93,7 @@ mod tests {
             BackupBlock::Changes { records: records(&["c"]), deleted },
             BackupBlock::Records(records(&["d"])),
         ];
-        let mut index = Index::new();
+        let mut index = SelectedKeyIndex::new();
         (0..).zip(blocks).for_each(|(number, block)| apply(&mut index, prefixes, block, number));
         index.into_iter().map(|(key, it)| (key, it.block, it.ttl_ms)).collect()
     }

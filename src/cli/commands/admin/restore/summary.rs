@@ -5,7 +5,7 @@ use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::print_stderr;
 
-use super::Restore;
+use super::RestoreTask;
 use super::key::{RestoreOutcome, SkipReason};
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat, counted};
@@ -15,14 +15,14 @@ const LISTED_MAX: usize = 20;
 
 /// A number of keys, and the length of these keys and their values in the backup.
 #[derive(Clone, Copy, Default)]
-struct Count {
+struct KeyAndByteCount {
     keys: u64,
     bytes: u64,
 }
 
-impl Count {
-    fn plus(self, other: Count) -> Count {
-        Count { keys: self.keys + other.keys, bytes: self.bytes + other.bytes }
+impl KeyAndByteCount {
+    fn plus(self, other: KeyAndByteCount) -> KeyAndByteCount {
+        KeyAndByteCount { keys: self.keys + other.keys, bytes: self.bytes + other.bytes }
     }
 
     fn json(self) -> Value {
@@ -31,17 +31,17 @@ impl Count {
 }
 
 #[derive(Default)]
-pub(super) struct Summary {
-    created: Count,
-    overwritten: Count,
-    unchanged: Count,
-    skipped: Count,
+pub(super) struct RestoreSummary {
+    created: KeyAndByteCount,
+    overwritten: KeyAndByteCount,
+    unchanged: KeyAndByteCount,
+    skipped: KeyAndByteCount,
     skipped_keys: Vec<(Key, SkipReason)>,
     /// Keys whose write has an unknown outcome.
     pub(super) unknown: u64,
 }
 
-impl Summary {
+impl RestoreSummary {
     pub(super) fn count(&mut self, key: &Key, bytes: usize, outcome: RestoreOutcome) {
         let count = match outcome {
             RestoreOutcome::Created => &mut self.created,
@@ -52,10 +52,10 @@ impl Summary {
                 &mut self.skipped
             }
         };
-        *count = count.plus(Count { keys: 1, bytes: bytes as u64 });
+        *count = count.plus(KeyAndByteCount { keys: 1, bytes: bytes as u64 });
     }
 
-    pub(super) fn merge(&mut self, other: Summary) {
+    pub(super) fn merge(&mut self, other: RestoreSummary) {
         self.created = self.created.plus(other.created);
         self.overwritten = self.overwritten.plus(other.overwritten);
         self.unchanged = self.unchanged.plus(other.unchanged);
@@ -64,7 +64,7 @@ impl Summary {
         self.unknown += other.unknown;
     }
 
-    fn written(&self) -> Count {
+    fn written(&self) -> KeyAndByteCount {
         self.created.plus(self.overwritten)
     }
 
@@ -72,7 +72,7 @@ impl Summary {
     pub(super) fn print(
         mut self,
         format: OutputFormat,
-        restore: &Restore,
+        restore: &RestoreTask,
         at: Option<String>,
         revisions_raised: Option<bool>,
     ) -> Result<(), CommandError> {
@@ -113,7 +113,7 @@ impl Summary {
             ))?;
         }
         if restore.dry_run || keys > self.created.keys || self.skipped.keys > 0 {
-            for (name, Count { keys, bytes }) in counts {
+            for (name, KeyAndByteCount { keys, bytes }) in counts {
                 output::line(format_args!(
                     "  {name}: {keys}, {bytes}",
                     keys = counted(keys, "key"),
@@ -148,14 +148,14 @@ impl Summary {
         &self,
         failure: CommandError,
         total: u64,
-        restore: &Restore,
+        restore: &RestoreTask,
         at: Option<String>,
     ) -> CommandError {
         let CommandError { exit, message: cause } = failure;
         if restore.dry_run {
             return CommandError { exit, message: format!("{cause}; the dry run wrote nothing") };
         }
-        let Count { keys, bytes } = self.written();
+        let KeyAndByteCount { keys, bytes } = self.written();
         let unknown = match self.unknown {
             0 => String::new(),
             count => format!(", and {count} more may have been written"),

@@ -7,7 +7,7 @@ use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision};
 use tandem_server::Exit;
 
-use super::selection::{Index, Selection};
+use super::selection::{RestoreSelection, SelectedKeyIndex};
 use crate::backup::{in_parallel, threads_under_load};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
@@ -17,7 +17,7 @@ const KEY_SHOWN_MAX: usize = 80;
 
 /// The limits that the selected keys require of the target cluster.
 #[derive(Default)]
-struct Demand {
+struct RestoreRequirements {
     keys: u64,
     /// The prefixes that no key has matched yet.
     unmatched: Vec<Key>,
@@ -26,8 +26,8 @@ struct Demand {
     largest_value: (Key, usize),
 }
 
-impl Demand {
-    fn add(&mut self, index: &Index) {
+impl RestoreRequirements {
+    fn add(&mut self, index: &SelectedKeyIndex) {
         self.keys += index.len() as u64;
         self.unmatched.retain(|prefix| {
             index.range(prefix.clone()..).next().is_none_or(|(key, _)| !key.starts_with(prefix))
@@ -47,16 +47,19 @@ impl Demand {
 pub(super) fn check(
     context: &CommandContext,
     session: &Session,
-    selection: &Selection<'_>,
+    selection: &RestoreSelection<'_>,
 ) -> Result<u64, CommandError> {
-    let demand = Mutex::new(Demand { unmatched: selection.prefixes.to_vec(), ..Demand::default() });
+    let demand = Mutex::new(RestoreRequirements {
+        unmatched: selection.prefixes.to_vec(),
+        ..RestoreRequirements::default()
+    });
     let threads = threads_under_load(&context.limits);
     in_parallel(threads, &selection.point.manifest.sets, |file| {
         let index = selection.index(file)?;
         demand.lock().unwrap_or_else(PoisonError::into_inner).add(&index);
         Ok::<(), CommandError>(())
     })?;
-    let Demand { keys, unmatched, longest_key, largest_value } =
+    let RestoreRequirements { keys, unmatched, longest_key, largest_value } =
         demand.into_inner().unwrap_or_else(PoisonError::into_inner);
     if let Some(prefix) = unmatched.iter().find(|prefix| !prefix.is_empty()) {
         let at = selection.point.at().map(|at| format!(" as of {at}")).unwrap_or_default();

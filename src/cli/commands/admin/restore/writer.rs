@@ -15,14 +15,14 @@ use tandem_os::clock;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::Record;
 use tandem_server::Exit;
-use tandem_server::process::inherited::Interrupts;
+use tandem_server::process::inherited::SignalCatchGuard;
 
 use super::key::{ConflictPolicy, KeyRestore};
 use super::rate_limit::RateLimit;
-use super::selection::Selection;
-use super::summary::Summary;
+use super::selection::RestoreSelection;
+use super::summary::RestoreSummary;
 use crate::backup::file::BackupBlock;
-use crate::backup::manifest::SetFile;
+use crate::backup::manifest::ManifestKeySet;
 use crate::failure::CommandError;
 
 /// The limits on the keys in flight for each key set, and on their bytes. A single key may exceed
@@ -37,36 +37,36 @@ const POLL: Span = Span::from_millis(50);
 const GRACE: Span = Span::from_millis(2_000);
 
 /// The state that the writers of all key sets share.
-pub(super) struct Shared {
+pub(super) struct SharedRestoreState {
     pub(super) policy: ConflictPolicy,
     pub(super) rate_limit: RateLimit,
-    pub(super) interrupts: Interrupts,
+    pub(super) interrupts: SignalCatchGuard,
     /// The first failure.
     pub(super) failure: Mutex<Option<CommandError>>,
     pub(super) failed: AtomicBool,
-    pub(super) summary: Mutex<Summary>,
+    pub(super) summary: Mutex<RestoreSummary>,
 }
 
-/// The restore ends early; `Shared` has the reason.
-pub(super) struct Stopped;
+/// The restore ends early; `SharedRestoreState` has the reason.
+pub(super) struct RestoreAborted;
 
-impl Shared {
-    fn fail(&self, failure: CommandError) -> Stopped {
+impl SharedRestoreState {
+    fn fail(&self, failure: CommandError) -> RestoreAborted {
         self.failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(failure);
         self.failed.store(true, Ordering::Relaxed);
-        Stopped
+        RestoreAborted
     }
 
-    fn proceed(&self) -> Result<(), Stopped> {
+    fn proceed(&self) -> Result<(), RestoreAborted> {
         if self.failed.load(Ordering::Relaxed) {
-            return Err(Stopped);
+            return Err(RestoreAborted);
         }
         let Some(signal) = self.interrupts.caught() else { return Ok(()) };
         let message = format!("interrupted by {}", signal.name);
         Err(self.fail(CommandError { exit: Exit::Command(signal.exit_code), message }))
     }
 
-    pub(super) fn finish(self) -> (Summary, Result<(), CommandError>) {
+    pub(super) fn finish(self) -> (RestoreSummary, Result<(), CommandError>) {
         let failure = self.failure.into_inner().unwrap_or_else(PoisonError::into_inner);
         let summary = self.summary.into_inner().unwrap_or_else(PoisonError::into_inner);
         (summary, failure.map_or(Ok(()), Err))
@@ -74,44 +74,44 @@ impl Shared {
 }
 
 pub(super) struct RestoreWriter<'a> {
-    shared: &'a Shared,
+    shared: &'a SharedRestoreState,
     pipeline: CommandPipeline,
     waker: Waker,
     /// By the tag of their request.
     in_flight: BTreeMap<u64, KeyRestore>,
     bytes: usize,
     next_tag: u64,
-    summary: Summary,
+    summary: RestoreSummary,
 }
 
-struct Unpark(Thread);
+struct ThreadWaker(Thread);
 
-impl Wake for Unpark {
-    fn wake(self: Arc<Unpark>) {
+impl Wake for ThreadWaker {
+    fn wake(self: Arc<ThreadWaker>) {
         self.0.unpark();
     }
 }
 
 impl<'a> RestoreWriter<'a> {
-    pub(super) fn new(session: &Session, shared: &'a Shared) -> RestoreWriter<'a> {
+    pub(super) fn new(session: &Session, shared: &'a SharedRestoreState) -> RestoreWriter<'a> {
         RestoreWriter {
             shared,
             pipeline: session.command_pipeline(),
-            waker: Arc::new(Unpark(thread::current())).into(),
+            waker: Arc::new(ThreadWaker(thread::current())).into(),
             in_flight: BTreeMap::new(),
             bytes: 0,
             next_tag: 0,
-            summary: Summary::default(),
+            summary: RestoreSummary::default(),
         }
     }
 
     /// Restores the selected keys of a key set, and adds their outcomes to the shared summary.
     pub(super) fn restore(
         mut self,
-        selection: &Selection<'_>,
-        file: &SetFile,
+        selection: &RestoreSelection<'_>,
+        file: &ManifestKeySet,
         progress: &ProgressBar,
-    ) -> Result<(), Stopped> {
+    ) -> Result<(), RestoreAborted> {
         let outcome = self
             .start_all(selection, file, progress)
             .and_then(|()| self.wait_while(|writer| !writer.in_flight.is_empty()));
@@ -124,17 +124,17 @@ impl<'a> RestoreWriter<'a> {
         self.shared.summary.lock().unwrap_or_else(PoisonError::into_inner).merge(self.summary);
         // The failure of the last key in flight is noticed only here.
         outcome.and_then(|()| match self.shared.failed.load(Ordering::Relaxed) {
-            true => Err(Stopped),
+            true => Err(RestoreAborted),
             false => Ok(()),
         })
     }
 
     fn start_all(
         &mut self,
-        selection: &Selection<'_>,
-        file: &SetFile,
+        selection: &RestoreSelection<'_>,
+        file: &ManifestKeySet,
         progress: &ProgressBar,
-    ) -> Result<(), Stopped> {
+    ) -> Result<(), RestoreAborted> {
         let shared = self.shared;
         let fail = |failure| shared.fail(failure);
         shared.proceed()?;
@@ -162,7 +162,7 @@ impl<'a> RestoreWriter<'a> {
     }
 
     /// Waits for space in the window and for the rate limit, and sends the key's first request.
-    fn start(&mut self, key: KeyRestore) -> Result<(), Stopped> {
+    fn start(&mut self, key: KeyRestore) -> Result<(), RestoreAborted> {
         let bytes = key.bytes();
         self.wait_while(|writer| {
             let count = writer.in_flight.len();
@@ -195,7 +195,10 @@ impl<'a> RestoreWriter<'a> {
         }
     }
 
-    fn wait_while(&mut self, is_busy: impl Fn(&RestoreWriter<'_>) -> bool) -> Result<(), Stopped> {
+    fn wait_while(
+        &mut self,
+        is_busy: impl Fn(&RestoreWriter<'_>) -> bool,
+    ) -> Result<(), RestoreAborted> {
         while is_busy(self) {
             self.shared.proceed()?;
             self.poll(POLL);

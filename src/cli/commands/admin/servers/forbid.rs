@@ -2,9 +2,9 @@
 
 use tandem_protocol::message::Membership;
 
-use crate::command::{CliCommand, Task};
+use crate::command::{CliCommand, ValidatedTask};
 use crate::commands::admin::moves::MembershipArgs;
-use crate::parser::globals::Globals;
+use crate::parser::globals::GlobalOptions;
 
 /// Drain a server and prevent it from rejoining.
 ///
@@ -17,7 +17,7 @@ pub struct Args {
 }
 
 impl CliCommand for Args {
-    fn validate(self, _: &Globals) -> Result<Task, String> {
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
         Ok(self.server.into_task(Membership::Forbidden))
     }
 }

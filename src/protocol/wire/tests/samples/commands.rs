@@ -28,7 +28,8 @@ pub(in crate::wire::tests) fn requests() -> Vec<(&'static str, Request)> {
     let get = |consistency| Request { consistency, ..request(Command::Get { key: key() }) };
     let put =
         |ack_level| Request { ack_level, ..request(Command::Put { key: key(), value: value() }) };
-    let follower = Consistency::Follower { staleness_max: Span::from_millis(100), seen: REVISION };
+    let follower =
+        ReadConsistency::Follower { staleness_max: Span::from_millis(100), seen: REVISION };
     let cas = |expect, value| request(Command::Cas { key: key(), expect, value });
     let scan = |bytes_max, keys_only| {
         let (prefix, after) = (bytes("k"), Some(key()));
@@ -43,8 +44,8 @@ pub(in crate::wire::tests) fn requests() -> Vec<(&'static str, Request)> {
         update("c", Only::Always, Action::Get),
     ];
     vec![
-        ("command.get", get(Consistency::Linearizable)),
-        ("command.get.confirmed", get(Consistency::Confirmed)),
+        ("command.get", get(ReadConsistency::Linearizable)),
+        ("command.get.confirmed", get(ReadConsistency::Confirmed)),
         ("command.get.follower", get(follower)),
         ("command.get_with_ttl", request(Command::GetWithTtl { key: key() })),
         ("command.stat", request(Command::Stat { key: key() })),
@@ -152,7 +153,7 @@ pub(in crate::wire::tests) fn backfill() -> PeerMessage {
 }
 
 pub(super) fn all() -> Vec<(&'static str, Message)> {
-    let seal = Seal { set: SET, epoch: EPOCH, loss_epoch: LossEpoch(16) };
+    let seal = KeySetSeal { set: SET, epoch: EPOCH, loss_epoch: LossEpoch(16) };
     let membership =
         ClusterRequest::SetMembership { server: ServerId(2), membership: Membership::Removed };
     let others = [

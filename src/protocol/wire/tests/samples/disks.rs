@@ -16,12 +16,13 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         Record { key: Bytes::from_static(b"key\x30\x75\0\0\0\0\0\0\x2c\x01\0\0\x02"), ..record() };
     let grant = Grant { write: vec!["app/".into()], requests: Some(300), ..Grant::default() };
     let access = Access { grants: Some([("app".to_owned(), grant)].into()) };
-    let disk = DiskIdentity { directory_id: DirectoryId([7; 16]), generation: DiskGeneration(300) };
+    let disk =
+        DiskIdentity { directory_id: StateDirectoryId([7; 16]), generation: DiskGeneration(300) };
     let end = LogEnd { set: SET, epoch: EPOCH, op: Op(1_000) };
     let (logs, known) = (vec![end], Some(configuration()));
     let sets = vec![
-        StoredSet { set: SET, configuration: known.clone(), end: Some(end) },
-        StoredSet { set: KeySet(SET.0 + 1), configuration: known, end: None },
+        StoredKeySetReport { set: SET, configuration: known.clone(), end: Some(end) },
+        StoredKeySetReport { set: KeySet(SET.0 + 1), configuration: known, end: None },
     ];
     let sizes = SizeLimits { key_bytes_max: 1 << 10, value_bytes_max: 1 << 20 };
     let again = registration.clone();
@@ -37,7 +38,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
             Message::Peer(PeerMessage::RunHolds {
                 set: SET,
                 run: CopyRunId(5),
-                writes: vec![LogId { epoch: EPOCH, op: Op(900) }],
+                writes: vec![LogEntryId { epoch: EPOCH, op: Op(900) }],
             }),
         ),
         (
@@ -92,8 +93,11 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
             "to_meta.aged",
             Message::ToMeta(ToMeta::DiskGeneration { generation: DiskGeneration(300) }),
         ),
-        ("to_server.delayed.alive", delayed(RegistrationDelay::Alive { member: member(2) })),
-        ("to_server.delayed.needed", delayed(RegistrationDelay::Needed { member: member(2) })),
+        ("to_server.delayed.alive", delayed(RegistrationDelayReason::Alive { member: member(2) })),
+        (
+            "to_server.delayed.needed",
+            delayed(RegistrationDelayReason::Needed { member: member(2) }),
+        ),
         (
             "meta_request.fence_alive",
             Message::ClusterRequest(ClusterRequest::FenceAlive { member: member(2) }),

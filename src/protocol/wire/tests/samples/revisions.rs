@@ -4,7 +4,7 @@ use super::*;
 
 pub(super) fn all() -> Vec<(&'static str, Message)> {
     let (floor, committed) = (LossEpoch(16), Op(1_000));
-    let seal = Seal { set: SET, epoch: EPOCH, loss_epoch: floor };
+    let seal = KeySetSeal { set: SET, epoch: EPOCH, loss_epoch: floor };
     let refused = |refusal| Message::ClusterAnswer(ClusterAnswer::Refused(refusal));
     vec![
         ("to_meta.sealed", Message::ToMeta(ToMeta::Sealed { seal, committed })),

@@ -36,7 +36,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("meta_request.restart_self", request(ClusterRequest::RestartSelf { run: Some(7_000) })),
         (
             "to_meta.load",
-            Message::ToMeta(ToMeta::Load(vec![(SET, Load { requests: 300, bytes: 9 })])),
+            Message::ToMeta(ToMeta::Load(vec![(SET, KeySetLoad { requests: 300, bytes: 9 })])),
         ),
         (
             "meta_request.elastic",
@@ -108,7 +108,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
             Message::Peer(PeerMessage::History {
                 set: SET,
                 epoch: Epoch(4),
-                starts: vec![LogId { epoch: Epoch(1), op: Op(1) }],
+                starts: vec![LogEntryId { epoch: Epoch(1), op: Op(1) }],
             }),
         ),
         ("meta_answer.everywhere", refused(ClusterRefusal::Everywhere)),

@@ -15,14 +15,14 @@ mod queue;
 mod reads;
 mod uncommitted;
 
-pub use queue::{CommitWaiter, Queue, QueuedRequest};
+pub use queue::{CommitWaiter, QueuedRequest, RequestQueueKind};
 pub use reads::{PendingRead, PointRead};
 
 use tandem_protocol::message::Reply;
 use tandem_protocol::types::LinkId;
 
 use self::latches::KeyLatches;
-use self::primary_acks::PrimaryAcks;
+use self::primary_acks::PendingPrimaryOnlyWrites;
 use self::queue::RequestQueue;
 use self::reads::PendingReads;
 use self::uncommitted::UncommittedWrites;
@@ -33,17 +33,17 @@ use crate::replica::state::ReplicaState;
 
 /// All unanswered requests of one primary.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-pub struct Requests {
+pub struct UnansweredRequests {
     pub queue: RequestQueue,
     pub reads: PendingReads,
     pub latches: KeyLatches,
     pub transactions: Vec<PendingTransaction>,
     pub uncommitted: UncommittedWrites,
-    pub primary_acks: PrimaryAcks,
+    pub primary_acks: PendingPrimaryOnlyWrites,
     pub watches: WaitingWatches,
 }
 
-impl Requests {
+impl UnansweredRequests {
     /// Whether every request has been answered. Watches do not count, because they wait for ever.
     pub fn is_drained(&self) -> bool {
         self.queue.is_empty()

@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use tandem_protocol::types::{Entry, Key, KeyChange, LinkId, Op, RequestHandle};
+use tandem_protocol::types::{Key, KeyChange, LinkId, Op, ReplicationLogEntry, RequestHandle};
 
 /// The uncommitted writes with `AckLevel::Primary`.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-pub struct PrimaryAcks {
+pub struct PendingPrimaryOnlyWrites {
     /// The writes that wait for the primary's own log, ordered by op.
     waiting: VecDeque<(Op, RequestHandle)>,
     /// The newest acknowledged but uncommitted write of each key.
     acknowledged: BTreeMap<Key, Op>,
 }
 
-impl PrimaryAcks {
+impl PendingPrimaryOnlyWrites {
     /// Whether no write is waiting for its acknowledgement.
     pub fn is_empty(&self) -> bool {
         self.waiting.is_empty()
@@ -29,7 +29,7 @@ impl PrimaryAcks {
     }
 
     /// Makes an acknowledged entry visible to reads.
-    pub fn on_acknowledged(&mut self, entry: &Entry) {
+    pub fn on_acknowledged(&mut self, entry: &ReplicationLogEntry) {
         self.acknowledged.extend(entry.changes().map(|change| (change.key.clone(), entry.op)));
     }
 
@@ -39,7 +39,7 @@ impl PrimaryAcks {
     }
 
     /// Forgets a committed entry. Returns its request handle if it has not been acknowledged.
-    pub fn on_commit(&mut self, entry: &Entry) -> Option<RequestHandle> {
+    pub fn on_commit(&mut self, entry: &ReplicationLogEntry) -> Option<RequestHandle> {
         if self.acknowledged.is_empty() && self.waiting.is_empty() {
             return None;
         }

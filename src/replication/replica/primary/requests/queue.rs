@@ -6,12 +6,12 @@
 use std::collections::VecDeque;
 
 use tandem_protocol::limits::LARGE_BYTES;
-use tandem_protocol::message::{Consistency, Footprint, Refusal, Request};
+use tandem_protocol::message::{KeyFootprint, ReadConsistency, Refusal, Request};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, LinkId, Op, RequestHandle};
 
 use crate::replica::ReplicaContext;
-use crate::replica::primary::write::Unchanged;
+use crate::replica::primary::write::UnchangedOutcome;
 
 /// A request that has had no effect yet.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -26,7 +26,7 @@ pub struct QueuedRequest {
 
 /// The queues, by the condition that their requests wait for.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Queue {
+pub enum RequestQueueKind {
     /// Point reads wait for leases.
     Reads,
     /// Confirmed reads wait for a round trip to the followers.
@@ -44,13 +44,13 @@ pub enum CommitWaiter {
     Write(RequestHandle),
     /// A write that changes nothing, given the value that the entry wrote. Its reply is a read of
     /// that value (rule 2). It has had no effect, so it counts as queued.
-    Unchanged(Box<QueuedRequest>, Unchanged),
+    Unchanged(Box<QueuedRequest>, UnchangedOutcome),
 }
 
 /// The waiting requests of one primary.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct RequestQueue {
-    /// Indexed by `Queue`.
+    /// Indexed by `RequestQueueKind`.
     queues: [VecDeque<QueuedRequest>; 4],
     /// Ordered by op.
     commit_waiters: VecDeque<(Op, CommitWaiter)>,
@@ -77,14 +77,14 @@ impl QueuedRequest {
         64 + command.bytes() + size_of_val(command.updates())
     }
 
-    pub fn queue(&self) -> Queue {
+    pub fn queue(&self) -> RequestQueueKind {
         match self.request.command.footprint() {
-            Footprint::Range { .. } => Queue::Scans,
-            Footprint::Write { .. } | Footprint::Updates(_) => Queue::Writes,
-            Footprint::Read(_) if self.request.consistency == Consistency::Confirmed => {
-                Queue::UnconfirmedReads
+            KeyFootprint::Range { .. } => RequestQueueKind::Scans,
+            KeyFootprint::Write { .. } | KeyFootprint::Updates(_) => RequestQueueKind::Writes,
+            KeyFootprint::Read(_) if self.request.consistency == ReadConsistency::Confirmed => {
+                RequestQueueKind::UnconfirmedReads
             }
-            Footprint::Read(_) => Queue::Reads,
+            KeyFootprint::Read(_) => RequestQueueKind::Reads,
         }
     }
 }
@@ -121,8 +121,8 @@ impl RequestQueue {
         }
         self.bytes += queued.bytes();
         let scanned = match queued.request.command.footprint() {
-            Footprint::Range { set, .. } => Some(set),
-            Footprint::Read(_) | Footprint::Write { .. } | Footprint::Updates(_) => None,
+            KeyFootprint::Range { set, .. } => Some(set),
+            KeyFootprint::Read(_) | KeyFootprint::Write { .. } | KeyFootprint::Updates(_) => None,
         };
         self.queues[queued.queue() as usize].push_back(queued);
         if let Some(set) = scanned {
@@ -134,7 +134,7 @@ impl RequestQueue {
     #[inline]
     pub fn pop_if(
         &mut self,
-        queue: Queue,
+        queue: RequestQueueKind,
         is_ready: impl FnOnce(&QueuedRequest) -> bool,
     ) -> Option<QueuedRequest> {
         let queued = self.queues[queue as usize].pop_front_if(|first| is_ready(first))?;
@@ -144,7 +144,7 @@ impl RequestQueue {
 
     /// Asks the worker's `ScanScheduler` for a turn if scans are queued.
     pub fn schedule_scans(&mut self, ctx: &mut ReplicaContext<'_>, set: KeySet) {
-        if !self.is_scan_scheduled && !self.queues[Queue::Scans as usize].is_empty() {
+        if !self.is_scan_scheduled && !self.queues[RequestQueueKind::Scans as usize].is_empty() {
             self.is_scan_scheduled = true;
             ctx.pending.scans.enqueue(set);
         }
@@ -192,7 +192,7 @@ impl RequestQueue {
         ctx: &mut ReplicaContext<'_>,
         op: Op,
         queued: QueuedRequest,
-        outcome: Unchanged,
+        outcome: UnchangedOutcome,
     ) {
         if !self.can_hold(ctx, &queued) {
             return ctx.refuse(queued.handle, Refusal::Busy);

@@ -6,7 +6,7 @@
 use std::hash::{Hash, Hasher};
 
 use hashbrown::HashTable;
-use tandem_protocol::types::{Entry, Op, Origin, RequestNumber, SessionId};
+use tandem_protocol::types::{Op, Origin, ReplicationLogEntry, RequestNumber, SessionId};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The client writes that this primary has added to the window.
@@ -30,13 +30,13 @@ fn hash(session: SessionId, number: RequestNumber) -> u64 {
 }
 
 impl UncommittedWrites {
-    pub fn insert(&mut self, entry: &Entry) {
+    pub fn insert(&mut self, entry: &ReplicationLogEntry) {
         let Some(Origin { session, number, .. }) = entry.origin else { return };
         let write = UncommittedWrite { session, number, op: entry.op };
         self.table.insert_unique(hash(session, number), write, |it| hash(it.session, it.number));
     }
 
-    pub fn remove(&mut self, entry: &Entry) {
+    pub fn remove(&mut self, entry: &ReplicationLogEntry) {
         let Some(Origin { session, number, .. }) = entry.origin else { return };
         if let Ok(write) = self.table.find_entry(hash(session, number), |it| it.op == entry.op) {
             write.remove();

@@ -21,7 +21,7 @@ use crate::replica::state::{ReplicaState, WatchPage};
 
 /// The progress of a follower's backfill.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
-pub enum Backfill {
+pub enum WatchBackfillProgress {
     /// The follower has all the history that the primary has.
     Done,
     /// The backfill starts with the first message of the next epoch, link or resync.
@@ -42,9 +42,13 @@ impl Primary {
     ) {
         let Some(follower) = self.followers.get_mut(member) else { return };
         let Some(link) = follower.link else { return };
-        if follower.backfill == Backfill::Needed {
-            follower.backfill = state.watch.as_ref().map_or(Backfill::Done, |watch| {
-                Backfill::Running { sent: watch.start(), through: watch.end(), sent_at: ctx.now }
+        if follower.backfill == WatchBackfillProgress::Needed {
+            follower.backfill = state.watch.as_ref().map_or(WatchBackfillProgress::Done, |watch| {
+                WatchBackfillProgress::Running {
+                    sent: watch.start(),
+                    through: watch.end(),
+                    sent_at: ctx.now,
+                }
             });
         }
         send_retention(state, ctx, link);
@@ -62,7 +66,7 @@ impl Primary {
         acknowledged: Time,
     ) {
         let Some(follower) = self.followers.get_mut(member) else { return };
-        let (Backfill::Running { sent, through, sent_at }, Some(link)) =
+        let (WatchBackfillProgress::Running { sent, through, sent_at }, Some(link)) =
             (follower.backfill, follower.link)
         else {
             return;
@@ -75,10 +79,10 @@ impl Primary {
         let bytes_max = ctx.limits.chunk_bytes_max as usize;
         let page = (after < through).then(|| state.watch_page(ctx, after, b"", bytes_max));
         let Some(WatchPage { events: changes, through: sent }) = page.flatten() else {
-            follower.backfill = Backfill::Done;
+            follower.backfill = WatchBackfillProgress::Done;
             return;
         };
-        follower.backfill = Backfill::Running { sent, through, sent_at: ctx.now };
+        follower.backfill = WatchBackfillProgress::Running { sent, through, sent_at: ctx.now };
         let set = state.set;
         ctx.send(link, set, PeerMessage::Backfill { set, after, through: sent, changes });
         send_prepare(state, ctx, link, Vec::new(), follower.commit_sent);

@@ -10,12 +10,12 @@
 mod backfill;
 mod waiting;
 
-pub use backfill::Backfill;
+pub use backfill::WatchBackfillProgress;
 pub use waiting::WaitingWatches;
 
 use tandem_protocol::message::{Command, PeerMessage, Refusal, Reply};
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{Entry, LinkId, Position, RequestHandle};
+use tandem_protocol::types::{LinkId, Position, ReplicationLogEntry, RequestHandle};
 
 use self::waiting::WatchRequest;
 use super::Primary;
@@ -86,7 +86,7 @@ impl Primary {
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
-        entry: &Entry,
+        entry: &ReplicationLogEntry,
     ) {
         if state.watch.is_none() {
             return;

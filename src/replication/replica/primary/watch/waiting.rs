@@ -30,27 +30,27 @@ pub struct WaitingWatches {
     count: usize,
     /// The requests to answer, with their prefixes.
     due: Vec<(Key, WatchRequest)>,
-    filter: PrefixFilter,
+    filter: WatchBloomFilter,
 }
 
 /// A Bloom filter over the first bytes of all prefixes. It rules out most unwatched keys with one
 /// memory access.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-struct PrefixFilter {
+struct WatchBloomFilter {
     /// No prefix is shorter.
     length: usize,
     /// Empty until the first watch.
     words: Vec<u64>,
 }
 
-impl PrefixFilter {
+impl WatchBloomFilter {
     const WORDS: usize = 128;
 
-    fn of<'a>(prefixes: impl Iterator<Item = &'a Key> + Clone) -> PrefixFilter {
+    fn of<'a>(prefixes: impl Iterator<Item = &'a Key> + Clone) -> WatchBloomFilter {
         let Some(length) = prefixes.clone().map(Key::len).min() else {
-            return PrefixFilter::default();
+            return WatchBloomFilter::default();
         };
-        let mut filter = PrefixFilter { length, words: vec![0; PrefixFilter::WORDS] };
+        let mut filter = WatchBloomFilter { length, words: vec![0; WatchBloomFilter::WORDS] };
         for prefix in prefixes {
             filter.add(prefix);
         }
@@ -60,7 +60,7 @@ impl PrefixFilter {
     /// The word and the bit of `key`, unless the key is too short.
     fn slot(&self, key: &[u8]) -> Option<(usize, u64)> {
         let hash = xxh3_64(key.get(..self.length).filter(|_| !self.words.is_empty())?);
-        Some(((hash / 64) as usize % PrefixFilter::WORDS, 1 << (hash % 64)))
+        Some(((hash / 64) as usize % WatchBloomFilter::WORDS, 1 << (hash % 64)))
     }
 
     /// Returns false if the filter must be rebuilt for this prefix.
@@ -91,7 +91,7 @@ impl WaitingWatches {
         self.count += 1;
         let length = prefix.len();
         if !self.filter.add(&prefix) {
-            self.filter = PrefixFilter::of(self.waiting.keys().chain([&prefix]));
+            self.filter = WatchBloomFilter::of(self.waiting.keys().chain([&prefix]));
         }
         let others = self.waiting.entry(prefix).or_default();
         if others.is_empty() {
@@ -127,7 +127,7 @@ impl WaitingWatches {
     pub fn notify_progress(&mut self, committed: Op, predicate: impl Fn(&WatchRequest) -> bool) {
         let stale = self.extract(predicate);
         self.due.extend(stale.into_iter().map(|(prefix, it)| due(&prefix, it, committed)));
-        self.filter = PrefixFilter::of(self.waiting.keys());
+        self.filter = WatchBloomFilter::of(self.waiting.keys());
     }
 
     /// Drops the requests of a client that has disconnected.

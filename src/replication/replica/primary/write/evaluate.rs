@@ -1,6 +1,6 @@
 //! The semantics of write commands: from a command and the current values to a change.
 //!
-//! Evaluation has no side effects. A new write command needs an arm in `Evaluator::evaluate`.
+//! Evaluation has no side effects. A new write command needs an arm in `WriteEvaluator::evaluate`.
 
 use tandem_protocol::message::{
     Action, Command, CurrentValue, Expect, KeyUpdate, Only, Refusal, Rejection, Reply,
@@ -13,7 +13,7 @@ use tandem_protocol::types::{
 
 use super::ttl::{check_ttl_allowed, put};
 use crate::replica::ReplicaContext;
-use crate::replica::state::{Found, ReplicaState};
+use crate::replica::state::{ReplicaState, ValueIfPresent};
 
 /// The contents of a write's log entry.
 pub struct Mutation {
@@ -24,14 +24,14 @@ pub struct Mutation {
 }
 
 /// Why a write gets no log entry.
-pub enum NoWrite {
-    Unchanged(Unchanged),
+pub enum NoLogEntryReason {
+    Unchanged(UnchangedOutcome),
     Refused(Refusal),
 }
 
 /// The outcome of a write that changes nothing. It depends on the values that were read.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub enum Unchanged {
+pub enum UnchangedOutcome {
     /// The key to delete does not exist.
     Absent,
     /// All conditions hold, and there is nothing to write.
@@ -43,47 +43,51 @@ pub enum Unchanged {
     Rejected(Rejection),
 }
 
-impl Unchanged {
+impl UnchangedOutcome {
     pub fn into_reply(self, position: Position) -> Reply {
         match self {
-            Unchanged::Absent => Reply::Absent { position },
-            Unchanged::NothingToWrite => Reply::Unchanged { position },
-            Unchanged::Records(records) => Reply::Records { position, records },
-            Unchanged::Mismatch(found) => Reply::Mismatch { position, found },
-            Unchanged::Rejected(reason) => Reply::Rejected { position, reason },
+            UnchangedOutcome::Absent => Reply::Absent { position },
+            UnchangedOutcome::NothingToWrite => Reply::Unchanged { position },
+            UnchangedOutcome::Records(records) => Reply::Records { position, records },
+            UnchangedOutcome::Mismatch(found) => Reply::Mismatch { position, found },
+            UnchangedOutcome::Rejected(reason) => Reply::Rejected { position, reason },
         }
     }
 
     /// An upper bound on the size of the reply's records.
     pub fn bytes(&self) -> usize {
-        let Unchanged::Records(records) = self else { return 0 };
+        let UnchangedOutcome::Records(records) = self else { return 0 };
         records.iter().map(|it| 32 + it.key.len() + it.value.len()).sum()
     }
 }
 
-impl From<Unchanged> for NoWrite {
-    fn from(outcome: Unchanged) -> NoWrite {
-        NoWrite::Unchanged(outcome)
+impl From<UnchangedOutcome> for NoLogEntryReason {
+    fn from(outcome: UnchangedOutcome) -> NoLogEntryReason {
+        NoLogEntryReason::Unchanged(outcome)
     }
 }
 
-impl From<Refusal> for NoWrite {
-    fn from(refusal: Refusal) -> NoWrite {
-        NoWrite::Refused(refusal)
+impl From<Refusal> for NoLogEntryReason {
+    fn from(refusal: Refusal) -> NoLogEntryReason {
+        NoLogEntryReason::Refused(refusal)
     }
 }
 
 /// The read-only inputs of an evaluation.
-pub struct Evaluator<'a> {
+pub struct WriteEvaluator<'a> {
     pub state: &'a ReplicaState,
     pub ctx: &'a ReplicaContext<'a>,
     /// While a server is full, writes that add data are refused.
     pub full_server: Option<ServerId>,
 }
 
-impl Evaluator<'_> {
+impl WriteEvaluator<'_> {
     /// Evaluates a write. `values` has the current value of each of its keys, in their order.
-    pub fn evaluate(&self, command: &Command, values: &[Found]) -> Result<Mutation, NoWrite> {
+    pub fn evaluate(
+        &self,
+        command: &Command,
+        values: &[ValueIfPresent],
+    ) -> Result<Mutation, NoLogEntryReason> {
         let found = &values[0];
         let store =
             |value: &Value| (put(self.ctx, value.clone(), command.ttl_ms()), Written::Stored);
@@ -91,7 +95,9 @@ impl Evaluator<'_> {
             Command::Put { key, value } | Command::PutWithTtl { key, value, .. } => {
                 (key, store(value))
             }
-            Command::Delete { .. } if found.is_none() => return Err(Unchanged::Absent.into()),
+            Command::Delete { .. } if found.is_none() => {
+                return Err(UnchangedOutcome::Absent.into());
+            }
             Command::Delete { key } => (key, (Change::Delete, Written::Deleted)),
             Command::Cas { key, expect, .. } | Command::CasWithTtl { key, expect, .. } => {
                 compare(expect, found)?;
@@ -115,11 +121,16 @@ impl Evaluator<'_> {
     }
 
     /// Increments a counter, which keeps its TTL.
-    fn increment(&self, key: &Key, by: i64, found: &Found) -> Result<(Change, Written), Unchanged> {
+    fn increment(
+        &self,
+        key: &Key,
+        by: i64,
+        found: &ValueIfPresent,
+    ) -> Result<(Change, Written), UnchangedOutcome> {
         let parse = |value: &Value| std::str::from_utf8(value).ok()?.parse::<i64>().ok();
         let old = found.as_ref().map_or(Some(0), |(value, _)| parse(value));
-        let old = old.ok_or(Unchanged::Rejected(Rejection::NotANumber))?;
-        let new = old.checked_add(by).ok_or(Unchanged::Rejected(Rejection::Overflow))?;
+        let old = old.ok_or(UnchangedOutcome::Rejected(Rejection::NotANumber))?;
+        let new = old.checked_add(by).ok_or(UnchangedOutcome::Rejected(Rejection::Overflow))?;
         let value = Value::from(new.to_string());
         let change = match self.state.latest_expiry(key) {
             Some(expiry) => Change::Expiring(value, expiry),
@@ -129,8 +140,13 @@ impl Evaluator<'_> {
     }
 
     /// Evaluates a read-modify-write of one key (rule 21).
-    fn update(&self, update: &KeyUpdate, found: &Found) -> Result<Mutation, NoWrite> {
-        let (change, written) = self.apply(update, found)?.ok_or(Unchanged::NothingToWrite)?;
+    fn update(
+        &self,
+        update: &KeyUpdate,
+        found: &ValueIfPresent,
+    ) -> Result<Mutation, NoLogEntryReason> {
+        let (change, written) =
+            self.apply(update, found)?.ok_or(UnchangedOutcome::NothingToWrite)?;
         let is_counter =
             matches!((&update.update.action, written), (Action::Increment(_), Written::Counter(_)));
         if !(is_counter && found.is_some()) {
@@ -140,14 +156,18 @@ impl Evaluator<'_> {
     }
 
     /// Evaluates all updates of a transaction. Their changes form one entry (rule 22).
-    fn transaction(&self, updates: &[KeyUpdate], values: &[Found]) -> Result<Mutation, NoWrite> {
+    fn transaction(
+        &self,
+        updates: &[KeyUpdate],
+        values: &[ValueIfPresent],
+    ) -> Result<Mutation, NoLogEntryReason> {
         let bytes_max = self.ctx.policy.sizes.value_bytes_max;
         let (mut parts, mut bytes) = (Vec::new(), 0);
         for (update, found) in updates.iter().zip(values) {
             let change = match self.apply(update, found) {
                 Ok(Some((change, _))) => change,
                 Ok(None) => continue,
-                Err(NoWrite::Unchanged(Unchanged::Mismatch(_)))
+                Err(NoLogEntryReason::Unchanged(UnchangedOutcome::Mismatch(_)))
                     if planted(Mutant::HalfTransaction) =>
                 {
                     continue;
@@ -178,8 +198,8 @@ impl Evaluator<'_> {
     fn apply(
         &self,
         update: &KeyUpdate,
-        found: &Found,
-    ) -> Result<Option<(Change, Written)>, NoWrite> {
+        found: &ValueIfPresent,
+    ) -> Result<Option<(Change, Written)>, NoLogEntryReason> {
         let KeyUpdate { key, update, operand } = update;
         if let Only::AbsentSince(since) = update.only
             && !self.state.is_undeleted_since(key, since)
@@ -200,13 +220,13 @@ impl Evaluator<'_> {
             }
             UpdateOutcome::Unchanged => Ok(None),
             UpdateOutcome::Unmet => Err(mismatch(found).into()),
-            UpdateOutcome::Rejected(reason) => Err(Unchanged::Rejected(reason).into()),
+            UpdateOutcome::Rejected(reason) => Err(UnchangedOutcome::Rejected(reason).into()),
             UpdateOutcome::TooLong => Err(Refusal::ValueTooLarge { bytes_max }.into()),
         }
     }
 
     /// Refuses a change that adds a key or lengthens a value while a server is full (rule 16).
-    fn check_space(&self, change: &Change, found: &Found) -> Result<(), Refusal> {
+    fn check_space(&self, change: &Change, found: &ValueIfPresent) -> Result<(), Refusal> {
         let adds_data =
             change.value().map(Value::len) > found.as_ref().map(|(value, _)| value.len());
         self.full_server
@@ -216,7 +236,7 @@ impl Evaluator<'_> {
 }
 
 /// Checks the condition of a compare-and-swap.
-fn compare(expect: &Expect, found: &Found) -> Result<(), Unchanged> {
+fn compare(expect: &Expect, found: &ValueIfPresent) -> Result<(), UnchangedOutcome> {
     let holds = match (expect, found) {
         (Expect::Absent, None) => true,
         (Expect::Value(expected), Some((value, _))) => expected == value,
@@ -226,20 +246,20 @@ fn compare(expect: &Expect, found: &Found) -> Result<(), Unchanged> {
     if holds { Ok(()) } else { Err(mismatch(found)) }
 }
 
-fn mismatch(found: &Found) -> Unchanged {
-    Unchanged::Mismatch(found.as_ref().map(|&(_, revision)| revision))
+fn mismatch(found: &ValueIfPresent) -> UnchangedOutcome {
+    UnchangedOutcome::Mismatch(found.as_ref().map(|&(_, revision)| revision))
 }
 
 /// The outcome of a transaction whose conditions hold and that changes nothing.
-fn read_only_outcome(updates: &[KeyUpdate], values: &[Found]) -> Unchanged {
+fn read_only_outcome(updates: &[KeyUpdate], values: &[ValueIfPresent]) -> UnchangedOutcome {
     let is_read = |update: &KeyUpdate| update.update.action == Action::Get;
     if !updates.iter().any(is_read) {
-        return Unchanged::NothingToWrite;
+        return UnchangedOutcome::NothingToWrite;
     }
     let reads = updates.iter().zip(values).filter(|(update, _)| is_read(update));
     let records = reads.filter_map(|(update, found)| {
         let (value, revision) = found.clone()?;
         Some(Record { key: update.key.clone(), value, revision })
     });
-    Unchanged::Records(records.collect())
+    UnchangedOutcome::Records(records.collect())
 }

@@ -14,7 +14,7 @@ mod primary_ack;
 mod transaction;
 mod ttl;
 
-pub use evaluate::Unchanged;
+pub use evaluate::UnchangedOutcome;
 pub use transaction::PendingTransaction;
 
 use std::collections::VecDeque;
@@ -23,16 +23,18 @@ use std::rc::Rc;
 use tandem_protocol::message::{AckLevel, Command, Refusal, Reply, Request};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::space::SpaceLevel;
-use tandem_protocol::types::{Change, Entry, Key, Op, Origin, RequestHandle, ServerId, Written};
+use tandem_protocol::types::{
+    Change, Key, Op, Origin, ReplicationLogEntry, RequestHandle, ServerId, Written,
+};
 
-use self::evaluate::{Evaluator, Mutation, NoWrite};
+use self::evaluate::{Mutation, NoLogEntryReason, WriteEvaluator};
 use self::ttl::{check_ttl_allowed, put};
 use super::Primary;
 use super::requests::{PendingRead, QueuedRequest};
 use crate::dedup::DedupLookup;
 use crate::effect::StoreRead;
 use crate::replica::ReplicaContext;
-use crate::replica::state::{Found, ReplicaState};
+use crate::replica::state::{ReplicaState, ValueIfPresent};
 
 /// The client of a write, and when it wants its reply.
 #[derive(Clone, Copy, Debug)]
@@ -151,7 +153,7 @@ impl Primary {
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
-        found: Found,
+        found: ValueIfPresent,
         read_at: Op,
     ) {
         let Some(key) = queued.request.command.key() else { return };
@@ -180,16 +182,16 @@ impl Primary {
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
-        values: &[Found],
+        values: &[ValueIfPresent],
         read_at: Op,
     ) {
-        let evaluator = Evaluator { state, ctx, full_server: self.full_server(ctx) };
+        let evaluator = WriteEvaluator { state, ctx, full_server: self.full_server(ctx) };
         match evaluator.evaluate(&queued.request.command, values) {
             Ok(Mutation { key, change, written }) => {
                 self.append_write(state, ctx, WriteRequester::of(&queued), key, change, written);
             }
-            Err(NoWrite::Refused(refusal)) => ctx.refuse(queued.handle, refusal),
-            Err(NoWrite::Unchanged(outcome)) => {
+            Err(NoLogEntryReason::Refused(refusal)) => ctx.refuse(queued.handle, refusal),
+            Err(NoLogEntryReason::Unchanged(outcome)) => {
                 self.reply_unchanged(state, ctx, queued, outcome, read_at)
             }
         }
@@ -202,7 +204,7 @@ impl Primary {
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
-        outcome: Unchanged,
+        outcome: UnchangedOutcome,
         read_at: Op,
     ) {
         let committed = state.log.committed();
@@ -226,8 +228,15 @@ impl Primary {
         written: Written,
     ) {
         let (epoch, op) = (state.epoch(), self.next_op(state, ctx));
-        let entry =
-            Entry { epoch, first_epoch: epoch, op, origin: writer.origin, key, change, written };
+        let entry = ReplicationLogEntry {
+            epoch,
+            first_epoch: epoch,
+            op,
+            origin: writer.origin,
+            key,
+            change,
+            written,
+        };
         self.requests.uncommitted.insert(&entry);
         if writer.ack_level == AckLevel::Primary
             && state.log.window_ops() < ctx.limits.primary_only_ops_max

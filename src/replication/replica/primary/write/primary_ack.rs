@@ -16,19 +16,22 @@ use std::rc::Rc;
 
 use tandem_protocol::message::{AckLevel, OnPending, Refusal, Request};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::types::{Entry, Key, Op};
+use tandem_protocol::types::{Key, Op, ReplicationLogEntry};
 
 use crate::replica::ReplicaContext;
 use crate::replica::primary::Primary;
 use crate::replica::primary::commit::write_reply;
-use crate::replica::state::{Found, ReplicaState};
+use crate::replica::state::{ReplicaState, ValueIfPresent};
 
 impl Primary {
     /// The op for the next write. A new primary first skips the ops that may have been lost.
     pub(super) fn next_op(&mut self, state: &mut ReplicaState, ctx: &ReplicaContext<'_>) -> Op {
         if std::mem::take(&mut self.must_skip_ops) && !planted(Mutant::RevisionReused) {
             for _ in 0..ctx.limits.primary_only_ops_max {
-                state.log.push(Rc::new(Entry::no_op(state.epoch(), state.log.prepared().next())));
+                state.log.push(Rc::new(ReplicationLogEntry::no_op(
+                    state.epoch(),
+                    state.log.prepared().next(),
+                )));
             }
         }
         state.log.prepared().next()
@@ -86,7 +89,7 @@ impl Primary {
         &self,
         state: &ReplicaState,
         key: &Key,
-    ) -> Option<Found> {
+    ) -> Option<ValueIfPresent> {
         let op = self.requests.primary_acks.acknowledged(key)?;
         let change = state.log.uncommitted(op)?.change_of(key)?;
         Some(change.value.map(|value| (value.clone(), state.revision_at(op))))

@@ -10,22 +10,22 @@ use crate::effect::{ReadToken, StoreRead};
 use crate::replica::ReplicaContext;
 use crate::replica::primary::Primary;
 use crate::replica::primary::requests::{PendingRead, QueuedRequest};
-use crate::replica::state::{Found, ReplicaState};
+use crate::replica::state::{ReplicaState, ValueIfPresent};
 
 /// A transaction whose keys are being read.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct PendingTransaction {
     queued: QueuedRequest,
     /// In the order of the transaction's updates.
-    values: Vec<KeyValue>,
+    values: Vec<TransactionKeyRead>,
     /// The newest op that any of the values can come from.
     read_at: Op,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-enum KeyValue {
+enum TransactionKeyRead {
     Reading(ReadToken),
-    Known(Found),
+    Known(ValueIfPresent),
 }
 
 impl PendingTransaction {
@@ -34,7 +34,7 @@ impl PendingTransaction {
     }
 
     fn has_all_values(&self) -> bool {
-        self.values.iter().all(|value| matches!(value, KeyValue::Known(_)))
+        self.values.iter().all(|value| matches!(value, TransactionKeyRead::Known(_)))
     }
 }
 
@@ -58,11 +58,11 @@ impl Primary {
             self.requests.latches.acquire(key.clone());
             if let Some((op, found)) = state.uncommitted_value(key) {
                 read_at = read_at.max(op);
-                values.push(KeyValue::Known(found));
+                values.push(TransactionKeyRead::Known(found));
             } else {
                 let token = self.requests.reads.start(ctx, PendingRead::TransactionKey);
                 ctx.effect(StoreRead::Get { set: state.set, token, key: key.clone() });
-                values.push(KeyValue::Reading(token));
+                values.push(TransactionKeyRead::Reading(token));
             }
         }
         let transaction = PendingTransaction { queued, values, read_at };
@@ -99,15 +99,15 @@ impl Primary {
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
-        found: Found,
+        found: ValueIfPresent,
     ) {
         let transactions = &mut self.requests.transactions;
-        let reading = KeyValue::Reading(token);
+        let reading = TransactionKeyRead::Reading(token);
         let slot = transactions.iter_mut().enumerate().find_map(|(index, transaction)| {
             Some((index, transaction.values.iter_mut().find(|value| **value == reading)?))
         });
         let Some((index, value)) = slot else { return };
-        *value = KeyValue::Known(found);
+        *value = TransactionKeyRead::Known(found);
         if transactions[index].has_all_values() {
             let transaction = transactions.remove(index);
             self.finish_transaction(state, ctx, transaction);
@@ -124,11 +124,11 @@ impl Primary {
         let updates = queued.request.command.updates().iter();
         let blocked =
             updates.flat_map(|update| self.requests.latches.release(&update.key)).collect();
-        let values: Vec<Found> = values
+        let values: Vec<ValueIfPresent> = values
             .into_iter()
             .map(|value| match value {
-                KeyValue::Known(found) => found,
-                KeyValue::Reading(_) => unreachable!("all keys have been read"),
+                TransactionKeyRead::Known(found) => found,
+                TransactionKeyRead::Reading(_) => unreachable!("all keys have been read"),
             })
             .collect();
         self.evaluate(state, ctx, queued, &values, read_at);

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use tandem_protocol::message::Refusal;
-use tandem_protocol::types::{Change, Entry, Expiry, Key, Value, Written};
+use tandem_protocol::types::{Change, Expiry, Key, ReplicationLogEntry, Value, Written};
 
 use crate::replica::ReplicaContext;
 use crate::replica::primary::Primary;
@@ -69,7 +69,7 @@ impl Primary {
             }
             let (epoch, op) = (state.epoch(), self.next_op(state, ctx));
             let (change, written) = (Change::Delete, Written::Deleted);
-            state.log.push(Rc::new(Entry {
+            state.log.push(Rc::new(ReplicationLogEntry {
                 epoch,
                 first_epoch: epoch,
                 op,

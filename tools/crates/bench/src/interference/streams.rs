@@ -19,7 +19,8 @@ use tandem_config::{ClusterConfig, KEY_SETS};
 use tandem_local::stats::hundredth;
 use tandem_local::{Cluster, ClusterSpec, Output, on_this_thread};
 use tandem_net::{
-    Acceptor, CloseReason, Connection, Credentials, Endpoint, EndpointOptions, FrameHandler, Lane,
+    Acceptor, CloseReason, EndpointOptions, FrameHandler, QuicConnection, QuicEndpoint, StreamLane,
+    TlsCredentials,
 };
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
@@ -28,7 +29,7 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::{
     ClusterId, CopyRunId, Epoch, Incarnation, KeySet, Member, Op, Record, Revision, ServerId,
 };
-use tandem_protocol::wire::{self, Frame, HelloRefusal, LocalNode};
+use tandem_protocol::wire::{self, AcceptingNode, Frame, HelloRefusal};
 use tandem_sim::rng::Rng;
 use tokio::net::UdpSocket;
 use tokio::task::spawn_local;
@@ -125,7 +126,7 @@ async fn measure(
     let link = sender.dial(address, &config.server_identity(RECEIVER.server), hello).await?;
     let running = spawn_local(link.clone().run(Delays::default()));
     let send = |set: KeySet, message: &PeerMessage| {
-        let lane = Lane::Set(KeySet(set.0 % streams));
+        let lane = StreamLane::Set(KeySet(set.0 % streams));
         link.send(lane, |out, limits| wire::encode_peer(out, limits, message))
     };
     let (large, mut sets, mut sent) = (large(), (1..KEY_SETS).map(KeySet).cycle(), 0);
@@ -150,11 +151,11 @@ async fn measure(
     Ok(delays.0.take())
 }
 
-fn endpoint(config: &ClusterConfig, member: Member) -> Result<Endpoint> {
+fn endpoint(config: &ClusterConfig, member: Member) -> Result<QuicEndpoint> {
     let files = config.credential_files(&config.server_identity(member.server));
-    let credentials = Credentials::load(&config.ca_file(), &files.certificate, &files.key)?;
+    let credentials = TlsCredentials::load(&config.ca_file(), &files.certificate, &files.key)?;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    Ok(Endpoint::bind(address, Arc::new(credentials), EndpointOptions::default())?)
+    Ok(QuicEndpoint::bind(address, Arc::new(credentials), EndpointOptions::default())?)
 }
 
 /// A large message of key set 0.
@@ -182,16 +183,16 @@ struct Delays(Rc<RefCell<Vec<Span>>>);
 
 impl Acceptor for Delays {
     fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
-        LocalNode { cluster: ClusterId::default(), member: Some(RECEIVER) }.admit(hello)
+        AcceptingNode { cluster: ClusterId::default(), member: Some(RECEIVER) }.admit(hello)
     }
 
-    fn on_connection(&self, connection: Connection) {
+    fn on_connection(&self, connection: QuicConnection) {
         spawn_local(connection.run(self.clone()));
     }
 }
 
 impl FrameHandler for Delays {
-    fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
+    fn on_frame(&mut self, _: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         if let PeerMessage::Ack { sent, .. } =
             wire::decode_peer(frame).map_err(CloseReason::Wire)?
         {

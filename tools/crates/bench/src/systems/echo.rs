@@ -21,13 +21,13 @@ use quinn::{RecvStream, SendStream, VarInt};
 use tandem_config::{ClusterConfig, CredentialFiles};
 use tandem_local::throughput::{OpTicket, Pipeline, Request};
 use tandem_local::{CLIENT, on_this_thread};
-use tandem_net::{Acceptor, Connection, Credentials, Endpoint, EndpointOptions};
+use tandem_net::{Acceptor, EndpointOptions, QuicConnection, QuicEndpoint, TlsCredentials};
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{Hello, HelloAck};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ClusterId;
-use tandem_protocol::wire::{self, HelloRefusal, LocalNode};
+use tandem_protocol::wire::{self, AcceptingNode, HelloRefusal};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
@@ -84,7 +84,7 @@ impl Echo {
     pub async fn bandwidth(&self, length: Duration) -> Result<f64> {
         let (_, credentials) = party(&self.config, EchoSide::Client)?;
         let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        let endpoint = Endpoint::bind(any, credentials, EndpointOptions::default())?;
+        let endpoint = QuicEndpoint::bind(any, credentials, EndpointOptions::default())?;
         let (expected, _) = identity(&self.config, EchoSide::Server)?;
         let connection = endpoint.dial(self.address, &expected, wire::client_hello(None)).await?;
         let (mut send, mut recv) = connection.quic().open_bi().await?;
@@ -106,7 +106,7 @@ impl Echo {
     pub async fn connect(&self, count: usize, frame_bytes: usize) -> Result<Vec<EchoPipeline>> {
         let (_, credentials) = party(&self.config, EchoSide::Client)?;
         let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        let endpoint = Rc::new(Endpoint::bind(any, credentials, EndpointOptions::default())?);
+        let endpoint = Rc::new(QuicEndpoint::bind(any, credentials, EndpointOptions::default())?);
         let (expected, _) = identity(&self.config, EchoSide::Server)?;
         let mut pipelines = Vec::with_capacity(count);
         for _ in 0..count {
@@ -149,9 +149,9 @@ fn identity(config: &ClusterConfig, side: EchoSide) -> Result<(Identity, Credent
     Ok((identity, files))
 }
 
-fn party(config: &ClusterConfig, side: EchoSide) -> Result<(Identity, Arc<Credentials>)> {
+fn party(config: &ClusterConfig, side: EchoSide) -> Result<(Identity, Arc<TlsCredentials>)> {
     let (identity, files) = identity(config, side)?;
-    let credentials = Credentials::load(&config.ca_file(), &files.certificate, &files.key)?;
+    let credentials = TlsCredentials::load(&config.ca_file(), &files.certificate, &files.key)?;
     Ok((identity, Arc::new(credentials)))
 }
 
@@ -171,7 +171,7 @@ pub fn serve(config: &Path, sink: bool) -> Result<()> {
         let (_, credentials) = party(&config, EchoSide::Server)?;
         let local = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let options = EndpointOptions { handshakes_max: 1_024, ..EndpointOptions::default() };
-        let endpoint = Endpoint::bind(local, credentials, options)?;
+        let endpoint = QuicEndpoint::bind(local, credentials, options)?;
         let mut output = std::io::stdout();
         writeln!(output, "{}", endpoint.address()?).context("printing the address")?;
         output.flush().context("printing the address")?;
@@ -189,10 +189,10 @@ struct AcceptAll {
 
 impl Acceptor for AcceptAll {
     fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
-        LocalNode { cluster: ClusterId::default(), member: None }.admit(hello)
+        AcceptingNode { cluster: ClusterId::default(), member: None }.admit(hello)
     }
 
-    fn on_connection(&self, connection: Connection) {
+    fn on_connection(&self, connection: QuicConnection) {
         // The first stream carried the `Hello`.
         connection.quic().set_max_concurrent_bi_streams(VarInt::from_u32(2));
         let sink = self.sink;
@@ -247,8 +247,8 @@ pub struct EchoPipeline {
     received: usize,
     tickets: VecDeque<OpTicket>,
     buffer: Vec<u8>,
-    _connection: Connection,
-    _endpoint: Rc<Endpoint>,
+    _connection: QuicConnection,
+    _endpoint: Rc<QuicEndpoint>,
 }
 
 impl Pipeline for EchoPipeline {

@@ -18,7 +18,7 @@ const PREFIX_BYTES: usize = 5;
 const KEY: u64 = 1;
 const VALUE: u64 = 2;
 
-/// Fields of `RangeResponse`, and of each `KeyValue` in it.
+/// Fields of `RangeResponse`, and of each `EtcdKeyValue` in it.
 const KVS: u64 = 2;
 const KV_VALUE: u64 = 5;
 

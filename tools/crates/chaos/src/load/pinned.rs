@@ -15,7 +15,8 @@ use tandem_config::{ClusterConfig, ServerConfig};
 use tandem_history::Outcome;
 use tandem_local::{CLIENT, on_this_thread};
 use tandem_net::{
-    CloseReason, Connection, Credentials, Endpoint, EndpointOptions, FrameHandler, Lane,
+    CloseReason, EndpointOptions, FrameHandler, QuicConnection, QuicEndpoint, StreamLane,
+    TlsCredentials,
 };
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{Reply, Request};
@@ -42,7 +43,7 @@ const THINK_TIME: Duration = Duration::from_millis(15);
 pub struct PinnedTarget {
     address: SocketAddr,
     server: Identity,
-    credentials: Arc<Credentials>,
+    credentials: Arc<TlsCredentials>,
 }
 
 impl PinnedTarget {
@@ -53,7 +54,7 @@ impl PinnedTarget {
     pub fn all(config: &ClusterConfig, server: &ServerConfig) -> Result<Vec<PinnedTarget>> {
         let identity = config.client_or_admin(CLIENT).context("every plan lists this client")?;
         let files = config.credential_files(&identity);
-        let credentials = Credentials::load(&config.ca_file(), &files.certificate, &files.key)?;
+        let credentials = TlsCredentials::load(&config.ca_file(), &files.certificate, &files.key)?;
         let (credentials, identity) = (Arc::new(credentials), config.server_identity(server.id));
         let of_worker = |&address| {
             let (server, credentials) = (identity.clone(), credentials.clone());
@@ -76,7 +77,8 @@ pub fn run(
 ) -> Result<Vec<OpSample>> {
     on_this_thread(async {
         let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        let endpoint = Endpoint::bind(any, target.credentials.clone(), EndpointOptions::default())?;
+        let endpoint =
+            QuicEndpoint::bind(any, target.credentials.clone(), EndpointOptions::default())?;
         let mut rng = Rng::new(shared.seed ^ u64::from(target.address.port()));
         while shared.is_running() {
             match endpoint.dial(target.address, &target.server, wire::client_hello(None)).await {
@@ -92,7 +94,7 @@ pub fn run(
 
 /// Reads on one connection until it closes or the load stops.
 async fn read_on(
-    connection: &Connection,
+    connection: &QuicConnection,
     key_sets: u16,
     shared: &LoadState,
     rng: &mut Rng,
@@ -116,7 +118,7 @@ async fn read_on(
         let (reply, answered) = oneshot::channel();
         waiting.replace(Some((number, reply)));
         // A failed send closes the connection.
-        let _ = connection.send(Lane::Control, |buffer, limits| {
+        let _ = connection.send(StreamLane::Control, |buffer, limits| {
             wire::encode_command(buffer, limits, number, &request)
         });
         let outcome = match tokio::time::timeout(TIMEOUT, answered).await {
@@ -143,7 +145,7 @@ struct ResponseHandler {
 }
 
 impl FrameHandler for ResponseHandler {
-    fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
+    fn on_frame(&mut self, _: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let answer = wire::decode_reply(frame).map_err(CloseReason::Wire)?;
         // The outcome of a read whose reply arrives too late is already unknown.
         if let Some((_, reply)) =

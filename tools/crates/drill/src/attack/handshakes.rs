@@ -11,7 +11,7 @@ use indicatif::ProgressBar;
 use tandem_certs::{Authority, Pem, Validity, issue_leaf, make_ca};
 use tandem_config::ClusterConfig;
 use tandem_local::{CLIENT, Cluster};
-use tandem_net::{CloseReason, Credentials, Endpoint, EndpointOptions, HandshakeError};
+use tandem_net::{CloseReason, EndpointOptions, HandshakeError, QuicEndpoint, TlsCredentials};
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{Hello, LinkPurpose};
@@ -172,7 +172,7 @@ pub async fn attack(
 ) -> Result<AttackResults> {
     let credentials = Arc::new(credentials(config, kind, target)?);
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let endpoint = Rc::new(Endpoint::bind(any, credentials, EndpointOptions::default())?);
+    let endpoint = Rc::new(QuicEndpoint::bind(any, credentials, EndpointOptions::default())?);
     let hello = hello(kind, target);
     let (mut results, mut started) = (AttackResults::default(), 0);
     let mut in_flight = JoinSet::new();
@@ -234,12 +234,12 @@ fn credentials(
     config: &ClusterConfig,
     kind: AttackKind,
     target: &AttackTarget,
-) -> Result<Credentials> {
+) -> Result<TlsCredentials> {
     let server = config.server_identity(ATTACKER.server);
     let client = config.client_or_admin(CLIENT).context("every plan lists this client")?;
     let own = |identity: &Identity| {
         let files = config.credential_files(identity);
-        Ok(Credentials::load(&config.ca_file(), &files.certificate, &files.key)?)
+        Ok(TlsCredentials::load(&config.ca_file(), &files.certificate, &files.key)?)
     };
     let pem = match kind {
         AttackKind::ForeignAuthority => {
@@ -265,7 +265,7 @@ fn credentials(
     let (certificate, key) = (directory.join("leaf.pem"), directory.join("leaf.key"));
     std::fs::write(&certificate, pem.certificate).context("writing an invalid certificate")?;
     std::fs::write(&key, pem.key).context("writing an invalid certificate's key")?;
-    Ok(Credentials::load(&config.ca_file(), &certificate, &key)?)
+    Ok(TlsCredentials::load(&config.ca_file(), &certificate, &key)?)
 }
 
 const DAY: time::Duration = time::Duration::DAY;

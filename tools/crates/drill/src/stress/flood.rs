@@ -17,7 +17,8 @@ use tandem_local::stats::ms;
 use tandem_local::testbed::epochs;
 use tandem_local::{CLIENT, ClusterPaths, ClusterSpec, bar, on_this_thread};
 use tandem_net::{
-    CloseReason, Connection, Credentials, Endpoint, EndpointOptions, FrameHandler, Lane,
+    CloseReason, EndpointOptions, FrameHandler, QuicConnection, QuicEndpoint, StreamLane,
+    TlsCredentials,
 };
 use tandem_protocol::message::ClusterRequest;
 use tandem_protocol::wire::{self, Frame};
@@ -113,11 +114,11 @@ async fn flood(
 ) -> Result<Rc<FloodCounts>> {
     let identity = config.client_or_admin(CLIENT).context("every plan lists this client")?;
     let files = config.credential_files(&identity);
-    let credentials = Credentials::load(&config.ca_file(), &files.certificate, &files.key)?;
+    let credentials = TlsCredentials::load(&config.ca_file(), &files.certificate, &files.key)?;
     let credentials = Arc::new(credentials);
     let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let endpoints = (0..PORTS)
-        .map(|_| Ok(Rc::new(Endpoint::bind(any, credentials.clone(), endpoint_options())?)))
+        .map(|_| Ok(Rc::new(QuicEndpoint::bind(any, credentials.clone(), endpoint_options())?)))
         .collect::<Result<Vec<_>>>()?;
     let counts = Rc::new(FloodCounts::default());
     let target =
@@ -156,7 +157,7 @@ struct FloodTarget {
 
 /// One client of the flood.
 struct FloodClient {
-    endpoint: Rc<Endpoint>,
+    endpoint: Rc<QuicEndpoint>,
     target: Rc<FloodTarget>,
     counts: Rc<FloodCounts>,
 }
@@ -183,7 +184,7 @@ impl FloodClient {
         }
     }
 
-    async fn connect(&self) -> Option<Connection> {
+    async fn connect(&self) -> Option<QuicConnection> {
         let FloodTarget { address, expected } = &*self.target;
         match self.endpoint.dial(*address, expected, wire::client_hello(None)).await {
             Ok(connection) => {
@@ -198,21 +199,21 @@ impl FloodClient {
     }
 }
 
-fn request_view(connection: &Connection, number: u64) {
+fn request_view(connection: &QuicConnection, number: u64) {
     // A failed send closes the connection.
-    let _ = connection.send(Lane::Control, |buffer, limits| {
+    let _ = connection.send(StreamLane::Control, |buffer, limits| {
         wire::encode_cluster_request(buffer, limits, number, &ClusterRequest::View)
     });
 }
 
 /// Sends the next request after each view.
 struct ViewPoller {
-    connection: Connection,
+    connection: QuicConnection,
     counts: Rc<FloodCounts>,
 }
 
 impl FrameHandler for ViewPoller {
-    fn on_frame(&mut self, _: Lane, frame: Frame<'_>) -> Result<(), CloseReason> {
+    fn on_frame(&mut self, _: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         count(&self.counts.views);
         request_view(&self.connection, frame.request);
         Ok(())

@@ -11,7 +11,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::message::{ChangeId, ChangeKind, ChangeRefusal, ToServer};
+use tandem_protocol::message::{
+    ReconfigurationId, ReconfigurationKind, ReconfigurationRefusal, ToServer,
+};
 use tandem_protocol::mutants::Mutant;
 use tandem_protocol::types::{
     ClusterId, Configuration, Epoch, Incarnation, LossEpoch, Member, ServerId, ViewVersion,
@@ -23,9 +25,9 @@ use super::checker::SET;
 /// A request in flight to the metaserver.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub struct PendingChange {
-    pub id: ChangeId,
+    pub id: ReconfigurationId,
     pub epoch: Epoch,
-    pub kind: ChangeKind,
+    pub kind: ReconfigurationKind,
 }
 
 /// The metaserver's durable state, and the messages in flight to it.
@@ -148,43 +150,45 @@ impl AbstractMetaserver {
     pub fn validate(
         &self,
         request: &PendingChange,
-    ) -> Result<(Member, Vec<Member>), ChangeRefusal> {
+    ) -> Result<(Member, Vec<Member>), ReconfigurationRefusal> {
         let now = &self.configuration;
         if request.epoch != now.epoch {
-            return Err(ChangeRefusal::WrongEpoch);
+            return Err(ReconfigurationRefusal::WrongEpoch);
         }
         let refused = self.refused.get(&request.id.member);
         if refused.is_some_and(|&number| number >= request.id.number)
             && self.mutant != Some(Mutant::RefusalForgotten)
         {
-            return Err(ChangeRefusal::RefusedBefore);
+            return Err(ReconfigurationRefusal::RefusedBefore);
         }
         let by_primary = now.primary == request.id.member;
         match request.kind {
-            ChangeKind::Add { .. } | ChangeKind::HandOver { .. } | ChangeKind::Reaffirm
+            ReconfigurationKind::Add { .. }
+            | ReconfigurationKind::HandOver { .. }
+            | ReconfigurationKind::Reaffirm
                 if !by_primary =>
             {
-                Err(ChangeRefusal::WrongRole)
+                Err(ReconfigurationRefusal::WrongRole)
             }
-            ChangeKind::Add { learner, .. } => {
+            ReconfigurationKind::Add { learner, .. } => {
                 if self.is_dead(learner) && self.mutant != Some(Mutant::DeadLearnerAdded) {
-                    return Err(ChangeRefusal::Superseded);
+                    return Err(ReconfigurationRefusal::Superseded);
                 }
                 if now.members().any(|it| it.server == learner.server) {
-                    return Err(ChangeRefusal::NotAllowed);
+                    return Err(ReconfigurationRefusal::NotAllowed);
                 }
                 let mut secondaries = now.secondaries.clone();
                 secondaries.push(learner);
                 Ok((now.primary, secondaries))
             }
-            ChangeKind::HandOver { to } => {
+            ReconfigurationKind::HandOver { to } => {
                 if self.is_dead(to) || !now.secondaries.contains(&to) {
-                    return Err(ChangeRefusal::NotAllowed);
+                    return Err(ReconfigurationRefusal::NotAllowed);
                 }
                 let role = |it: Member| if it == to { now.primary } else { it };
                 Ok((to, now.secondaries.iter().copied().map(role).collect()))
             }
-            ChangeKind::Reaffirm => Ok((now.primary, now.secondaries.clone())),
+            ReconfigurationKind::Reaffirm => Ok((now.primary, now.secondaries.clone())),
         }
     }
 

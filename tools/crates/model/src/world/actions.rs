@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use tandem_protocol::message::{ChangeRefusal, ToServer};
+use tandem_protocol::message::{ReconfigurationRefusal, ToServer};
 use tandem_protocol::types::{KeySet, LinkId, Member, RecoveryId};
 use tandem_protocol::view::Resignation;
 use tandem_replication::effect::WorkerInput;
@@ -247,7 +247,7 @@ impl ModelWorld {
             Action::Decide(request) => world.decide(request, None),
             Action::Refuse(request) => {
                 world.budget.refusals -= 1;
-                world.decide(request, Some(ChangeRefusal::NotAllowed))
+                world.decide(request, Some(ReconfigurationRefusal::NotAllowed))
             }
             Action::Resigned(resignation) => {
                 let update =
@@ -325,12 +325,12 @@ impl ModelWorld {
     }
 
     /// A request reaches the metaserver.
-    fn decide(&mut self, request: &PendingChange, refusal: Option<ChangeRefusal>) -> bool {
+    fn decide(&mut self, request: &PendingChange, refusal: Option<ReconfigurationRefusal>) -> bool {
         let abstract_meta = Rc::make_mut(&mut self.abstract_meta);
         abstract_meta.inbox.remove(request);
         let outcome = match (abstract_meta.validate(request), refusal) {
             (Ok(_), Some(refusal)) | (Err(refusal), _) => {
-                if refusal != ChangeRefusal::WrongEpoch {
+                if refusal != ReconfigurationRefusal::WrongEpoch {
                     abstract_meta.refuse(request);
                 }
                 Err(refusal)

@@ -10,7 +10,7 @@ use std::rc::Rc;
 
 use tandem_protocol::message::PeerMessage;
 use tandem_protocol::types::{LinkId, Member};
-use tandem_replication::effect::Lane;
+use tandem_replication::effect::PeerChannel;
 use tandem_sim::network::Side;
 
 use crate::fingerprint::Fingerprint;
@@ -93,7 +93,7 @@ impl ModelLink {
     }
 
     /// Sends a message to `side`.
-    pub fn send(&mut self, side: Side, lane: Lane, message: PeerMessage) {
+    pub fn send(&mut self, side: Side, lane: PeerChannel, message: PeerMessage) {
         let inbound = self.to_mut(side);
         if !inbound.attached {
             return;
@@ -106,9 +106,9 @@ impl ModelLink {
         }
         let message = Rc::new(message);
         match lane {
-            Lane::Set(_) => inbound.stream.push_back(message),
-            Lane::Bulk(_) => inbound.bulk.push_back(message),
-            Lane::Datagram => inbound.datagram = Some(message),
+            PeerChannel::Set(_) => inbound.stream.push_back(message),
+            PeerChannel::Bulk(_) => inbound.bulk.push_back(message),
+            PeerChannel::Datagram => inbound.datagram = Some(message),
         }
     }
 

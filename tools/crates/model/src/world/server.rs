@@ -23,7 +23,7 @@ use tandem_protocol::types::{ClusterId, Epoch, Incarnation, Member, WorkerId};
 use tandem_protocol::view::Resignation;
 use tandem_replication::effect::{StoreEffect, StoreRead, WorkerEffect, WorkerEvent, WorkerInput};
 use tandem_replication::replica::explore::ModelAssumptions;
-use tandem_replication::worker::{Worker, WorkerSettings, WorkerStart};
+use tandem_replication::worker::{Worker, WorkerIdentitySource, WorkerSettings};
 use tandem_sim::Process;
 use tandem_sim::oracle::Fact;
 use tandem_sim::storage::server_disk::{DurableReplica, ServerDisk};
@@ -116,7 +116,7 @@ impl ModelWorld {
             server,
             process,
             member,
-            WorkerStart::Attached { member, cluster, view },
+            WorkerIdentitySource::Attached { member, cluster, view },
             server_disk,
         );
         for DurableReplica { set, applied, newest, log } in replicas {
@@ -134,7 +134,7 @@ impl ModelWorld {
         let process = self.next_process();
         let registration = ModelWorld::registration(server, process);
         let member = Member { server: registration.server, incarnation: Incarnation(0) };
-        self.put(server, process, member, WorkerStart::Register(registration), None);
+        self.put(server, process, member, WorkerIdentitySource::Register(registration), None);
         self.wake(server);
     }
 
@@ -143,7 +143,7 @@ impl ModelWorld {
         server: usize,
         process: Process,
         member: Member,
-        start: WorkerStart,
+        start: WorkerIdentitySource,
         server_disk: Option<ServerDisk>,
     ) {
         let limits = self.limits();

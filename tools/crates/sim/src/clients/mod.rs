@@ -12,10 +12,10 @@ pub mod workload;
 use std::collections::BTreeMap;
 
 use tandem_protocol::Machine;
-use tandem_protocol::message::{Consistency, Refusal, Reply, Request};
+use tandem_protocol::message::{ReadConsistency, Refusal, Reply, Request};
 use tandem_protocol::session::{
-    Ambiguity, AttemptId, CallId, Failure, Outcome, SessionEffect, SessionInput, SessionMachine,
-    Waiting,
+    AttemptId, CallId, NotDoneReason, SessionCallOutcome, SessionEffect, SessionInput,
+    SessionMachine, UnknownOutcomeReason, Waiting,
 };
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{
@@ -39,7 +39,7 @@ pub struct ClientProcess {
     /// The generator of its operations; none if a test submits them.
     pub workload: Option<Workload>,
     /// The outcomes of completed operations; only filled without a workload.
-    pub outcomes: BTreeMap<OperationId, Outcome>,
+    pub outcomes: BTreeMap<OperationId, SessionCallOutcome>,
     pub next_tick: Option<ScheduledTick>,
     /// A request for the view is in flight.
     pub asking: bool,
@@ -158,7 +158,12 @@ impl Pinned {
         effects.push(SessionEffect::Send { link, attempt: self.attempt_last, request });
     }
 
-    fn finish(&mut self, index: usize, outcome: Outcome, effects: &mut Vec<SessionEffect>) {
+    fn finish(
+        &mut self,
+        index: usize,
+        outcome: SessionCallOutcome,
+        effects: &mut Vec<SessionEffect>,
+    ) {
         let call = self.calls.remove(index);
         effects.push(SessionEffect::Complete { call: call.id, outcome });
     }
@@ -173,10 +178,18 @@ impl Pinned {
                 self.send(index, effects);
             }
             Reply::Refused(refusal) => {
-                self.finish(index, Outcome::NotDone(Failure::Refused(refusal)), effects);
+                self.finish(
+                    index,
+                    SessionCallOutcome::NotDone(NotDoneReason::Refused(refusal)),
+                    effects,
+                );
             }
             Reply::Forgotten { .. } | Reply::Moved { .. } => {
-                self.finish(index, Outcome::Unknown(Ambiguity::Forgotten), effects);
+                self.finish(
+                    index,
+                    SessionCallOutcome::Unknown(UnknownOutcomeReason::Forgotten),
+                    effects,
+                );
             }
             Reply::Found { .. }
             | Reply::Absent { .. }
@@ -189,7 +202,9 @@ impl Pinned {
             | Reply::Records { .. }
             | Reply::Events { .. }
             | Reply::Page { .. }
-            | Reply::Changes { .. } => self.finish(index, Outcome::Done(answer), effects),
+            | Reply::Changes { .. } => {
+                self.finish(index, SessionCallOutcome::Done(answer), effects)
+            }
         }
     }
 
@@ -200,8 +215,10 @@ impl Pinned {
             let call = &self.calls[index];
             let waiting = Waiting::Answer;
             let outcome = match call.sent {
-                Some(_) => Outcome::Unknown(Ambiguity::Deadline { waiting }),
-                None => Outcome::NotDone(Failure::Deadline { waiting, refusal: None }),
+                Some(_) => SessionCallOutcome::Unknown(UnknownOutcomeReason::Deadline { waiting }),
+                None => {
+                    SessionCallOutcome::NotDone(NotDoneReason::Deadline { waiting, refusal: None })
+                }
             };
             self.finish(index, outcome, effects);
         }
@@ -218,7 +235,7 @@ impl Machine for Pinned {
             SessionInput::Submit { call, mut request, deadline } => {
                 // This client tests the primary's leases, so it sends no follower reads.
                 if request.consistency.is_follower() {
-                    request.consistency = Consistency::Linearizable;
+                    request.consistency = ReadConsistency::Linearizable;
                 }
                 self.submit(call, request, deadline, effects);
             }

@@ -1,7 +1,7 @@
 //! Submits client operations, and records their outcomes.
 
-use tandem_protocol::message::{AckLevel, Command, Consistency, Expect, Reply, Request};
-use tandem_protocol::session::{CallId, Outcome, SessionInput};
+use tandem_protocol::message::{AckLevel, Command, Expect, ReadConsistency, Reply, Request};
+use tandem_protocol::session::{CallId, SessionCallOutcome, SessionInput};
 use tandem_protocol::time::{Span, Time};
 
 use crate::oracle::{Fact, OperationEnd, OperationId, WriteId};
@@ -33,10 +33,12 @@ pub struct InFlight {
 impl InFlight {
     fn input(&self, call: CallId, deadline: Time) -> SessionInput {
         let (consistency, ack_level) = match self.mode {
-            OperationMode::Strict => (Consistency::Linearizable, AckLevel::Every),
-            OperationMode::Follower(age_max) => (Consistency::follower(age_max), AckLevel::Every),
-            OperationMode::Confirmed => (Consistency::Confirmed, AckLevel::Every),
-            OperationMode::PrimaryOnly => (Consistency::Linearizable, AckLevel::Primary),
+            OperationMode::Strict => (ReadConsistency::Linearizable, AckLevel::Every),
+            OperationMode::Follower(age_max) => {
+                (ReadConsistency::follower(age_max), AckLevel::Every)
+            }
+            OperationMode::Confirmed => (ReadConsistency::Confirmed, AckLevel::Every),
+            OperationMode::PrimaryOnly => (ReadConsistency::Linearizable, AckLevel::Primary),
         };
         let request = Request::with_levels(self.operation.clone(), consistency, ack_level);
         SessionInput::Submit { call, request, deadline }
@@ -92,28 +94,33 @@ impl World {
         self.operation_last + 1
     }
 
-    pub(crate) fn ended(&mut self, client: ClientId, operation: OperationId, outcome: &Outcome) {
+    pub(crate) fn ended(
+        &mut self,
+        client: ClientId,
+        operation: OperationId,
+        outcome: &SessionCallOutcome,
+    ) {
         let Some(running) = self.clients.get_mut(&client).map(|it| &mut it.running) else { return };
         let Some(in_flight) = running.in_flight.remove(&operation) else { return };
         match (&mut running.workload, outcome) {
             (None, _) => drop(running.outcomes.insert(operation, outcome.clone())),
-            (Some(workload), Outcome::Done(answer)) => {
+            (Some(workload), SessionCallOutcome::Done(answer)) => {
                 workload.remember(&in_flight.operation, answer);
             }
             (Some(_), _) => {}
         }
         let is_asked = in_flight.mode == OperationMode::PrimaryOnly;
         let ending = match outcome {
-            Outcome::Done(answer @ Reply::Written { .. })
+            SessionCallOutcome::Done(answer @ Reply::Written { .. })
                 if self.allows_primary_ack(&in_flight.operation, is_asked) =>
             {
                 OperationEnd::PrimaryAcked(answer)
             }
-            Outcome::Done(answer) => OperationEnd::Done(answer),
-            Outcome::NotDone(_) => OperationEnd::NotDone,
-            Outcome::Unknown(_) => OperationEnd::Unknown,
+            SessionCallOutcome::Done(answer) => OperationEnd::Done(answer),
+            SessionCallOutcome::NotDone(_) => OperationEnd::NotDone,
+            SessionCallOutcome::Unknown(_) => OperationEnd::Unknown,
         };
-        if let Outcome::Done(answer) = outcome
+        if let SessionCallOutcome::Done(answer) = outcome
             && let Some(count) = in_flight.count(answer)
         {
             self.counts.add(count, 1);

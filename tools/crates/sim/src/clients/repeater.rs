@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 use tandem_protocol::Machine;
 use tandem_protocol::message::{Command, Refusal, Reply, Request};
 use tandem_protocol::session::{
-    Ambiguity, AttemptId, CallId, Failure, Outcome, SessionEffect, SessionInput, Waiting,
+    AttemptId, CallId, NotDoneReason, SessionCallOutcome, SessionEffect, SessionInput,
+    UnknownOutcomeReason, Waiting,
 };
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
@@ -104,9 +105,9 @@ impl Repeater {
             if call.duplicates.is_none() && call.deadline <= now {
                 let waiting = Waiting::Answer;
                 let outcome = if call.open.is_empty() {
-                    Outcome::NotDone(Failure::Deadline { waiting, refusal: None })
+                    SessionCallOutcome::NotDone(NotDoneReason::Deadline { waiting, refusal: None })
                 } else {
-                    Outcome::Unknown(Ambiguity::Deadline { waiting })
+                    SessionCallOutcome::Unknown(UnknownOutcomeReason::Deadline { waiting })
                 };
                 // A write that was reported as not done is never sent again.
                 let again = !call.open.is_empty();
@@ -120,7 +121,7 @@ impl Repeater {
         &mut self,
         now: Time,
         index: usize,
-        outcome: Outcome,
+        outcome: SessionCallOutcome,
         again: bool,
         effects: &mut Vec<SessionEffect>,
     ) {
@@ -187,10 +188,16 @@ impl Repeater {
         match answer {
             Reply::Refused(refusal) => self.on_refused(now, index, attempt, refusal, effects),
             Reply::Forgotten { .. } | Reply::Moved { .. } => {
-                self.end(now, index, Outcome::Unknown(Ambiguity::Forgotten), false, effects);
+                self.end(
+                    now,
+                    index,
+                    SessionCallOutcome::Unknown(UnknownOutcomeReason::Forgotten),
+                    false,
+                    effects,
+                );
             }
             Reply::Written { .. } => {
-                self.end(now, index, Outcome::Done(answer), true, effects);
+                self.end(now, index, SessionCallOutcome::Done(answer), true, effects);
             }
             Reply::Found { .. }
             | Reply::Absent { .. }
@@ -205,9 +212,9 @@ impl Repeater {
             | Reply::Changes { .. } => {
                 // This attempt wrote nothing, but another attempt may be in flight and still write.
                 let outcome = if self.calls[index].open.len() == 1 {
-                    Outcome::Done(answer)
+                    SessionCallOutcome::Done(answer)
                 } else {
-                    Outcome::Unknown(Ambiguity::Forgotten)
+                    SessionCallOutcome::Unknown(UnknownOutcomeReason::Forgotten)
                 };
                 self.end(now, index, outcome, false, effects);
             }
@@ -231,7 +238,13 @@ impl Repeater {
             }
             // An attempt may have been admitted, so the base cannot change any more.
             Refusal::BaseNeeded { .. } => {
-                self.end(now, index, Outcome::Unknown(Ambiguity::Forgotten), false, effects);
+                self.end(
+                    now,
+                    index,
+                    SessionCallOutcome::Unknown(UnknownOutcomeReason::Forgotten),
+                    false,
+                    effects,
+                );
             }
             Refusal::NotPrimary { configuration: Some(configuration) } => {
                 self.guess = configuration.primary.server;
@@ -363,7 +376,7 @@ mod tests {
         assert!(sent(&effects).is_empty());
         let ended = SessionEffect::Complete {
             call: CallId(1),
-            outcome: Outcome::NotDone(Failure::Deadline {
+            outcome: SessionCallOutcome::NotDone(NotDoneReason::Deadline {
                 waiting: Waiting::Answer,
                 refusal: None,
             }),

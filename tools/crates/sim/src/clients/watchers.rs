@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{Command, Reply, Request};
-use tandem_protocol::session::{CallId, Outcome, SessionInput};
+use tandem_protocol::session::{CallId, SessionCallOutcome, SessionInput};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet, Record};
-use tandem_protocol::watch::{self, QueryId, Scope, WatchPosition, WatchStart, Watcher};
+use tandem_protocol::watch::{self, WatchPosition, WatchQueryId, WatchScope, WatchStart, Watcher};
 
 use crate::oracle::{Fact, OperationId, WatchStep};
 use crate::stats::counts::Count;
@@ -47,7 +47,7 @@ pub struct WatchClient {
 
 #[derive(Clone, Debug)]
 enum WatchCall {
-    Query(QueryId),
+    Query(WatchQueryId),
     /// A page of the listing, after this key.
     Page(KeySet, Option<Key>),
 }
@@ -62,16 +62,16 @@ struct Scan {
 
 impl WatchClient {
     /// Handles the outcome of a call, and returns whether it succeeded.
-    fn on_outcome(&mut self, now: Time, call: WatchCall, outcome: Outcome) -> bool {
+    fn on_outcome(&mut self, now: Time, call: WatchCall, outcome: SessionCallOutcome) -> bool {
         match (call, outcome, &mut self.scan) {
-            (WatchCall::Query(id), Outcome::Done(answer), _) => {
+            (WatchCall::Query(id), SessionCallOutcome::Done(answer), _) => {
                 self.watcher.on_reply(now, id, answer).expect("servers answer a watch with a page");
                 return true;
             }
             (WatchCall::Query(id), ..) => self.watcher.on_failure(id),
             (
                 WatchCall::Page(set, _),
-                Outcome::Done(Reply::Page { records, more, .. }),
+                SessionCallOutcome::Done(Reply::Page { records, more, .. }),
                 Some(scan),
             ) => {
                 match records.last().filter(|_| more) {
@@ -107,7 +107,12 @@ impl WatchClient {
 
 impl World {
     /// Adds a client that watches `scope`. `start` is `Now` or `State`.
-    pub fn add_watcher(&mut self, scope: Scope, start: WatchStart, consumer: Consumer) -> ClientId {
+    pub fn add_watcher(
+        &mut self,
+        scope: WatchScope,
+        start: WatchStart,
+        consumer: Consumer,
+    ) -> ClientId {
         let client = self.add_client(None, None);
         let mut watcher = Watcher::new(scope, start);
         watcher.attach(self.cluster, self.settings.key_sets.into());
@@ -142,7 +147,12 @@ impl World {
     }
 
     /// Hands the outcome of a watcher's operation to it.
-    pub(crate) fn watch_call_ended(&mut self, client: ClientId, id: OperationId, outcome: Outcome) {
+    pub(crate) fn watch_call_ended(
+        &mut self,
+        client: ClientId,
+        id: OperationId,
+        outcome: SessionCallOutcome,
+    ) {
         let now = self.clients[&client].host.clock.read(self.now());
         let Some(watch) = self.watchers.get_mut(&client) else { return };
         let Some(call) = watch.calls.remove(&id) else { return };
@@ -245,7 +255,7 @@ impl World {
         let node = &self.clients[&client];
         let (now, process) = (node.host.clock.read(self.now()), node.running.number);
         while let Some(watch) = self.watchers.get_mut(&client)
-            && let Some(watch::Query { id, command }) = watch.watcher.next_query(now)
+            && let Some(watch::WatchQuery { id, command }) = watch.watcher.next_query(now)
         {
             let deadline = now + watch.consumer.timeout;
             self.expect_call(client, WatchCall::Query(id));

@@ -7,7 +7,7 @@
 use tandem_metaserver::effect::MetaInput;
 use tandem_protocol::message::{DiskIdentity, Registration, ToMeta, ToServer};
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{DirectoryId, Incarnation, LinkId, Member, ServerId, WorkerId};
+use tandem_protocol::types::{Incarnation, LinkId, Member, ServerId, StateDirectoryId, WorkerId};
 use tandem_replication::recovered_replica::RecoveredReplica;
 
 use crate::storage::server_disk::ServerDisk;
@@ -26,7 +26,7 @@ const SUPERSEDED: Span = Span::from_millis(300);
 pub struct ClonedServer {
     server: ServerId,
     server_disk: ServerDisk,
-    directory_id: DirectoryId,
+    directory_id: StateDirectoryId,
     admitted: bool,
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use tandem_metaserver::effect::MetaInput;
 use tandem_metaserver::rebuild::{
-    Rebuild, RebuildBlocker, RebuildSettings, RebuiltState, RestartedServer,
+    RebuildBlocker, RebuildRound, RebuildSettings, RebuiltState, RestartedServer,
 };
 use tandem_protocol::message::{ToMeta, ToServer};
 use tandem_protocol::time::{Span, Time};
@@ -42,9 +42,9 @@ pub(crate) struct LostState {
 #[derive(Clone, Debug)]
 pub(crate) struct RebuildProcess {
     pub(crate) number: Process,
-    reports: Rebuild,
+    reports: RebuildRound,
     /// The last complete round.
-    earlier: Option<Rebuild>,
+    earlier: Option<RebuildRound>,
     round_ends: Time,
     links: BTreeMap<LinkId, Member>,
 }
@@ -63,7 +63,7 @@ impl World {
     pub(crate) fn start_rebuild(&mut self) {
         let (number, now) = (self.next_process(), self.now());
         let Some(lost) = &mut self.lost_state else { return };
-        let reports = Rebuild::new(RebuildSettings {
+        let reports = RebuildRound::new(RebuildSettings {
             servers: self.servers.keys().copied().collect(),
             key_sets: self.settings.key_sets,
             copies: lost.copies,

@@ -50,7 +50,7 @@ mod tests {
     //! Method: one generation, checked around its deadline.
 
     use tandem_protocol::records::DiskRow;
-    use tandem_protocol::types::{DirectoryId, DiskGeneration};
+    use tandem_protocol::types::{DiskGeneration, StateDirectoryId};
 
     use super::*;
 
@@ -61,8 +61,11 @@ mod tests {
         let late = Time(1) + DELAY_MAX;
         assert!(unsaved.check(Time(0) + DELAY_MAX, &[]).is_ok());
         assert!(unsaved.check(late, &[]).is_err());
-        let row =
-            DiskRow { server, directory_id: DirectoryId::default(), generation: DiskGeneration(2) };
+        let row = DiskRow {
+            server,
+            directory_id: StateDirectoryId::default(),
+            generation: DiskGeneration(2),
+        };
         let persist = MetaEffect::Persist { number: 1, records: vec![MetaRecord::Disk(row)] };
         assert!(unsaved.check(late, &[persist]).is_ok());
     }

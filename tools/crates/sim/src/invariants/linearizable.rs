@@ -290,7 +290,7 @@ mod tests {
     use std::rc::Rc;
 
     use tandem_protocol::message::Expect;
-    use tandem_protocol::types::{Entry, Value};
+    use tandem_protocol::types::{ReplicationLogEntry, Value};
 
     use super::super::tests::*;
     use super::*;
@@ -308,7 +308,7 @@ mod tests {
     /// its start time, end time, command, request number and reply.
     fn check_history(history: &[(u64, u64, Command, Option<u64>, Reply)]) -> Result<(), String> {
         let mut truth = GroundTruth::default();
-        let entries: [Rc<Entry>; 2] = [entry(1, 1, "a", "x"), entry(1, 2, "a", "y")];
+        let entries: [Rc<ReplicationLogEntry>; 2] = [entry(1, 1, "a", "x"), entry(1, 2, "a", "y")];
         for entry in &entries {
             let revision = revision(entry.op.0);
             let process = Process(1);

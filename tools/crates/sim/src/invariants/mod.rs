@@ -142,8 +142,8 @@ pub(super) mod tests {
 
     use tandem_protocol::message::{Command, Reply, Request};
     use tandem_protocol::types::{
-        Change, Configuration, Entry, Epoch, Incarnation, Key, LossEpoch, Member, Op, Origin,
-        Position, RequestNumber, Revision, ServerId, SessionId, Value, Written,
+        Change, Configuration, Epoch, Incarnation, Key, LossEpoch, Member, Op, Origin, Position,
+        ReplicationLogEntry, RequestNumber, Revision, ServerId, SessionId, Value, Written,
     };
 
     use super::*;
@@ -166,8 +166,13 @@ pub(super) mod tests {
         }
     }
 
-    pub fn entry(epoch: u64, op: u64, key: &'static str, value: &'static str) -> Rc<Entry> {
-        Rc::new(Entry {
+    pub fn entry(
+        epoch: u64,
+        op: u64,
+        key: &'static str,
+        value: &'static str,
+    ) -> Rc<ReplicationLogEntry> {
+        Rc::new(ReplicationLogEntry {
             epoch: Epoch(epoch),
             first_epoch: Epoch(epoch),
             op: Op(op),

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use tandem_protocol::message::ChangeEvent;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, Op, Position, Record, Revision, Value};
-use tandem_protocol::watch::Scope;
+use tandem_protocol::watch::WatchScope;
 
 use super::Invariant;
 use crate::ClientId;
@@ -31,7 +31,7 @@ impl std::hash::Hash for Watches {
 /// The events that one watch has delivered since it last started.
 #[derive(Clone, Debug)]
 struct Delivered {
-    scope: Scope,
+    scope: WatchScope,
     cursors: BTreeMap<KeySet, Cursor>,
     /// The keys of the starting state that the listing has not reached.
     unlisted: BTreeMap<Key, (KeySet, Record)>,
@@ -102,7 +102,7 @@ impl Watches {
 
 impl Delivered {
     fn new(
-        scope: &Scope,
+        scope: &WatchScope,
         start: &BTreeMap<KeySet, Position>,
         lists: bool,
         truth: &GroundTruth,
@@ -207,7 +207,7 @@ mod tests {
             Fact::Applied { process, set: SET, revision, entry, copying: false }
         });
         let (scope, start) =
-            (Scope::Prefix(Key::new()), BTreeMap::from([(SET, position(1, start))]));
+            (WatchScope::Prefix(Key::new()), BTreeMap::from([(SET, position(1, start))]));
         let started = WatchStep::Started { scope: &scope, start: &start, lists: true };
         let steps = std::iter::once(started).chain(steps.iter().copied());
         let watched = steps.map(|step| Fact::Watched { client: ClientId(0), step });

@@ -6,7 +6,7 @@
 //!   loss epoch 2:  1 2              revived: no ancestor
 //! ```
 
-use tandem_protocol::message::Seal;
+use tandem_protocol::message::KeySetSeal;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Revision, Value};
 
 use super::semantics::State;
@@ -32,8 +32,8 @@ impl World {
 
     /// A member reports `seal`. If its loss epoch is installed, it inherits every write that is
     /// ever committed in the current one, so the invariants notice any write that a raise loses.
-    pub(crate) fn note_seal(&mut self, seal: Seal) {
-        let Seal { set, loss_epoch, .. } = seal;
+    pub(crate) fn note_seal(&mut self, seal: KeySetSeal) {
+        let KeySetSeal { set, loss_epoch, .. } = seal;
         let mut open = self.loss_epochs.range((set, LossEpoch(0))..(set, loss_epoch));
         if let Some(&(_, current)) = open.next_back() {
             let ancestor = Revision { loss_epoch: current, op: EVERY_OP };

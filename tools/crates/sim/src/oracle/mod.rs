@@ -15,10 +15,10 @@ use tandem_protocol::message::{ChangeEvent, Command, Reply, Request};
 use tandem_protocol::records::ExitKind;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
-    Configuration, Entry, Epoch, Key, KeySet, LossEpoch, Member, Op, Origin, Position, Record,
-    RequestNumber, Revision, ServerId, SessionId, Value, Written,
+    Configuration, Epoch, Key, KeySet, LossEpoch, Member, Op, Origin, Position, Record,
+    ReplicationLogEntry, RequestNumber, Revision, ServerId, SessionId, Value, Written,
 };
-use tandem_protocol::watch::Scope;
+use tandem_protocol::watch::WatchScope;
 use tandem_replication::effect::StoreEffect;
 
 use super::trace::stable_hash;
@@ -48,7 +48,7 @@ pub enum OperationEnd<'a> {
 pub enum WatchStep<'a> {
     /// It starts or restarts after these positions. With `lists`, the existing keys come first.
     Started {
-        scope: &'a Scope,
+        scope: &'a WatchScope,
         start: &'a BTreeMap<KeySet, Position>,
         lists: bool,
     },
@@ -109,7 +109,7 @@ pub enum Fact<'a> {
     Appended {
         process: Process,
         set: KeySet,
-        entries: &'a [Rc<Entry>],
+        entries: &'a [Rc<ReplicationLogEntry>],
     },
     Cut {
         process: Process,
@@ -120,7 +120,7 @@ pub enum Fact<'a> {
         process: Process,
         set: KeySet,
         revision: Revision,
-        entry: &'a Entry,
+        entry: &'a ReplicationLogEntry,
         copying: bool,
     },
     /// A chunk of a copy is stored; `first` and `last` mark the ends of its run.
@@ -177,7 +177,7 @@ pub enum Fact<'a> {
         process: Process,
         set: KeySet,
         position: Position,
-        entry: &'a Entry,
+        entry: &'a ReplicationLogEntry,
     },
     /// The next `Answered` returns a primary-only write that the same process has acknowledged.
     ReadUncommitted {
@@ -196,7 +196,7 @@ pub enum Fact<'a> {
     Admitted {
         process: Process,
         set: KeySet,
-        entry: &'a Entry,
+        entry: &'a ReplicationLogEntry,
         key: &'a Key,
         before: Option<usize>,
     },
@@ -274,7 +274,7 @@ pub struct Committed {
 
 impl Committed {
     #[must_use]
-    pub fn of(entry: &Entry) -> Committed {
+    pub fn of(entry: &ReplicationLogEntry) -> Committed {
         let changes = entry
             .changes()
             .filter(|_| !entry.is_no_op())
@@ -311,7 +311,7 @@ pub fn write_id(origin: Origin) -> WriteId {
 
 /// Identifies an entry's write, regardless of the epoch that prepared it.
 #[must_use]
-pub fn fingerprint(entry: &Entry) -> u64 {
+pub fn fingerprint(entry: &ReplicationLogEntry) -> u64 {
     stable_hash(&(&entry.key, &entry.change, entry.written, entry.origin.map(write_id)))
 }
 
@@ -450,7 +450,13 @@ impl GroundTruth {
         }
     }
 
-    fn apply(&mut self, process: Process, set: KeySet, revision: Revision, entry: &Entry) {
+    fn apply(
+        &mut self,
+        process: Process,
+        set: KeySet,
+        revision: Revision,
+        entry: &ReplicationLogEntry,
+    ) {
         let replica = self.replica(process, set);
         replica.applied = replica.applied.max(revision.op);
         replica.log = replica.log.split_off(&revision.op.next());

@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use tandem_protocol::message::{AckLevel, Command, Only, Reply, Request};
 use tandem_protocol::types::RequestHandle;
-use tandem_protocol::types::{Entry, Key, KeySet, Op, Position, ServerId};
+use tandem_protocol::types::{Key, KeySet, Op, Position, ReplicationLogEntry, ServerId};
 use tandem_replication::effect::{StoreEffect, WorkerInput};
 
 use crate::clients::ClientMachine;
@@ -22,9 +22,9 @@ use crate::{Node, Process};
 /// The clients' writes that a process has logged and not applied.
 #[derive(Clone, Debug, Default)]
 pub struct Uncommitted {
-    logged: BTreeMap<(KeySet, Op), Rc<Entry>>,
+    logged: BTreeMap<(KeySet, Op), Rc<ReplicationLogEntry>>,
     /// The subset that the process has acknowledged.
-    answered: BTreeMap<(KeySet, Op), Rc<Entry>>,
+    answered: BTreeMap<(KeySet, Op), Rc<ReplicationLogEntry>>,
 }
 
 impl Uncommitted {
@@ -148,7 +148,7 @@ impl World {
         server: ServerId,
         request: &Request,
         answer: &Reply,
-    ) -> Option<(Position, Rc<Entry>)> {
+    ) -> Option<(Position, Rc<ReplicationLogEntry>)> {
         // A reply that claims to be committed is checked as such, whatever the request allowed.
         let Reply::Written { position, ack_level: AckLevel::Primary, .. } = *answer else {
             return None;

@@ -8,16 +8,16 @@
 use std::rc::Rc;
 
 use tandem_protocol::space::SpaceLevel;
-use tandem_protocol::types::{Entry, Epoch, KeySet, Op, Revision, ServerId};
-use tandem_replication::effect::PageSize;
-use tandem_replication::replica::log::Log;
+use tandem_protocol::types::{Epoch, KeySet, Op, ReplicationLogEntry, Revision, ServerId};
+use tandem_replication::effect::PageLimits;
+use tandem_replication::replica::log::ReplicaLog;
 
 use crate::oracle::Fact;
 use crate::trace::stable_hash;
 use crate::world::World;
 
 /// A key set, its primary's prepared point, and the writes in its window.
-type Window = (KeySet, Op, Vec<Rc<Entry>>);
+type Window = (KeySet, Op, Vec<Rc<ReplicationLogEntry>>);
 
 impl World {
     /// A primary opened: finds every other replica that would still answer reads of `set`.
@@ -60,7 +60,7 @@ impl World {
         let running = self.running(server);
         let full = running.filter(|it| it.worker.level() >= Some(SpaceLevel::Hard));
         let replicas = full.into_iter().flat_map(|it| it.worker.replicas());
-        let window = |log: &Log| log.window().cloned().collect();
+        let window = |log: &ReplicaLog| log.window().cloned().collect();
         replicas
             .filter(|it| it.is_primary())
             .map(|it| (it.set(), it.log().prepared(), window(it.log())))
@@ -112,7 +112,7 @@ impl World {
                 let (Some(tracked), true) = (settled, member) else { continue };
                 let loss_epoch = replica.position().loss_epoch;
                 let at = Revision { loss_epoch, op: tracked.applied };
-                let page = running.engine.range(set, &[], None, PageSize::ALL);
+                let page = running.engine.range(set, &[], None, PageLimits::ALL);
                 let digest = stable_hash(&page.records);
                 found.push(Fact::Digested { process, set, at, digest });
             }

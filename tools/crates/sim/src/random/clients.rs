@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use tandem_protocol::message::Command;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, ServerId};
-use tandem_protocol::watch::{Scope, WatchStart};
+use tandem_protocol::watch::{WatchScope, WatchStart};
 
 use super::driver::RandomDriver;
 use super::options::one_of;
@@ -65,9 +65,9 @@ impl RandomDriver<'_> {
         let keys = keys_for(self.world.settings.key_sets, self.swarm.keys);
         let key = rng.pick(&keys).cloned().unwrap_or_default();
         let scope = match rng.below(4) {
-            0 => Scope::Key(key),
-            1 => Scope::Prefix(key.slice(..2)),
-            _ => Scope::Prefix(Key::new()),
+            0 => WatchScope::Key(key),
+            1 => WatchScope::Prefix(key.slice(..2)),
+            _ => WatchScope::Prefix(Key::new()),
         };
         let start = if rng.chance(500_000) { WatchStart::State } else { WatchStart::Now };
         let consumer = Consumer {

@@ -1,7 +1,7 @@
 //! Derives milestones from messages. A milestone is a step of the protocol at which a fault is most
 //! likely to expose a bug.
 
-use tandem_protocol::message::{ChangeKind, PeerMessage, Reply, ToMeta, ToServer};
+use tandem_protocol::message::{PeerMessage, ReconfigurationKind, Reply, ToMeta, ToServer};
 
 use super::coverage::Milestone;
 use crate::Node;
@@ -38,9 +38,11 @@ fn of_message_to_meta(from: Node, message: &ToMeta) -> Option<Milestone> {
             at("removal confirmed", Node::Server(member.server))
         }
         ToMeta::Change { kind, .. } => match kind {
-            ChangeKind::Add { learner, .. } => at("proposed", Node::Server(learner.server)),
-            ChangeKind::HandOver { to } => at("handover drained", Node::Server(to.server)),
-            ChangeKind::Reaffirm => at("withdrawn", Node::Meta),
+            ReconfigurationKind::Add { learner, .. } => {
+                at("proposed", Node::Server(learner.server))
+            }
+            ReconfigurationKind::HandOver { to } => at("handover drained", Node::Server(to.server)),
+            ReconfigurationKind::Reaffirm => at("withdrawn", Node::Meta),
         },
         ToMeta::Left => at("left", Node::Meta),
         ToMeta::RequestRemoval { .. } => at("departing", Node::Meta),

@@ -6,7 +6,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use tandem_protocol::records::{ClusterRow, MetaRecord, Recovery, RowKey, SetRow};
-use tandem_protocol::types::{ClusterId, DirectoryId, DiskGeneration, Epoch, KeySet, ServerId};
+use tandem_protocol::types::{
+    ClusterId, DiskGeneration, Epoch, KeySet, ServerId, StateDirectoryId,
+};
 
 /// The metaserver's disk.
 #[derive(Clone, Debug, Default)]
@@ -114,7 +116,7 @@ pub struct StateDirectory {
     pub cluster: Option<ClusterId>,
     pub highest_epoch: Epoch,
     /// Distinguishes this directory from the server's earlier ones.
-    pub directory_id: DirectoryId,
+    pub directory_id: StateDirectoryId,
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use tandem_protocol::message::{CertificateId, ClusterRequest, SettingsRequest};
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::settings::Scaling;
 use tandem_protocol::settings::{
-    ClusterSettings, FileOrigin, SettingsCache, SettingsFile, VersionedSettings,
+    ClusterSettings, SettingsCache, SettingsFile, SettingsFileOrigin, VersionedSettings,
 };
 use tandem_protocol::types::ServerId;
 
@@ -62,7 +62,7 @@ impl World {
     pub fn use_cluster_settings(&mut self) {
         let servers = || self.servers.keys().copied();
         let file = |metaserver: u8| SettingsFile {
-            origin: FileOrigin { metaserver: metaserver.into(), modified_ms: 0 },
+            origin: SettingsFileOrigin { metaserver: metaserver.into(), modified_ms: 0 },
             settings: ClusterSettings {
                 servers: servers().map(|id| (id, None)).collect(),
                 ..ClusterSettings::default()

@@ -12,7 +12,9 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{KeySet, LinkId, ServerId};
 use tandem_protocol::view::View;
-use tandem_replication::effect::{Lane, StoreEffect, WorkerEffect, WorkerEvent, WorkerInput};
+use tandem_replication::effect::{
+    PeerChannel, StoreEffect, WorkerEffect, WorkerEvent, WorkerInput,
+};
 use tandem_replication::replica::Replica;
 
 use super::node::Target;
@@ -163,12 +165,12 @@ impl World {
         }
     }
 
-    fn send_peer(&mut self, node: Node, link: LinkId, lane: Lane, message: PeerMessage) {
+    fn send_peer(&mut self, node: Node, link: LinkId, lane: PeerChannel, message: PeerMessage) {
         let payload = Payload::Peer(message);
         match lane {
-            Lane::Set(set) => self.send(link, node, Channel::Set(set), payload),
-            Lane::Bulk(set) => self.send(link, node, Channel::Bulk(set), payload),
-            Lane::Datagram => self.send_datagram(link, node, payload),
+            PeerChannel::Set(set) => self.send(link, node, Channel::Set(set), payload),
+            PeerChannel::Bulk(set) => self.send(link, node, Channel::Bulk(set), payload),
+            PeerChannel::Datagram => self.send_datagram(link, node, payload),
         }
     }
 

@@ -15,7 +15,7 @@ use tandem_protocol::types::{Epoch, KeySet, ServerId, WorkerId};
 use tandem_protocol::view::{SetState, View};
 use tandem_replication::effect::WorkerInput;
 use tandem_replication::recovered_replica::RecoveredReplica;
-use tandem_replication::worker::{Worker, WorkerSettings, WorkerStart};
+use tandem_replication::worker::{Worker, WorkerIdentitySource, WorkerSettings};
 use tandem_store::MemoryEngine;
 
 use super::node::{Input, MetaProcess, ProcessTriggers, ServerProcess, Target};
@@ -83,7 +83,7 @@ impl World {
             inherits: server_disk.and_then(|it| it.incarnation),
             process: number.0,
         };
-        let start = WorkerStart::Register(registration);
+        let start = WorkerIdentitySource::Register(registration);
         let recovered_replica = server_disk.map(ServerDisk::recovered_replica).unwrap_or_default();
         let engine = server_disk.map(ServerDisk::store);
         let replicas: Vec<_> = server_disk.iter().flat_map(|it| it.replicas()).collect();

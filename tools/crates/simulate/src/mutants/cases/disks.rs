@@ -7,7 +7,7 @@ use tandem_protocol::Machine;
 use tandem_protocol::message::{Command, DiskIdentity, LogEnd, Registration, ToMeta};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
-    DirectoryId, DiskGeneration, Epoch, Incarnation, Key, LinkId, Member, Op, ServerId, Value,
+    DiskGeneration, Epoch, Incarnation, Key, LinkId, Member, Op, ServerId, StateDirectoryId, Value,
     WorkerId,
 };
 use tandem_sim::clients::workload::keys_for;
@@ -79,7 +79,7 @@ fn enroll(
         process: 77,
     };
     let disk = DiskIdentity {
-        directory_id: DirectoryId([directory_id; 16]),
+        directory_id: StateDirectoryId([directory_id; 16]),
         generation: DiskGeneration(1 << 40),
     };
     let logs = vec![LogEnd { set: SET, epoch: Epoch(1), op: Op(op) }];

@@ -3,12 +3,13 @@
 use bytes::Bytes;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
-    ChangeKind, Command, Expect, LeaseRequest, PeerMessage, Refusal, Reply, ToMeta, ToServer,
+    Command, Expect, LeaseRequest, PeerMessage, ReconfigurationKind, Refusal, Reply, ToMeta,
+    ToServer,
 };
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::Span;
 use tandem_protocol::timing::Timing;
-use tandem_protocol::types::{CopyRunId, Epoch, LogId, Op, RecoveryId};
+use tandem_protocol::types::{CopyRunId, Epoch, LogEntryId, Op, RecoveryId};
 use tandem_replication::effect::{StoreEffect, StoreRead, WorkerEffect, WorkerInput};
 use tandem_replication::worker::harness::{
     SET, WorkerHarness, configuration, entry, member, open_primary, settings,
@@ -173,7 +174,7 @@ pub fn learner_of_another_history() -> Result<(), String> {
         _ => None,
     });
     let Some(run) = run else { return Err("no run starts".to_owned()) };
-    let writes = vec![LogId { epoch: Epoch(7), op: Op(1) }];
+    let writes = vec![LogEntryId { epoch: Epoch(7), op: Op(1) }];
     harness.peer(30, PeerMessage::RunHolds { set: SET, run, writes });
     let ack = harness.ack(1, 1);
     harness.peer(30, ack);
@@ -259,7 +260,7 @@ pub fn run_of_before_the_other_primary() -> Result<(), String> {
     harness.settle();
     let proposes = |effect: &WorkerEffect| match effect {
         WorkerEffect::SendMeta { message: ToMeta::Change { kind, .. } } => {
-            matches!(kind, ChangeKind::Add { .. })
+            matches!(kind, ReconfigurationKind::Add { .. })
         }
         _ => false,
     };

@@ -3,7 +3,9 @@
 
 use tandem_metaserver::effect::MetaInput;
 use tandem_protocol::Machine;
-use tandem_protocol::message::{ChangeId, ChangeKind, Command, LinkPurpose, ToMeta};
+use tandem_protocol::message::{
+    Command, LinkPurpose, ReconfigurationId, ReconfigurationKind, ToMeta,
+};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
     Configuration, Epoch, KeySet, LinkId, Member, Op, RecoveryId, ServerId, Value,
@@ -68,9 +70,9 @@ fn control_link(world: &World, server: ServerId) -> Result<LinkId, String> {
 }
 
 /// Asks the metaserver for a change as the primary does; returns the epoch that it decided on.
-fn ask(world: &mut World, number: u64, kind: ChangeKind) -> Result<Epoch, String> {
+fn ask(world: &mut World, number: u64, kind: ReconfigurationKind) -> Result<Epoch, String> {
     let Configuration { epoch, primary, .. } = current_configuration(world)?;
-    let id = ChangeId { member: primary, number };
+    let id = ReconfigurationId { member: primary, number };
     say(world, primary, ToMeta::Change { id, set: SET, epoch, kind })
 }
 
@@ -104,7 +106,7 @@ pub fn refused_and_asked_again() -> Result<(), String> {
     until(&mut world, "the suspicion", |world| {
         world.milestones.iter().any(|it| it.name == "suspected")
     })?;
-    let kind = ChangeKind::HandOver { to };
+    let kind = ReconfigurationKind::HandOver { to };
     let first = ask(&mut world, NUMBER, kind)?;
     ensure(first == epoch, "a handover to a suspected server was granted")?;
     world.mend(node(to), Node::Meta);
@@ -128,7 +130,7 @@ pub fn learner_with_a_successor() -> Result<(), String> {
         world.truth.members.values().any(|it| it.server == secondary.server && *it != secondary)
     })?;
     let epoch = current_configuration(&world)?.epoch;
-    let after = ask(&mut world, NUMBER, ChangeKind::Add { learner: secondary, recovery })?;
+    let after = ask(&mut world, NUMBER, ReconfigurationKind::Add { learner: secondary, recovery })?;
     ensure(after == epoch, "an incarnation with a successor was added")
 }
 
@@ -139,7 +141,7 @@ pub fn learner_of_another_recovery() -> Result<(), String> {
     let outside = (1..=3).map(ServerId).find(|&id| members.members().all(|it| it.server != id));
     let learner = world.truth.members.values().copied().find(|it| Some(it.server) == outside);
     let learner = learner.ok_or("every server is a member")?;
-    let kind = ChangeKind::Add { learner, recovery: RecoveryId(0) };
+    let kind = ReconfigurationKind::Add { learner, recovery: RecoveryId(0) };
     let after = ask(&mut world, NUMBER, kind)?;
     ensure(after == members.epoch, "a learner that nobody wanted was added")
 }

@@ -2,7 +2,7 @@
 
 use tandem_metaserver::MetaOptions;
 use tandem_metaserver::harness::{MetaHarness, settings};
-use tandem_protocol::message::{Load, Membership, ToMeta};
+use tandem_protocol::message::{KeySetLoad, Membership, ToMeta};
 use tandem_protocol::settings::{ElasticSettings, Scaling};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{KeySet, ServerId};
@@ -26,7 +26,8 @@ pub fn short_peak() -> Result<(), String> {
     let mut cluster = MetaHarness::initialized(MetaOptions { elastic, ..settings(3, 6, 2) });
     cluster.run(LONG);
     let (before, primary) = (cluster.status().sets, cluster.configuration(0).primary.server);
-    cluster.send(primary.0, ToMeta::Load(vec![(KeySet(0), Load { requests: 900, bytes: 0 })]));
+    cluster
+        .send(primary.0, ToMeta::Load(vec![(KeySet(0), KeySetLoad { requests: 900, bytes: 0 })]));
     cluster.run(LONG);
     ensure(cluster.status().sets == before, "moves key sets for the load of one second")
 }

@@ -2,7 +2,7 @@
 
 use tandem_metaserver::harness::{MetaHarness, settings};
 use tandem_protocol::limits::ServerLimits;
-use tandem_protocol::message::{ClusterRequest, Seal, ToMeta, ToServer};
+use tandem_protocol::message::{ClusterRequest, KeySetSeal, ToMeta, ToServer};
 use tandem_protocol::token::fencing_token;
 use tandem_protocol::types::{Epoch, LossEpoch, Op, Revision};
 use tandem_replication::effect::{WorkerEffect, WorkerInput};
@@ -10,7 +10,7 @@ use tandem_replication::worker::harness::{SET, open_primary};
 
 use super::ensure;
 
-const SEAL: Seal = Seal { set: SET, epoch: Epoch(1), loss_epoch: LossEpoch(16) };
+const SEAL: KeySetSeal = KeySetSeal { set: SET, epoch: Epoch(1), loss_epoch: LossEpoch(16) };
 
 /// The secondary would drop its data in the new loss epoch.
 pub fn only_the_primary_is_sealed() -> Result<(), String> {
