@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use tandem_certs::{Validity, issue_leaf, make_ca};
-use tandem_net::{Credentials, PeerCertificate};
+use tandem_net::{PeerCertificate, TlsCredentials};
 use tandem_protocol::identity::{Identity, PartyRole};
 
 use crate::allocation::within;
@@ -46,7 +46,7 @@ fn as_files(data: &[u8]) {
         std::env::temp_dir().join(format!("tandem-fuzz-{}.pem", std::process::id()))
     });
     std::fs::write(file, data).expect("the temporary directory is writable");
-    match Credentials::load(file, file, file) {
+    match TlsCredentials::load(file, file, file) {
         Ok(credentials) => round_trip(credentials.identity()),
         Err(error) => assert!(!error.to_string().is_empty()),
     }

@@ -25,7 +25,7 @@ pub fn stream(data: &[u8]) {
     for frame in &unfragmented.0 {
         check_round_trip(frame);
     }
-    let decoder = Decoder::new(Limits::default());
+    let decoder = FrameDecoder::new(Limits::default());
     // A datagram is exactly the first frame of a stream, or invalid.
     if let Ok(frame) = decoder.datagram(Bytes::copy_from_slice(data)) {
         assert_eq!(unfragmented.0, [frame], "a datagram is not the frame that a stream has");
@@ -34,7 +34,7 @@ pub fn stream(data: &[u8]) {
 
 /// All frames of a stream, and the error that ended it, unless only bytes were missing.
 fn cut(data: &[u8], mut piece: impl FnMut() -> usize) -> (Vec<FrameBuf>, Option<WireError>) {
-    let decoder = Decoder::new(Limits::default());
+    let decoder = FrameDecoder::new(Limits::default());
     let (mut buffer, mut frames, mut rest) = (BytesMut::new(), Vec::new(), data);
     while !rest.is_empty() {
         let (now, later) = rest.split_at(piece().min(rest.len()));
@@ -75,7 +75,7 @@ fn check_round_trip(frame: &FrameBuf) {
             let encoded = $encode(&mut buffer, &Limits::default(), &message);
             assert_eq!(encoded, Ok(()), "a decoded message cannot be encoded: {message:?}");
             let bytes = buffer.clone();
-            let again = Decoder::new(Limits::default()).next(&mut buffer);
+            let again = FrameDecoder::new(Limits::default()).next(&mut buffer);
             let again = again.expect("an encoded frame is a frame").expect("the frame is complete");
             assert!(buffer.is_empty(), "an encoded frame has trailing bytes");
             assert_eq!($decode(&again).as_ref(), Ok(&message));

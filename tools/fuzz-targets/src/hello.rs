@@ -1,7 +1,7 @@
 //! `Hello`: the two checks of a new link, for every peer identity and every accepting side.
 
 use bytes::Bytes;
-use tandem_protocol::identity::{Identity, META_ID, IdentityRole};
+use tandem_protocol::identity::{Identity, IdentityRole, META_ID};
 use tandem_protocol::message::LinkPurpose;
 use tandem_protocol::types::{ClusterId, Incarnation, Member, ServerId};
 use tandem_protocol::wire::*;
@@ -20,7 +20,7 @@ pub fn check(data: &[u8]) {
     };
     let party = Identity::new("c", role, &id).expect("a good name");
     let member = Member { server: ServerId(u16::from(accepting / 4)), incarnation: Incarnation(1) };
-    let local = LocalNode {
+    let local = AcceptingNode {
         cluster: if accepting % 2 == 0 { ClusterId::default() } else { ClusterId([1; 16]) },
         member: (accepting / 2 % 2 == 0).then_some(member),
     };

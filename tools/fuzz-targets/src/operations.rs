@@ -1,15 +1,15 @@
 //! Input from people and files: the lines of an import, and arguments.
 
 use tandem_cli as cli;
-use tandem_cli::{Layout, records as of_text};
+use tandem_cli::{ImportTextFormat, records as of_text};
 
 /// The lines of an import: each gives a key and a value, or an error with its line number.
 pub fn records(data: &[u8]) {
-    for layout in [Layout::Detect, Layout::Csv(None)] {
+    for layout in [ImportTextFormat::Detect, ImportTextFormat::Csv(None)] {
         let wrong = of_text(data, layout).find_map(Result::err);
         assert!(wrong.is_none_or(|message| !message.is_empty()));
     }
-    let mut records = of_text(data, Layout::Verbatim);
+    let mut records = of_text(data, ImportTextFormat::Verbatim);
     let lines = (1..).zip(data.split(|&byte| byte == b'\n')).filter(|it| !it.1.is_empty());
     for (number, line) in lines {
         match records.next().expect("every line yields a record") {
