@@ -90,7 +90,7 @@ impl Default for EndpointOptions {
 }
 
 /// Authorizes incoming connections, and takes ownership of them.
-pub trait Acceptor: 'static {
+pub trait ConnectionHandler: 'static {
     /// Checks a `Hello` that is consistent with the dialler's certificate; see
     /// `wire::Local::admit`.
     ///
@@ -241,7 +241,7 @@ impl QuicEndpoint {
     }
 
     /// Accepts connections until the endpoint is shut down. Requires support for `spawn_local`.
-    pub async fn serve(&self, acceptor: Rc<impl Acceptor>) {
+    pub async fn serve(&self, acceptor: Rc<impl ConnectionHandler>) {
         let log = Rc::new(HandshakeFailureLog::default());
         let mut queue = AdmissionQueue::new(self.options.clone());
         let mut seconds = interval(Duration::from_secs(1));
@@ -282,7 +282,7 @@ impl QuicEndpoint {
         &self,
         incoming: Incoming,
         permit: HandshakePermit,
-        acceptor: Rc<impl Acceptor>,
+        acceptor: Rc<impl ConnectionHandler>,
         log: Rc<HandshakeFailureLog>,
     ) {
         let (remote, mode) = (remote_of(&incoming), DialMode::of(&incoming));

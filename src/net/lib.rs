@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   Endpoint::dial  ----------------> handshake --> Connection::run --> FrameHandler
-//!   Endpoint::serve --> admission --> handshake --> Acceptor::on_connection
+//!   Endpoint::serve --> admission --> handshake --> ConnectionHandler::on_connection
 //! ```
 //!
 //! A connection is established once TLS has completed on both sides, the peer's certificate has the
@@ -31,7 +31,7 @@ pub use admission::dial_mode::DialMode;
 pub use connection::error::{CloseReason, HandshakeError};
 pub use connection::handle::{FrameHandler, QuicConnection, SendError, StreamLane};
 pub use connection::quic_config::IDLE_TIMEOUT;
-pub use endpoint::{Acceptor, BindError, EndpointOptions, QuicEndpoint};
+pub use endpoint::{BindError, ConnectionHandler, EndpointOptions, QuicEndpoint};
 pub use resolve::dial_names;
 pub use resolve::look_up;
 #[cfg(feature = "hooks")]

@@ -161,7 +161,7 @@ struct TestAcceptor {
     ready: Rc<Cell<bool>>,
 }
 
-impl Acceptor for TestAcceptor {
+impl ConnectionHandler for TestAcceptor {
     fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         AcceptingNode { cluster: CLUSTER, member: Some(member(1)) }.admit(hello)
     }

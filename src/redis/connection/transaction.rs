@@ -19,7 +19,7 @@ use crate::commands::CommandSpec;
 use crate::commands::parsed::ParsedCommand;
 use crate::execution::errors::{commit_failed, contended, error_reply};
 use crate::execution::key_command::KeyOp;
-use crate::execution::multi_key::{ObservedRevision, submit_all};
+use crate::execution::multi_key::{RevisionAtPosition, submit_all};
 use crate::execution::transactional::apply_to_transaction;
 use crate::resp::reply::{RespReply, value_bytes};
 
@@ -97,7 +97,7 @@ impl RespConnection {
         }
         let answers = submit_all(&self.session, new.iter().map(|&key| (key, &KeyOp::Stat))).await;
         for (key, answer) in new.into_iter().zip(answers) {
-            let ObservedRevision { position, revision } = ObservedRevision::of(&answer)?;
+            let RevisionAtPosition { position, revision } = RevisionAtPosition::of(&answer)?;
             let only = revision.map_or(Only::AbsentSince(position.revision()), Only::Revision);
             guards.insert(Bytes::copy_from_slice(key), only);
         }

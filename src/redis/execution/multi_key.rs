@@ -181,7 +181,7 @@ async fn delete(
     let (mut updates, mut outcomes) = (Vec::new(), Vec::new());
     for (key_command, answer) in key_commands.iter().zip(&answers) {
         let mut update = KeyUpdate::check(key_command.key.clone(), Only::Absent);
-        let exists = ObservedRevision::of(answer)?.revision.is_some();
+        let exists = RevisionAtPosition::of(answer)?.revision.is_some();
         if exists {
             update.update = Update { only: Only::Present, action: Action::Delete };
         }
@@ -198,8 +198,8 @@ async fn read(
     key_commands: &[&KeyCommand],
 ) -> Result<Option<Vec<KeyOutcome>>, RespReply> {
     let answers = submit_all(session, key_commands.iter().map(|it| (&it.key, &it.op))).await;
-    let seen: Vec<ObservedRevision> =
-        answers.iter().map(ObservedRevision::of).collect::<Result<_, _>>()?;
+    let seen: Vec<RevisionAtPosition> =
+        answers.iter().map(RevisionAtPosition::of).collect::<Result<_, _>>()?;
     if !is_snapshot(&seen) {
         let needs_values = key_commands[0].op == KeyOp::Get;
         let keys = key_commands.iter().map(|it| &it.key);
@@ -211,7 +211,7 @@ async fn read(
                 key_commands.iter().map(|it| KeyOutcome::Value(values.remove(&it.key))).collect(),
             ));
         }
-        let check = |(key_command, seen): (&&KeyCommand, &ObservedRevision)| {
+        let check = |(key_command, seen): (&&KeyCommand, &RevisionAtPosition)| {
             let only = match seen.revision {
                 Some(revision) if needs_values => Only::Revision(revision),
                 Some(_) => Only::Present,
@@ -247,16 +247,16 @@ pub async fn submit_all<'a>(
 
 /// The revision of a key, and the log position at which the key was read.
 #[derive(Clone, Copy, Debug)]
-pub struct ObservedRevision {
+pub struct RevisionAtPosition {
     pub position: Position,
     /// None if the key was absent.
     pub revision: Option<Revision>,
 }
 
-impl ObservedRevision {
+impl RevisionAtPosition {
     /// # Errors
     /// The read failed.
-    pub fn of(answer: &Result<ServerReply, Error>) -> Result<ObservedRevision, RespReply> {
+    pub fn of(answer: &Result<ServerReply, Error>) -> Result<RevisionAtPosition, RespReply> {
         let (position, revision) = match answer.as_ref().map_err(error_reply)? {
             ServerReply::Found { position, revision, .. } => (position, Some(*revision)),
             ServerReply::Stat { position, revision, .. } => (position, Some(*revision)),
@@ -267,13 +267,13 @@ impl ObservedRevision {
                 ));
             }
         };
-        Ok(ObservedRevision { position: *position, revision })
+        Ok(RevisionAtPosition { position: *position, revision })
     }
 }
 
 /// Whether all reads were true at the earliest of their positions. A value is known to be current
 /// from its revision through the position of its read, and an absence only at that position.
-fn is_snapshot(reads: &[ObservedRevision]) -> bool {
+fn is_snapshot(reads: &[RevisionAtPosition]) -> bool {
     let valid_from = reads.iter().map(|it| it.revision.unwrap_or(it.position.revision())).max();
     valid_from <= reads.iter().map(|it| it.position.revision()).min()
 }
@@ -288,9 +288,9 @@ mod tests {
 
     use super::*;
 
-    fn read(revision: Option<u64>, at: u64) -> ObservedRevision {
+    fn read(revision: Option<u64>, at: u64) -> RevisionAtPosition {
         let position = |op| Position { op: Op(op), ..Position::default() };
-        ObservedRevision {
+        RevisionAtPosition {
             position: position(at),
             revision: revision.map(|it| position(it).revision()),
         }

@@ -77,13 +77,13 @@ mod tests {
     //! Goal: the cache stays within its limits, and keeps loaded and recently used scripts.
     //! Method: insert more scripts, and more bytes, than fit.
 
-    use super::super::compile::ScriptWriteMode;
+    use super::super::compile::DeclaredWriteMode;
     use super::*;
 
     #[test]
     fn eviction_spares_loaded_and_recently_used_scripts() {
         for (bytes, fitting) in [(1, SCRIPTS_MAX), (1 << 20, CACHE_BYTES_MAX >> 20)] {
-            let (source, writes) = (vec![b' '; bytes].into(), ScriptWriteMode::Undeclared);
+            let (source, writes) = (vec![b' '; bytes].into(), DeclaredWriteMode::Undeclared);
             let program = Arc::new(CompiledScript { source, bytecode: Vec::new(), writes });
             let mut cache = ScriptCache::default();
             cache.insert("loaded", program.clone(), CachedScriptOrigin::Load);

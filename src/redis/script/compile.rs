@@ -38,12 +38,12 @@ thread_local! {
 pub struct CompiledScript {
     pub source: Bytes,
     pub bytecode: Vec<u8>,
-    pub writes: ScriptWriteMode,
+    pub writes: DeclaredWriteMode,
 }
 
 /// The write mode that a script's `#!lua` line declares.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum ScriptWriteMode {
+pub enum DeclaredWriteMode {
     /// The script has no such line.
     Undeclared,
     Possible,
@@ -60,7 +60,7 @@ pub fn compile(source: &[u8]) -> Result<CompiledScript, RespReply> {
         // The body keeps the line break, so that line numbers are right.
         (shebang(&source[..end])?, source.slice(end..))
     } else {
-        (ScriptWriteMode::Undeclared, source.clone())
+        (DeclaredWriteMode::Undeclared, source.clone())
     };
     let bytecode = if body.len() <= INLINE_BYTES_MAX { bytecode(&body) } else { on_thread(body) };
     let bytecode = bytecode.map_err(|cause| {
@@ -69,7 +69,7 @@ pub fn compile(source: &[u8]) -> Result<CompiledScript, RespReply> {
     Ok(CompiledScript { source, bytecode, writes })
 }
 
-fn shebang(line: &[u8]) -> Result<ScriptWriteMode, RespReply> {
+fn shebang(line: &[u8]) -> Result<DeclaredWriteMode, RespReply> {
     let refuse = |cause: &str, arg: &[u8], end: &str| {
         Err(RespReply::Error(format!("ERR {cause}{}{end}", String::from_utf8_lossy(arg))))
     };
@@ -77,14 +77,14 @@ fn shebang(line: &[u8]) -> Result<ScriptWriteMode, RespReply> {
     let Some(engine) = args.first().and_then(|it| it.strip_prefix(b"#!")) else {
         return Err(RespReply::error("ERR Invalid engine in script shebang"));
     };
-    let mut writes = ScriptWriteMode::Possible;
+    let mut writes = DeclaredWriteMode::Possible;
     for option in &args[1..] {
         let Some(flags) = option.strip_prefix(b"flags=") else {
             return refuse("Unknown lua shebang option: ", option, "");
         };
         for flag in flags.split(|it| *it == b',').filter(|_| !flags.is_empty()) {
             match flag {
-                b"no-writes" => writes = ScriptWriteMode::Forbidden,
+                b"no-writes" => writes = DeclaredWriteMode::Forbidden,
                 b"allow-oom" | b"allow-stale" | b"no-cluster" | b"allow-cross-slot-keys" => {}
                 _ => return refuse("Unexpected flag in script shebang: ", flag, ""),
             }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::ScriptInvocation;
 use super::cache::{CachedScriptOrigin, ScriptCache};
-use super::compile::{CompiledScript, ScriptWriteMode, compile};
+use super::compile::{CompiledScript, DeclaredWriteMode, compile};
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::{is_keyword, wrong_arity};
 use crate::resp::number::integer;
@@ -57,11 +57,11 @@ pub fn eval(args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
     let program =
         if has_source { load(&args[1], CachedScriptOrigin::Eval)?.1 } else { cached(&args[1])? };
     let is_read_only = is_keyword(&args[0], "eval_ro") || is_keyword(&args[0], "evalsha_ro");
-    if is_read_only && program.writes == ScriptWriteMode::Possible {
+    if is_read_only && program.writes == DeclaredWriteMode::Possible {
         let message = "ERR Can not execute a script with write flag using *_ro command.";
         return Err(RespReply::error(message));
     }
-    let is_read_only = is_read_only || program.writes == ScriptWriteMode::Forbidden;
+    let is_read_only = is_read_only || program.writes == DeclaredWriteMode::Forbidden;
     let (keys, arguments) = (keys.to_vec(), arguments.to_vec());
     Ok(ParsedCommand::Eval(ScriptInvocation { program, keys, arguments, is_read_only }))
 }

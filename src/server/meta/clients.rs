@@ -11,7 +11,7 @@ use std::sync::mpsc as std_mpsc;
 use anyhow::Result;
 use tandem_disk::durable::files::{self, DiskSpaceUsage};
 use tandem_net::{
-    self as net, Acceptor, CloseReason, EndpointOptions, FrameHandler, LiveCredentials,
+    self as net, CloseReason, ConnectionHandler, EndpointOptions, FrameHandler, LiveCredentials,
     QuicConnection, QuicEndpoint, StreamLane,
 };
 use tandem_protocol::identity::{Identity, IdentityRole};
@@ -152,7 +152,7 @@ impl ClientListener {
     }
 }
 
-impl Acceptor for ClientListener {
+impl ConnectionHandler for ClientListener {
     fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         if hello.purpose != LinkPurpose::Client {
             return Err(HelloRefusal::WrongPurpose { purpose: hello.purpose });

@@ -13,7 +13,7 @@ use tandem_config::ClusterConfig;
 use tandem_metaserver::effect::MetaInput;
 use tandem_metaserver::{MetaOptions, MetaServer};
 use tandem_net::{
-    self as net, Acceptor, CloseReason, EndpointOptions, FrameHandler, LiveCredentials,
+    self as net, CloseReason, ConnectionHandler, EndpointOptions, FrameHandler, LiveCredentials,
     QuicConnection, QuicEndpoint, StreamLane,
 };
 use tandem_os::clock;
@@ -239,7 +239,7 @@ struct ServerAcceptor {
     endings: LastServerExits,
 }
 
-impl Acceptor for ServerAcceptor {
+impl ConnectionHandler for ServerAcceptor {
     fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         let cluster = self.driver.with(|machine, _| machine.cluster());
         if hello.from.is_none() {

@@ -2,7 +2,7 @@
 //!
 //! libFuzzer runs a target on one thread, so two measurements never mix.
 
-use std::alloc::{GlobalAlloc, ImportTextFormat, System};
+use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 /// The system's allocator with counters.
@@ -18,19 +18,19 @@ fn grow(bytes: usize) {
 
 // SAFETY: every call is passed unchanged to the system's allocator; only counters are added.
 unsafe impl GlobalAlloc for Counting {
-    unsafe fn alloc(&self, layout: ImportTextFormat) -> *mut u8 {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         grow(layout.size());
         // SAFETY: the caller fulfils the contract of `alloc`.
         unsafe { System.alloc(layout) }
     }
 
-    unsafe fn dealloc(&self, memory: *mut u8, layout: ImportTextFormat) {
+    unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
         HELD.fetch_sub(layout.size(), Relaxed);
         // SAFETY: the caller fulfils the contract of `dealloc`.
         unsafe { System.dealloc(memory, layout) }
     }
 
-    unsafe fn realloc(&self, memory: *mut u8, layout: ImportTextFormat, size: usize) -> *mut u8 {
+    unsafe fn realloc(&self, memory: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         grow(size);
         HELD.fetch_sub(layout.size(), Relaxed);
         // SAFETY: the caller fulfils the contract of `realloc`.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tandem_certs::{Validity, issue_leaf, make_ca};
 use tandem_net::{PeerCertificate, TlsCredentials};
-use tandem_protocol::identity::{Identity, PartyRole};
+use tandem_protocol::identity::{Identity, IdentityRole};
 
 use crate::allocation::within;
 
@@ -58,10 +58,10 @@ pub fn samples() -> Vec<(String, Vec<u8>)> {
     let authority = make_ca("c", validity).expect("a CA for a good name");
     let mut all = vec![("ca".to_owned(), authority.pem().clone())];
     for (role, id) in [
-        (PartyRole::Meta, "1"),
-        (PartyRole::Server, "1"),
-        (PartyRole::Client, "app"),
-        (PartyRole::Admin, "ops"),
+        (IdentityRole::Meta, "1"),
+        (IdentityRole::Server, "1"),
+        (IdentityRole::Client, "app"),
+        (IdentityRole::Admin, "ops"),
     ] {
         let identity = Identity::new("c", role, id).expect("a good name");
         let leaf = issue_leaf(&authority, &identity, validity).expect("a leaf");

@@ -1,7 +1,7 @@
 //! Verifies an archive, and reports its restorable ranges, its gaps and its damage.
 
 use super::segment::{ArchiveSegment, SegmentMarker, SegmentState};
-use super::survey::{self, RecoveryWindow, SegmentEnd, SegmentScan};
+use super::survey::{self, SegmentEnd, SegmentRecoveryWindow, SegmentScan};
 use crate::backup::verify::verify_backup;
 
 /// The recovery points of one segment.
@@ -9,7 +9,7 @@ use crate::backup::verify::verify_backup;
 pub struct SegmentRecoveryRange {
     pub segment: String,
     pub cluster: String,
-    pub times: RecoveryWindow,
+    pub times: SegmentRecoveryWindow,
     pub end: SegmentEnd,
     /// The last recovery point of the previous range, if the recovery points between the two are
     /// not restorable.

@@ -27,7 +27,7 @@ pub enum SegmentEnd {
 
 /// The recovery points of a segment, as Unix times in milliseconds, both inclusive.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct RecoveryWindow {
+pub struct SegmentRecoveryWindow {
     pub from: u64,
     pub to: u64,
     pub changes: u64,
@@ -45,7 +45,7 @@ pub struct SegmentScan<'a> {
     /// None if it cannot be read.
     pub manifest: Option<BackupManifest>,
     /// The recovery points before any damage.
-    pub range: Option<RecoveryWindow>,
+    pub range: Option<SegmentRecoveryWindow>,
     /// The last checkpoint before any damage.
     pub checkpoint: Option<ArchiveCheckpoint>,
     pub end: SegmentEnd,
@@ -164,7 +164,8 @@ impl SegmentScan<'_> {
                     // In format 1, times follow the wall clock when it steps backwards.
                     to = at.max(to);
                     let from = self.segment.taken_ms.filter(|&from| from <= to);
-                    self.range = from.map(|from| RecoveryWindow { from, to, changes: count });
+                    self.range =
+                        from.map(|from| SegmentRecoveryWindow { from, to, changes: count });
                     let offsets = start..reader.offset();
                     self.checkpoint = Some(ArchiveCheckpoint { position, offsets });
                 }

@@ -12,7 +12,7 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{Epoch, Expiry, Key, Op, Position};
 
 use super::Primary;
-use super::requests::{PendingRead, PointRead, QueuedRequest, RequestQueueKind};
+use super::requests::{PendingStoreRead, PointRead, QueuedRequest, RequestQueueKind};
 use crate::effect::{ReadToken, StoreRead};
 use crate::replica::ReplicaContext;
 use crate::replica::state::{ReplicaState, ValueIfPresent, remaining_ttl_ms};
@@ -35,7 +35,8 @@ impl Primary {
             let reply = kind.reply(ctx, state.position(), found, || state.latest_expiry(&key));
             return ctx.reply(handle, reply);
         }
-        let read = PendingRead::Point { handle, kind, deadline, started_at: state.log.committed() };
+        let read =
+            PendingStoreRead::Point { handle, kind, deadline, started_at: state.log.committed() };
         let token = self.requests.reads.start(ctx, read);
         ctx.effect(StoreRead::Get { set: state.set, token, key });
     }
@@ -50,26 +51,28 @@ impl Primary {
         found: ValueIfPresent,
     ) {
         match self.requests.reads.finish(token) {
-            Some(PendingRead::Point { handle, kind, started_at, .. })
+            Some(PendingStoreRead::Point { handle, kind, started_at, .. })
                 if self.may_return_read(ctx) =>
             {
                 let position = state.position_at(started_at);
                 ctx.reply(handle, kind.reply(ctx, position, found, || state.expiries.of(&key)));
             }
-            Some(PendingRead::Point { handle, kind, deadline, .. }) => {
+            Some(PendingStoreRead::Point { handle, kind, deadline, .. }) => {
                 let request = Request::new(kind.command(key));
                 self.requests
                     .queue
                     .push(ctx, QueuedRequest { handle, request, deadline, scan_started_at: None });
             }
-            Some(PendingRead::Evaluation { queued, started_at }) => {
+            Some(PendingStoreRead::Evaluation { queued, started_at }) => {
                 self.finish_evaluation(state, ctx, *queued, found, started_at);
             }
-            Some(PendingRead::TransactionKey) => self.on_transaction_read(state, ctx, token, found),
+            Some(PendingStoreRead::TransactionKey) => {
+                self.on_transaction_read(state, ctx, token, found)
+            }
             Some(
-                PendingRead::Scan { .. }
-                | PendingRead::RangeChunk { .. }
-                | PendingRead::DeltaChunk { .. },
+                PendingStoreRead::Scan { .. }
+                | PendingStoreRead::RangeChunk { .. }
+                | PendingStoreRead::DeltaChunk { .. },
             )
             | None => {}
         }

@@ -28,7 +28,7 @@ use tandem_protocol::types::{
 use super::Primary;
 use super::progress::FollowerProgress;
 use super::replicate::send_new_entries;
-use super::requests::PendingRead;
+use super::requests::PendingStoreRead;
 use crate::effect::{PageLimits, PeerChannel, ResyncStats, StoreRead, WorkerEffect, WorkerEvent};
 use crate::links::PeerMessageSource;
 use crate::replica::ReplicaContext;
@@ -451,12 +451,12 @@ impl Primary {
         match chunks.cursor.clone() {
             ResyncCursor::Records(after) => {
                 let token =
-                    reads.start(ctx, PendingRead::RangeChunk { chunk, after: after.clone() });
+                    reads.start(ctx, PendingStoreRead::RangeChunk { chunk, after: after.clone() });
                 let size = PageLimits::new(items_max, bytes_max);
                 ctx.effect(StoreRead::Range { set, token, prefix: Key::new(), after, size });
             }
             ResyncCursor::Changes(after) => {
-                let token = reads.start(ctx, PendingRead::DeltaChunk { chunk, after });
+                let token = reads.start(ctx, PendingStoreRead::DeltaChunk { chunk, after });
                 let span = (after, resync.stream_start);
                 let items_max = items_max.min(ctx.limits.changes_items_max);
                 ctx.effect(StoreRead::Changes { set, token, span, items_max, bytes_max });

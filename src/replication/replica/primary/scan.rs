@@ -7,7 +7,7 @@ use tandem_protocol::message::{Command, Rejection, Reply};
 use tandem_protocol::types::{ChangedKeys, Key, Op, Position, Record, ReplicationLogEntry};
 
 use super::Primary;
-use super::requests::{PendingRead, QueuedRequest, RequestQueueKind};
+use super::requests::{PendingStoreRead, QueuedRequest, RequestQueueKind};
 use super::watch::reply_with_position;
 use crate::effect::{PageLimits, ReadToken, StoreRead};
 use crate::replica::ReplicaContext;
@@ -71,7 +71,9 @@ impl Primary {
     ) -> ReadToken {
         ctx.pending.scans.on_page_started(ctx.now);
         let started_at = queued.scan_started_at.unwrap_or(committed);
-        self.requests.reads.start(ctx, PendingRead::Scan { queued: Box::new(queued), started_at })
+        self.requests
+            .reads
+            .start(ctx, PendingStoreRead::Scan { queued: Box::new(queued), started_at })
     }
 
     /// The store has read the records up to the key `through`, for a scan or a resync.
@@ -84,16 +86,16 @@ impl Primary {
         through: Option<Key>,
     ) {
         match self.requests.reads.finish(token) {
-            Some(PendingRead::Scan { queued, .. }) if !self.may_return_read(ctx) => {
+            Some(PendingStoreRead::Scan { queued, .. }) if !self.may_return_read(ctx) => {
                 self.requests.queue.push(ctx, *queued);
             }
             // The store found only tombstones, and a client would take an empty page for the last.
-            Some(PendingRead::Scan { queued, started_at })
+            Some(PendingStoreRead::Scan { queued, started_at })
                 if records.is_empty() && through.is_some() =>
             {
                 self.continue_scan(ctx, *queued, started_at, through);
             }
-            Some(PendingRead::Scan { queued, started_at }) => {
+            Some(PendingStoreRead::Scan { queued, started_at }) => {
                 ctx.pending
                     .scans
                     .on_page_sent(records.iter().map(|it| it.key.len() + it.value.len()).sum());
@@ -103,14 +105,14 @@ impl Primary {
                     Reply::Page { position, records, more: through.is_some() },
                 );
             }
-            Some(PendingRead::RangeChunk { chunk, after }) => {
+            Some(PendingStoreRead::RangeChunk { chunk, after }) => {
                 self.send_range_chunk(state, ctx, chunk, after, records, through);
             }
             Some(
-                PendingRead::Point { .. }
-                | PendingRead::Evaluation { .. }
-                | PendingRead::TransactionKey
-                | PendingRead::DeltaChunk { .. },
+                PendingStoreRead::Point { .. }
+                | PendingStoreRead::Evaluation { .. }
+                | PendingStoreRead::TransactionKey
+                | PendingStoreRead::DeltaChunk { .. },
             )
             | None => {}
         }
@@ -142,10 +144,10 @@ impl Primary {
         changes: Option<ChangedKeys>,
     ) {
         match self.requests.reads.finish(token) {
-            Some(PendingRead::Scan { queued, .. }) if !self.may_return_read(ctx) => {
+            Some(PendingStoreRead::Scan { queued, .. }) if !self.may_return_read(ctx) => {
                 self.requests.queue.push(ctx, *queued);
             }
-            Some(PendingRead::Scan { queued, started_at }) => {
+            Some(PendingStoreRead::Scan { queued, started_at }) => {
                 let position = state.position_at(started_at);
                 let Some(ChangedKeys { records, mut deleted, through: ends }) = changes else {
                     return ctx.reply(queued.handle, changes_forgotten(position));
@@ -153,14 +155,14 @@ impl Primary {
                 deleted.retain(|key| !ReplicationLogEntry::is_no_op_key(key));
                 ctx.reply(queued.handle, Reply::Changes { position, ends, records, deleted });
             }
-            Some(PendingRead::DeltaChunk { chunk, after }) => {
+            Some(PendingStoreRead::DeltaChunk { chunk, after }) => {
                 self.send_delta_chunk(state, ctx, chunk, after, changes);
             }
             Some(
-                PendingRead::Point { .. }
-                | PendingRead::Evaluation { .. }
-                | PendingRead::TransactionKey
-                | PendingRead::RangeChunk { .. },
+                PendingStoreRead::Point { .. }
+                | PendingStoreRead::Evaluation { .. }
+                | PendingStoreRead::TransactionKey
+                | PendingStoreRead::RangeChunk { .. },
             )
             | None => {}
         }

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use tandem_net::{self as net, Acceptor, CloseReason, FrameHandler, QuicConnection};
+use tandem_net::{self as net, CloseReason, ConnectionHandler, FrameHandler, QuicConnection};
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{
@@ -92,7 +92,7 @@ impl LinkAcceptor {
     }
 }
 
-impl Acceptor for LinkAcceptor {
+impl ConnectionHandler for LinkAcceptor {
     fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         self.driver.with(|machine, runtime| {
             let local = AcceptingNode { cluster: runtime.view.cluster, member: runtime.member };

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tandem_metaserver::rebuild::{RebuildBlocker, RebuildRound, RebuiltState, RestartedServer};
-use tandem_net::{Acceptor, CloseReason, FrameHandler, QuicConnection, StreamLane};
+use tandem_net::{CloseReason, ConnectionHandler, FrameHandler, QuicConnection, StreamLane};
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{Hello, HelloAck, Registration, ToMeta, ToServer};
@@ -198,7 +198,7 @@ fn request_report(connection: &QuicConnection, round: u64) {
     }
 }
 
-impl Acceptor for RebuildReportCollector {
+impl ConnectionHandler for RebuildReportCollector {
     fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         if hello.from.is_none() {
             return Err(HelloRefusal::WrongPurpose { purpose: hello.purpose });

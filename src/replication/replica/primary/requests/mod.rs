@@ -16,7 +16,7 @@ mod reads;
 mod uncommitted;
 
 pub use queue::{CommitWaiter, QueuedRequest, RequestQueueKind};
-pub use reads::{PendingRead, PointRead};
+pub use reads::{PendingStoreRead, PointRead};
 
 use tandem_protocol::message::Reply;
 use tandem_protocol::types::LinkId;
@@ -24,7 +24,7 @@ use tandem_protocol::types::LinkId;
 use self::latches::KeyLatches;
 use self::primary_acks::PendingPrimaryOnlyWrites;
 use self::queue::RequestQueue;
-use self::reads::PendingReads;
+use self::reads::PendingStoreReads;
 use self::uncommitted::UncommittedWrites;
 use super::watch::WaitingWatches;
 use super::write::PendingTransaction;
@@ -35,7 +35,7 @@ use crate::replica::state::ReplicaState;
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct UnansweredRequests {
     pub queue: RequestQueue,
-    pub reads: PendingReads,
+    pub reads: PendingStoreReads,
     pub latches: KeyLatches,
     pub transactions: Vec<PendingTransaction>,
     pub uncommitted: UncommittedWrites,

@@ -14,7 +14,7 @@ use crate::replica::primary::resync::ChunkRead;
 ///
 /// `started_at` is the commit point when the read started.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
-pub enum PendingRead {
+pub enum PendingStoreRead {
     /// A client's read of one key.
     Point { handle: RequestHandle, kind: PointRead, deadline: Time, started_at: Op },
     /// A client's range read.
@@ -39,24 +39,24 @@ pub enum PointRead {
 
 /// The reads in progress, ordered by token. The in-memory engine never has more than one.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
-pub struct PendingReads {
-    reads: VecDeque<(ReadToken, PendingRead)>,
+pub struct PendingStoreReads {
+    reads: VecDeque<(ReadToken, PendingStoreRead)>,
 }
 
-impl PendingReads {
+impl PendingStoreReads {
     pub fn is_empty(&self) -> bool {
         self.reads.is_empty()
     }
 
     /// Registers a read, and returns the token for its `StoreRead`.
-    pub fn start(&mut self, ctx: &mut ReplicaContext<'_>, read: PendingRead) -> ReadToken {
+    pub fn start(&mut self, ctx: &mut ReplicaContext<'_>, read: PendingStoreRead) -> ReadToken {
         let token = ctx.counters.next_read();
         self.reads.push_back((token, read));
         token
     }
 
     /// Removes a read that the store has completed.
-    pub fn finish(&mut self, token: ReadToken) -> Option<PendingRead> {
+    pub fn finish(&mut self, token: ReadToken) -> Option<PendingStoreRead> {
         if let Some((_, read)) = self.reads.pop_back_if(|(last, _)| *last == token) {
             return Some(read);
         }
@@ -65,21 +65,21 @@ impl PendingReads {
     }
 
     pub(super) fn has_client_reads(&self) -> bool {
-        let is_resync = |it: &PendingRead| {
-            matches!(it, PendingRead::RangeChunk { .. } | PendingRead::DeltaChunk { .. })
+        let is_resync = |it: &PendingStoreRead| {
+            matches!(it, PendingStoreRead::RangeChunk { .. } | PendingStoreRead::DeltaChunk { .. })
         };
         !self.reads.iter().all(|(_, read)| is_resync(read))
     }
 
     pub(super) fn into_handles(self) -> impl Iterator<Item = RequestHandle> {
         self.reads.into_iter().filter_map(|(_, read)| match read {
-            PendingRead::Point { handle, .. } => Some(handle),
-            PendingRead::Scan { queued, .. } | PendingRead::Evaluation { queued, .. } => {
+            PendingStoreRead::Point { handle, .. } => Some(handle),
+            PendingStoreRead::Scan { queued, .. } | PendingStoreRead::Evaluation { queued, .. } => {
                 Some(queued.handle)
             }
-            PendingRead::TransactionKey
-            | PendingRead::RangeChunk { .. }
-            | PendingRead::DeltaChunk { .. } => None,
+            PendingStoreRead::TransactionKey
+            | PendingStoreRead::RangeChunk { .. }
+            | PendingStoreRead::DeltaChunk { .. } => None,
         })
     }
 }

@@ -30,7 +30,7 @@ use tandem_protocol::types::{
 use self::evaluate::{Mutation, NoLogEntryReason, WriteEvaluator};
 use self::ttl::{check_ttl_allowed, put};
 use super::Primary;
-use super::requests::{PendingRead, QueuedRequest};
+use super::requests::{PendingStoreRead, QueuedRequest};
 use crate::dedup::DedupLookup;
 use crate::effect::StoreRead;
 use crate::replica::ReplicaContext;
@@ -141,8 +141,10 @@ impl Primary {
             return self.evaluate(state, ctx, queued, &[found], op);
         }
         self.requests.latches.acquire(key.clone());
-        let read =
-            PendingRead::Evaluation { queued: Box::new(queued), started_at: state.log.committed() };
+        let read = PendingStoreRead::Evaluation {
+            queued: Box::new(queued),
+            started_at: state.log.committed(),
+        };
         let token = self.requests.reads.start(ctx, read);
         ctx.effect(StoreRead::Get { set: state.set, token, key });
     }

@@ -9,7 +9,7 @@ use tandem_protocol::types::Op;
 use crate::effect::{ReadToken, StoreRead};
 use crate::replica::ReplicaContext;
 use crate::replica::primary::Primary;
-use crate::replica::primary::requests::{PendingRead, QueuedRequest};
+use crate::replica::primary::requests::{PendingStoreRead, QueuedRequest};
 use crate::replica::state::{ReplicaState, ValueIfPresent};
 
 /// A transaction whose keys are being read.
@@ -60,7 +60,7 @@ impl Primary {
                 read_at = read_at.max(op);
                 values.push(TransactionKeyRead::Known(found));
             } else {
-                let token = self.requests.reads.start(ctx, PendingRead::TransactionKey);
+                let token = self.requests.reads.start(ctx, PendingStoreRead::TransactionKey);
                 ctx.effect(StoreRead::Get { set: state.set, token, key: key.clone() });
                 values.push(TransactionKeyRead::Reading(token));
             }

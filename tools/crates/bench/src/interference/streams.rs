@@ -19,8 +19,8 @@ use tandem_config::{ClusterConfig, KEY_SETS};
 use tandem_local::stats::hundredth;
 use tandem_local::{Cluster, ClusterSpec, Output, on_this_thread};
 use tandem_net::{
-    Acceptor, CloseReason, EndpointOptions, FrameHandler, QuicConnection, QuicEndpoint, StreamLane,
-    TlsCredentials,
+    CloseReason, ConnectionHandler, EndpointOptions, FrameHandler, QuicConnection, QuicEndpoint,
+    StreamLane, TlsCredentials,
 };
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
@@ -181,7 +181,7 @@ async fn relay(socket: UdpSocket, ends: [SocketAddr; 2]) -> Result<()> {
 #[derive(Clone, Default)]
 struct Delays(Rc<RefCell<Vec<Span>>>);
 
-impl Acceptor for Delays {
+impl ConnectionHandler for Delays {
     fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         AcceptingNode { cluster: ClusterId::default(), member: Some(RECEIVER) }.admit(hello)
     }

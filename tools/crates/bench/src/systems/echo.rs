@@ -21,7 +21,9 @@ use quinn::{RecvStream, SendStream, VarInt};
 use tandem_config::{ClusterConfig, CredentialFiles};
 use tandem_local::throughput::{OpTicket, Pipeline, Request};
 use tandem_local::{CLIENT, on_this_thread};
-use tandem_net::{Acceptor, EndpointOptions, QuicConnection, QuicEndpoint, TlsCredentials};
+use tandem_net::{
+    ConnectionHandler, EndpointOptions, QuicConnection, QuicEndpoint, TlsCredentials,
+};
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{Hello, HelloAck};
@@ -187,7 +189,7 @@ struct AcceptAll {
     sink: bool,
 }
 
-impl Acceptor for AcceptAll {
+impl ConnectionHandler for AcceptAll {
     fn authorize(&self, _: &Identity, hello: &Hello) -> Result<HelloAck, HelloRefusal> {
         AcceptingNode { cluster: ClusterId::default(), member: None }.admit(hello)
     }

@@ -99,7 +99,7 @@ async fn read_on(
     shared: &LoadState,
     rng: &mut Rng,
 ) -> Result<()> {
-    let waiting: PendingRead = Rc::default();
+    let waiting: PendingStoreRead = Rc::default();
     let reader = ResponseHandler { waiting: waiting.clone() };
     let running = connection.clone();
     let task = spawn_local(async move { running.run(reader).await });
@@ -137,11 +137,11 @@ async fn read_on(
 }
 
 /// The current request, and the channel for its reply.
-type PendingRead = Rc<RefCell<Option<(u64, oneshot::Sender<Reply>)>>>;
+type PendingStoreRead = Rc<RefCell<Option<(u64, oneshot::Sender<Reply>)>>>;
 
 /// Delivers replies to the waiting read; dropped at the end of the connection.
 struct ResponseHandler {
-    waiting: PendingRead,
+    waiting: PendingStoreRead,
 }
 
 impl FrameHandler for ResponseHandler {
