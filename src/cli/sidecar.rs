@@ -212,7 +212,10 @@ mod tests {
             ("--resp 127.0.0.1:6379", local),
             ("--resp unix:/run/redis.sock", ListenAddress::Unix("/run/redis.sock".into())),
         ] {
-            assert!(task(line).contains(&format!("Sidecar {{ listen: {listen:?},")), "{line}");
+            assert!(
+                task(line).contains(&format!("RunSidecarTask {{ listen: {listen:?},")),
+                "{line}"
+            );
         }
         for (line, part) in [
             ("--resp here", "not here"),

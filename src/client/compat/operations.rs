@@ -25,7 +25,7 @@ pub type Ended = (u64, Result<Answer>);
 ///
 /// ```no_run
 /// # use tandem_client::{Operation, Session};
-/// # async fn example(session: Session) -> Result<(), crate::Error> {
+/// # async fn example(session: Session) -> Result<(), tandem_client::Error> {
 /// let mut pipeline = session.pipeline();
 /// for number in 0..100 {
 ///     let key = format!("user/{number}").into();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tandem::client::{Client, block_on};
 use tandem_local::{ClusterSpec, Load, Role, status};
 use tandem_os::clock;
-use tandem_protocol::records::RecoveryStep;
+use tandem_protocol::records::{Recovery, RecoveryStep};
 use tandem_protocol::types::Member;
 
 use crate::cluster::harness::etcd::{Etcd, PASSWORD, USER};
@@ -99,6 +99,9 @@ fn a_standby_completes_an_interrupted_recovery() {
         let server = busiest(&status);
         let victim = status.servers.iter().find(|it| it.id == server).expect("it is listed");
         let victim = Member { server, incarnation: victim.incarnation };
+        // The restart of the metaserver may have caused an earlier recovery of the same process.
+        let earlier = status.recoveries.last().map(|it| it.id);
+        let is_expected = |it: &&Recovery| it.failed == victim && Some(it.id) > earlier;
         until_progress(&load, 100);
         cluster.arm_meta_failpoint().expect("a mark for the metaserver");
         cluster.kill(Role::Server(server)).expect("a running server");
@@ -108,7 +111,7 @@ fn a_standby_completes_an_interrupted_recovery() {
                 return Ok(());
             }
             let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
-            let has_started = status.recoveries.iter().any(|it| it.failed == victim);
+            let has_started = status.recoveries.iter().any(|it| is_expected(&it));
             if has_started { Ok(()) } else { Err(format!("{status:?}")) }
         });
         cluster.start_server(server).expect("the process starts");
@@ -119,7 +122,7 @@ fn a_standby_completes_an_interrupted_recovery() {
         waits.push(until_responsive(&client));
         wait::until("the end of the recovery", RECOVERY_TIMEOUT, || {
             let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
-            let recovery = status.recoveries.iter().find(|it| it.failed == victim);
+            let recovery = status.recoveries.iter().find(is_expected);
             let over = recovery.is_some_and(|it| it.step == RecoveryStep::Done);
             if over && status::is_healthy(&status) { Ok(()) } else { Err(format!("{status:?}")) }
         });
