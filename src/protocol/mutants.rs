@@ -101,7 +101,7 @@ mutants! {
     DeadLearnerAdded "dead-learner-added"
         "a learner with a registered successor is added";
     StaleRecoveryCounts "stale-recovery-counts"
-        "a learner of an older recovery counts for the one that is under way";
+        "a learner of an older recovery counts for the recovery in progress";
     AnnouncedBeforeDurable "said-before-durable"
         "the metaserver announces what its disk does not hold yet";
     SuspectsAtOnce "suspects-at-once"

@@ -25,7 +25,7 @@ fn write(client: &Client, held: &mut Expected, operations: Vec<Operation>) {
         match operation {
             Operation::Put { key, value } => held.insert(key.clone(), value.clone()),
             Operation::Delete { key } => held.remove(key),
-            other => panic!("{other:?} is no write of this test"),
+            other => panic!("{other:?} is not a write of this test"),
         };
     }
     for answer in block_on(client.session().batch(operations)) {

@@ -30,7 +30,7 @@ fn pass(harness: &mut WorkerHarness) {
 #[test]
 fn admitted_requests_finish_and_new_ones_are_refused() {
     let mut harness = open_primary(ServerLimits::default());
-    let admitted = harness.put("under way");
+    let admitted = harness.put("in flight");
     order(&mut harness, ToServer::Quiesce);
     let late = harness.put("too late");
     assert_eq!(harness.answer(late), Some(&Reply::Refused(Refusal::Busy)));
@@ -70,7 +70,7 @@ fn quiescence_is_reported_again_to_a_new_metaserver() {
 #[test]
 fn the_worker_exits_when_its_data_is_durable() {
     let mut harness = open_primary(ServerLimits::default());
-    harness.put("under way");
+    harness.put("in flight");
     order(&mut harness, ToServer::Halt);
     assert!(harness.effects.contains(&WorkerEffect::Store(StoreEffect::Settle)));
     assert!(!harness.effects.contains(&WorkerEffect::MayExit));
@@ -117,7 +117,7 @@ fn the_worker_waits_for_its_final_age() {
 fn a_durable_server_halts_if_no_server_takes_over() {
     let mut harness = open_primary(ServerLimits::default());
     harness.worker.storage = StorageReports::new(harness.worker.id, Some(DiskIdentity::default()));
-    harness.put("under way");
+    harness.put("in flight");
     harness.input(WorkerInput::Stop);
     let wait = |harness: &mut WorkerHarness, span| {
         harness.now += Span::from_millis(span);

@@ -40,7 +40,7 @@ fn a_key_is_deleted_when_its_ttl_expires() {
     wall_clock(&mut harness, 0);
     put_for(&mut harness, "a", 10_000);
     put_for(&mut harness, "k", 10_000);
-    let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"for good"));
+    let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"no expiry"));
     harness.request(Command::Put { key, value });
     let ack = harness.ack(1, 3);
     harness.peer(10, ack);

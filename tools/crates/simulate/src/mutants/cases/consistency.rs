@@ -19,7 +19,7 @@ pub fn read_index_after_the_lease() -> Result<(), String> {
     let sets = vec![(SET, Epoch(1))];
     harness.peer(10, PeerMessage::ReadIndexRequest { asked: Time(5), sets });
     let is_sent = harness.sent().any(|it| matches!(it, PeerMessage::ReadIndex { .. }));
-    ensure(!is_sent, "tells its committed point after its lease")
+    ensure(!is_sent, "sends a read index after its lease expired")
 }
 
 /// Another primary may have taken over, and will never have this write.
