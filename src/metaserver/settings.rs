@@ -1,4 +1,4 @@
-//! The versioned cluster settings (rules 34 and 35).
+//! The versioned cluster settings (rules 34 and 50).
 //!
 //! ```text
 //!   edit of this metaserver's file --+

@@ -268,7 +268,7 @@ pub struct Recovery {
     pub dropped: u16,
 }
 
-/// Which recoveries are planned work (rule 37). This is an extension row.
+/// Which recoveries are planned work (rule 52). This is an extension row.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct RecoveryCausesRow {
     /// The newest recovery that this row accounts for. An earlier version opened any later one.

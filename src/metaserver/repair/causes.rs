@@ -1,4 +1,4 @@
-//! Classifies recoveries as failures or planned work, for `status` and the metrics (rule 37).
+//! Classifies recoveries as failures or planned work, for `status` and the metrics (rule 52).
 //!
 //! Moves and graceful shutdowns use the steps of a recovery, but are not failures. The end of an
 //! incarnation is planned only if all of its workers announced it. A shutdown request is not

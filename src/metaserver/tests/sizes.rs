@@ -1,5 +1,5 @@
 //! Goal: placement follows the reported sizes of key sets and not the other files on the disks, and
-//! a missing size does not prevent a repair (rule 36).
+//! a missing size does not prevent a repair (rule 51).
 //! Method: the test reports space and sizes for fake servers with disks of 1,000 bytes.
 
 use tandem_protocol::message::{

@@ -1,4 +1,4 @@
-//! The section of the overview that separates planned work from failures (rule 37).
+//! The section of the overview that separates planned work from failures (rule 52).
 
 use std::collections::BTreeMap;
 

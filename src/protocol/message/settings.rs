@@ -16,7 +16,7 @@ pub enum SettingsRequest {
         expected: u64,
         settings: Box<ClusterSettings>,
     },
-    /// Revokes a certificate (rule 35).
+    /// Revokes a certificate (rule 50).
     Revoke {
         id: CertificateId,
         details: RevokedCertificate,

@@ -89,7 +89,7 @@ pub struct VersionedSettings {
 
 impl VersionedSettings {
     /// The same version with other settings. Identities that are no longer listed are locked out
-    /// until they are listed again (rule 35).
+    /// until they are listed again (rule 50).
     #[must_use]
     pub fn with_settings(&self, settings: ClusterSettings) -> VersionedSettings {
         let mut revocations = self.revocations.clone();

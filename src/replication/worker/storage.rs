@@ -5,7 +5,7 @@
 //! that was rolled back to a snapshot. A generation does not cover later writes, so a planned stop
 //! takes a final one.
 //!
-//! A replica's size is reported when it changes, in each new epoch, and on each new link (rule 36).
+//! A replica's size is reported when it changes, in each new epoch, and on each new link (rule 51).
 //! The metaserver therefore has the current primary's sizes, and an idle worker sends nothing.
 
 use std::collections::BTreeMap;

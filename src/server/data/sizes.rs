@@ -1,4 +1,4 @@
-//! Gives a worker the sizes of its replicas, and drives the durable engine's recounts (rule 36).
+//! Gives a worker the sizes of its replicas, and drives the durable engine's recounts (rule 51).
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Goal: a member reports its size when it changes, in a new epoch and on a new link, and at no
-//! other time (rule 36).
+//! other time (rule 51).
 //! Method: one worker; the test plays its engine and its metaserver.
 
 use tandem_protocol::space::DataSize;

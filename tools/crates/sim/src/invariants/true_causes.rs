@@ -1,4 +1,4 @@
-//! The metaserver never reports a crash as a graceful stop (rule 37).
+//! The metaserver never reports a crash as a graceful stop (rule 52).
 //!
 //! A lost message can make a healthy server look failed. So the converse is checked only in worlds
 //! whose only faults are crashes: there every failure is a crash, and every incarnation has its

@@ -1,7 +1,7 @@
 //! Random worlds of planned work on a reliable network, where the only faults are crashes.
 //!
 //! Only here is the exact number of failures known: `status` must count each crash once, and
-//! nothing else (rule 37).
+//! nothing else (rule 52).
 
 use std::collections::BTreeSet;
 

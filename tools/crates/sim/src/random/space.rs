@@ -5,7 +5,7 @@
 //! generator, so that runs without measured space do not depend on it.
 //!
 //! After the run has healed, the metaserver must know the size of every key set, and must place
-//! replicas by those sizes (rule 36).
+//! replicas by those sizes (rule 51).
 
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::space::SpaceLevel;
