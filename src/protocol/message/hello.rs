@@ -122,6 +122,9 @@ pub const FEATURE_COMMANDS: u64 = 1 << 28;
 /// A server or metaserver that accepts `ClusterRequest::Ping`.
 pub const FEATURE_PING: u64 = 1 << 29;
 
+/// A process that supports format 2 (rule 35), and the commands and log entries that need it.
+pub const FEATURE_FORMAT_2: u64 = 1 << 30;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -152,7 +155,8 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_SET_SIZES
     | FEATURE_STRICT_UPDATES
     | FEATURE_COMMANDS
-    | FEATURE_PING;
+    | FEATURE_PING
+    | FEATURE_FORMAT_2;
 
 /// The dialler's first frame on every connection. The link is up once the other side has responded
 /// with `HelloAck`.

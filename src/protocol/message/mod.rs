@@ -13,14 +13,18 @@
 //! variant.
 
 mod access;
+mod batch;
+pub(crate) mod bounded;
 mod causes;
 mod command;
 mod control;
 mod elastic;
 mod hello;
 mod keys;
+mod lease;
 mod meta;
 mod metaservers;
+mod outcome;
 mod overview;
 mod peer;
 mod reply;
@@ -28,9 +32,13 @@ mod request;
 mod revocation;
 mod settings;
 mod state_report;
+mod two_phase;
 mod update;
 
 pub use access::{Access, DEFAULT_CLIENT, Grant};
+pub use batch::{
+    BATCH_STEPS_MAX, Batch, Condition, KeyMetadata, Requirement, Step, StepAction, StepResult,
+};
 pub use causes::{CausesReport, PlannedWork};
 pub use command::{Command, Expect, KeyFootprint};
 pub use control::{
@@ -45,13 +53,14 @@ pub use elastic::{
 pub use hello::{
     FEATURE_ACCESS, FEATURE_CLOCK, FEATURE_CLOCK_RELAY, FEATURE_COMMANDS, FEATURE_CREDENTIALS,
     FEATURE_DISKS, FEATURE_DRAIN, FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS,
-    FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOSSES, FEATURE_MEMBERSHIP,
-    FEATURE_OVERVIEW, FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX,
-    FEATURE_RESTART, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIZES,
-    FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_TTLS,
+    FEATURE_FORMAT_2, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOSSES,
+    FEATURE_MEMBERSHIP, FEATURE_OVERVIEW, FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE,
+    FEATURE_READ_INDEX, FEATURE_RESTART, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES,
+    FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_TTLS,
     FEATURE_WATCHES, FEATURES, Hello, HelloAck, LinkPurpose,
 };
 pub use keys::{KeyRules, LostWrites, OnPending};
+pub use lease::{LeaseAction, LeaseCommand, LeaseInfo, LeaseKind, LeaseState};
 #[doc(hidden)]
 pub use meta::WriteStatus as Fate;
 pub use meta::{
@@ -60,6 +69,7 @@ pub use meta::{
     ShortageAction, StopPhase, StopReport, StopState, WriteStatus,
 };
 pub use metaservers::{MetaserverState, MetaserverStatus};
+pub use outcome::Outcome;
 pub use overview::{Overview, UnknownSection};
 pub use peer::{DedupRecord, DedupSnapshot, LeaseRequest, PeerMessage};
 pub use reply::{ChangeEvent, Refusal, Rejection, Reply};
@@ -67,6 +77,10 @@ pub use request::{AckLevel, ReadConsistency, Request};
 pub use revocation::{CertificateId, CertificateIdError, Revocations, RevokedCertificate};
 pub use settings::{SettingsReport, SettingsRequest, SettingsStatus};
 pub use state_report::{ReplicaStateReport, StoredKeySetReport, WorkerStateReport};
+pub use two_phase::{
+    BatchCommand, BatchRole, Decision, RESOLUTIONS_MAX, Resolution, ResolveCommand, SetRevision,
+    TransactionId, TransactionNonce,
+};
 #[doc(hidden)]
 pub use update::Ttl as Lifetime;
 pub use update::{

@@ -104,7 +104,7 @@ pub enum Refusal {
 }
 
 /// The reason that the stored data does not allow an operation. The operation had no effect.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub enum Rejection {
     /// The value to increment is not a 64-bit decimal integer.
     NotANumber,

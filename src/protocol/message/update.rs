@@ -93,8 +93,7 @@ impl KeyUpdate {
 
     /// Returns the operand, and the value that the condition compares with.
     pub fn values(&self) -> impl Iterator<Item = &Value> {
-        let expected = if let Only::Value(value) = &self.update.only { Some(value) } else { None };
-        std::iter::once(&self.operand).chain(expected)
+        std::iter::once(&self.operand).chain(self.update.only.value())
     }
 
     /// Returns the total size of the key and the values.
@@ -250,6 +249,22 @@ impl Action {
         matches!(self, Action::Check | Action::Get)
     }
 
+    /// Returns true if the action leaves the key's TTL or lease as it is.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn keeps_expiration(&self) -> bool {
+        match self {
+            Action::Put(ttl) | Action::Expire(ttl, _) => *ttl == Ttl::Unchanged,
+            Action::Delete => false,
+            Action::Append
+            | Action::Overwrite(_)
+            | Action::SetBit(..)
+            | Action::Increment(_)
+            | Action::Check
+            | Action::Get => true,
+        }
+    }
+
     /// Returns true if the action may store a value. Deletes and TTL changes do not.
     pub(super) fn stores(&self) -> bool {
         !self.is_read_only() && !matches!(self, Action::Delete | Action::Expire(..))
@@ -257,7 +272,15 @@ impl Action {
 }
 
 impl Only {
-    fn holds(&self, found: Option<CurrentValue<'_>>) -> bool {
+    /// Returns the value that the condition compares with.
+    pub(super) fn value(&self) -> Option<&Value> {
+        if let Only::Value(value) = self { Some(value) } else { None }
+    }
+
+    /// Evaluates the condition. For `AbsentSince`, the caller also has to check the key's history.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn holds(&self, found: Option<CurrentValue<'_>>) -> bool {
         match (self, found) {
             (Only::Always, _)
             | (Only::Absent | Only::AbsentSince(_), None)

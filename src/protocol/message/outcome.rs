@@ -1,0 +1,50 @@
+//! The outcomes of the commands that need format 2. A log entry can record one (rule 49).
+
+use serde::{Deserialize, Serialize};
+
+use super::{LeaseInfo, StepResult};
+use crate::types::{Key, KeySet, Revision};
+
+/// The content of `Reply::Executed`. Append-only, because it is stored in the log.
+#[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
+pub enum Outcome {
+    /// A batch was applied, prepared or committed. The results are in the order of its steps.
+    Results(Vec<StepResult>),
+    /// The batch's condition with this index does not hold.
+    ConditionFailed { index: u32 },
+    /// A prepare could not take its locks without waiting, or its key set has too many intents.
+    LockConflict,
+    /// The transaction can no longer commit.
+    Aborted,
+    /// The transaction has committed, with its record at this revision.
+    Committed { record: Revision },
+    /// The transaction may still commit.
+    Pending,
+    /// The intents are absent from the committed state.
+    Resolved,
+    /// The state of a lease, or `None` if it does not exist.
+    Lease(Option<Box<LeaseInfo>>),
+    /// A page of a lease's keys was deleted. If more may follow, they come after this index row.
+    LeaseKeysDeleted { resume_after: Option<Key> },
+}
+
+impl Outcome {
+    /// An upper bound on the encoded size.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        let content = match self {
+            Outcome::Results(results) => results.iter().map(StepResult::bytes).sum(),
+            Outcome::Lease(Some(lease)) => lease.key.len() + size_of::<KeySet>() * lease.sets.len(),
+            Outcome::LeaseKeysDeleted { resume_after: Some(key) } => key.len(),
+            Outcome::ConditionFailed { .. }
+            | Outcome::LockConflict
+            | Outcome::Aborted
+            | Outcome::Committed { .. }
+            | Outcome::Pending
+            | Outcome::Resolved
+            | Outcome::Lease(None)
+            | Outcome::LeaseKeysDeleted { resume_after: None } => 0,
+        };
+        64 + content
+    }
+}
