@@ -12,8 +12,8 @@ use tandem_protocol::limits::{CONCURRENT_COPIES_MAX, KEY_BYTES_MAX, LARGE_BYTES,
 use tandem_protocol::message::{Command, Expect, LeaseRequest, PeerMessage, Reply, Request};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
-    Change, CopyRunId, Epoch, Key, KeySet, Op, Position, Record, ReplicationLogEntry, Revision,
-    Value, Written,
+    CopyRunId, EntryChange, Epoch, Key, KeySet, Op, Position, Record, ReplicationLogEntry,
+    Revision, Value, Written,
 };
 use tandem_protocol::wire::{self, Kind};
 use tandem_server::data::ANSWERS_BYTES_MAX;
@@ -145,8 +145,14 @@ fn the_largest_messages_are_sent() {
     let records = vec![Record { key: key.clone(), value, revision }];
     let (run, through, read_at) = (CopyRunId(1), Some(key), Op(0));
     let after = through.clone();
-    let message =
-        PeerMessage::CopyChunk { set, run, after, through, read_at, records: records.clone() };
+    let message = PeerMessage::LegacyCopyChunk {
+        set,
+        run,
+        after,
+        through,
+        read_at,
+        records: records.clone(),
+    };
     wire::encode_peer(&mut buffer, &wire, &message).expect("a copy chunk");
     buffer.clear();
 
@@ -161,7 +167,7 @@ fn entry(key: &Key, value: &Value) -> ReplicationLogEntry {
         op: Op(1),
         origin: None,
         key: key.clone(),
-        change: Change::Put(value.clone()),
+        change: EntryChange::Put(value.clone()),
         written: Written::Stored,
     }
 }

@@ -13,6 +13,7 @@
 pub mod identity;
 pub mod lateness;
 pub mod limits;
+mod log_entry;
 pub mod message;
 pub mod mutants;
 pub mod overload;

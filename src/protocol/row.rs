@@ -73,6 +73,32 @@ pub struct Row {
     pub expiration: Expiration,
 }
 
+impl Row {
+    #[must_use]
+    pub fn new(key: Key, StoredValue { value, revision, expiration }: StoredValue) -> Row {
+        Row { key, value, revision, expiration }
+    }
+
+    /// Converts rows to the records of format 1. Returns `None` if that would drop an expiration.
+    #[must_use]
+    pub fn to_records(rows: &[Row]) -> Option<Vec<Record>> {
+        let is_lossless = rows.iter().all(|row| row.expiration == Expiration::Never);
+        is_lossless.then(|| rows.iter().cloned().map(Record::from).collect())
+    }
+
+    /// Converts the records of format 1 to rows.
+    #[must_use]
+    pub fn from_records(records: Vec<Record>) -> Vec<Row> {
+        records.into_iter().map(Row::from).collect()
+    }
+}
+
+impl From<Row> for StoredValue {
+    fn from(Row { value, revision, expiration, .. }: Row) -> StoredValue {
+        StoredValue { value, revision, expiration }
+    }
+}
+
 impl From<Record> for Row {
     fn from(Record { key, value, revision }: Record) -> Row {
         Row { key, value, revision, expiration: Expiration::Never }

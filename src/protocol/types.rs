@@ -5,6 +5,9 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use crate::log_entry::{EntryChange, KeyChange, ReplicationLogEntry, RowsChange};
+use crate::row::Row;
+
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($int:ty), $prefix:literal) => {
         $(#[$doc])*
@@ -286,8 +289,8 @@ pub struct Origin {
     pub base: Revision,
 }
 
-/// The effect of a write on its key. Followers receive results instead of operations, and evaluate
-/// nothing.
+/// The effect of a format 1 write on its key. This type is released and cannot grow, so log entries
+/// contain an [`EntryChange`].
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub enum Change {
     Put(Value),
@@ -304,15 +307,6 @@ pub struct TransactionChange {
     pub key: Key,
     /// `None` for a delete.
     pub value: Option<Value>,
-    pub expiry: Option<Expiry>,
-}
-
-/// The effect of an entry on one key.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct KeyChange<'a> {
-    pub key: &'a Key,
-    /// `None` for a delete.
-    pub value: Option<&'a Value>,
     pub expiry: Option<Expiry>,
 }
 
@@ -347,80 +341,10 @@ pub enum Written {
     Counter(i64),
 }
 
-/// A prepared write.
-#[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
-pub struct ReplicationLogEntry {
-    /// The epoch in which it was last prepared.
-    pub epoch: Epoch,
-    /// The epoch in which it was first prepared, which is part of the reply's position.
-    pub first_epoch: Epoch,
-    pub op: Op,
-    pub origin: Option<Origin>,
-    pub key: Key,
-    pub change: Change,
-    pub written: Written,
-}
-
-impl ReplicationLogEntry {
-    /// An entry that only consumes an op (rule 20). It deletes the empty key, which cannot exist,
-    /// so replicas and logs of every version accept it without effect.
-    #[must_use]
-    pub fn no_op(epoch: Epoch, op: Op) -> ReplicationLogEntry {
-        let (key, change, written) = (Key::new(), Change::Delete, Written::Deleted);
-        ReplicationLogEntry { epoch, first_epoch: epoch, op, origin: None, key, change, written }
-    }
-
-    #[must_use]
-    pub fn is_no_op(&self) -> bool {
-        ReplicationLogEntry::is_no_op_key(&self.key)
-    }
-
-    /// Whether a change of `key` comes from a no-op entry, for callers without the entry.
-    #[must_use]
-    pub fn is_no_op_key(key: &[u8]) -> bool {
-        key.is_empty()
-    }
-
-    /// Returns the entry's effect on each key that it changes.
-    #[inline]
-    pub fn changes(&self) -> impl Iterator<Item = KeyChange<'_>> + Clone {
-        let count = if let Change::Several(parts) = &self.change { parts.len() } else { 1 };
-        (0..count).map(|index| self.change_at(index))
-    }
-
-    #[inline]
-    fn change_at(&self, index: usize) -> KeyChange<'_> {
-        let (key, value, expiry) = match &self.change {
-            Change::Put(value) => (&self.key, Some(value), None),
-            Change::Delete => (&self.key, None, None),
-            Change::Expiring(value, expiry) => (&self.key, Some(value), Some(*expiry)),
-            Change::Several(parts) => {
-                let TransactionChange { key, value, expiry } = &parts[index];
-                (key, value.as_ref(), *expiry)
-            }
-        };
-        KeyChange { key, value, expiry }
-    }
-
-    /// Returns the entry's effect on `key`, if any.
-    #[must_use]
-    pub fn change_of(&self, key: &[u8]) -> Option<KeyChange<'_>> {
-        match &self.change {
-            Change::Several(_) => self.changes().find(|it| it.key == key),
-            _ => self.changes().next().filter(|it| it.key == key),
-        }
-    }
-
-    #[must_use]
-    pub fn id(&self) -> LogEntryId {
-        LogEntryId { epoch: self.first_epoch, op: self.op }
-    }
-}
-
 /// The current state of keys that changed.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct ChangedKeys {
-    pub records: Vec<Record>,
+    pub records: Vec<Row>,
     pub deleted: Vec<Key>,
     /// All changes up to this op are included.
     pub through: Op,

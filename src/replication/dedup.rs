@@ -351,7 +351,7 @@ mod tests {
     //! Method: records and lookups around `answered_below` and the horizon.
 
     use bytes::Bytes;
-    use tandem_protocol::types::{Change, Epoch, Revision};
+    use tandem_protocol::types::{EntryChange, Epoch, Revision};
 
     use super::*;
 
@@ -371,7 +371,7 @@ mod tests {
             op: Op(op),
             origin: Some(origin),
             key: Bytes::from_static(b"k"),
-            change: Change::Delete,
+            change: EntryChange::Delete,
             written: Written::Stored,
         }
     }

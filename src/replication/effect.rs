@@ -10,12 +10,13 @@ use tandem_protocol::message::{
     DedupSnapshot, PeerMessage, RegistrationDelayReason, RegistrationRefusal, Reply, Request,
     ToMeta, ToServer,
 };
+use tandem_protocol::row::{Row, StoredValue};
 use tandem_protocol::space::{DataSize, SpaceUsage};
 use tandem_protocol::time::Span;
 use tandem_protocol::ttl_clock::TtlClock;
 use tandem_protocol::types::{
     ChangedKeys, ClusterId, CopyRunId, DiskGeneration, Expiry, Key, KeySet, LinkId, Member, Op,
-    Record, ReplicationLogEntry, Revision, Value, WorkerId,
+    ReplicationLogEntry, Revision, WorkerId,
 };
 use tandem_protocol::types::{Epoch, RequestHandle};
 use tandem_protocol::view::View;
@@ -108,14 +109,14 @@ pub enum WorkerInput {
         set: KeySet,
         token: ReadToken,
         key: Key,
-        found: Option<(Value, Revision)>,
+        found: Option<StoredValue>,
     },
     /// A range read has completed. `records` is complete up to the key `through`, or to the end of
     /// the range if that is `None`.
     RangeDone {
         set: KeySet,
         token: ReadToken,
-        records: Vec<Record>,
+        records: Vec<Row>,
         through: Option<Key>,
     },
     /// A read of changes has completed. `found` is `None` if the engine no longer knows all of
@@ -288,7 +289,7 @@ pub enum StoreEffect {
         after: Option<Key>,
         through: Option<Key>,
         read_at: Revision,
-        records: Vec<Record>,
+        records: Vec<Row>,
     },
     /// Store `records` and remove `deleted`, except for keys whose record or tombstone is newer
     /// than `read_at`. Completes as `ChunkStored`.
@@ -297,7 +298,7 @@ pub enum StoreEffect {
         run: CopyRunId,
         through: Option<Key>,
         read_at: Revision,
-        records: Vec<Record>,
+        records: Vec<Row>,
         deleted: Vec<Key>,
     },
     /// The resync has finished, so its tombstones can be dropped.

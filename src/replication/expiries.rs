@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::types::{Expiry, Key, ReplicationLogEntry};
+use tandem_protocol::types::{EntryChange, Expiry, Key, ReplicationLogEntry};
 
 /// The expiries of one key set, indexed by key and by time.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
@@ -37,9 +37,10 @@ impl ExpiryIndex {
         self.by_key.get(key).copied()
     }
 
-    /// Records a committed entry.
+    /// Records a committed entry. A row of format 2 stores its own deadline, and leaves the table.
     pub fn record(&mut self, entry: &ReplicationLogEntry) {
-        entry.changes().for_each(|it| self.set(it.key, it.expiry));
+        let is_format_1 = !matches!(entry.change, EntryChange::Rows(_));
+        entry.changes().for_each(|it| self.set(it.key, it.expiry.filter(|_| is_format_1)));
     }
 
     fn set(&mut self, key: &Key, expiry: Option<Expiry>) {
@@ -89,11 +90,11 @@ mod tests {
     //! Goal: the table has the newest expiry of every key, and lists expired keys in order.
     //! Method: record writes that set, change and remove TTLs.
 
-    use tandem_protocol::types::{Change, Epoch, Op, Value, Written};
+    use tandem_protocol::types::{Epoch, Op, Value, Written};
 
     use super::*;
 
-    fn entry(key: &'static str, change: Change) -> ReplicationLogEntry {
+    fn entry(key: &'static str, change: EntryChange) -> ReplicationLogEntry {
         let (epoch, op) = (Epoch(1), Op(1));
         let key = Key::from_static(key.as_bytes());
         let written = Written::Stored;
@@ -101,26 +102,26 @@ mod tests {
     }
 
     fn until(key: &'static str, expiry: u64) -> ReplicationLogEntry {
-        entry(key, Change::Expiring(Value::new(), Expiry(expiry)))
+        entry(key, EntryChange::Expiring(Value::new(), Expiry(expiry)))
     }
 
     #[test]
     fn the_newest_write_determines_the_expiry() {
         let mut expiries = ExpiryIndex::default();
-        expiries.record(&entry("a", Change::Put(Value::new())));
+        expiries.record(&entry("a", EntryChange::Put(Value::new())));
         assert!(expiries.is_empty());
         for write in [until("a", 30), until("b", 20), until("c", 10), until("a", 5)] {
             expiries.record(&write);
         }
-        expiries.record(&entry("b", Change::Put(Value::new())));
+        expiries.record(&entry("b", EntryChange::Put(Value::new())));
         assert_eq!((expiries.bytes(), expiries.of(b"a")), (34, Some(Expiry(5))));
         let due = |now| expiries.due(Expiry(now)).map(|key| key.to_vec()).collect::<Vec<_>>();
         assert_eq!(due(4), Vec::<Vec<u8>>::new());
         assert_eq!(due(10), [b"a".to_vec(), b"c".to_vec()]);
         let mut copy = ExpiryIndex::from_snapshot(&expiries.snapshot());
         assert_eq!(copy, expiries);
-        copy.record(&entry("a", Change::Delete));
-        copy.record(&entry("c", Change::Delete));
+        copy.record(&entry("a", EntryChange::Delete));
+        copy.record(&entry("c", EntryChange::Delete));
         assert_eq!(copy, ExpiryIndex::default());
         assert_eq!(copy.bytes(), 0);
     }

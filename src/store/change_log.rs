@@ -13,7 +13,8 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use tandem_protocol::types::{ChangedKeys, Op, Record, Revision, Value};
+use tandem_protocol::row::{Row, StoredValue};
+use tandem_protocol::types::{ChangedKeys, Op};
 
 /// The size limit of one key set's change log, in bytes of keys and length prefixes.
 pub const CHANGE_LOG_BYTES_MAX: usize = 128 << 10;
@@ -89,6 +90,9 @@ impl ChangeLog {
         if op > self.newest.next() {
             self.restart(Op(op.0 - 1));
         }
+        // Ops are counted by their keys, so a write without keys is logged like a no-op entry.
+        let placeholder = keys.clone().next().is_none().then_some(&[][..]);
+        let keys = keys.chain(placeholder);
         let bytes = keys.clone().map(|key| LENGTH_BYTES + key.len()).sum();
         if bytes > self.bytes_max {
             return self.restart(op);
@@ -164,7 +168,7 @@ impl ChangeLog {
         through: Op,
         items_max: u32,
         bytes_max: u32,
-        mut read: impl FnMut(&[u8]) -> Result<Option<(Value, Revision)>, E>,
+        mut read: impl FnMut(&[u8]) -> Result<Option<StoredValue>, E>,
     ) -> Result<Option<ChangedKeys>, E> {
         let Some(changed) = self.changed(after, through) else { return Ok(None) };
         let mut changes = ChangedKeys { through, ..ChangedKeys::default() };
@@ -175,7 +179,7 @@ impl ChangeLog {
                 continue;
             }
             let found = read(key)?;
-            let size = (key.len() + found.as_ref().map_or(0, |(value, _)| value.len())) as u64;
+            let size = (key.len() + found.as_ref().map_or(0, |it| it.value.len())) as u64;
             bytes += size;
             if op == after.next() {
                 // A reader resumes after an op, so the first write cannot be split.
@@ -189,9 +193,7 @@ impl ChangeLog {
             }
             let name = Bytes::copy_from_slice(key);
             match found {
-                Some((value, revision)) => {
-                    changes.records.push(Record { key: name, value, revision });
-                }
+                Some(found) => changes.records.push(Row::new(name, found)),
                 None => changes.deleted.push(name),
             }
             seen.insert(key);
@@ -214,6 +216,9 @@ mod tests {
     use std::collections::BTreeMap;
     use std::convert::Infallible;
     use std::iter::once;
+
+    use tandem_protocol::row::Expiration;
+    use tandem_protocol::types::{Revision, Value};
 
     use super::*;
 
@@ -273,7 +278,8 @@ mod tests {
         change_log.push(Op(2), keys.iter().map(|key| &key[..]));
         change_log.push(Op(3), once(&b"later"[..]));
         let read = |after, value_bytes| {
-            let found = (Value::from(vec![0; value_bytes]), Revision::default());
+            let (value, revision) = (Value::from(vec![0; value_bytes]), Revision::default());
+            let found = StoredValue { value, revision, expiration: Expiration::Never };
             let read = |_: &[u8]| Ok::<_, Infallible>(Some(found.clone()));
             let Ok(changes) = change_log.changes(Op(after), Op(3), 64, 256 << 10, read);
             changes.map(|it| (it.through, it.records.len()))

@@ -8,7 +8,8 @@
 //! This crate does no I/O, so the simulator runs on it too. Both engines perform the same effects.
 
 use tandem_protocol::limits::LARGE_BYTES;
-use tandem_protocol::types::{Key, Record, Value};
+use tandem_protocol::row::Row;
+use tandem_protocol::types::{Key, Value};
 
 pub mod change_log;
 pub mod memory;
@@ -29,7 +30,7 @@ pub fn detach_value(value: &Value) -> Value {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct RangeReadPage {
     /// The records, in key order.
-    pub records: Vec<Record>,
+    pub records: Vec<Row>,
     /// The last key that this page covers, if the range may continue. `None` if the range is
     /// complete.
     pub through: Option<Key>,

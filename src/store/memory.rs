@@ -16,6 +16,7 @@
 //! The engine's data is lost when the process exits, so it keeps no log. The only log is the
 //! replica's window.
 
+mod record;
 mod sorted_index;
 
 use std::collections::BTreeMap;
@@ -27,20 +28,18 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use hashbrown::HashTable;
+use tandem_protocol::row::{Expiration, Row, StoredValue};
 use tandem_protocol::space::DataSize;
 use tandem_protocol::types::{
-    ChangedKeys, Key, KeyChange, KeySet, LossEpoch, Op, Record, ReplicationLogEntry, Revision,
-    Value,
+    ChangedKeys, Key, KeyChange, KeySet, Op, ReplicationLogEntry, Revision, Value,
 };
 use tandem_replication::effect::{PageLimits, StoreEffect, StoreRead, WorkerInput};
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::record::StoredRecord;
 use self::sorted_index::{SlotKeyLookup, SortedIndex};
-use super::{ChunkRange, RangeReadPage, detach_value};
+use super::{ChunkRange, RangeReadPage};
 use crate::change_log::{CHANGE_LOG_BYTES_MAX, ChangeLog};
-
-/// Longer values are shared with their readers instead of copied.
-const COPIED_BYTES_MAX: usize = 4 << 10;
 
 /// Records of key sets `0..count`, in memory.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -66,95 +65,6 @@ struct RecordSlab {
     free: Vec<u32>,
 }
 
-/// A record. A free slot holds an empty record.
-#[derive(Clone)]
-struct StoredRecord {
-    op: Op,
-    /// `loss_epoch` and `op` form the revision. They are separate fields so that `key_bytes` fills
-    /// the padding.
-    loss_epoch: LossEpoch,
-    key_bytes: u32,
-    body: RecordBody,
-}
-
-#[derive(Clone)]
-enum RecordBody {
-    /// The key followed by the value.
-    Inline(Box<[u8]>),
-    Shared(Box<(Box<[u8]>, Value)>),
-}
-
-impl StoredRecord {
-    fn new(key: &[u8], value: &Value, revision: Revision) -> StoredRecord {
-        let key_bytes = u32::try_from(key.len()).expect("no frame holds a key of 4 GiB");
-        let body = if value.len() <= COPIED_BYTES_MAX {
-            RecordBody::Inline([key, &value[..]].concat().into())
-        } else {
-            RecordBody::Shared(Box::new((Box::from(key), detach_value(value))))
-        };
-        let Revision { loss_epoch, op } = revision;
-        StoredRecord { op, loss_epoch, key_bytes, body }
-    }
-
-    /// Stores a new value for the same key, in place if the length is unchanged.
-    fn replace(&mut self, key: &[u8], value: &Value, revision: Revision) {
-        match &mut self.body {
-            RecordBody::Inline(bytes) if bytes.len() == key.len() + value.len() => {
-                bytes[key.len()..].copy_from_slice(value);
-                (self.loss_epoch, self.op) = (revision.loss_epoch, revision.op);
-            }
-            RecordBody::Inline(_) | RecordBody::Shared(_) => {
-                *self = StoredRecord::new(key, value, revision)
-            }
-        }
-    }
-
-    fn revision(&self) -> Revision {
-        Revision { loss_epoch: self.loss_epoch, op: self.op }
-    }
-
-    fn key(&self) -> &[u8] {
-        match &self.body {
-            RecordBody::Inline(bytes) => &bytes[..self.key_bytes as usize],
-            RecordBody::Shared(parts) => &parts.0,
-        }
-    }
-
-    fn value_bytes(&self) -> &[u8] {
-        match &self.body {
-            RecordBody::Inline(bytes) => &bytes[self.key_bytes as usize..],
-            RecordBody::Shared(parts) => &parts.1,
-        }
-    }
-
-    /// The value for a reader.
-    fn value(&self) -> Value {
-        match &self.body {
-            RecordBody::Inline(_) => Bytes::copy_from_slice(self.value_bytes()),
-            RecordBody::Shared(parts) => parts.1.clone(),
-        }
-    }
-
-    /// Prefetches the record, or only its key if the value is large, by reading one byte per cache
-    /// line. The result is meaningless.
-    fn prefetch(&self) -> u8 {
-        let bytes = match &self.body {
-            RecordBody::Inline(bytes) => bytes,
-            RecordBody::Shared(parts) => &parts.0,
-        };
-        let lines = bytes.iter().step_by(64).chain(bytes.last());
-        lines.fold(0, |sum, byte| sum ^ byte)
-    }
-
-    /// Length of key and value.
-    fn length(&self) -> u64 {
-        match &self.body {
-            RecordBody::Inline(bytes) => bytes.len() as u64,
-            RecordBody::Shared(parts) => (parts.0.len() + parts.1.len()) as u64,
-        }
-    }
-}
-
 impl RecordSlab {
     fn get(&self, slot: u32) -> &StoredRecord {
         &self.slots[slot as usize]
@@ -172,10 +82,7 @@ impl RecordSlab {
 
     fn take(&mut self, slot: u32) -> StoredRecord {
         self.free.push(slot);
-        let body = RecordBody::Inline(Box::default());
-        let Revision { loss_epoch, op } = Revision::default();
-        let empty = StoredRecord { op, loss_epoch, key_bytes: 0, body };
-        std::mem::replace(&mut self.slots[slot as usize], empty)
+        std::mem::take(&mut self.slots[slot as usize])
     }
 }
 
@@ -221,7 +128,7 @@ impl MemoryEngine {
             Some((&contents.slots, *slot))
         };
         let located: Vec<(&RecordSlab, u32)> = keys.iter().filter_map(locate).collect();
-        let stored = |&(slots, slot): &(&RecordSlab, u32)| (*slots).get(slot).op.0;
+        let stored = |&(slots, slot): &(&RecordSlab, u32)| (*slots).get(slot).revision().op.0;
         black_box(located.iter().map(stored).fold(0, u64::wrapping_add));
         let body = |&(slots, slot): &(&RecordSlab, u32)| (*slots).get(slot).prefetch();
         black_box(located.iter().map(body).fold(0, u8::wrapping_add));
@@ -296,9 +203,10 @@ impl MemoryEngine {
 
     /// The record of `key`.
     #[must_use]
-    pub fn get(&self, set: KeySet, key: &[u8]) -> Option<(Value, Revision)> {
+    pub fn get(&self, set: KeySet, key: &[u8]) -> Option<StoredValue> {
         let stored = self.contents(set).find(key)?;
-        Some((stored.value(), stored.revision()))
+        let (revision, expiration) = (stored.revision(), stored.expiration());
+        Some(StoredValue { value: stored.value(), revision, expiration })
     }
 
     /// The records with `after < key` that start with `prefix`, in key order, up to `size`. Every
@@ -327,10 +235,11 @@ impl MemoryEngine {
                 page.through = Some(last.key.clone());
                 break;
             }
-            page.records.push(Record {
+            page.records.push(Row {
                 key: Bytes::copy_from_slice(stored.key()),
                 value: if size.keys_only { Value::new() } else { stored.value() },
                 revision: stored.revision(),
+                expiration: stored.expiration(),
             });
         }
         page
@@ -368,13 +277,13 @@ impl MemoryEngine {
     ) {
         let contents = self.contents_mut(set);
         contents.change_log.push(revision.op, entry.changes().map(|it| &it.key[..]));
-        for KeyChange { key, value, .. } in entry.changes() {
+        for KeyChange { key, value, expiration, .. } in entry.changes() {
             if keep_tombstone && contents.revision(key).is_some_and(|existing| revision <= existing)
             {
                 continue;
             }
             match value {
-                Some(value) => contents.put(key, value, revision),
+                Some(value) => contents.put(key, value, revision, expiration),
                 None => {
                     contents.delete(key);
                     if keep_tombstone {
@@ -393,7 +302,7 @@ impl MemoryEngine {
         set: KeySet,
         range: ChunkRange<'_>,
         read_at: Revision,
-        records: &[Record],
+        records: &[Row],
     ) {
         let contents = self.contents_mut(set);
         contents.change_log.forget(read_at.op);
@@ -403,7 +312,7 @@ impl MemoryEngine {
         for record in records.iter().filter(|record| range.contains(&record.key)) {
             // Any record that remains in the range is newer than the chunk.
             if contents.revision(&record.key).is_none() {
-                contents.put(&record.key, &record.value, record.revision);
+                contents.put(&record.key, &record.value, record.revision, record.expiration);
             }
         }
     }
@@ -414,14 +323,14 @@ impl MemoryEngine {
         &mut self,
         set: KeySet,
         read_at: Revision,
-        records: &[Record],
+        records: &[Row],
         deleted: &[Key],
     ) {
         let contents = self.contents_mut(set);
         contents.change_log.forget(read_at.op);
         for record in records {
             if contents.is_outdated(&record.key, read_at) {
-                contents.put(&record.key, &record.value, record.revision);
+                contents.put(&record.key, &record.value, record.revision, record.expiration);
             }
         }
         for key in deleted {
@@ -479,7 +388,7 @@ impl InMemoryKeySet {
         record.or_else(|| self.tombstones.get(key).copied())
     }
 
-    fn put(&mut self, key: &[u8], value: &Value, revision: Revision) {
+    fn put(&mut self, key: &[u8], value: &Value, revision: Revision, expiration: Expiration) {
         if !self.tombstones.is_empty() {
             self.tombstones.remove(key);
         }
@@ -488,10 +397,10 @@ impl InMemoryKeySet {
         if let Some(&slot) = self.table.find(hash(key), |&slot| slots.get(slot).key() == key) {
             let present = &mut slots.slots[slot as usize];
             self.stats.bytes -= present.length();
-            return present.replace(key, value, revision);
+            return present.replace(key, value, revision, expiration);
         }
         self.stats.keys += 1;
-        let slot = slots.put(StoredRecord::new(key, value, revision));
+        let slot = slots.put(StoredRecord::new(key, value, revision, expiration));
         self.table.insert_unique(hash(key), slot, |&slot| hash(slots.get(slot).key()));
         self.index.insert(slot, slots);
     }
@@ -534,9 +443,11 @@ impl InMemoryKeySet {
     }
 
     /// The records in key order. `Eq` and `Hash` use these, and not the slot layout.
-    fn stored(&self) -> impl Iterator<Item = (&[u8], &[u8], Revision)> {
+    fn stored(&self) -> impl Iterator<Item = (&[u8], &[u8], Revision, Expiration)> {
         let all = self.from(Bound::Unbounded);
-        all.map(|stored| (stored.key(), stored.value_bytes(), stored.revision()))
+        all.map(|stored| {
+            (stored.key(), stored.value_bytes(), stored.revision(), stored.expiration())
+        })
     }
 }
 

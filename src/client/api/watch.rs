@@ -211,7 +211,7 @@ impl Watch {
     fn convert(&mut self, event: WatcherEvent) -> WatchEvent {
         match event {
             WatcherEvent::Changed { change, served_at } => {
-                let ChangeEvent { key, value, revision, age_ms, ttl_ms } = change;
+                let ChangeEvent { key, value, revision, age_ms, ttl_ms, .. } = change;
                 let age = Duration::from_millis(age_ms.into());
                 let since_served = Duration::from(clock::now().since(served_at));
                 let at = SystemTime::from(clock::wall_clock()) - since_served - age;

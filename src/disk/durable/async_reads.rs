@@ -16,7 +16,8 @@ use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tandem_protocol::types::{Key, KeySet, Record, Revision, Value};
+use tandem_protocol::row::StoredValue;
+use tandem_protocol::types::{Key, KeySet, Record};
 use tandem_replication::effect::{StoreRead, WorkerInput};
 use tandem_store::RangeReadPage;
 
@@ -37,7 +38,7 @@ enum StoreQuery {
 
 #[derive(Clone)]
 enum QueryResult {
-    Found(Option<(Value, Revision)>),
+    Found(Option<StoredValue>),
     Page(RangeReadPage),
 }
 
@@ -201,7 +202,7 @@ impl DiskReadQueue {
 }
 
 impl BaseStore for NonBlockingStore {
-    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseStoreError> {
+    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<StoredValue>, BaseStoreError> {
         match self.cached(StoreQuery::Get(set, Key::copy_from_slice(key)))? {
             Some(QueryResult::Found(found)) => Ok(found),
             Some(QueryResult::Page(_)) | None => self.base.get(set, key),

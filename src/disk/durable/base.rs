@@ -3,7 +3,8 @@
 use std::fmt;
 use std::ops::Bound;
 
-use tandem_protocol::types::{Incarnation, KeySet, Record, Revision, Value};
+use tandem_protocol::row::StoredValue;
+use tandem_protocol::types::{Incarnation, KeySet, Record};
 use tandem_store::RangeReadPage;
 
 use super::overlay::Overlay;
@@ -71,7 +72,7 @@ impl ScanLimit {
 /// The records as of the last checkpoint.
 pub trait BaseStore: Send + Sync {
     /// Reads the record of `key`.
-    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseStoreError>;
+    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<StoredValue>, BaseStoreError>;
 
     /// Reads the records of `set` in key order, starting at `from`, up to `limit`.
     fn range(

@@ -12,6 +12,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tandem_protocol::row::{Row, StoredValue};
 use tandem_protocol::types::{
     ChangedKeys, Key, KeyChange, KeySet, Op, Record, ReplicationLogEntry, Revision, Value,
 };
@@ -64,17 +65,16 @@ impl LayeredStore {
         }
     }
 
-    /// Writes a key, or deletes it if `value` is `None`.
-    fn write(&mut self, set: KeySet, key: &[u8], value: Option<Value>, revision: Revision) {
-        self.sizes.record_write(set, key, value.as_ref().map(Value::len));
-        self.recent.insert(set, key, value, revision);
+    fn write(&mut self, set: KeySet, key: &[u8], version: KeyVersion) {
+        self.sizes.record_write(set, key, version.value.as_ref().map(Value::len));
+        self.recent.insert(set, key, version);
     }
 
     /// Loads the records whose keys exceed the base store's limit. They are always kept in memory.
     pub fn restore_oversized(&mut self) -> Result<(), BaseStoreError> {
         for (set, Record { key, value, revision }) in self.base.oversized()? {
             if usize::from(set.0) < self.tombstones.len() {
-                self.write(set, &key, Some(value), revision);
+                self.write(set, &key, KeyVersion::plain(Some(value), revision));
             }
         }
         Ok(())
@@ -85,7 +85,7 @@ impl LayeredStore {
         let fresh = Overlay::new(self.tombstones.len());
         let frozen = Arc::new(std::mem::replace(&mut self.recent, fresh));
         for (set, Record { key, value, revision }) in frozen.oversized(KEY_MAX) {
-            self.recent.insert(set, &key, Some(value), revision);
+            self.recent.insert(set, &key, KeyVersion::plain(Some(value), revision));
         }
         self.frozen = Some(frozen.clone());
         frozen
@@ -117,16 +117,11 @@ impl LayeredStore {
     ///
     /// # Errors
     /// The base store cannot be read.
-    pub fn get(
-        &self,
-        set: KeySet,
-        key: &[u8],
-    ) -> Result<Option<(Value, Revision)>, BaseStoreError> {
-        let known = |changed: &KeyVersion| Some((changed.value.clone()?, changed.revision));
+    pub fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<StoredValue>, BaseStoreError> {
         for overlay in [Some(&self.recent), self.frozen.as_deref()].into_iter().flatten() {
             let changes = overlay.set(set);
             if let Some(changed) = changes.get(key) {
-                return Ok(known(changed));
+                return Ok(changed.stored());
             }
             if changes.cleared {
                 return Ok(None);
@@ -220,7 +215,7 @@ impl LayeredStore {
     ) -> Result<(), BaseStoreError> {
         let keys = entry.changes().map(|it| &it.key[..]);
         self.change_logs[usize::from(set.0)].push(revision.op, keys);
-        for KeyChange { key, value, .. } in entry.changes() {
+        for KeyChange { key, value, expiration, .. } in entry.changes() {
             if keep_tombstone
                 && self.revision(set, key)?.is_some_and(|existing| revision <= existing)
             {
@@ -231,7 +226,11 @@ impl LayeredStore {
             if value.is_none() && keep_tombstone {
                 tombstones.insert(Box::from(&key[..]), revision);
             }
-            self.write(set, key, value.map(detach_value), revision);
+            self.write(
+                set,
+                key,
+                KeyVersion { revision, value: value.map(detach_value), expiration },
+            );
         }
         Ok(())
     }
@@ -245,18 +244,17 @@ impl LayeredStore {
         set: KeySet,
         range: ChunkRange<'_>,
         read_at: Revision,
-        records: &[Record],
+        records: &[Row],
     ) -> Result<(), BaseStoreError> {
         self.change_logs[usize::from(set.0)].forget(read_at.op);
         for (key, revision) in self.outdated(set, range, read_at)? {
             self.tombstones[usize::from(set.0)].remove(&key[..]);
-            self.write(set, &key, None, revision);
+            self.write(set, &key, KeyVersion::plain(None, revision));
         }
         for record in records.iter().filter(|record| range.contains(&record.key)) {
             // Any record that remains in the range is newer than the chunk.
             if self.revision(set, &record.key)?.is_none() {
-                let value = Some(detach_value(&record.value));
-                self.write(set, &record.key, value, record.revision);
+                self.write(set, &record.key, version_of(record));
             }
         }
         Ok(())
@@ -270,16 +268,16 @@ impl LayeredStore {
         &mut self,
         set: KeySet,
         read_at: Revision,
-        records: &[Record],
+        records: &[Row],
         deleted: &[Key],
     ) -> Result<(), BaseStoreError> {
         self.change_logs[usize::from(set.0)].forget(read_at.op);
-        let puts = records.iter().map(|it| (&it.key, Some(&it.value), it.revision));
-        let deletes = deleted.iter().map(|key| (key, None, read_at));
-        for (key, value, revision) in puts.chain(deletes) {
+        let puts = records.iter().map(|it| (&it.key, version_of(it)));
+        let deletes = deleted.iter().map(|key| (key, KeyVersion::plain(None, read_at)));
+        for (key, version) in puts.chain(deletes) {
             if self.revision(set, key)?.is_none_or(|existing| existing <= read_at) {
                 self.tombstones[usize::from(set.0)].remove(&key[..]);
-                self.write(set, key, value.map(detach_value), revision);
+                self.write(set, key, version);
             }
         }
         Ok(())
@@ -317,7 +315,7 @@ impl LayeredStore {
         if let Some(&revision) = self.tombstones[usize::from(set.0)].get(key) {
             return Ok(Some(revision));
         }
-        Ok(self.get(set, key)?.map(|(_, revision)| revision))
+        Ok(self.get(set, key)?.map(|it| it.revision))
     }
 
     /// The keys of `range` whose record or tombstone is not newer than `read_at`.
@@ -368,9 +366,15 @@ impl LayeredStore {
     }
 }
 
+/// The version that a row of a chunk stores.
+fn version_of(row: &Row) -> KeyVersion {
+    let Row { ref value, revision, expiration, .. } = *row;
+    KeyVersion { revision, value: Some(detach_value(value)), expiration }
+}
+
 /// An item of a scan.
 enum ScanItem {
-    Record(Record),
+    Record(Row),
     /// There is no record between the previous item and `key`, inclusive. `rows` is the number of
     /// tombstones that were skipped.
     Deleted {
@@ -448,9 +452,9 @@ impl MergeIterator<'_> {
             }
         }
         let below = self.base.as_mut().and_then(|base| base.found.next_if(|it| *it.key() == key));
-        let Some(KeyVersion { value, revision }) = newest else { return Ok(below) };
-        Ok(Some(match value.clone() {
-            Some(value) => ScanItem::Record(Record { key, value, revision: *revision }),
+        let Some(newest) = newest else { return Ok(below) };
+        Ok(Some(match newest.stored() {
+            Some(stored) => ScanItem::Record(Row::new(key, stored)),
             None => ScanItem::Deleted { key, rows: 1 },
         }))
     }

@@ -50,6 +50,7 @@ pub use self::store::compaction::RUNS_MAX;
 pub use self::store::manifest::runs_on_disk;
 pub use self::store::tables::StoreResourceLimits;
 use tandem_protocol::limits::ServerLimits;
+use tandem_protocol::row::Row;
 use tandem_protocol::types::{Incarnation, KeySet};
 use tandem_protocol::wire::VectoredBuffer;
 use tandem_replication::effect::{PageLimits, StoreEffect, StoreRead, WorkerInput};
@@ -447,7 +448,11 @@ impl LogReplay {
             }
             LogRecord::Chunk { set, after, through, read_at, records } => {
                 let range = ChunkRange { after: after.as_deref(), through: through.as_deref() };
-                layers.store_chunk(set, range, read_at, &records)?;
+                layers.store_chunk(set, range, read_at, &Row::from_records(records))?;
+            }
+            LogRecord::RowChunk { set, after, through, read_at, rows } => {
+                let range = ChunkRange { after: after.as_deref(), through: through.as_deref() };
+                layers.store_chunk(set, range, read_at, &rows)?;
             }
             LogRecord::DropTombstones { set } => layers.drop_tombstones(set),
             LogRecord::Clear { set, at, dedup } => {
@@ -459,7 +464,10 @@ impl LogReplay {
                 sets[index(set)].restart(at, dedup);
             }
             LogRecord::Changes { set, read_at, records, deleted } => {
-                layers.store_changes(set, read_at, &records, &deleted)?;
+                layers.store_changes(set, read_at, &Row::from_records(records), &deleted)?;
+            }
+            LogRecord::RowChanges { set, read_at, rows, deleted } => {
+                layers.store_changes(set, read_at, &rows, &deleted)?;
             }
             LogRecord::Expire { set, keys } => sets[index(set)].expire(&keys),
             LogRecord::Remember { set, persistent_state } => {

@@ -5,6 +5,7 @@ use std::collections::btree_map;
 use std::ops::Bound;
 
 use bytes::Bytes;
+use tandem_protocol::row::{Expiration, StoredValue};
 use tandem_protocol::types::{KeySet, Record, Revision, Value};
 
 /// The latest version of a key.
@@ -13,6 +14,22 @@ pub struct KeyVersion {
     pub revision: Revision,
     /// `None` is a tombstone.
     pub value: Option<Value>,
+    pub expiration: Expiration,
+}
+
+impl KeyVersion {
+    /// A version without an expiration.
+    #[must_use]
+    pub fn plain(value: Option<Value>, revision: Revision) -> KeyVersion {
+        KeyVersion { revision, value, expiration: Expiration::Never }
+    }
+
+    /// The stored value, unless this is a tombstone.
+    #[must_use]
+    pub fn stored(&self) -> Option<StoredValue> {
+        let KeyVersion { revision, ref value, expiration } = *self;
+        Some(StoredValue { value: value.clone()?, revision, expiration })
+    }
 }
 
 /// The changes of one key set.
@@ -71,12 +88,12 @@ impl Overlay {
     }
 
     /// The records whose keys are longer than `key_bytes_max`. In the usual case that there are
-    /// none, this scans nothing.
+    /// none, this scans nothing. Only old versions accepted such keys, so none has an expiration.
     pub fn oversized(&self, key_bytes_max: usize) -> impl Iterator<Item = (KeySet, Record)> {
         let sets = self.sets().filter(move |_| self.key_bytes > key_bytes_max);
         let records = sets.flat_map(|(set, changes)| changes.iter().map(move |it| (set, it)));
         let long = records.filter(move |(_, (key, _))| key.len() > key_bytes_max);
-        long.filter_map(|(set, (key, KeyVersion { revision, value }))| {
+        long.filter_map(|(set, (key, KeyVersion { revision, value, .. }))| {
             let (key, value) = (Bytes::copy_from_slice(key), value.clone()?);
             Some((set, Record { key, value, revision: *revision }))
         })
@@ -84,14 +101,13 @@ impl Overlay {
 
     /// Records a write or delete, copying the value.
     pub fn put(&mut self, set: KeySet, key: &[u8], value: Option<&[u8]>, revision: Revision) {
-        self.insert(set, key, value.map(Value::copy_from_slice), revision);
+        self.insert(set, key, KeyVersion::plain(value.map(Value::copy_from_slice), revision));
     }
 
-    /// As `put`, but takes ownership of the value.
-    pub fn insert(&mut self, set: KeySet, key: &[u8], value: Option<Value>, revision: Revision) {
+    /// Records a new version of a key.
+    pub fn insert(&mut self, set: KeySet, key: &[u8], changed: KeyVersion) {
         self.key_bytes = self.key_bytes.max(key.len());
         let changes = &mut self.sets[usize::from(set.0)].keys;
-        let changed = KeyVersion { revision, value };
         if let Some(existing) = changes.get_mut(key) {
             *existing = changed;
         } else {

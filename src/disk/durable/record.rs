@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use serde::{Deserialize, Serialize};
 use tandem_protocol::message::DedupSnapshot;
+use tandem_protocol::row::Row;
 use tandem_protocol::types::{
     Epoch, Expiry, Incarnation, Key, KeySet, Op, Record, ReplicationLogEntry, Revision,
 };
@@ -72,6 +73,21 @@ pub enum LogRecord {
         set: KeySet,
         keys: Vec<(Key, Expiry)>,
     },
+    /// A `Chunk` in which a row has an expiration. Format 2.
+    RowChunk {
+        set: KeySet,
+        after: Option<Key>,
+        through: Option<Key>,
+        read_at: Revision,
+        rows: Vec<Row>,
+    },
+    /// A `Changes` in which a row has an expiration. Format 2.
+    RowChanges {
+        set: KeySet,
+        read_at: Revision,
+        rows: Vec<Row>,
+        deleted: Vec<Key>,
+    },
 }
 
 impl LogRecord {
@@ -90,12 +106,13 @@ impl LogRecord {
                 keep_tombstone: *keep_tombstone,
             },
             StoreEffect::StoreChunk { set, after, through, read_at, records, run: _ } => {
-                LogRecord::Chunk {
-                    set: *set,
-                    after: after.clone(),
-                    through: through.clone(),
-                    read_at: *read_at,
-                    records: records.clone(),
+                let (set, read_at) = (*set, *read_at);
+                let (after, through) = (after.clone(), through.clone());
+                match Row::to_records(records) {
+                    Some(records) => LogRecord::Chunk { set, after, through, read_at, records },
+                    None => {
+                        LogRecord::RowChunk { set, after, through, read_at, rows: records.clone() }
+                    }
                 }
             }
             StoreEffect::DropTombstones { set } => LogRecord::DropTombstones { set: *set },
@@ -106,11 +123,10 @@ impl LogRecord {
                 LogRecord::Rebase { set: *set, at: *at, dedup: dedup.clone() }
             }
             StoreEffect::StoreChanges { set, read_at, records, deleted, .. } => {
-                LogRecord::Changes {
-                    set: *set,
-                    read_at: *read_at,
-                    records: records.clone(),
-                    deleted: deleted.clone(),
+                let (set, read_at, deleted) = (*set, *read_at, deleted.clone());
+                match Row::to_records(records) {
+                    Some(records) => LogRecord::Changes { set, read_at, records, deleted },
+                    None => LogRecord::RowChanges { set, read_at, rows: records.clone(), deleted },
                 }
             }
             StoreEffect::Expire { set, keys } => {
@@ -137,22 +153,25 @@ impl LogRecord {
             | LogRecord::Remember { set, .. }
             | LogRecord::Rebase { set, .. }
             | LogRecord::Expire { set, .. }
+            | LogRecord::RowChunk { set, .. }
+            | LogRecord::RowChanges { set, .. }
             | LogRecord::Changes { set, .. } => Some(set),
         }
     }
 
     /// Appends the encoded record to `batch`. Large values are shared, not copied.
     pub fn encode(&self, batch: &mut VectoredBuffer) {
-        let (entries, records) = match self {
-            LogRecord::Append { entries, .. } => (&entries[..], &[][..]),
-            LogRecord::Chunk { records, .. } | LogRecord::Changes { records, .. } => {
-                (&[][..], &records[..])
+        let value = |part: &[u8]| match self {
+            LogRecord::Append { entries, .. } => {
+                find(entries.iter().flat_map(|it| it.changes()).filter_map(|it| it.value), part)
             }
-            _ => (&[][..], &[][..]),
-        };
-        let value = |part: &[u8]| {
-            let written = entries.iter().flat_map(|it| it.changes()).filter_map(|it| it.value);
-            find(written.chain(records.iter().map(|it| &it.value)), part)
+            LogRecord::Chunk { records, .. } | LogRecord::Changes { records, .. } => {
+                find(records.iter().map(|it| &it.value), part)
+            }
+            LogRecord::RowChunk { rows, .. } | LogRecord::RowChanges { rows, .. } => {
+                find(rows.iter().map(|it| &it.value), part)
+            }
+            _ => None,
         };
         batch.append(self, value).expect("encoding a record into memory cannot fail");
     }

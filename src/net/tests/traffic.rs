@@ -56,7 +56,7 @@ async fn expect_all(events: &mut UnboundedReceiver<HandlerEvent>, sets: u16, cou
 pub(super) fn chunk() -> PeerMessage {
     let value = Bytes::from(vec![9; 1 << 20]);
     let record = Record { key: Bytes::from_static(b"k"), value, revision: Revision::default() };
-    PeerMessage::CopyChunk {
+    PeerMessage::LegacyCopyChunk {
         set: KeySet(1),
         run: CopyRunId(1),
         after: None,

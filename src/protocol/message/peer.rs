@@ -5,6 +5,7 @@ use std::rc::Rc;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::ChangeEvent;
+use crate::row::Row;
 use crate::space::SpaceLevel;
 use crate::time::{Span, Time};
 use crate::types::{
@@ -78,8 +79,9 @@ pub enum PeerMessage {
         dedup: DedupSnapshot,
         lease_request: LeaseRequest,
     },
-    /// All records with `after < key <= through`, as of op `read_at`. `None` is an open bound.
-    CopyChunk {
+    /// The encoding of a `CopyChunk` without expirations. Only `wire::compat` creates and
+    /// interprets it.
+    LegacyCopyChunk {
         set: KeySet,
         run: CopyRunId,
         after: Option<Key>,
@@ -99,9 +101,9 @@ pub enum PeerMessage {
     /// Sent by older versions: the learner has the key set as of op `base`. It is ignored, because
     /// an op without its epoch does not identify a history.
     RunBase { set: KeySet, run: CopyRunId, base: Op },
-    /// An incremental chunk: the keys that ops in `after + 1..=ends` changed, as of op `read_at`.
-    /// `through` identifies the chunk, as in `CopyChunk`.
-    CopyChanges {
+    /// The encoding of a `CopyChanges` without expirations. Only `wire::compat` creates and
+    /// interprets it.
+    LegacyCopyChanges {
         set: KeySet,
         run: CopyRunId,
         after: Op,
@@ -140,6 +142,27 @@ pub enum PeerMessage {
     LegacyBackfill { set: KeySet, after: Op, through: Op, changes: Vec<Record> },
     /// Follows `Watched`: the primary's watch history after op `after`, up to op `through`.
     Backfill { set: KeySet, after: Op, through: Op, changes: Vec<ChangeEvent> },
+    /// All rows with `after < key <= through`, as of op `read_at`. `None` is an open bound.
+    CopyChunk {
+        set: KeySet,
+        run: CopyRunId,
+        after: Option<Key>,
+        through: Option<Key>,
+        read_at: Op,
+        records: Vec<Row>,
+    },
+    /// An incremental chunk: the keys that ops in `after + 1..=ends` changed, as of op `read_at`.
+    /// `through` identifies the chunk, as in `CopyChunk`.
+    CopyChanges {
+        set: KeySet,
+        run: CopyRunId,
+        after: Op,
+        ends: Op,
+        through: Option<Key>,
+        read_at: Op,
+        records: Vec<Row>,
+        deleted: Vec<Key>,
+    },
 }
 
 impl PeerMessage {
@@ -154,10 +177,12 @@ impl PeerMessage {
             | PeerMessage::Resigned { set, .. }
             | PeerMessage::RunStart { set, .. }
             | PeerMessage::CopyChunk { set, .. }
+            | PeerMessage::LegacyCopyChunk { set, .. }
             | PeerMessage::ChunkStored { set, .. }
             | PeerMessage::RunLost { set, .. }
             | PeerMessage::RunBase { set, .. }
             | PeerMessage::CopyChanges { set, .. }
+            | PeerMessage::LegacyCopyChanges { set, .. }
             | PeerMessage::RunExpiries { set, .. }
             | PeerMessage::Space { set, .. }
             | PeerMessage::Behind { set, .. }
@@ -186,10 +211,12 @@ impl PeerMessage {
             | PeerMessage::Fenced { .. }
             | PeerMessage::Resigned { .. }
             | PeerMessage::CopyChunk { .. }
+            | PeerMessage::LegacyCopyChunk { .. }
             | PeerMessage::ChunkStored { .. }
             | PeerMessage::RunLost { .. }
             | PeerMessage::RunBase { .. }
             | PeerMessage::CopyChanges { .. }
+            | PeerMessage::LegacyCopyChanges { .. }
             | PeerMessage::RunExpiries { .. }
             | PeerMessage::Grant { .. }
             | PeerMessage::Space { .. }

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::AckLevel;
+use crate::row::LeaseId;
 use crate::types::{Configuration, Key, Op, Position, Record, Revision, ServerId, Value, Written};
 
 /// A server's response to a request. `position` is the key set's position when the reply was
@@ -55,6 +56,8 @@ pub struct ChangeEvent {
     pub age_ms: u32,
     /// The remaining TTL, if the key has one.
     pub ttl_ms: Option<u64>,
+    /// The lease that the key is attached to, if any.
+    pub lease: Option<LeaseId>,
 }
 
 /// The reason that a request was refused. The refused attempt had no effect. Append-only.

@@ -29,7 +29,10 @@ impl Cluster {
         let revision = Revision { op: self.last(set).op.next(), ..Revision::default() };
         for key in keys.iter().cloned() {
             let value = Some(Value::from("v"));
-            self.log.push((set, ChangeEvent { key, value, revision, age_ms: 0, ttl_ms: None }));
+            self.log.push((
+                set,
+                ChangeEvent { key, value, revision, age_ms: 0, ttl_ms: None, lease: None },
+            ));
         }
     }
 

@@ -11,16 +11,19 @@ use super::pieces::{VectoredBuffer, find};
 use super::raw::BorrowedBytes;
 use super::reply::records_of;
 use crate::limits::LARGE_BYTES;
-use crate::message::{ChangeEvent, PeerMessage};
+use crate::message::{ChangeEvent, Outcome, PeerMessage};
+use crate::row::{Expiration, Row, RowChange};
 use crate::types::{
-    Change, Epoch, Expiry, Op, Origin, Record, ReplicationLogEntry, TransactionChange, Value,
-    Written,
+    EntryChange, Epoch, Expiry, Key, Op, Origin, Record, ReplicationLogEntry, Revision, RowsChange,
+    TransactionChange, Value, Written,
 };
 
 /// The numbers of `PeerMessage`'s variants that carry values.
 const PREPARE: u8 = 1;
-const COPY_CHUNK: u8 = 6;
-const COPY_CHANGES: u8 = 12;
+const LEGACY_COPY_CHUNK: u8 = 6;
+const LEGACY_COPY_CHANGES: u8 = 12;
+const COPY_CHUNK: u8 = 24;
+const COPY_CHANGES: u8 = 25;
 
 /// The smallest size of an entry.
 const ENTRY_BYTES_MIN: usize = 7;
@@ -32,6 +35,9 @@ const SESSION_BYTES_MAX: usize = 19;
 
 /// The largest size of a record without its key and value.
 const RECORD_BYTES_MAX: usize = 3 * LENGTH_BYTES_MAX + NUMBER_BYTES_MAX;
+
+/// The largest size of a row without its key and value. The longest expiration is a lease ID.
+const ROW_BYTES_MAX: usize = RECORD_BYTES_MAX + 1 + LENGTH_BYTES_MAX + NUMBER_BYTES_MAX;
 
 /// The largest size of an entry without its key and value. It has its numbers; its origin, which is
 /// a session, three numbers and a loss epoch; its expiry and result; and the tags between them.
@@ -65,11 +71,11 @@ pub fn is_large_peer(message: &PeerMessage) -> bool {
 /// # Errors
 /// As for `encode_peer`.
 pub fn peer_pieces(limits: &Limits, message: &PeerMessage) -> Result<Vec<Bytes>, WireError> {
-    let (entries, records) = contents(message);
+    let entries = entries(message);
     let value = |part: &[u8]| {
         let written = entries.iter().flat_map(|it| it.changes()).filter_map(|it| it.value);
         let backfilled = events(message).iter().filter_map(|it| it.value.as_ref());
-        find(written.chain(backfilled).chain(records.iter().map(|it| &it.value)), part)
+        find(written.chain(backfilled).chain(rows(message).map(|(_, value)| value)), part)
     };
     let mut body = VectoredBuffer::default();
     body.append(message, value).map_err(|_| WireError::Malformed { kind: Kind::Peer })?;
@@ -84,6 +90,8 @@ pub fn decode_peer<'a>(frame: impl Into<Frame<'a>>) -> Result<PeerMessage, WireE
     let frame = frame.into();
     match (frame.kind, frame.body.first()) {
         (Kind::Peer, Some(&PREPARE)) => decode_prepare(frame),
+        (Kind::Peer, Some(&LEGACY_COPY_CHUNK)) => decode_legacy_chunk(frame),
+        (Kind::Peer, Some(&LEGACY_COPY_CHANGES)) => decode_legacy_changes(frame),
         (Kind::Peer, Some(&COPY_CHUNK)) => decode_chunk(frame),
         (Kind::Peer, Some(&COPY_CHANGES)) => decode_changes(frame),
         _ => decode(frame, Kind::Peer),
@@ -111,7 +119,7 @@ fn decode_prepare(frame: Frame<'_>) -> Result<PeerMessage, WireError> {
 fn decode_chunk(frame: Frame<'_>) -> Result<PeerMessage, WireError> {
     let mut rest = &frame.body[1..];
     let (set, run, after, through, read_at) = next(&mut rest)?;
-    let records = records_of(next(&mut rest)?, frame);
+    let records = rows_of(next(&mut rest)?, frame);
     no_tail(Kind::Peer, rest)?;
     Ok(PeerMessage::CopyChunk { set, run, after, through, read_at, records })
 }
@@ -120,10 +128,48 @@ fn decode_chunk(frame: Frame<'_>) -> Result<PeerMessage, WireError> {
 fn decode_changes(frame: Frame<'_>) -> Result<PeerMessage, WireError> {
     let mut rest = &frame.body[1..];
     let (set, run, after, ends, through, read_at) = next(&mut rest)?;
-    let records = records_of(next(&mut rest)?, frame);
+    let records = rows_of(next(&mut rest)?, frame);
     let deleted = next(&mut rest)?;
     no_tail(Kind::Peer, rest)?;
     Ok(PeerMessage::CopyChanges { set, run, after, ends, through, read_at, records, deleted })
+}
+
+fn decode_legacy_chunk(frame: Frame<'_>) -> Result<PeerMessage, WireError> {
+    let mut rest = &frame.body[1..];
+    let (set, run, after, through, read_at) = next(&mut rest)?;
+    let records = records_of(next(&mut rest)?, frame);
+    no_tail(Kind::Peer, rest)?;
+    Ok(PeerMessage::LegacyCopyChunk { set, run, after, through, read_at, records })
+}
+
+fn decode_legacy_changes(frame: Frame<'_>) -> Result<PeerMessage, WireError> {
+    let mut rest = &frame.body[1..];
+    let (set, run, after, ends, through, read_at) = next(&mut rest)?;
+    let records = records_of(next(&mut rest)?, frame);
+    let deleted = next(&mut rest)?;
+    no_tail(Kind::Peer, rest)?;
+    Ok(PeerMessage::LegacyCopyChanges { set, run, after, ends, through, read_at, records, deleted })
+}
+
+/// A row whose key and value are slices of the frame.
+#[derive(Deserialize)]
+struct RowHeader<'a> {
+    #[serde(borrow)]
+    key: BorrowedBytes<'a>,
+    #[serde(borrow)]
+    value: BorrowedBytes<'a>,
+    revision: Revision,
+    expiration: Expiration,
+}
+
+fn rows_of(headers: Vec<RowHeader<'_>>, frame: Frame<'_>) -> Vec<Row> {
+    let row = |RowHeader { key, value, revision, expiration }| Row {
+        key: key.share(frame),
+        value: value.share(frame),
+        revision,
+        expiration,
+    };
+    headers.into_iter().map(row).collect()
 }
 
 /// Decodes the next part of a message and removes it from `rest`.
@@ -154,6 +200,16 @@ enum ChangeHeader<'a> {
     Delete,
     Expiring(#[serde(borrow)] BorrowedBytes<'a>, Expiry),
     Several(#[serde(borrow)] Vec<TransactionChangeHeader<'a>>),
+    Rows(#[serde(borrow)] Vec<RowChangeHeader<'a>>, Option<Outcome>),
+}
+
+#[derive(Deserialize)]
+struct RowChangeHeader<'a> {
+    #[serde(borrow)]
+    key: BorrowedBytes<'a>,
+    #[serde(borrow)]
+    value: Option<BorrowedBytes<'a>>,
+    expiration: Expiration,
 }
 
 #[derive(Deserialize)]
@@ -169,16 +225,27 @@ impl EntryHeader<'_> {
     fn entry(self, frame: Frame<'_>) -> ReplicationLogEntry {
         let EntryHeader { epoch, first_epoch: born, op, origin, key, change, written } = self;
         let change = match change {
-            ChangeHeader::Put(value) => Change::Put(value.share(frame)),
-            ChangeHeader::Delete => Change::Delete,
-            ChangeHeader::Expiring(value, expiry) => Change::Expiring(value.share(frame), expiry),
+            ChangeHeader::Put(value) => EntryChange::Put(value.share(frame)),
+            ChangeHeader::Delete => EntryChange::Delete,
+            ChangeHeader::Expiring(value, expiry) => {
+                EntryChange::Expiring(value.share(frame), expiry)
+            }
             ChangeHeader::Several(parts) => {
                 let part = |it: TransactionChangeHeader<'_>| TransactionChange {
                     key: it.key.share(frame),
                     value: it.value.map(|value| value.share(frame)),
                     expiry: it.expiry,
                 };
-                Change::Several(parts.into_iter().map(part).collect())
+                EntryChange::Several(parts.into_iter().map(part).collect())
+            }
+            ChangeHeader::Rows(rows, outcome) => {
+                let row = |it: RowChangeHeader<'_>| RowChange {
+                    key: it.key.share(frame),
+                    value: it.value.map(|value| value.share(frame)),
+                    expiration: it.expiration,
+                };
+                let rows = rows.into_iter().map(row).collect();
+                EntryChange::Rows(Box::new(RowsChange { rows, outcome }))
             }
         };
         ReplicationLogEntry {
@@ -195,15 +262,16 @@ impl EntryHeader<'_> {
 
 /// Estimates the encoded size of a message's lists, usually from above.
 fn peer_bytes(message: &PeerMessage) -> usize {
-    let (entries, records) = contents(message);
     let deleted = match message {
-        PeerMessage::CopyChanges { deleted, .. } => &deleted[..],
+        PeerMessage::CopyChanges { deleted, .. }
+        | PeerMessage::LegacyCopyChanges { deleted, .. } => &deleted[..],
         _ => &[],
     };
     let deleted = deleted.iter().map(|key| key.len() + LENGTH_BYTES_MAX);
-    let entries = entries.iter().map(|it| entry_bytes(it));
+    let entries = entries(message).iter().map(|it| entry_bytes(it));
+    let rows = rows(message).map(|(key, value)| row_bytes(key, value));
     let events = events(message).iter().map(event_bytes);
-    entries.chain(records.iter().map(record_bytes)).chain(deleted).chain(events).sum()
+    entries.chain(rows).chain(deleted).chain(events).sum()
 }
 
 fn events(message: &PeerMessage) -> &[ChangeEvent] {
@@ -211,51 +279,40 @@ fn events(message: &PeerMessage) -> &[ChangeEvent] {
 }
 
 fn event_bytes(event: &ChangeEvent) -> usize {
-    let fixed = RECORD_BYTES_MAX + LENGTH_BYTES_MAX + NUMBER_BYTES_MAX + 2;
+    let fixed = ROW_BYTES_MAX + LENGTH_BYTES_MAX + NUMBER_BYTES_MAX + 2;
     fixed + event.key.len() + event.value.as_ref().map_or(0, Value::len)
 }
 
-/// The parts of a message that have values.
-fn contents(message: &PeerMessage) -> (&[Rc<ReplicationLogEntry>], &[Record]) {
-    match message {
-        PeerMessage::Prepare { entries, .. } => (entries, &[]),
+fn entries(message: &PeerMessage) -> &[Rc<ReplicationLogEntry>] {
+    if let PeerMessage::Prepare { entries, .. } = message { entries } else { &[] }
+}
+
+/// The keys and values of the rows or records in a message.
+fn rows(message: &PeerMessage) -> impl Iterator<Item = (&Key, &Value)> {
+    let (rows, records): (&[Row], &[Record]) = match message {
         PeerMessage::CopyChunk { records, .. } | PeerMessage::CopyChanges { records, .. } => {
-            (&[], records)
+            (records, &[])
         }
-        PeerMessage::LegacyBackfill { changes, .. } => (&[], changes),
-        PeerMessage::Backfill { .. }
-        | PeerMessage::NewEpoch { .. }
-        | PeerMessage::Ack { .. }
-        | PeerMessage::Fenced { .. }
-        | PeerMessage::Resigned { .. }
-        | PeerMessage::RunStart { .. }
-        | PeerMessage::ChunkStored { .. }
-        | PeerMessage::RunLost { .. }
-        | PeerMessage::Beacon { .. }
-        | PeerMessage::Grant { .. }
-        | PeerMessage::RunBase { .. }
-        | PeerMessage::RunExpiries { .. }
-        | PeerMessage::Space { .. }
-        | PeerMessage::Behind { .. }
-        | PeerMessage::RunHolds { .. }
-        | PeerMessage::Clock { .. }
-        | PeerMessage::History { .. }
-        | PeerMessage::Watched { .. }
-        | PeerMessage::ReadIndexRequest { .. }
-        | PeerMessage::ReadIndex { .. } => (&[], &[]),
-    }
+        PeerMessage::LegacyCopyChunk { records, .. }
+        | PeerMessage::LegacyCopyChanges { records, .. }
+        | PeerMessage::LegacyBackfill { changes: records, .. } => (&[], records),
+        _ => (&[], &[]),
+    };
+    let records = records.iter().map(|it| (&it.key, &it.value));
+    rows.iter().map(|it| (&it.key, &it.value)).chain(records)
 }
 
 pub(super) fn entry_bytes(entry: &ReplicationLogEntry) -> usize {
     let length = |value: Option<&Value>| value.map_or(0, |it| it.len());
     let part = |it: &TransactionChange| PART_BYTES_MAX + it.key.len() + length(it.value.as_ref());
     let change = match &entry.change {
-        Change::Several(parts) => parts.iter().map(part).sum(),
+        EntryChange::Several(parts) => parts.iter().map(part).sum(),
+        EntryChange::Rows(change) => change.bytes(),
         change => length(change.value()),
     };
     ENTRY_BYTES_MAX + entry.key.len() + change
 }
 
-pub(super) fn record_bytes(record: &Record) -> usize {
-    RECORD_BYTES_MAX + record.key.len() + record.value.len()
+pub(super) fn row_bytes(key: &Key, value: &Value) -> usize {
+    ROW_BYTES_MAX + key.len() + value.len()
 }

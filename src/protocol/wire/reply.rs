@@ -14,6 +14,7 @@ use super::pieces::{VectoredBuffer, find};
 use super::raw::BorrowedBytes;
 use crate::limits::LARGE_BYTES;
 use crate::message::{AckLevel, ChangeEvent, Refusal, Rejection, Reply};
+use crate::row::LeaseId;
 use crate::types::{Configuration, Op, Position, Record, Revision, Value, Written};
 
 #[derive(Serialize, Deserialize)]
@@ -254,23 +255,25 @@ struct ChangeEventHeader<'a> {
     revision: Revision,
     age_ms: u32,
     ttl_ms: Option<u64>,
+    lease: Option<LeaseId>,
 }
 
 impl ChangeEventHeader<'_> {
     fn of(event: &ChangeEvent) -> ChangeEventHeader<'_> {
-        let ChangeEvent { ref key, ref value, revision, age_ms, ttl_ms } = *event;
+        let ChangeEvent { ref key, ref value, revision, age_ms, ttl_ms, lease } = *event;
         ChangeEventHeader {
             key: BorrowedBytes(key),
             value: value.as_deref().map(BorrowedBytes),
             revision,
             age_ms,
             ttl_ms,
+            lease,
         }
     }
 
     fn share(self, frame: Frame<'_>) -> ChangeEvent {
-        let ChangeEventHeader { key, value, revision, age_ms, ttl_ms } = self;
+        let ChangeEventHeader { key, value, revision, age_ms, ttl_ms, lease } = self;
         let value = value.map(|it| it.share(frame));
-        ChangeEvent { key: key.share(frame), value, revision, age_ms, ttl_ms }
+        ChangeEvent { key: key.share(frame), value, revision, age_ms, ttl_ms, lease }
     }
 }

@@ -6,10 +6,10 @@
 use tandem_protocol::message::{
     LeaseRequest, PeerMessage, ReconfigurationId, ReconfigurationRefusal, Request,
 };
+use tandem_protocol::row::{Row, StoredValue};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
-    ChangedKeys, CopyRunId, Epoch, Key, LinkId, Member, Op, Record, RecoveryId, RequestHandle,
-    Revision, Value,
+    ChangedKeys, CopyRunId, Epoch, Key, LinkId, Member, Op, RecoveryId, RequestHandle,
 };
 
 use super::follower::{
@@ -171,6 +171,8 @@ impl Replica {
                 | PeerMessage::History { .. }
                 | PeerMessage::RunExpiries { .. }
                 | PeerMessage::RunBase { .. }
+                | PeerMessage::LegacyCopyChunk { .. }
+                | PeerMessage::LegacyCopyChanges { .. }
                 | PeerMessage::LegacyBackfill { .. },
             ) => {}
         }
@@ -407,7 +409,7 @@ impl Replica {
         ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
         key: Key,
-        found: Option<(Value, Revision)>,
+        found: Option<StoredValue>,
     ) {
         let state = &mut self.state;
         match &mut self.role {
@@ -423,7 +425,7 @@ impl Replica {
         &mut self,
         ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
-        records: Vec<Record>,
+        records: Vec<Row>,
         through: Option<Key>,
     ) {
         self.if_primary(|primary, state| {

@@ -14,8 +14,9 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{
-    Change, ClusterId, Configuration, Epoch, Incarnation, KeySet, LinkId, LossEpoch, Member, Op,
-    Origin, ReplicationLogEntry, RequestNumber, Revision, ServerId, SessionId, WorkerId, Written,
+    ClusterId, Configuration, EntryChange, Epoch, Incarnation, KeySet, LinkId, LossEpoch, Member,
+    Op, Origin, ReplicationLogEntry, RequestNumber, Revision, ServerId, SessionId, WorkerId,
+    Written,
 };
 use tandem_protocol::view::{SetEntry, SetState, View, ViewUpdate};
 
@@ -48,7 +49,7 @@ pub fn entry(epoch: u64, op: u64) -> Rc<ReplicationLogEntry> {
         op: Op(op),
         origin: None,
         key: Bytes::from_static(b"k"),
-        change: Change::Put(Bytes::from(format!("value {op}"))),
+        change: EntryChange::Put(Bytes::from(format!("value {op}"))),
         written: Written::Stored,
     })
 }

@@ -374,7 +374,7 @@ impl EffectRuntime<Worker> for WorkerRuntime {
                     self.fail(error);
                 }
                 if let Some(WorkerInput::ReadDone { set, found: Some(found), .. }) = inputs.back() {
-                    self.load.add(*set, 0, found.0.len());
+                    self.load.add(*set, 0, found.value.len());
                 }
             }
             WorkerEffect::Store(effect) => {

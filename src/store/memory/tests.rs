@@ -4,9 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use tandem_protocol::types::Change;
+use tandem_protocol::row::{LeaseId, RowChange};
+use tandem_protocol::types::{EntryChange, Expiry, LossEpoch, RowsChange};
 use tandem_protocol::types::{Epoch, Key, KeyChange, Written};
 
+use super::record::COPIED_BYTES_MAX;
 use super::*;
 
 const SET: KeySet = KeySet(1);
@@ -37,8 +39,31 @@ impl TestRng {
         vec![self.below(256) as u8; self.below(5) as usize].into()
     }
 
-    fn change(&mut self) -> Change {
-        if self.below(3) == 0 { Change::Delete } else { Change::Put(self.value()) }
+    fn change(&mut self) -> EntryChange {
+        match self.below(4) {
+            0 => EntryChange::Delete,
+            1 => {
+                let keys: BTreeSet<Key> = (0..self.below(4)).map(|_| self.key()).collect();
+                let rows = keys.into_iter().map(|key| self.row_change(key)).collect();
+                EntryChange::Rows(Box::new(RowsChange { rows, outcome: None }))
+            }
+            _ => EntryChange::Put(self.value()),
+        }
+    }
+
+    fn row_change(&mut self, key: Key) -> RowChange {
+        if self.below(3) == 0 {
+            return RowChange::delete(key);
+        }
+        RowChange { key, value: Some(self.value()), expiration: self.expiration() }
+    }
+
+    fn expiration(&mut self) -> Expiration {
+        match self.below(4) {
+            0 => Expiration::At(Expiry(u64::MAX >> self.below(64))),
+            1 => Expiration::WithLease(LeaseId { set: KeySet(u16::MAX), nonce: u64::MAX }),
+            _ => Expiration::Never,
+        }
     }
 
     fn bound(&mut self) -> Option<Key> {
@@ -54,7 +79,11 @@ fn revision(op: u64) -> Revision {
     Revision { loss_epoch: LossEpoch(0), op: Op(op) }
 }
 
-fn entry(op: u64, key: Key, change: Change) -> ReplicationLogEntry {
+fn plain(value: Value, op: u64) -> StoredValue {
+    StoredValue { value, revision: revision(op), expiration: Expiration::Never }
+}
+
+fn entry(op: u64, key: Key, change: EntryChange) -> ReplicationLogEntry {
     let written = Written::Stored;
     ReplicationLogEntry {
         epoch: Epoch(1),
@@ -67,7 +96,7 @@ fn entry(op: u64, key: Key, change: Change) -> ReplicationLogEntry {
     }
 }
 
-fn everything(engine: &MemoryEngine) -> Vec<Record> {
+fn everything(engine: &MemoryEngine) -> Vec<Row> {
     let page = engine.range(SET, b"", None, PageLimits::ALL);
     assert_eq!(page.through, None);
     page.records
@@ -75,44 +104,48 @@ fn everything(engine: &MemoryEngine) -> Vec<Record> {
 
 /// A model store: an unordered list of `(key, value or tombstone, revision)`.
 #[derive(Default)]
-struct Model(Vec<(Key, Option<Value>, Revision)>);
+struct Model(Vec<(Key, Option<(Value, Expiration)>, Revision)>);
 
 impl Model {
-    fn set(&mut self, key: &Key, value: Option<Value>, revision: Revision) {
+    fn set(&mut self, key: &Key, value: Option<(Value, Expiration)>, revision: Revision) {
         self.0.retain(|row| row.0 != key);
         self.0.push((key.clone(), value, revision));
     }
 
     fn apply(&mut self, revision: Revision, entry: &ReplicationLogEntry, keep_tombstone: bool) {
-        for KeyChange { key, value, .. } in entry.changes() {
+        for KeyChange { key, value, expiration, .. } in entry.changes() {
             let newest = self.0.iter().find(|row| row.0 == key).map(|row| row.2);
             if keep_tombstone && newest >= Some(revision) {
                 continue;
             }
             match value {
-                Some(value) => self.set(key, Some(value.clone()), revision),
+                Some(value) => self.set(key, Some((value.clone(), expiration)), revision),
                 None if keep_tombstone => self.set(key, None, revision),
                 None => self.0.retain(|row| row.0 != key),
             }
         }
     }
 
-    fn store_chunk(&mut self, range: ChunkRange<'_>, read_at: Revision, records: &[Record]) {
+    fn store_chunk(&mut self, range: ChunkRange<'_>, read_at: Revision, records: &[Row]) {
         self.0.retain(|row| !range.contains(&row.0) || row.2 > read_at);
         for record in records {
             let newer = self.0.iter().any(|row| row.0 == record.key);
             if range.contains(&record.key) && !newer {
-                self.set(&record.key, Some(record.value.clone()), record.revision);
+                self.set(
+                    &record.key,
+                    Some((record.value.clone(), record.expiration)),
+                    record.revision,
+                );
             }
         }
     }
 
-    fn records(&self) -> Vec<Record> {
+    fn records(&self) -> Vec<Row> {
         let live = self.0.iter().filter_map(|(key, value, revision)| {
-            let (key, value) = (key.clone(), value.clone()?);
-            Some(Record { key, value, revision: *revision })
+            let (key, (value, expiration)) = (key.clone(), value.clone()?);
+            Some(Row { key, value, revision: *revision, expiration })
         });
-        let mut records: Vec<Record> = live.collect();
+        let mut records: Vec<Row> = live.collect();
         records.sort_by(|a, b| a.key.cmp(&b.key));
         records
     }
@@ -143,7 +176,7 @@ fn compare(engine: &MemoryEngine, model: &Model, rng: &mut TestRng, case: &str) 
     assert_eq!(everything(engine), model.records(), "{case}");
     let key = rng.key();
     let expected = model.records().into_iter().find(|record| record.key == key);
-    let expected = expected.map(|record| (record.value, record.revision));
+    let expected = expected.map(StoredValue::from);
     assert_eq!(engine.get(SET, &key), expected, "{case}: get {key:?}");
 
     let prefix = if rng.below(2) == 0 { Key::new() } else { rng.key() };
@@ -183,9 +216,14 @@ fn random_operations_equal_the_model() {
                     let (after, through) = (rng.bound(), rng.bound());
                     let range = ChunkRange { after: after.as_deref(), through: through.as_deref() };
                     let keys: BTreeSet<Key> = (0..rng.below(6)).map(|_| rng.key()).collect();
-                    let records: Vec<Record> = keys
+                    let records: Vec<Row> = keys
                         .into_iter()
-                        .map(|key| Record { key, value: rng.value(), revision: at })
+                        .map(|key| Row {
+                            key,
+                            value: rng.value(),
+                            revision: at,
+                            expiration: rng.expiration(),
+                        })
                         .collect();
                     engine.store_chunk(SET, range, at, &records);
                     model.store_chunk(range, at, &records);
@@ -207,7 +245,7 @@ struct Chunk {
     after: Option<Key>,
     through: Option<Key>,
     read_at: Revision,
-    records: Vec<Record>,
+    records: Vec<Row>,
 }
 
 /// Copies a key set chunk by chunk to a learner with stale content, while the primary keeps
@@ -277,22 +315,23 @@ fn a_copy_that_races_writes_ends_up_equal() {
 #[test]
 fn a_late_chunk_neither_overwrites_nor_resurrects() {
     let mut engine = MemoryEngine::new(2);
-    let put = |op, key, value| entry(op, Key::from_static(key), Change::Put(value));
+    let put = |op, key, value| entry(op, Key::from_static(key), EntryChange::Put(value));
     let new = Value::from_static(b"new");
     engine.apply(SET, revision(7), &put(7, b"written", new.clone()), true);
-    let delete = entry(8, Key::from_static(b"deleted"), Change::Delete);
+    let delete = entry(8, Key::from_static(b"deleted"), EntryChange::Delete);
     engine.apply(SET, revision(8), &delete, true);
-    let old = |key: &'static [u8]| Record {
+    let old = |key: &'static [u8]| Row {
         key: Key::from_static(key),
         value: Value::from_static(b"old"),
         revision: revision(3),
+        expiration: Expiration::Never,
     };
     let chunk = [old(b"deleted"), old(b"untouched"), old(b"written")];
     let all = ChunkRange { after: None, through: None };
     engine.store_chunk(SET, all, revision(6), &chunk);
-    assert_eq!(engine.get(SET, b"written"), Some((new, revision(7))));
+    assert_eq!(engine.get(SET, b"written"), Some(plain(new, 7)));
     assert_eq!(engine.get(SET, b"deleted"), None);
-    let untouched = Some((Value::from_static(b"old"), revision(3)));
+    let untouched = Some(plain(Value::from_static(b"old"), 3));
     assert_eq!(engine.get(SET, b"untouched"), untouched);
 
     engine.drop_tombstones(SET);
@@ -308,10 +347,11 @@ fn small_values_are_copied_for_readers_and_large_ones_shared() {
     for (length, op) in lengths.into_iter().zip(1..) {
         let value = batch.slice(100..100 + length);
         let key = Key::from_static(b"k");
-        engine.apply(SET, revision(op), &entry(op, key, Change::Put(value)), false);
+        engine.apply(SET, revision(op), &entry(op, key, EntryChange::Put(value)), false);
         assert!(batch.is_unique(), "the stored value keeps the batch alive");
-        let (first, at) = engine.get(SET, b"k").expect("just stored");
-        let (second, _) = engine.get(SET, b"k").expect("just stored");
+        let StoredValue { value: first, revision: at, .. } =
+            engine.get(SET, b"k").expect("just stored");
+        let second = engine.get(SET, b"k").expect("just stored").value;
         assert_eq!((at, &first), (revision(op), &second));
         assert_eq!(first.len(), length);
         let shared = first.as_ptr() == second.as_ptr();
@@ -326,9 +366,9 @@ fn a_key_of_any_length_is_stored() {
     // must not panic.
     let mut engine = MemoryEngine::new(2);
     let key = Key::from(vec![7_u8; 1 << 17]);
-    let put = Change::Put(Value::from_static(b"v"));
+    let put = EntryChange::Put(Value::from_static(b"v"));
     engine.apply(SET, revision(1), &entry(1, key.clone(), put), false);
-    assert_eq!(engine.get(SET, &key), Some((Value::from_static(b"v"), revision(1))));
+    assert_eq!(engine.get(SET, &key), Some(plain(Value::from_static(b"v"), 1)));
 }
 
 #[test]
@@ -336,10 +376,10 @@ fn prefetching_any_keys_changes_nothing() {
     let mut engine = MemoryEngine::new(2);
     let (here, gone, large) = (b"here", b"gone", b"large");
     for (op, key, bytes) in [(1, &here[..], 3), (2, gone, 0), (3, large, COPIED_BYTES_MAX + 1)] {
-        let put = Change::Put(Value::from(vec![1; bytes]));
+        let put = EntryChange::Put(Value::from(vec![1; bytes]));
         engine.apply(SET, revision(op), &entry(op, Key::from_static(key), put), false);
     }
-    let delete = entry(4, Key::from_static(gone), Change::Delete);
+    let delete = entry(4, Key::from_static(gone), EntryChange::Delete);
     engine.apply(SET, revision(4), &delete, true);
     let before = engine.clone();
     // A key set without records, and one that this engine was not created for.

@@ -13,7 +13,8 @@ use tandem_config::KEY_SETS_MAX;
 use tandem_disk::durable::RecoveredEngine;
 use tandem_disk::durable::base::BaseStoreError;
 use tandem_protocol::limits::ServerLimits;
-use tandem_protocol::types::{Key, KeySet, Record, Revision, ServerId, Value};
+use tandem_protocol::row::Row;
+use tandem_protocol::types::{Key, KeySet, Revision, ServerId, Value};
 use tandem_replication::effect::PageLimits;
 use tandem_replication::recovered_replica::RecoveredReplica;
 use tandem_server::data::storage::opening;
@@ -165,7 +166,7 @@ struct OfflineRecordIter<'a> {
     recovered: &'a RecoveredEngine,
     set: KeySet,
     prefix: &'a [u8],
-    page: std::vec::IntoIter<Record>,
+    page: std::vec::IntoIter<Row>,
     /// Where the next page begins; none after the last.
     after: Option<Option<Key>>,
 }
@@ -183,7 +184,7 @@ impl<'a> OfflineRecordIter<'a> {
 }
 
 impl Iterator for OfflineRecordIter<'_> {
-    type Item = Result<Record, BaseStoreError>;
+    type Item = Result<Row, BaseStoreError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {

@@ -141,7 +141,14 @@ impl Primary {
             for (key, stored) in &self.history[op as usize - 1] {
                 let (key, value) = (key.clone(), stored.then(|| value(op)));
                 let revision = position(op).revision();
-                events.push(ChangeEvent { key, value, revision, age_ms: 0, ttl_ms: None });
+                events.push(ChangeEvent {
+                    key,
+                    value,
+                    revision,
+                    age_ms: 0,
+                    ttl_ms: None,
+                    lease: None,
+                });
             }
         }
         Reply::Events { position: position(end), events }

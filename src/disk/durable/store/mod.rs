@@ -32,7 +32,8 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError, RwLock};
 
-use tandem_protocol::types::{KeySet, Record, Revision, Value};
+use tandem_protocol::row::StoredValue;
+use tandem_protocol::types::{KeySet, Record};
 use tandem_store::RangeReadPage;
 
 use super::base::{BaseStore, BaseStoreError, CheckpointMeta, ScanLimit};
@@ -150,7 +151,7 @@ impl FjallStore {
 }
 
 impl BaseStore for FjallStore {
-    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseStoreError> {
+    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<StoredValue>, BaseStoreError> {
         if key.len() > KEY_MAX {
             return Ok(None);
         }
@@ -264,7 +265,7 @@ mod tests {
     use std::time::Duration;
 
     use fjall::AbstractTree as _;
-    use tandem_protocol::types::{LossEpoch, Op};
+    use tandem_protocol::types::{LossEpoch, Op, Revision};
     use tempfile::tempdir;
 
     use super::*;
@@ -302,7 +303,7 @@ mod tests {
             known
         });
         let (found, page, count) = known.expect("reads do not wait for the sync");
-        let record = |found: &Option<(Value, Revision)>| found.as_ref().map(|it| it.0.to_vec());
+        let record = |found: &Option<StoredValue>| found.as_ref().map(|it| it.value.to_vec());
         assert_eq!(found.each_ref().map(record), [Some(b"2".to_vec()), None, None]);
         let keys: Vec<_> = page.records.iter().map(|record| &record.key[..]).collect();
         assert_eq!(keys, [b"key"]);
@@ -331,7 +332,7 @@ mod tests {
                 changes.put(KeySet(0), b"key", Some(&number.to_be_bytes()), revision);
                 let written = store.checkpoint(&changes, &CheckpointMeta::default());
                 let read = store.get(KeySet(0), b"key");
-                let seen = read.map(|it| it.map(|(_, revision)| revision));
+                let seen = read.map(|it| it.map(|it| it.revision));
                 if written.is_err() || !matches!(seen, Ok(Some(it)) if it == revision) {
                     over.store(true, Ordering::Relaxed);
                     panic!("{written:?}, and then {seen:?} instead of {revision:?}");

@@ -1,11 +1,19 @@
 //! Encodes records as rows of the LSM tree, and turns a checkpoint's changes into rows.
+//!
+//! ```text
+//!   loss epoch (u32) | flags (u32) | op (u64) | one field for each flag | value
+//! ```
+//!
+//! Numbers are little-endian. The optional fields are encoded with postcard, in the order of their
+//! flags. A row without flags is a row of format 1. A row with an unknown flag is refused.
 
 use std::ops::Bound;
 
 use bytes::Bytes;
 use fjall::Slice;
 use tandem_protocol::limits::{KEY_BYTES_MAX, LARGE_BYTES};
-use tandem_protocol::types::{KeySet, LossEpoch, Op, Record, Revision, Value};
+use tandem_protocol::row::{Expiration, Row, StoredValue};
+use tandem_protocol::types::{KeySet, LossEpoch, Op, Revision, Value};
 use tandem_store::RangeReadPage;
 
 use super::view::KeyspaceSnapshot;
@@ -22,8 +30,8 @@ const _: () = assert!(KEY_SET_BYTES + KEY_BYTES_MAX as usize <= u16::MAX as usiz
 /// The maximum length of a row key, excluding the key set prefix.
 pub const KEY_MAX: usize = KEY_BYTES_MAX as usize;
 
-/// The size of the loss epoch and op that prefix each row value.
-const REVISION_BYTES: usize = 16;
+/// The flag of a row that has an `Expiration` field.
+const HAS_EXPIRATION: u32 = 1;
 
 /// The batch size for listing the old keys of a cleared key set.
 const STEP: ScanLimit = ScanLimit { rows: 1_024, bytes: 16 << 20 };
@@ -39,13 +47,13 @@ pub fn ingest(
     let mut encoded = Vec::new();
     let mut outdated = ClearedKeysCursor::new(before, set, changes.cleared);
     let storable = changes.iter().filter(|(key, _)| key.len() <= KEY_MAX);
-    for (key, KeyVersion { revision, value }) in storable {
+    for (key, KeyVersion { revision, value, expiration }) in storable {
         while let Some(old) = outdated.next_below(key)? {
             write(row_key(set, &old), None)?;
         }
         match value {
             Some(value) => {
-                encode(&mut encoded, value, *revision);
+                encode(&mut encoded, value, *revision, *expiration);
                 write(row_key(set, key), Some(&encoded))?;
             }
             None => write(row_key(set, key), None)?,
@@ -61,7 +69,7 @@ pub fn ingest(
 struct ClearedKeysCursor<'a> {
     view: &'a KeyspaceSnapshot,
     set: KeySet,
-    found: std::iter::Peekable<std::vec::IntoIter<Record>>,
+    found: std::iter::Peekable<std::vec::IntoIter<Row>>,
     from: Option<Bound<Bytes>>,
 }
 
@@ -71,7 +79,7 @@ impl ClearedKeysCursor<'_> {
         ClearedKeysCursor { view, set, found, from: cleared.then_some(Bound::Unbounded) }
     }
 
-    fn peek(&mut self) -> Result<Option<&Record>, BaseStoreError> {
+    fn peek(&mut self) -> Result<Option<&Row>, BaseStoreError> {
         while self.found.peek().is_none()
             && let Some(from) = self.from.take()
         {
@@ -124,8 +132,7 @@ pub fn page(
         let (key, stored) = row.map_err(storage)?;
         let key = || Bytes::copy_from_slice(&key[KEY_SET_BYTES..]);
         if let Some(stored) = stored {
-            let (value, revision) = decode(set, &stored)?;
-            let record = Record { key: key(), value, revision };
+            let record = Row::new(key(), decode(set, &stored)?);
             bytes += record.key.len() + record.value.len();
             page.records.push(record);
         }
@@ -141,29 +148,41 @@ pub fn row_key(set: KeySet, key: &[u8]) -> Vec<u8> {
     [&set.0.to_be_bytes()[..], key].concat()
 }
 
-fn encode(into: &mut Vec<u8>, value: &[u8], revision: Revision) {
+fn encode(into: &mut Vec<u8>, value: &[u8], revision: Revision, expiration: Expiration) {
+    let flags = if expiration == Expiration::Never { 0 } else { HAS_EXPIRATION };
     into.clear();
-    into.extend_from_slice(&u64::from(revision.loss_epoch.0).to_le_bytes());
+    into.extend_from_slice(&revision.loss_epoch.0.to_le_bytes());
+    into.extend_from_slice(&flags.to_le_bytes());
     into.extend_from_slice(&revision.op.0.to_le_bytes());
+    if flags & HAS_EXPIRATION != 0 {
+        *into = postcard::to_extend(&expiration, std::mem::take(into))
+            .expect("encoding an expiration into memory cannot fail");
+    }
     into.extend_from_slice(value);
 }
 
 /// Decodes a row. A large value shares the row's memory.
-pub fn decode(set: KeySet, stored: &Slice) -> Result<(Value, Revision), BaseStoreError> {
+pub fn decode(set: KeySet, stored: &Slice) -> Result<StoredValue, BaseStoreError> {
     let corrupt = || BaseStoreError::Corrupt(format!("a record of key set {set} has no revision"));
-    let (head, value) = stored.split_at_checked(REVISION_BYTES).ok_or_else(corrupt)?;
-    let read_u64 = |at: usize| {
-        let mut read_u64 = [0; 8];
-        read_u64.copy_from_slice(&head[at..at + 8]);
-        u64::from_le_bytes(read_u64)
+    let (loss_epoch, rest) = stored.split_first_chunk().ok_or_else(corrupt)?;
+    let (flags, rest) = rest.split_first_chunk().ok_or_else(corrupt)?;
+    let (op, rest) = rest.split_first_chunk().ok_or_else(corrupt)?;
+    let loss_epoch = LossEpoch(u32::from_le_bytes(*loss_epoch));
+    let revision = Revision { loss_epoch, op: Op(u64::from_le_bytes(*op)) };
+    // The tables' checksums rule out corruption.
+    let unknown =
+        || BaseStoreError::UnsupportedFormat(format!("unknown (a row header in key set {set})"));
+    let (expiration, value) = match u32::from_le_bytes(*flags) {
+        0 => (Expiration::Never, rest),
+        HAS_EXPIRATION => postcard::take_from_bytes(rest).map_err(|_| unknown())?,
+        _ => return Err(unknown()),
     };
-    let loss_epoch = LossEpoch(read_u64(0).try_into().map_err(|_| corrupt())?);
     let value = if value.len() > LARGE_BYTES {
-        Value::from_owner(stored.clone()).slice(REVISION_BYTES..)
+        Value::from_owner(stored.clone()).slice(stored.len() - value.len()..)
     } else {
         Value::copy_from_slice(value)
     };
-    Ok((value, Revision { loss_epoch, op: Op(read_u64(8)) }))
+    Ok(StoredValue { value, revision, expiration })
 }
 
 #[cfg(test)]
@@ -214,6 +233,7 @@ mod tests {
             assert_eq!(found, keys.each_ref().map(|key| &key[..]));
             for (op, key) in (1..).zip(&keys) {
                 let found = layers.get(SET, key).expect("the read succeeds");
+                let found = found.map(|it| (it.value, it.revision));
                 assert_eq!(found, Some((Value::from("v"), revision(op))), "{}", key.len());
             }
         };

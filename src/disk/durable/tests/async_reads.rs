@@ -69,7 +69,7 @@ impl Engine {
 fn found(answer: &WorkerInput) -> (u64, Vec<u64>) {
     match answer {
         WorkerInput::ReadDone { token, found, .. } => {
-            (token.0, found.iter().map(|(_, revision)| revision.op.0).collect())
+            (token.0, found.iter().map(|it| it.revision.op.0).collect())
         }
         WorkerInput::RangeDone { token, records, .. } => {
             (token.0, records.iter().map(|it| it.revision.op.0).collect())

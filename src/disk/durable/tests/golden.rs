@@ -26,7 +26,7 @@ const GOLDEN: &str = include_str!("golden.txt");
 const SET: KeySet = KeySet(300);
 const REVISION: Revision = Revision { loss_epoch: LossEpoch(1), op: Op(1_000) };
 
-fn entry(op: u64, change: Change) -> Rc<ReplicationLogEntry> {
+fn entry(op: u64, change: EntryChange) -> Rc<ReplicationLogEntry> {
     let origin = Origin {
         session: SessionId(77),
         number: RequestNumber(11),
@@ -76,9 +76,9 @@ fn records() -> Vec<(&'static str, LogRecord)> {
     let record =
         || Record { key: Bytes::from("key"), value: Bytes::from("value"), revision: REVISION };
     let entries = vec![
-        entry(1_001, Change::Put(Bytes::from("value"))),
-        entry(1_002, Change::Delete),
-        entry(1_003, Change::Expiring(Bytes::from("value"), Expiry(1_795_000_000_000))),
+        entry(1_001, EntryChange::Put(Bytes::from("value"))),
+        entry(1_002, EntryChange::Delete),
+        entry(1_003, EntryChange::Expiring(Bytes::from("value"), Expiry(1_795_000_000_000))),
     ];
     let (key, at) = (Bytes::from("key"), Op(1_000));
     vec![
@@ -125,7 +125,7 @@ fn row() -> (RecoveredReplica, Tombstones) {
         committed: Op(1_000),
         committed_epoch: Epoch(7),
         dedup: dedup(),
-        window: vec![entry(1_001, Change::Put(Bytes::from("value")))],
+        window: vec![entry(1_001, EntryChange::Put(Bytes::from("value")))],
         expiries: vec![(Bytes::from("key"), Expiry(1_795_000_000_000))],
         history,
     };

@@ -34,7 +34,7 @@ fn the_longest_keys_are_kept() {
     let store = FjallStore::open(directory.path(), RESOURCES).expect("the store reopens");
     for (key, op) in keys.iter().zip(1..) {
         let found = store.get(KeySet(0), key).expect("the read succeeds");
-        assert_eq!(found.map(|(_, revision)| revision), Some(revision(op)));
+        assert_eq!(found.map(|it| it.revision), Some(revision(op)));
     }
     let page = store.range(KeySet(0), Bound::Unbounded, ScanLimit::ALL).expect("the read succeeds");
     assert!(page.records.iter().map(|record| &record.key[..]).eq(keys.iter().map(|key| &key[..])));
@@ -51,13 +51,13 @@ fn changes(number: u64) -> Overlay {
 
 /// Checks that all `count` changes are present, and that reads return the latest value.
 fn check_complete(store: &FjallStore, count: u64) {
-    let found = store.get(KeySet(0), b"every").expect("it can be read").map(|it| it.1.op);
+    let found = store.get(KeySet(0), b"every").expect("it can be read").map(|it| it.revision.op);
     assert_eq!(found, Some(Op(count)));
     let page = store.range(KeySet(0), Bound::Unbounded, ScanLimit::ALL).expect("the read succeeds");
     assert_eq!(page.records.len() as u64, count + 1);
     for number in 1..=count {
         let found = store.get(KeySet(0), &number.to_be_bytes()).expect("the read succeeds");
-        assert_eq!(found.map(|it| it.1.op), Some(Op(number)), "of {count}");
+        assert_eq!(found.map(|it| it.revision.op), Some(Op(number)), "of {count}");
     }
 }
 
@@ -148,7 +148,8 @@ fn small_checkpoints_over_a_large_store_are_compacted_within_level_0() {
         store.checkpoint(&changes(number), &CheckpointMeta::default()).expect("a checkpoint");
         store.merge().expect("the disk has space");
         assert!(store.runs() <= RUNS_MAX / 2, "{} runs after {number}", store.runs());
-        let found = store.get(KeySet(0), b"every").expect("it can be read").map(|it| it.1.op);
+        let found =
+            store.get(KeySet(0), b"every").expect("it can be read").map(|it| it.revision.op);
         assert_eq!(found, Some(Op(number)), "the newest value wins");
     }
     assert!(store.runs() > 0, "the large table was not written again");

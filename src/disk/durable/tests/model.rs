@@ -6,8 +6,9 @@ use std::rc::Rc;
 use bytes::Bytes;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::DedupSnapshot;
+use tandem_protocol::row::{Expiration, Row};
 use tandem_protocol::types::{
-    Change, CopyRunId, Epoch, Expiry, KeySet, LossEpoch, Op, Origin, Record, ReplicationLogEntry,
+    CopyRunId, EntryChange, Epoch, Expiry, KeySet, LossEpoch, Op, Origin, ReplicationLogEntry,
     RequestNumber, Revision, SessionId, TransactionChange, Written,
 };
 use tandem_replication::effect::{PageLimits, StoreEffect};
@@ -47,9 +48,9 @@ impl Model {
             let expected = self.store.records().range(set, b"", None, PageLimits::ALL);
             let layers = &found.engine.layers;
             let recovered = layers.range(set, b"", None, PageLimits::ALL).expect("it is readable");
-            let point = |record: &Record| {
+            let point = |record: &Row| {
                 layers.get(set, &record.key).expect("the read succeeds")
-                    == Some((record.value.clone(), record.revision))
+                    == Some(record.clone().into())
             };
             expected == recovered && expected.records.iter().all(point)
         })
@@ -72,7 +73,7 @@ impl Model {
             let expected = self.store.records().range(set, b"", None, PageLimits::ALL).records;
             let recovered = found.engine.layers.range(set, b"", None, PageLimits::ALL);
             let recovered = recovered.expect("the read succeeds").records;
-            let short = |it: &Record| (it.key.clone(), it.revision, it.value.len());
+            let short = |it: &Row| (it.key.clone(), it.revision, it.value.len());
             let (expected, recovered): (Vec<_>, Vec<_>) =
                 (expected.iter().map(short).collect(), recovered.iter().map(short).collect());
             if expected != recovered {
@@ -202,9 +203,9 @@ impl Progress {
             let op = Op(self.committed + self.window.len() as u64 + 1);
             let delete = rng.below(4) == 0;
             let change = match (delete, expiring && number.is_multiple_of(3)) {
-                (true, _) => Change::Delete,
-                (false, true) => Change::Expiring(value(rng), Expiry(number)),
-                (false, false) => Change::Put(value(rng)),
+                (true, _) => EntryChange::Delete,
+                (false, true) => EntryChange::Expiring(value(rng), Expiry(number)),
+                (false, false) => EntryChange::Put(value(rng)),
             };
             let several = number.is_multiple_of(7).then(|| {
                 let mut keys: Vec<Bytes> = (0..3).map(|_| key(rng)).collect();
@@ -216,7 +217,7 @@ impl Progress {
                 };
                 keys.into_iter().map(part).collect()
             });
-            let change = several.map_or(change, Change::Several);
+            let change = several.map_or(change, EntryChange::Several);
             let origin = (rng.below(3) > 0).then(|| Origin {
                 session: SessionId(u128::from(rng.below(5))),
                 number: RequestNumber(number * 4 + self.window.len() as u64 % 4),
@@ -244,7 +245,7 @@ impl Progress {
     }
 
     /// Records as of an op, and the revision of that op.
-    fn records(&self, rng: &mut TestRng) -> (Vec<Record>, Revision) {
+    fn records(&self, rng: &mut TestRng) -> (Vec<Row>, Revision) {
         let read_at = self.committed.saturating_sub(rng.below(4));
         let read_at = Revision { loss_epoch: LossEpoch(0), op: Op(read_at) };
         let mut keys: Vec<Bytes> = (0..rng.below(5)).map(|_| key(rng)).collect();
@@ -252,7 +253,7 @@ impl Progress {
         keys.dedup();
         let records = keys.into_iter().map(|key| {
             let revision = Revision { op: Op(rng.below(read_at.op.0 + 1)), ..read_at };
-            Record { key, value: value(rng), revision }
+            Row { key, value: value(rng), revision, expiration: Expiration::Never }
         });
         (records.collect(), read_at)
     }

@@ -6,7 +6,8 @@ use std::ops::Bound;
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
-use tandem_protocol::types::{Incarnation, KeySet, LossEpoch, Op, Record, Revision, Value};
+use tandem_protocol::row::{Expiration, Row, StoredValue};
+use tandem_protocol::types::{Incarnation, KeySet, LossEpoch, Op, Revision, Value};
 use tandem_store::RangeReadPage;
 
 use super::super::base::{BaseStore, BaseStoreError, CheckpointMeta, ScanLimit};
@@ -17,7 +18,7 @@ use crate::durable::tests::sim_disk::SimDisk;
 const NAME: &str = "store";
 const NAME_NEW: &str = "store.new";
 
-type Records = BTreeMap<(u16, Vec<u8>), (Vec<u8>, u64)>;
+type Records = BTreeMap<(u16, Vec<u8>), (Vec<u8>, u64, Expiration)>;
 type Encoded = (Records, u64, Option<Incarnation>, Vec<(KeySet, Vec<u8>)>);
 
 pub struct SimStore {
@@ -51,17 +52,22 @@ impl SimStore {
     }
 }
 
-fn record(key: &[u8], stored: &(Vec<u8>, u64)) -> Record {
-    let (value, op) = stored;
+fn record(key: &[u8], stored: &(Vec<u8>, u64, Expiration)) -> Row {
+    let (value, op, expiration) = stored;
     let revision = Revision { loss_epoch: LossEpoch(0), op: Op(*op) };
-    Record { key: Bytes::copy_from_slice(key), value: Value::copy_from_slice(value), revision }
+    Row {
+        key: Bytes::copy_from_slice(key),
+        value: Value::copy_from_slice(value),
+        revision,
+        expiration: *expiration,
+    }
 }
 
 impl BaseStore for SimStore {
-    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<(Value, Revision)>, BaseStoreError> {
+    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<StoredValue>, BaseStoreError> {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let found = state.0.get(&(set.0, key.to_vec())).map(|stored| record(key, stored));
-        Ok(found.map(|record| (record.value, record.revision)))
+        Ok(found.map(StoredValue::from))
     }
 
     fn range(
@@ -98,7 +104,10 @@ impl BaseStore for SimStore {
                 let key = (set.0, key.to_vec());
                 match &changed.value {
                     Some(value) => {
-                        records.insert(key, (value.to_vec(), changed.revision.op.0));
+                        records.insert(
+                            key,
+                            (value.to_vec(), changed.revision.op.0, changed.expiration),
+                        );
                     }
                     None => drop(records.remove(&key)),
                 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::space::DataSize;
 use tandem_protocol::types::{
-    Change, Epoch, Key, KeySet, Op, ReplicationLogEntry, Revision, Value, Written,
+    EntryChange, Epoch, Key, KeySet, Op, ReplicationLogEntry, Revision, Value, Written,
 };
 use tandem_replication::effect::StoreEffect;
 use tempfile::tempdir;
@@ -84,7 +84,7 @@ fn open_real(path: &Path) -> DurableEngine {
     found.expect("the state is intact").engine
 }
 
-fn apply(engine: &mut DurableEngine, keys: std::ops::Range<u64>, change: &Change) {
+fn apply(engine: &mut DurableEngine, keys: std::ops::Range<u64>, change: &EntryChange) {
     for key in keys {
         let (key, change) = (Key::copy_from_slice(&key.to_be_bytes()), change.clone());
         let (epoch, born, op, written) = (Epoch(1), Epoch(1), Op(1), Written::Stored);
@@ -113,7 +113,7 @@ fn checkpoint(engine: &mut DurableEngine) {
 fn a_large_key_set_is_estimated_and_becomes_exact_again_after_deletes() {
     let directory = tempdir().expect("a temporary directory");
     let mut engine = open_real(directory.path());
-    let put = Change::Put(Value::from_static(b"12"));
+    let put = EntryChange::Put(Value::from_static(b"12"));
     apply(&mut engine, 0..12_000, &put);
     checkpoint(&mut engine);
     let estimate = engine.layers.size(SET).expect("a new store needs no recount");
@@ -126,10 +126,10 @@ fn a_large_key_set_is_estimated_and_becomes_exact_again_after_deletes() {
     assert_eq!(engine.layers.size(SET), Some(estimate));
 
     apply(&mut engine, 12_000..12_007, &put);
-    apply(&mut engine, 1_500..12_000, &Change::Delete);
+    apply(&mut engine, 1_500..12_000, &EntryChange::Delete);
     // The keys of this page are deleted and checkpointed before the page is counted.
     let stale = engine.page_to_count(SET).expect("the sample is depleted").read();
-    apply(&mut engine, 0..100, &Change::Delete);
+    apply(&mut engine, 0..100, &EntryChange::Delete);
     checkpoint(&mut engine);
     engine.count_page(stale.expect("the store is readable"));
     recount(&mut engine, SET);

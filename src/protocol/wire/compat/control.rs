@@ -16,6 +16,7 @@ use crate::message::{
     FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS,
     FEATURE_TTLS, FEATURE_WATCHES, MoveCommand, PeerMessage, ToMeta, ToServer,
 };
+use crate::row::Row;
 use crate::types::Op;
 
 /// The form of `message` for a metaserver with these features; none if that metaserver neither
@@ -64,7 +65,7 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
 
 /// Returns the form of `message` for a server with these features, or `None` if the server does not
 /// support it. Replication works without such messages: for example, a learner that does not report
-/// its stale replica gets a full copy.
+/// its stale replica gets a full copy. A chunk without expirations has the encoding of format 1.
 #[must_use]
 #[inline]
 pub fn for_peer(features: u64, message: &PeerMessage) -> Option<Cow<'_, PeerMessage>> {
@@ -86,6 +87,34 @@ pub fn for_peer(features: u64, message: &PeerMessage) -> Option<Cow<'_, PeerMess
             let changes = changes.iter().cloned().map(downgrade_event).collect();
             Cow::Owned(PeerMessage::LegacyBackfill { set, after, through, changes })
         }
+        PeerMessage::CopyChunk { set, run, ref after, ref through, read_at, ref records }
+            if let Some(records) = Row::to_records(records) =>
+        {
+            let (after, through) = (after.clone(), through.clone());
+            Cow::Owned(PeerMessage::LegacyCopyChunk { set, run, after, through, read_at, records })
+        }
+        PeerMessage::CopyChanges {
+            set,
+            run,
+            after,
+            ends,
+            ref through,
+            read_at,
+            ref records,
+            ref deleted,
+        } if let Some(records) = Row::to_records(records) => {
+            let (through, deleted) = (through.clone(), deleted.clone());
+            Cow::Owned(PeerMessage::LegacyCopyChanges {
+                set,
+                run,
+                after,
+                ends,
+                through,
+                read_at,
+                records,
+                deleted,
+            })
+        }
         _ => Cow::Borrowed(message),
     })
 }
@@ -100,6 +129,23 @@ pub fn upgrade_peer(message: PeerMessage) -> PeerMessage {
             if let Some(changes) = upgrade_events(changes) =>
         {
             PeerMessage::Backfill { set, after, through, changes }
+        }
+        PeerMessage::LegacyCopyChunk { set, run, after, through, read_at, records } => {
+            let records = Row::from_records(records);
+            PeerMessage::CopyChunk { set, run, after, through, read_at, records }
+        }
+        PeerMessage::LegacyCopyChanges {
+            set,
+            run,
+            after,
+            ends,
+            through,
+            read_at,
+            records,
+            deleted,
+        } => {
+            let records = Row::from_records(records);
+            PeerMessage::CopyChanges { set, run, after, ends, through, read_at, records, deleted }
         }
         message => message,
     }

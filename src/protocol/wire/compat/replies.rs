@@ -132,7 +132,7 @@ fn number_of(bytes: &[u8]) -> Option<u64> {
 
 /// The record's key is the event's key, its TTL if it has one, its age, and its type.
 pub(super) fn downgrade_event(event: ChangeEvent) -> Record {
-    let ChangeEvent { key, value, revision, age_ms, ttl_ms } = event;
+    let ChangeEvent { key, value, revision, age_ms, ttl_ms, lease: _ } = event;
     let mut bytes = Vec::with_capacity(key.len() + 13);
     bytes.extend_from_slice(&key);
     let kind = match (&value, ttl_ms) {
@@ -170,6 +170,7 @@ fn upgrade_event(record: &Record) -> Option<ChangeEvent> {
         revision: record.revision,
         age_ms: u32::from_le_bytes(*age_ms),
         ttl_ms,
+        lease: None,
     })
 }
 

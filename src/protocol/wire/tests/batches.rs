@@ -6,11 +6,12 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::get;
+use crate::row::{Expiration, LeaseId, Row};
 use crate::types::{
-    Change, Epoch, Expiry, LossEpoch, Op, Origin, Record, ReplicationLogEntry, RequestNumber,
+    EntryChange, Epoch, Expiry, KeySet, LossEpoch, Op, Origin, ReplicationLogEntry, RequestNumber,
     Revision, SessionId, Written,
 };
-use crate::wire::peer::{entry_bytes, record_bytes};
+use crate::wire::peer::{entry_bytes, row_bytes};
 use crate::wire::{FrameBuf, FrameDecoder, Limits, WireError, encode_command};
 
 fn stream(count: u64) -> BytesMut {
@@ -76,15 +77,16 @@ fn the_estimated_size_fits_the_longest_message() {
             base,
         }),
         key: Bytes::from(vec![b'k'; 1_024]),
-        change: Change::Expiring(Bytes::from(vec![b'v'; 1 << 20]), Expiry(u64::MAX)),
+        change: EntryChange::Expiring(Bytes::from(vec![b'v'; 1 << 20]), Expiry(u64::MAX)),
         written: Written::Counter(i64::MIN),
     };
     let length = postcard::to_stdvec(&entry).expect("it encodes").len();
     let room = entry_bytes(&entry);
     assert!((length..length + 40).contains(&room), "room for {room}, it takes {length}");
     let (key, value) = (entry.key.clone(), Bytes::from(vec![b'v'; 1 << 20]));
-    let record = Record { key, value, revision: base };
-    let length = postcard::to_stdvec(&record).expect("it encodes").len();
-    let room = record_bytes(&record);
+    let expiration = Expiration::WithLease(LeaseId { set: KeySet(u16::MAX), nonce: u64::MAX });
+    let row = Row { key, value, revision: base, expiration };
+    let length = postcard::to_stdvec(&row).expect("it encodes").len();
+    let room = row_bytes(&row.key, &row.value);
     assert!((length..length + 40).contains(&room), "room for {room}, it takes {length}");
 }

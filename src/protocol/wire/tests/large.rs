@@ -59,8 +59,14 @@ fn large_values_are_not_copied() {
     };
     let records = vec![record(&small), record(&value), record(&small)];
     let (after, through, read_at) = (None, None, Op(1));
-    let message =
-        PeerMessage::CopyChunk { set: SET, run: CopyRunId(1), after, through, read_at, records };
+    let message = PeerMessage::LegacyCopyChunk {
+        set: SET,
+        run: CopyRunId(1),
+        after,
+        through,
+        read_at,
+        records,
+    };
     assert!(is_large_peer(&message));
     let pieces = peer_pieces(&LARGEST, &message).expect("within the limits");
     assert!(pieces.iter().any(|piece| piece.as_ptr() == value.as_ptr()), "sent as a copy");
@@ -69,7 +75,9 @@ fn large_values_are_not_copied() {
     let frame = FrameDecoder::new(LARGEST).next(&mut stream).expect("good").expect("complete");
     let decoded = decode_peer(&frame).expect("a message");
     assert!(decoded == message, "another message");
-    let PeerMessage::CopyChunk { records, .. } = decoded else { unreachable!("it is the same") };
+    let PeerMessage::LegacyCopyChunk { records, .. } = decoded else {
+        unreachable!("it is the same")
+    };
     assert!(frame.body.as_ptr_range().contains(&records[1].value.as_ptr()), "read as a copy");
 }
 

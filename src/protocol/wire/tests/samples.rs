@@ -20,6 +20,7 @@ mod losses;
 mod meta;
 mod overview;
 mod revisions;
+mod rows;
 mod settings;
 mod shortages;
 mod sizes;
@@ -122,7 +123,7 @@ fn origin() -> Origin {
     }
 }
 
-fn entry(change: Change, written: Written) -> Rc<ReplicationLogEntry> {
+fn entry(change: EntryChange, written: Written) -> Rc<ReplicationLogEntry> {
     let origin = Some(origin());
     Rc::new(ReplicationLogEntry {
         epoch: EPOCH,
@@ -207,6 +208,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     samples.extend(revisions::all());
     samples.extend(sizes::all());
     samples.extend(overview::all());
+    samples.extend(rows::all());
     samples.extend(settings::all());
     samples.extend(commands::all());
     samples
@@ -274,9 +276,9 @@ fn peers() -> Vec<(&'static str, PeerMessage)> {
         records: vec![record_of(Written::Stored), record_of(Written::Counter(-5))],
     };
     let entries = vec![
-        entry(Change::Put(bytes("value")), Written::Stored),
-        entry(Change::Delete, Written::Deleted),
-        entry(Change::Put(bytes("-9")), Written::Counter(-9)),
+        entry(EntryChange::Put(bytes("value")), Written::Stored),
+        entry(EntryChange::Delete, Written::Deleted),
+        entry(EntryChange::Put(bytes("-9")), Written::Counter(-9)),
     ];
     let configuration = configuration();
     vec![
@@ -310,7 +312,7 @@ fn peers() -> Vec<(&'static str, PeerMessage)> {
         ),
         (
             "peer.copy_chunk",
-            PeerMessage::CopyChunk {
+            PeerMessage::LegacyCopyChunk {
                 set,
                 run,
                 after: Some(bytes("a")),
@@ -339,7 +341,7 @@ fn differences() -> Vec<(&'static str, PeerMessage)> {
         ("peer.run_base", PeerMessage::RunBase { set, run, base: Op(900) }),
         (
             "peer.copy_changes",
-            PeerMessage::CopyChanges {
+            PeerMessage::LegacyCopyChanges {
                 set,
                 run,
                 after: Op(900),

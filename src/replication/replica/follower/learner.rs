@@ -6,8 +6,9 @@
 
 use tandem_protocol::message::{DedupSnapshot, LeaseRequest, PeerMessage};
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::Row;
 use tandem_protocol::types::{
-    ChangedKeys, Configuration, CopyRunId, Expiry, Key, KeySet, LinkId, Member, Op, Record,
+    ChangedKeys, Configuration, CopyRunId, Expiry, Key, KeySet, LinkId, Member, Op,
 };
 
 use super::upstream::{Prepare, StreamFromPrimary};
@@ -32,7 +33,7 @@ pub struct RangeChunk {
     pub after: Option<Key>,
     pub through: Option<Key>,
     pub read_at: Op,
-    pub records: Vec<Record>,
+    pub records: Vec<Row>,
 }
 
 /// The keys that were written after the op `after`, with their values as of the op `read_at`.

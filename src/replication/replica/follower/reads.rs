@@ -14,6 +14,7 @@ use std::collections::VecDeque;
 
 use tandem_protocol::message::{Command, ReadConsistency, Reply, Request};
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::StoredValue;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, LinkId, Op, RequestHandle};
 
@@ -187,7 +188,7 @@ impl FollowerReads {
             return;
         };
         match found {
-            Some((value, revision)) => {
+            Some(StoredValue { value, revision, .. }) => {
                 let position = state.position_at(started_at.max(revision.op));
                 ctx.reply(handle, Reply::Found { position, revision, value });
             }

@@ -9,6 +9,7 @@
 
 use tandem_protocol::message::{Command, ReadConsistency, Reply, Request};
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::StoredValue;
 use tandem_protocol::types::{Epoch, Expiry, Key, Op, Position};
 
 use super::Primary;
@@ -144,7 +145,9 @@ impl PointRead {
         found: ValueIfPresent,
         expiry: impl FnOnce() -> Option<Expiry>,
     ) -> Reply {
-        let Some((value, revision)) = found else { return Reply::Absent { position } };
+        let Some(StoredValue { value, revision, .. }) = found else {
+            return Reply::Absent { position };
+        };
         let ttl_ms = || expiry().map(|expiry| remaining_ttl_ms(expiry, ctx.ttl_time()));
         match self {
             PointRead::Get => Reply::Found { position, revision, value },

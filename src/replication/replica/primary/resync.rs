@@ -19,10 +19,11 @@ use std::rc::Rc;
 
 use tandem_protocol::message::{DedupSnapshot, PeerMessage};
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::Row;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{
-    Change, ChangedKeys, CopyRunId, Expiry, Key, LinkId, LogEntryId, Member, Op, Record,
-    RecoveryId, ReplicationLogEntry,
+    ChangedKeys, CopyRunId, EntryChange, Expiry, Key, LinkId, LogEntryId, Member, Op, RecoveryId,
+    ReplicationLogEntry,
 };
 
 use super::Primary;
@@ -151,7 +152,7 @@ impl Resync {
         Some(chunks)
     }
 
-    fn count_sent(&mut self, records: &[Record], deleted: &[Key]) {
+    fn count_sent(&mut self, records: &[Row], deleted: &[Key]) {
         let records_bytes = records.iter().map(|it| it.key.len() + it.value.len());
         self.copied.keys += (records.len() + deleted.len()) as u64;
         self.copied.bytes +=
@@ -242,7 +243,7 @@ impl Primary {
         let Some(configuration) = state.configuration.clone() else { return };
         // A learner of an older version has to wait until no transaction is in the window.
         let is_transaction =
-            |entry: &Rc<ReplicationLogEntry>| matches!(entry.change, Change::Several(_));
+            |entry: &Rc<ReplicationLogEntry>| matches!(entry.change, EntryChange::Several(_));
         if !ctx.peers.supports_transactions(learner) && state.log.window().any(is_transaction) {
             return;
         }
@@ -480,7 +481,7 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         chunk: ChunkRead,
         after: Option<Key>,
-        records: Vec<Record>,
+        records: Vec<Row>,
         through: Option<Key>,
     ) {
         let Some((link, resync)) = self.finish_chunk_read(chunk) else { return };

@@ -4,6 +4,7 @@
 //! (rule 2). The worker's `ScanScheduler` decides when the next page may start.
 
 use tandem_protocol::message::{Command, Rejection, Reply};
+use tandem_protocol::row::Row;
 use tandem_protocol::types::{ChangedKeys, Key, Op, Position, Record, ReplicationLogEntry};
 
 use super::Primary;
@@ -82,7 +83,7 @@ impl Primary {
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
-        records: Vec<Record>,
+        records: Vec<Row>,
         through: Option<Key>,
     ) {
         match self.requests.reads.finish(token) {
@@ -100,6 +101,7 @@ impl Primary {
                     .scans
                     .on_page_sent(records.iter().map(|it| it.key.len() + it.value.len()).sum());
                 let position = state.position_at(started_at);
+                let records = records.into_iter().map(Record::from).collect();
                 ctx.reply(
                     queued.handle,
                     Reply::Page { position, records, more: through.is_some() },
@@ -152,6 +154,7 @@ impl Primary {
                 let Some(ChangedKeys { records, mut deleted, through: ends }) = changes else {
                     return ctx.reply(queued.handle, changes_forgotten(position));
                 };
+                let records = records.into_iter().map(Record::from).collect();
                 deleted.retain(|key| !ReplicationLogEntry::is_no_op_key(key));
                 ctx.reply(queued.handle, Reply::Changes { position, ends, records, deleted });
             }

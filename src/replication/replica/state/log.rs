@@ -11,7 +11,7 @@ use std::rc::Rc;
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::DedupSnapshot;
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::types::{Epoch, KeyChange, LogEntryId, Op, ReplicationLogEntry};
+use tandem_protocol::types::{EntryChange, Epoch, KeyChange, LogEntryId, Op, ReplicationLogEntry};
 
 use crate::history::EpochHistory;
 
@@ -33,6 +33,9 @@ pub struct ReplicaLog {
 
 /// The size of an entry's keys and values.
 pub(crate) fn entry_bytes(entry: &ReplicationLogEntry) -> usize {
+    if let EntryChange::Rows(change) = &entry.change {
+        return change.bytes();
+    }
     entry.changes().map(|it| it.key.len() + it.value.map_or(0, |value| value.len())).sum()
 }
 

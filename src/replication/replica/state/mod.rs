@@ -17,10 +17,11 @@ use std::rc::Rc;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{PeerMessage, Refusal, WriteStatus};
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::StoredValue;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{
     Configuration, Epoch, Expiry, Key, KeySet, LinkId, LogEntryId, LossEpoch, Member, Op, Position,
-    ReplicationLogEntry, RequestHandle, Revision, Value,
+    ReplicationLogEntry, RequestHandle, Revision,
 };
 
 use self::deletes::RecentDeletes;
@@ -62,7 +63,7 @@ pub struct ReplicaState {
 }
 
 /// A stored value and its revision, or `None` if the key does not exist.
-pub type ValueIfPresent = Option<(Value, Revision)>;
+pub type ValueIfPresent = Option<StoredValue>;
 
 impl ReplicaState {
     pub fn new(set: KeySet) -> ReplicaState {
@@ -183,7 +184,8 @@ impl ReplicaState {
     /// The newest uncommitted write to `key`: its op, and the value that it leaves.
     pub fn uncommitted_value(&self, key: &[u8]) -> Option<(Op, ValueIfPresent)> {
         let (op, change) = self.log.last_change(key)?;
-        Some((op, change.value.map(|value| (value.clone(), self.revision_at(op)))))
+        let (revision, expiration) = (self.revision_at(op), change.expiration);
+        Some((op, change.value.map(|it| StoredValue { value: it.clone(), revision, expiration })))
     }
 
     /// The expiry of the newest value of `key`, whether or not that is committed.

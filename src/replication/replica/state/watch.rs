@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 
 use tandem_protocol::message::ChangeEvent;
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::Expiration;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Expiry, KeyChange, Op, ReplicationLogEntry};
 
@@ -97,13 +98,17 @@ impl ReplicaState {
             return None;
         }
         let page = history.page(after, prefix, bytes_max);
-        let event = |WatchHistoryEntry { op, committed_at, key, value, expiry }| ChangeEvent {
-            key,
-            value,
-            revision: self.revision_at(op),
-            age_ms: u32::try_from(ctx.now.since(committed_at).as_millis()).unwrap_or(u32::MAX),
-            ttl_ms: expiry.zip(ctx.clock).map(|(end, clock)| end.0.saturating_sub(clock.time.0)),
-        };
+        let event =
+            |WatchHistoryEntry { op, committed_at, key, value, expiry, lease }| ChangeEvent {
+                key,
+                value,
+                revision: self.revision_at(op),
+                age_ms: u32::try_from(ctx.now.since(committed_at).as_millis()).unwrap_or(u32::MAX),
+                ttl_ms: expiry
+                    .zip(ctx.clock)
+                    .map(|(end, clock)| end.0.saturating_sub(clock.time.0)),
+                lease,
+            };
         Some(WatchPage {
             events: page.changes.into_iter().map(event).collect(),
             through: page.through,
@@ -161,7 +166,7 @@ impl WatchState {
             return;
         }
         let mut older = older.unwrap_or_else(|| empty_history(after, ctx));
-        for ChangeEvent { key, value, revision, age_ms, ttl_ms } in events {
+        for ChangeEvent { key, value, revision, age_ms, ttl_ms, lease } in events {
             // A malformed page is dropped, because the history must have no gap.
             if !(older.last().max(after.next())..=through).contains(&revision.op) {
                 return;
@@ -169,11 +174,12 @@ impl WatchState {
             let committed_at = Time(ctx.now.0.saturating_sub(u64::from(age_ms) * 1_000_000));
             let expiry =
                 ttl_ms.zip(ctx.clock).map(|(ttl, clock)| Expiry(clock.time.0.saturating_add(ttl)));
+            let expiration = lease.map_or(Expiration::Never, Expiration::WithLease);
             if !ReplicationLogEntry::is_no_op_key(&key) {
                 older.push(
                     revision.op,
                     committed_at,
-                    KeyChange { key: &key, value: value.as_ref(), expiry },
+                    KeyChange { key: &key, value: value.as_ref(), expiry, expiration },
                 );
             }
         }

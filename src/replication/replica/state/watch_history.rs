@@ -12,6 +12,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use tandem_protocol::limits::LARGE_BYTES;
+use tandem_protocol::row::{Expiration, LeaseId};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Expiry, Key, KeyChange, Op, Value};
 
@@ -27,6 +28,7 @@ pub struct WatchHistoryEntry {
     /// `None` for a delete.
     pub value: Option<Value>,
     pub expiry: Option<Expiry>,
+    pub lease: Option<LeaseId>,
 }
 
 /// Consecutive changes under one prefix.
@@ -63,7 +65,8 @@ struct PackedHistoryEntry {
     /// The key's location in the block's buffer.
     key: Range<u32>,
     value: PackedValue,
-    expiry: Option<Expiry>,
+    /// Includes the deadlines of format 1.
+    expiration: Expiration,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -185,7 +188,8 @@ impl WatchHistoryBlock {
                 PackedValue::Inline(offset(value.len()))
             }
         };
-        let packed = PackedHistoryEntry { op, committed_at, key, value, expiry: change.expiry };
+        let expiration = change.expiry.map_or(change.expiration, Expiration::At);
+        let packed = PackedHistoryEntry { op, committed_at, key, value, expiration };
         let bytes = packed.bytes();
         self.bytes += bytes;
         self.changes.push(packed);
@@ -213,13 +217,14 @@ impl WatchHistoryBlock {
                 Some(Value::copy_from_slice(&self.buffer[start..][..*length as usize]))
             }
         };
-        let PackedHistoryEntry { op, committed_at, expiry, .. } = *packed;
+        let PackedHistoryEntry { op, committed_at, expiration, .. } = *packed;
         WatchHistoryEntry {
             op,
             committed_at,
             key: Key::copy_from_slice(self.key(packed)),
             value,
-            expiry,
+            expiry: expiration.deadline(),
+            lease: expiration.lease(),
         }
     }
 }
@@ -240,6 +245,8 @@ mod tests {
     //! Goal: pages have every retained change exactly once, and never a part of an op.
     //! Method: histories with tiny blocks, compared with a plain list of their changes.
 
+    use tandem_protocol::types::KeySet;
+
     use super::*;
 
     /// The changes of an op: one to three keys, some of them deleted.
@@ -251,13 +258,16 @@ mod tests {
             value: (!op.is_multiple_of(5))
                 .then(|| Value::from("v".repeat((op * 13 % 37) as usize))),
             expiry: op.is_multiple_of(7).then_some(Expiry(op)),
+            lease: (op % 7 == 1).then_some(LeaseId { set: KeySet(1), nonce: op }),
         })
     }
 
     fn history(after: u64, last: u64) -> WatchHistory {
         let mut history = WatchHistory::new(Op(after), 300);
         for it in (after + 1..=last).flat_map(changes_of) {
-            let change = KeyChange { key: &it.key, value: it.value.as_ref(), expiry: it.expiry };
+            let expiration = it.lease.map_or(Expiration::Never, Expiration::WithLease);
+            let change =
+                KeyChange { key: &it.key, value: it.value.as_ref(), expiry: it.expiry, expiration };
             history.push(it.op, it.committed_at, change);
         }
         history

@@ -2,6 +2,7 @@
 //! Method: one secondary. The test acts as its primary and the client.
 
 use tandem_protocol::Machine;
+use tandem_protocol::row::{Expiration, StoredValue};
 use tandem_protocol::types::{KeySet, Revision};
 
 use super::*;
@@ -128,7 +129,11 @@ fn reads_stay_monotonic_with_a_slow_store() {
         let token = token.expect("op 2 is committed here");
         let later = harness.prepare(1, vec![entry(1, 3)], 3);
         harness.peer(20, later);
-        let found = found.map(|op| (Bytes::new(), Revision { loss_epoch: LossEpoch(0), op }));
+        let found = found.map(|op| StoredValue {
+            value: Bytes::new(),
+            revision: Revision { loss_epoch: LossEpoch(0), op },
+            expiration: Expiration::Never,
+        });
         harness.input(WorkerInput::ReadDone { set: SET, token, key: key.clone(), found });
         harness.answer(request).cloned()
     };

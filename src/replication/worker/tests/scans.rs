@@ -50,7 +50,7 @@ fn a_scan_over_tombstones_continues_at_the_next_tick() {
     harness.peer(10, ack);
     let (key, value, revision) = (Key::from("p"), Value::from("v"), Revision::default());
     let record = Record { key, value, revision };
-    found(&mut harness, vec![record.clone()], Some("p"));
+    found(&mut harness, vec![record.clone().into()], Some("p"));
     let answer = harness.answer(request).expect("there are events to deliver");
     let Reply::Page { position, records, more } = answer else { panic!("{answer:?}") };
     assert_eq!((records, more), (&vec![record], &true));

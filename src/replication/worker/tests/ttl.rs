@@ -2,7 +2,7 @@
 //! was replaced. A learner receives the TTL table. Changing a wall clock changes no TTL.
 //! Method: one primary, with manually advanced clocks.
 
-use tandem_protocol::types::{Change, Expiry};
+use tandem_protocol::types::{EntryChange, Expiry};
 
 use super::*;
 
@@ -19,7 +19,7 @@ fn deleted(harness: &WorkerHarness) -> Vec<Bytes> {
         PeerMessage::Prepare { entries, .. } => Some(entries),
         _ => None,
     });
-    let deletes = entries.flatten().filter(|it| it.change == Change::Delete);
+    let deletes = entries.flatten().filter(|it| it.change == EntryChange::Delete);
     deletes.map(|it| it.key.clone()).collect()
 }
 

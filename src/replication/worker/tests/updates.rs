@@ -2,7 +2,7 @@
 //! Method: one primary. The test controls the secondary's acknowledgements.
 
 use tandem_protocol::message::{Action, KeyUpdate, Lifetime, Only, Refusal, Update};
-use tandem_protocol::types::{Change, Written};
+use tandem_protocol::types::{EntryChange, Written};
 
 use super::*;
 
@@ -104,7 +104,8 @@ fn a_transaction_is_one_entry() {
         _ => None,
     });
     assert!(
-        prepared.is_some_and(|it| matches!(&it.change, Change::Several(all) if all.len() == 2))
+        prepared
+            .is_some_and(|it| matches!(&it.change, EntryChange::Several(all) if all.len() == 2))
     );
     acknowledge(&mut harness);
     assert!(matches!(harness.answer(number), Some(Reply::Written { .. })));

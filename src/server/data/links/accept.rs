@@ -182,6 +182,7 @@ impl ResyncChunkReader {
 impl FrameHandler for ResyncChunkReader {
     fn on_frame(&mut self, _: net::StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let message = wire::decode_peer(frame).map_err(CloseReason::Wire)?;
+        let message = wire::compat::upgrade_peer(message);
         let (Some(driver), Some(peer)) = (&self.driver, self.peer) else {
             return Err(CloseReason::ProtocolViolation(
                 "unexpected message to the sender of a bulk connection",

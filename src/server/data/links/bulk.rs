@@ -7,6 +7,7 @@ use std::rc::Rc;
 use tandem_net::{self as net, CloseReason, QuicConnection};
 use tandem_protocol::message::{LinkPurpose, PeerMessage};
 use tandem_protocol::types::{KeySet, LinkId};
+use tandem_protocol::wire::compat;
 use tandem_replication::effect::WorkerInput;
 use tokio::sync::Notify;
 
@@ -57,7 +58,8 @@ async fn feed_bulk(driver: WorkerDriver, link: LinkId, connection: QuicConnectio
 }
 
 fn send_chunk(connection: &QuicConnection, set: KeySet, message: &PeerMessage) {
-    if let Err(error) = queue(connection, net::StreamLane::Set(set), message) {
+    let Some(message) = compat::for_peer(connection.ack().features, message) else { return };
+    if let Err(error) = queue(connection, net::StreamLane::Set(set), &message) {
         tracing::debug!(%set, "cannot send a copy chunk: {error}");
     }
 }

@@ -59,7 +59,7 @@ impl WorkerStorage {
             WorkerStorage::Memory(engine) => engine.get(set, key),
             WorkerStorage::Durable(engine, _) => engine.layers().get(set, key)?,
         };
-        Ok(found.map_or(0, |(value, _)| (key.len() + value.len()) as u64))
+        Ok(found.map_or(0, |it| (key.len() + it.value.len()) as u64))
     }
 
     /// A page of the records with a prefix. This waits for the disk.
@@ -201,7 +201,8 @@ mod tests {
     use tandem_protocol::timing::Timing;
     use tandem_protocol::types::Member;
     use tandem_protocol::types::{
-        Change, ClusterId, Epoch, Key, Op, ReplicationLogEntry, ServerId, Value, WorkerId, Written,
+        ClusterId, EntryChange, Epoch, Key, Op, ReplicationLogEntry, ServerId, Value, WorkerId,
+        Written,
     };
     use tandem_protocol::view::View;
     use tandem_replication::worker::{WorkerIdentitySource, WorkerSettings};
@@ -220,7 +221,7 @@ mod tests {
     }
 
     fn entry(op: u64) -> Rc<ReplicationLogEntry> {
-        let change = Change::Put(Value::from(vec![1; 1_000]));
+        let change = EntryChange::Put(Value::from(vec![1; 1_000]));
         let (epoch, born, key) = (Epoch(1), Epoch(1), Key::from_static(b"key"));
         let written = Written::Stored;
         Rc::new(ReplicationLogEntry {

@@ -138,7 +138,7 @@ mod tests {
 
     use std::rc::Rc;
 
-    use tandem_protocol::types::{Change, Epoch, Op, ReplicationLogEntry, Revision, Written};
+    use tandem_protocol::types::{EntryChange, Epoch, Op, ReplicationLogEntry, Revision, Written};
     use tandem_store::MemoryEngine;
     use xxhash_rust::xxh3::xxh3_64;
 
@@ -154,8 +154,8 @@ mod tests {
             let drawn = xxh3_64(&op.0.to_le_bytes());
             let (key, length) = (Key::from((drawn % 4_000).to_string()), (drawn >> 58) as usize);
             let change = match length {
-                0..16 => Change::Delete,
-                _ => Change::Put(vec![0; length].into()),
+                0..16 => EntryChange::Delete,
+                _ => EntryChange::Put(vec![0; length].into()),
             };
             stored.insert(key.clone(), if length < 16 { 0 } else { (key.len() + length) as u64 });
             let (epoch, born, written) = (Epoch(1), Epoch(1), Written::Stored);

@@ -14,6 +14,7 @@ fn events() -> Vec<ChangeEvent> {
         revision: REVISION,
         age_ms: 300,
         ttl_ms,
+        lease: None,
     };
     let value = || Some(bytes("value"));
     vec![event(value(), Some(30_000)), event(value(), None), event(None, None)]

@@ -139,7 +139,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
                 set: SET,
                 epoch: Epoch(4),
                 entries: vec![entry(
-                    Change::Several(vec![
+                    EntryChange::Several(vec![
                         TransactionChange {
                             key: bytes("a"),
                             value: Some(bytes("1")),

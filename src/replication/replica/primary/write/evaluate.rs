@@ -7,6 +7,7 @@ use tandem_protocol::message::{
     UpdateOutcome,
 };
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::StoredValue;
 use tandem_protocol::types::{
     Change, Key, Position, Record, Revision, ServerId, TransactionChange, Value, Written,
 };
@@ -128,7 +129,7 @@ impl WriteEvaluator<'_> {
         found: &ValueIfPresent,
     ) -> Result<(Change, Written), UnchangedOutcome> {
         let parse = |value: &Value| std::str::from_utf8(value).ok()?.parse::<i64>().ok();
-        let old = found.as_ref().map_or(Some(0), |(value, _)| parse(value));
+        let old = found.as_ref().map_or(Some(0), |StoredValue { value, .. }| parse(value));
         let old = old.ok_or(UnchangedOutcome::Rejected(Rejection::NotANumber))?;
         let new = old.checked_add(by).ok_or(UnchangedOutcome::Rejected(Rejection::Overflow))?;
         let value = Value::from(new.to_string());
@@ -208,8 +209,11 @@ impl WriteEvaluator<'_> {
             return Err(mismatch(found).into());
         }
         let expiry = self.state.latest_expiry(key);
-        let present =
-            found.as_ref().map(|&(ref value, revision)| CurrentValue { value, revision, expiry });
+        let present = found.as_ref().map(|&StoredValue { ref value, revision, .. }| CurrentValue {
+            value,
+            revision,
+            expiry,
+        });
         let bytes_max = self.ctx.policy.sizes.value_bytes_max;
         match update.evaluate(present, operand, self.ctx.ttl_time(), bytes_max as usize) {
             UpdateOutcome::Changed(change, written) => {
@@ -227,8 +231,8 @@ impl WriteEvaluator<'_> {
 
     /// Refuses a change that adds a key or lengthens a value while a server is full (rule 16).
     fn check_space(&self, change: &Change, found: &ValueIfPresent) -> Result<(), Refusal> {
-        let adds_data =
-            change.value().map(Value::len) > found.as_ref().map(|(value, _)| value.len());
+        let adds_data = change.value().map(Value::len)
+            > found.as_ref().map(|StoredValue { value, .. }| value.len());
         self.full_server
             .filter(|_| adds_data)
             .map_or(Ok(()), |server| Err(Refusal::Full { server }))
@@ -239,15 +243,15 @@ impl WriteEvaluator<'_> {
 fn compare(expect: &Expect, found: &ValueIfPresent) -> Result<(), UnchangedOutcome> {
     let holds = match (expect, found) {
         (Expect::Absent, None) => true,
-        (Expect::Value(expected), Some((value, _))) => expected == value,
-        (Expect::Revision(expected), Some((_, revision))) => expected == revision,
+        (Expect::Value(expected), Some(StoredValue { value, .. })) => expected == value,
+        (Expect::Revision(expected), Some(StoredValue { revision, .. })) => expected == revision,
         (Expect::Absent, Some(_)) | (Expect::Value(_) | Expect::Revision(_), None) => false,
     };
     if holds { Ok(()) } else { Err(mismatch(found)) }
 }
 
 fn mismatch(found: &ValueIfPresent) -> UnchangedOutcome {
-    UnchangedOutcome::Mismatch(found.as_ref().map(|&(_, revision)| revision))
+    UnchangedOutcome::Mismatch(found.as_ref().map(|it| it.revision))
 }
 
 /// The outcome of a transaction whose conditions hold and that changes nothing.
@@ -258,7 +262,7 @@ fn read_only_outcome(updates: &[KeyUpdate], values: &[ValueIfPresent]) -> Unchan
     }
     let reads = updates.iter().zip(values).filter(|(update, _)| is_read(update));
     let records = reads.filter_map(|(update, found)| {
-        let (value, revision) = found.clone()?;
+        let StoredValue { value, revision, .. } = found.clone()?;
         Some(Record { key: update.key.clone(), value, revision })
     });
     UnchangedOutcome::Records(records.collect())

@@ -236,7 +236,7 @@ impl Primary {
             op,
             origin: writer.origin,
             key,
-            change,
+            change: change.into(),
             written,
         };
         self.requests.uncommitted.insert(&entry);

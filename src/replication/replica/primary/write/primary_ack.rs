@@ -16,6 +16,7 @@ use std::rc::Rc;
 
 use tandem_protocol::message::{AckLevel, OnPending, Refusal, Request};
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::StoredValue;
 use tandem_protocol::types::{Key, Op, ReplicationLogEntry};
 
 use crate::replica::ReplicaContext;
@@ -92,6 +93,10 @@ impl Primary {
     ) -> Option<ValueIfPresent> {
         let op = self.requests.primary_acks.acknowledged(key)?;
         let change = state.log.uncommitted(op)?.change_of(key)?;
-        Some(change.value.map(|value| (value.clone(), state.revision_at(op))))
+        Some(change.value.map(|value| StoredValue {
+            value: value.clone(),
+            revision: state.revision_at(op),
+            expiration: change.expiration,
+        }))
     }
 }

@@ -68,7 +68,7 @@ impl Primary {
                 break;
             }
             let (epoch, op) = (state.epoch(), self.next_op(state, ctx));
-            let (change, written) = (Change::Delete, Written::Deleted);
+            let (change, written) = (Change::Delete.into(), Written::Deleted);
             state.log.push(Rc::new(ReplicationLogEntry {
                 epoch,
                 first_epoch: epoch,

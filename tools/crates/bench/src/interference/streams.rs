@@ -163,7 +163,7 @@ fn large() -> PeerMessage {
     let value = Bytes::from(vec![0; 64 << 10]);
     let records = vec![Record { key: "k".into(), value, revision: Revision::default() }];
     let (set, run, read_at) = (KeySet(0), CopyRunId(1), Op(1));
-    PeerMessage::CopyChunk { set, run, after: None, through: None, read_at, records }
+    PeerMessage::LegacyCopyChunk { set, run, after: None, through: None, read_at, records }
 }
 
 /// Passes packets between two addresses, and drops one in a hundred.

@@ -145,7 +145,7 @@ impl SafetyChecker {
         if !is_member || tracked.run.is_some() || tracked.applied > position.op {
             return Ok(());
         }
-        let found = node.engine.get(SET, &KEY).map(|(value, _)| value);
+        let found = node.engine.get(SET, &KEY).map(|it| it.value);
         let right = self.value_at(position);
         if found == right {
             return Ok(());

@@ -54,6 +54,9 @@ fn message(it: &PeerMessage) -> String {
             format!("the history of {epoch}, with {} epochs", starts.len())
         }
         PeerMessage::Watched { .. } => "keep changes for watches".to_owned(),
+        PeerMessage::LegacyCopyChunk { .. } | PeerMessage::LegacyCopyChanges { .. } => {
+            "a chunk of format 1".to_owned()
+        }
         PeerMessage::LegacyBackfill { .. } | PeerMessage::Backfill { .. } => {
             "what watches were told".to_owned()
         }

@@ -150,6 +150,8 @@ impl ModelWorld {
             | PeerMessage::CopyChunk { .. }
             | PeerMessage::ChunkStored { .. }
             | PeerMessage::CopyChanges { .. }
+            | PeerMessage::LegacyCopyChunk { .. }
+            | PeerMessage::LegacyCopyChanges { .. }
             | PeerMessage::RunBase { .. }
             | PeerMessage::RunExpiries { .. }
             | PeerMessage::RunLost { .. }

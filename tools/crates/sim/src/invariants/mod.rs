@@ -142,8 +142,9 @@ pub(super) mod tests {
 
     use tandem_protocol::message::{Command, Reply, Request};
     use tandem_protocol::types::{
-        Change, Configuration, Epoch, Incarnation, Key, LossEpoch, Member, Op, Origin, Position,
-        ReplicationLogEntry, RequestNumber, Revision, ServerId, SessionId, Value, Written,
+        Configuration, EntryChange, Epoch, Incarnation, Key, LossEpoch, Member, Op, Origin,
+        Position, ReplicationLogEntry, RequestNumber, Revision, ServerId, SessionId, Value,
+        Written,
     };
 
     use super::*;
@@ -178,7 +179,7 @@ pub(super) mod tests {
             op: Op(op),
             origin: Some(origin(1, op)),
             key: Key::from_static(key.as_bytes()),
-            change: Change::Put(Value::from_static(value.as_bytes())),
+            change: EntryChange::Put(Value::from_static(value.as_bytes())),
             written: Written::Stored,
         })
     }

@@ -196,7 +196,7 @@ mod tests {
 
     fn change(op: u64, key: &'static str, value: &'static str) -> ChangeEvent {
         let (key, value) = (Key::from(key), Some(Value::from(value)));
-        ChangeEvent { key, value, revision: revision(op), age_ms: 0, ttl_ms: None }
+        ChangeEvent { key, value, revision: revision(op), age_ms: 0, ttl_ms: None, lease: None }
     }
 
     /// The watch starts with a listing at op `start`.

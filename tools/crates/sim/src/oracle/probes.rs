@@ -79,7 +79,7 @@ impl World {
                 for key in entry.changes().map(|it| it.key) {
                     let length = match window.iter().rev().find_map(|it| it.change_of(key)) {
                         Some(last) => last.value.map(|it| it.len()),
-                        None => running.engine.get(set, key).map(|(value, _)| value.len()),
+                        None => running.engine.get(set, key).map(|it| it.value.len()),
                     };
                     found.push((running.number, set, entry.clone(), key.clone(), length));
                 }

@@ -115,6 +115,8 @@ fn of_replication(from: Node, to: Node, message: &PeerMessage) -> Option<Milesto
         PeerMessage::ReadIndex { .. } => at("point told"),
         PeerMessage::CopyChunk { .. }
         | PeerMessage::CopyChanges { .. }
+        | PeerMessage::LegacyCopyChunk { .. }
+        | PeerMessage::LegacyCopyChanges { .. }
         | PeerMessage::RunBase { .. }
         | PeerMessage::RunExpiries { .. }
         | PeerMessage::Prepare { .. }
