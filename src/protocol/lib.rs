@@ -10,6 +10,7 @@
 //! Nothing here reads a clock or a random source, logs, awaits or touches a file. All iterated
 //! state is in ordered collections, so equal inputs produce equal effects.
 
+pub mod coordinator;
 pub mod identity;
 pub mod lateness;
 pub mod limits;

@@ -22,6 +22,11 @@ pub const UNBATCHED_SETS_MAX: u64 = 256;
 /// A write is *large* if its key and value exceed this many bytes.
 pub const LARGE_BYTES: usize = 4 << 20;
 
+/// The range of an intent's timeout, after which recovery may abort its transaction (rule 39). The
+/// minimum outlasts a failover, and the maximum bounds how long a dead client holds locks.
+pub const INTENT_TIMEOUT_MIN: Span = Span::from_millis(500);
+pub const INTENT_TIMEOUT_MAX: Span = Span::from_millis(4_000);
+
 /// The assumed minimum write throughput of a loaded disk or network. It allows for write
 /// amplification by the log, the store and compaction.
 const BYTES_PER_SECOND_MIN: u64 = 4 << 20;
@@ -90,6 +95,13 @@ pub struct ServerLimits {
     /// Maximum number of recent deletes that replicas remember, divided equally among the key sets
     /// (rule 33).
     pub recent_deletes_max: usize,
+    /// Maximum number and bytes of write intents per key set (rule 36).
+    pub intents_max: usize,
+    pub intents_bytes_max: usize,
+    /// Maximum bytes of recorded outcomes, divided equally among the key sets (rule 49).
+    pub outcomes_bytes_max: usize,
+    /// Maximum number of index rows that the primary reads, and of keys that it deletes, at once.
+    pub index_page_rows_max: u32,
     /// Maximum number of key sets per heartbeat or beacon, so that the datagram fits in a packet.
     pub datagram_sets_max: usize,
     /// The write floor: a key set with fewer members serves reads and refuses writes.
@@ -133,6 +145,10 @@ impl Default for ServerLimits {
             primary_only_ops_max: 128,
             watch_history_bytes_max: 64 << 20,
             recent_deletes_max: 65_536,
+            intents_max: 1_024,
+            intents_bytes_max: 16 << 20,
+            outcomes_bytes_max: 64 << 20,
+            index_page_rows_max: 256,
             datagram_sets_max: 64,
             min_write_copies: 1,
         }

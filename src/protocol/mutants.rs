@@ -194,6 +194,92 @@ mutants! {
         "a server that crashes during its handover is reported as stopped gracefully";
     StopCountsAsFailure "stop-counts-as-failure"
         "a server that stops gracefully is reported as failed";
+    UncommittedIgnored "uncommitted-ignored"
+        "a batch is evaluated on the committed state, without the window";
+    RowMapDroppedAtCommit "row-map-dropped-at-commit"
+        "a key is not latched while it is read, so a batch is evaluated on a stale row";
+    ReadOfUncommitted "read-of-uncommitted"
+        "a read-only batch is answered before the entry that it observed has committed";
+    ReplyRowReused "reply-row-reused"
+        "a retry gets the recorded outcome of another request";
+    EmptyRetryUnlogged "empty-retry-unlogged"
+        "a batch that changes nothing is not logged, so a delayed attempt can still write";
+    EarlierReplyAccepted "earlier-reply-accepted"
+        "the refusal of one attempt is final, although another attempt may take effect";
+    SystemRowsNotTransferred "system-rows-not-transferred"
+        "a resync omits the system rows";
+    OldScanSkips "old-scan-skips"
+        "an old client's backup succeeds at format 2, and omits data";
+    PreparedEarly "prepared-early"
+        "a participant replies before its intent has committed";
+    SharedLockInMemory "shared-lock-in-memory"
+        "an intent does not store its shared locks, so a failover loses them";
+    LocksNotRebuilt "locks-not-rebuilt"
+        "a replica does not load the resident rows after a restart or a copy";
+    ResolveRejectedWhenFull "resolve-rejected-when-full"
+        "a full key set discards the intent of a committed transaction";
+    ReadPassesIntent "read-passes-intent"
+        "a get ignores exclusive locks";
+    ReadPassesResolve "read-passes-resolve"
+        "a get reads the committed state although the resolution is still in the window";
+    WritePassesLock "write-passes-lock"
+        "a plain put ignores locks";
+    BatchIgnoresLaterIntent "batch-ignores-later-intent"
+        "a read-only batch waits only for the intents that existed when it arrived";
+    FollowerChecksOnArrival "follower-checks-on-arrival"
+        "a secondary checks the locks before it has reached the read index";
+    ScanMissesNewKey "scan-misses-new-key"
+        "a scan does not wait for intents";
+    WaitsOutOfOrder "waits-out-of-order"
+        "every participant may wait for locks, which can deadlock";
+    WaiterBlocksHandover "waiter-blocks-handover"
+        "a handover waits for the requests that wait for locks";
+    WatermarkCheckedEarly "watermark-checked-early"
+        "a commit checks the abort watermark before it waits for locks";
+    StartPositionAdvanced "start-position-advanced"
+        "an aborted commit is sent again with a newer start revision";
+    AbortOnUnknown "abort-on-unknown"
+        "a coordinator aborts although the outcome of its commit is unknown";
+    FailureUnlogged "failure-unlogged"
+        "a failed commit is not logged, so a delayed duplicate can succeed";
+    AbortWithoutWatermark "abort-without-watermark"
+        "a query reports an abort without raising the watermark";
+    WatermarkUncommitted "watermark-uncommitted"
+        "a query reports an abort before the watermark has committed";
+    RecordUncommitted "record-uncommitted"
+        "a query reports a commit before the record has committed";
+    RecordDeletedEarly "record-deleted-early"
+        "a record is deleted before its participants have confirmed it";
+    ConfirmedByAbsence "confirmed-by-absence"
+        "a participant confirms an intent that its log has not reached";
+    ConfirmedUncommitted "confirmed-uncommitted"
+        "a participant confirms before the resolution has committed";
+    ValidationSkipped "validation-skipped"
+        "a read-only transaction does not validate its reads";
+    CutNotAdjusted "cut-not-adjusted"
+        "a cut is used without making it consistent";
+    CutLacksRecord "cut-lacks-record"
+        "a cut may contain the deletion of a record without all of its resolutions";
+    ExpiryPassesLock "expiry-passes-lock"
+        "a key expires while a transaction has locked it";
+    StaleIndexDeletes "stale-index-deletes"
+        "a stale row of the TTL index deletes its key";
+    CursorNotRewound "cursor-not-rewound"
+        "the expiry cursor is not moved back for an earlier deadline";
+    PipelineUnordered "pipeline-unordered"
+        "the commands of a Redis connection run concurrently";
+    ContinuesAfterTimeout "continues-after-timeout"
+        "a Redis connection runs further commands after a write with an unknown outcome";
+    RevokeMissesIntent "revoke-misses-intent"
+        "a revocation ignores the intents that attach keys to its lease";
+    RevokeIgnoresId "revoke-ignores-id"
+        "a revocation deletes a key that has left the lease";
+    AcquireSkipsQueue "acquire-skips-queue"
+        "a contender takes a free lock although others are waiting";
+    RenewByValue "renew-by-value"
+        "a holder renews its lock although the key is no longer attached to its lease";
+    TokenIgnoresLossEpoch "token-ignores-loss-epoch"
+        "a lock's token omits the loss epoch, so it decreases when a key set is reopened";
 }
 
 #[cfg(feature = "mutants")]

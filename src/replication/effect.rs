@@ -4,13 +4,14 @@
 //! ...) as inputs. An in-memory engine may complete an effect before the next one is performed. The
 //! driver reads the clock again for every input.
 
+use std::net::SocketAddr;
 use std::rc::Rc;
 
 use tandem_protocol::message::{
-    DedupSnapshot, PeerMessage, RegistrationDelayReason, RegistrationRefusal, Reply, Request,
-    ToMeta, ToServer,
+    Command, DedupSnapshot, PeerMessage, RegistrationDelayReason, RegistrationRefusal, Reply,
+    Request, ToMeta, ToServer,
 };
-use tandem_protocol::row::{Row, StoredValue};
+use tandem_protocol::row::{FormatVersion, Row, StoredValue};
 use tandem_protocol::space::{DataSize, SpaceUsage};
 use tandem_protocol::time::Span;
 use tandem_protocol::ttl_clock::TtlClock;
@@ -26,6 +27,10 @@ use super::recovered_replica::PersistentState;
 /// Identifies a read from the store.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub struct ReadToken(pub u64);
+
+/// Identifies a call to another key set.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+pub struct CallToken(pub u64);
 
 /// The limits of one page of a range read.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
@@ -104,6 +109,14 @@ pub enum WorkerInput {
     ClientDisconnected {
         link: LinkId,
     },
+    /// The reply to a `Call` of the key set `set`.
+    CallDone {
+        set: KeySet,
+        token: CallToken,
+        reply: Reply,
+    },
+    /// The cluster's format version (rule 35). It is `V1` until the first of these inputs.
+    Format(FormatVersion),
     /// A point read has completed, with the committed record of `key` if there is one.
     ReadDone {
         set: KeySet,
@@ -217,6 +230,15 @@ pub enum WorkerEffect {
     Reply {
         handle: RequestHandle,
         reply: Reply,
+    },
+    /// Send a request without an origin to the primary of a key set, as a client would. That may be
+    /// this worker. Completes as `CallDone`, or not at all: the caller retries.
+    Call {
+        from: KeySet,
+        to: Member,
+        address: SocketAddr,
+        token: CallToken,
+        command: Command,
     },
     Read(StoreRead),
     Store(StoreEffect),

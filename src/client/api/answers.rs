@@ -97,17 +97,30 @@ pub(crate) struct ErrorContext {
 impl ErrorContext {
     pub(crate) fn of(command: &Command) -> ErrorContext {
         let (verb, name) = match command {
-            Command::Get { key } | Command::GetWithTtl { key } => ("get", key),
+            Command::Get { key } | Command::GetWithTtl { key } | Command::GetForUpdate { key } => {
+                ("get", key)
+            }
             Command::Stat { key } => ("stat", key),
             Command::Put { key, .. } | Command::PutWithTtl { key, .. } => ("put", key),
             Command::Delete { key } => ("delete", key),
             Command::Cas { key, .. } | Command::CasWithTtl { key, .. } => ("cas", key),
             Command::Incr { key, .. } => ("incr", key),
             Command::Update(it) => ("update", &it.key),
-            Command::Transaction { .. } => ("transaction on", command.key().unwrap_or(&EVERY_KEY)),
+            Command::Transaction { .. } | Command::Batch(_) => {
+                ("transaction on", command.key().unwrap_or(&EVERY_KEY))
+            }
             Command::Watch { prefix, .. } => ("watch", prefix),
             Command::Scan { prefix, .. } => ("scan", prefix),
             Command::Changes { .. } => ("read changes under prefix", &EVERY_KEY),
+            Command::ScanRows { .. } => ("scan", &EVERY_KEY),
+            Command::WatchRows { .. } => ("watch", &EVERY_KEY),
+            Command::Lease(it) => ("request for the lease on", &it.key),
+            Command::FindLease { .. }
+            | Command::LeaseKeys { .. }
+            | Command::DeleteLeaseKeys { .. } => ("lease request under prefix", &EVERY_KEY),
+            Command::Resolve(_) | Command::QueryTransaction { .. } => {
+                ("transaction recovery under prefix", &EVERY_KEY)
+            }
         };
         let other_keys = match command {
             Command::Transaction { updates } => updates.len().saturating_sub(1),

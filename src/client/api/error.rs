@@ -100,8 +100,11 @@ impl ErrorKind {
             }
             Refusal::TooManyTtls { .. } => ErrorKind::TooManyTtls,
             Refusal::Lost => ErrorKind::DataLost,
-            Refusal::Malformed | Refusal::UnknownSet => ErrorKind::InvalidRequest,
-            Refusal::Unsupported => ErrorKind::Unsupported,
+            Refusal::Malformed
+            | Refusal::UnknownSet
+            | Refusal::ReservedKey
+            | Refusal::TooManySteps { .. } => ErrorKind::InvalidRequest,
+            Refusal::Unsupported | Refusal::FormatNotFinalized => ErrorKind::Unsupported,
         }
     }
 }
@@ -332,6 +335,13 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
         Refusal::Uninitialized => f.write_str(
             "the cluster is not initialized yet; it is waiting for its servers to register",
         ),
+        Refusal::TooManySteps { steps_max } => {
+            write!(f, "the transaction has more than {steps_max} operations")
+        }
+        Refusal::FormatNotFinalized => f.write_str(
+            "the cluster is at format 1; an administrator can run `tandem admin finalize-format`",
+        ),
+        Refusal::ReservedKey => f.write_str(r"keys that start with \0tandem{ are reserved"),
         Refusal::UnknownSet => f.write_str("the key set does not exist"),
         Refusal::Unsupported => {
             f.write_str("the server does not support this operation; upgrade the servers")

@@ -81,7 +81,7 @@ impl Session {
         let command = Command::GetWithTtl { key: key.into() };
         let subject = ErrorContext::of(&command);
         match subject.answer(self.submit(command).await)? {
-            Reply::FoundWithTtl { position, revision, value, ttl_ms } => {
+            Reply::FoundWithTtl { position, revision, value, ttl_ms, .. } => {
                 let (item, expires_in) =
                     (Some(Item { value, revision }), ttl_ms.map(Duration::from_millis));
                 Ok(ReadWithTtl { position, item, expires_in })

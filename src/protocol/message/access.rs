@@ -78,6 +78,13 @@ impl Grant {
             KeyFootprint::Write { key, .. } => self.writes(key),
             KeyFootprint::Updates(updates) => updates.iter().all(allows_update),
             KeyFootprint::Range { prefix, .. } => self.reads(prefix),
+            KeyFootprint::Batch(batch) => {
+                let allows =
+                    |key, is_write| if is_write { self.writes(key) } else { self.reads(key) };
+                batch.conditions.iter().all(|it| allows(&it.key, it.uses_lease()))
+                    && batch.steps.iter().all(|it| allows(&it.key, it.is_write()))
+            }
+            KeyFootprint::ById { .. } => !command.is_internal(),
         }
     }
 

@@ -6,8 +6,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Action, KeyUpdate, Only, Reply, Update};
+use super::{
+    Action, Batch, BatchCommand, BatchRole, KeyUpdate, LeaseAction, LeaseCommand, Only, Outcome,
+    Reply, ResolveCommand, Step, TransactionId, Update,
+};
 use crate::placement::Partitioner;
+use crate::row::LeaseId;
 use crate::types::{Key, KeySet, Position, Revision, Value, Written};
 
 /// An operation on one key set.
@@ -51,6 +55,31 @@ pub enum Command {
     /// Long-polls for the changes after position `after` to keys that start with `prefix` (rule
     /// 24). Without `after`, returns the current position.
     Watch { set: KeySet, prefix: Key, after: Option<Position>, bytes_max: u32 },
+
+    // The remaining commands need format 2 (rule 35).
+    /// Like `GetWithTtl`, but takes turns with other such reads of the key (rule 37).
+    GetForUpdate { key: Key },
+    /// Executes, prepares or commits a batch (rules 36 and 48).
+    Batch(Box<BatchCommand>),
+    /// Applies or discards write intents (rule 36).
+    Resolve(Box<ResolveCommand>),
+    /// Acquires, renews, revokes or awaits a lease (rules 45 and 46).
+    Lease(Box<LeaseCommand>),
+    /// Reads the state of a lease.
+    FindLease { lease: LeaseId },
+    /// Reads one page of the keys that `set` has in its index for `lease`, after the key `after`.
+    /// The records have no values or revisions, and may include keys that have left the lease.
+    LeaseKeys { set: KeySet, lease: LeaseId, after: Option<Key> },
+    /// For backups: like a `Scan` of all keys, but includes expirations and resident system rows,
+    /// and ignores locks (rule 42).
+    ScanRows { set: KeySet, after: Option<Key>, items_max: u32, bytes_max: u32 },
+    /// For backups: like a `Watch` of all keys, but includes resident system rows.
+    WatchRows { set: KeySet, after: Option<Position>, bytes_max: u32 },
+    /// From a server: asks the record key set for the outcome of a transaction (rule 39).
+    QueryTransaction { id: Box<TransactionId>, may_abort: bool },
+    /// From a server: deletes one page of the keys that a revoked lease has in `set`, after the
+    /// index row `after` (rule 45).
+    DeleteLeaseKeys { set: KeySet, lease: LeaseId, after: Option<Key> },
 }
 
 /// The condition of a compare-and-swap.
@@ -81,6 +110,10 @@ pub enum KeyFootprint<'a> {
     Updates(&'a [KeyUpdate]),
     /// Reads any keys of `set` that start with `prefix`.
     Range { set: KeySet, prefix: &'a [u8] },
+    /// Evaluates conditions and steps on their keys.
+    Batch(&'a Batch),
+    /// Names no key. It refers to a transaction or a lease by an ID that only its users know.
+    ById { set: KeySet },
 }
 
 /// The label of a command in logs and metrics.
@@ -98,11 +131,17 @@ enum CommandLabel {
     Update,
     Transaction,
     Watch,
+    Batch,
+    Prepare,
+    Commit,
+    Resolve,
+    Lease,
+    Internal,
 }
 
 impl Command {
     /// The values of the metrics label `operation`, in the order of `CommandLabel`.
-    pub const NAMES: [&'static str; 12] = [
+    pub const NAMES: [&'static str; 18] = [
         "get",
         "put",
         "delete",
@@ -115,6 +154,12 @@ impl Command {
         "update",
         "transaction",
         "watch",
+        "batch",
+        "prepare",
+        "commit",
+        "resolve",
+        "lease",
+        "internal",
     ];
 
     /// Returns an update of `key`. `operand` is the data for actions that take a value.
@@ -135,7 +180,7 @@ impl Command {
     pub fn name_index(&self) -> usize {
         let label = match self {
             Command::Get { .. } => CommandLabel::Get,
-            Command::GetWithTtl { .. } => CommandLabel::GetWithTtl,
+            Command::GetWithTtl { .. } | Command::GetForUpdate { .. } => CommandLabel::GetWithTtl,
             Command::Stat { .. } => CommandLabel::Stat,
             Command::Put { .. } | Command::PutWithTtl { .. } => CommandLabel::Put,
             Command::Delete { .. } => CommandLabel::Delete,
@@ -146,9 +191,21 @@ impl Command {
             }
             Command::Update(_) => CommandLabel::Update,
             Command::Transaction { .. } => CommandLabel::Transaction,
-            Command::Scan { .. } => CommandLabel::Scan,
+            Command::Scan { .. } | Command::ScanRows { .. } => CommandLabel::Scan,
             Command::Changes { .. } => CommandLabel::Changes,
-            Command::Watch { .. } => CommandLabel::Watch,
+            Command::Watch { .. } | Command::WatchRows { .. } => CommandLabel::Watch,
+            Command::Batch(it) => match it.role {
+                BatchRole::Standalone => CommandLabel::Batch,
+                BatchRole::Prepare { .. } => CommandLabel::Prepare,
+                BatchRole::Commit { .. } => CommandLabel::Commit,
+            },
+            Command::Resolve(_) => CommandLabel::Resolve,
+            Command::Lease(_) | Command::FindLease { .. } | Command::LeaseKeys { .. } => {
+                CommandLabel::Lease
+            }
+            Command::QueryTransaction { .. } | Command::DeleteLeaseKeys { .. } => {
+                CommandLabel::Internal
+            }
         };
         label as usize
     }
@@ -159,9 +216,10 @@ impl Command {
     pub fn footprint(&self) -> KeyFootprint<'_> {
         let write = |key, value, expect, ttl_ms| KeyFootprint::Write { key, value, expect, ttl_ms };
         match self {
-            Command::Get { key } | Command::GetWithTtl { key } | Command::Stat { key } => {
-                KeyFootprint::Read(key)
-            }
+            Command::Get { key }
+            | Command::GetWithTtl { key }
+            | Command::Stat { key }
+            | Command::GetForUpdate { key } => KeyFootprint::Read(key),
             Command::Put { key, value } => write(key, Some(value), None, None),
             Command::PutWithTtl { key, value, ttl_ms } => {
                 write(key, Some(value), None, Some(*ttl_ms))
@@ -176,7 +234,23 @@ impl Command {
             Command::Scan { set, prefix, .. } | Command::Watch { set, prefix, .. } => {
                 KeyFootprint::Range { set: *set, prefix }
             }
-            Command::Changes { set, .. } => KeyFootprint::Range { set: *set, prefix: b"" },
+            Command::Changes { set, .. }
+            | Command::ScanRows { set, .. }
+            | Command::WatchRows { set, .. } => KeyFootprint::Range { set: *set, prefix: b"" },
+            Command::Batch(it) => KeyFootprint::Batch(&it.batch),
+            Command::Lease(it) => match &it.action {
+                LeaseAction::Acquire { value, ttl_ms, .. } => {
+                    write(&it.key, Some(value), None, Some(*ttl_ms))
+                }
+                LeaseAction::Renew | LeaseAction::Revoke => write(&it.key, None, None, None),
+                LeaseAction::Await { .. } => KeyFootprint::Read(&it.key),
+            },
+            Command::Resolve(it) => KeyFootprint::ById { set: it.set },
+            Command::FindLease { lease } => KeyFootprint::ById { set: lease.set },
+            Command::QueryTransaction { id, .. } => KeyFootprint::ById { set: id.record_set },
+            Command::LeaseKeys { set, .. } | Command::DeleteLeaseKeys { set, .. } => {
+                KeyFootprint::ById { set: *set }
+            }
         }
     }
 
@@ -197,7 +271,7 @@ impl Command {
         };
         match self {
             Command::Get { .. } => matches!(reply, Reply::Found { .. } | Absent { .. }),
-            Command::GetWithTtl { .. } => {
+            Command::GetWithTtl { .. } | Command::GetForUpdate { .. } => {
                 matches!(reply, Reply::FoundWithTtl { .. } | Absent { .. })
             }
             Command::Stat { .. } => matches!(reply, Reply::Stat { .. } | Absent { .. }),
@@ -212,17 +286,76 @@ impl Command {
             Command::Transaction { .. } => {
                 is_update_result() || matches!(reply, Reply::Records { .. })
             }
-            Command::Scan { .. } => matches!(reply, Reply::Page { .. }),
+            Command::Scan { .. } | Command::LeaseKeys { .. } => matches!(reply, Reply::Page { .. }),
             Command::Changes { .. } => matches!(reply, Reply::Changes { .. } | Rejected { .. }),
-            Command::Watch { .. } => matches!(reply, Reply::Events { .. } | Rejected { .. }),
+            Command::Watch { .. } | Command::WatchRows { .. } => {
+                matches!(reply, Reply::Events { .. } | Rejected { .. })
+            }
+            Command::ScanRows { .. } => matches!(reply, Reply::Rows { .. }),
+            Command::Lease(_) | Command::FindLease { .. } => {
+                matches!(reply, Reply::Executed { outcome: Outcome::Lease(_), .. })
+            }
+            Command::Batch(_)
+            | Command::Resolve(_)
+            | Command::QueryTransaction { .. }
+            | Command::DeleteLeaseKeys { .. } => {
+                matches!(reply, Reply::Executed { .. })
+            }
         }
     }
 
-    /// Returns true if the command may change data, and so needs an origin for deduplication.
+    /// Returns true if the command may change data, and needs an origin for deduplication. The
+    /// commands with the footprint `ById` are idempotent, and need none.
     #[must_use]
     #[inline]
     pub fn is_write(&self) -> bool {
-        matches!(self.footprint(), KeyFootprint::Write { .. } | KeyFootprint::Updates(_))
+        match self {
+            Command::Batch(it) => it.is_write(),
+            _ => matches!(self.footprint(), KeyFootprint::Write { .. } | KeyFootprint::Updates(_)),
+        }
+    }
+
+    /// Returns true for the commands that are refused at format 1 (rule 35).
+    #[must_use]
+    #[inline]
+    pub fn needs_format_2(&self) -> bool {
+        matches!(
+            self,
+            Command::GetForUpdate { .. }
+                | Command::Batch(_)
+                | Command::Resolve(_)
+                | Command::Lease(_)
+                | Command::FindLease { .. }
+                | Command::LeaseKeys { .. }
+                | Command::ScanRows { .. }
+                | Command::WatchRows { .. }
+                | Command::QueryTransaction { .. }
+                | Command::DeleteLeaseKeys { .. }
+        )
+    }
+
+    /// Returns true for the commands that only servers and administrators may send.
+    #[must_use]
+    #[inline]
+    pub fn is_internal(&self) -> bool {
+        matches!(self, Command::QueryTransaction { .. } | Command::DeleteLeaseKeys { .. })
+    }
+
+    /// Returns true for a write that may be acknowledged before it commits (rule 20).
+    #[must_use]
+    #[inline]
+    pub fn allows_primary_ack(&self) -> bool {
+        self.is_write() && !self.needs_format_2()
+    }
+
+    /// Returns true for a long poll, which may stay unanswered for a long time.
+    #[must_use]
+    #[inline]
+    pub fn is_long_poll(&self) -> bool {
+        match self {
+            Command::Lease(it) => matches!(it.action, LeaseAction::Await { .. }),
+            _ => matches!(self, Command::Watch { .. } | Command::WatchRows { .. }),
+        }
     }
 
     /// Returns true for a write that has a condition, and for every transaction.
@@ -234,7 +367,8 @@ impl Command {
             KeyFootprint::Updates(updates) => {
                 updates.iter().any(|it| it.update.only != Only::Always)
             }
-            KeyFootprint::Read(_) | KeyFootprint::Range { .. } => false,
+            KeyFootprint::Batch(_) => true,
+            KeyFootprint::Read(_) | KeyFootprint::Range { .. } | KeyFootprint::ById { .. } => false,
         }
     }
 
@@ -246,7 +380,8 @@ impl Command {
                 value.is_some() || matches!(self, Command::Incr { .. })
             }
             KeyFootprint::Updates(updates) => updates.iter().any(|it| it.update.action.stores()),
-            KeyFootprint::Read(_) | KeyFootprint::Range { .. } => false,
+            KeyFootprint::Batch(batch) => batch.steps.iter().any(Step::stores),
+            KeyFootprint::Read(_) | KeyFootprint::Range { .. } | KeyFootprint::ById { .. } => false,
         }
     }
 
@@ -258,7 +393,20 @@ impl Command {
         match self.footprint() {
             KeyFootprint::Read(key) | KeyFootprint::Write { key, .. } => Some(key),
             KeyFootprint::Updates(updates) => updates.first().map(|it| &it.key),
-            KeyFootprint::Range { .. } => None,
+            KeyFootprint::Batch(batch) => batch.keys().next(),
+            KeyFootprint::Range { .. } | KeyFootprint::ById { .. } => None,
+        }
+    }
+
+    /// Returns true if `predicate` holds for any key that the command names.
+    #[must_use]
+    #[inline]
+    pub fn any_key(&self, mut predicate: impl FnMut(&Key) -> bool) -> bool {
+        match self.footprint() {
+            KeyFootprint::Read(key) | KeyFootprint::Write { key, .. } => predicate(key),
+            KeyFootprint::Updates(updates) => updates.iter().any(|it| predicate(&it.key)),
+            KeyFootprint::Batch(batch) => batch.keys().any(predicate),
+            KeyFootprint::Range { .. } | KeyFootprint::ById { .. } => false,
         }
     }
 
@@ -293,7 +441,8 @@ impl Command {
                 key.len() + value.map_or(0, Value::len) + expected.map_or(0, Value::len)
             }
             KeyFootprint::Updates(updates) => updates.iter().map(KeyUpdate::bytes).sum(),
-            KeyFootprint::Range { .. } => 0,
+            KeyFootprint::Batch(batch) => batch.bytes(),
+            KeyFootprint::Range { .. } | KeyFootprint::ById { .. } => 0,
         }
     }
 
@@ -308,7 +457,7 @@ impl Command {
     #[inline]
     pub fn set_in(&self, partitioner: Partitioner) -> KeySet {
         match self.footprint() {
-            KeyFootprint::Range { set, .. } => set,
+            KeyFootprint::Range { set, .. } | KeyFootprint::ById { set } => set,
             // Every server refuses a transaction without keys.
             _ => partitioner.key_set(self.key().map_or(&[][..], |key| key)),
         }

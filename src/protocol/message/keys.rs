@@ -36,7 +36,7 @@ impl KeyRules {
     #[must_use]
     #[inline]
     pub fn primary_only_rule(&self, command: &Command) -> Option<OnPending> {
-        if self.0.is_empty() || !command.is_write() {
+        if self.0.is_empty() || !command.allows_primary_ack() {
             return None;
         }
         if command.is_conditional() && !planted(Mutant::PrimaryOnlyTransaction) {

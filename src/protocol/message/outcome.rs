@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{LeaseInfo, StepResult};
-use crate::types::{Key, KeySet, Revision};
+use crate::types::{Key, KeySet, Revision, Value};
 
 /// The content of `Reply::Executed`. Append-only, because it is stored in the log.
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
@@ -29,6 +29,20 @@ pub enum Outcome {
 }
 
 impl Outcome {
+    /// Whether a condition, a lock or recovery kept a transaction from committing.
+    #[must_use]
+    pub fn is_conflict(&self) -> bool {
+        matches!(self, Outcome::ConditionFailed { .. } | Outcome::LockConflict | Outcome::Aborted)
+    }
+
+    /// The values that the outcome returns.
+    pub fn values(&self) -> impl Iterator<Item = &Value> {
+        let results = if let Outcome::Results(results) = self { &results[..] } else { &[] };
+        results
+            .iter()
+            .filter_map(|it| if let StepResult::Found(value, _) = it { Some(value) } else { None })
+    }
+
     /// An upper bound on the encoded size.
     #[must_use]
     pub fn bytes(&self) -> usize {

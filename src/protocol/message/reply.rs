@@ -2,9 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::AckLevel;
+use super::{AckLevel, Outcome};
 use crate::row::LeaseId;
-use crate::types::{Configuration, Key, Op, Position, Record, Revision, ServerId, Value, Written};
+use crate::types::{
+    Configuration, Expiry, Key, Op, Position, Record, Revision, ServerId, Value, Written,
+};
 
 /// A server's response to a request. `position` is the key set's position when the reply was
 /// computed. `Command::accepts` defines which replies each command can have.
@@ -12,10 +14,23 @@ use crate::types::{Configuration, Key, Op, Position, Record, Revision, ServerId,
 pub enum Reply {
     /// The key exists.
     Found { position: Position, revision: Revision, value: Value },
-    /// The key exists. `ttl_ms` is its remaining TTL, at least 1, if it has one.
-    FoundWithTtl { position: Position, revision: Revision, value: Value, ttl_ms: Option<u64> },
+    /// The key exists. `ttl_ms` is its remaining TTL, at least 1, if it has one. For a key that is
+    /// attached to `lease`, it is that of the lease if the lease is in the same key set.
+    FoundWithTtl {
+        position: Position,
+        revision: Revision,
+        value: Value,
+        ttl_ms: Option<u64>,
+        lease: Option<LeaseId>,
+    },
     /// Like `FoundWithTtl`, with the value's length instead of the value.
-    Stat { position: Position, revision: Revision, length: u64, ttl_ms: Option<u64> },
+    Stat {
+        position: Position,
+        revision: Revision,
+        length: u64,
+        ttl_ms: Option<u64>,
+        lease: Option<LeaseId>,
+    },
     /// The key to read or delete does not exist.
     Absent { position: Position },
     /// The write was applied. With `AckLevel::Primary` it is not committed yet, so a failover may
@@ -36,6 +51,11 @@ pub enum Reply {
     Changes { position: Position, ends: Op, records: Vec<Record>, deleted: Vec<Key> },
     /// The changes that match a watch, in log order, up to and including `position`.
     Events { position: Position, events: Vec<ChangeEvent> },
+    /// The outcome of a command of format 2. If that wrote an entry, `position` is the entry's.
+    Executed { position: Position, outcome: Outcome },
+    /// One page of `Command::ScanRows`: each row as the event that would create it. Intents and
+    /// lease records contain deadlines, which refer to `ttl_clock`, the primary's current reading.
+    Rows { position: Position, ttl_clock: Expiry, rows: Vec<ChangeEvent>, more: bool },
     /// The server refused this attempt.
     Refused(Refusal),
     /// The retry is older than the deduplication records, so the outcome of the write is unknown.
@@ -104,6 +124,12 @@ pub enum Refusal {
     PreviousWriteUnreplicated,
     /// The transaction, or the data that it writes or reads, is larger than `bytes_max`.
     TransactionTooLarge { bytes_max: u32 },
+    /// The transaction has more than `steps_max` operations, in total or in one key set.
+    TooManySteps { steps_max: u32 },
+    /// The command needs format 2, which `admin finalize-format` enables (rule 35).
+    FormatNotFinalized,
+    /// The key starts with `system::RESERVED_PREFIX`.
+    ReservedKey,
 }
 
 /// The reason that the stored data does not allow an operation. The operation had no effect.
@@ -148,9 +174,12 @@ impl Reply {
             | Reply::Records { .. }
             | Reply::Page { .. }
             | Reply::Changes { .. }
+            | Reply::Rows { .. }
             | Reply::Events { .. } => 0,
-            Reply::Absent { .. } => 1,
+            Reply::Absent { .. } | Reply::Executed { outcome: Outcome::Lease(None), .. } => 1,
             Reply::Mismatch { .. } | Reply::Rejected { .. } => 2,
+            Reply::Executed { outcome, .. } if outcome.is_conflict() => 2,
+            Reply::Executed { .. } => 0,
             Reply::Refused(_) => 3,
             Reply::Moved { .. } => 4,
             Reply::Forgotten { .. } => 5,
@@ -174,6 +203,8 @@ impl Reply {
             | Reply::Page { position, .. }
             | Reply::Changes { position, .. }
             | Reply::Events { position, .. }
+            | Reply::Executed { position, .. }
+            | Reply::Rows { position, .. }
             | Reply::Forgotten { position } => Some(*position),
             Reply::Refused(_) | Reply::Moved { .. } => None,
         }
@@ -190,6 +221,7 @@ impl Reply {
             | Reply::Records { .. }
             | Reply::Page { .. }
             | Reply::Changes { .. }
+            | Reply::Rows { .. }
             | Reply::Events { .. } => true,
             Reply::Stat { .. }
             | Reply::Absent { .. }
@@ -197,6 +229,7 @@ impl Reply {
             | Reply::Unchanged { .. }
             | Reply::Mismatch { .. }
             | Reply::Rejected { .. }
+            | Reply::Executed { .. }
             | Reply::Refused(_)
             | Reply::Forgotten { .. }
             | Reply::Moved { .. } => false,

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Command, KeyFootprint, KeyUpdate, Refusal, SizeLimits, TRANSACTION_KEYS_MAX};
+use super::{
+    BATCH_STEPS_MAX, Batch, Command, KeyFootprint, KeyUpdate, Refusal, SizeLimits,
+    TRANSACTION_KEYS_MAX,
+};
 use crate::time::Span;
 use crate::types::{Key, Origin, RequestNumber, Revision, Value};
 
@@ -79,7 +82,7 @@ impl Request {
     ) -> Request {
         match command {
             Command::Get { .. } => Request { consistency, ..Request::new(command) },
-            _ if command.is_write() => Request { ack_level, ..Request::new(command) },
+            _ if command.allows_primary_ack() => Request { ack_level, ..Request::new(command) },
             _ => Request::new(command),
         }
     }
@@ -103,12 +106,13 @@ impl Request {
                 }
                 updates.iter().try_for_each(|it| validate_value(&it.operand, limits))?;
             }
-            KeyFootprint::Range { .. } => {}
+            KeyFootprint::Batch(batch) => validate_batch(batch, limits)?,
+            KeyFootprint::Range { .. } | KeyFootprint::ById { .. } => {}
         }
         let (is_get, is_write) =
             (matches!(self.command, Command::Get { .. }), self.command.is_write());
         if self.consistency != ReadConsistency::Linearizable && !is_get
-            || self.ack_level != AckLevel::Every && !is_write
+            || self.ack_level != AckLevel::Every && !self.command.allows_primary_ack()
         {
             return Err(Refusal::Unsupported);
         }
@@ -151,6 +155,21 @@ fn validate_transaction(updates: &[KeyUpdate], limits: SizeLimits) -> Result<(),
     let is_valid =
         distinct.len() == updates.len() && (1..=TRANSACTION_KEYS_MAX).contains(&updates.len());
     if is_valid { Ok(()) } else { Err(Refusal::Malformed) }
+}
+
+fn validate_batch(batch: &Batch, limits: SizeLimits) -> Result<(), Refusal> {
+    batch.keys().try_for_each(|key| validate_key(key, limits))?;
+    batch.values().try_for_each(|value| validate_value(value, limits))?;
+    let bytes_max = limits.batch_bytes_max();
+    if batch.is_empty() {
+        Err(Refusal::Malformed)
+    } else if batch.conditions.len().max(batch.steps.len()) > BATCH_STEPS_MAX {
+        Err(Refusal::TooManySteps { steps_max: BATCH_STEPS_MAX as u32 })
+    } else if batch.bytes() > bytes_max as usize {
+        Err(Refusal::TransactionTooLarge { bytes_max })
+    } else {
+        Ok(())
+    }
 }
 
 #[cfg(test)]

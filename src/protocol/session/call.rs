@@ -4,7 +4,7 @@
 //! *lost*, and stays open permanently.
 
 use super::{AttemptId, Waiting};
-use crate::message::{AckLevel, Command, ReadConsistency, Refusal, Request};
+use crate::message::{AckLevel, ReadConsistency, Refusal, Request};
 use crate::placement::Partitioner;
 use crate::time::Time;
 use crate::types::{KeySet, LinkId, Member, WorkerId};
@@ -125,8 +125,8 @@ impl InFlightCall {
     }
 
     /// Whether the call is a long poll, which may stay unanswered for a long time.
-    pub(super) fn is_watch(&self) -> bool {
-        matches!(self.request.command, Command::Watch { .. })
+    pub(super) fn is_long_poll(&self) -> bool {
+        self.request.command.is_long_poll()
     }
 
     pub(super) fn is_primary_only(&self) -> bool {

@@ -232,6 +232,12 @@ impl SessionMachine {
         self.routes.view()
     }
 
+    /// The newest committed revision of `set` that this session has seen.
+    #[must_use]
+    pub fn base(&self, set: KeySet) -> Revision {
+        self.bases.get(usize::from(set.0)).copied().unwrap_or_default()
+    }
+
     /// Operations submitted and not completed.
     #[must_use]
     pub fn outstanding(&self) -> usize {
@@ -322,7 +328,7 @@ impl SessionMachine {
                 self.dispatch(now, id, host);
             } else if call.is_follower_read() {
                 self.fall_back_to_primary(now, id, host);
-            } else if call.is_watch() && matches!(call.phase, CallPhase::Sent { .. }) {
+            } else if call.is_long_poll() && matches!(call.phase, CallPhase::Sent { .. }) {
                 // Broken links and failovers arrive as separate inputs.
                 self.set_timer(id, now + WATCH_CHECK_INTERVAL);
             } else {

@@ -5,7 +5,8 @@ use super::{
     AttemptId, CallId, NotDoneReason, SessionCallOutcome, SessionHost, SessionMachine,
     UnknownOutcomeReason,
 };
-use crate::message::{AckLevel, Refusal, Reply};
+use crate::message::{AckLevel, BatchRole, Command, Refusal, Reply};
+use crate::mutants::{Mutant, planted};
 use crate::time::Time;
 use crate::types::{Configuration, KeySet, LinkId, Member, RequestNumber, Revision};
 
@@ -189,7 +190,7 @@ impl SessionMachine {
     /// Completes a call with a final refusal.
     pub(super) fn refuse(&mut self, id: CallId, refusal: Refusal, host: &mut impl SessionHost) {
         let call = self.calls.get(id).expect("a refused call is in flight");
-        let outcome = if call.may_be_applied() {
+        let outcome = if call.may_be_applied() && !planted(Mutant::EarlierReplyAccepted) {
             SessionCallOutcome::Unknown(UnknownOutcomeReason::Refused(refusal))
         } else {
             SessionCallOutcome::NotDone(NotDoneReason::Refused(refusal))
@@ -273,7 +274,21 @@ fn retry_decision(refusal: &Refusal) -> RetryDecision {
         | Refusal::CertificateRevoked
         | Refusal::QuotaExceeded
         | Refusal::PreviousWriteUnreplicated
+        | Refusal::TooManySteps { .. }
+        | Refusal::FormatNotFinalized
+        | Refusal::ReservedKey
         | Refusal::TransactionTooLarge { .. } => RetryDecision::Final,
+    }
+}
+
+/// Whether the reply to a write has a deduplication record, so that no other attempt can take effect.
+fn is_logged(command: &Command, reply: &Reply) -> bool {
+    match (command, reply) {
+        // Only a failed prepare is not logged (rule 49).
+        (Command::Batch(it), Reply::Executed { outcome, .. }) => {
+            !(matches!(it.role, BatchRole::Prepare { .. }) && outcome.is_conflict())
+        }
+        _ => matches!(reply, Reply::Written { .. } | Reply::Executed { .. }),
     }
 }
 
@@ -292,8 +307,7 @@ fn outcome_of(call: &InFlightCall, attempt: AttemptId, answer: Reply) -> Session
             SessionCallOutcome::NotDone(NotDoneReason::UnexpectedReply)
         };
     }
-    let wrote_nothing = !matches!(answer, Reply::Written { .. });
-    if is_write && wrote_nothing && !call.is_conclusive(attempt) {
+    if is_write && !is_logged(&call.request.command, &answer) && !call.is_conclusive(attempt) {
         return SessionCallOutcome::Unknown(UnknownOutcomeReason::Earlier(answer));
     }
     SessionCallOutcome::Done(answer)

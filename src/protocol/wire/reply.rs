@@ -3,6 +3,8 @@
 //! As in `request`, the header borrows its bytes, the main value is the frame's tail, and decoded
 //! keys and values share the frame's memory. `ReplyHeader` is append-only.
 
+use std::borrow::Cow;
+
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
@@ -13,9 +15,9 @@ use super::limits::{Kind, Limits};
 use super::pieces::{VectoredBuffer, find};
 use super::raw::BorrowedBytes;
 use crate::limits::LARGE_BYTES;
-use crate::message::{AckLevel, ChangeEvent, Refusal, Rejection, Reply};
+use crate::message::{AckLevel, ChangeEvent, Outcome, Refusal, Rejection, Reply};
 use crate::row::LeaseId;
-use crate::types::{Configuration, Op, Position, Record, Revision, Value, Written};
+use crate::types::{Configuration, Expiry, Op, Position, Record, Revision, Value, Written};
 
 #[derive(Serialize, Deserialize)]
 #[serde(bound(deserialize = "'de: 'a"))]
@@ -28,12 +30,14 @@ enum ReplyHeader<'a> {
         position: Position,
         revision: Revision,
         ttl_ms: Option<u64>,
+        lease: Option<LeaseId>,
     },
     Stat {
         position: Position,
         revision: Revision,
         length: u64,
         ttl_ms: Option<u64>,
+        lease: Option<LeaseId>,
     },
     Absent {
         position: Position,
@@ -79,6 +83,16 @@ enum ReplyHeader<'a> {
     },
     Moved {
         configuration: Option<Configuration>,
+    },
+    Executed {
+        position: Position,
+        outcome: Cow<'a, Outcome>,
+    },
+    Rows {
+        position: Position,
+        ttl_clock: Expiry,
+        rows: Vec<ChangeEventHeader<'a>>,
+        more: bool,
     },
 }
 
@@ -130,10 +144,16 @@ fn listed_values(reply: &Reply) -> impl Iterator<Item = &Value> {
         Reply::Records { records, .. }
         | Reply::Page { records, .. }
         | Reply::Changes { records, .. } => (records, &[]),
-        Reply::Events { events, .. } => (&[], events),
+        Reply::Events { events, .. } | Reply::Rows { rows: events, .. } => (&[], events),
         _ => (&[], &[]),
     };
-    records.iter().map(|it| &it.value).chain(events.iter().filter_map(|it| it.value.as_ref()))
+    let outcome = if let Reply::Executed { outcome, .. } = reply { Some(outcome) } else { None };
+    let changed = events.iter().filter_map(|it| it.value.as_ref());
+    records
+        .iter()
+        .map(|it| &it.value)
+        .chain(changed)
+        .chain(outcome.into_iter().flat_map(Outcome::values))
 }
 
 #[inline]
@@ -141,11 +161,11 @@ fn header(reply: &Reply) -> ReplyHeader<'_> {
     use ReplyHeader as Header;
     match *reply {
         Reply::Found { position, revision, .. } => Header::Found { position, revision },
-        Reply::FoundWithTtl { position, revision, ttl_ms, .. } => {
-            Header::FoundWithTtl { position, revision, ttl_ms }
+        Reply::FoundWithTtl { position, revision, ttl_ms, lease, .. } => {
+            Header::FoundWithTtl { position, revision, ttl_ms, lease }
         }
-        Reply::Stat { position, revision, length, ttl_ms } => {
-            Header::Stat { position, revision, length, ttl_ms }
+        Reply::Stat { position, revision, length, ttl_ms, lease } => {
+            Header::Stat { position, revision, length, ttl_ms, lease }
         }
         Reply::Absent { position } => Header::Absent { position },
         Reply::Written { position, written, ack_level } => {
@@ -167,6 +187,15 @@ fn header(reply: &Reply) -> ReplyHeader<'_> {
         Reply::Events { position, ref events } => {
             Header::Events { position, events: events.iter().map(ChangeEventHeader::of).collect() }
         }
+        Reply::Executed { position, ref outcome } => {
+            Header::Executed { position, outcome: Cow::Borrowed(outcome) }
+        }
+        Reply::Rows { position, ttl_clock, ref rows, more } => Header::Rows {
+            position,
+            ttl_clock,
+            rows: rows.iter().map(ChangeEventHeader::of).collect(),
+            more,
+        },
         Reply::Refused(ref refusal) => Header::Refused(refusal.clone()),
         Reply::Forgotten { position } => Header::Forgotten { position },
         Reply::Moved { ref configuration } => {
@@ -186,11 +215,11 @@ pub fn decode_reply<'a>(frame: impl Into<Frame<'a>>) -> Result<Reply, WireError>
     let mut value = || frame.share(std::mem::take(&mut tail));
     let reply = match header {
         Header::Found { position, revision } => Reply::Found { position, revision, value: value() },
-        Header::FoundWithTtl { position, revision, ttl_ms } => {
-            Reply::FoundWithTtl { position, revision, value: value(), ttl_ms }
+        Header::FoundWithTtl { position, revision, ttl_ms, lease } => {
+            Reply::FoundWithTtl { position, revision, value: value(), ttl_ms, lease }
         }
-        Header::Stat { position, revision, length, ttl_ms } => {
-            Reply::Stat { position, revision, length, ttl_ms }
+        Header::Stat { position, revision, length, ttl_ms, lease } => {
+            Reply::Stat { position, revision, length, ttl_ms, lease }
         }
         Header::Absent { position } => Reply::Absent { position },
         Header::Written { position, written, ack_level } => {
@@ -212,6 +241,15 @@ pub fn decode_reply<'a>(frame: impl Into<Frame<'a>>) -> Result<Reply, WireError>
         Header::Events { position, events } => Reply::Events {
             position,
             events: events.into_iter().map(|it| it.share(frame)).collect(),
+        },
+        Header::Executed { position, outcome } => {
+            Reply::Executed { position, outcome: outcome.into_owned() }
+        }
+        Header::Rows { position, ttl_clock, rows, more } => Reply::Rows {
+            position,
+            ttl_clock,
+            rows: rows.into_iter().map(|it| it.share(frame)).collect(),
+            more,
         },
         Header::Refused(refusal) => Reply::Refused(refusal),
         Header::Forgotten { position } => Reply::Forgotten { position },

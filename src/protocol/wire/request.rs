@@ -5,10 +5,8 @@
 //! transaction. `CommandHeader` is append-only, because postcard encodes a variant by its index.
 
 use std::borrow::Cow;
-use std::fmt;
 
 use bytes::{Bytes, BytesMut};
-use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::frame::{
@@ -19,9 +17,10 @@ use super::pieces::{VectoredBuffer, find};
 use super::raw::BorrowedBytes;
 use crate::limits::LARGE_BYTES;
 use crate::message::{
-    AckLevel, Command, Expect, KeyFootprint, KeyUpdate, ReadConsistency, Request,
-    TRANSACTION_KEYS_MAX, Update,
+    AckLevel, BatchCommand, Command, Expect, KeyFootprint, KeyUpdate, LeaseCommand,
+    ReadConsistency, Request, ResolveCommand, TRANSACTION_KEYS_MAX, TransactionId, Update, bounded,
 };
+use crate::row::LeaseId;
 use crate::types::{KeySet, Origin, Position, Revision, Value};
 
 #[derive(Serialize, Deserialize)]
@@ -96,6 +95,40 @@ enum CommandHeader<'a> {
         after: Option<Position>,
         bytes_max: u32,
     },
+    GetForUpdate {
+        key: BorrowedBytes<'a>,
+    },
+    Batch(Cow<'a, BatchCommand>),
+    Resolve(Cow<'a, ResolveCommand>),
+    Lease(Cow<'a, LeaseCommand>),
+    FindLease {
+        lease: LeaseId,
+    },
+    LeaseKeys {
+        set: KeySet,
+        lease: LeaseId,
+        after: Option<BorrowedBytes<'a>>,
+    },
+    ScanRows {
+        set: KeySet,
+        after: Option<BorrowedBytes<'a>>,
+        items_max: u32,
+        bytes_max: u32,
+    },
+    WatchRows {
+        set: KeySet,
+        after: Option<Position>,
+        bytes_max: u32,
+    },
+    QueryTransaction {
+        id: TransactionId,
+        may_abort: bool,
+    },
+    DeleteLeaseKeys {
+        set: KeySet,
+        lease: LeaseId,
+        after: Option<BorrowedBytes<'a>>,
+    },
 }
 
 /// Appends the frame of a request. `id` matches the reply to the request.
@@ -132,7 +165,8 @@ pub fn command_pieces(
     let shared = |part: &[u8]| match request.command.footprint() {
         KeyFootprint::Write { expect, .. } => find(expect.and_then(Expect::value), part),
         KeyFootprint::Updates(updates) => find(updates.iter().flat_map(KeyUpdate::values), part),
-        KeyFootprint::Read(_) | KeyFootprint::Range { .. } => None,
+        KeyFootprint::Batch(batch) => find(batch.values(), part),
+        KeyFootprint::Read(_) | KeyFootprint::Range { .. } | KeyFootprint::ById { .. } => None,
     };
     let mut body = VectoredBuffer::default();
     body.append(&header, shared).map_err(|_| WireError::Malformed { kind: Kind::Command })?;
@@ -181,6 +215,30 @@ fn split(request: &Request) -> (RequestHeader<'_>, Option<&Value>) {
         Command::Watch { set, ref prefix, after, bytes_max } => {
             (Header::Watch { set, prefix: BorrowedBytes(prefix), after, bytes_max }, None)
         }
+        Command::GetForUpdate { ref key } => {
+            (Header::GetForUpdate { key: BorrowedBytes(key) }, None)
+        }
+        Command::Batch(ref it) => (Header::Batch(Cow::Borrowed(it)), None),
+        Command::Resolve(ref it) => (Header::Resolve(Cow::Borrowed(it)), None),
+        Command::Lease(ref it) => (Header::Lease(Cow::Borrowed(it)), None),
+        Command::FindLease { lease } => (Header::FindLease { lease }, None),
+        Command::LeaseKeys { set, lease, ref after } => {
+            (Header::LeaseKeys { set, lease, after: after.as_deref().map(BorrowedBytes) }, None)
+        }
+        Command::ScanRows { set, ref after, items_max, bytes_max } => {
+            let after = after.as_deref().map(BorrowedBytes);
+            (Header::ScanRows { set, after, items_max, bytes_max }, None)
+        }
+        Command::WatchRows { set, after, bytes_max } => {
+            (Header::WatchRows { set, after, bytes_max }, None)
+        }
+        Command::QueryTransaction { ref id, may_abort } => {
+            (Header::QueryTransaction { id: **id, may_abort }, None)
+        }
+        Command::DeleteLeaseKeys { set, lease, ref after } => {
+            let after = after.as_deref().map(BorrowedBytes);
+            (Header::DeleteLeaseKeys { set, lease, after }, None)
+        }
     };
     let Request { origin, consistency, ack_level, .. } = *request;
     (RequestHeader { command, origin, consistency, ack_level }, tail)
@@ -227,6 +285,24 @@ pub fn decode_command<'a>(frame: impl Into<Frame<'a>>) -> Result<Request, WireEr
         Header::Watch { set, prefix, after, bytes_max } => {
             Command::Watch { set, prefix: share(prefix), after, bytes_max }
         }
+        Header::GetForUpdate { key } => Command::GetForUpdate { key: share(key) },
+        Header::Batch(it) => Command::Batch(Box::new(it.into_owned())),
+        Header::Resolve(it) => Command::Resolve(Box::new(it.into_owned())),
+        Header::Lease(it) => Command::Lease(Box::new(it.into_owned())),
+        Header::FindLease { lease } => Command::FindLease { lease },
+        Header::LeaseKeys { set, lease, after } => {
+            Command::LeaseKeys { set, lease, after: after.map(share) }
+        }
+        Header::ScanRows { set, after, items_max, bytes_max } => {
+            Command::ScanRows { set, after: after.map(share), items_max, bytes_max }
+        }
+        Header::WatchRows { set, after, bytes_max } => Command::WatchRows { set, after, bytes_max },
+        Header::QueryTransaction { id, may_abort } => {
+            Command::QueryTransaction { id: Box::new(id), may_abort }
+        }
+        Header::DeleteLeaseKeys { set, lease, after } => {
+            Command::DeleteLeaseKeys { set, lease, after: after.map(share) }
+        }
     };
     no_tail(frame.kind, tail)?;
     Ok(Request { command, origin, consistency, ack_level })
@@ -264,30 +340,7 @@ pub(super) struct TransactionUpdates<'a>(pub(super) Cow<'a, [KeyUpdate]>);
 
 impl<'de> Deserialize<'de> for TransactionUpdates<'_> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer
-            .deserialize_seq(TransactionUpdatesVisitor)
+        bounded::list::<_, _, TRANSACTION_KEYS_MAX>(deserializer)
             .map(|it| TransactionUpdates(Cow::Owned(it)))
-    }
-}
-
-struct TransactionUpdatesVisitor;
-
-impl<'de> Visitor<'de> for TransactionUpdatesVisitor {
-    type Value = Vec<KeyUpdate>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "at most {TRANSACTION_KEYS_MAX} updates")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<KeyUpdate>, A::Error> {
-        let claimed = list.size_hint().unwrap_or_default();
-        let mut updates = Vec::with_capacity(claimed.min(TRANSACTION_KEYS_MAX));
-        while let Some(update) = list.next_element()? {
-            if updates.len() == TRANSACTION_KEYS_MAX {
-                return Err(A::Error::invalid_length(claimed, &self));
-            }
-            updates.push(update);
-        }
-        Ok(updates)
     }
 }

@@ -6,6 +6,7 @@ use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
     KeyRules, LeaseRequest, PeerMessage, ReconfigurationId, Refusal, Reply, SizeLimits, ToMeta,
 };
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
@@ -48,6 +49,7 @@ pub struct KeyValueRules {
     /// The key and value sizes that every server accepts.
     pub sizes: SizeLimits,
     pub key_rules: KeyRules,
+    pub format: FormatVersion,
 }
 
 /// A reading of the TTL clock (rule 30).

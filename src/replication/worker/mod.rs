@@ -48,6 +48,7 @@ use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
     DiskIdentity, KeyRules, KeyTtls, Registration, SizeLimits, StoredKeySetReport, WriteStatus,
 };
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::space::{SpaceLevel, SpaceUsage};
 use tandem_protocol::time::Time;
 use tandem_protocol::timing::Timing;
@@ -132,7 +133,11 @@ impl Worker {
             id,
             timing,
             limits,
-            policy: KeyValueRules { sizes: limits.sizes(), key_rules: KeyRules::default() },
+            policy: KeyValueRules {
+                sizes: limits.sizes(),
+                key_rules: KeyRules::default(),
+                format: FormatVersion::V1,
+            },
             me: None,
             startup: WorkerStartupState::new(
                 settings.recovered_replica,
@@ -423,6 +428,9 @@ impl Machine for Worker {
                 self.on_request(now, handle, request, effects);
             }
             WorkerInput::ClientDisconnected { link } => self.replicas.on_client_disconnected(link),
+
+            WorkerInput::CallDone { .. } => {}
+            WorkerInput::Format(format) => self.policy.format = self.policy.format.max(format),
 
             WorkerInput::ReadDone { set, token, key, found } => {
                 self.with_replica(set, now, effects, |it, ctx| {

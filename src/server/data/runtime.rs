@@ -368,6 +368,7 @@ impl EffectRuntime<Worker> for WorkerRuntime {
             return;
         }
         match effect {
+            WorkerEffect::Call { .. } => {}
             WorkerEffect::Read(read) => {
                 self.read_range = matches!(read, StoreRead::Range { .. });
                 if let Err(error) = self.engine.read(read, inputs) {

@@ -39,10 +39,10 @@ pub fn downgrade_reply(reply: Reply) -> Answer {
     let page = |position, records| Answer::Page { position, records, more: false };
     match reply {
         Reply::Found { position, revision, value } => Answer::Found { position, revision, value },
-        Reply::FoundWithTtl { position, revision, value, ttl_ms } => {
+        Reply::FoundWithTtl { position, revision, value, ttl_ms, .. } => {
             page(position, vec![ttl_record(revision, value, ttl_ms)])
         }
-        Reply::Stat { position, revision, length, ttl_ms } => {
+        Reply::Stat { position, revision, length, ttl_ms, .. } => {
             page(position, vec![ttl_record(revision, number_bytes(length), ttl_ms)])
         }
         Reply::Absent { position } | Reply::Unchanged { position } => Answer::Absent { position },
@@ -56,6 +56,10 @@ pub fn downgrade_reply(reply: Reply) -> Answer {
         }
         Reply::Events { position, events } => {
             page(position, events.into_iter().map(downgrade_event).collect())
+        }
+        // No command in the old encoding has these replies.
+        Reply::Executed { .. } | Reply::Rows { .. } => {
+            Answer::Refused(released::Refusal::Unsupported)
         }
         Reply::Refused(refusal) => Answer::Refused(downgrade_refusal(refusal)),
         Reply::Forgotten { position } => Answer::Forgotten { position },
@@ -105,11 +109,11 @@ fn upgrade_page(command: &Command, position: Position, records: &[Record]) -> Op
     Some(match (command, records) {
         (Command::GetWithTtl { .. }, [record]) => {
             let (revision, value) = (record.revision, record.value.clone());
-            Reply::FoundWithTtl { position, revision, value, ttl_ms: ttl_of(record)? }
+            Reply::FoundWithTtl { position, revision, value, ttl_ms: ttl_of(record)?, lease: None }
         }
         (Command::Stat { .. }, [record]) => {
             let (revision, length) = (record.revision, number_of(&record.value)?);
-            Reply::Stat { position, revision, length, ttl_ms: ttl_of(record)? }
+            Reply::Stat { position, revision, length, ttl_ms: ttl_of(record)?, lease: None }
         }
         (Command::Transaction { .. }, _) => Reply::Records { position, records: records.to_vec() },
         (Command::Watch { .. }, _) => Reply::Events { position, events: upgrade_events(records)? },
@@ -191,8 +195,10 @@ pub fn downgrade_refusal(refusal: Refusal) -> released::Refusal {
         Refusal::Lost => Old::Lost,
         Refusal::Uninitialized => Old::Unborn,
         Refusal::UnknownSet => Old::UnknownSet,
-        Refusal::Unsupported => Old::Unsupported,
-        Refusal::Malformed => Old::Malformed,
+        Refusal::Unsupported | Refusal::FormatNotFinalized | Refusal::ReservedKey => {
+            Old::Unsupported
+        }
+        Refusal::Malformed | Refusal::TooManySteps { .. } => Old::Malformed,
         Refusal::TooManyTtls { bytes_max } => Old::TooManyExpire { bytes_max },
         Refusal::Full { server } => Old::Full { server },
         Refusal::PermissionDenied | Refusal::CertificateRevoked => Old::FORBIDDEN,

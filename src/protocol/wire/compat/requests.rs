@@ -98,6 +98,16 @@ fn downgrade_command(command: Command) -> Result<(Operation, Option<u64>), Refus
             let after = after.as_ref().map(encoded);
             (Operation::Scan { set, prefix, after, items_max: u32::MAX, bytes_max }, Some(WATCH))
         }
+        Command::GetForUpdate { .. }
+        | Command::Batch(_)
+        | Command::Resolve(_)
+        | Command::Lease(_)
+        | Command::FindLease { .. }
+        | Command::LeaseKeys { .. }
+        | Command::ScanRows { .. }
+        | Command::WatchRows { .. }
+        | Command::QueryTransaction { .. }
+        | Command::DeleteLeaseKeys { .. } => return Err(Refusal::Unsupported),
     })
 }
 

@@ -139,7 +139,13 @@ fn the_old_encoding_is_that_of_the_second_release() {
     let page =
         Answer::Page { position, records: vec![Record { key, value, revision }], more: false };
     assert_eq!(
-        downgrade_reply(Reply::Stat { position, revision, length: 5, ttl_ms: Some(7) }),
+        downgrade_reply(Reply::Stat {
+            position,
+            revision,
+            length: 5,
+            ttl_ms: Some(7),
+            lease: None
+        }),
         page
     );
 }

@@ -152,11 +152,15 @@ impl PointRead {
         match self {
             PointRead::Get => Reply::Found { position, revision, value },
             PointRead::GetWithTtl => {
-                Reply::FoundWithTtl { position, revision, value, ttl_ms: ttl_ms() }
+                Reply::FoundWithTtl { position, revision, value, ttl_ms: ttl_ms(), lease: None }
             }
-            PointRead::Stat => {
-                Reply::Stat { position, revision, length: value.len() as u64, ttl_ms: ttl_ms() }
-            }
+            PointRead::Stat => Reply::Stat {
+                position,
+                revision,
+                length: value.len() as u64,
+                ttl_ms: ttl_ms(),
+                lease: None,
+            },
         }
     }
 }

@@ -212,7 +212,13 @@ mod tests {
     }
 
     fn inspected(op: u64, ttl_ms: Option<u64>) -> Result<Reply, Error> {
-        Ok(Reply::Stat { position: Position::default(), revision: revision(op), length: 3, ttl_ms })
+        Ok(Reply::Stat {
+            position: Position::default(),
+            revision: revision(op),
+            length: 3,
+            ttl_ms,
+            lease: None,
+        })
     }
 
     fn mismatch() -> Result<Reply, Error> {

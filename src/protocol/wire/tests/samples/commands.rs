@@ -95,9 +95,15 @@ pub(in crate::wire::tests) fn replies() -> Vec<(&'static str, Reply)> {
         ("reply.found", Reply::Found { position, revision, value: value() }),
         (
             "reply.found_with_ttl",
-            Reply::FoundWithTtl { position, revision, value: value(), ttl_ms: Some(30_000) },
+            Reply::FoundWithTtl {
+                position,
+                revision,
+                value: value(),
+                ttl_ms: Some(30_000),
+                lease: None,
+            },
         ),
-        ("reply.stat", Reply::Stat { position, revision, length: 5, ttl_ms: None }),
+        ("reply.stat", Reply::Stat { position, revision, length: 5, ttl_ms: None, lease: None }),
         ("reply.absent", Reply::Absent { position }),
         ("reply.written", Reply::committed(position, Written::Stored)),
         (

@@ -80,7 +80,10 @@ impl QueuedRequest {
     pub fn queue(&self) -> RequestQueueKind {
         match self.request.command.footprint() {
             KeyFootprint::Range { .. } => RequestQueueKind::Scans,
-            KeyFootprint::Write { .. } | KeyFootprint::Updates(_) => RequestQueueKind::Writes,
+            KeyFootprint::Write { .. }
+            | KeyFootprint::Updates(_)
+            | KeyFootprint::Batch(_)
+            | KeyFootprint::ById { .. } => RequestQueueKind::Writes,
             KeyFootprint::Read(_) if self.request.consistency == ReadConsistency::Confirmed => {
                 RequestQueueKind::UnconfirmedReads
             }
@@ -122,7 +125,7 @@ impl RequestQueue {
         self.bytes += queued.bytes();
         let scanned = match queued.request.command.footprint() {
             KeyFootprint::Range { set, .. } => Some(set),
-            KeyFootprint::Read(_) | KeyFootprint::Write { .. } | KeyFootprint::Updates(_) => None,
+            _ => None,
         };
         self.queues[queued.queue() as usize].push_back(queued);
         if let Some(set) = scanned {

@@ -107,12 +107,7 @@ impl WriteEvaluator<'_> {
             Command::Incr { key, by } => (key, self.increment(key, *by, found)?),
             Command::Update(update) => return self.update(update, found),
             Command::Transaction { updates } => return self.transaction(updates, values),
-            Command::Get { .. }
-            | Command::GetWithTtl { .. }
-            | Command::Stat { .. }
-            | Command::Scan { .. }
-            | Command::Changes { .. }
-            | Command::Watch { .. } => unreachable!("{} is not a write", command.name()),
+            _ => unreachable!("{} is not a write", command.name()),
         };
         // An existing counter grows by a few digits at most, so a full server still accepts that.
         if !(matches!(command, Command::Incr { .. }) && found.is_some()) {
