@@ -202,6 +202,8 @@ impl Pinned {
             | Reply::Records { .. }
             | Reply::Events { .. }
             | Reply::Page { .. }
+            | Reply::Executed { .. }
+            | Reply::Rows { .. }
             | Reply::Changes { .. } => {
                 self.finish(index, SessionCallOutcome::Done(answer), effects)
             }

@@ -58,7 +58,17 @@ impl RepeatedCall {
             | Command::GetWithTtl { .. }
             | Command::Stat { .. }
             | Command::Watch { .. }
-            | Command::Changes { .. } => false,
+            | Command::Changes { .. }
+            | Command::GetForUpdate { .. }
+            | Command::Batch(_)
+            | Command::Resolve(_)
+            | Command::Lease(_)
+            | Command::FindLease { .. }
+            | Command::LeaseKeys { .. }
+            | Command::ScanRows { .. }
+            | Command::WatchRows { .. }
+            | Command::QueryTransaction { .. }
+            | Command::DeleteLeaseKeys { .. } => false,
         }
     }
 }
@@ -209,6 +219,8 @@ impl Repeater {
             | Reply::Records { .. }
             | Reply::Events { .. }
             | Reply::Page { .. }
+            | Reply::Executed { .. }
+            | Reply::Rows { .. }
             | Reply::Changes { .. } => {
                 // This attempt wrote nothing, but another attempt may be in flight and still write.
                 let outcome = if self.calls[index].open.len() == 1 {

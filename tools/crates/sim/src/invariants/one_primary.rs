@@ -36,8 +36,10 @@ impl Invariant for OnePrimary {
                 | Reply::Records { position, .. }
                 | Reply::Events { position, .. }
                 | Reply::Page { position, .. }
+                | Reply::Rows { position, .. }
                 | Reply::Changes { position, .. } => (process, set, position.epoch),
                 Reply::Written { .. }
+                | Reply::Executed { .. }
                 | Reply::Refused(_)
                 | Reply::Forgotten { .. }
                 | Reply::Moved { .. } => return Ok(()),

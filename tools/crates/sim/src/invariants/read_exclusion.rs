@@ -45,8 +45,10 @@ impl Invariant for ReadExclusion {
             | Reply::Records { .. }
             | Reply::Events { .. }
             | Reply::Page { .. }
+            | Reply::Rows { .. }
             | Reply::Changes { .. } => true,
             Reply::Written { .. }
+            | Reply::Executed { .. }
             | Reply::Refused(_)
             | Reply::Forgotten { .. }
             | Reply::Moved { .. } => false,

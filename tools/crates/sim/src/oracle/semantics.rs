@@ -129,7 +129,17 @@ fn evaluate(operation: &Command, state: &State) -> Option<Evaluation> {
         | Command::Stat { .. }
         | Command::Scan { .. }
         | Command::Changes { .. }
-        | Command::Watch { .. } => return None,
+        | Command::Watch { .. }
+        | Command::GetForUpdate { .. }
+        | Command::Batch(_)
+        | Command::Resolve(_)
+        | Command::Lease(_)
+        | Command::FindLease { .. }
+        | Command::LeaseKeys { .. }
+        | Command::ScanRows { .. }
+        | Command::WatchRows { .. }
+        | Command::QueryTransaction { .. }
+        | Command::DeleteLeaseKeys { .. } => return None,
     })
 }
 

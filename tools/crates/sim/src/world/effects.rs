@@ -152,6 +152,8 @@ impl World {
                     self.events.schedule(at, Event::Start { node });
                 }
             }
+            // Only format 2 has calls, and simulated workers are at format 1.
+            WorkerEffect::Call { .. } => {}
             WorkerEffect::MayExit => self.kill(node),
             // No simulated administrator stops the whole cluster.
             WorkerEffect::StopDelayed { .. } => {}
