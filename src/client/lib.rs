@@ -34,7 +34,7 @@
 //! | Conditional writes | [`Session::cas`], [`Session::update`] |
 //! | TTLs | [`Session::put_with_ttl`], [`Session::get_with_ttl`], [`Session::stat`] |
 //! | List keys | [`Session::scan`], [`Session::scan_keys`] |
-//! | Transactions | [`Session::transaction`] |
+//! | Transactions | [`Session::transact`], [`Session::get_many`], [`Session::write_many`] |
 //! | Watches | [`Session::watch`], [`Session::watch_key`] |
 //! | Locks and leases | [`Session::lock`], [`Session::grant_lease`] |
 //! | High throughput | [`Session::batch`], [`Session::pipeline`] |
@@ -61,6 +61,9 @@ mod runtime;
 mod tests;
 
 pub use api::answers::{CasAnswer, Count, Deleted, Item, Read, Write};
+#[doc(hidden)]
+pub use api::atomic::BatchOutcome;
+pub use api::atomic::{WriteBatch, WriteBatchAnswer};
 pub use api::builder::ClientBuilder;
 pub use api::error::{Error, ErrorKind, Result};
 pub use api::handle::{Client, ReadFrom, Session, WriteTo, block_on};
@@ -75,6 +78,8 @@ pub use api::pipeline::{CommandPipeline, Completion};
 pub use api::scan::HELD_BYTES_MAX;
 pub use api::scan::{Scan, ScanOptions};
 pub use api::snapshot::{Piece, Snapshot};
+#[doc(hidden)]
+pub use api::transaction::retry::TransactionAttempts;
 pub use api::transaction::{Commit, CommitError, Transaction};
 #[doc(hidden)]
 pub use api::update::update_answer;

@@ -1,7 +1,7 @@
 //! The results of operations. Every result has the position at which it was computed, and every
 //! value has the revision of the write that stored it.
 
-use tandem_protocol::message::{Command, Reply};
+use tandem_protocol::message::{Batch, Command, Reply};
 use tandem_protocol::session::SessionCallOutcome;
 use tandem_protocol::types::{Position, Revision, Value, Written};
 
@@ -127,6 +127,13 @@ impl ErrorContext {
             _ => 0,
         };
         ErrorContext { verb, name: name.clone(), other_keys, is_write: command.is_write() }
+    }
+
+    pub(crate) fn of_batch(batch: &Batch) -> ErrorContext {
+        // A key usually has both a condition and a step, or only one kind is present.
+        let other_keys = batch.conditions.len().max(batch.steps.len()).saturating_sub(1);
+        let name = batch.keys().next().unwrap_or(&EVERY_KEY).clone();
+        ErrorContext { verb: "transaction on", name, other_keys, is_write: !batch.is_read_only() }
     }
 
     pub(crate) fn what(&self) -> String {

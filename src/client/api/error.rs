@@ -79,6 +79,10 @@ pub enum ErrorKind {
     UnexpectedResponse,
     /// The client was closed.
     Closed,
+    /// The operation needs format 2, which `tandem admin finalize-format` enables.
+    FormatNotFinalized,
+    /// The key starts with the reserved prefix `\0tandem{`.
+    ReservedKey,
 }
 
 impl ErrorKind {
@@ -95,16 +99,15 @@ impl ErrorKind {
             Refusal::PreviousWriteUnreplicated => ErrorKind::PreviousWriteUnreplicated,
             Refusal::EmptyKey => ErrorKind::EmptyKey,
             Refusal::KeyTooLarge { .. } => ErrorKind::KeyTooLarge,
-            Refusal::ValueTooLarge { .. } | Refusal::TransactionTooLarge { .. } => {
-                ErrorKind::ValueTooLarge
-            }
+            Refusal::ValueTooLarge { .. }
+            | Refusal::TransactionTooLarge { .. }
+            | Refusal::TooManySteps { .. } => ErrorKind::ValueTooLarge,
             Refusal::TooManyTtls { .. } => ErrorKind::TooManyTtls,
             Refusal::Lost => ErrorKind::DataLost,
-            Refusal::Malformed
-            | Refusal::UnknownSet
-            | Refusal::ReservedKey
-            | Refusal::TooManySteps { .. } => ErrorKind::InvalidRequest,
-            Refusal::Unsupported | Refusal::FormatNotFinalized => ErrorKind::Unsupported,
+            Refusal::Malformed | Refusal::UnknownSet => ErrorKind::InvalidRequest,
+            Refusal::ReservedKey => ErrorKind::ReservedKey,
+            Refusal::Unsupported => ErrorKind::Unsupported,
+            Refusal::FormatNotFinalized => ErrorKind::FormatNotFinalized,
         }
     }
 }
@@ -149,6 +152,15 @@ impl Error {
             }
             _ => None,
         }
+    }
+
+    /// Whether the operation was refused because the cluster is at format 1, or a server is too old
+    /// for it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_format_2(&self) -> bool {
+        self.is_surely_not_done()
+            && matches!(self.kind(), ErrorKind::FormatNotFinalized | ErrorKind::Unsupported)
     }
 
     /// Whether a retry found its condition unmet, while an earlier attempt is unanswered.

@@ -24,6 +24,7 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::answers::{CasAnswer, Count, Deleted, ErrorContext, Read, Write};
 use super::error::Result;
+use super::format::FormatCache;
 use super::pipeline::{CommandPipeline, PipelineBatch};
 use super::scan::{Scan, ScanOptions};
 use super::snapshot::Snapshot;
@@ -184,11 +185,12 @@ impl Client {
     }
 
     /// Closes the client, its clones and its connections. Operations in flight fail with
-    /// [`Error::Closed`](crate::Error::Closed).
+    /// [`Error::Closed`](crate::Error::Closed). Transactions first release their locks, which takes
+    /// at most half a second.
     pub async fn close(self) {
         let (done, closed) = oneshot::channel();
         self.shared.mailbox.post(mailbox::EventLoopMessage::Stop { done: Some(done) });
-        // An error also means that the event loop has exited.
+        // The event loop signals by dropping the sender.
         let _ = closed.await;
     }
 }
@@ -273,6 +275,23 @@ impl Session {
     /// The maximum value length in the client's options, in bytes.
     pub(crate) fn value_bytes_max(&self) -> usize {
         self.open.client.shared.value_bytes_max as usize
+    }
+
+    /// The limit of the session's operations in flight.
+    pub(crate) fn outstanding_max(&self) -> usize {
+        self.open.client.shared.outstanding_max
+    }
+
+    pub(crate) fn format(&self) -> &FormatCache {
+        &self.mailbox().format
+    }
+
+    pub(crate) fn mailbox(&self) -> &EventLoopMailbox {
+        &self.open.client.shared.mailbox
+    }
+
+    pub(crate) fn slot(&self) -> SessionSlot {
+        self.open.slot
     }
 
     /// Returns a handle to the same session with a different operation timeout.
@@ -392,8 +411,8 @@ impl Session {
     }
 
     /// Sets the value of a key that expires after `ttl`, as measured by the primary's clock. The
-    /// TTL is rounded down to whole milliseconds, with a minimum of 1 ms. The key may remain
-    /// visible for a few tenths of a second after it expires.
+    /// TTL is rounded down to whole milliseconds, with a minimum of 1 ms. At format 1, the key
+    /// may remain visible for a few tenths of a second after it expires.
     ///
     /// # Errors
     /// See [`Error`](crate::Error).
@@ -517,7 +536,8 @@ impl Session {
     }
 
     /// The implementation of [`Session::begin`], on a typed command and reply.
-    pub(crate) fn execute(&self, command: Command) -> impl Future<Output = Result<Reply>> + use<> {
+    #[doc(hidden)]
+    pub fn execute(&self, command: Command) -> impl Future<Output = Result<Reply>> + use<> {
         let subject = ErrorContext::of(&command);
         let outcome = self.submit(command);
         async move { subject.answer(outcome.await) }
@@ -554,7 +574,10 @@ impl Session {
     /// Returns the cluster's mapping of keys to key sets.
     #[doc(hidden)]
     pub async fn spread(&self) -> Result<Partitioner> {
-        Ok(self.view("scan").await?.spread())
+        match self.mailbox().partitioner.get() {
+            Some(partitioner) => Ok(*partitioner),
+            None => Ok(self.view("scan").await?.spread()),
+        }
     }
 
     /// Returns the client's view. `what` names the operation in errors.

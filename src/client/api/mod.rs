@@ -2,8 +2,10 @@
 //! to the event loop in `runtime`.
 
 pub(crate) mod answers;
+pub(crate) mod atomic;
 pub(crate) mod builder;
 pub(crate) mod error;
+pub(crate) mod format;
 pub(crate) mod handle;
 pub(crate) mod lease;
 pub(crate) mod lock;

@@ -2,7 +2,7 @@
 
 use tandem_protocol::message;
 use tandem_protocol::session::{NotDoneReason, UnknownOutcomeReason, Waiting};
-use tandem_protocol::wire::compat::{downgrade_refusal, downgrade_reply, upgrade_refusal};
+use tandem_protocol::wire::compat::{self, downgrade_reply};
 
 use super::{Answer, Refusal};
 
@@ -34,6 +34,33 @@ pub enum Unknown {
     Earlier(Answer),
     /// The write received an unexpected type of response, which indicates a server bug.
     Misfit,
+}
+
+// The released `Refusal` cannot gain variants. Inside an `Error`, a newer refusal is a permanent
+// refusal with a limit that no cluster has. These values are never sent.
+const FORMAT_NOT_FINALIZED: Refusal = Refusal::TooManyExpire { bytes_max: u32::MAX };
+const RESERVED_KEY: Refusal = Refusal::KeyTooLarge { bytes_max: u32::MAX };
+const TOO_MANY_STEPS: Refusal = Refusal::ValueTooLarge { bytes_max: u32::MAX };
+
+fn downgrade_refusal(refusal: message::Refusal) -> Refusal {
+    match refusal {
+        message::Refusal::FormatNotFinalized => FORMAT_NOT_FINALIZED,
+        message::Refusal::ReservedKey => RESERVED_KEY,
+        message::Refusal::TooManySteps { .. } => TOO_MANY_STEPS,
+        refusal => compat::downgrade_refusal(refusal),
+    }
+}
+
+/// The inverse of `downgrade_refusal`. The limit on steps becomes that of one key set.
+fn upgrade_refusal(refusal: Refusal) -> message::Refusal {
+    match refusal {
+        FORMAT_NOT_FINALIZED => message::Refusal::FormatNotFinalized,
+        RESERVED_KEY => message::Refusal::ReservedKey,
+        TOO_MANY_STEPS => {
+            message::Refusal::TooManySteps { steps_max: message::BATCH_STEPS_MAX as u32 }
+        }
+        refusal => compat::upgrade_refusal(refusal),
+    }
 }
 
 #[doc(hidden)]

@@ -33,8 +33,7 @@ pub(crate) struct OverloadBatcher {
 
 #[derive(Default)]
 struct BatchGroup {
-    /// Single-key operations in flight. Scan pages and watches do not count, because they may take
-    /// very long.
+    /// The operations in flight for which `is_brief` holds.
     in_flight: usize,
     commands: Vec<EventLoopMessage>,
     /// The number of operations in `commands`.
@@ -61,13 +60,13 @@ impl OverloadBatcher {
     /// A session has started an operation.
     pub(crate) fn on_begin(&mut self, slot: SessionSlot, operation: &message::Command) {
         let index = self.index(slot);
-        self.groups[index].in_flight += usize::from(operation.key().is_some());
+        self.groups[index].in_flight += usize::from(is_brief(operation));
     }
 
     /// An operation has completed.
     pub(crate) fn on_end(&mut self, slot: SessionSlot, operation: &message::Command) {
         let index = self.index(slot);
-        self.groups[index].in_flight -= usize::from(operation.key().is_some());
+        self.groups[index].in_flight -= usize::from(is_brief(operation));
     }
 
     /// Takes the `posted` commands, and appends to `ready` all commands that need not wait any
@@ -84,14 +83,15 @@ impl OverloadBatcher {
         for command in posted {
             match command {
                 EventLoopMessage::Submit { slot, by, .. }
-                | EventLoopMessage::Begin { slot, by, .. } => {
+                | EventLoopMessage::Begin { slot, by, .. }
+                | EventLoopMessage::Transact { slot, by, .. } => {
                     let wait = wait.min(by.since(now).scaled(1, POLICY.timeout_divisor));
                     self.add(self.index(slot), command, now + wait);
                     continue;
                 }
-                EventLoopMessage::Close { .. } | EventLoopMessage::Stop { .. } => {
-                    self.release(ready, |_| true)
-                }
+                EventLoopMessage::TransactionDropped { .. }
+                | EventLoopMessage::Close { .. }
+                | EventLoopMessage::Stop { .. } => self.release(ready, |_| true),
                 EventLoopMessage::Open { .. }
                 | EventLoopMessage::ClusterRequest { .. }
                 | EventLoopMessage::View { .. }
@@ -134,6 +134,12 @@ impl OverloadBatcher {
     pub(crate) fn deadline(&self) -> Option<Time> {
         self.waiting.iter().map(|&index| self.groups[index].due).min()
     }
+}
+
+/// False for scan pages and long polls, which may take very long.
+#[inline]
+fn is_brief(operation: &message::Command) -> bool {
+    operation.key().is_some() && !operation.is_long_poll()
 }
 
 impl BatchGroup {

@@ -11,30 +11,34 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use tandem_protocol::Machine;
-use tandem_protocol::message::{self, ClusterAnswer, ClusterRequest, Reply, Request};
-use tandem_protocol::session::{
-    AttemptId, CallId, NotDoneReason, SessionCallOutcome, SessionHost, SessionInput,
-    SessionMachine, SessionSettings,
+use tandem_protocol::coordinator::{Coordinator, TransactionOutcome, TransactionSettings};
+use tandem_protocol::message::{
+    Batch, ClusterAnswer, ClusterRequest, Refusal, Reply, Request, SizeLimits,
 };
-use tandem_protocol::time::Time;
-use tandem_protocol::types::{KeySet, LinkId, Member, WorkerId};
+use tandem_protocol::session::{
+    AttemptId, NotDoneReason, SessionInput, SessionMachine, SessionSettings,
+};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{KeySet, LinkId};
 use tandem_protocol::view::View;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
+use super::effects::SessionEffectExecutor;
 use super::mailbox::{EventLoopMailbox, EventLoopMessage, SessionPurpose, ViewSender};
 use super::pending_replies::{PendingReplies, ReplyTo};
+use super::transactions::SessionTransactions;
 use crate::api::answers::result_of;
+use crate::api::format::FormatCache;
 use crate::api::options::ClientOptions;
 use crate::api::pipeline::{ActivePipelines, TaggedCommand};
-use crate::compat::transport::{ATTEMPTS_MAX, upgrade};
-use crate::connect::pool::{LinkPool, LinkStatus, LinkedSession, SessionSlot};
+use crate::compat::transport::upgrade;
+use crate::connect::pool::{LinkPool, LinkedSession, SessionSlot};
 use crate::connect::request_ids::{FAILOVER_POLL_ID, VIEW_QUERY_ID};
 use crate::connect::transport::{Endpoint, Event, Events, QueuedTransportEvent, Transport};
 use crate::overload::batching::OverloadBatcher;
@@ -44,7 +48,7 @@ use crate::runtime::cluster_requests::{AskError, InFlightClusterRequests};
 use crate::runtime::failover_polls::FailoverPolls;
 
 /// The low bits of a request's ID are the attempt, and the other bits are the session's slot.
-const ATTEMPT_BITS: u32 = 40;
+pub(super) const ATTEMPT_BITS: u32 = 40;
 
 /// The number of sessions that a client can open in total.
 pub(crate) const SLOTS_MAX: u32 = 1 << (64 - ATTEMPT_BITS);
@@ -53,7 +57,26 @@ pub(crate) const SLOTS_MAX: u32 = 1 << (64 - ATTEMPT_BITS);
 struct SessionEntry {
     machine: SessionMachine,
     pending_replies: PendingReplies,
+    transactions: SessionTransactions,
     used_for: SessionPurpose,
+}
+
+impl SessionEntry {
+    #[inline]
+    fn deadline(&self) -> Option<Time> {
+        earliest(self.machine.deadline(), self.transactions.deadline())
+    }
+}
+
+/// How long a closing client waits for the resolutions of its transactions. Recovery takes over
+/// after about this time anyway (rule 39).
+const FLUSH_TIMEOUT: Span = Span::from_millis(500);
+
+/// The state of a client that is closing.
+struct Shutdown {
+    by: Time,
+    /// The callers of `Client::close`, which are woken when these senders are dropped.
+    waiters: Vec<oneshot::Sender<()>>,
 }
 
 /// A turn starts this many operations, rounded up to a whole pipeline batch. Their requests are
@@ -76,6 +99,10 @@ pub(crate) struct EventLoop<T: Transport> {
     overload_state: OverloadState,
     /// Indexed by slot. `None` for a closed session.
     sessions: Vec<Option<Box<SessionEntry>>>,
+    /// Sessions without handles, which close when their transactions are resolved.
+    closing: Vec<SessionSlot>,
+    shutdown: Option<Shutdown>,
+    sizes: SizeLimits,
     batcher: OverloadBatcher,
     pipelines: ActivePipelines,
     /// Shared with the sessions that have the same view.
@@ -117,6 +144,12 @@ impl<T: Transport> EventLoop<T> {
             overload_state: OverloadState::Normal,
             cluster_requests: InFlightClusterRequests::new(options.metaserver.clone()),
             sessions: Vec::new(),
+            closing: Vec::new(),
+            shutdown: None,
+            sizes: SizeLimits {
+                key_bytes_max: options.limits.key_bytes_max,
+                value_bytes_max: options.limits.value_bytes_max,
+            },
             batcher: OverloadBatcher::new(options.connections),
             pipelines: ActivePipelines::default(),
             view: Rc::default(),
@@ -164,7 +197,8 @@ impl<T: Transport> EventLoop<T> {
             }
             for report in reported.drain(..) {
                 match report {
-                    QueuedTransportEvent::Reply { link, id, reply } => {
+                    QueuedTransportEvent::Reply { link, id, mut reply } => {
+                        track_format(&mailbox.format, &mut reply);
                         let (slot, attempt) = split_id(id);
                         self.feed(turn, slot, SessionInput::Reply { link, attempt, answer: reply });
                     }
@@ -182,24 +216,25 @@ impl<T: Transport> EventLoop<T> {
                 mailbox.set_failure(Some(reason));
                 return self.transport.shutdown().await;
             }
-            events.cluster.set((!self.view.sets.is_empty()).then_some(self.view.cluster));
+            if !self.view.sets.is_empty() {
+                events.cluster.set(Some(self.view.cluster));
+                mailbox.partitioner.get_or_init(|| self.view.spread());
+            }
             let queueing = events.queueing.borrow().min();
             self.batcher.release_ready(turn, queueing, posted.drain(..), &mut commands);
             let mut operations = 0;
             while operations < TURN_OPERATIONS_MAX
                 && let Some(command) = commands.pop_front()
             {
-                if let EventLoopMessage::Stop { done } = command {
-                    self.transport.shutdown().await;
-                    // The caller may have stopped waiting.
-                    let _ = done.map(|done| done.send(()));
-                    return;
-                }
                 operations += command.operations();
                 self.on_command(turn, command);
             }
             self.on_time(turn);
             self.pipelines.deliver();
+            self.close_resolved_sessions();
+            if self.shutdown.as_ref().is_some_and(|it| self.closing.is_empty() || it.by <= turn) {
+                return self.transport.shutdown().await;
+            }
             if !commands.is_empty() {
                 tokio::task::yield_now().await;
                 continue;
@@ -251,6 +286,7 @@ impl<T: Transport> EventLoop<T> {
             self.failovers.deadline(),
             self.cluster_requests.deadline(),
             self.batcher.deadline(),
+            self.shutdown.as_ref().map(|it| it.by),
             self.alarms.iter().map(|&(at, _)| at).min(),
         ];
         views.chain(others.into_iter().flatten()).min()
@@ -258,6 +294,9 @@ impl<T: Transport> EventLoop<T> {
 
     fn on_command(&mut self, now: Time, command: EventLoopMessage) {
         match command {
+            EventLoopMessage::Stop { done } => self.stop(now, done),
+            // Dropping the message reports that the client is closed.
+            _ if self.shutdown.is_some() => {}
             EventLoopMessage::Open { slot, settings, used_for } => {
                 self.open(now, slot, settings, used_for)
             }
@@ -272,10 +311,13 @@ impl<T: Transport> EventLoop<T> {
                     self.submit(now, slot, terms.request(command), by, reply_to);
                 }
             }
-            EventLoopMessage::Close { slot } => {
-                self.close(slot);
-                self.pool.forget(slot);
+            EventLoopMessage::Transact { slot, batch, by, reply } => {
+                self.transact(now, slot, batch, by, reply);
             }
+            EventLoopMessage::TransactionDropped { slot } => {
+                self.with_transactions(now, slot, |it| it.cancel_dropped(now));
+            }
+            EventLoopMessage::Close { slot } => self.close_when_resolved(slot),
             EventLoopMessage::ClusterRequest { request, set: None, by, reply } => {
                 self.cluster_requests.add(now, request, None, by, reply);
             }
@@ -299,8 +341,76 @@ impl<T: Transport> EventLoop<T> {
                 let _ = reply.send(Ok(View::clone(&self.view)));
             }
             EventLoopMessage::Alarm { at, ring } => self.alarms.push((at, ring)),
-            EventLoopMessage::Stop { .. } => {}
         }
+    }
+
+    /// Starts the shutdown. Transactions first release their locks.
+    fn stop(&mut self, now: Time, done: Option<oneshot::Sender<()>>) {
+        if self.shutdown.is_none() {
+            self.closing.clear();
+            for slot in self.slots() {
+                self.with_transactions(now, slot, |it| it.cancel_all(now));
+                self.close_when_resolved(slot);
+            }
+        }
+        let new = || Shutdown { by: now + FLUSH_TIMEOUT, waiters: Vec::new() };
+        self.shutdown.get_or_insert_with(new).waiters.extend(done);
+    }
+
+    fn entry(&mut self, slot: SessionSlot) -> Option<&mut SessionEntry> {
+        self.sessions.get_mut(slot.0 as usize)?.as_deref_mut()
+    }
+
+    fn close_when_resolved(&mut self, slot: SessionSlot) {
+        if self.entry(slot).is_some_and(|it| !it.transactions.is_idle()) {
+            self.closing.push(slot);
+        } else {
+            self.close(slot);
+            self.pool.forget(slot);
+        }
+    }
+
+    #[inline]
+    fn close_resolved_sessions(&mut self) {
+        if !self.closing.is_empty() {
+            std::mem::take(&mut self.closing)
+                .into_iter()
+                .for_each(|it| self.close_when_resolved(it));
+        }
+    }
+
+    fn transact(
+        &mut self,
+        now: Time,
+        slot: SessionSlot,
+        batch: Batch,
+        deadline: Time,
+        reply: oneshot::Sender<TransactionOutcome>,
+    ) {
+        let (partitioner, sizes) = (self.view.spread(), self.sizes);
+        // If the session is closed, dropping the sender reports that.
+        let Some(SessionEntry { machine, transactions, .. }) = self.entry(slot) else { return };
+        if machine.outstanding() >= transactions.session_calls_max() {
+            let why = NotDoneReason::TooMany { outstanding_max: transactions.outstanding_max() };
+            return drop(reply.send(TransactionOutcome::NotDone(why)));
+        }
+        let key_sets = batch.keys().count().min(partitioner.count.into());
+        let nonce = transactions.next_nonce();
+        let settings = TransactionSettings { nonce, partitioner, sizes, deadline };
+        let coordinator = Coordinator::new(batch, settings, |set| machine.base(set));
+        self.with_transactions(now, slot, |it| it.add(coordinator, key_sets, deadline, reply));
+    }
+
+    /// Changes the transactions of a session, and makes the calls that result.
+    fn with_transactions(
+        &mut self,
+        now: Time,
+        slot: SessionSlot,
+        change: impl FnOnce(&mut SessionTransactions),
+    ) {
+        let Some(entry) = self.entry(slot) else { return };
+        change(&mut entry.transactions);
+        self.feed(now, slot, SessionInput::Tick);
     }
 
     fn open(
@@ -313,6 +423,7 @@ impl<T: Transport> EventLoop<T> {
         if used_for == SessionPurpose::Watch {
             self.failovers.on_watch_opened(now);
         }
+        let transactions = SessionTransactions::new(&settings);
         let mut machine = SessionMachine::new(settings);
         if !self.view.sets.is_empty() {
             // A session without calls has no effects when it learns a view.
@@ -323,7 +434,8 @@ impl<T: Transport> EventLoop<T> {
             self.sessions.resize_with(index + 1, || None);
         }
         let pending_replies = PendingReplies::default();
-        self.sessions[index] = Some(Box::new(SessionEntry { machine, pending_replies, used_for }));
+        let entry = SessionEntry { machine, pending_replies, transactions, used_for };
+        self.sessions[index] = Some(Box::new(entry));
     }
 
     /// Closes a session, and fails its pending operations.
@@ -359,7 +471,7 @@ impl<T: Transport> EventLoop<T> {
                 self.feed(now, slot, SessionInput::Submit { call, request, deadline: by });
             }
             // The session is closed. Dropping the sender reports that.
-            (None, ReplyTo::One(_)) => {}
+            (None, ReplyTo::One(_) | ReplyTo::Coordinator { .. } | ReplyTo::Resolution) => {}
             (None, ReplyTo::Pipeline { pipe, tag }) => {
                 self.pipelines.end(pipe, tag, result_of(&request.command, None));
             }
@@ -484,9 +596,9 @@ impl<T: Transport> EventLoop<T> {
             self.sessions_due = None;
             for index in 0..self.sessions.len() {
                 let Some(entry) = &self.sessions[index] else { continue };
-                let due = entry.machine.deadline();
+                let due = entry.deadline();
                 if due.is_some_and(|due| due <= now) {
-                    self.feed(now, SessionSlot(index as u32), SessionInput::Tick);
+                    self.with_transactions(now, SessionSlot(index as u32), |it| it.on_time(now));
                 } else {
                     self.note_deadline(due);
                 }
@@ -525,10 +637,7 @@ impl<T: Transport> EventLoop<T> {
     }
 
     fn note_deadline(&mut self, due: Option<Time>) {
-        self.sessions_due = match (self.sessions_due, due) {
-            (Some(known), Some(due)) => Some(known.min(due)),
-            (known, due) => known.or(due),
-        };
+        self.sessions_due = earliest(self.sessions_due, due);
     }
 
     /// Passes an input to a session and performs its effects, including the inputs that follow
@@ -536,7 +645,7 @@ impl<T: Transport> EventLoop<T> {
     fn feed(&mut self, now: Time, slot: SessionSlot, input: SessionInput) {
         let entry = self.sessions.get_mut(slot.0 as usize).and_then(Option::as_mut);
         let Some(entry) = entry else { return };
-        let SessionEntry { machine, pending_replies, .. } = &mut **entry;
+        let SessionEntry { machine, pending_replies, transactions, .. } = &mut **entry;
         let mut host = SessionEffectExecutor {
             now,
             slot,
@@ -549,15 +658,37 @@ impl<T: Transport> EventLoop<T> {
             batcher: &mut self.batcher,
             pipelines: &mut self.pipelines,
             pending_replies,
+            transactions,
             follow_ups: &mut self.follow_ups,
         };
         machine.set_overload_timeouts(self.overload_state.timeouts());
-        machine.feed(now, input, &mut host);
-        while let Some(input) = host.follow_ups.pop() {
-            machine.feed(now, input, &mut host);
+        host.feed(machine, input);
+        if host.transactions.has_changed() {
+            host.submit_transaction_calls(machine);
         }
-        let due = machine.deadline();
+        let due = entry.deadline();
         self.note_deadline(due);
+    }
+}
+
+#[inline]
+fn earliest(one: Option<Time>, other: Option<Time>) -> Option<Time> {
+    match (one, other) {
+        (Some(one), Some(other)) => Some(one.min(other)),
+        (one, other) => one.or(other),
+    }
+}
+
+/// Learns format 2 from a reply. After that, a server that refuses the format only lacks the newest
+/// settings, and its refusal is temporary.
+#[inline]
+fn track_format(format: &FormatCache, reply: &mut Reply) {
+    match reply {
+        Reply::Executed { .. } => format.on_format_2(),
+        Reply::Refused(refusal @ Refusal::FormatNotFinalized) if format.is_format_2() => {
+            *refusal = Refusal::Busy;
+        }
+        _ => {}
     }
 }
 
@@ -571,85 +702,4 @@ fn primary(view: &View, cluster: &str, set: KeySet) -> Option<Endpoint> {
     let primary = view.configuration(set)?.primary;
     let (_, address) = view.server(primary.server)?.address(set)?;
     Some(Endpoint::server(cluster, primary.server, address))
-}
-
-/// Performs the effects of one session.
-struct SessionEffectExecutor<'a, T> {
-    now: Time,
-    slot: SessionSlot,
-    cluster: &'a str,
-    transport: &'a mut T,
-    pool: &'a mut LinkPool,
-    discovery: &'a mut ViewDiscovery,
-    overload: &'a RefCell<OverloadDetector>,
-    overload_state: OverloadState,
-    batcher: &'a mut OverloadBatcher,
-    pipelines: &'a mut ActivePipelines,
-    pending_replies: &'a mut PendingReplies,
-    /// Inputs that effects produce immediately: a link that is already up, or a local refusal.
-    follow_ups: &'a mut Vec<SessionInput>,
-}
-
-impl<T: Transport> SessionHost for SessionEffectExecutor<'_, T> {
-    fn connect(&mut self, peer: Member, worker: WorkerId, address: SocketAddr) {
-        if self.pool.is_superseded(peer) {
-            return self.follow_ups.push(SessionInput::ConnectFailed { peer, worker });
-        }
-        let to = Endpoint::server(self.cluster, peer.server, address);
-        let user = LinkedSession { slot: self.slot, peer, worker };
-        match self.pool.connect(self.transport, &to, user) {
-            LinkStatus::Dialling(_) => {}
-            LinkStatus::Up(link) => {
-                let bases = self.pool.bases(link);
-                self.follow_ups.push(SessionInput::LinkUp { peer, worker, link, bases });
-            }
-        }
-    }
-
-    fn send(&mut self, link: LinkId, attempt: AttemptId, request: &Request) {
-        assert!(attempt.0 < ATTEMPTS_MAX, "the attempt number fits the request ID");
-        let id = u64::from(self.slot.0) << ATTEMPT_BITS | attempt.0;
-        if let Err(refusal) = self.transport.send_command(link, id, request) {
-            self.follow_ups.push(SessionInput::Reply {
-                link,
-                attempt,
-                answer: Reply::Refused(refusal),
-            });
-        }
-    }
-
-    fn fetch_view(&mut self) {
-        self.discovery.request(self.now, self.overload_state);
-    }
-
-    fn complete(
-        &mut self,
-        call: CallId,
-        operation: &message::Command,
-        outcome: SessionCallOutcome,
-    ) {
-        // A timeout does not count, so that the client keeps its priority in admission queues.
-        if let SessionCallOutcome::Done(_)
-        | SessionCallOutcome::NotDone(NotDoneReason::Refused(_)) = outcome
-        {
-            self.overload.borrow_mut().on_response();
-        }
-        self.batcher.on_end(self.slot, operation);
-        match self.pending_replies.settle(call) {
-            // The caller may have dropped its future.
-            Some(ReplyTo::One(reply)) => drop(reply.send(outcome)),
-            Some(ReplyTo::Pipeline { pipe, tag }) => {
-                self.pipelines.end(pipe, tag, result_of(operation, Some(outcome)));
-            }
-            None => {}
-        }
-    }
-
-    fn is_wanted(&self, call: CallId) -> bool {
-        match self.pending_replies.get(call) {
-            Some(ReplyTo::One(reply)) => !reply.is_closed(),
-            Some(ReplyTo::Pipeline { pipe, .. }) => self.pipelines.is_wanted(*pipe),
-            None => false,
-        }
-    }
 }

@@ -1,16 +1,19 @@
 //! The queue of commands from the API's handles, on any thread, to the event loop.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use tandem_protocol::coordinator::TransactionOutcome;
 use tandem_protocol::message::{
-    self, AckLevel, CertificateId, ClusterRequest, ReadConsistency, Request,
+    self, AckLevel, Batch, CertificateId, ClusterRequest, ReadConsistency, Request,
 };
+use tandem_protocol::placement::Partitioner;
 use tandem_protocol::session::{SessionCallOutcome, SessionSettings};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::KeySet;
 use tandem_protocol::view::View;
 use tokio::sync::{Notify, oneshot};
 
+use crate::api::format::FormatCache;
 use crate::api::handle::{ReadFrom, WriteTo};
 use crate::api::pipeline::PipelineBatch;
 use crate::connect::pool::SessionSlot;
@@ -68,6 +71,17 @@ pub(crate) enum EventLoopMessage {
         terms: ConsistencyOptions,
         by: Time,
     },
+    /// A transaction on any keys. The client must have a view.
+    Transact {
+        slot: SessionSlot,
+        batch: Batch,
+        by: Time,
+        reply: oneshot::Sender<TransactionOutcome>,
+    },
+    /// The future of one of the session's transactions was dropped.
+    TransactionDropped {
+        slot: SessionSlot,
+    },
     Close {
         slot: SessionSlot,
     },
@@ -97,9 +111,10 @@ impl EventLoopMessage {
     /// The number of operations that the command starts.
     pub(crate) fn operations(&self) -> usize {
         match self {
-            EventLoopMessage::Submit { .. } => 1,
+            EventLoopMessage::Submit { .. } | EventLoopMessage::Transact { .. } => 1,
             EventLoopMessage::Begin { batch, .. } => batch.len(),
             EventLoopMessage::Open { .. }
+            | EventLoopMessage::TransactionDropped { .. }
             | EventLoopMessage::Close { .. }
             | EventLoopMessage::ClusterRequest { .. }
             | EventLoopMessage::View { .. }
@@ -124,6 +139,9 @@ pub(crate) struct EventLoopMailbox {
     /// Why the cluster refuses this client, if a dial was refused and none has succeeded since.
     revocation: Mutex<Option<String>>,
     metaserver_certificate: Mutex<Option<CertificateId>>,
+    /// From the first view. It never changes.
+    pub(crate) partitioner: OnceLock<Partitioner>,
+    pub(crate) format: FormatCache,
 }
 
 impl Default for EventLoopMailbox {
@@ -135,6 +153,8 @@ impl Default for EventLoopMailbox {
             failure: Mutex::default(),
             revocation: Mutex::default(),
             metaserver_certificate: Mutex::default(),
+            partitioner: OnceLock::new(),
+            format: FormatCache::default(),
         }
     }
 }

@@ -1,7 +1,9 @@
 //! The event loop, and the components that it drives besides the session state machines.
 
 pub(crate) mod cluster_requests;
+mod effects;
 pub(crate) mod event_loop;
 pub(crate) mod failover_polls;
 pub(crate) mod mailbox;
 pub(crate) mod pending_replies;
+pub(crate) mod transactions;

@@ -6,9 +6,11 @@
 //! A call ID consists of a counter and, in its low bits, the slab index of its channel.
 
 use slab::Slab;
+use tandem_protocol::coordinator::CoordinatorCall;
 use tandem_protocol::session::{CallId, SessionCallOutcome};
 use tokio::sync::oneshot;
 
+use super::transactions::TransactionIndex;
 use crate::api::pipeline::PipelineIndex;
 
 /// The bits of a call ID that hold the slab index.
@@ -27,6 +29,13 @@ pub(crate) enum ReplyTo {
         pipe: PipelineIndex,
         tag: u64,
     },
+    /// The coordinator of a transaction, and its name for the call.
+    Coordinator {
+        transaction: TransactionIndex,
+        call: CoordinatorCall,
+    },
+    /// Nobody: the call is a coordinator's `Command::Resolve`.
+    Resolution,
 }
 
 /// The pending replies of a session.

@@ -263,6 +263,11 @@ impl SessionMachine {
         Some(&call.request.command)
     }
 
+    /// Replaces `SessionSettings::outstanding_max`, for a host whose operations make several calls.
+    pub fn set_calls_max(&mut self, calls_max: usize) {
+        self.settings.outstanding_max = calls_max;
+    }
+
     /// Sets the overload timeouts. They apply to waits that start from now on.
     pub fn set_overload_timeouts(&mut self, waits: OverloadTimeouts) {
         self.waits = waits;

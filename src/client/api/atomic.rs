@@ -1,0 +1,211 @@
+//! One-shot transactions: atomic reads and writes of many keys, which cannot conflict.
+
+use std::future::Future;
+
+use tandem_os::clock;
+use tandem_protocol::coordinator::TransactionOutcome;
+use tandem_protocol::message::{
+    Action, Batch, Condition, Only, Refusal, Step, StepResult, Ttl, Update,
+};
+use tandem_protocol::session::NotDoneReason;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::{Key, Position, Value};
+use tokio::sync::oneshot;
+
+use super::answers::{ErrorContext, Item};
+use super::error::{Error, OVERSIZED_TRANSACTION, Result};
+use super::handle::Session;
+use crate::runtime::mailbox::EventLoopMessage;
+
+/// The result of `Session::execute_batch`.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub enum BatchOutcome {
+    /// The results are in the order of the steps.
+    Committed { results: Vec<StepResult>, position: Option<Position> },
+    /// The condition with this index does not hold, and nothing was written.
+    ConditionFailed { index: usize },
+}
+
+/// Conditions and writes on any keys, for [`Session::write_many`].
+#[derive(Clone, Debug, Default)]
+#[must_use]
+pub struct WriteBatch(Batch);
+
+impl WriteBatch {
+    /// Returns an empty batch.
+    pub fn new() -> WriteBatch {
+        WriteBatch::default()
+    }
+
+    /// Adds a condition on the state before the batch's writes.
+    pub fn require(mut self, key: impl Into<Key>, only: Only) -> WriteBatch {
+        self.0.conditions.push(Condition::new(key.into(), only));
+        self
+    }
+
+    /// Sets a key. Unless `ttl` is [`Ttl::Unchanged`], the key leaves its lease.
+    pub fn put(mut self, key: impl Into<Key>, value: impl Into<Value>, ttl: Ttl) -> WriteBatch {
+        let update = Update { only: Only::Always, action: Action::Put(ttl) };
+        self.0.steps.push(Step::update(key.into(), update, value.into()));
+        self
+    }
+
+    /// Deletes a key if it exists.
+    pub fn delete(mut self, key: impl Into<Key>) -> WriteBatch {
+        let update = Update { only: Only::Always, action: Action::Delete };
+        self.0.steps.push(Step::update(key.into(), update, Value::new()));
+        self
+    }
+}
+
+/// The result of [`Session::write_many`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum WriteBatchAnswer {
+    /// All writes were applied.
+    Done,
+    /// A condition does not hold, and nothing was written. Conditions are counted from 0.
+    Unmet { condition: usize },
+}
+
+impl Session {
+    /// Reads any keys atomically: all values were current at one instant during the call. The
+    /// results are in the order of `keys`, with `None` for a key that does not exist.
+    ///
+    /// # Errors
+    /// See [`Error`]. A failed read has no effect and is safe to retry. This needs format 2.
+    pub async fn get_many(
+        &self,
+        keys: impl IntoIterator<Item = impl Into<Key>>,
+    ) -> Result<Vec<Option<Item>>> {
+        let steps = keys.into_iter().map(|key| Step::get(key.into())).collect();
+        let batch = Batch { conditions: Vec::new(), steps };
+        let subject = ErrorContext::of_batch(&batch);
+        self.read_batch(batch).await?.into_iter().map(|it| found_item(&subject, it)).collect()
+    }
+
+    /// Applies writes to any keys atomically and in order, if all conditions hold. Concurrent
+    /// writers of the same keys wait for each other, and need no retry loop.
+    ///
+    /// ```no_run
+    /// # use tandem_client::{Error, Only, Session, Ttl, WriteBatch, WriteBatchAnswer};
+    /// # async fn example(session: Session) -> Result<(), Error> {
+    /// let batch = WriteBatch::new()
+    ///     .require("email/ann@example.com", Only::Absent)
+    ///     .put("email/ann@example.com", "7", Ttl::Endless)
+    ///     .put("user/7", "Ann", Ttl::Endless);
+    /// if session.write_many(batch).await? != WriteBatchAnswer::Done {
+    ///     println!("the address is taken");
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// See [`Error`]. An unmet condition is not an error. This needs format 2.
+    pub async fn write_many(&self, batch: WriteBatch) -> Result<WriteBatchAnswer> {
+        Ok(match self.execute_batch(batch.0).await? {
+            BatchOutcome::Committed { .. } => WriteBatchAnswer::Done,
+            BatchOutcome::ConditionFailed { index } => WriteBatchAnswer::Unmet { condition: index },
+        })
+    }
+
+    /// Runs a batch on any keys as one transaction. It is submitted immediately if the client has a
+    /// view. Dropping the future aborts it, unless it is already committing.
+    #[doc(hidden)]
+    pub fn execute_batch(
+        &self,
+        batch: Batch,
+    ) -> impl Future<Output = Result<BatchOutcome>> + use<> {
+        let subject = ErrorContext::of_batch(&batch);
+        let by = clock::now() + Span::from(self.timeout());
+        let submitted = match self.mailbox().partitioner.get() {
+            Some(_) => Ok(SubmittedTransaction::new(self.clone(), batch, by)),
+            None => Err((self.clone(), batch)),
+        };
+        async move {
+            let mut submitted = match submitted {
+                Ok(submitted) => submitted,
+                Err((session, batch)) => {
+                    session.view(&subject.what()).await?;
+                    SubmittedTransaction::new(session, batch, by)
+                }
+            };
+            batch_result(&subject, (&mut submitted.outcome).await.ok())
+        }
+    }
+
+    /// Runs a batch that has no conditions, and returns one result for each step.
+    pub(crate) async fn read_batch(&self, batch: Batch) -> Result<Vec<StepResult>> {
+        let (subject, steps) = (ErrorContext::of_batch(&batch), batch.steps.len());
+        match self.execute_batch(batch).await? {
+            BatchOutcome::Committed { results, .. } if results.len() == steps => Ok(results),
+            _ => subject.unexpected_reply(),
+        }
+    }
+}
+
+/// A transaction in the event loop, which is cancelled if this is dropped before its outcome.
+struct SubmittedTransaction {
+    session: Session,
+    outcome: oneshot::Receiver<TransactionOutcome>,
+}
+
+impl SubmittedTransaction {
+    fn new(session: Session, batch: Batch, by: Time) -> SubmittedTransaction {
+        let ((reply, outcome), slot) = (oneshot::channel(), session.slot());
+        session.mailbox().post(EventLoopMessage::Transact { slot, batch, by, reply });
+        SubmittedTransaction { session, outcome }
+    }
+}
+
+impl Drop for SubmittedTransaction {
+    fn drop(&mut self) {
+        if !self.outcome.is_terminated() {
+            self.outcome.close();
+            let slot = self.session.slot();
+            self.session.mailbox().post(EventLoopMessage::TransactionDropped { slot });
+        }
+    }
+}
+
+/// Converts the result of a `StepAction::Get` that follows no write.
+pub(crate) fn found_item(subject: &ErrorContext, result: StepResult) -> Result<Option<Item>> {
+    match result {
+        StepResult::Absent => Ok(None),
+        StepResult::Found(value, metadata) if let Some(revision) = metadata.revision => {
+            Ok(Some(Item { value, revision }))
+        }
+        _ => subject.unexpected_reply(),
+    }
+}
+
+/// An outcome of `None` means that the client was closed.
+fn batch_result(
+    subject: &ErrorContext,
+    outcome: Option<TransactionOutcome>,
+) -> Result<BatchOutcome> {
+    match outcome {
+        Some(TransactionOutcome::Committed { results, position }) => {
+            Ok(BatchOutcome::Committed { results, position })
+        }
+        Some(TransactionOutcome::ConditionFailed { index }) => {
+            Ok(BatchOutcome::ConditionFailed { index })
+        }
+        Some(TransactionOutcome::NotDone(why)) => {
+            let what = match why {
+                NotDoneReason::Refused(Refusal::TransactionTooLarge { bytes_max }) => {
+                    format!("{OVERSIZED_TRANSACTION} {bytes_max} bytes")
+                }
+                NotDoneReason::Refused(Refusal::TooManySteps { steps_max }) => {
+                    format!("{OVERSIZED_TRANSACTION} {steps_max} operations")
+                }
+                _ => subject.what(),
+            };
+            Err(Error::NotDone { what, why: why.into() })
+        }
+        Some(TransactionOutcome::Unknown(why)) => {
+            Err(Error::Unknown { what: subject.what(), why: why.into() })
+        }
+        None => Err(Error::Closed { what: subject.what(), sent: subject.is_write }),
+    }
+}

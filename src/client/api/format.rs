@@ -1,0 +1,99 @@
+//! Finds out whether the cluster has format 2 (rule 35).
+//!
+//! The version only grows. So a client remembers format 2 for good, and format 1 for a short time.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use futures_util::future::select_ok;
+use tandem_os::clock;
+use tandem_protocol::message::Command;
+use tandem_protocol::row::LeaseId;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::KeySet;
+use tandem_protocol::view::View;
+
+use super::error::Result;
+use super::handle::Session;
+
+/// How long a client assumes that a cluster is still at format 1.
+const FORMAT_1_TTL: Span = Span::from_millis(1_000);
+
+/// The probe is hedged: after each delay it also goes to another server, so that one unavailable key
+/// set does not delay operations on the others.
+const PROBES_MAX: usize = 3;
+const HEDGE_DELAY: Duration = Duration::from_millis(50);
+
+/// What a client knows about the format version.
+#[derive(Debug, Default)]
+pub(crate) struct FormatCache {
+    is_format_2: AtomicBool,
+    /// A `Time`.
+    format_1_until: AtomicU64,
+}
+
+impl FormatCache {
+    pub(crate) fn is_format_2(&self) -> bool {
+        self.is_format_2.load(Relaxed)
+    }
+
+    /// Whether a server has recently refused a command of format 2, and none has executed one.
+    pub(crate) fn is_format_1(&self) -> bool {
+        !self.is_format_2() && clock::now().0 < self.format_1_until.load(Relaxed)
+    }
+
+    pub(crate) fn on_format_2(&self) {
+        if !self.is_format_2() {
+            self.is_format_2.store(true, Relaxed);
+        }
+    }
+
+    pub(crate) fn on_format_1(&self) {
+        self.format_1_until.store((clock::now() + FORMAT_1_TTL).0, Relaxed);
+    }
+}
+
+impl Session {
+    /// Whether the cluster has format 2. True is final, and false may be up to a second old.
+    ///
+    /// # Errors
+    /// No primary responded within the timeout.
+    #[doc(hidden)]
+    pub async fn supports_format_2(&self) -> Result<bool> {
+        let format = self.format();
+        if format.is_format_2() || format.is_format_1() {
+            return Ok(format.is_format_2());
+        }
+        let sets = probed_sets(&self.view("reading the format version").await?);
+        select_ok((0..).zip(sets).map(|(turn, set)| Box::pin(self.probe(turn, set)))).await?;
+        Ok(format.is_format_2())
+    }
+
+    /// Looks up a lease that does not exist, which needs format 2 and no permission.
+    async fn probe(&self, turn: u32, set: KeySet) -> Result<()> {
+        if turn > 0 {
+            self.sleep(HEDGE_DELAY * turn).await;
+        }
+        match self.execute(Command::FindLease { lease: LeaseId { set, nonce: 0 } }).await {
+            Ok(_) => self.format().on_format_2(),
+            Err(error) if error.needs_format_2() => self.format().on_format_1(),
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}
+
+/// Returns key sets with different primaries, and at least one key set.
+fn probed_sets(view: &View) -> Vec<KeySet> {
+    let (mut sets, mut servers) = (Vec::new(), Vec::new());
+    for entry in &view.sets {
+        if let Some(server) = entry.configuration.as_ref().map(|it| it.primary.server)
+            && sets.len() < PROBES_MAX
+            && !servers.contains(&server)
+        {
+            sets.push(entry.set);
+            servers.push(server);
+        }
+    }
+    if sets.is_empty() { vec![KeySet(0)] } else { sets }
+}

@@ -1,0 +1,392 @@
+//! Optimistic transactions on any keys.
+//!
+//! ```text
+//!   read a, read b --> buffer: a = 5, delete b --commit--> one batch: if a and b are unchanged,
+//!                                                          apply both writes
+//! ```
+//!
+//! A transaction holds no locks before its commit. After a conflict it has written nothing, and the
+//! application or `retry` runs it again.
+
+mod buffer;
+mod format1;
+mod reads;
+pub(crate) mod retry;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use tandem_protocol::message::{
+    Action, Batch, Command, Condition, Only, Step, TRANSACTION_KEYS_MAX, Ttl, Update, UpdateOutcome,
+};
+use tandem_protocol::text;
+use tandem_protocol::types::{Key, Position, Value};
+
+use self::buffer::{BufferedKey, KeyRead, ReadSource};
+use super::atomic::BatchOutcome;
+use super::error::{Error, Result};
+use super::handle::Session;
+
+/// An optimistic, strictly serializable transaction. See [`Session::transact`].
+///
+/// Writes are buffered in the client until [`Transaction::commit`]. Dropping the transaction
+/// discards them. Reads are validated only by the commit, so before it they may be inconsistent
+/// with each other.
+#[derive(Clone)]
+pub struct Transaction {
+    session: Session,
+    keys: BTreeMap<Key, BufferedKey>,
+    /// Conditions from reads before the transaction began.
+    guards: BTreeMap<Key, Only>,
+    /// Keys that a retry has read in advance. They become part of the transaction when it uses them.
+    read_ahead: BTreeMap<Key, KeyRead>,
+}
+
+/// The result of [`Transaction::commit`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Commit {
+    /// The transaction committed. `position` is `None` if it wrote nothing. With several key sets,
+    /// it is a position of the highest-numbered key set.
+    Done { position: Option<Position> },
+    /// One of the transaction's keys changed after it was read, and nothing was written. Retry the
+    /// transaction from the beginning.
+    Conflict,
+}
+
+/// The error of [`Transaction::commit`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub enum CommitError {
+    /// The keys `one` and `other` are in different key sets, and the cluster is at format 1.
+    /// Nothing was written.
+    Apart { one: Key, other: Key },
+    /// The commit request failed. The inner error says whether the outcome is unknown.
+    Failed(Error),
+}
+
+impl std::error::Error for CommitError {}
+
+impl fmt::Display for CommitError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            CommitError::Apart { one, other } => write!(
+                f,
+                "the transaction failed with no effect: {} and {} are in different key sets",
+                text::in_quotes(one),
+                text::in_quotes(other)
+            ),
+            CommitError::Failed(error) => error.fmt(f),
+        }
+    }
+}
+
+impl From<Error> for CommitError {
+    fn from(error: Error) -> CommitError {
+        CommitError::Failed(error)
+    }
+}
+
+/// Like `Commit`, with the key that has changed, if the primary names it.
+enum CommitOutcome {
+    Done { position: Option<Position> },
+    Conflict { key: Option<Key> },
+}
+
+impl From<Commit> for CommitOutcome {
+    fn from(commit: Commit) -> CommitOutcome {
+        match commit {
+            Commit::Done { position } => CommitOutcome::Done { position },
+            Commit::Conflict => CommitOutcome::Conflict { key: None },
+        }
+    }
+}
+
+/// The command for a commit that is small and has one key set.
+#[derive(Clone, Copy, Eq, PartialEq)]
+enum SmallCommit {
+    /// `Command::Transaction`, which honours the session's acknowledgement mode.
+    Updates,
+    /// A batch if the cluster supports it, because its reply names the key that conflicts.
+    Batch,
+}
+
+impl Session {
+    /// Begins one attempt of an optimistic transaction on any keys. The commit returns
+    /// [`Commit::Conflict`] if a key has changed since it was read, and the caller retries.
+    /// [`Session::transact`] does that for you, and does not starve under contention.
+    ///
+    /// ```no_run
+    /// # use tandem_client::{Commit, CommitError, Ttl, Session};
+    /// # async fn example(session: Session) -> Result<(), CommitError> {
+    /// loop {
+    ///     let mut transaction = session.transaction();
+    ///     let Some(name) = transaction.get("team/lead").await? else { break };
+    ///     transaction.put("team/former-lead", name, Ttl::Endless).await?;
+    ///     transaction.delete("team/lead").await?;
+    ///     if let Commit::Done { .. } = transaction.commit().await? {
+    ///         break;
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn transaction(&self) -> Transaction {
+        Transaction {
+            session: self.clone(),
+            keys: BTreeMap::new(),
+            guards: BTreeMap::new(),
+            read_ahead: BTreeMap::new(),
+        }
+    }
+
+    /// Returns true if all `keys` are in one key set. A transaction on them then commits in one
+    /// round trip, and also works at format 1.
+    ///
+    /// # Errors
+    /// Neither a server nor the metaserver responded within the timeout.
+    pub async fn are_together(&self, keys: &[Key]) -> Result<bool> {
+        let partitioner = self.spread().await?;
+        let mut sets = keys.iter().map(|it| partitioner.key_set(it));
+        let first = sets.next();
+        Ok(sets.all(|it| Some(it) == first))
+    }
+}
+
+impl Transaction {
+    /// Reads a key, including the transaction's own uncommitted writes.
+    ///
+    /// # Errors
+    /// See [`Error`]. A failed read has no effect and is safe to retry.
+    pub async fn get(&mut self, key: impl Into<Key>) -> Result<Option<Value>> {
+        Ok(self.read(&key.into()).await?.value().map(|(value, _)| value))
+    }
+
+    /// Buffers a write. The key is read first, so a concurrent write to it causes a conflict.
+    /// Unless `ttl` is [`Ttl::Unchanged`], the key leaves its lease.
+    ///
+    /// # Errors
+    /// The key could not be read.
+    pub async fn put(
+        &mut self,
+        key: impl Into<Key>,
+        value: impl Into<Value>,
+        ttl: Ttl,
+    ) -> Result<()> {
+        let update = Update { only: Only::Always, action: Action::Put(ttl) };
+        self.update(&key.into(), &update, &value.into()).await.map(|_| ())
+    }
+
+    /// Buffers a delete, and returns whether the key exists.
+    ///
+    /// # Errors
+    /// The key could not be read.
+    pub async fn delete(&mut self, key: impl Into<Key>) -> Result<bool> {
+        let update = Update { only: Only::Present, action: Action::Delete };
+        let updated = self.update(&key.into(), &update, &Value::new()).await?;
+        Ok(matches!(updated, UpdateOutcome::Changed(..)))
+    }
+
+    /// Like [`Transaction::put`], without reading the key. This saves a round trip, and a
+    /// concurrent write to the key causes no conflict unless the transaction has read the key.
+    pub fn put_blind(&mut self, key: impl Into<Key>, value: impl Into<Value>, ttl: Ttl) {
+        let update = Update { only: Only::Always, action: Action::Put(ttl) };
+        let bytes_max = self.session.value_bytes_max();
+        self.keys.entry(key.into()).or_default().update(&update, &value.into(), bytes_max);
+    }
+
+    /// Like [`Transaction::delete`], without reading the key.
+    pub fn delete_blind(&mut self, key: impl Into<Key>) {
+        self.put_blind(key, Value::new(), Ttl::EXPIRED);
+    }
+
+    /// Discards the buffered writes. The commit still validates all reads.
+    pub fn discard_writes(&mut self) {
+        self.keys.retain(|_, buffered| {
+            buffered.discard_write();
+            buffered.read.is_some()
+        });
+    }
+
+    /// Reads keys in parallel, with one request per key set, so that later operations on them do
+    /// not wait. The commit validates these reads like any other.
+    ///
+    /// # Errors
+    /// See [`Error`]. A failed read has no effect and is safe to retry.
+    pub async fn prefetch(&mut self, keys: &[Key]) -> Result<()> {
+        let unread: BTreeSet<Key> = keys.iter().filter(|it| !self.adopt(it)).cloned().collect();
+        let reads = reads::read_in_parallel(&self.session, Vec::from_iter(unread)).await?;
+        self.keys.extend(reads.into_iter().map(|(key, read)| (key, read.into())));
+        Ok(())
+    }
+
+    /// `put_blind`, with the TTL in milliseconds.
+    #[doc(hidden)]
+    pub fn overwrite(&mut self, key: &Key, value: Value, ttl_ms: Option<u64>) {
+        let ttl = ttl_ms.map_or(Ttl::Endless, |it| Ttl::Milliseconds(it.max(1)));
+        self.put_blind(key.clone(), value, ttl);
+    }
+
+    /// Makes the commit depend on an earlier read: `Only::Revision`, or a condition of absence.
+    #[doc(hidden)]
+    pub fn guard(&mut self, key: Key, only: Only) {
+        self.guards.insert(key, only);
+    }
+
+    /// Applies an update to the buffered state. An update that would exceed the size limit has no
+    /// effect.
+    #[doc(hidden)]
+    pub async fn update(
+        &mut self,
+        key: &Key,
+        update: &Update,
+        operand: &Value,
+    ) -> Result<UpdateOutcome> {
+        let bytes_max = self.session.value_bytes_max();
+        Ok(self.read(key).await?.update(update, operand, bytes_max))
+    }
+
+    /// Returns a key's value and remaining TTL in milliseconds, including the transaction's own
+    /// writes.
+    #[doc(hidden)]
+    pub async fn get_with_ttl(&mut self, key: &Key) -> Result<Option<(Value, Option<u64>)>> {
+        Ok(self.read(key).await?.value())
+    }
+
+    /// The keys that the transaction has read or written.
+    #[doc(hidden)]
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.keys.keys()
+    }
+
+    /// Whether the transaction has read or written a key.
+    #[doc(hidden)]
+    pub fn has(&self, key: &Key) -> bool {
+        self.keys.contains_key(key)
+    }
+
+    /// Makes a key that was read ahead part of the transaction. Returns false if the key must be
+    /// read.
+    fn adopt(&mut self, key: &Key) -> bool {
+        if let Some(read) = self.read_ahead.remove(key) {
+            self.keys.entry(key.clone()).or_insert_with(|| read.into());
+        }
+        self.has(key)
+    }
+
+    async fn read(&mut self, key: &Key) -> Result<&mut BufferedKey> {
+        if !self.adopt(key) {
+            let command = Command::GetWithTtl { key: key.clone() };
+            let read = reads::read_one(&self.session, command).await?;
+            self.keys.insert(key.clone(), read.into());
+        }
+        Ok(self.keys.get_mut(key).expect("it was just read"))
+    }
+
+    /// Atomically applies the buffered writes, provided that no key has changed since the
+    /// transaction read it.
+    ///
+    /// # Errors
+    /// See [`CommitError`]. A conflict returns [`Commit::Conflict`], not an error.
+    pub async fn commit(self) -> std::result::Result<Commit, CommitError> {
+        Ok(match self.try_commit(SmallCommit::Updates).await? {
+            CommitOutcome::Done { position } => Commit::Done { position },
+            CommitOutcome::Conflict { .. } => Commit::Conflict,
+        })
+    }
+
+    async fn try_commit(
+        &self,
+        small: SmallCommit,
+    ) -> std::result::Result<CommitOutcome, CommitError> {
+        let session = &self.session;
+        let apart = self.keys_apart().await?;
+        if self.is_snapshot(apart.is_none()) {
+            return Ok(CommitOutcome::Done { position: None });
+        }
+        let batch = match self.batch(apart.is_none()) {
+            Ok(batch) => batch,
+            Err(key) => return Ok(CommitOutcome::Conflict { key: Some(key) }),
+        };
+        let is_small = apart.is_none()
+            && self.keys.len() + self.guards.len() <= TRANSACTION_KEYS_MAX
+            && batch.bytes() <= session.value_bytes_max();
+        if !is_small || small == SmallCommit::Batch && !session.format().is_format_1() {
+            match session.execute_batch(batch.clone()).await {
+                Ok(BatchOutcome::Committed { position, .. }) => {
+                    let position = position.filter(|_| !batch.steps.is_empty());
+                    return Ok(CommitOutcome::Done { position });
+                }
+                Ok(BatchOutcome::ConditionFailed { index }) => {
+                    let key = batch.conditions.get(index).map(|it| it.key.clone());
+                    return Ok(CommitOutcome::Conflict { key });
+                }
+                Err(error) if error.needs_format_2() => session.format().on_format_1(),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        match apart {
+            Some((one, other)) => Err(CommitError::Apart { one, other }),
+            None => session.commit_updates(format1::updates_of(&batch)).await.map(Into::into),
+        }
+    }
+
+    /// Returns two keys of different key sets, if there are any.
+    async fn keys_apart(&self) -> Result<Option<(Key, Key)>> {
+        if self.keys.len() + self.guards.len() <= 1 {
+            return Ok(None);
+        }
+        let partitioner = self.session.spread().await?;
+        let mut keys = self.keys.keys().chain(self.guards.keys());
+        let one = keys.next().expect("there are several keys");
+        let set = partitioner.key_set(one);
+        Ok(keys.find(|it| partitioner.key_set(it) != set).map(|it| (one.clone(), it.clone())))
+    }
+
+    /// Whether the transaction only read committed values, all at one instant. Such reads need no
+    /// validation.
+    fn is_snapshot(&self, has_one_key_set: bool) -> bool {
+        let first = self.keys.values().next().and_then(|it| it.read.as_ref());
+        let is_part = |read: &KeyRead| match read.source {
+            _ if first.is_none_or(|first| first.source != read.source) => false,
+            ReadSource::AtomicRead => true,
+            ReadSource::Position(position) => {
+                // An absence may come from a primary-only delete that is not committed.
+                let is_committed = read.revision().is_some_and(|it| it <= position.revision());
+                has_one_key_set && (is_committed || self.keys.len() == 1)
+            }
+        };
+        self.guards.is_empty()
+            && self
+                .keys
+                .values()
+                .all(|it| !it.is_written() && it.read.as_ref().is_some_and(is_part))
+    }
+
+    /// Returns the batch that commits the transaction, or a key whose read contradicts its guard.
+    fn batch(&self, has_one_key_set: bool) -> std::result::Result<Batch, Key> {
+        let mut batch = Batch::default();
+        for (key, buffered) in &self.keys {
+            if let Some((action, operand)) = buffered.action() {
+                let update = Update { only: Only::Always, action };
+                batch.steps.push(Step::update(key.clone(), update, operand));
+            }
+        }
+        // One key set checks all conditions at one instant, and so does a commit that holds locks.
+        // Otherwise each key must have been unchanged from its read until its validation, so that
+        // all reads were current between the last read and the first validation.
+        let is_continuous = !has_one_key_set && batch.steps.is_empty();
+        let mut conditions = self.guards.clone();
+        for (key, buffered) in &self.keys {
+            let Some(own) = buffered.condition(is_continuous) else { continue };
+            match (conditions.entry(key.clone()).or_insert_with(|| own.clone()), &own) {
+                (Only::AbsentSince(_), Only::Absent | Only::AbsentSince(_)) => {}
+                (guard @ Only::Absent, Only::AbsentSince(_)) => *guard = own,
+                (guard, _) if *guard == own => {}
+                _ => return Err(key.clone()),
+            }
+        }
+        batch.conditions.extend(conditions.into_iter().map(|(key, it)| Condition::new(key, it)));
+        Ok(batch)
+    }
+}

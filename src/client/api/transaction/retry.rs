@@ -1,0 +1,197 @@
+//! Retries a transaction after conflicts, in a way that cannot starve it.
+//!
+//! | The last attempt | The next attempt first |
+//! |---|---|
+//! | wrote the key that conflicted | queues for that key with `GetForUpdate` (rule 37) |
+//! | wrote nothing | reads the same keys atomically (rule 41), which needs no validation |
+//! | any other, or the cluster is at format 1 | waits for an exponential backoff with jitter |
+
+use std::collections::BTreeMap;
+
+use tandem_os::clock;
+use tandem_protocol::message::{Command, Refusal};
+use tandem_protocol::session::{NotDoneReason, Waiting};
+use tandem_protocol::time::{self, Span, Time};
+use tandem_protocol::types::Key;
+
+use super::{Commit, CommitError, CommitOutcome, SmallCommit, Transaction, reads};
+use crate::api::error::{Error, ErrorKind, Result, describe};
+use crate::api::handle::Session;
+
+/// The range of the backoff. The minimum is about one commit.
+const BACKOFF_MIN: Span = Span::from_millis(1);
+const BACKOFF_MAX: Span = Span::from_millis(100);
+
+impl Session {
+    /// Runs `body` as a strictly serializable transaction on any keys, and commits it. After a
+    /// conflict, `body` runs again on a new [`Transaction`], so it should have no other effects.
+    /// Transactions that conflict on a hot key queue for it in FIFO order.
+    ///
+    /// If `body` returns an error, nothing is written. Its reads are validated first, and an error
+    /// that may come from an inconsistent state is retried like a conflict.
+    ///
+    /// ```no_run
+    /// # use tandem_client::{Error, Session, Ttl};
+    /// # async fn example(session: Session) -> Result<(), Error> {
+    /// let is_moved = session
+    ///     .transact(async |transaction| {
+    ///         let Some(job) = transaction.get("queued/7").await? else { return Ok(false) };
+    ///         transaction.delete_blind("queued/7");
+    ///         transaction.put_blind("running/7", job, Ttl::Endless);
+    ///         Ok::<_, Error>(true)
+    ///     })
+    ///     .await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// The error of `body`, or an [`Error`] of the commit. No attempt starts after the session's
+    /// timeout; the kind is then [`ErrorKind::TimedOut`]. A commit with an unknown outcome is not
+    /// retried. At format 1, keys in several key sets give [`ErrorKind::FormatNotFinalized`].
+    pub async fn transact<T, E: From<Error>>(
+        &self,
+        mut body: impl AsyncFnMut(&mut Transaction) -> std::result::Result<T, E>,
+    ) -> std::result::Result<T, E> {
+        let mut attempts = self.transaction_attempts();
+        loop {
+            let mut transaction = attempts.begin().await?;
+            let result = body(&mut transaction).await;
+            if result.is_err() {
+                transaction.discard_writes();
+            }
+            match attempts.commit(transaction).await {
+                Ok(Commit::Done { .. }) => return result,
+                Ok(Commit::Conflict) if attempts.may_retry() => {}
+                Ok(Commit::Conflict) => return Err(attempts.timed_out().into()),
+                Err(CommitError::Failed(error)) => return Err(error.into()),
+                Err(CommitError::Apart { one, other }) => return Err(apart(&one, &other).into()),
+            }
+        }
+    }
+
+    /// The retry policy of [`Session::transact`], for callers that run their own loop.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn transaction_attempts(&self) -> TransactionAttempts {
+        let id = self.unique_id();
+        TransactionAttempts {
+            session: self.clone(),
+            deadline: clock::now() + Span::from(self.timeout()),
+            jitter: (id ^ (id >> 64)) as u64,
+            conflicts: 0,
+            conflicts_by_key: BTreeMap::new(),
+            last: None,
+        }
+    }
+}
+
+fn apart(one: &Key, other: &Key) -> Error {
+    let (one, other) = (describe("transaction on", one), describe("and", other));
+    let why = NotDoneReason::Refused(Refusal::FormatNotFinalized).into();
+    Error::NotDone { what: format!("{one} {other}, which are in different key sets,"), why }
+}
+
+/// The attempts of one transaction: call `begin`, run the transaction and call `commit`. After a
+/// conflict, repeat this while `may_retry` is true.
+pub struct TransactionAttempts {
+    session: Session,
+    deadline: Time,
+    jitter: u64,
+    conflicts: u32,
+    conflicts_by_key: BTreeMap<Key, u32>,
+    last: Option<ConflictedAttempt>,
+}
+
+/// An attempt that ended in a conflict.
+struct ConflictedAttempt {
+    read: Vec<Key>,
+    is_read_only: bool,
+    /// The key to queue for.
+    contended: Option<Key>,
+}
+
+impl TransactionAttempts {
+    /// Begins the next attempt.
+    ///
+    /// # Errors
+    /// A key of the previous attempt could not be read.
+    pub async fn begin(&mut self) -> Result<Transaction> {
+        let mut transaction = self.session.transaction();
+        let Some(ConflictedAttempt { mut read, is_read_only, contended }) = self.last.take() else {
+            return Ok(transaction);
+        };
+        if is_read_only && self.session.supports_format_2().await? {
+            match reads::read_atomically(&self.session, read.clone()).await {
+                Ok(reads) => {
+                    transaction.read_ahead.extend(reads);
+                    return Ok(transaction);
+                }
+                // Validation has no limit on the size of the values.
+                Err(error) if error.kind() == ErrorKind::ValueTooLarge => {}
+                Err(error) => return Err(error),
+            }
+        }
+        if let Some(key) = contended {
+            let command = Command::GetForUpdate { key: key.clone() };
+            read.retain(|it| *it != key);
+            transaction.read_ahead.insert(key, reads::read_one(&self.session, command).await?);
+        } else {
+            let step = self.conflicts - 1;
+            let backoff = time::backoff(&mut self.jitter, BACKOFF_MIN, BACKOFF_MAX, step);
+            self.session.sleep(backoff.min(self.deadline.since(clock::now())).into()).await;
+        }
+        // Parallel reads shorten the time in which the attempt can conflict.
+        transaction.read_ahead.extend(reads::read_in_parallel(&self.session, read).await?);
+        Ok(transaction)
+    }
+
+    /// Commits the transaction that `begin` returned.
+    ///
+    /// # Errors
+    /// See [`Transaction::commit`].
+    pub async fn commit(
+        &mut self,
+        transaction: Transaction,
+    ) -> std::result::Result<Commit, CommitError> {
+        let key = match transaction.try_commit(SmallCommit::Batch).await? {
+            CommitOutcome::Done { position } => return Ok(Commit::Done { position }),
+            CommitOutcome::Conflict { key } => key,
+        };
+        self.conflicts = self.conflicts.saturating_add(1);
+        if let Some(key) = key {
+            *self.conflicts_by_key.entry(key).or_default() += 1;
+        }
+        let keys = &transaction.keys;
+        let is_written = |key: &&Key| keys.get(*key).is_some_and(|it| it.is_written());
+        let read = keys.iter().filter(|(_, it)| it.read.is_some());
+        let is_format_2 = self.session.format().is_format_2();
+        self.last = Some(ConflictedAttempt {
+            read: read.map(|(key, _)| key.clone()).collect(),
+            is_read_only: keys.values().all(|it| !it.is_written()),
+            contended: self.most_contended().filter(is_written).filter(|_| is_format_2).cloned(),
+        });
+        Ok(Commit::Conflict)
+    }
+
+    /// Whether the session's timeout has not passed since the first attempt.
+    #[must_use]
+    pub fn may_retry(&self) -> bool {
+        clock::now() < self.deadline
+    }
+
+    /// The key with the most conflicts. The lowest key wins a tie, so that transactions on the same
+    /// hot keys join the same queue.
+    fn most_contended(&self) -> Option<&Key> {
+        self.conflicts_by_key.iter().rev().max_by_key(|(_, count)| **count).map(|(key, _)| key)
+    }
+
+    fn timed_out(&self) -> Error {
+        let conflicts = match self.most_contended() {
+            Some(key) => describe("conflicts on", key),
+            None => "conflicts".to_owned(),
+        };
+        let why = NotDoneReason::Deadline { waiting: Waiting::Turn, refusal: None }.into();
+        Error::NotDone { what: format!("a transaction with repeated {conflicts}"), why }
+    }
+}
