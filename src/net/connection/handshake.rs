@@ -253,7 +253,7 @@ impl EndpointOptions {
     fn streams_max(&self, purpose: LinkPurpose) -> quinn::VarInt {
         quinn::VarInt::from_u32(match purpose {
             LinkPurpose::Replication | LinkPurpose::Bulk => self.lanes_max.saturating_add(1),
-            LinkPurpose::Control | LinkPurpose::Client => 1,
+            LinkPurpose::Control | LinkPurpose::Client | LinkPurpose::Calls => 1,
         })
     }
 }

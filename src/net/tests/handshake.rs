@@ -137,7 +137,9 @@ fn an_expired_leaf_is_refused_with_its_identity_and_dates() {
 fn a_client_cannot_pose_as_a_server() {
     on_one_thread(async {
         let authority = TestCa::new("demo");
-        for purpose in [LinkPurpose::Replication, LinkPurpose::Bulk, LinkPurpose::Control] {
+        for purpose in
+            [LinkPurpose::Replication, LinkPurpose::Bulk, LinkPurpose::Control, LinkPurpose::Calls]
+        {
             let role = "client".to_owned();
             let refused = HandshakeError::Refused(HelloRefusal::Role { role, purpose });
             let hello = Hello { purpose, ..hello() };

@@ -18,6 +18,8 @@ pub enum LinkPurpose {
     Control,
     /// From a client to a server worker or the metaserver.
     Client,
+    /// Between server workers: requests from one key set to another. Needs `FEATURE_FORMAT_2`.
+    Calls,
 }
 
 /// A metaserver that accepts `ToMeta::Credentials`.

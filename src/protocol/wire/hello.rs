@@ -126,7 +126,10 @@ impl fmt::Display for MemberDisplay {
 /// The identity may not open connections with this purpose, or differs from the one in the `Hello`.
 pub fn check_identity(party: &Identity, hello: &Hello) -> Result<(), HelloRefusal> {
     let allowed = match hello.purpose {
-        LinkPurpose::Replication | LinkPurpose::Bulk | LinkPurpose::Control => {
+        LinkPurpose::Replication
+        | LinkPurpose::Bulk
+        | LinkPurpose::Control
+        | LinkPurpose::Calls => {
             matches!(party.role, IdentityRole::Server)
         }
         LinkPurpose::Client => matches!(party.role, IdentityRole::Client | IdentityRole::Admin),
@@ -168,7 +171,9 @@ impl AcceptingNode {
             return Err(HelloRefusal::OtherCluster { ours: self.cluster });
         }
         let fits = match hello.purpose {
-            LinkPurpose::Replication | LinkPurpose::Bulk => self.member.is_some(),
+            LinkPurpose::Replication | LinkPurpose::Bulk | LinkPurpose::Calls => {
+                self.member.is_some()
+            }
             LinkPurpose::Control => self.member.is_none(),
             LinkPurpose::Client => true,
         };

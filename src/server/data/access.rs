@@ -12,7 +12,7 @@ use tandem_net::{CloseReason, QuicConnection};
 use tandem_os::clock;
 use tandem_os::token_bucket::TokenBucket;
 use tandem_protocol::identity::{Identity, IdentityRole};
-use tandem_protocol::message::{Access, Grant, KeyRules, Refusal, Request};
+use tandem_protocol::message::{Access, Command, Grant, KeyRules, Refusal, Request};
 use tandem_protocol::time::{Span, Time};
 use tokio::sync::watch;
 
@@ -109,7 +109,7 @@ impl AccessControl {
 /// Authorizes the requests of one connection.
 pub struct Authorizer {
     rules: watch::Receiver<Arc<AccessSnapshot>>,
-    /// `None` for an administrator, who has all permissions.
+    /// `None` for an administrator or a server, which have all permissions.
     name: Option<String>,
     grant: Option<Grant>,
     is_over_quota: bool,
@@ -123,6 +123,9 @@ impl Authorizer {
     /// # Errors
     /// The client lacks the permission, or exceeds its rate limit or quota.
     pub fn check(&mut self, connection: &QuicConnection, request: &Request) -> Result<(), Refusal> {
+        if self.name.is_some() && request.command.is_internal() {
+            return Err(Refusal::PermissionDenied);
+        }
         self.refresh();
         let Some(grant) = &self.grant else { return Ok(()) };
         if !grant.permits(&request.command) {
@@ -137,7 +140,9 @@ impl Authorizer {
         if self.is_over_quota && request.command.stores() {
             return Err(Refusal::QuotaExceeded);
         }
-        if grant.requests.is_none() && grant.bytes.is_none() {
+        // A delayed resolution would keep other clients waiting for its locks (rule 36).
+        let is_resolution = matches!(request.command, Command::Resolve(_));
+        if is_resolution || grant.requests.is_none() && grant.bytes.is_none() {
             return Ok(());
         }
         let now = clock::now();

@@ -17,6 +17,7 @@ use tandem_protocol::timing::Timing;
 use tandem_protocol::types::Epoch;
 
 use super::access::AccessControl;
+use super::links::calls::CallInbox;
 use super::metrics::WorkerMetrics;
 use super::storage::opening;
 use super::{files, settings, space};
@@ -66,6 +67,8 @@ pub struct ServerContext {
     /// The address of the metrics endpoint, if it is enabled.
     pub metrics_address: Option<SocketAddr>,
     pub metrics: Vec<Arc<WorkerMetrics>>,
+    /// One for each worker.
+    pub call_inboxes: Vec<CallInbox>,
 }
 
 impl ServerContext {
@@ -125,6 +128,7 @@ impl ServerContext {
             settings: Mutex::default(),
             watchdog: Watchdog::new(server.workers.len()),
             replicas: config.replicas(),
+            call_inboxes: server.workers.iter().map(|_| CallInbox::default()).collect(),
             metrics_address: config.metrics(),
             metrics: {
                 let latencies = Arc::default();

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use tandem_os::clock;
-use tandem_protocol::message::{Command, Reply, Request};
+use tandem_protocol::message::{Command, LinkPurpose, Reply, Request};
 use tandem_protocol::space::SpaceUsage;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::RequestHandle;
@@ -145,7 +145,9 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
             metrics.open.store(count(|it| it.base().is_some()), Relaxed);
             metrics.secondaries.store(count(|it| it.is_secondary()), Relaxed);
             metrics.learners.store(count(|it| it.is_learner()), Relaxed);
-            metrics.clients.store(runtime.clients.len() as u64, Relaxed);
+            let purposes = runtime.clients.values().map(|it| it.hello().purpose);
+            let clients = purposes.filter(|it| *it == LinkPurpose::Client).count();
+            metrics.clients.store(clients as u64, Relaxed);
             sent.retain(|link, _| runtime.peers.contains_key(link));
             for (&link, connection) in &runtime.peers {
                 let now = connection.sent_bytes();

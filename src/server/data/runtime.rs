@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tandem_disk::durable::base::BaseStoreError;
 use tandem_net::{self as net, CloseReason, QuicConnection, QuicEndpoint};
 use tandem_protocol::message::{
-    ClusterAnswer, PeerMessage, Refusal, RegistrationDelayReason, Reply, ToMeta,
+    ClusterAnswer, Command, PeerMessage, Refusal, RegistrationDelayReason, Reply, ToMeta,
 };
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{Epoch, KeySet, LinkId, Member, WorkerId};
@@ -28,6 +28,7 @@ use super::context::ServerContext;
 use super::failovers::FailoverLongPolls;
 use super::links::accept::send_cluster_answer;
 use super::links::bulk::{ResyncChunkQueue, maintain_bulk_link};
+use super::links::calls::{self, Callee, Caller, LocalCallMessage, OutboundCalls};
 use super::links::dial;
 use super::load::LoadCounters;
 use super::metrics::WorkerMetrics;
@@ -73,7 +74,9 @@ pub struct WorkerRuntime {
     pub peers: BTreeMap<LinkId, QuicConnection>,
     /// The bulk connection of each outbound link that has one.
     pub bulk: BTreeMap<LinkId, ResyncChunkQueue>,
+    /// The connections that carry requests: those of clients, and the calls of other servers.
     pub clients: BTreeMap<LinkId, QuicConnection>,
+    pub calls: OutboundCalls,
     pub meta: Option<QuicConnection>,
     /// The followers that this worker stays connected to.
     pub wanted: BTreeMap<Member, Rc<dial::LinkStopSignal>>,
@@ -115,6 +118,7 @@ impl WorkerRuntime {
             peers: BTreeMap::new(),
             bulk: BTreeMap::new(),
             clients: BTreeMap::new(),
+            calls: OutboundCalls::default(),
             meta: None,
             wanted: BTreeMap::new(),
             paused: 0,
@@ -199,7 +203,13 @@ impl WorkerRuntime {
 
     fn reply(&mut self, handle: RequestHandle, answer: &Reply) {
         self.metrics.on_answer(handle, answer);
-        let Some(connection) = self.clients.get(&handle.link) else { return };
+        let Some(connection) = self.clients.get(&handle.link) else {
+            if let Some(worker) = calls::local_caller(handle.link) {
+                let message = LocalCallMessage::Reply { id: handle.request, reply: answer.clone() };
+                self.context.call_inboxes[usize::from(worker.0)].post(message);
+            }
+            return;
+        };
         let is_behind = answer.has_data() && connection.queued_bytes() > ANSWERS_BYTES_MAX;
         let answer = if is_behind { &Reply::Refused(Refusal::Busy) } else { answer };
         let request = handle.request;
@@ -215,6 +225,19 @@ impl WorkerRuntime {
             if is_scan && self.slow_pages > 0 { connection.send_paced(send) } else { send() };
         if let Err(error) = sent {
             tracing::debug!("cannot send a response: {error}");
+        }
+    }
+
+    fn call(&mut self, caller: Caller, to: Callee, command: Command) {
+        let id = self.calls.register(caller);
+        if self.member == Some(to.member) {
+            let own = self.view.server(to.member.server);
+            let worker = own.and_then(|it| it.workers.iter().position(|it| *it == to.address));
+            if let Some(inbox) = worker.and_then(|it| self.context.call_inboxes.get(it)) {
+                inbox.post(LocalCallMessage::Call { from: self.worker, id, command });
+            }
+        } else if let Some(driver) = &self.driver {
+            self.calls.send(driver, to, id, command);
         }
     }
 
@@ -368,7 +391,6 @@ impl EffectRuntime<Worker> for WorkerRuntime {
             return;
         }
         match effect {
-            WorkerEffect::Call { .. } => {}
             WorkerEffect::Read(read) => {
                 self.read_range = matches!(read, StoreRead::Range { .. });
                 if let Err(error) = self.engine.read(read, inputs) {
@@ -394,6 +416,9 @@ impl EffectRuntime<Worker> for WorkerRuntime {
             WorkerEffect::SendMeta { message } => self.send_meta(&message, false),
             WorkerEffect::SendMetaDatagram { message } => self.send_meta(&message, true),
             WorkerEffect::Reply { handle, reply: answer } => self.reply(handle, &answer),
+            WorkerEffect::Call { from, to, address, token, command } => {
+                self.call(Caller { set: from, token }, Callee { member: to, address }, command);
+            }
             WorkerEffect::Registered { member, cluster, view, clock } => {
                 self.check_key_set_count(&view);
                 if self.failed {

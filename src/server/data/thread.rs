@@ -19,7 +19,7 @@ use tokio::task::spawn_local;
 
 use super::context::ServerContext;
 use super::links::accept::LinkAcceptor;
-use super::links::dial;
+use super::links::{calls, dial};
 use super::runtime::WorkerRuntime;
 use super::storage::recovery::StartupData;
 use super::storage::writer::DiskEvent;
@@ -214,6 +214,7 @@ fn spawn_tasks(
         endpoint.clone(),
         worker,
     ));
+    spawn_local(calls::serve_inbox(driver.clone()));
     spawn_local(space::watch(driver.clone(), context.clone(), worker));
     spawn_local(metrics::watch(driver.clone(), context.clone(), worker));
     spawn_local(access::watch(driver.clone(), context.access.clone()));

@@ -125,8 +125,9 @@ impl ConnectionHandler for LinkAcceptor {
         match (connection.hello().purpose, connection.hello().from) {
             (LinkPurpose::Replication, Some(peer)) => self.on_peer(connection, peer),
             (LinkPurpose::Bulk, Some(peer)) => self.on_bulk(connection, peer),
-            (LinkPurpose::Client, _) => self.on_client(connection),
-            (LinkPurpose::Control, _) | (LinkPurpose::Replication | LinkPurpose::Bulk, None) => {
+            (LinkPurpose::Client, _) | (LinkPurpose::Calls, Some(_)) => self.on_client(connection),
+            (LinkPurpose::Control, _)
+            | (LinkPurpose::Replication | LinkPurpose::Bulk | LinkPurpose::Calls, None) => {
                 connection.close(CloseReason::ProtocolViolation("unsupported connection type"));
             }
         }
@@ -212,7 +213,7 @@ impl FrameHandler for ResyncChunkReader {
     }
 }
 
-/// Reads a client's requests.
+/// Reads the requests of a client, or the calls of another server.
 struct ClientReader {
     driver: WorkerDriver,
     metrics: Arc<WorkerMetrics>,

@@ -1,6 +1,7 @@
 //! Outbound links to the metaserver and to followers, with reconnection.
 
 use std::cell::Cell;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -286,12 +287,24 @@ async fn try_dial_peer(
     peer: Member,
     purpose: LinkPurpose,
 ) -> Result<QuicConnection> {
+    let address = driver.with(|_, runtime| {
+        runtime.view.server(peer.server)?.workers.get(usize::from(runtime.worker().0)).copied()
+    });
+    let address = address.context("the metaserver has not announced the peer's address")?;
+    dial_worker(driver, peer, address, purpose).await
+}
+
+/// Dials the worker of `peer` that has the advertised address `address`.
+pub(super) async fn dial_worker(
+    driver: &WorkerDriver,
+    peer: Member,
+    address: SocketAddr,
+    purpose: LinkPurpose,
+) -> Result<QuicConnection> {
     let (endpoint, from, worker, view, cluster) = driver.with(|_, runtime| {
         let cluster = runtime.context().cluster_name.clone();
         (runtime.endpoint.clone(), runtime.member, runtime.worker(), runtime.view.clone(), cluster)
     });
-    let address = view.server(peer.server).and_then(|it| it.workers.get(usize::from(worker.0)));
-    let address = *address.context("the metaserver has not announced the peer's address")?;
     let identity = Identity::new(&cluster, IdentityRole::Server, &peer.server.0.to_string())?;
     let from = from.context("this server is not registered")?;
     let hello = hello(view.cluster, purpose, from, worker, Some(peer));

@@ -236,7 +236,7 @@ impl World {
                 let worker = WorkerId(0);
                 Some(Input::Meta(MetaInput::ServerUp { link, member, worker }))
             }
-            LinkPurpose::Client | LinkPurpose::Bulk => None,
+            LinkPurpose::Client | LinkPurpose::Bulk | LinkPurpose::Calls => None,
         };
         if let Some(input) = input {
             self.deliver_input(acceptor.node, acceptor.process, input);
@@ -326,7 +326,7 @@ impl World {
             (LinkPurpose::Client, Side::Acceptor) => {
                 Input::Worker(WorkerInput::ClientDisconnected { link })
             }
-            (LinkPurpose::Replication | LinkPurpose::Bulk, _) => {
+            (LinkPurpose::Replication | LinkPurpose::Bulk | LinkPurpose::Calls, _) => {
                 Input::Worker(WorkerInput::PeerDown { link })
             }
         };
