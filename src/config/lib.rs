@@ -35,6 +35,7 @@ pub use example::loopback_example;
 #[doc(hidden)]
 pub use section::bytes_of;
 
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::identity::{Identity, IdentityRole, META_ID};
 use tandem_protocol::limits;
 pub use tandem_protocol::limits::KEY_SETS_MAX;
@@ -74,6 +75,7 @@ pub struct ClusterConfig {
     name: String,
     key_sets: u16,
     hash_tags: bool,
+    initial_format: FormatVersion,
     metrics: Option<Address>,
     own_metrics: Option<SocketAddr>,
     metrics_credentials: Option<CredentialFiles>,
@@ -278,6 +280,13 @@ impl ClusterConfig {
     #[must_use]
     pub fn hash_tags(&self) -> bool {
         self.hash_tags
+    }
+
+    /// The format version of a new cluster. An existing cluster uses its stored version.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn initial_format(&self) -> FormatVersion {
+        self.initial_format
     }
 
     /// The number of replicas of each key set, from 1 to the number of servers.

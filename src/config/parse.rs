@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::limits::KEY_BYTES_MAX;
 use tandem_protocol::space::SpaceThresholds;
 use tandem_protocol::time::Span;
@@ -56,6 +57,7 @@ const CLUSTER: &[&str] = &[
     "name",
     "key_sets",
     "hash_tags",
+    "initial_format",
     "replicas",
     "min_write_copies",
     "engine",
@@ -122,6 +124,7 @@ pub(super) fn cluster(source: ConfigSource<'_>) -> Result<ClusterConfig, ConfigE
         name: (*name.get_ref()).to_owned(),
         key_sets: key_sets(&cluster)?,
         hash_tags: cluster.flag("hash_tags")?.unwrap_or(false),
+        initial_format: initial_format(&cluster)?,
         metrics,
         own_metrics: None,
         metrics_credentials,
@@ -155,6 +158,12 @@ pub(super) fn cluster(source: ConfigSource<'_>) -> Result<ClusterConfig, ConfigE
         elastic: elastic(&root, is_everywhere)?,
         warnings,
     })
+}
+
+fn initial_format(cluster: &TomlSection<'_>) -> Result<FormatVersion, ConfigError> {
+    let number = cluster.number("initial_format", 1, FormatVersion::LATEST.number().into())?;
+    let format = number.and_then(|it| FormatVersion::from_number(it.into_inner()));
+    Ok(format.unwrap_or(FormatVersion::LATEST))
 }
 
 /// The required section `[name]`.

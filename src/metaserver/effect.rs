@@ -21,6 +21,11 @@ pub enum MetaInput {
         member: Member,
         worker: WorkerId,
     },
+    /// Precedes the `ServerUp` of a server that supports only format 1.
+    OlderServer {
+        link: LinkId,
+        server: ServerId,
+    },
     ServerDown {
         link: LinkId,
     },
@@ -283,6 +288,9 @@ pub enum SettingsChangeSource {
     File,
     Apply,
     Revoke,
+    /// The first server of a new cluster has registered.
+    Creation,
+    Finalize,
     /// This server had stored settings that the metaserver's state lacked.
     Server(ServerId),
 }

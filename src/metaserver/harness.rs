@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::Machine;
 use tandem_protocol::limits::CONCURRENT_COPIES_MAX;
 use tandem_protocol::message::{
@@ -105,6 +106,7 @@ pub fn settings(servers: u16, key_sets: u16, copies: u16) -> MetaOptions {
         copies_max: CONCURRENT_COPIES_MAX,
         replace_after: Span::from_millis(10_000),
         new_cluster: CLUSTER,
+        new_format: FormatVersion::V1,
         wall_ahead_ms: 1_795_000_000_000,
     }
 }

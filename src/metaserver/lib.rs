@@ -26,6 +26,7 @@
 //! | `scheduler/` | `Scheduler` | when a pass runs, and which key sets it examines |
 //! | `spawner` | `ServerSpawner` | the processes of servers that the metaserver starts |
 //! | `settings` | `SettingsSync` | versioned cluster settings and revocations |
+//! | `format` | `FormatGate` | when the format version is raised |
 //! | `clock` | `TtlClockRelay` | the TTL clock |
 //! | `raise` | `RevisionRaise` | raising revisions before a restore |
 //! | `catch_up` | `OutdatedStateCatchUp` | recovering outdated state |
@@ -41,6 +42,7 @@ mod context;
 mod coordinator;
 mod detector;
 pub mod effect;
+mod format;
 #[cfg(any(test, feature = "harness"))]
 pub mod harness;
 mod options;

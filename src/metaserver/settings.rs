@@ -1,8 +1,9 @@
-//! The versioned cluster settings (rules 34 and 50).
+//! The versioned cluster settings (rules 34, 35 and 50).
 //!
 //! ```text
 //!   edit of this metaserver's file --+
 //!   `admin config apply`, `revoke` --+--> next version --> durable --> every server
+//!   a higher format version ---------+
 //!   a server with a newer version ---+
 //! ```
 //!
@@ -16,6 +17,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::message::{
     CertificateId, ClusterAnswer, ClusterRefusal, Membership, Revocations, RevokedCertificate,
     SettingsReport, SettingsRequest, SettingsStatus, ToServer,
@@ -47,9 +49,16 @@ pub(crate) struct SettingsSync {
     file_differences: usize,
     is_confirmed: bool,
     /// The links that have reported a version. They receive every later one.
-    subscribers: BTreeMap<LinkId, ServerId>,
+    subscribers: BTreeMap<LinkId, SettingsSubscriber>,
     /// The other components have not seen the current `TopologySettings` yet.
     is_topology_changed: bool,
+}
+
+#[derive(Clone, Copy, Debug, Hash)]
+struct SettingsSubscriber {
+    server: ServerId,
+    /// The format in the server's latest report.
+    format: FormatVersion,
 }
 
 /// The part of the cluster settings that configures the registry and placement.
@@ -110,10 +119,11 @@ impl SettingsSync {
         let Some(server) = cx.registry.peer(link).map(|it| it.member.server) else { return };
         let is_member = cx.ledger.membership(server) != Membership::Forbidden;
         let held = held.filter(|it| is_member && it.cluster == cx.ledger.cluster().cluster);
+        let format = held.as_ref().map_or(FormatVersion::V1, |it| it.format);
         if let Some(held) = held.filter(|it| it.validate().is_ok()) {
             self.reconcile(cx, server, held);
         }
-        self.subscribers.insert(link, server);
+        self.subscribers.insert(link, SettingsSubscriber { server, format });
         if let Some(current) = cx.ledger.current_settings() {
             cx.outbox.send(link, ToServer::Settings(Box::new(current.clone())));
         }
@@ -155,6 +165,20 @@ impl SettingsSync {
             Ok(_) => {}
         }
         self.report(cx.ledger)
+    }
+
+    /// Raises the format to `format`, if it is lower. The caller knows that no server has a newer
+    /// version of the settings.
+    pub(crate) fn raise_format(
+        &mut self,
+        cx: &mut MetaContext,
+        format: FormatVersion,
+        cause: SettingsChangeSource,
+    ) {
+        if let Some(current) = cx.ledger.current_settings().filter(|it| it.format < format) {
+            let next = VersionedSettings { format, ..current.clone() };
+            self.commit(cx, next, cause);
+        }
     }
 
     /// Confirms the version as soon as possible, and from then on applies the file's pending edit.
@@ -235,9 +259,26 @@ impl SettingsSync {
         }
     }
 
+    /// Whether `server` is connected, and receives every new version.
+    pub(crate) fn is_subscribed(&self, server: ServerId) -> bool {
+        self.subscribers.values().any(|it| it.server == server)
+    }
+
+    /// The connected, live servers that have not confirmed `format`.
+    pub(crate) fn servers_below(
+        &self,
+        state: ClusterStateRef,
+        format: FormatVersion,
+    ) -> Vec<ServerId> {
+        let is_live = |link| state.registry.sender(state.ledger, link).is_some();
+        let below = self.subscribers.iter().filter(|it| it.1.format < format && is_live(*it.0));
+        let servers: BTreeSet<ServerId> = below.map(|(_, it)| it.server).collect();
+        servers.into_iter().collect()
+    }
+
     /// The live servers that have not reported their version.
     fn unsubscribed(&self, ledger: &Ledger) -> impl Iterator<Item = Member> {
-        let subscribed: BTreeSet<_> = self.subscribers.values().collect();
+        let subscribed: BTreeSet<_> = self.subscribers.values().map(|it| it.server).collect();
         let live = ledger.live_servers().map(|row| row.entry.member());
         live.filter(move |it| !subscribed.contains(&it.server))
     }
@@ -273,8 +314,8 @@ impl SettingsSync {
     fn import(&mut self, cx: &mut MetaContext, settings: ClusterSettings) {
         self.is_confirmed = cx.ledger.started_empty();
         let (cluster, version) = (cx.ledger.cluster().cluster, u64::from(self.is_confirmed));
-        let revocations = Revocations::default();
-        self.store(cx.ledger, VersionedSettings { cluster, version, settings, revocations });
+        let first = VersionedSettings { cluster, version, settings, ..Default::default() };
+        self.store(cx.ledger, first);
         self.publish(cx);
     }
 
@@ -299,13 +340,13 @@ impl SettingsSync {
         }
     }
 
-    /// Keeps the higher of two versions, and the revoked certificates of both.
+    /// Keeps the higher of two versions, with the revoked certificates and the formats of both.
     fn reconcile(&mut self, cx: &mut MetaContext, server: ServerId, held: VersionedSettings) {
         let Some(current) = cx.ledger.current_settings().cloned() else { return };
         let cause = SettingsChangeSource::Server(server);
         if held.version > current.version && !planted(Mutant::SettingsNotRecovered) {
             let mut next = held;
-            if next.revocations.merge(&current.revocations) {
+            if next.absorb(&current) {
                 next.version = next.version.saturating_add(1);
             }
             // The baseline is as outdated as the version was, so the file contains no edit.
@@ -316,7 +357,7 @@ impl SettingsSync {
         // Equal versions differ only if this state was rolled back while the server was down.
         let is_fork = held.version == current.version && held != current;
         let mut next = current;
-        if next.revocations.merge(&held.revocations) || is_fork {
+        if next.absorb(&held) || is_fork {
             self.commit(cx, next, cause);
         }
     }
@@ -356,6 +397,9 @@ impl SettingsSync {
                 let holder = details.holder.as_deref().unwrap_or("unknown holder");
                 added.push(format!("revoked certificate {id} ({})", holder.escape_debug()));
             }
+        }
+        if before.format != current.format {
+            added.push(format!("format = {}", current.format));
         }
         let (version, changes) = (current.version, SettingsDiff { removed, added });
         cx.outbox.log(MetaEvent::SettingsChanged { version, cause, changes });

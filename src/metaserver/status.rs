@@ -17,6 +17,7 @@ use tandem_protocol::types::{Incarnation, KeySet, ServerId};
 use tandem_protocol::view::SetState;
 
 use crate::context::{ClusterStateRef, saturating_u16};
+use crate::format::FormatGate;
 use crate::placement::Placement;
 use crate::repair::Repair;
 use crate::settings::SettingsSync;
@@ -27,6 +28,7 @@ pub(crate) struct StatusReporter<'a> {
     pub(crate) placement: &'a Placement,
     pub(crate) repair: &'a Repair,
     pub(crate) settings: &'a SettingsSync,
+    pub(crate) format: &'a FormatGate,
 }
 
 impl StatusReporter<'_> {
@@ -48,7 +50,7 @@ impl StatusReporter<'_> {
 
     /// The sections that the state machine knows. The process that drives it adds the others.
     pub(crate) fn overview(&self) -> Overview {
-        let StatusReporter { state, placement, repair, settings } = *self;
+        let StatusReporter { state, placement, repair, settings, format } = *self;
         Overview {
             status: self.status(),
             losses: repair.losses(state),
@@ -60,6 +62,7 @@ impl StatusReporter<'_> {
             elastic: placement.elastic_report(state),
             causes: Some(crate::repair::causes_report(state)),
             settings: settings.confirmed_status(state),
+            format: format.status(state, settings),
             ..Overview::default()
         }
     }

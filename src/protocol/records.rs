@@ -9,6 +9,7 @@ use std::hash::{Hash, Hasher};
 use serde::{Deserialize, Serialize};
 
 use crate::message::Membership;
+use crate::row::FormatVersion;
 use crate::settings::{ClusterSettings, SettingsFileOrigin, VersionedSettings};
 use crate::types::{
     ClusterId, Configuration, DiskGeneration, Incarnation, KeySet, LossEpoch, Member, Op,
@@ -33,6 +34,9 @@ pub enum MetaRecord {
     LastBackup(u64),
     Settings(Box<SettingsRow>),
     Causes(RecoveryCausesRow),
+    /// Accompanies settings above format 1. Older versions ignore the settings, but cannot decode
+    /// this row, and therefore refuse the state (rule 35).
+    FormatGuard(FormatVersion),
 }
 
 /// The primary key of a row. A record replaces the earlier record with the same key.
@@ -49,6 +53,7 @@ pub enum RowKey {
     Membership(ServerId),
     LastBackup,
     Settings,
+    FormatGuard,
 }
 
 impl MetaRecord {
@@ -66,6 +71,7 @@ impl MetaRecord {
             MetaRecord::Membership(server, _) => RowKey::Membership(*server),
             MetaRecord::LastBackup(_) => RowKey::LastBackup,
             MetaRecord::Settings(_) => RowKey::Settings,
+            MetaRecord::FormatGuard(_) => RowKey::FormatGuard,
             MetaRecord::Drain(row) => RowKey::Drain(row.server),
             MetaRecord::RecoveryForgotten(id) => RowKey::Recovery(*id),
         }

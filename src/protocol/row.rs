@@ -7,12 +7,40 @@ use serde::{Deserialize, Serialize};
 use crate::types::{Expiry, Key, KeySet, Record, Revision, Value};
 
 /// The version of the data that a cluster may write (rule 35).
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
+)]
 pub enum FormatVersion {
     /// What versions 0.1.0 and 0.1.1 can read.
+    #[default]
     V1,
     /// Adds system rows, and rows that store their expiration.
     V2,
+}
+
+impl FormatVersion {
+    /// The highest version that this build supports.
+    pub const LATEST: FormatVersion = FormatVersion::V2;
+
+    /// The number that users see.
+    #[must_use]
+    pub fn number(self) -> u8 {
+        match self {
+            FormatVersion::V1 => 1,
+            FormatVersion::V2 => 2,
+        }
+    }
+
+    #[must_use]
+    pub fn from_number(number: u64) -> Option<FormatVersion> {
+        [FormatVersion::V1, FormatVersion::V2].into_iter().find(|it| number == u64::from(it.number()))
+    }
+}
+
+impl fmt::Display for FormatVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.number().fmt(f)
+    }
 }
 
 /// Identifies a lease (rule 45).

@@ -24,6 +24,10 @@ impl MetaServer {
             MetaInput::ServerUp { link, member, worker } => {
                 self.on_link_up(link, ControlLink { member, worker })
             }
+            MetaInput::OlderServer { link, server } => {
+                self.format.on_older_link(link, server);
+                false
+            }
             MetaInput::ServerDown { link } => {
                 self.on_link_down(now, link);
                 false

@@ -9,7 +9,7 @@ use tandem_protocol::types::{LinkId, Member, ServerId};
 
 use super::MetaServer;
 use crate::detector::HealthTransition;
-use crate::effect::MetaEvent;
+use crate::effect::{MetaEvent, SettingsChangeSource};
 use crate::registry::{ControlLink, PendingRegistration, RegistrationDecision};
 use crate::state::InitialViewMessage;
 use crate::{catch_up, registry, repair};
@@ -35,6 +35,7 @@ impl MetaServer {
 
     pub(super) fn on_link_down(&mut self, now: Time, link: LinkId) {
         self.settings.on_link_down(link);
+        self.format.on_link_down(link);
         if let Some(stop) = &mut self.stop {
             stop.on_link_down(now);
         }
@@ -177,6 +178,11 @@ impl MetaServer {
     /// Gives a process its incarnation. `has_data` is whether it has recovered the data of the
     /// server's previous incarnation, which is dead from now on.
     fn register(&mut self, now: Time, link: LinkId, registration: Registration, has_data: bool) {
+        if let Some(format) = self.format.initial_format(self.state(now)) {
+            let cx = &mut context!(self, now);
+            self.settings.raise_format(cx, format, SettingsChangeSource::Creation);
+            self.apply_changed_settings();
+        }
         let server = registration.server;
         if self.registry.join(&mut self.ledger, server) {
             self.on_server_list_changed();

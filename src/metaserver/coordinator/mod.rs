@@ -45,6 +45,7 @@ use crate::clock::TtlClockRelay;
 use crate::context::ClusterStateRef;
 use crate::detector::FailureDetector;
 use crate::effect::{MetaEffect, MetaEvent, MetaInput};
+use crate::format::FormatGate;
 use crate::placement::Placement;
 use crate::raise::RevisionRaise;
 use crate::rebuild::RebuiltState;
@@ -75,6 +76,7 @@ pub struct MetaServer {
     repair: Repair,
     spawner: SpawnScheduler,
     settings: SettingsSync,
+    format: FormatGate,
     clock: TtlClockRelay,
     raise: RevisionRaise,
     /// Set while the ledger is known to be outdated.
@@ -103,6 +105,7 @@ impl MetaServer {
             repair: Repair::new(&options, &ledger),
             spawner: SpawnScheduler::default(),
             settings: SettingsSync::default(),
+            format: FormatGate::default(),
             clock: TtlClockRelay::new(&ledger),
             raise: RevisionRaise::default(),
             catch_up: None,
@@ -241,6 +244,7 @@ impl MetaServer {
         let old = std::mem::replace(self, MetaServer::new(options, records, now));
         self.ledger.overwrite(&old.ledger);
         (self.outbox, self.spawner, self.settings) = (old.outbox, old.spawner, old.settings);
+        self.format = old.format;
         self.repair.take_over(old.repair);
         self.clock.take_over(old.clock);
         let links = self.registry.take_over(old.registry);

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 #[cfg(test)]
 use tandem_protocol::message::{Overview, SettingsStatus};
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::VersionedSettings;
 use tandem_protocol::space::DataSize;
 use tandem_protocol::time::Time;
@@ -29,6 +30,12 @@ impl MetaServer {
     #[must_use]
     pub fn cluster_settings(&self) -> Option<&VersionedSettings> {
         self.ledger.current_settings()
+    }
+
+    /// The cluster's format version. The driver refuses servers that do not support it.
+    #[must_use]
+    pub fn format(&self) -> FormatVersion {
+        self.ledger.format()
     }
 
     /// The configuration of `set`, unless the key set is lost.

@@ -4,6 +4,7 @@
 //! the disk is full, earlier decisions wait in the outbox, queries are answered from the rows on
 //! the disk, and every other request is refused without effect.
 
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, Membership, SettingsRequest,
 };
@@ -12,7 +13,7 @@ use tandem_protocol::types::{Incarnation, Member, RequestHandle, ServerId};
 
 use super::MetaServer;
 use crate::context::ClusterStateRef;
-use crate::effect::MetaEffect;
+use crate::effect::{MetaEffect, SettingsChangeSource};
 use crate::status::StatusReporter;
 use crate::stop::ClusterStop;
 use crate::{placement, repair};
@@ -120,6 +121,7 @@ impl MetaServer {
                 self.apply_changed_settings();
                 (answer, true)
             }
+            ClusterRequest::FinalizeFormat => (self.finalize_format(now), false),
             ClusterRequest::Revive { sets } => (self.repair.revive(cx, sets), true),
             ClusterRequest::TakeBack { set, from } => (self.repair.take_back(cx, set, from), true),
             ClusterRequest::AcceptLoss { sets } => (repair::accept_loss(cx.ledger, &sets), false),
@@ -146,6 +148,15 @@ impl MetaServer {
                 (self.fence(now, member), true)
             }
         }
+    }
+
+    fn finalize_format(&mut self, now: Time) -> ClusterAnswer {
+        if self.format.status(self.state(now), &self.settings).is_some_and(|it| it.can_finalize()) {
+            let cx = &mut context!(self, now);
+            self.settings.raise_format(cx, FormatVersion::LATEST, SettingsChangeSource::Finalize);
+            self.apply_changed_settings();
+        }
+        self.format.answer(self.state(now), &self.settings)
     }
 
     fn on_elastic(&mut self, now: Time, request: ElasticRequest) -> ClusterAnswer {
@@ -216,6 +227,7 @@ impl MetaServer {
             placement: &self.placement,
             repair: &self.repair,
             settings: &self.settings,
+            format: &self.format,
         }
     }
 }

@@ -119,7 +119,7 @@ pub struct RebuildRound {
     newcomers: BTreeMap<ServerId, RestartedServer>,
     /// The highest loss epoch for which a running replica of each key set is sealed.
     seals: BTreeMap<KeySet, LossEpoch>,
-    /// The newest cluster settings that servers have stored, with the revocations of all versions.
+    /// The newest cluster settings that servers have stored, merged with all other versions.
     stored_settings: BTreeMap<ClusterId, VersionedSettings>,
 }
 
@@ -202,7 +202,7 @@ impl RebuildRound {
         let newest = self.stored_settings.entry(held.cluster).or_default();
         let older =
             if held.version > newest.version { std::mem::replace(newest, held) } else { held };
-        newest.revocations.merge(&older.revocations);
+        newest.absorb(&older);
     }
 
     /// A running replica is sealed (rule 31).

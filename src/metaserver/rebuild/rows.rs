@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::records::{
     ClusterRow, DiskRow, LossReservation, LossRow, MetaRecord, ServerRow, SetRow, SettingsRow,
 };
@@ -62,6 +63,9 @@ impl RebuildRound {
         records.extend(sets.into_iter().map(MetaRecord::Set));
         if let Some(settings) = self.stored_settings.get(&self.cluster()) {
             records.push(MetaRecord::Settings(Box::new(SettingsRow::new(settings.clone(), None))));
+            if settings.format > FormatVersion::V1 {
+                records.push(MetaRecord::FormatGuard(settings.format));
+            }
         }
         let mut servers: Vec<Member> = self.running.values().map(|it| it.member).collect();
         servers.extend(self.recovered(&given_up).map(|(member, _)| member));

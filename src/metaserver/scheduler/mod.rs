@@ -81,6 +81,7 @@ impl InputSchedulingClass {
                 _ => (false, false),
             },
             MetaInput::ServerUp { .. }
+            | MetaInput::OlderServer { .. }
             | MetaInput::ServerDown { .. }
             | MetaInput::DiskFull { .. }
             | MetaInput::DiskWritable

@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::message::Membership;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{
@@ -103,6 +104,7 @@ impl Ledger {
                 }
                 MetaRecord::LastBackup(at) => ledger.last_backup = Some(at),
                 MetaRecord::Settings(row) => ledger.settings = Some(row),
+                MetaRecord::FormatGuard(_) => {}
                 MetaRecord::Drain(row) if row.drained => {
                     ledger.drained.insert(row.server);
                 }
@@ -170,6 +172,7 @@ impl Ledger {
             RowKey::Membership(id) => Some(MetaRecord::Membership(id, self.membership(id))),
             RowKey::LastBackup => self.last_backup.map(MetaRecord::LastBackup),
             RowKey::Settings => self.settings.clone().map(MetaRecord::Settings),
+            RowKey::FormatGuard => Some(MetaRecord::FormatGuard(self.format())),
             RowKey::Drain(server) => {
                 let drained = self.drained.contains(&server);
                 Some(MetaRecord::Drain(DrainRow { server, drained }))
@@ -330,6 +333,9 @@ impl Ledger {
     }
 
     pub(crate) fn put_settings(&mut self, row: SettingsRow) {
+        if row.current.format > self.format() {
+            self.dirty.insert(RowKey::FormatGuard);
+        }
         if self.settings() != Some(&row) {
             self.settings = Some(Box::new(row));
             self.dirty.insert(RowKey::Settings);
@@ -558,5 +564,10 @@ impl Ledger {
 
     pub(crate) fn current_settings(&self) -> Option<&VersionedSettings> {
         self.settings().map(|row| &row.current)
+    }
+
+    /// A state without settings was written by an older version, and is at format 1.
+    pub(crate) fn format(&self) -> FormatVersion {
+        self.current_settings().map_or(FormatVersion::V1, |it| it.format)
     }
 }

@@ -126,6 +126,11 @@ impl Handshake<'_> {
         let hello = wire::decode_hello(&frame).map_err(|error| close_malformed(&quinn, error))?;
         let decision =
             check_identity(&peer.identity, &hello).and_then(|()| authorize(&peer.identity, &hello));
+        if let Some(refusal) = decision.as_ref().err().filter(|it| it.is_unknown_to_dialler()) {
+            let reason = CloseReason::Refused(refusal.clone());
+            quinn.close(reason.code(), reason.to_string().as_bytes());
+            return Err(HandshakeError::Refused(refusal.clone()));
+        }
         let mut answer = BytesMut::new();
         let encoded = match &decision {
             Ok(ack) => wire::encode_hello_ack(&mut answer, &self.options.limits, ack),

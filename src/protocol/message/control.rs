@@ -223,7 +223,8 @@ pub enum ToMeta {
         committed: Op,
     },
     /// The cluster settings that this server has stored (rule 34): from worker 0, on every new link
-    /// and before the registration. Requires `FEATURE_SETTINGS`.
+    /// and before the registration. It is repeated to confirm a higher format version. Requires
+    /// `FEATURE_SETTINGS`.
     Settings(Option<Box<VersionedSettings>>),
     /// The sizes of this worker's replicas that have changed, or all of them on a new link (rule
     /// 36). Requires `FEATURE_SET_SIZES`.

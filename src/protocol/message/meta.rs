@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ElasticReport, ElasticRequest, LostWrites, Membership, Move, Overview, StaleReplica};
-use super::{SettingsReport, SettingsRequest};
+use super::{FormatStatus, SettingsReport, SettingsRequest};
 use crate::records::LostOps;
 use crate::settings::SettingsError;
 use crate::space::SpaceUsage;
@@ -89,6 +89,9 @@ pub enum ClusterRequest {
     SetMembership { server: ServerId, membership: Membership },
     /// Checks that the peer is alive. The answer is `Noted`.
     Ping,
+    /// Raises the cluster to the latest format, unless the answer lists blockers (rule 35). Repeat
+    /// the request until no server is pending. Administrators only.
+    FinalizeFormat,
 }
 
 /// The process that serves a `ClusterRequest`.
@@ -163,6 +166,7 @@ impl ClusterRequest {
             | ClusterRequest::BackedUp { .. }
             | ClusterRequest::Restart { .. }
             | ClusterRequest::RestartSelf { .. }
+            | ClusterRequest::FinalizeFormat
             | ClusterRequest::Elastic(_)
             | ClusterRequest::Settings(_) => ClusterRequestClass::Admin,
             ClusterRequest::Revive { .. }
@@ -222,6 +226,7 @@ pub enum ClusterAnswer {
     LostWrites(Vec<LostWrites>),
     Overview(Box<Overview>),
     Settings(Box<SettingsReport>),
+    Format(FormatStatus),
 }
 
 /// The replication status of a write that was acknowledged by the primary only.

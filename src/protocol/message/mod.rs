@@ -19,6 +19,7 @@ mod causes;
 mod command;
 mod control;
 mod elastic;
+mod format;
 mod hello;
 mod keys;
 mod lease;
@@ -50,6 +51,7 @@ pub use elastic::{
     ElasticAction, ElasticDecision, ElasticReport, ElasticRequest, KeySetLoad, Membership, Move,
     MoveCommand, ScalingReason,
 };
+pub use format::{FormatBlocker, FormatStatus};
 pub use hello::{
     FEATURE_ACCESS, FEATURE_CLOCK, FEATURE_CLOCK_RELAY, FEATURE_COMMANDS, FEATURE_CREDENTIALS,
     FEATURE_DISKS, FEATURE_DRAIN, FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS,

@@ -24,7 +24,7 @@ use serde::de::{SeqAccess, Visitor};
 use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::SettingsStatus;
+use super::{FormatStatus, SettingsStatus};
 use super::{
     CausesReport, CredentialsReport, ElasticReport, LostWrites, MetaserverSpace, MetaserverStatus,
     ProcessExit, ReplicaShortage, SetLoss,
@@ -97,6 +97,7 @@ sections! {
     /// The sizes of the key sets, where they are known, in the order of the key sets.
     17 "sizes" sizes: Vec<(KeySet, DataSize)>,
     28 "planned_work" causes: Option<CausesReport>,
+    35 "format" format: Option<FormatStatus>,
 }
 
 /// A section that the reader could not get.

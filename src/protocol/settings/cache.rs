@@ -36,7 +36,10 @@ impl SettingsCache {
             return false;
         }
         let held = self.get().filter(|it| it.cluster == offered.cluster);
-        if held.is_some_and(|held| held.version >= offered.version && held != offered) {
+        let supersedes_offer = |held: &VersionedSettings| {
+            held.format > offered.format || (held.version >= offered.version && held != offered)
+        };
+        if held.is_some_and(supersedes_offer) {
             return false;
         }
         self.0 = (offered.version > 0).then(|| Box::new(offered.clone()));
@@ -50,6 +53,7 @@ mod tests {
     //! Method: offers in a fixed order.
 
     use super::*;
+    use crate::row::FormatVersion;
 
     #[test]
     fn the_version_never_decreases() {
@@ -65,5 +69,13 @@ mod tests {
             assert!(!cache.accept(Some(ours), &refused), "{refused:?}");
         }
         assert_eq!(cache.get(), Some(&at(ours, 2)));
+    }
+
+    #[test]
+    fn the_format_never_decreases() {
+        let at = |version, format| VersionedSettings { version, format, ..Default::default() };
+        let mut cache = SettingsCache::new(Some(at(2, FormatVersion::V2)));
+        assert!(!cache.accept(None, &at(3, FormatVersion::V1)));
+        assert!(cache.accept(None, &at(4, FormatVersion::V2)));
     }
 }

@@ -20,6 +20,7 @@ pub use elastic::{ElasticSettings, Scaling};
 pub use entries::SettingsDiff;
 
 use super::message::{Access, KeyRules, OnPending, Revocations};
+use super::row::FormatVersion;
 use super::types::{ClusterId, Key, ServerId};
 
 /// The maximum number of `[[keys]]` entries. Servers compare the key of each write with all of
@@ -85,6 +86,8 @@ pub struct VersionedSettings {
     pub version: u64,
     pub settings: ClusterSettings,
     pub revocations: Revocations,
+    /// Never decreases (rule 35).
+    pub format: FormatVersion,
 }
 
 impl VersionedSettings {
@@ -95,7 +98,15 @@ impl VersionedSettings {
         let mut revocations = self.revocations.clone();
         revocations.removed.extend(self.settings.identities.iter().cloned());
         revocations.removed.retain(|it| !settings.identities.contains(it));
-        VersionedSettings { cluster: self.cluster, version: self.version, settings, revocations }
+        VersionedSettings { settings, revocations, ..*self }
+    }
+
+    /// Adds the parts of `other` that only grow, and so must survive a fork: the revoked
+    /// certificates and the format. Returns whether that changed anything.
+    pub fn absorb(&mut self, other: &VersionedSettings) -> bool {
+        let is_raised = self.format < other.format;
+        self.format = self.format.max(other.format);
+        self.revocations.merge(&other.revocations) || is_raised
     }
 
     /// Checks the limits that a valid file satisfies, but that a merge or a request may exceed.

@@ -9,7 +9,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::identity::{Identity, IdentityRole};
-use crate::message::{FEATURES, Hello, HelloAck, LinkPurpose};
+use crate::message::{FEATURE_FORMAT_2, FEATURES, Hello, HelloAck, LinkPurpose};
+use crate::row::FormatVersion;
 use crate::types::{ClusterId, Member, ServerId, WorkerId};
 
 /// The oldest minor protocol version that this build supports.
@@ -55,6 +56,17 @@ pub enum HelloRefusal {
     Full,
     /// The accepting side is starting or stopping. Retry later, or elsewhere.
     NotReady,
+    /// The dialler is a server that does not support the cluster's format (rule 35).
+    OlderServer { format: FormatVersion },
+}
+
+impl HelloRefusal {
+    /// Whether the dialler cannot decode this refusal. The accepting side then sends its text as
+    /// the reason for closing the connection, which every version shows.
+    #[must_use]
+    pub fn is_unknown_to_dialler(&self) -> bool {
+        matches!(self, HelloRefusal::OlderServer { .. })
+    }
 }
 
 impl fmt::Display for HelloRefusal {
@@ -102,6 +114,11 @@ impl fmt::Display for HelloRefusal {
             HelloRefusal::NotReady => {
                 f.write_str("the process is not ready or is shutting down; retry later")
             }
+            HelloRefusal::OlderServer { format } => write!(
+                f,
+                "the cluster is at format {format}, which this version of the server does not \
+                 support; upgrade the server"
+            ),
         }
     }
 }
@@ -144,6 +161,19 @@ pub fn check_identity(party: &Identity, hello: &Hello) -> Result<(), HelloRefusa
         return Err(HelloRefusal::WrongSender { certificate, claimed: hello.from });
     }
     Ok(())
+}
+
+/// Checks that a server with these features may be part of a cluster at `format` (rule 35).
+///
+/// # Errors
+/// The server is too old.
+pub fn check_format(format: FormatVersion, features: u64) -> Result<(), HelloRefusal> {
+    match format {
+        FormatVersion::V2 if features & FEATURE_FORMAT_2 == 0 => {
+            Err(HelloRefusal::OlderServer { format })
+        }
+        FormatVersion::V1 | FormatVersion::V2 => Ok(()),
+    }
 }
 
 /// The side that accepts a connection.

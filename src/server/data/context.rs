@@ -18,6 +18,7 @@ use tandem_protocol::types::Epoch;
 
 use super::access::AccessControl;
 use super::links::calls::CallInbox;
+use super::format::SharedFormat;
 use super::metrics::WorkerMetrics;
 use super::storage::opening;
 use super::{files, settings, space};
@@ -62,6 +63,7 @@ pub struct ServerContext {
     /// The access rules for clients.
     pub access: Arc<AccessControl>,
     pub settings: Mutex<SettingsCache>,
+    pub format: SharedFormat,
     /// Watches the workers' loops.
     pub watchdog: Watchdog,
     /// The address of the metrics endpoint, if it is enabled.
@@ -126,6 +128,7 @@ impl ServerContext {
             accepts: Mutex::new(config.server_limits().sizes()),
             access: Arc::default(),
             settings: Mutex::default(),
+            format: SharedFormat::default(),
             watchdog: Watchdog::new(server.workers.len()),
             replicas: config.replicas(),
             call_inboxes: server.workers.iter().map(|_| CallInbox::default()).collect(),
@@ -135,6 +138,7 @@ impl ServerContext {
                 server.workers.iter().map(|_| Arc::new(WorkerMetrics::new(&latencies))).collect()
             },
         };
+        context.format.raise(known.map(|it| it.format).unwrap_or_default());
         settings::load(&context, state);
         Ok(context)
     }

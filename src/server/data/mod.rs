@@ -14,6 +14,7 @@ mod codec;
 mod context;
 mod failovers;
 mod files;
+mod format;
 mod links;
 mod load;
 mod metrics;
@@ -33,6 +34,7 @@ use anyhow::{Context as _, Result, bail};
 use tandem_config::ClusterConfig;
 use tandem_net as net;
 use tandem_os::clock;
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::message::{RegistrationRefusal, StoredKeySetReport};
 use tandem_protocol::settings::VersionedSettings;
 use tandem_protocol::ttl_clock::TtlClock;
@@ -169,6 +171,8 @@ struct MainThread {
     state: StateDir,
     /// The generation of the server's disk.
     generation: DiskGeneration,
+    /// The highest format version that the workers have reported.
+    format: FormatVersion,
     workers: WorkerChannels,
     /// The incarnation that wrote each worker's data, for the workers that have reported it.
     found: BTreeMap<WorkerId, Option<Incarnation>>,
@@ -222,6 +226,7 @@ impl MainThread {
             id,
             state,
             generation,
+            format: context.format.get(),
             workers,
             found,
             inherits: None,
@@ -250,7 +255,7 @@ impl MainThread {
                 }
             }
             WorkerReport::Registered { member, cluster, view, clock } => {
-                self.state.store_cluster(KnownCluster { cluster, highest_epoch: Epoch(0) })?;
+                self.store_cluster(cluster, Epoch(0))?;
                 let oldest = self.found.values().copied().min().flatten();
                 let memory = oldest.filter(|_| self.inherits.is_some());
                 let memory = memory.unwrap_or(member.incarnation);
@@ -266,9 +271,7 @@ impl MainThread {
                     clock,
                 });
             }
-            WorkerReport::KnowsEpoch { cluster, epoch } => {
-                self.state.store_cluster(KnownCluster { cluster, highest_epoch: epoch })?;
-            }
+            WorkerReport::KnowsEpoch { cluster, epoch } => self.store_cluster(cluster, epoch)?,
             WorkerReport::MayExit { worker } => {
                 tracing::info!(worker = worker.0, "worker stopped serving");
                 // Workers that are still waiting for an identity serve nothing either.
@@ -287,7 +290,7 @@ impl MainThread {
                 "shutdown delayed: no other replica can take over these key sets; a second signal \
                  forces an immediate exit and may lose their data"
             ),
-            WorkerReport::Settings(current) => settings::store(&self.state, &current),
+            WorkerReport::Settings(current) => self.store_settings(&current),
             WorkerReport::Deposed { reason } => bail!(refusal_message(reason)),
             // The handover is already in progress, and the restart is cancelled.
             WorkerReport::StopRequested if self.is_restarting => {
@@ -322,6 +325,33 @@ impl MainThread {
             }
         }
         Ok(self.waiting == 0)
+    }
+
+    fn store_cluster(&self, cluster: ClusterId, highest_epoch: Epoch) -> Result<(), StateDirError> {
+        self.state.store_cluster(KnownCluster { cluster, highest_epoch, format: self.format })
+    }
+
+    /// Stores the cluster settings. A higher format also goes into the `cluster` file, which makes
+    /// older versions refuse the directory (rule 35).
+    fn store_settings(&mut self, current: &VersionedSettings) {
+        let is_raised = self.format < current.format;
+        self.format = self.format.max(current.format);
+        // A directory without that file gets it at the registration.
+        let marked = self.state.cluster().and_then(|known| match known {
+            Some(it) if it.format < self.format => self.store_cluster(it.cluster, it.highest_epoch),
+            Some(_) | None => Ok(()),
+        });
+        if let Err(error) = marked {
+            tracing::warn!(
+                "format {} is in effect, but this server cannot record it: {error}; retrying when \
+                 it next connects to the metaserver",
+                self.format
+            );
+        }
+        settings::store(&self.state, current);
+        if is_raised {
+            self.workers.send(WorkerId(0), thread::WorkerCommand::FormatStored);
+        }
     }
 
     /// Gives worker 0 its final generation if all other workers have exited.
@@ -550,6 +580,7 @@ mod tests {
             id: ServerId(1),
             state: StateDir::lock(directory.path()).expect("no process has it"),
             generation: DiskGeneration(5),
+            format: FormatVersion::V1,
             workers,
             found: BTreeMap::new(),
             inherits: None,
@@ -567,7 +598,7 @@ mod tests {
                 thread::WorkerCommand::DiskGenerationSynced { generation, asked } => {
                     (generation.0, asked)
                 }
-                thread::WorkerCommand::Stop => panic!("no signal was sent"),
+                other => panic!("unexpected {other:?}"),
             });
             (over, ages.collect::<Vec<_>>())
         };

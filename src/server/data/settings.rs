@@ -49,7 +49,7 @@ pub fn store(state: &StateDir, current: &VersionedSettings) {
     }
 }
 
-/// Reports the stored settings on a new control link of worker 0.
+/// Worker 0 reports the stored settings: on a new control link, and to confirm a higher format.
 pub fn report(driver: &WorkerDriver) {
     driver.with(|_, runtime| {
         if runtime.worker() == WorkerId(0) {
@@ -61,17 +61,23 @@ pub fn report(driver: &WorkerDriver) {
 
 /// Enforces and stores the metaserver's settings, unless they are older than this server's.
 pub fn receive(driver: &WorkerDriver, offered: Box<VersionedSettings>) {
-    driver.with(|_, runtime| {
+    let format = driver.with(|_, runtime| {
         let context = runtime.context();
         let registered = Some(runtime.view.cluster).filter(|it| *it != ClusterId::default());
         if !cache(context).accept(registered.or(context.registration.cluster), &offered) {
-            return;
+            return None;
         }
         enforce(context, &offered);
+        let format = context.format.get();
         if offered.version > 0 {
             runtime.report(WorkerReport::Settings(offered));
         }
+        Some(format)
     });
+    // The metaserver's next message may open a key set, before the worker's own task has run.
+    if let Some(format) = format {
+        driver.input(WorkerInput::Format(format));
+    }
 }
 
 /// Passes `[[keys]]` to a worker's state machine, now and after every change.
@@ -87,6 +93,7 @@ pub async fn follow_key_rules(driver: WorkerDriver, access: Arc<AccessControl>) 
 }
 
 fn enforce(context: &ServerContext, current: &VersionedSettings) {
+    context.format.raise(current.format);
     context.credentials.set_revocations(&current.revocations);
     context.access.set(current.settings.access.clone(), Some(current.settings.key_rules()));
 }

@@ -70,6 +70,8 @@ pub enum WorkerStartSignal {
 #[derive(Clone, Copy, Debug)]
 pub enum WorkerCommand {
     Stop,
+    /// The state directory has a higher format version, which worker 0 confirms to the metaserver.
+    FormatStored,
     /// The disk has a new generation. `asked` is true if this worker requested it.
     DiskGenerationSynced {
         generation: DiskGeneration,
@@ -175,12 +177,13 @@ async fn serve(thread: WorkerThread) -> Result<()> {
     loop {
         tokio::select! {
             biased;
-            Some(command) = commands.recv() => driver.submit(match command {
-                WorkerCommand::Stop => WorkerInput::Stop,
+            Some(command) = commands.recv() => match command {
+                WorkerCommand::Stop => driver.submit(WorkerInput::Stop),
+                WorkerCommand::FormatStored => settings::report(&driver),
                 WorkerCommand::DiskGenerationSynced { generation, asked } => {
-                    WorkerInput::DiskGenerationSynced { generation, asked }
+                    driver.submit(WorkerInput::DiskGenerationSynced { generation, asked });
                 }
-            }),
+            },
             _ = finished.recv() => break,
         }
     }
@@ -200,6 +203,7 @@ fn spawn_tasks(
     worker: WorkerId,
     disk_events: Option<queue::UnboundedReceiver<DiskEvent>>,
 ) {
+    context.format.follow(driver);
     driver.input(WorkerInput::WallClock { ahead_ms: clock::wall_ahead_ms() });
     driver.input(WorkerInput::MayIdle { after: context.idle_after });
     // The limits that worker 0 may have received before this worker started.

@@ -1,4 +1,5 @@
-//! The registry of running standbys, which is for monitoring only: no decision depends on it.
+//! The registry of running standbys, for monitoring and for `admin finalize-format`. The election
+//! does not depend on it.
 //!
 //! A standby keeps the key `PREFIX/CLUSTER/rows/255.ID` under a lease, with its value in an
 //! `envelope`. So a registered standby is a process that runs and reaches etcd.

@@ -77,6 +77,7 @@ impl MetaStatusSources {
         overview.certificates = Some(self.certificates.report());
         overview.process_exits = self.endings.report();
         overview.metaservers = self.standbys.report();
+        overview.format.iter_mut().for_each(|it| self.standbys.add_format_blockers(it));
     }
 }
 
@@ -226,6 +227,11 @@ impl FrameHandler for ClusterRequestReader {
             answer(&self.connection, id, ClusterAnswer::Endings(self.facts.endings.report()));
             return Ok(());
         }
+        // The state machine does not know the standbys. While one blocks, only ask for the status.
+        let is_blocked = self.admin
+            && request == ClusterRequest::FinalizeFormat
+            && !self.facts.standbys.format_blockers().is_empty();
+        let request = if is_blocked { ClusterRequest::Overview } else { request };
         let (reply, answered) = oneshot::channel();
         let pending = PendingClusterRequest { request, admin: self.admin, reply };
         // A closed queue drops the reply, as happens when the metaserver stops.
@@ -239,6 +245,10 @@ impl FrameHandler for ClusterRequestReader {
             if let Ok(mut response) = answered.await {
                 if let ClusterAnswer::Overview(overview) = &mut response {
                     facts.add_to(overview);
+                    if is_blocked {
+                        let busy = ClusterAnswer::Refused(ClusterRefusal::Busy);
+                        response = overview.format.take().map_or(busy, ClusterAnswer::Format);
+                    }
                 }
                 answer(&connection, id, response);
             }

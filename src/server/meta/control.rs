@@ -19,7 +19,7 @@ use tandem_net::{
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_RAISE, Hello, HelloAck, SizeLimits,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_FORMAT_2, FEATURE_RAISE, Hello, HelloAck, SizeLimits,
     ToMeta, ToServer,
 };
 use tandem_protocol::records::MetaRecord;
@@ -245,6 +245,7 @@ impl ConnectionHandler for ServerAcceptor {
         if hello.from.is_none() {
             return Err(HelloRefusal::WrongPurpose { purpose: hello.purpose });
         }
+        self.driver.with(|machine, runtime| runtime.older_servers.check(machine.format(), hello))?;
         // The state machine rejects a server of another cluster, because it can give the reason.
         let hello = Hello { cluster: Default::default(), ..hello.clone() };
         AcceptingNode { cluster, member: None }.admit(&hello)
@@ -261,12 +262,22 @@ impl ConnectionHandler for ServerAcceptor {
         self.file.on_connect(member.server);
         let (driver, certificates) = (self.driver.clone(), self.certificates.clone());
         spawn_local(async move {
+            // The format may have been raised since the handshake.
+            let hello = connection.hello();
+            let checked =
+                driver.with(|machine, runtime| runtime.older_servers.check(machine.format(), hello));
+            if let Err(refusal) = checked {
+                return connection.close(CloseReason::Refused(refusal));
+            }
             let link = driver.with(|_, runtime| {
                 let link = runtime.next_link();
                 runtime.servers.insert(link, connection.clone());
                 runtime.send_rules(link);
                 link
             });
+            if hello.features & FEATURE_FORMAT_2 == 0 {
+                driver.input(MetaInput::OlderServer { link, server: member.server });
+            }
             driver.submit(MetaInput::ServerUp { link, member, worker });
             let server = member.server;
             if worker == WorkerId(0) {

@@ -257,6 +257,7 @@ fn settings(config: &ClusterConfig, new_cluster: ClusterId) -> MetaOptions {
         thresholds: config.thresholds(),
         replace_after: config.replace_after(),
         new_cluster,
+        new_format: config.initial_format(),
         wall_ahead_ms: clock::wall_ahead_ms(),
     }
 }

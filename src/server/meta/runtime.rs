@@ -22,6 +22,7 @@ use super::SharedView;
 use super::clients::ReplySender;
 use super::event_log::log_note;
 use crate::driver::EffectRuntime;
+use crate::meta::servers::older::OlderServerFilter;
 use crate::meta::settings::quotas::QuotaTracker;
 use crate::meta::settings::size_limits::SizeLimitNegotiator;
 use crate::meta::state::writer::MetaRecordBatch;
@@ -35,6 +36,7 @@ pub struct MetaRuntime {
     pub ends: queue::UnboundedSender<Vec<ServerId>>,
     /// Servers' control links.
     pub servers: BTreeMap<LinkId, QuicConnection>,
+    pub older_servers: OlderServerFilter,
     pub size_limits: SizeLimitNegotiator,
     credentials: LiveCredentials,
     /// `[access]` of the cluster settings, for quotas and for older servers.
@@ -64,6 +66,7 @@ impl MetaRuntime {
             spawns,
             ends,
             servers: BTreeMap::new(),
+            older_servers: OlderServerFilter::default(),
             size_limits: SizeLimitNegotiator::default(),
             quotas: QuotaTracker::new(clock::now()),
             credentials,
@@ -82,6 +85,12 @@ impl MetaRuntime {
         self.key_rules = current.settings.key_rules();
         self.quotas.evaluate(clock::now(), &self.access);
         self.servers.keys().for_each(|link| self.send_rules(*link));
+        // An outdated metaserver learns the format from a server, and may have older ones connected.
+        for connection in self.servers.values() {
+            if let Err(refusal) = self.older_servers.check(current.format, connection.hello()) {
+                connection.close(CloseReason::Refused(refusal));
+            }
+        }
     }
 
     /// Sends the quota state, and the parts of the settings that an older server knows. The state

@@ -3,7 +3,7 @@
 //! ```text
 //!   lock       the lock file, with the boot ID, device and inode that its last holder saw
 //!   process    the lock holder: PID, start time, boot ID
-//!   cluster    the cluster's UUID, and the highest epoch seen in it
+//!   cluster    the cluster's UUID, the highest epoch seen in it, and its format if above 1
 //!   identity   the server ID, its latest incarnation, and the oldest incarnation whose data any
 //!              of its workers had at that time
 //!   age        the disk generation, which grows during writes, so that a stale copy has
@@ -33,6 +33,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rustix::rand::{GetRandomFlags, getrandom};
 use tandem_os::persist::{self, FileReadPermission, SyncPolicy};
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::{
     ClusterId, DiskGeneration, Epoch, Incarnation, Member, ServerId, StateDirectoryId,
 };
@@ -76,6 +77,7 @@ pub struct KnownCluster {
     pub cluster: ClusterId,
     /// The maximum over all key sets, or 0 if none was seen.
     pub highest_epoch: Epoch,
+    pub format: FormatVersion,
 }
 
 /// The identity of a directory's last process.
@@ -204,16 +206,29 @@ impl StateDir {
     /// The cluster that this directory belongs to, if it ever joined one.
     pub fn cluster(&self) -> Result<Option<KnownCluster>, StateDirError> {
         self.read(CLUSTER, |text| {
-            let [cluster, epoch] = fields(text, ["cluster", "highest_epoch"])?;
+            let (cluster, epoch, format) = match fields(text, ["cluster", "highest_epoch"]) {
+                Some([cluster, epoch]) => (cluster, epoch, FormatVersion::V1),
+                None => {
+                    let [cluster, epoch, format] =
+                        fields(text, ["cluster", "highest_epoch", "format"])?;
+                    (cluster, epoch, FormatVersion::from_number(format.parse().ok()?)?)
+                }
+            };
             let highest_epoch = Epoch(epoch.parse().ok()?);
-            Some(KnownCluster { cluster: parse_cluster(cluster)?, highest_epoch })
+            Some(KnownCluster { cluster: parse_cluster(cluster)?, highest_epoch, format })
         })
     }
 
-    /// Stores the cluster durably.
+    /// Stores the cluster durably. Versions that know only format 1 read this file before any data,
+    /// and exit if it has the line `format`.
     pub fn store_cluster(&self, known: KnownCluster) -> Result<(), StateDirError> {
-        let KnownCluster { cluster, highest_epoch } = known;
-        self.write(CLUSTER, &format!("cluster {cluster}\nhighest_epoch {}\n", highest_epoch.0))
+        let KnownCluster { cluster, highest_epoch, format } = known;
+        let mut text = format!("cluster {cluster}\nhighest_epoch {}\n", highest_epoch.0);
+        if format > FormatVersion::V1 {
+            // Writing to a string does not fail.
+            let _ = writeln!(text, "format {format}");
+        }
+        self.write(CLUSTER, &text)
     }
 
     /// The identity with which this directory's last process was registered, if it was.

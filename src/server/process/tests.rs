@@ -16,6 +16,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, getpgid, kill_process};
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::{ClusterId, Epoch, Incarnation, Member, ServerId};
 use tempfile::tempdir;
 
@@ -65,7 +66,7 @@ fn files_of_a_state_directory_survive_a_restart() {
     let scratch = tempdir().expect("a temporary directory");
     let member = Member { server: ServerId(3), incarnation: Incarnation(12) };
     let cluster = ClusterId(std::array::from_fn(|index| 0xf0 | index as u8));
-    let known = KnownCluster { cluster, highest_epoch: Epoch(41) };
+    let known = KnownCluster { cluster, highest_epoch: Epoch(41), format: FormatVersion::V2 };
     let state = StateDir::lock(scratch.path()).expect("free");
     assert_eq!(state.cluster().expect("no file is fine"), None);
     assert_eq!(state.identity().expect("no file is fine"), None);

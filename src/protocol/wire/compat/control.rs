@@ -10,7 +10,7 @@ use super::replies::{downgrade_event, upgrade_events};
 use crate::message::{
     ClusterAnswer, ClusterRequest, ElasticRequest, FEATURE_ACCESS, FEATURE_CLOCK,
     FEATURE_CLOCK_RELAY, FEATURE_COMMANDS, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN,
-    FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS, FEATURE_HISTORIES,
+    FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2, FEATURE_HISTORIES,
     FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OVERVIEW,
     FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX, FEATURE_RESTART,
     FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS,
@@ -198,6 +198,7 @@ pub fn request_for(features: u64, request: &ClusterRequest) -> Option<Cow<'_, Cl
         }
         ClusterRequest::Overview if features & FEATURE_OVERVIEW == 0 => None,
         ClusterRequest::Settings(_) if features & FEATURE_SETTINGS == 0 => None,
+        ClusterRequest::FinalizeFormat if features & FEATURE_FORMAT_2 == 0 => None,
         ClusterRequest::Patience if features & FEATURE_FAILURE_TIMEOUTS == 0 => None,
         ClusterRequest::Drain { .. } | ClusterRequest::SetCopies { .. }
             if features & FEATURE_DRAIN == 0 =>

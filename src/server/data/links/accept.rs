@@ -104,6 +104,8 @@ impl ConnectionHandler for LinkAcceptor {
             }
             if hello.purpose == LinkPurpose::Client {
                 ack.bases = machine.bases();
+            } else {
+                wire::check_format(runtime.context().format.get(), hello.features)?;
             }
             Ok(ack)
         })

@@ -308,13 +308,22 @@ pub(super) async fn dial_worker(
     let identity = Identity::new(&cluster, IdentityRole::Server, &peer.server.0.to_string())?;
     let from = from.context("this server is not registered")?;
     let hello = hello(view.cluster, purpose, from, worker, Some(peer));
-    match driver.with(|_, runtime| runtime.context().book.name_for_loopback(peer.server, address)) {
+    let name =
+        driver.with(|_, runtime| runtime.context().book.name_for_loopback(peer.server, address));
+    let connection = match name {
         Some(name) => {
             let name = name.to_string();
             endpoint.dial_name(&name, &identity, hello).await.context(name)
         }
         None => endpoint.dial(address, &identity, hello).await.context(address),
+    }?;
+    // An outdated metaserver may have admitted an older server, which must not get a replica.
+    let format = driver.with(|_, runtime| runtime.context().format.get());
+    if let Err(refusal) = wire::check_format(format, connection.ack().features) {
+        connection.close(CloseReason::Refused(refusal.clone()));
+        return Err(refusal.into());
     }
+    Ok(connection)
 }
 
 /// Reads the metaserver's messages.

@@ -1,4 +1,4 @@
-//! Tracks which metaservers run, for `status` and the metrics.
+//! Tracks which metaservers run, for `status`, the metrics and `admin finalize-format`.
 //!
 //! One thread registers this process in etcd while it is a standby. After a takeover, the same
 //! thread reads the other standbys' registrations, so that no request waits for etcd.
@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use tandem_config::{ClusterConfig, ReloadableConfig};
 use tandem_os::clock;
-use tandem_protocol::message::{MetaserverState, MetaserverStatus};
+use tandem_protocol::message::{FormatBlocker, FormatStatus, MetaserverState, MetaserverStatus};
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
 
 use crate::etcd::{StandbyRegistration, StandbyRegistry};
@@ -91,6 +92,23 @@ impl StandbyTracker {
     /// All metaservers, ordered by ID. Only the active metaserver may call this.
     pub fn report(&self) -> Vec<MetaserverStatus> {
         self.known.as_ref().map(|it| lock(it).report(clock::now())).unwrap_or_default()
+    }
+
+    /// The listed standbys that may be too old to take over at the latest format. Every version
+    /// that registers supports it.
+    pub fn format_blockers(&self) -> Vec<FormatBlocker> {
+        let is_unregistered = |it: &MetaserverStatus| {
+            matches!(it.state, MetaserverState::Missing | MetaserverState::Unknown)
+        };
+        let unregistered = self.report().into_iter().filter(is_unregistered);
+        unregistered.map(|it| FormatBlocker::StandbyMissing(it.id)).collect()
+    }
+
+    /// Completes the state machine's status, which knows only the servers.
+    pub fn add_format_blockers(&self, status: &mut FormatStatus) {
+        if status.version < FormatVersion::LATEST {
+            status.blockers.extend(self.format_blockers());
+        }
     }
 }
 

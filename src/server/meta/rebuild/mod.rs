@@ -135,6 +135,7 @@ fn is_empty(records: &[MetaRecord]) -> bool {
         | MetaRecord::Recovery(_)
         | MetaRecord::RecoveryForgotten(_)
         | MetaRecord::Causes(_)
+        | MetaRecord::FormatGuard(_)
         | MetaRecord::Disk(_)
         | MetaRecord::Loss(_)
         | MetaRecord::Drain(_)

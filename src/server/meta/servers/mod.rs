@@ -2,5 +2,6 @@
 //! reports, and probes of their ports.
 
 pub(super) mod exits;
+pub(super) mod older;
 pub(super) mod port_probe;
 pub(super) mod supervisor;

@@ -83,6 +83,14 @@ impl ClusterSpec {
         ClusterSpec { durable: false, ..ClusterSpec::default() }
     }
 
+    /// The same plan for a cluster that starts at format 1, like one that was upgraded but not
+    /// finalized. Only the current version knows this setting.
+    #[must_use]
+    pub fn at_format_1(mut self) -> ClusterSpec {
+        self.settings.push("initial_format = 1".to_owned());
+        self
+    }
+
     /// The text of its `cluster.toml`, with relative paths.
     ///
     /// # Errors

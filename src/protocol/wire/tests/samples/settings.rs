@@ -1,10 +1,11 @@
-//! Cluster settings and revocations.
+//! Cluster settings, revocations and the format version.
 
 use super::*;
 use crate::message::{
-    Access, CertificateId, Grant, OnPending, RevokedCertificate, SettingsReport, SettingsRequest,
+    Access, CertificateId, FormatBlocker, FormatStatus, Grant, Overview, OnPending, RevokedCertificate, SettingsReport, SettingsRequest,
     SettingsStatus,
 };
+use crate::row::FormatVersion;
 use crate::settings::{ClusterSettings, SettingsError, VersionedSettings};
 
 pub(super) fn all() -> Vec<(&'static str, Message)> {
@@ -29,7 +30,19 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     let request = |it| Message::ClusterRequest(ClusterRequest::Settings(it));
     let apply = SettingsRequest::Apply { expected: 2, settings: current.settings.clone().into() };
     let conflict = ClusterRefusal::Settings(SettingsError::Conflict { version: 3 });
+    let blockers = vec![
+        FormatBlocker::OlderServer(ServerId(1)),
+        FormatBlocker::ServerDown(ServerId(2)),
+        FormatBlocker::StandbyMissing(3),
+    ];
+    let format = FormatStatus { version: FormatVersion::V1, blockers, pending: vec![ServerId(4)] };
+    let overview = Box::new(Overview { format: Some(format.clone()), ..Overview::default() });
+    let older = HelloRefusal::OlderServer { format: FormatVersion::V2 };
     vec![
+        ("refused.older_server", Message::HelloRefused(older)),
+        ("meta_request.finalize_format", Message::ClusterRequest(ClusterRequest::FinalizeFormat)),
+        ("meta_answer.format", Message::ClusterAnswer(ClusterAnswer::Format(format))),
+        ("overview.format", Message::ClusterAnswer(ClusterAnswer::Overview(overview))),
         ("to_meta.settings", Message::ToMeta(ToMeta::Settings(Some(current.clone().into())))),
         ("to_server.settings", Message::ToServer(ToServer::Settings(current.into()))),
         ("meta_request.settings_show", request(SettingsRequest::Show)),

@@ -164,6 +164,7 @@ impl World {
             thresholds: SpaceThresholds::default(),
             replace_after: self.settings.replace_after,
             new_cluster: self.cluster,
+            new_format: tandem_protocol::row::FormatVersion::V1,
             wall_ahead_ms: WALL_AHEAD_MS,
         };
         let now = self.meta.host.clock.read(self.events.now());

@@ -1,0 +1,30 @@
+//! Refuses the connections of servers that do not support the cluster's format (rule 35).
+
+use std::collections::BTreeSet;
+
+use tandem_protocol::message::Hello;
+use tandem_protocol::row::FormatVersion;
+use tandem_protocol::types::ServerId;
+use tandem_protocol::wire::{self, HelloRefusal};
+
+#[derive(Default)]
+pub struct OlderServerFilter {
+    /// The servers whose latest handshake was refused. They retry often, and are logged once.
+    refused: BTreeSet<ServerId>,
+}
+
+impl OlderServerFilter {
+    /// # Errors
+    /// The server that sent `hello` does not support `format`.
+    pub fn check(&mut self, format: FormatVersion, hello: &Hello) -> Result<(), HelloRefusal> {
+        let checked = wire::check_format(format, hello.features);
+        let Some(server) = hello.from.map(|it| it.server) else { return checked };
+        if checked.is_ok() {
+            self.refused.remove(&server);
+        } else if self.refused.insert(server) {
+            tracing::warn!(%server, "server refused: its version does not support format {format}; \
+                upgrade it");
+        }
+        checked
+    }
+}
