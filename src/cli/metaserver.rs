@@ -181,6 +181,9 @@ fn explain(refusal: ClusterRefusal) -> String {
         ClusterRefusal::LossEpochTooHigh(loss_epoch) => {
             format!("loss epoch {} is too high for 64-bit fencing tokens", loss_epoch.0)
         }
+        ClusterRefusal::FormatFinalized => {
+            "the cluster's format was finalized while the command ran; run it again".to_owned()
+        }
         ClusterRefusal::Settings(error) => error.to_string(),
         ClusterRefusal::NoProgram => {
             "the installed binary does not run, or its cluster.toml is invalid; the process was \

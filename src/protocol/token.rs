@@ -8,8 +8,10 @@
 //! Released clients compute `loss_epoch << 48 | op` and drop the overflowing bits. Clients of
 //! several versions may share a lock, so the first form equals theirs until theirs wraps around.
 
+use std::collections::BTreeSet;
+
 use super::mutants::{Mutant, planted};
-use super::types::{LossEpoch, Revision};
+use super::types::{LossEpoch, Op, Revision};
 
 /// The number of loss epochs that a rebuild skips for a lost key set, because the lost state may
 /// have used them. Each loss epoch takes an administrator's command, and fencing tokens have few
@@ -45,13 +47,34 @@ pub fn fencing_token(revision: Revision) -> Option<u64> {
     fits.then_some(EXTENDED_FROM << OP_BITS | excess << EXTENDED_OP_BITS | op)
 }
 
+/// The lowest floor for `RaiseRevisions` (rule 31) after which key sets with these loss epochs issue
+/// only tokens above `token`. None if such tokens do not fit.
+///
+/// A higher loss epoch can have a lower rank, so the floor must also outrank every loss epoch that
+/// it replaces.
+#[must_use]
+pub fn floor_above(token: u64, current: &BTreeSet<LossEpoch>) -> Option<LossEpoch> {
+    let first_token = |loss_epoch| fencing_token(Revision { loss_epoch, op: Op(1) });
+    let Some(&too_low) = current.iter().rfind(|&&it| first_token(it) <= Some(token)) else {
+        return Some(LossEpoch(0));
+    };
+    let highest =
+        current.range(..=too_low).filter_map(|&it| first_token(it)).fold(token, u64::max);
+    // The search ends with the ranks, after some 300,000 steps.
+    for floor in (too_low.0.checked_add(1)?..=u32::MAX).map(LossEpoch) {
+        if first_token(floor)? > highest {
+            return Some(floor);
+        }
+    }
+    None
+}
+
 #[cfg(test)]
 mod tests {
     //! Goal: tokens grow along every history, also one that began with a released version.
     //! Method: histories of old and new rebuilds, compared with the released formula.
 
     use super::*;
-    use crate::types::Op;
 
     const BUSY: u64 = 1 << 40;
 
@@ -83,6 +106,28 @@ mod tests {
                 assert!(token(loss_epoch, 1) > highest, "in loss epoch {loss_epoch}");
             }
         }
+    }
+
+    fn floor(token: u64, current: &[u32]) -> Option<u32> {
+        floor_above(token, &current.iter().copied().map(LossEpoch).collect()).map(|it| it.0)
+    }
+
+    #[test]
+    fn the_floor_is_the_lowest_loss_epoch_with_higher_tokens() {
+        assert_eq!(floor(0, &[0]), Some(0));
+        assert_eq!(floor(1, &[0]), Some(1));
+        assert_eq!(floor(released(7, 0), &[0, 9]), Some(7));
+        assert_eq!(floor(released(7, 1), &[0, 9]), Some(8));
+        assert_eq!(floor(released(7, 1), &[8, 9]), Some(0), "a repetition changes nothing");
+        assert_eq!(floor(u64::MAX, &[0]), None);
+    }
+
+    #[test]
+    fn the_floor_lowers_no_token_after_a_released_rebuild() {
+        // Loss epoch 1,000,001 has rank 16,961.
+        assert_eq!(floor(released(20_000, 5), &[0, 1_000_001]), Some(1_003_041));
+        let raised = floor(released(20_000, 5), &[30_000, 1_000_001]).expect("tokens fit");
+        assert!(token(raised, 1) > token(30_000, BUSY));
     }
 
     #[test]

@@ -319,6 +319,8 @@ pub enum ClusterRefusal {
     Settings(SettingsError),
     /// The request does not fit in a frame. The client generates this refusal locally.
     TooLarge,
+    /// The request is for format 1, and the cluster is at a later format.
+    FormatFinalized,
 }
 
 /// The missing replicas of one server.

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use super::released::MetaRefusal;
 use super::replies::{downgrade_event, upgrade_events};
 use crate::message::{
-    ClusterAnswer, ClusterRequest, ElasticRequest, FEATURE_ACCESS, FEATURE_CLOCK,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, FEATURE_ACCESS, FEATURE_CLOCK,
     FEATURE_CLOCK_RELAY, FEATURE_COMMANDS, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN,
     FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2, FEATURE_HISTORIES,
     FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OVERVIEW,
@@ -253,6 +253,12 @@ pub fn answer_for(features: u64, answer: ClusterAnswer) -> ClusterAnswer {
     match answer {
         ClusterAnswer::Refused(refusal) if features & FEATURE_DISKS == 0 => {
             ClusterAnswer::Refused(MetaRefusal::from(refusal).into())
+        }
+        // Not `Older`: version 0.1.1 would then complete its backup without TTLs.
+        ClusterAnswer::Refused(ClusterRefusal::FormatFinalized)
+            if features & FEATURE_FORMAT_2 == 0 =>
+        {
+            ClusterAnswer::Refused(ClusterRefusal::Busy)
         }
         answer => answer,
     }

@@ -28,7 +28,9 @@
 //! | `frames.rs` | their frames, `Kind::Request` and `Kind::Answer` |
 //! | `requests.rs`, `replies.rs` | conversions on the data path |
 //! | `control.rs` | conversions on the other links, and the feature that each message needs |
+//! | `backups.rs` | the requests that are refused at format 2 |
 
+mod backups;
 mod control;
 mod frames;
 pub mod released;
@@ -37,6 +39,7 @@ mod released_meta;
 mod replies;
 mod requests;
 
+pub use backups::{check_backup_command, check_ttl_list};
 pub use control::{
     answer_for, for_metaserver, for_peer, is_for_server, request_for, upgrade_cluster_request,
     upgrade_peer,

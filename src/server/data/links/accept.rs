@@ -10,6 +10,7 @@ use tandem_protocol::message::{
     AckLevel, ClusterAnswer, ClusterRefusal, ClusterRequest, ClusterRequestTarget,
     FEATURE_KEY_RULES, Fate, Hello, HelloAck, LinkPurpose, PeerMessage, Refusal, Reply, ToMeta,
 };
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{LinkId, Member};
 use tandem_protocol::wire::{self, AcceptingNode, Frame, HelloRefusal, Kind};
@@ -245,6 +246,12 @@ impl ClientReader {
             ClusterRequest::Lifetimes { .. } if !self.authorizer.reads_everything() => {
                 ClusterAnswer::Refused(ClusterRefusal::NotAdministrator)
             }
+            ClusterRequest::Lifetimes { .. }
+                if let Err(refusal) = wire::compat::check_ttl_list(self.format()) =>
+            {
+                let features = self.connection.hello().features;
+                wire::compat::answer_for(features, ClusterAnswer::Refused(refusal))
+            }
             ClusterRequest::Lifetimes { set } => {
                 let now = clock::now();
                 match self.driver.with(|machine, _| machine.ttls(now, set)) {
@@ -285,6 +292,10 @@ pub fn send_cluster_answer(connection: &QuicConnection, request: u64, answer: &C
 }
 
 impl ClientReader {
+    fn format(&self) -> FormatVersion {
+        self.driver.with(|_, runtime| runtime.context().format.get())
+    }
+
     /// Sends a reply that needs no replica. Returns false if the connection is closed.
     fn send(&self, request: u64, answer: &Reply) -> bool {
         codec::send_reply(&self.connection, request, answer).is_ok()
@@ -325,7 +336,11 @@ impl FrameHandler for ClientReader {
         self.metrics.on_request(handle, &request);
         tracing::debug!(request = self.connection.request_name(frame.request),
             operation = request.command.name(), from = %self.connection.identity(), "received");
-        if let Err(refusal) = self.authorizer.check(&self.connection, &request) {
+        let features = self.connection.hello().features;
+        let checked = self.authorizer.check(&self.connection, &request).and_then(|()| {
+            wire::compat::check_backup_command(&request.command, features, || self.format())
+        });
+        if let Err(refusal) = checked {
             self.refuse(handle, refusal);
             return Ok(());
         }

@@ -42,6 +42,10 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("refused.older_server", Message::HelloRefused(older)),
         ("meta_request.finalize_format", Message::ClusterRequest(ClusterRequest::FinalizeFormat)),
         ("meta_answer.format", Message::ClusterAnswer(ClusterAnswer::Format(format))),
+        (
+            "meta_answer.format_finalized",
+            Message::ClusterAnswer(ClusterAnswer::Refused(ClusterRefusal::FormatFinalized)),
+        ),
         ("overview.format", Message::ClusterAnswer(ClusterAnswer::Overview(overview))),
         ("to_meta.settings", Message::ToMeta(ToMeta::Settings(Some(current.clone().into())))),
         ("to_server.settings", Message::ToServer(ToServer::Settings(current.into()))),
