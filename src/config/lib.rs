@@ -35,11 +35,11 @@ pub use example::loopback_example;
 #[doc(hidden)]
 pub use section::bytes_of;
 
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::identity::{Identity, IdentityRole, META_ID};
 use tandem_protocol::limits;
 pub use tandem_protocol::limits::KEY_SETS_MAX;
 use tandem_protocol::message::{Access, KeyRules, Revocations};
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::ClusterSettings;
 use tandem_protocol::settings::ElasticSettings;
 use tandem_protocol::space::SpaceThresholds;

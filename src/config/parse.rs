@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::limits::KEY_BYTES_MAX;
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::space::SpaceThresholds;
 use tandem_protocol::time::Span;
 use tandem_protocol::timing::Timing;

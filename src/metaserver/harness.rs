@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::Machine;
 use tandem_protocol::limits::CONCURRENT_COPIES_MAX;
 use tandem_protocol::message::{
@@ -17,6 +16,7 @@ use tandem_protocol::message::{
     ToMeta, ToServer, WorkerStateReport,
 };
 use tandem_protocol::records::{MetaRecord, Recovery, RecoveryStep};
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::ElasticSettings;
 use tandem_protocol::settings::{ClusterSettings, SettingsFile, SettingsFileOrigin};
 use tandem_protocol::space::SpaceThresholds;

@@ -17,13 +17,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::message::{
     CertificateId, ClusterAnswer, ClusterRefusal, Membership, Revocations, RevokedCertificate,
     SettingsReport, SettingsRequest, SettingsStatus, ToServer,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{SettingsBaseline, SettingsRow};
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::{
     ClusterSettings, ElasticSettings, SettingsDiff, SettingsError, SettingsFile, VersionedSettings,
 };

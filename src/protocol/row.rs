@@ -33,7 +33,9 @@ impl FormatVersion {
 
     #[must_use]
     pub fn from_number(number: u64) -> Option<FormatVersion> {
-        [FormatVersion::V1, FormatVersion::V2].into_iter().find(|it| number == u64::from(it.number()))
+        [FormatVersion::V1, FormatVersion::V2]
+            .into_iter()
+            .find(|it| number == u64::from(it.number()))
     }
 }
 

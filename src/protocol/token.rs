@@ -58,8 +58,7 @@ pub fn floor_above(token: u64, current: &BTreeSet<LossEpoch>) -> Option<LossEpoc
     let Some(&too_low) = current.iter().rfind(|&&it| first_token(it) <= Some(token)) else {
         return Some(LossEpoch(0));
     };
-    let highest =
-        current.range(..=too_low).filter_map(|&it| first_token(it)).fold(token, u64::max);
+    let highest = current.range(..=too_low).filter_map(|&it| first_token(it)).fold(token, u64::max);
     // The search ends with the ranks, after some 300,000 steps.
     for floor in (too_low.0.checked_add(1)?..=u32::MAX).map(LossEpoch) {
         if first_token(floor)? > highest {

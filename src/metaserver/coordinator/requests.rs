@@ -4,10 +4,10 @@
 //! the disk is full, earlier decisions wait in the outbox, queries are answered from the rows on
 //! the disk, and every other request is refused without effect.
 
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, Membership, SettingsRequest,
 };
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Incarnation, Member, RequestHandle, ServerId};
 

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::records::{
     ClusterRow, DiskRow, LossReservation, LossRow, MetaRecord, ServerRow, SetRow, SettingsRow,
 };
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::token::LOSS_EPOCH_JUMP;
 use tandem_protocol::types::{
     ClusterId, Configuration, Epoch, Incarnation, KeySet, LossEpoch, Member, RecoveryId, ServerId,

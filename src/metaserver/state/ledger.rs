@@ -10,13 +10,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::message::Membership;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{
     ClusterRow, DiskRow, DrainRow, ExitKind, LossRow, MetaRecord, PlannedCause, Recovery,
     RecoveryCausesRow, RecoveryStep, RowKey, ServerRow, SetRow, SettingsRow,
 };
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::VersionedSettings;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{

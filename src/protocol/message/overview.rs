@@ -24,11 +24,11 @@ use serde::de::{SeqAccess, Visitor};
 use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{FormatStatus, SettingsStatus};
 use super::{
     CausesReport, CredentialsReport, ElasticReport, LostWrites, MetaserverSpace, MetaserverStatus,
     ProcessExit, ReplicaShortage, SetLoss,
 };
+use super::{FormatStatus, SettingsStatus};
 use crate::space::{DataSize, SpaceUsage};
 use crate::status::Status;
 use crate::time::Span;

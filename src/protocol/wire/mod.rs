@@ -27,7 +27,8 @@ pub use frame::{
     Frame, FrameBuf, FrameDecoder, HEAD_BYTES, SharedFrames, WireError, frame_bytes, request_of,
 };
 pub use hello::{
-    AcceptingNode, HelloRefusal, VERSION_MAX, VERSION_MIN, check_format, check_identity, client_hello,
+    AcceptingNode, HelloRefusal, VERSION_MAX, VERSION_MIN, check_format, check_identity,
+    client_hello,
 };
 pub use limits::{DATAGRAM_BYTES_MAX, Kind, Limits};
 pub use message::{

@@ -17,8 +17,8 @@ use tandem_protocol::timing::Timing;
 use tandem_protocol::types::Epoch;
 
 use super::access::AccessControl;
-use super::links::calls::CallInbox;
 use super::format::SharedFormat;
+use super::links::calls::CallInbox;
 use super::metrics::WorkerMetrics;
 use super::storage::opening;
 use super::{files, settings, space};

@@ -22,7 +22,7 @@ impl SharedFormat {
     }
 
     /// Passes the version to a worker's state machine, now and after every change.
-    pub fn follow(&self, driver: &WorkerDriver) {
+    pub(super) fn follow(&self, driver: &WorkerDriver) {
         let (mut versions, driver) = (self.0.subscribe(), driver.clone());
         let format = *versions.borrow_and_update();
         driver.input(WorkerInput::Format(format));

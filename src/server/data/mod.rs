@@ -34,8 +34,8 @@ use anyhow::{Context as _, Result, bail};
 use tandem_config::ClusterConfig;
 use tandem_net as net;
 use tandem_os::clock;
-use tandem_protocol::row::FormatVersion;
 use tandem_protocol::message::{RegistrationRefusal, StoredKeySetReport};
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::VersionedSettings;
 use tandem_protocol::ttl_clock::TtlClock;
 use tandem_protocol::types::{

@@ -19,8 +19,8 @@ use tandem_net::{
 use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_FORMAT_2, FEATURE_RAISE, Hello, HelloAck, SizeLimits,
-    ToMeta, ToServer,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, FEATURE_FORMAT_2, FEATURE_RAISE, Hello,
+    HelloAck, SizeLimits, ToMeta, ToServer,
 };
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::types::RequestHandle;
@@ -245,7 +245,8 @@ impl ConnectionHandler for ServerAcceptor {
         if hello.from.is_none() {
             return Err(HelloRefusal::WrongPurpose { purpose: hello.purpose });
         }
-        self.driver.with(|machine, runtime| runtime.older_servers.check(machine.format(), hello))?;
+        self.driver
+            .with(|machine, runtime| runtime.older_servers.check(machine.format(), hello))?;
         // The state machine rejects a server of another cluster, because it can give the reason.
         let hello = Hello { cluster: Default::default(), ..hello.clone() };
         AcceptingNode { cluster, member: None }.admit(&hello)
@@ -264,8 +265,8 @@ impl ConnectionHandler for ServerAcceptor {
         spawn_local(async move {
             // The format may have been raised since the handshake.
             let hello = connection.hello();
-            let checked =
-                driver.with(|machine, runtime| runtime.older_servers.check(machine.format(), hello));
+            let checked = driver
+                .with(|machine, runtime| runtime.older_servers.check(machine.format(), hello));
             if let Err(refusal) = checked {
                 return connection.close(CloseReason::Refused(refusal));
             }

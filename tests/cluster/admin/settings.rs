@@ -3,6 +3,7 @@
 //! Goal: a withdrawn permission stays withdrawn after a takeover, a restore of the metaserver's
 //! state and a rebuild; `admin config` and `status` show the effective settings.
 //! Method: real processes. Each later metaserver starts with the file from before the change.
+//! A new cluster is at version 2, which has set its format.
 
 use std::fs;
 use std::process::Command;
@@ -87,7 +88,7 @@ fn a_standby_with_a_stale_file_keeps_large_settings() {
     cluster.start_all().expect("the processes start");
     until_healthy(&client(&cluster));
     // The settings exceed etcd's request size limit. The second version uses the other slot.
-    for (version, filler) in [(2, "a"), (3, "b")] {
+    for (version, filler) in [(3, "a"), (4, "b")] {
         let large = format!("\"*\" = {{ read = [\"{}\"] }}\n", filler.repeat(1_700_000));
         cluster
             .rewrite(&(with_access(&stale, "allowed/") + &large))
@@ -99,9 +100,9 @@ fn a_standby_with_a_stale_file_keeps_large_settings() {
     cluster.kill_all().expect("the processes run");
     cluster.rewrite(&stale).expect("a valid configuration");
     cluster.start_metaserver(2, None).expect("the process starts");
-    until_shown(&cluster, "/version", &json!(3));
+    until_shown(&cluster, "/version", &json!(4));
     assert!(shown(&cluster)["access"] == before, "the rules differ");
-    assert!(run(&cluster, &["status"]).1.contains("cluster.toml differs from version 3"));
+    assert!(run(&cluster, &["status"]).1.contains("cluster.toml differs from version 4"));
 }
 
 #[test]
@@ -114,13 +115,13 @@ fn settings_survive_a_restored_state_and_a_rebuild() {
     // An edit while the metaserver is stopped applies when it starts.
     cluster.rewrite(&with_access(&stale, "allowed/")).expect("a valid configuration");
     cluster.start_meta().expect("the process starts");
-    assert_enforced(&cluster, 2);
+    assert_enforced(&cluster, 3);
 
     cluster.kill(Role::Meta).expect("the process runs");
     cluster.rewrite(&stale).expect("a valid configuration");
     fs::remove_dir_all(&state).and_then(|()| fs::rename(&old, &state)).expect("the old state");
     cluster.start_meta().expect("the process starts");
-    assert_enforced(&cluster, 2);
+    assert_enforced(&cluster, 3);
 
     // Now the settings exist only on the servers' disks.
     cluster.kill_all().expect("the processes run");
@@ -130,7 +131,7 @@ fn settings_survive_a_restored_state_and_a_rebuild() {
     let rebuilt = cluster.rebuild(&[]).output().expect("the binary starts");
     assert!(rebuilt.status.success(), "{rebuilt:?}");
     cluster.start_meta().expect("the process starts");
-    assert_enforced(&cluster, 2);
+    assert_enforced(&cluster, 3);
 }
 
 #[test]
@@ -144,10 +145,10 @@ fn diff_and_apply_change_the_settings_and_status_reports_the_file() {
     let (code, text) = config(&cluster, &["diff"]);
     assert!(code == Some(1) && text.contains(&format!("+ access.{CLIENT}.write = \"allowed/\"")));
     let (code, text) = config(&cluster, &["apply", "--if-version", "7"]);
-    assert!(code != Some(0) && text.contains("now at version 1"), "{text}");
-    assert_eq!(config(&cluster, &["apply", "--if-version", "1"]).0, Some(0));
+    assert!(code != Some(0) && text.contains("now at version 2"), "{text}");
+    assert_eq!(config(&cluster, &["apply", "--if-version", "2"]).0, Some(0));
     assert_eq!(config(&cluster, &["diff"]).0, Some(0));
-    assert_enforced(&cluster, 2);
+    assert_enforced(&cluster, 3);
     let as_client = cluster.client(CLIENT).args(["admin", "config", "show"]).output();
     assert!(!as_client.expect("the binary starts").status.success());
     let own = cluster.config().client_or_admin(CLIENT).expect("it is listed");
@@ -177,21 +178,21 @@ fn diff_and_apply_change_the_settings_and_status_reports_the_file() {
     cluster.rewrite(&with_access(&plain, "allowed/")).expect("a valid configuration");
     until_shown(&cluster, "/metaserver_file", &json!({ "differences": 0, "error": null }));
     assert!(!run(&cluster, &["status"]).1.contains("WARNING"));
-    assert_eq!(shown(&cluster)["version"], 2);
+    assert_eq!(shown(&cluster)["version"], 3);
 }
 
 #[test]
 fn a_change_that_keeps_the_file_size_and_mtime_is_applied_and_logged() {
     let cluster = started();
     let (plain, path) = (file(&cluster), cluster.config().path());
-    for (version, prefix) in [(2, "blocked/"), (3, "allowed/")] {
+    for (version, prefix) in [(3, "blocked/"), (4, "allowed/")] {
         fs::write(path, with_access(&plain, prefix)).expect("the write succeeds");
         let opened = fs::File::options().write(true).open(path);
         let written = opened.and_then(|it| it.set_modified(std::time::UNIX_EPOCH));
         written.expect("its time can be set");
         until_shown(&cluster, "/version", &json!(version));
     }
-    assert_enforced(&cluster, 3);
+    assert_enforced(&cluster, 4);
     fs::write(path, plain).expect("the write succeeds");
     until_shown(&cluster, "/access", &Value::Null);
     let log = fs::read_to_string(cluster.directory().join("logs/meta.log")).expect("a log");

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::message::{
-    Access, CertificateId, FormatBlocker, FormatStatus, Grant, Overview, OnPending, RevokedCertificate, SettingsReport, SettingsRequest,
-    SettingsStatus,
+    Access, CertificateId, FormatBlocker, FormatStatus, Grant, OnPending, Overview,
+    RevokedCertificate, SettingsReport, SettingsRequest, SettingsStatus,
 };
 use crate::row::FormatVersion;
 use crate::settings::{ClusterSettings, SettingsError, VersionedSettings};
