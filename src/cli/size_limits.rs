@@ -8,8 +8,13 @@ use std::rc::Rc;
 use bytes::{Bytes, BytesMut};
 use tandem_client as client;
 use tandem_config::{ClusterConfig, loopback_example};
-use tandem_protocol::limits::{CONCURRENT_COPIES_MAX, KEY_BYTES_MAX, LARGE_BYTES, ServerLimits};
-use tandem_protocol::message::{Command, Expect, LeaseRequest, PeerMessage, Reply, Request};
+use tandem_protocol::limits::{
+    CONCURRENT_COPIES_MAX, KEY_BYTES_MAX, KEY_SETS_MAX, LARGE_BYTES, ServerLimits,
+};
+use tandem_protocol::message::{
+    BATCH_STEPS_MAX, Command, Expect, LeaseRequest, PeerMessage, Reply, Request,
+};
+use tandem_protocol::row::RowChange;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
     CopyRunId, EntryChange, Epoch, Key, KeySet, Op, Position, Record, ReplicationLogEntry,
@@ -23,6 +28,12 @@ use crate::backup::file::BLOCK_BYTES_MAX;
 
 /// An upper bound on the bytes of a message other than keys and values.
 const OVERHEAD: usize = 1 << 10;
+
+/// Upper bounds on the encoded size of an entry, of a row or an event, and of a `SetRevision`,
+/// without keys and values.
+const ENTRY_HEADER_BYTES_MAX: usize = 122;
+const ROW_HEADER_BYTES_MAX: usize = 44;
+const SET_REVISION_BYTES_MAX: usize = 18;
 
 fn limits(engine: &str, key: &str, value: &str) -> Option<ServerLimits> {
     let text = loopback_example("demo", 2, 4700)
@@ -64,32 +75,49 @@ fn every_limit_fits_the_others() {
         let wire = wire_limits(&limits);
         let (key, value) = (limits.key_bytes_max as usize, limits.value_bytes_max as usize);
         let (write, cas) = (limits.write_bytes_max(), key + 2 * value + OVERHEAD);
+        let (batch, entry) =
+            (limits.sizes().batch_bytes_max() as usize, limits.sizes().entry_bytes_max());
         let body = |kind| wire.body_bytes_max(kind);
         let at_least = |name: &str, found: usize, needed: usize| {
             assert!(found >= needed, "{name}: {found} of {needed} bytes, with {limits:?}");
         };
-        // Frames: a message can exceed its batch limit by one record.
+        at_least("an entry", entry, write + OVERHEAD);
+        let revisions = usize::from(KEY_SETS_MAX) * SET_REVISION_BYTES_MAX;
+        at_least("a commit's entry", entry, batch + (64 << 10) + 2 * revisions);
+        // Frames: a message can exceed its batch limit by one entry or row.
         let (prepare, chunk) = (limits.prepare_bytes_max, limits.chunk_bytes_max as usize);
-        at_least("a message of writes", body(Kind::Peer), prepare + write + OVERHEAD);
-        at_least("a copy chunk", body(Kind::Peer), chunk + write + OVERHEAD);
-        at_least("a page", body(Kind::Reply), limits.page_bytes_max as usize + write + OVERHEAD);
-        let changes = TRANSACTION_BYTES_MAX as usize + write + key + 64 * OVERHEAD;
-        at_least("a transaction's changes", body(Kind::Reply).min(body(Kind::Peer)), changes);
-        at_least("a cas", body(Kind::Command), cas);
+        let page = limits.page_bytes_max as usize;
+        let headers = limits.window_ops_max * ENTRY_HEADER_BYTES_MAX;
+        at_least("a message of writes", body(Kind::Peer), prepare + headers + entry + OVERHEAD);
+        let headers = limits.chunk_items_max as usize * ROW_HEADER_BYTES_MAX;
+        at_least("a copy chunk", body(Kind::Peer), chunk + headers + entry + 2 * key + OVERHEAD);
+        let headers = limits.page_items_max as usize * ROW_HEADER_BYTES_MAX;
+        at_least("a page", body(Kind::Reply), page + headers + entry + OVERHEAD);
+        at_least("an old client's page", body(Kind::Answer), page + headers + write + OVERHEAD);
+        // A page of a watch or of a backfill ends with all changes of an entry. Each step changes
+        // at most a key and two index rows.
+        let headers = 3 * BATCH_STEPS_MAX * (ROW_HEADER_BYTES_MAX - RowChange::OVERHEAD_BYTES);
+        let smaller = body(Kind::Reply).min(body(Kind::Peer));
+        at_least("a page of events", smaller, page.max(chunk) + headers + entry + OVERHEAD);
+        let changes = TRANSACTION_BYTES_MAX as usize + key + 64 * OVERHEAD;
+        at_least("a transaction's changes", smaller, changes + entry);
+        at_least("an old client's changes", body(Kind::Answer), changes + write);
+        at_least("a cas", body(Kind::Command).min(body(Kind::Request)), cas);
+        at_least("a batch", body(Kind::Command), batch + (64 << 10));
         // Queues: the item that crosses a limit is still queued when the next item is rejected.
         let link = limits.link_bytes_max();
-        at_least("a link's queue", link, 2 * limits.worker_window_bytes_max + 2 * write);
-        at_least("a link's queue", link, limits.learner_lag_bytes_max + write);
+        at_least("a link's queue", link, 2 * limits.worker_window_bytes_max + 2 * entry);
+        at_least("a link's queue", link, limits.learner_lag_bytes_max + entry);
         at_least("a client's answers", link, ANSWERS_BYTES_MAX + body(Kind::Reply));
-        at_least("requests of a worker", limits.worker_queue_bytes_max, cas);
+        at_least("requests of a worker", limits.worker_queue_bytes_max, cas.max(batch));
         at_least("requests of a key set", limits.queue_bytes_max, LARGE_BYTES);
-        at_least("a learner's lag", limits.learner_lag_bytes(), 2 * write);
+        at_least("a learner's lag", limits.learner_lag_bytes(), 2 * entry);
         // Replica transfers, scans and backups.
         let copied =
-            limits.concurrent_copies_max() * limits.chunks_in_flight_max as usize * (chunk + write);
+            limits.concurrent_copies_max() * limits.chunks_in_flight_max as usize * (chunk + entry);
         at_least("copies in progress", 512 << 20, copied);
         at_least("a scan's pages", client::HELD_BYTES_MAX, 2 * write);
-        at_least("a backup block", BLOCK_BYTES_MAX as usize, chunk + write + OVERHEAD);
+        at_least("a backup block", BLOCK_BYTES_MAX as usize, chunk + entry + OVERHEAD);
         // The length field has 32 bits in a log frame, and 16 bits for a key in the store.
         at_least("a batch of the log", u32::MAX as usize, 4 * link);
     }

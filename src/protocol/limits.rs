@@ -27,6 +27,10 @@ pub const LARGE_BYTES: usize = 4 << 20;
 pub const INTENT_TIMEOUT_MIN: Span = Span::from_millis(500);
 pub const INTENT_TIMEOUT_MAX: Span = Span::from_millis(4_000);
 
+/// How much a log entry can exceed `SizeLimits::batch_bytes_max`. This is 64 KiB for the header of
+/// an intent, and the rest for the two lists of revisions in the entry that commits a transaction.
+pub const ENTRY_OVERHEAD_BYTES: usize = 256 << 10;
+
 /// The assumed minimum write throughput of a loaded disk or network. It allows for write
 /// amplification by the log, the store and compaction.
 const BYTES_PER_SECOND_MIN: u64 = 4 << 20;
@@ -119,6 +123,14 @@ impl ServerLimits {
     }
 }
 
+impl SizeLimits {
+    /// The size of the largest log entry, and so of the largest row, in bytes.
+    #[must_use]
+    pub fn entry_bytes_max(self) -> usize {
+        self.batch_bytes_max() as usize + ENTRY_OVERHEAD_BYTES
+    }
+}
+
 impl Default for ServerLimits {
     fn default() -> ServerLimits {
         ServerLimits {
@@ -131,7 +143,7 @@ impl Default for ServerLimits {
             dedup_records_max: 4_096,
             expiries_bytes_max: 512 << 10,
             learner_lag_ops_max: 65_536,
-            learner_lag_bytes_max: 8 << 20,
+            learner_lag_bytes_max: 10 << 20,
             worker_window_bytes_max: 16 << 20,
             worker_queue_bytes_max: 256 << 20,
             lease_ms_max: 60_000,
@@ -197,14 +209,16 @@ impl ServerLimits {
     /// The bytes of writes that may be in flight to a learner before its copy run is aborted.
     #[must_use]
     pub fn learner_lag_bytes(&self) -> usize {
-        self.learner_lag_bytes_max.max(2 * self.write_bytes_max())
+        let large_entry = if self.allow_large() { self.sizes().entry_bytes_max() } else { 0 };
+        self.learner_lag_bytes_max.max(2 * self.write_bytes_max().max(large_entry))
     }
 
-    /// The maximum backlog of a healthy replication link: both window budgets, each with one write
+    /// The maximum backlog of a healthy replication link: both window budgets, each with one entry
     /// beyond its limit, plus a learner's lag.
     #[must_use]
     pub fn link_bytes_max(&self) -> usize {
-        2 * (self.worker_window_bytes_max + self.write_bytes_max()) + self.learner_lag_bytes()
+        let window = self.worker_window_bytes_max + self.sizes().entry_bytes_max();
+        2 * window + self.learner_lag_bytes()
     }
 
     /// The number of key sets that are copied to one learner concurrently. Larger chunks reduce it.

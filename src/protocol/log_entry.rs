@@ -145,6 +145,14 @@ impl ReplicationLogEntry {
         KeyChange { key, value, expiry, expiration: Expiration::Never }
     }
 
+    /// Returns all values in the entry, including those of its outcome.
+    pub fn values(&self) -> impl Iterator<Item = &Value> {
+        let outcome =
+            if let EntryChange::Rows(it) = &self.change { it.outcome.as_ref() } else { None };
+        let written = self.changes().filter_map(|it| it.value);
+        written.chain(outcome.into_iter().flat_map(Outcome::values))
+    }
+
     /// Returns the entry's effect on `key`, if any.
     #[must_use]
     pub fn change_of(&self, key: &[u8]) -> Option<KeyChange<'_>> {

@@ -98,8 +98,9 @@ const KEY_OVERHEAD_BYTES: u64 = 64;
 /// An amount of data, without deleted keys.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub struct DataSize {
+    /// The number of keys, without system rows.
     pub keys: u64,
-    /// The length of the keys and values, without the engine's overhead.
+    /// The length of the keys and values, with system rows but without the engine's overhead.
     pub bytes: u64,
 }
 

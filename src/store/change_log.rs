@@ -292,6 +292,15 @@ mod tests {
     }
 
     #[test]
+    fn a_write_without_keys_does_not_shift_later_ops() {
+        let mut change_log = ChangeLog::default();
+        change_log.push(Op(1), once(&b"a"[..]));
+        change_log.push(Op(2), std::iter::empty());
+        change_log.push(Op(3), once(&b"c"[..]));
+        assert_eq!(ask(&change_log, 2, 3, 9).map(|it| it.deleted), Some(vec![Bytes::from("c")]));
+    }
+
+    #[test]
     fn unknown_changes_are_not_answered() {
         let mut change_log = ChangeLog::default();
         change_log.push(Op(1), once(&b"a"[..]));

@@ -14,6 +14,8 @@ use tandem_protocol::types::{Key, Value};
 pub mod change_log;
 pub mod memory;
 pub mod reference;
+#[cfg(test)]
+mod resync_tests;
 pub mod stored_replica;
 
 pub use memory::MemoryEngine;

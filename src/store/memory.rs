@@ -10,8 +10,9 @@
 //! are shared with readers instead.
 //!
 //! Invariants: a key never has both a record and a tombstone. The table and the index contain the
-//! same slots. `stats` is the sum over all records. Tombstones have their own map, so that reads
-//! never scan them and dropping them does not touch the records.
+//! same slots. `stats` is the sum over all records, but system rows add only to its bytes.
+//! Tombstones have their own map, so that reads never scan them and dropping them does not touch
+//! the records.
 //!
 //! The engine's data is lost when the process exits, so it keeps no log. The only log is the
 //! replica's window.
@@ -30,6 +31,7 @@ use bytes::Bytes;
 use hashbrown::HashTable;
 use tandem_protocol::row::{Expiration, Row, StoredValue};
 use tandem_protocol::space::DataSize;
+use tandem_protocol::system::is_system;
 use tandem_protocol::types::{
     ChangedKeys, Key, KeyChange, KeySet, Op, ReplicationLogEntry, Revision, Value,
 };
@@ -399,7 +401,7 @@ impl InMemoryKeySet {
             self.stats.bytes -= present.length();
             return present.replace(key, value, revision, expiration);
         }
-        self.stats.keys += 1;
+        self.stats.keys += u64::from(!is_system(key));
         let slot = slots.put(StoredRecord::new(key, value, revision, expiration));
         self.table.insert_unique(hash(key), slot, |&slot| hash(slots.get(slot).key()));
         self.index.insert(slot, slots);
@@ -414,7 +416,7 @@ impl InMemoryKeySet {
             let (slot, _) = found.remove();
             self.index.remove(slot, &self.slots);
             let stored = self.slots.take(slot);
-            self.stats.keys -= 1;
+            self.stats.keys -= u64::from(!is_system(key));
             self.stats.bytes -= stored.length();
         }
     }

@@ -92,7 +92,7 @@ impl QuicTransport {
         let options = EndpointOptions {
             packet_bytes_max: if quic.is_brief { defaults.mtu } else { defaults.packet_bytes_max },
             limits,
-            queue_bytes_max: 2 * QUEUE_BYTES_MAX + limits.body_bytes_max(Kind::Request),
+            queue_bytes_max: 2 * QUEUE_BYTES_MAX + limits.body_bytes_max(Kind::Command),
             ..defaults
         };
         let sockets = Rc::new(LocalEndpoints::new(credentials, options));

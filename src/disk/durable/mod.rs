@@ -51,7 +51,7 @@ pub use self::store::manifest::runs_on_disk;
 pub use self::store::tables::StoreResourceLimits;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::row::Row;
-use tandem_protocol::types::{Incarnation, KeySet};
+use tandem_protocol::types::{EntryChange, Incarnation, KeySet};
 use tandem_protocol::wire::VectoredBuffer;
 use tandem_replication::effect::{PageLimits, StoreEffect, StoreRead, WorkerInput};
 use tandem_replication::recovered_replica::RecoveredReplica;
@@ -60,6 +60,12 @@ use tandem_store::{ChunkRange, RangeReadPage};
 
 /// A checkpoint is due once the log has grown by this many files since the last one.
 pub const CHECKPOINT_FILES: u64 = 2;
+
+/// Each row of a format 2 entry brings a checkpoint this much closer, in addition to its bytes in
+/// the log. A deleted index row takes about 30 bytes in the log, but five times that in the
+/// memtable. This is about the size of an entry's header, so the memtable gets no more rows than it
+/// would from single-key writes.
+const ROW_CHECKPOINT_BYTES: u64 = 48;
 
 /// An error from opening a worker's durable state.
 #[derive(Debug)]
@@ -153,7 +159,7 @@ pub struct DurableEngine {
     batches: u64,
     /// Pending completions, each with the number of the batch that it waits for.
     waiting: VecDeque<(u64, WorkerInput)>,
-    /// The bytes logged since the last checkpoint started.
+    /// The bytes logged since the last checkpoint started, plus `ROW_CHECKPOINT_BYTES` per row.
     since_checkpoint: u64,
     checkpoint_bytes: u64,
     /// How far the log may grow beyond `checkpoint_bytes` while a checkpoint waits.
@@ -332,6 +338,9 @@ impl DurableEngine {
             StoreEffect::Apply { set, revision, entry, keep_tombstone } => {
                 self.pending_deletes.keys +=
                     entry.changes().filter(|it| it.value.is_none()).count() as u64;
+                if let EntryChange::Rows(change) = &entry.change {
+                    self.since_checkpoint += ROW_CHECKPOINT_BYTES * change.rows.len() as u64;
+                }
                 layers.apply(set, revision, &entry, keep_tombstone)?;
             }
             StoreEffect::StoreChunk { set, run, after, through, read_at, records } => {

@@ -163,7 +163,7 @@ impl LogRecord {
     pub fn encode(&self, batch: &mut VectoredBuffer) {
         let value = |part: &[u8]| match self {
             LogRecord::Append { entries, .. } => {
-                find(entries.iter().flat_map(|it| it.changes()).filter_map(|it| it.value), part)
+                find(entries.iter().flat_map(|it| it.values()), part)
             }
             LogRecord::Chunk { records, .. } | LogRecord::Changes { records, .. } => {
                 find(records.iter().map(|it| &it.value), part)

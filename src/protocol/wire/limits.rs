@@ -6,6 +6,7 @@
 use std::fmt;
 
 use super::WireError;
+use crate::message::SizeLimits;
 
 /// The kind of a frame. Append-only, because its number is sent.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
@@ -97,7 +98,7 @@ const MIB: usize = 1024 * KIB;
 /// limits by less than this still decodes, so that it gets a typed refusal.
 const HEADER_SLACK_BYTES: usize = 64 * KIB;
 
-/// The allowance in addition to one maximum-size record, in a message between servers or in a reply
+/// The allowance in addition to one maximum-size entry or row, in a message between servers or in a reply
 /// such as a page of a scan.
 const BATCH_SLACK_BYTES: usize = MIB;
 
@@ -126,15 +127,20 @@ impl Limits {
     pub fn body_bytes_max(&self, kind: Kind) -> usize {
         let key = self.key_bytes_max as usize;
         let value = self.value_bytes_max as usize;
+        let Limits { key_bytes_max, value_bytes_max } = *self;
+        let sizes = SizeLimits { key_bytes_max, value_bytes_max };
+        // A `cas` has two values.
+        let cas = key + 2 * value;
         match kind {
             Kind::Hello | Kind::HelloRefused => KIB,
             Kind::HelloAck => 2 * MIB,
             Kind::Lane => 16,
-            Kind::Peer => key + value + BATCH_SLACK_BYTES,
+            Kind::Peer | Kind::Reply => sizes.entry_bytes_max() + BATCH_SLACK_BYTES,
             Kind::ToMeta | Kind::ToServer | Kind::ClusterAnswer => 16 * MIB,
-            // A `cas` has two values.
-            Kind::Command | Kind::Request => key + 2 * value + HEADER_SLACK_BYTES,
-            Kind::Reply | Kind::Answer => key + value + BATCH_SLACK_BYTES,
+            Kind::Command => cas.max(sizes.batch_bytes_max() as usize) + HEADER_SLACK_BYTES,
+            // Released versions enforce these two limits.
+            Kind::Request => cas + HEADER_SLACK_BYTES,
+            Kind::Answer => key + value + BATCH_SLACK_BYTES,
             Kind::ClusterRequest => 256 * KIB,
         }
     }

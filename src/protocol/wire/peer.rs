@@ -73,7 +73,7 @@ pub fn is_large_peer(message: &PeerMessage) -> bool {
 pub fn peer_pieces(limits: &Limits, message: &PeerMessage) -> Result<Vec<Bytes>, WireError> {
     let entries = entries(message);
     let value = |part: &[u8]| {
-        let written = entries.iter().flat_map(|it| it.changes()).filter_map(|it| it.value);
+        let written = entries.iter().flat_map(|it| it.values());
         let backfilled = events(message).iter().filter_map(|it| it.value.as_ref());
         find(written.chain(backfilled).chain(rows(message).map(|(_, value)| value)), part)
     };

@@ -2,7 +2,7 @@
 //! negotiated. The rest of the server sees only typed messages.
 
 use tandem_net::{QuicConnection, SendError, StreamLane};
-use tandem_protocol::message::{FEATURE_COMMANDS, Refusal, Reply, Request};
+use tandem_protocol::message::{FEATURE_COMMANDS, Refusal, Rejection, Reply, Request};
 use tandem_protocol::wire::{self, Frame, WireError, compat};
 
 /// Decodes a request. The inner error is the refusal of a frame that has no typed equivalent.
@@ -34,6 +34,20 @@ pub fn send_reply(connection: &QuicConnection, id: u64, reply: &Reply) -> Result
             connection.send(lane, |buffer, limits| wire::encode_reply(buffer, limits, id, reply))
         };
     }
+    match (send_answer(connection, id, reply), reply) {
+        // The changes of one transaction can exceed an old client's frame limit. Its watch then
+        // restarts with a listing, as after any other gap.
+        (Err(SendError::Frame(_)), &Reply::Events { position, .. }) => {
+            let reason = Rejection::ChangesForgotten;
+            send_answer(connection, id, &Reply::Rejected { position, reason })
+        }
+        (sent, _) => sent,
+    }
+}
+
+/// Sends a reply in the old encoding.
+fn send_answer(connection: &QuicConnection, id: u64, reply: &Reply) -> Result<(), SendError> {
+    let (lane, features) = (StreamLane::Control, connection.hello().features);
     let id = compat::answer_id(id, reply, features);
     let answer = &compat::downgrade_reply(reply.clone());
     if compat::is_large_answer(answer) {

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use tandem_protocol::row::{LeaseId, RowChange};
+use tandem_protocol::system::IndexEntry;
 use tandem_protocol::types::{EntryChange, Expiry, LossEpoch, RowsChange};
 use tandem_protocol::types::{Epoch, Key, KeyChange, Written};
 
@@ -358,6 +359,22 @@ fn small_values_are_copied_for_readers_and_large_ones_shared() {
         assert_eq!(shared, length > COPIED_BYTES_MAX || length == 0, "of {length} bytes");
         assert_eq!(engine.set_stats(SET), DataSize { keys: 1, bytes: 1 + length as u64 });
     }
+}
+
+#[test]
+fn system_rows_count_as_bytes_but_not_as_keys() {
+    let mut engine = MemoryEngine::new(2);
+    let (key, expiration) = (Key::from("key"), Expiration::At(Expiry(5)));
+    let index = IndexEntry { key: key.clone(), expiration };
+    let mut apply = |op, rows| {
+        let change = EntryChange::Rows(Box::new(RowsChange { rows, outcome: None }));
+        engine.apply(SET, revision(op), &entry(op, Key::new(), change), false);
+        engine.set_stats(SET)
+    };
+    let put = RowChange { key, value: Some(Value::from("value")), expiration };
+    let bytes = 8 + index.row_key().len() as u64;
+    assert_eq!(apply(1, vec![put, index.put()]), DataSize { keys: 1, bytes });
+    assert_eq!(apply(2, vec![index.delete()]), DataSize { keys: 1, bytes: 8 });
 }
 
 #[test]

@@ -8,6 +8,7 @@
 
 use hashbrown::HashTable;
 use tandem_protocol::space::DataSize;
+use tandem_protocol::system::is_system;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Makes the hash independent of the one that assigns keys to key sets.
@@ -30,9 +31,10 @@ impl SizeSample {
     }
 
     /// Records the current value length of `key`, or its deletion for `None`. This is idempotent.
+    /// A system row adds only to the bytes.
     pub fn set(&mut self, key: &[u8], value_bytes: Option<usize>) {
         let hash = xxh3_64_with_seed(key, SEED);
-        self.keys.set(hash, value_bytes.map_or(0, |_| 1));
+        self.keys.set(hash, u64::from(value_bytes.is_some() && !is_system(key)));
         self.bytes.set(hash, value_bytes.map_or(0, |it| (key.len() + it) as u64));
     }
 

@@ -148,7 +148,8 @@ pub fn row_key(set: KeySet, key: &[u8]) -> Vec<u8> {
     [&set.0.to_be_bytes()[..], key].concat()
 }
 
-fn encode(into: &mut Vec<u8>, value: &[u8], revision: Revision, expiration: Expiration) {
+/// Replaces the content of `into` with the encoded row.
+pub fn encode(into: &mut Vec<u8>, value: &[u8], revision: Revision, expiration: Expiration) {
     let flags = if expiration == Expiration::Never { 0 } else { HAS_EXPIRATION };
     into.clear();
     into.extend_from_slice(&revision.loss_epoch.0.to_le_bytes());

@@ -10,17 +10,21 @@ use std::fmt::Write;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use tandem_protocol::message::{DedupRecord, DedupSnapshot};
+use tandem_protocol::message::{DedupRecord, DedupSnapshot, Outcome};
+use tandem_protocol::row::{Expiration, LeaseId, Row, RowChange, StoredValue};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::*;
 use tandem_protocol::wire::VectoredBuffer;
+use tandem_replication::effect::StoreEffect;
 use tandem_replication::history::EpochHistory;
 use tandem_replication::lease::PersistedPromise;
 use tandem_replication::recovered_replica::{PersistentState, RecoveredReplica};
 
 use super::super::checkpoint::{decode_row, encode_row};
 use super::super::record::LogRecord;
+use crate::durable::base::BaseStoreError;
 use crate::durable::layers::Tombstones;
+use crate::durable::store::rows;
 
 const GOLDEN: &str = include_str!("golden.txt");
 const SET: KeySet = KeySet(300);
@@ -81,7 +85,7 @@ fn records() -> Vec<(&'static str, LogRecord)> {
         entry(1_003, EntryChange::Expiring(Bytes::from("value"), Expiry(1_795_000_000_000))),
     ];
     let (key, at) = (Bytes::from("key"), Op(1_000));
-    vec![
+    let mut records = vec![
         ("identity", LogRecord::Identity(Incarnation(41))),
         ("append", LogRecord::Append { set, entries }),
         ("cut", LogRecord::Cut { set, through: Op(1_002) }),
@@ -113,6 +117,33 @@ fn records() -> Vec<(&'static str, LogRecord)> {
             },
         ),
         ("expire", LogRecord::Expire { set, keys: vec![(key, Expiry(1_795_000_000_000))] }),
+    ];
+    records.extend(records_of_format_2());
+    records
+}
+
+const EXPIRATIONS: [Expiration; 3] = [
+    Expiration::Never,
+    Expiration::At(Expiry(1_795_000_000_000)),
+    Expiration::WithLease(LeaseId { set: SET, nonce: 0x0102_0304_0506_0708 }),
+];
+
+fn records_of_format_2() -> Vec<(&'static str, LogRecord)> {
+    let (set, read_at, key, value) =
+        (SET, REVISION, || Bytes::from("key"), || Bytes::from("value"));
+    let row = |expiration| Row { key: key(), value: value(), revision: REVISION, expiration };
+    let put = |expiration| RowChange { key: key(), value: Some(value()), expiration };
+    let rows = || EXPIRATIONS.map(row).to_vec();
+    let change = RowsChange {
+        rows: EXPIRATIONS.map(put).into_iter().chain([RowChange::delete(key())]).collect(),
+        outcome: Some(Outcome::Committed { record: REVISION }),
+    };
+    let entries = vec![entry(1_001, EntryChange::Rows(Box::new(change)))];
+    let after = Some(Bytes::from("a"));
+    vec![
+        ("append.rows", LogRecord::Append { set, entries }),
+        ("row_chunk", LogRecord::RowChunk { set, after, through: None, read_at, rows: rows() }),
+        ("row_changes", LogRecord::RowChanges { set, read_at, rows: rows(), deleted: vec![key()] }),
     ]
 }
 
@@ -152,6 +183,13 @@ fn no_record_changes_its_bytes() {
     let (recovered_replica, tombstones) = row();
     let bytes = encode_row(&recovered_replica, &tombstones);
     writeln!(text, "row {}", hex(&bytes)).expect("writing to a string cannot fail");
+    for (name, expiration) in ["plain", "deadline", "lease"].into_iter().zip(EXPIRATIONS) {
+        let mut bytes = Vec::new();
+        rows::encode(&mut bytes, b"value", REVISION, expiration);
+        let stored = StoredValue { value: Bytes::from("value"), revision: REVISION, expiration };
+        assert_eq!(rows::decode(SET, &bytes[..].into()).expect("it was just encoded"), stored);
+        writeln!(text, "stored.{name} {}", hex(&bytes)).expect("writing to a string cannot fail");
+    }
     if std::env::var_os("TANDEM_GOLDEN").is_some_and(|value| value == "write") {
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/durable/tests/golden.txt");
         std::fs::write(file, &text).expect("the source tree can be written");
@@ -172,6 +210,40 @@ fn every_kind_of_record_has_a_sample() {
     assert!(sampled.iter().copied().eq(0..count), "a variant has no sample: {sampled:?}");
     let next = [&[count][..], &[0; 64]].concat();
     assert!(LogRecord::decode(&next).is_err(), "a variant after the last sampled one decodes");
+}
+
+#[test]
+fn only_chunks_with_an_expiration_need_format_2() {
+    for expiration in EXPIRATIONS {
+        let (key, value) = (Bytes::from("key"), Bytes::new());
+        let rows = vec![Row { key, value, revision: REVISION, expiration }];
+        let (set, run, read_at) = (SET, CopyRunId(1), REVISION);
+        let (records, deleted) = (rows.clone(), Vec::new());
+        for effect in [
+            StoreEffect::StoreChanges { set, run, through: None, read_at, records, deleted },
+            StoreEffect::StoreChunk {
+                set,
+                run,
+                after: None,
+                through: None,
+                read_at,
+                records: rows,
+            },
+        ] {
+            let record = LogRecord::of(&effect).expect("a chunk is logged");
+            let is_format_1 = matches!(record, LogRecord::Chunk { .. } | LogRecord::Changes { .. });
+            assert_eq!(is_format_1, expiration == Expiration::Never, "{record:?}");
+        }
+    }
+}
+
+#[test]
+fn a_stored_row_with_an_unknown_flag_is_refused() {
+    let mut bytes = Vec::new();
+    rows::encode(&mut bytes, b"value", REVISION, Expiration::Never);
+    bytes[4] = 2;
+    let refused = rows::decode(SET, &bytes[..].into());
+    assert!(matches!(refused, Err(BaseStoreError::UnsupportedFormat(_))), "{refused:?}");
 }
 
 #[test]

@@ -1,15 +1,17 @@
 //! Compares recovered state with the reference store, and generates random effects like those of
 //! replicas.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::DedupSnapshot;
-use tandem_protocol::row::{Expiration, Row};
+use tandem_protocol::row::{Expiration, LeaseId, Row, RowChange};
+use tandem_protocol::system::TTL_INDEX_PREFIX;
 use tandem_protocol::types::{
     CopyRunId, EntryChange, Epoch, Expiry, KeySet, LossEpoch, Op, Origin, ReplicationLogEntry,
-    RequestNumber, Revision, SessionId, TransactionChange, Written,
+    RequestNumber, Revision, RowsChange, SessionId, TransactionChange, Written,
 };
 use tandem_replication::effect::{PageLimits, StoreEffect};
 use tandem_replication::recovered_replica::{PersistentState, RecoveredReplica, ReplicaSnapshots};
@@ -73,7 +75,7 @@ impl Model {
             let expected = self.store.records().range(set, b"", None, PageLimits::ALL).records;
             let recovered = found.engine.layers.range(set, b"", None, PageLimits::ALL);
             let recovered = recovered.expect("the read succeeds").records;
-            let short = |it: &Row| (it.key.clone(), it.revision, it.value.len());
+            let short = |it: &Row| (it.key.clone(), it.revision, it.value.len(), it.expiration);
             let (expected, recovered): (Vec<_>, Vec<_>) =
                 (expected.iter().map(short).collect(), recovered.iter().map(short).collect());
             if expected != recovered {
@@ -168,7 +170,29 @@ impl EffectGenerator {
 }
 
 fn key(rng: &mut TestRng) -> Bytes {
-    Bytes::from(format!("key {:02}", rng.below(24)))
+    match rng.below(24) {
+        number @ 0..4 => [TTL_INDEX_PREFIX, &number.to_be_bytes()].concat().into(),
+        number => Bytes::from(format!("key {number:02}")),
+    }
+}
+
+fn expiration(rng: &mut TestRng) -> Expiration {
+    match rng.below(4) {
+        0 => Expiration::At(Expiry(u64::MAX >> rng.below(64))),
+        1 => Expiration::WithLease(LeaseId { set: KeySet(300), nonce: rng.below(u64::MAX) }),
+        _ => Expiration::Never,
+    }
+}
+
+/// An entry of format 2, which may have no rows.
+fn rows_change(rng: &mut TestRng) -> EntryChange {
+    let keys: BTreeSet<Bytes> = (0..rng.below(4)).map(|_| key(rng)).collect();
+    let row = |key| match rng.below(4) {
+        0 => RowChange::delete(key),
+        _ => RowChange { key, value: Some(value(rng)), expiration: expiration(rng) },
+    };
+    let rows = keys.into_iter().map(row).collect();
+    EntryChange::Rows(Box::new(RowsChange { rows, outcome: None }))
 }
 
 fn value(rng: &mut TestRng) -> Bytes {
@@ -218,6 +242,10 @@ impl Progress {
                 keys.into_iter().map(part).collect()
             });
             let change = several.map_or(change, EntryChange::Several);
+            let (key, change) = match expiring && number.is_multiple_of(4) {
+                true => (Bytes::new(), rows_change(rng)),
+                false => (key(rng), change),
+            };
             let origin = (rng.below(3) > 0).then(|| Origin {
                 session: SessionId(u128::from(rng.below(5))),
                 number: RequestNumber(number * 4 + self.window.len() as u64 % 4),
@@ -229,7 +257,7 @@ impl Progress {
                 first_epoch: Epoch(self.epoch),
                 op,
                 origin,
-                key: key(rng),
+                key,
                 change,
                 written: Written::Stored,
             }));
@@ -253,7 +281,7 @@ impl Progress {
         keys.dedup();
         let records = keys.into_iter().map(|key| {
             let revision = Revision { op: Op(rng.below(read_at.op.0 + 1)), ..read_at };
-            Row { key, value: value(rng), revision, expiration: Expiration::Never }
+            Row { key, value: value(rng), revision, expiration: expiration(rng) }
         });
         (records.collect(), read_at)
     }

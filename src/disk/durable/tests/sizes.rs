@@ -7,16 +7,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use tandem_protocol::limits::ServerLimits;
+use tandem_protocol::row::Expiration;
 use tandem_protocol::space::DataSize;
+use tandem_protocol::system::IndexEntry;
 use tandem_protocol::types::{
-    EntryChange, Epoch, Key, KeySet, Op, ReplicationLogEntry, Revision, Value, Written,
+    EntryChange, Epoch, Expiry, Key, KeySet, Op, ReplicationLogEntry, Revision, RowsChange, Value,
+    Written,
 };
 use tandem_replication::effect::StoreEffect;
 use tempfile::tempdir;
 
 use super::super::files::FsLogDirectory;
 use super::super::store::FjallStore;
-use super::super::{DurableEngine, RecoveredEngine};
+use super::super::{CHECKPOINT_FILES, DurableEngine, RecoveredEngine};
 use super::model::{EffectGenerator, KINDS, Model};
 use super::{FILE_BYTES, KEY_SETS, RESOURCES, TestRng};
 use crate::durable::tests::crash_cycles::{WorkerRun, open};
@@ -134,4 +137,21 @@ fn a_large_key_set_is_estimated_and_becomes_exact_again_after_deletes() {
     engine.count_page(stale.expect("the store is readable"));
     recount(&mut engine, SET);
     assert_eq!(engine.layers.size(SET), Some(DataSize { keys: 1_407, bytes: 14_070 }));
+}
+
+#[test]
+fn many_small_rows_make_a_checkpoint_due_before_their_bytes_do() {
+    let directory = tempdir().expect("a temporary directory");
+    let mut engine = open_real(directory.path());
+    let mut rows = 0;
+    while !engine.wants_checkpoint() {
+        rows += 1;
+        let expiration = Expiration::At(Expiry(rows));
+        let index = IndexEntry { key: Key::from("key"), expiration };
+        let change = RowsChange { rows: vec![index.put()], outcome: None };
+        apply(&mut engine, 0..1, &EntryChange::Rows(Box::new(change)));
+        assert!(rows * 32 < CHECKPOINT_FILES * FILE_BYTES, "{rows} rows in the memtable");
+    }
+    let size = engine.layers.size(SET).expect("a new store needs no recount");
+    assert!(size.keys == 0 && size.bytes > 0, "index rows are not keys: {size:?}");
 }

@@ -2,13 +2,19 @@
 //! reserved only for a large frame of which a part has arrived.
 //! Method: all samples, encoded in both ways; values of more than `LARGE_BYTES`, found by address.
 
+use std::rc::Rc;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::samples::{Message, SET};
 use super::*;
 use crate::limits::LARGE_BYTES;
-use crate::message::PeerMessage;
-use crate::types::{CopyRunId, Op, Record};
+use crate::message::{KeyMetadata, LeaseRequest, Outcome, PeerMessage, StepResult};
+use crate::row::{Expiration, Row, RowChange};
+use crate::time::{Span, Time};
+use crate::types::{
+    CopyRunId, EntryChange, Epoch, Expiry, Op, Record, ReplicationLogEntry, RowsChange,
+};
 use crate::wire::compat::{answer_pieces, encode_answer, encode_request, request_pieces};
 
 const LARGEST: Limits = Limits { key_bytes_max: 1_024, value_bytes_max: 64 << 20 };
@@ -58,32 +64,50 @@ fn large_values_are_not_copied() {
         revision: Revision::default(),
     };
     let records = vec![record(&small), record(&value), record(&small)];
-    let (after, through, read_at) = (None, None, Op(1));
-    let message = PeerMessage::LegacyCopyChunk {
-        set: SET,
-        run: CopyRunId(1),
-        after,
-        through,
-        read_at,
-        records,
-    };
-    assert!(is_large_peer(&message));
-    let pieces = peer_pieces(&LARGEST, &message).expect("within the limits");
-    assert!(pieces.iter().any(|piece| piece.as_ptr() == value.as_ptr()), "sent as a copy");
+    let (set, run, read_at) = (SET, CopyRunId(1), Op(1));
+    let expiration = Expiration::At(Expiry(1));
+    let rows = records.iter().map(|it| Row { expiration, ..it.clone().into() }).collect();
+    let put = RowChange { key: small.clone(), value: Some(value.clone()), expiration };
+    for message in [
+        PeerMessage::LegacyCopyChunk { set, run, after: None, through: None, read_at, records },
+        PeerMessage::CopyChunk { set, run, after: None, through: None, read_at, records: rows },
+        prepare(RowsChange { rows: vec![put], outcome: None }),
+    ] {
+        let frame = send_without_copying(&message, &value);
+        let decoded = decode_peer(&frame).expect("a message");
+        assert!(decoded == message, "another message");
+        let received = match &decoded {
+            PeerMessage::LegacyCopyChunk { records, .. } => &records[1].value,
+            PeerMessage::CopyChunk { records, .. } => &records[1].value,
+            PeerMessage::Prepare { entries, .. } => entries[0].values().next().expect("a put"),
+            _ => unreachable!("it is the same"),
+        };
+        assert!(frame.body.as_ptr_range().contains(&received.as_ptr()), "read as a copy");
+    }
+    let metadata = KeyMetadata { revision: None, length: 0, ttl_ms: None, lease: None };
+    let outcome = Some(Outcome::Results(vec![StepResult::Found(value.clone(), metadata)]));
+    send_without_copying(&prepare(RowsChange { rows: Vec::new(), outcome }), &value);
+}
 
+fn prepare(change: RowsChange) -> PeerMessage {
+    let (epoch, change) = (Epoch(1), EntryChange::Rows(Box::new(change)));
+    let entry = ReplicationLogEntry { change, ..ReplicationLogEntry::no_op(epoch, Op(1)) };
+    let lease_request = LeaseRequest { sent: Time(0), lease: Span(1) };
+    let entries = vec![Rc::new(entry)];
+    PeerMessage::Prepare { set: SET, epoch, entries, commit: Op(0), lease_request }
+}
+
+fn send_without_copying(message: &PeerMessage, value: &Bytes) -> FrameBuf {
+    assert!(is_large_peer(message));
+    let pieces = peer_pieces(&LARGEST, message).expect("within the limits");
+    assert!(pieces.iter().any(|piece| piece.as_ptr() == value.as_ptr()), "sent as a copy");
     let mut stream = BytesMut::from(&pieces.concat()[..]);
-    let frame = FrameDecoder::new(LARGEST).next(&mut stream).expect("good").expect("complete");
-    let decoded = decode_peer(&frame).expect("a message");
-    assert!(decoded == message, "another message");
-    let PeerMessage::LegacyCopyChunk { records, .. } = decoded else {
-        unreachable!("it is the same")
-    };
-    assert!(frame.body.as_ptr_range().contains(&records[1].value.as_ptr()), "read as a copy");
+    FrameDecoder::new(LARGEST).next(&mut stream).expect("good").expect("complete")
 }
 
 #[test]
 fn an_oversized_message_is_not_sent_in_pieces() {
-    let value = Bytes::from(vec![7; 3 << 20]);
+    let value = Bytes::from(vec![7; 6 << 20]);
     let answer =
         Reply::Found { position: Position::default(), revision: Revision::default(), value };
     let refused = reply_pieces(&Limits::default(), 1, &answer);

@@ -133,7 +133,7 @@ fn invalid_frames_are_refused_with_the_reason() {
 fn an_oversized_message_is_not_encoded() {
     let mut buffer = BytesMut::from(&b"before"[..]);
     let limits = Limits { key_bytes_max: 16, value_bytes_max: 16 };
-    let value = Bytes::from(vec![0; 200_000]);
+    let value = Bytes::from(vec![0; 3 << 20]);
     let refused = encode_command(&mut buffer, &limits, 1, &put(value.clone(), value));
     assert!(matches!(refused, Err(WireError::TooLong { kind: Kind::Command, .. })));
     assert_eq!(buffer, &b"before"[..]);
@@ -229,4 +229,27 @@ fn a_server_of_the_first_release_gets_only_messages_that_it_knows() {
         assert_eq!(for_peer(0, &message).is_some(), bytes[0] <= KNOWN_LAST, "{name}");
         assert_eq!(for_peer(FEATURES, &message).as_deref(), Some(&message), "{name}");
     }
+}
+
+#[test]
+fn chunks_without_expirations_keep_their_released_encoding() {
+    use crate::message::PeerMessage;
+    use crate::wire::compat::upgrade_peer;
+
+    let mut chunks = 0;
+    for (name, message) in samples::all() {
+        if let Message::Peer(
+            released
+            @ (PeerMessage::LegacyCopyChunk { .. } | PeerMessage::LegacyCopyChanges { .. }),
+        ) = message
+        {
+            let current = upgrade_peer(released.clone());
+            assert_ne!(current, released, "{name}");
+            for features in [0, FEATURES] {
+                assert_eq!(for_peer(features, &current).as_deref(), Some(&released), "{name}");
+            }
+            chunks += 1;
+        }
+    }
+    assert_eq!(chunks, 2);
 }

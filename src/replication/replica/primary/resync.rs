@@ -20,6 +20,7 @@ use std::rc::Rc;
 use tandem_protocol::message::{DedupSnapshot, PeerMessage};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Row;
+use tandem_protocol::system::is_system;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{
     ChangedKeys, CopyRunId, EntryChange, Expiry, Key, LinkId, LogEntryId, Member, Op, RecoveryId,
@@ -481,9 +482,12 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         chunk: ChunkRead,
         after: Option<Key>,
-        records: Vec<Row>,
+        mut records: Vec<Row>,
         through: Option<Key>,
     ) {
+        if planted(Mutant::SystemRowsNotTransferred) {
+            records.retain(|row| !is_system(&row.key));
+        }
         let Some((link, resync)) = self.finish_chunk_read(chunk) else { return };
         let Some(chunks) = resync.chunks() else { return };
         chunks.on_chunk_sent(ResyncCursor::Records(through.clone()), through.is_none());
@@ -508,7 +512,7 @@ impl Primary {
         let (set, ChunkRead { learner, resync: run, read_at }) = (state.set, chunk);
         let Some((link, resync)) = self.finish_chunk_read(chunk) else { return };
         let ResyncStage::Sending(chunks) = &mut resync.stage else { return };
-        let Some(ChangedKeys { records, mut deleted, through: ends }) = changes else {
+        let Some(ChangedKeys { mut records, mut deleted, through: ends }) = changes else {
             chunks.cursor = ResyncCursor::Records(None);
             return self.read_next_chunk(state, ctx, learner);
         };
@@ -517,6 +521,9 @@ impl Primary {
         }
         let last_key = records.last().map(|it| &it.key).or(deleted.last());
         let through = last_key.filter(|_| ends < resync.stream_start).cloned();
+        if planted(Mutant::SystemRowsNotTransferred) {
+            records.retain(|row| !is_system(&row.key));
+        }
         chunks.on_chunk_sent(ResyncCursor::Changes(ends), through.is_none());
         resync.count_sent(&records, &deleted);
         resync.copied.base = resync.base;

@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use tandem_protocol::limits::LARGE_BYTES;
+use tandem_protocol::limits::{ENTRY_OVERHEAD_BYTES, LARGE_BYTES};
 use tandem_protocol::message::DedupSnapshot;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{EntryChange, Epoch, KeyChange, LogEntryId, Op, ReplicationLogEntry};
@@ -25,7 +25,7 @@ pub struct ReplicaLog {
     history: EpochHistory,
     window: VecDeque<Rc<ReplicationLogEntry>>,
     bytes: usize,
-    /// The part of `bytes` that is in entries larger than `LARGE_BYTES`.
+    /// The part of `bytes` that is in large entries: see `large_bytes`.
     large_bytes: usize,
     /// The store has confirmed all entries up to this op.
     appended: Op,
@@ -37,6 +37,14 @@ pub(crate) fn entry_bytes(entry: &ReplicationLogEntry) -> usize {
         return change.bytes();
     }
     entry.changes().map(|it| it.key.len() + it.value.map_or(0, |value| value.len())).sum()
+}
+
+/// The `bytes` of an entry if it counts against the budget for large writes, and otherwise 0. The
+/// entry of a batch can exceed `LARGE_BYTES` although the batch was admitted as a small write.
+fn large_bytes(entry: &ReplicationLogEntry, bytes: usize) -> usize {
+    let overhead =
+        if matches!(entry.change, EntryChange::Rows(_)) { ENTRY_OVERHEAD_BYTES } else { 0 };
+    if bytes > LARGE_BYTES + overhead { bytes } else { 0 }
 }
 
 impl ReplicaLog {
@@ -219,12 +227,12 @@ impl ReplicaLog {
     fn add_bytes(&mut self, entry: &ReplicationLogEntry) {
         let bytes = entry_bytes(entry);
         self.bytes += bytes;
-        self.large_bytes += if bytes > LARGE_BYTES { bytes } else { 0 };
+        self.large_bytes += large_bytes(entry, bytes);
     }
 
     fn subtract_bytes(&mut self, entry: &ReplicationLogEntry) {
         let bytes = entry_bytes(entry);
         self.bytes -= bytes;
-        self.large_bytes -= if bytes > LARGE_BYTES { bytes } else { 0 };
+        self.large_bytes -= large_bytes(entry, bytes);
     }
 }

@@ -2,11 +2,12 @@
 //!
 //! A scan counts the existing keys, one page at a time. A write to a key that the scan has passed
 //! corrects the count, at the cost of reading the old value. Other writes cost nothing. Counts are
-//! not stored, so a restart or a resync restarts the scan.
+//! not stored, so a restart or a resync restarts the scan. System rows are not counted.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use anyhow::Result;
+use tandem_protocol::system::{SYSTEM_END, is_system};
 use tandem_protocol::types::{Key, KeySet};
 use tandem_replication::effect::{PageLimits, StoreEffect, WorkerInput};
 
@@ -61,12 +62,13 @@ impl WorkerQuotaUsage {
         let count = self.sets.entry(set).or_default();
         let Some(prefix) = self.prefixes.get(count.scanning) else { return Ok(false) };
         let page = engine.page(set, prefix, count.through.as_deref(), PAGE)?;
-        for record in &page.records {
+        for record in page.records.iter().filter(|it| !is_system(&it.key)) {
             let bytes = record.key.len() + record.value.len();
             *count.bytes.entry(count.scanning).or_default() += bytes as u64;
         }
         count.scanning += usize::from(page.through.is_none());
-        count.through = page.through;
+        count.through =
+            page.through.map(|key| if is_system(&key) { SYSTEM_END.into() } else { key });
         Ok(true)
     }
 
@@ -86,7 +88,7 @@ impl WorkerQuotaUsage {
         let mut before = BTreeMap::new();
         match &effect {
             StoreEffect::Apply { set, entry, .. } => {
-                for key in entry.changes().map(|it| it.key) {
+                for key in entry.changes().map(|it| it.key).filter(|key| !is_system(key)) {
                     for prefix in self.counted(*set, key) {
                         before.insert((*set, prefix, key.clone()), engine.bytes_of(*set, key)?);
                     }
@@ -134,10 +136,12 @@ impl WorkerQuotaUsage {
 #[cfg(test)]
 mod tests {
     //! Goal: counts are exact, whether a key is written before, during or after the scan.
-    //! Method: seeded puts and deletes between the pages, compared with a table of all keys.
+    //! Method: seeded puts and deletes between the pages, compared with a table of all keys. A
+    //! quarter of the keys are system rows.
 
     use std::rc::Rc;
 
+    use tandem_protocol::system::TTL_INDEX_PREFIX;
     use tandem_protocol::types::{EntryChange, Epoch, Op, ReplicationLogEntry, Revision, Written};
     use tandem_store::MemoryEngine;
     use xxhash_rust::xxh3::xxh3_64;
@@ -148,11 +152,16 @@ mod tests {
     fn writes_during_the_scan_are_counted_once() {
         let (mut engine, set) = (WorkerStorage::Memory(MemoryEngine::new(1)), KeySet(0));
         let (mut usage, mut stored) = (WorkerQuotaUsage::default(), BTreeMap::new());
-        let prefixes = ["1", "12", "3"].map(Key::from);
+        let prefixes = ["", "1", "12", "3"].map(Key::from);
         usage.count(prefixes.clone().into());
         for op in (1..20_000).map(Op) {
             let drawn = xxh3_64(&op.0.to_le_bytes());
             let (key, length) = (Key::from((drawn % 4_000).to_string()), (drawn >> 58) as usize);
+            let key = if (drawn >> 32).is_multiple_of(4) {
+                [TTL_INDEX_PREFIX, &key].concat().into()
+            } else {
+                key
+            };
             let change = match length {
                 0..16 => EntryChange::Delete,
                 _ => EntryChange::Put(vec![0; length].into()),
@@ -171,14 +180,14 @@ mod tests {
             let revision = Revision { op, ..Revision::default() };
             let effect = StoreEffect::Apply { set, revision, entry, keep_tombstone: false };
             usage.perform(&mut engine, effect, &mut VecDeque::new()).expect("it is in memory");
-            if op.0 > 5_000 && op.0 % 1_000 == 0 {
+            if op.0 > 5_000 && op.0 % 500 == 0 {
                 usage.scan(&engine, set).expect("it is in memory");
             }
         }
         assert!(!usage.scan(&engine, set).expect("it is in memory"), "the scan has completed");
         let sums = usage.sums([set].into_iter());
         for prefix in &prefixes {
-            let under = stored.iter().filter(|(key, _)| key.starts_with(prefix));
+            let under = stored.iter().filter(|(key, _)| key.starts_with(prefix) && !is_system(key));
             assert_eq!(sums[prefix], under.map(|it| it.1).sum::<u64>(), "{prefix:?}");
         }
     }
