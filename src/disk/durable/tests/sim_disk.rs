@@ -197,6 +197,13 @@ impl Content {
             let sector = dirty.get(rng.below(dirty.len().max(1) as u64) as usize);
             sector.map_or(0, |sector| sector * SECTOR + rng.below(SECTOR as u64) as usize)
         });
+        // The log's fault model allows a cut within a sector only at the end of the written data.
+        // Background writeback may have stored later sectors already.
+        let is_stored = |at: usize| self.durable[at] != 0 && !dirty.contains(&(at / SECTOR));
+        let until = until.map(|it| match (it..self.durable.len()).any(is_stored) {
+            true => it - it % SECTOR,
+            false => it,
+        });
         for sector in dirty {
             let (from, mut to) = (sector * SECTOR, (sector + 1) * SECTOR);
             match until {
