@@ -3,27 +3,30 @@
 //! The worlds run the production worker, the engine in memory and the simulator's truth and
 //! properties. The possible next steps are enumerated, not drawn. `world` describes a world;
 //! `server` and `faults` describe which steps are left out, and why that loses nothing.
+//!
+//! `transactions` is a second, abstract model, for the rules that span several key sets.
 
+mod catalog;
 mod fingerprint;
 mod mutants;
 mod report;
 mod search;
 mod spec;
 mod stopwatch;
+mod transactions;
 mod world;
 mod worlds;
 
 use std::process::ExitCode;
-use std::rc::Rc;
 use std::time::Duration;
 
 use clap::{Parser, ValueEnum};
 use serde_json::{Value, json};
-use tandem_protocol::mutants::{Mutant, plant};
+use tandem_protocol::mutants::Mutant;
 
+use crate::catalog::AnySpec;
 use crate::mutants::Reach;
-use crate::search::{Bounds, SearchEnd, SearchResult, explore};
-use crate::spec::WorldSpec;
+use crate::search::{Bounds, SearchEnd, SearchResult};
 
 /// Default limit for the number of states.
 const STATES_MAX: usize = 20_000_000;
@@ -36,7 +39,8 @@ const MUTANT_STATES_MAX: usize = 1_000_000;
 const MUTANT_SECONDS_MAX: u64 = 300;
 
 /// Explores every state of small worlds of Tandem's state machines: two or three servers, a
-/// nondeterministic metaserver, clients and faults.
+/// nondeterministic metaserver, clients and faults. The worlds named txn-* are an abstract model of
+/// transactions on three key sets.
 ///
 /// The search is deterministic, so there is no seed. A violation is reported with a shortest
 /// counterexample. By default, only the worlds that are small enough for CI are explored;
@@ -47,7 +51,7 @@ const MUTANT_SECONDS_MAX: u64 = 300;
 #[derive(Debug, Parser)]
 #[command(name = "tools/model")]
 struct Arguments {
-    /// Explores only this world; 'all' selects every world.
+    /// Explores only this world. 'all' selects every world, and 'PREFIX*' those with a prefix.
     #[arg(long)]
     world: Option<String>,
     /// Lists the worlds.
@@ -65,7 +69,7 @@ struct Arguments {
     /// Plants this bug, and searches for it in the world that finds it, or in --world.
     #[arg(long, value_name = "NAME")]
     mutant: Option<String>,
-    /// Plants every bug in turn, and shows which world finds it.
+    /// Plants every bug in turn, and shows which world finds it. With --world, only its bugs.
     #[arg(long)]
     mutants: bool,
     /// Output format: text, or JSON whose last line is the summary.
@@ -96,16 +100,22 @@ impl Arguments {
     }
 
     /// The requested worlds.
-    fn worlds(&self) -> Result<Vec<WorldSpec>, String> {
-        let mut all = worlds::all();
+    fn worlds(&self) -> Result<Vec<AnySpec>, String> {
+        let mut all = catalog::all();
         for spec in &mut all {
-            spec.budget.ticks = self.ticks.or(spec.budget.ticks);
+            if let AnySpec::Replication(spec) = spec {
+                spec.budget.ticks = self.ticks.or(spec.budget.ticks);
+            }
         }
         match self.world.as_deref() {
-            None => Ok(all.into_iter().filter(|it| !it.deep).collect()),
+            None => Ok(all.into_iter().filter(|it| !it.is_deep()).collect()),
             Some("all") => Ok(all),
             Some(name) => {
-                let found: Vec<WorldSpec> = all.into_iter().filter(|it| it.name == name).collect();
+                let matches = |it: &AnySpec| match name.strip_suffix('*') {
+                    Some(prefix) => it.name().starts_with(prefix),
+                    None => it.name() == name,
+                };
+                let found: Vec<AnySpec> = all.into_iter().filter(matches).collect();
                 if found.is_empty() {
                     return Err(format!("no world is called '{name}': see --list"));
                 }
@@ -123,7 +133,7 @@ fn main() -> ExitCode {
         list();
         Ok(true)
     } else if arguments.mutants {
-        Ok(run_mutants(&arguments))
+        run_mutants(&arguments)
     } else if let Some(name) = &arguments.mutant {
         run_mutant(&arguments, name)
     } else {
@@ -140,9 +150,9 @@ fn main() -> ExitCode {
 }
 
 fn list() {
-    for spec in worlds::all() {
-        let deep = if spec.deep { " (large)" } else { "" };
-        println!("{:<20}{}{deep}", spec.name, spec.about);
+    for spec in catalog::all() {
+        let deep = if spec.is_deep() { " (large)" } else { "" };
+        println!("{:<20}{}{deep}", spec.name(), spec.about());
     }
 }
 
@@ -156,8 +166,7 @@ fn run_worlds(arguments: &Arguments) -> Result<bool, String> {
         println!("{}", report::HEAD);
     }
     for spec in specs {
-        let spec = Rc::new(spec);
-        let outcome = explore(&spec, bounds);
+        let outcome = spec.explore(None, bounds);
         states += outcome.states;
         steps += outcome.steps;
         exhausted += usize::from(outcome.end == SearchEnd::Exhausted);
@@ -180,20 +189,15 @@ fn run_worlds(arguments: &Arguments) -> Result<bool, String> {
 }
 
 /// Searches for a planted bug in one world.
-fn search_for_mutant(arguments: &Arguments, mutant: Mutant, spec: &WorldSpec) -> SearchResult {
-    let bounds = arguments.bounds(MUTANT_STATES_MAX, MUTANT_SECONDS_MAX);
-    plant(Some(mutant));
-    let outcome = explore(&Rc::new(WorldSpec { mutant: Some(mutant), ..spec.clone() }), bounds);
-    plant(None);
-    outcome
+fn search_for_mutant(arguments: &Arguments, mutant: Mutant, spec: &AnySpec) -> SearchResult {
+    spec.explore(Some(mutant), arguments.bounds(MUTANT_STATES_MAX, MUTANT_SECONDS_MAX))
 }
 
 /// The world that finds a mutant, or the reason why there is none.
-fn world_of(mutant: Mutant) -> Result<WorldSpec, &'static str> {
+fn world_of(mutant: Mutant) -> Result<AnySpec, &'static str> {
     match mutants::reach(mutant) {
         Reach::Found(name) => {
-            let spec = worlds::all().into_iter().find(|it| it.name == name);
-            Ok(spec.expect("a mutant's world is one of the worlds"))
+            Ok(catalog::find(name).expect("a mutant's world is one of the worlds"))
         }
         Reach::Out(reason) => Err(reason),
     }
@@ -220,9 +224,14 @@ fn run_mutant(arguments: &Arguments, name: &str) -> Result<bool, String> {
     Ok(false)
 }
 
-fn run_mutants(arguments: &Arguments) -> bool {
+fn run_mutants(arguments: &Arguments) -> Result<bool, String> {
+    let mut mutants = Mutant::ALL.to_vec();
+    if arguments.world.as_ref().is_some_and(|name| name != "all") {
+        let names: Vec<_> = arguments.worlds()?.iter().map(AnySpec::name).collect();
+        mutants.retain(|&it| world_of(it).is_ok_and(|spec| names.contains(&spec.name())));
+    }
     let (mut looked_for, mut found) = (0, 0);
-    for &mutant in Mutant::ALL {
+    for &mutant in &mutants {
         let spec = match world_of(mutant) {
             Ok(spec) => spec,
             Err(reason) => {
@@ -237,7 +246,7 @@ fn run_mutants(arguments: &Arguments) -> bool {
         let (text, value) = report::mutant_result(mutant, &spec, &outcome);
         arguments.print(&text, &value);
     }
-    let all = Mutant::ALL.len();
+    let all = mutants.len();
     let summary = json!({ "mutants": all, "looked_for": looked_for, "found": found });
     let argued = all - looked_for;
     let text = format!(
@@ -245,5 +254,5 @@ fn run_mutants(arguments: &Arguments) -> bool {
          are found by tools/mutants"
     );
     arguments.print(&text, &summary);
-    found == looked_for
+    Ok(found == looked_for)
 }

@@ -1,7 +1,8 @@
 //! Which world finds which planted bug.
 //!
 //! Bugs of the metaserver are also planted in `world::abstract_metaserver`, which has the rules of
-//! the nondeterministic metaserver.
+//! the nondeterministic metaserver. Bugs of rules 36 to 42 are also planted in `transactions`,
+//! which has its own implementation of those rules.
 
 use tandem_protocol::mutants::Mutant;
 
@@ -108,5 +109,51 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::StaleRecoveryCounts => {
             Out("needs the production metaserver and two recoveries of one server: too many steps")
         }
+        Mutant::PreparedEarly
+        | Mutant::ReadPassesIntent
+        | Mutant::ReadPassesResolve
+        | Mutant::WatermarkCheckedEarly
+        | Mutant::StartPositionAdvanced
+        | Mutant::AbortOnUnknown
+        | Mutant::AbortWithoutWatermark
+        | Mutant::WatermarkUncommitted
+        | Mutant::RecordUncommitted
+        | Mutant::RecordDeletedEarly
+        | Mutant::ConfirmedByAbsence
+        | Mutant::ConfirmedUncommitted
+        | Mutant::CutNotAdjusted
+        | Mutant::CutLacksRecord => Found("txn-one"),
+        Mutant::ResolveRejectedWhenFull => Found("txn-full"),
+        Mutant::SharedLockInMemory
+        | Mutant::LocksNotRebuilt
+        | Mutant::WritePassesLock
+        | Mutant::UncommittedIgnored => Found("txn-write"),
+        Mutant::FailureUnlogged => Found("txn-condition"),
+        Mutant::ReadOfUncommitted => Found("txn-get"),
+        Mutant::BatchIgnoresLaterIntent => Found("txn-read-batch"),
+        Mutant::ValidationSkipped => Found("txn-read-only"),
+        Mutant::WaitsOutOfOrder => Found("txn-retry"),
+        Mutant::FollowerChecksOnArrival => Found("txn-follower"),
+        Mutant::ScanMissesNewKey => Found("txn-scan"),
+        Mutant::WaiterBlocksHandover => Out("the transaction model has no handovers"),
+        Mutant::RowMapDroppedAtCommit
+        | Mutant::ReplyRowReused
+        | Mutant::EmptyRetryUnlogged
+        | Mutant::EarlierReplyAccepted
+        | Mutant::SystemRowsNotTransferred => {
+            Out("the transaction model assumes correct storage, copies and deduplication")
+        }
+        Mutant::OldScanSkips => Out("there are no old clients here"),
+        Mutant::ExpiryPassesLock | Mutant::StaleIndexDeletes | Mutant::CursorNotRewound => {
+            Out("there is no TTL index here")
+        }
+        Mutant::PipelineUnordered | Mutant::ContinuesAfterTimeout => {
+            Out("there is no Redis connection here")
+        }
+        Mutant::RevokeMissesIntent
+        | Mutant::RevokeIgnoresId
+        | Mutant::AcquireSkipsQueue
+        | Mutant::RenewByValue
+        | Mutant::TokenIgnoresLossEpoch => Out("no client here uses a lease or a lock"),
     }
 }

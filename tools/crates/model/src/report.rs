@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use tandem_protocol::mutants::Mutant;
 
+use crate::catalog::AnySpec;
 use crate::search::{Counterexample, SearchEnd, SearchResult};
-use crate::spec::WorldSpec;
 
 /// The end of a search as text.
 #[must_use]
@@ -22,10 +22,14 @@ pub const HEAD: &str = "world               states      steps  depth  seconds  e
 
 /// A line of that table.
 #[must_use]
-pub fn line(spec: &WorldSpec, outcome: &SearchResult) -> String {
+pub fn line(spec: &AnySpec, outcome: &SearchResult) -> String {
     let SearchResult { steps, states, depth, took, .. } = outcome;
-    let (name, seconds, end) = (spec.name, took.as_secs_f64(), end(outcome.end));
-    format!("{name:<17}{states:>9}{steps:>11}{depth:>7}{seconds:>9.1}  {end}")
+    let (name, seconds, end) = (spec.name(), took.as_secs_f64(), end(outcome.end));
+    let line = format!("{name:<17}{states:>9}{steps:>11}{depth:>7}{seconds:>9.1}  {end}");
+    match spec {
+        AnySpec::Replication(_) => line,
+        AnySpec::Transactions(spec) => format!("{line}  ({})", spec.bounds()),
+    }
 }
 
 /// A counterexample, step by step.
@@ -41,14 +45,14 @@ pub fn format_counterexample(it: &Counterexample) -> String {
 
 /// The results of a world as JSON.
 #[must_use]
-pub fn json(spec: &WorldSpec, outcome: &SearchResult) -> Value {
+pub fn json(spec: &AnySpec, outcome: &SearchResult) -> Value {
     let counterexample = outcome
         .counterexample
         .as_ref()
         .map(|it| json!({ "property": it.property, "words": it.message, "steps": it.steps }));
     json!({
-        "world": spec.name,
-        "about": spec.about,
+        "world": spec.name(),
+        "about": spec.about(),
         "states": outcome.states,
         "steps": outcome.steps,
         "depth": outcome.depth,
@@ -61,18 +65,18 @@ pub fn json(spec: &WorldSpec, outcome: &SearchResult) -> Value {
 
 /// The results of the search for a mutant in one world.
 #[must_use]
-pub fn mutant_result(mutant: Mutant, spec: &WorldSpec, outcome: &SearchResult) -> (String, Value) {
-    let (name, world, seconds) = (mutant.name(), spec.name, outcome.took.as_secs_f64());
+pub fn mutant_result(mutant: Mutant, spec: &AnySpec, outcome: &SearchResult) -> (String, Value) {
+    let (name, world, seconds) = (mutant.name(), spec.name(), outcome.took.as_secs_f64());
     let property = outcome.counterexample.as_ref().map(|it| it.property);
     let text = match &outcome.counterexample {
         Some(it) => {
             let (property, steps, states) = (it.property, it.steps.len(), outcome.states);
             format!(
-                "{name:<26}found  {world:<18}{property:<18}{steps:>3} steps{states:>8} states\
+                "{name:<28}found  {world:<18}{property:<18}{steps:>3} steps{states:>8} states\
                  {seconds:>6.1} s"
             )
         }
-        None => format!("{name:<26}MISSED {world:<18}{} {seconds:>6.1} s", end(outcome.end)),
+        None => format!("{name:<28}MISSED {world:<18}{} {seconds:>6.1} s", end(outcome.end)),
     };
     let value = json!({
         "mutant": name,
@@ -87,6 +91,6 @@ pub fn mutant_result(mutant: Mutant, spec: &WorldSpec, outcome: &SearchResult) -
 #[must_use]
 pub fn out_of_reach(mutant: Mutant, reason: &str) -> (String, Value) {
     let (name, breaks) = (mutant.name(), mutant.breaks());
-    let text = format!("{name:<26}argued {reason}");
+    let text = format!("{name:<28}argued {reason}");
     (text, json!({ "mutant": name, "breaks": breaks, "out_of_reach": reason }))
 }

@@ -7,12 +7,39 @@
 
 use std::collections::HashSet;
 use std::hash::{BuildHasherDefault, Hasher};
-use std::rc::Rc;
 use std::time::Duration;
 
-use crate::spec::WorldSpec;
 use crate::stopwatch::Stopwatch;
-use crate::world::ModelWorld;
+
+/// A state of a world, as the search sees it.
+pub trait State: Clone {
+    type Action;
+
+    /// All actions that are possible in this state, in a deterministic order.
+    fn enabled(&self) -> Vec<Self::Action>;
+
+    /// The state after an action, or `None` if the action leads nowhere.
+    fn step(&self, action: &Self::Action) -> Option<Self>;
+
+    /// Equal for states that can never be distinguished.
+    fn fingerprint(&self) -> u64;
+
+    /// A property that this state breaks, or that the step to it broke.
+    fn violation(&self) -> Option<ModelViolation>;
+
+    /// An action in this state, as a line of a counterexample.
+    fn describe(&self, action: &Self::Action) -> String;
+}
+
+/// A broken property, as text.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct ModelViolation {
+    pub property: &'static str,
+    pub message: String,
+}
+
+/// The result of checking properties.
+pub type Checked = Result<(), ModelViolation>;
 
 /// The limits of a search.
 #[derive(Clone, Copy, Debug)]
@@ -70,8 +97,8 @@ impl Hasher for IdentityHasher {
     }
 }
 
-struct Search {
-    spec: Rc<WorldSpec>,
+struct Search<S> {
+    first: S,
     seen: HashSet<u64, BuildHasherDefault<IdentityHasher>>,
     /// For each state in the order of discovery: the previous state, and the action between them.
     origins: Vec<(u32, u16)>,
@@ -79,12 +106,12 @@ struct Search {
     depth: usize,
 }
 
-/// Explores a world.
+/// Explores the states that are reachable from `first`.
 #[must_use]
-pub fn explore(spec: &Rc<WorldSpec>, bounds: Bounds) -> SearchResult {
+pub fn explore(first: &impl State, bounds: Bounds) -> SearchResult {
     let watch = Stopwatch::start();
     let mut search = Search {
-        spec: Rc::clone(spec),
+        first: first.clone(),
         seen: HashSet::default(),
         origins: Vec::new(),
         steps: 0,
@@ -101,9 +128,9 @@ pub fn explore(spec: &Rc<WorldSpec>, bounds: Bounds) -> SearchResult {
     }
 }
 
-impl Search {
+impl<S: State> Search<S> {
     fn run(&mut self, bounds: Bounds, watch: &Stopwatch) -> (SearchEnd, Option<Counterexample>) {
-        let first = ModelWorld::begin(Rc::clone(&self.spec));
+        let first = self.first.clone();
         self.seen.insert(first.fingerprint());
         self.origins.push((0, 0));
         if first.violation().is_some() {
@@ -132,12 +159,7 @@ impl Search {
 
     /// Takes every possible step from a state, and stores the new states. Returns a state that
     /// breaks a property.
-    fn expand(
-        &mut self,
-        origin: u32,
-        world: &ModelWorld,
-        next: &mut Vec<(u32, ModelWorld)>,
-    ) -> Option<u32> {
+    fn expand(&mut self, origin: u32, world: &S, next: &mut Vec<(u32, S)>) -> Option<u32> {
         for (number, action) in world.enabled().iter().enumerate() {
             self.steps += 1;
             let Some(reached) = world.step(action) else { continue };
@@ -163,15 +185,14 @@ impl Search {
             numbers.push(number);
             at = origin;
         }
-        let mut world = ModelWorld::begin(Rc::clone(&self.spec));
+        let mut world = self.first.clone();
         let mut steps = Vec::new();
         for number in numbers.into_iter().rev() {
             let action = world.enabled().swap_remove(usize::from(number));
             steps.push(world.describe(&action));
             world = world.step(&action).expect("it happened before");
         }
-        let violation = world.violation().expect("it was broken before");
-        let (property, message) = (violation.property, violation.message.clone());
+        let ModelViolation { property, message } = world.violation().expect("it was broken before");
         Counterexample { property, message, steps }
     }
 }
@@ -182,21 +203,21 @@ mod tests {
     //! property.
     //! Method: the smallest worlds, with and without a planted bug.
 
-    use tandem_protocol::mutants::{Mutant, plant};
+    use tandem_protocol::mutants::Mutant;
 
     use super::*;
+    use crate::catalog::{self, AnySpec};
 
     const BOUNDS: Bounds = Bounds { states_max: 100_000, time_max: Duration::from_secs(600) };
 
-    fn world(name: &str) -> Rc<WorldSpec> {
-        let spec = crate::worlds::all().into_iter().find(|it| it.name == name);
-        Rc::new(spec.expect("it is one of the worlds"))
+    fn world(name: &str) -> AnySpec {
+        catalog::find(name).expect("it is one of the worlds")
     }
 
     #[test]
     fn a_small_world_is_exhausted_with_the_same_result_every_time() {
-        let first = explore(&world("pair"), BOUNDS);
-        let again = explore(&world("pair"), BOUNDS);
+        let first = world("pair").explore(None, BOUNDS);
+        let again = world("pair").explore(None, BOUNDS);
         assert_eq!(first.end, SearchEnd::Exhausted);
         assert!(first.states > 100, "time and a write make states");
         assert_eq!((first.states, first.steps), (again.states, again.steps));
@@ -205,14 +226,12 @@ mod tests {
     #[test]
     fn a_search_reports_the_limit_that_stopped_it() {
         let bounds = Bounds { states_max: 50, ..BOUNDS };
-        assert_eq!(explore(&world("pair"), bounds).end, SearchEnd::StatesBound);
+        assert_eq!(world("pair").explore(None, bounds).end, SearchEnd::StatesBound);
     }
 
     #[test]
     fn a_planted_bug_is_found_with_the_path_to_it() {
-        plant(Some(Mutant::OpensAtOnce));
-        let outcome = explore(&world("pair-epoch"), BOUNDS);
-        plant(None);
+        let outcome = world("pair-epoch").explore(Some(Mutant::OpensAtOnce), BOUNDS);
         let found = outcome.counterexample.expect("two primaries serve");
         assert_eq!(found.property, "disjoint-leases");
         assert_eq!(found.steps.len(), 2, "{:?}", found.steps);

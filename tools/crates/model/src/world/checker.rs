@@ -14,12 +14,7 @@ pub const SET: KeySet = KeySet(0);
 /// The one key that clients write and read.
 pub const KEY: Key = Key::from_static(b"k");
 
-/// A broken property, as text.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub struct ModelViolation {
-    pub property: &'static str,
-    pub message: String,
-}
+use crate::search::ModelViolation;
 
 /// The ground truth about all processes, and the invariants.
 #[derive(Clone, Debug, Default, Hash)]

@@ -26,10 +26,11 @@ use tandem_sim::oracle::Fact;
 
 use super::ModelWorld;
 use crate::fingerprint::{CLOCK_START, Fingerprint, ReferenceClock};
+use crate::search::ModelViolation;
 use crate::spec::{TICK, WorldSpec};
 use crate::world::abstract_metaserver::server_id;
 use crate::world::actions::Action;
-use crate::world::checker::{ModelViolation, SET};
+use crate::world::checker::SET;
 
 /// The process, its disk, and the messages in flight to it.
 #[derive(Clone, Debug, Hash)]

@@ -38,9 +38,10 @@ use tandem_sim::storage::server_disk::ServerDisk;
 pub use actions::Action;
 
 use crate::fingerprint::{CLOCK_START, Fingerprint, ReferenceClock};
+use crate::search::{ModelViolation, State};
 use crate::spec::{Budget, WorldSpec};
 use abstract_metaserver::AbstractMetaserver;
-use checker::{ModelViolation, SET, SafetyChecker};
+use checker::{SET, SafetyChecker};
 use client::ModelClient;
 use link::ModelLink;
 use metaserver::ProductionMetaserver;
@@ -80,6 +81,30 @@ pub struct ModelWorld {
     processes: u32,
     links_made: Vec<u8>,
     violation: Option<Rc<ModelViolation>>,
+}
+
+impl State for ModelWorld {
+    type Action = Action;
+
+    fn enabled(&self) -> Vec<Action> {
+        ModelWorld::enabled(self)
+    }
+
+    fn step(&self, action: &Action) -> Option<ModelWorld> {
+        ModelWorld::step(self, action)
+    }
+
+    fn fingerprint(&self) -> u64 {
+        ModelWorld::fingerprint(self)
+    }
+
+    fn violation(&self) -> Option<ModelViolation> {
+        self.violation.as_deref().cloned()
+    }
+
+    fn describe(&self, action: &Action) -> String {
+        ModelWorld::describe(self, action)
+    }
 }
 
 impl ModelWorld {
@@ -124,11 +149,6 @@ impl ModelWorld {
             let Some(next) = self.step(&action) else { return };
             *self = next;
         }
-    }
-
-    #[must_use]
-    pub fn violation(&self) -> Option<&ModelViolation> {
-        self.violation.as_deref()
     }
 
     /// The reading of a server's clock.

@@ -32,8 +32,9 @@ use tandem_store::MemoryEngine;
 use super::ModelWorld;
 use super::client::{READER, read};
 use crate::fingerprint::{Fingerprint, ReferenceClock};
+use crate::search::ModelViolation;
 use crate::world::abstract_metaserver::PendingChange;
-use crate::world::checker::{ModelViolation, SET};
+use crate::world::checker::SET;
 
 /// A process.
 #[derive(Clone, Debug)]
@@ -262,6 +263,8 @@ impl ModelWorld {
                     Rc::make_mut(metaserver).send_datagram_to_meta(server, message);
                 }
             }
+            // There is no other key set, and a call may always be lost.
+            WorkerEffect::Call { .. } => {}
             WorkerEffect::Registered { member, .. } => self.registered(server, process, member),
             WorkerEffect::Deposed { .. } => {
                 self.end(server);
