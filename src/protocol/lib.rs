@@ -11,6 +11,7 @@
 //! state is in ordered collections, so equal inputs produce equal effects.
 
 pub mod coordinator;
+pub mod cut;
 pub mod identity;
 pub mod lateness;
 pub mod limits;
