@@ -54,10 +54,7 @@ pub fn record(
 ) -> io::Result<()> {
     match (format, value) {
         (OutputFormat::Json, value) => {
-            let mut object = bytes_field("key", key);
-            object.extend(value.into_iter().flat_map(|value| bytes_field("value", value)));
-            object.insert("revision".to_owned(), revision(of).into());
-            writeln!(out, "{}", Value::from(object))
+            writeln!(out, "{}", Value::from(record_object(key, value, of)))
         }
         (OutputFormat::Table, None) => writeln!(out, "{}", text::escaped(key)),
         (OutputFormat::Table, Some(value)) => {
@@ -65,6 +62,14 @@ pub fn record(
             writeln!(out, "{key}\t{}", text::escaped(value))
         }
     }
+}
+
+/// The JSON object that `record` prints.
+pub fn record_object(key: &[u8], value: Option<&Bytes>, of: Revision) -> Map<String, Value> {
+    let mut object = bytes_field("key", key);
+    object.extend(value.into_iter().flat_map(|value| bytes_field("value", value)));
+    object.insert("revision".to_owned(), revision(of).into());
+    object
 }
 
 /// A JSON object with the single field `name` or `name_hex`.

@@ -46,7 +46,8 @@ Examples:
 Offline export:
   As a last resort, keys can be read from the state directory of a stopped
   server, without a cluster. If the disk is failing, copy the directory first.
-  If several servers have the same key, use the highest revision.
+  If several servers have the same key, use the highest revision. Unlike other
+  exports, an offline export with -o json includes TTLs.
 
   tandem --role server export --state /var/lib/tandem/server-1";
 

@@ -1,0 +1,189 @@
+//! `tandem --role server export`: prints the keys on a stopped server's disk, without a cluster.
+//!
+//! Only complete replicas are printed. They include prepared writes that may not have been
+//! committed, because those writes may have been acknowledged. A first pass over the directory
+//! reads the system rows, which decide about intents and leases. They are not printed.
+
+mod rows;
+mod system_rows;
+
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use bytes::Bytes;
+use tandem_config::KEY_SETS_MAX;
+use tandem_metaserver::rebuild::format_key_sets;
+use tandem_os::clock;
+use tandem_protocol::limits::ServerLimits;
+use tandem_protocol::row::{Expiration, Row};
+use tandem_protocol::system::{RESIDENT_PREFIX, is_system};
+use tandem_protocol::types::{Expiry, KeySet, ServerId};
+use tandem_replication::effect::PageLimits;
+use tandem_server::data::storage::opening;
+use tandem_server::process::StateDir;
+use tandem_server::{Exit, print_stderr};
+
+use self::rows::ReplicaRows;
+use self::system_rows::SystemRows;
+use crate::command::LocalTask;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat};
+use crate::parser::globals::GlobalOptions;
+
+/// The maximum number of open tables.
+const FILES: usize = 64;
+
+/// Size of the log's next file, which stays empty.
+const FILE_BYTES: u64 = 1 << 20;
+
+/// `state` takes precedence over the directory that `cluster.toml` lists for `server`.
+#[derive(Debug)]
+pub struct OfflineExportTask {
+    pub server: Option<ServerId>,
+    pub state: Option<PathBuf>,
+    pub prefix: Bytes,
+}
+
+impl LocalTask for OfflineExportTask {
+    fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
+        let state = match (&self.state, self.server) {
+            (Some(state), _) => state.clone(),
+            (None, Some(id)) => {
+                let state = globals.load_config()?.server(id).map(|it| it.state.clone());
+                state.ok_or_else(|| {
+                    let path = globals.config.display();
+                    CommandError::usage(format!("{path} does not list server {}", id.0))
+                })?
+            }
+            (None, None) => {
+                let message = "an offline export requires --state DIR or --id N".to_owned();
+                return Err(CommandError::usage(message));
+            }
+        };
+        export(&state, &self.prefix, globals.format)
+            .map_err(|error| CommandError { exit: Exit::Refused, message: format!("{error:#}") })
+    }
+}
+
+/// Prints the keys with `prefix` in the directory `state`, one key set at a time.
+fn export(state: &Path, prefix: &[u8], format: OutputFormat) -> Result<Exit> {
+    ensure!(state.is_dir(), "{} is not a directory", state.display());
+    let Some(_lock) = StateDir::take(state)? else {
+        bail!(
+            "{} is in use by a running server: stop the server, or read the keys with `tandem \
+             export`",
+            state.display()
+        );
+    };
+    let workers = workers(state)?;
+    ensure!(!workers.is_empty(), "{} is not the state directory of a server", state.display());
+    let mut system = SystemRows::default();
+    for_each_replica(&workers, |set, rows| {
+        let mut resident = Vec::new();
+        rows.for_each(RESIDENT_PREFIX, |row| {
+            resident.push(row);
+            Ok(())
+        })?;
+        system.add(set, &resident);
+        Ok(())
+    })?;
+
+    let mut out = io::BufWriter::new(io::stdout().lock());
+    // The TTL clock starts from the wall clock after all servers have stopped (rule 30).
+    let now = Expiry(clock::now().0 / 1_000_000 + clock::wall_ahead_ms());
+    let (mut keys, mut without_ttl) = (0_u64, 0_u64);
+    let skipped = for_each_replica(&workers, |set, mut rows| {
+        for (intent, revision) in system.committed_intents(set) {
+            rows.apply(intent.rows.iter().cloned(), *revision);
+        }
+        rows.for_each(prefix, |row| {
+            if is_system(&row.key) {
+                return Ok(());
+            }
+            let deadline = system.deadline(row.expiration).filter(|_| format == OutputFormat::Json);
+            keys += 1;
+            without_ttl += u64::from(row.expiration != Expiration::Never && deadline.is_none());
+            Ok(print(&mut out, format, &row, deadline.map(|it| it.0.saturating_sub(now.0).max(1)))?)
+        })
+    })?;
+    out.flush()?;
+
+    if !skipped.is_empty() {
+        let sets = format_key_sets(&skipped);
+        print_stderr(format_args!("tandem: skipped {sets}: no complete replica in this directory"));
+    }
+    let in_doubt = system.in_doubt();
+    if !in_doubt.is_empty() {
+        let sets = BTreeSet::from_iter(in_doubt.iter().map(|it| it.record_set));
+        print_stderr(format_args!(
+            "tandem: omitted {} transactions that may have committed: their outcome is in {}",
+            in_doubt.len(),
+            format_key_sets(&Vec::from_iter(sets))
+        ));
+    }
+    if without_ttl > 0 {
+        let cause = match format {
+            OutputFormat::Json => "their leases are in other directories",
+            OutputFormat::Table => "only -o json includes TTLs",
+        };
+        print_stderr(format_args!("tandem: omitted the TTLs of {without_ttl} keys: {cause}"));
+    }
+    print_stderr(format_args!("tandem: exported {keys} keys"));
+    Ok(Exit::Success)
+}
+
+/// Visits the complete replicas, with one worker's data open at a time. Returns the key sets whose
+/// data is incomplete.
+fn for_each_replica(
+    workers: &[PathBuf],
+    mut visit: impl FnMut(KeySet, ReplicaRows<'_>) -> Result<()>,
+) -> Result<Vec<KeySet>> {
+    let mut skipped = Vec::new();
+    for directory in workers {
+        // No other request waits behind a large value here, so all values are read in place.
+        let limits = ServerLimits { value_bytes_max: 1, ..ServerLimits::default() };
+        let recovered = opening::open_once(directory, KEY_SETS_MAX, &limits, FILE_BYTES, FILES)
+            .with_context(|| format!("cannot read {}", directory.display()))?;
+        for replica in &recovered.recovered_replica {
+            let first = || recovered.engine.range(replica.set, b"", None, PageLimits::new(1, 1));
+            if replica.log_end().is_some() {
+                visit(replica.set, ReplicaRows::new(&recovered, replica))?;
+            } else if !first()?.records.is_empty() {
+                skipped.push(replica.set);
+            }
+        }
+    }
+    Ok(skipped)
+}
+
+/// The directories of the server's workers.
+fn workers(state: &Path) -> Result<Vec<PathBuf>> {
+    let entries =
+        std::fs::read_dir(state).with_context(|| format!("cannot list {}", state.display()))?;
+    let is_workers = |path: &PathBuf| {
+        let name = path.file_name().and_then(|it| it.to_str()).unwrap_or_default();
+        let number = name.strip_prefix("worker-").unwrap_or_default();
+        !number.is_empty() && number.bytes().all(|it| it.is_ascii_digit())
+    };
+    let mut recovered: Vec<PathBuf> =
+        entries.filter_map(|it| Some(it.ok()?.path())).filter(is_workers).collect();
+    recovered.sort();
+    Ok(recovered)
+}
+
+/// Prints a row like `scan` does. Only JSON has a field for `ttl_ms`.
+fn print(
+    out: &mut impl Write,
+    format: OutputFormat,
+    row: &Row,
+    ttl_ms: Option<u64>,
+) -> io::Result<()> {
+    let Some(ttl_ms) = ttl_ms else {
+        return output::record(out, format, &row.key, Some(&row.value), row.revision);
+    };
+    let mut object = output::record_object(&row.key, Some(&row.value), row.revision);
+    object.insert("ttl_ms".to_owned(), ttl_ms.into());
+    writeln!(out, "{}", serde_json::Value::from(object))
+}
