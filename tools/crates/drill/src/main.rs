@@ -11,6 +11,7 @@ mod fixture;
 mod operations;
 mod report;
 mod stress;
+mod ttl;
 mod watch;
 
 use std::path::PathBuf;
@@ -97,6 +98,9 @@ enum Drill {
     /// Kill servers during primary-only writes, and check the status of each write.
     #[command(alias = "early")]
     PrimaryOnly(primary_only::Options),
+    /// Let many keys expire at the same time: other requests keep a p99 under 50 ms. Measures
+    /// memory and disk space per key, and how late a single key expires.
+    Ttl(ttl::Options),
     /// Measure read and write throughput.
     Load(throughput::Options),
 }
@@ -123,6 +127,7 @@ impl Drill {
             Drill::KeySets(_) => "key-sets",
             Drill::Autoscale(_) => as_invoked("autoscale", "tide"),
             Drill::PrimaryOnly(_) => as_invoked("primary-only", "early"),
+            Drill::Ttl(_) => "ttl",
             Drill::Load(_) => "load",
         }
     }
@@ -148,6 +153,7 @@ impl Drill {
             | Drill::KeySets(_)
             | Drill::Autoscale(_)
             | Drill::PrimaryOnly(_)
+            | Drill::Ttl(_)
             | Drill::Load(_) => None,
         }
     }
@@ -174,6 +180,7 @@ impl Drill {
             Drill::KeySets(options) => MINUTE + options.time_max(),
             Drill::Autoscale(options) => MINUTE + options.time_max(),
             Drill::PrimaryOnly(options) => MINUTE + options.time_max(),
+            Drill::Ttl(options) => MINUTE + options.time_max(),
             Drill::Load(options) => MINUTE * 2 + options.length() * 2,
         }
     }
@@ -198,6 +205,7 @@ impl Drill {
             Drill::KeySets(options) => key_sets::run(paths, options),
             Drill::Autoscale(options) => autoscale::run(paths, options),
             Drill::PrimaryOnly(options) => primary_only::run(paths, options),
+            Drill::Ttl(options) => ttl::run(paths, options),
             Drill::Load(options) => throughput::run(paths, options),
         }
     }
