@@ -104,6 +104,8 @@ pub struct ServerLimits {
     pub intents_bytes_max: usize,
     /// Maximum bytes of recorded outcomes, divided equally among the key sets (rule 49).
     pub outcomes_bytes_max: usize,
+    /// Maximum memory of the leases of one key set, in bytes (rule 45).
+    pub leases_bytes_max: u32,
     /// Maximum number of index rows that the primary reads, and of keys that it deletes, at once.
     pub index_page_rows_max: u32,
     /// Maximum number of key sets per heartbeat or beacon, so that the datagram fits in a packet.
@@ -160,6 +162,7 @@ impl Default for ServerLimits {
             intents_max: 1_024,
             intents_bytes_max: 16 << 20,
             outcomes_bytes_max: 64 << 20,
+            leases_bytes_max: 64 << 20,
             index_page_rows_max: 256,
             datagram_sets_max: 64,
             min_write_copies: 1,

@@ -38,7 +38,8 @@ fn rank(loss_epoch: LossEpoch) -> u64 {
 /// The fencing token of a lock that was acquired at `revision`; none if it does not fit.
 #[must_use]
 pub fn fencing_token(revision: Revision) -> Option<u64> {
-    let (rank, op) = (rank(revision.loss_epoch), revision.op.0);
+    let rank = if planted(Mutant::TokenIgnoresLossEpoch) { 0 } else { rank(revision.loss_epoch) };
+    let op = revision.op.0;
     if rank < EXTENDED_FROM || planted(Mutant::TokenWraps) {
         return (op >> OP_BITS == 0).then_some(rank << OP_BITS | op);
     }

@@ -146,6 +146,12 @@ impl DedupTable {
         session.map_or(0, |it| it.answered_below.0 ^ it.first.number.0 ^ it.rest.len() as u64)
     }
 
+    /// Whether the table has the record of this write.
+    #[must_use]
+    pub fn contains(&self, origin: &Origin) -> bool {
+        self.session(origin.session).is_some_and(|it| it.record(origin.number).is_some())
+    }
+
     /// Looks up a write that is not in the window.
     #[must_use]
     pub fn look_up(&self, origin: &Origin, loss_epoch: LossEpoch) -> DedupLookup {

@@ -407,6 +407,12 @@ pub enum WorkerEvent {
     DataInvalidated {
         set: KeySet,
     },
+    /// An intent in `set` was aborted because `record_set` is in a later loss epoch and has no record
+    /// of it. If that key set lost data, the transaction may be partially applied (rule 42).
+    IntentOutlivedLossEpoch {
+        set: KeySet,
+        record_set: KeySet,
+    },
     /// No server took these key sets over from a stopping server, which exits and keeps them on its
     /// disk.
     Kept {

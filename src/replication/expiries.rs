@@ -60,6 +60,12 @@ impl ExpiryIndex {
         }
     }
 
+    /// The earliest expiry.
+    #[must_use]
+    pub fn next(&self) -> Option<Expiry> {
+        self.by_time.first().map(|&(expiry, _)| expiry)
+    }
+
     /// The keys that have expired by `now`, the longest overdue first.
     pub fn due(&self, now: Expiry) -> impl Iterator<Item = &Key> {
         self.by_time.iter().take_while(move |(expiry, _)| *expiry <= now).map(|(_, key)| key)

@@ -11,4 +11,5 @@ mod links;
 pub mod members;
 pub mod recovered_replica;
 pub mod replica;
+pub mod stats;
 pub mod worker;

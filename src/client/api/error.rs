@@ -102,7 +102,7 @@ impl ErrorKind {
             Refusal::ValueTooLarge { .. }
             | Refusal::TransactionTooLarge { .. }
             | Refusal::TooManySteps { .. } => ErrorKind::ValueTooLarge,
-            Refusal::TooManyTtls { .. } => ErrorKind::TooManyTtls,
+            Refusal::TooManyTtls { .. } | Refusal::TooManyLeases { .. } => ErrorKind::TooManyTtls,
             Refusal::Lost => ErrorKind::DataLost,
             Refusal::Malformed | Refusal::UnknownSet => ErrorKind::InvalidRequest,
             Refusal::ReservedKey => ErrorKind::ReservedKey,
@@ -329,6 +329,11 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
             write!(f, "the value is too large (the limit is {bytes_max} bytes)")
         }
         Refusal::EmptyKey => f.write_str("the key is empty; keys must be at least 1 byte long"),
+        Refusal::TooManyLeases { bytes_max } => write!(
+            f,
+            "the key set has too many leases and lock waiters (they are limited to {bytes_max} \
+             bytes of memory)"
+        ),
         Refusal::TooManyTtls { bytes_max } => write!(
             f,
             "the key set has too many keys with a TTL (their index is limited to {bytes_max} \

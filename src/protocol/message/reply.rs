@@ -130,6 +130,8 @@ pub enum Refusal {
     FormatNotFinalized,
     /// The key starts with `system::RESERVED_PREFIX`.
     ReservedKey,
+    /// The leases and lock waiters of the key set have reached `bytes_max` of memory.
+    TooManyLeases { bytes_max: u32 },
 }
 
 /// The reason that the stored data does not allow an operation. The operation had no effect.

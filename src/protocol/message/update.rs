@@ -194,35 +194,15 @@ impl Update {
                     None => UpdateOutcome::Rejected(Rejection::NotANumber),
                 }
             }
-            Action::Append => {
-                let length = value.len() + operand.len();
-                if length > bytes_max {
-                    return UpdateOutcome::TooLong;
-                }
-                put([value, operand].concat(), length as i64)
-            }
-            Action::Overwrite(offset) => {
-                let end = offset as usize + operand.len();
-                if end > bytes_max {
-                    return UpdateOutcome::TooLong;
-                }
-                let mut changed = value.to_vec();
-                changed.resize(value.len().max(end), 0);
-                changed[offset as usize..end].copy_from_slice(operand);
-                let length = changed.len() as i64;
-                put(changed, length)
-            }
-            Action::SetBit(offset, on) => {
-                let Some(index) = usize::try_from(offset / 8).ok().filter(|it| *it < bytes_max)
-                else {
+            Action::Append | Action::Overwrite(_) | Action::SetBit(..) => {
+                let length = self.action.edited_length(value.len(), operand);
+                let Some(length) = length.filter(|it| *it <= bytes_max) else {
                     return UpdateOutcome::TooLong;
                 };
-                let mut changed = value.to_vec();
-                changed.resize(value.len().max(index + 1), 0);
-                let bit = 0x80 >> (offset % 8);
-                let was = changed[index] & bit != 0;
-                changed[index] = if on { changed[index] | bit } else { changed[index] & !bit };
-                put(changed, i64::from(was))
+                let mut edited = Vec::with_capacity(length);
+                edited.extend_from_slice(value);
+                let result = self.action.edit(&mut edited, operand);
+                put(edited, result)
             }
             Action::Expire(ttl, when) => match found {
                 Some(found) if when.holds(found.expiry, ttl.end(found.expiry, now)) => {
@@ -247,6 +227,45 @@ impl Action {
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         matches!(self, Action::Check | Action::Get)
+    }
+
+    /// Returns true if the action changes a part of the value.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_edit(&self) -> bool {
+        matches!(self, Action::Append | Action::Overwrite(_) | Action::SetBit(..))
+    }
+
+    /// The length of a value of `length` bytes after this edit. `None` if it would overflow.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn edited_length(&self, length: usize, operand: &[u8]) -> Option<usize> {
+        let end = match *self {
+            Action::Append => length + operand.len(),
+            Action::Overwrite(offset) => offset as usize + operand.len(),
+            Action::SetBit(offset, _) => usize::try_from(offset / 8).ok()?.checked_add(1)?,
+            _ => unreachable!("the action is not an edit"),
+        };
+        Some(length.max(end))
+    }
+
+    /// Edits a value in place, and returns the action's result. The caller checks `edited_length`.
+    #[doc(hidden)]
+    pub fn edit(&self, value: &mut Vec<u8>, operand: &[u8]) -> i64 {
+        let old_length = value.len();
+        value.resize(self.edited_length(old_length, operand).expect("the length was checked"), 0);
+        let offset = match *self {
+            Action::SetBit(offset, on) => {
+                let (byte, bit) = (&mut value[(offset / 8) as usize], 0x80 >> (offset % 8));
+                let was = *byte & bit != 0;
+                *byte = if on { *byte | bit } else { *byte & !bit };
+                return i64::from(was);
+            }
+            Action::Overwrite(offset) => offset as usize,
+            _ => old_length,
+        };
+        value[offset..offset + operand.len()].copy_from_slice(operand);
+        value.len() as i64
     }
 
     /// Returns true if the action leaves the key's TTL or lease as it is.

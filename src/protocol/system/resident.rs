@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{LEASE_INDEX_PREFIX, is_system};
+use super::is_system;
 use crate::message::{LeaseKind, LeaseState, SetRevision, TransactionId, TransactionNonce};
 use crate::row::{Expiration, FormatVersion, RowChange};
 use crate::types::{Expiry, Key, KeySet, Revision, Value};
@@ -177,12 +177,6 @@ impl Intent {
     /// The keys that the transaction changes.
     pub fn exclusive(&self) -> impl Iterator<Item = &Key> {
         self.rows.iter().map(|row| &row.key).filter(|key| !is_system(key))
-    }
-
-    /// Whether the transaction attaches a key to any lease.
-    #[must_use]
-    pub fn attaches_keys(&self) -> bool {
-        self.rows.iter().any(|row| row.value.is_some() && row.key.starts_with(LEASE_INDEX_PREFIX))
     }
 }
 

@@ -15,9 +15,11 @@ use tandem_protocol::types::{
 };
 use tandem_protocol::view::View;
 
+use super::expiry_scheduler::ExpiryScheduler;
 use super::scan_scheduler::ScanScheduler;
-use crate::effect::{PeerChannel, ReadToken, WorkerEffect, WorkerEvent};
+use crate::effect::{CallToken, PeerChannel, ReadToken, WorkerEffect, WorkerEvent};
 use crate::links::{MetaLink, PeerLinks, PeerMessageSource, PeerTimeouts};
+use crate::stats::TransactionCounters;
 
 /// The worker's state as a replica sees it while it handles one input.
 pub struct ReplicaContext<'a> {
@@ -92,6 +94,10 @@ pub struct WorkerCounters {
     resyncs: u64,
     changes: u64,
     beacons: u64,
+    calls: u64,
+    pub transactions: TransactionCounters,
+    /// The sum of the loss epochs of all key sets, as of the last housekeeping.
+    pub loss_epochs: u64,
     /// The total of the bytes that were ever added to watch histories.
     pub watch_bytes: u64,
 }
@@ -114,6 +120,11 @@ impl WorkerCounters {
         ReconfigurationId { member: me, number: self.changes }
     }
 
+    pub fn next_call(&mut self) -> CallToken {
+        self.calls += 1;
+        CallToken(self.calls)
+    }
+
     pub fn next_beacon(&mut self) -> u64 {
         self.beacons += 1;
         self.beacons
@@ -122,6 +133,7 @@ impl WorkerCounters {
     /// State-space reduction: see `explore`.
     pub fn canonicalize(&mut self, is_reading: bool) {
         self.beacons = 0;
+        self.transactions = TransactionCounters::default();
         if !is_reading {
             self.reads = 0;
         }
@@ -138,6 +150,7 @@ pub struct PendingWork {
     /// Primaries whose confirmed reads need a new beacon.
     pub leadership_checks: BTreeSet<KeySet>,
     pub scans: ScanScheduler,
+    pub expiry: ExpiryScheduler,
     /// The earliest end of a promise that keeps a primary from opening.
     pub retry_open_at: Option<Time>,
     /// The followers of a primary changed, so links may have to be opened or closed.

@@ -4,7 +4,7 @@
 //! except that clients are redirected and a stale primary is fenced.
 
 use tandem_protocol::message::{
-    LeaseRequest, PeerMessage, ReconfigurationId, ReconfigurationRefusal, Request,
+    LeaseRequest, PeerMessage, ReconfigurationId, ReconfigurationRefusal, Reply, Request,
 };
 use tandem_protocol::row::{Row, StoredValue};
 use tandem_protocol::time::{Span, Time};
@@ -19,7 +19,7 @@ use super::follower::{
 use super::primary::{FollowerAck, Primary, RemovalCause};
 use super::state::ReplicaState;
 use super::{Replica, ReplicaContext, ReplicaRole};
-use crate::effect::ReadToken;
+use crate::effect::{CallToken, ReadToken};
 use crate::links::PeerMessageSource;
 
 /// Messages from peers.
@@ -307,6 +307,21 @@ impl Replica {
         self.if_primary(|primary, state| primary.admit_queued_write(state, ctx)) == Some(true)
     }
 
+    /// Expires keys and leases, when the `ExpiryScheduler` selects this key set.
+    pub(crate) fn on_expiry_turn(&mut self, ctx: &mut ReplicaContext<'_>) {
+        self.if_primary(|primary, state| primary.on_expiry_turn(state, ctx));
+    }
+
+    /// Another key set has replied to a call.
+    pub(crate) fn on_call_done(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        token: CallToken,
+        reply: Reply,
+    ) {
+        self.if_primary(|primary, state| primary.on_call_done(state, ctx, token, reply));
+    }
+
     /// Starts the first queued scan page, when the `ScanScheduler` selects this key set.
     pub(crate) fn start_queued_scan(&mut self, ctx: &mut ReplicaContext<'_>) {
         self.if_primary(|primary, state| primary.start_queued_scan(state, ctx));
@@ -428,6 +443,10 @@ impl Replica {
         records: Vec<Row>,
         through: Option<Key>,
     ) {
+        if self.state.resident.is_read(token) {
+            self.state.resident.on_page(ctx, self.state.set, records, through);
+            return self.try_open(ctx);
+        }
         self.if_primary(|primary, state| {
             primary.on_range_done(state, ctx, token, records, through)
         });

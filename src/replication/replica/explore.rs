@@ -33,6 +33,7 @@ impl Replica {
     /// Whether this replica may be waiting for a read from the store.
     pub(crate) fn is_reading(&self) -> bool {
         match &self.role {
+            _ if self.state.resident.is_reading() => true,
             ReplicaRole::Primary(primary) => primary.is_reading(),
             ReplicaRole::Secondary(secondary) => !secondary.reads.is_empty(),
             ReplicaRole::Learner(_) | ReplicaRole::Unassigned => false,

@@ -18,6 +18,7 @@
 
 mod context;
 mod dispatch;
+mod expiry_scheduler;
 pub mod explore;
 mod follower;
 mod primary;

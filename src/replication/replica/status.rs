@@ -17,6 +17,7 @@ use super::state::remaining_ttl_ms;
 use super::{Replica, ReplicaRole};
 use crate::dedup::DedupTable;
 use crate::recovered_replica::RecoveredReplica;
+use crate::stats::TransactionStats;
 
 impl Replica {
     #[must_use]
@@ -161,6 +162,12 @@ impl Replica {
     #[must_use]
     pub fn queued(&self) -> usize {
         self.role.as_primary().map_or(0, Primary::queued)
+    }
+
+    pub(crate) fn add_stats(&self, now: Time, stats: &mut TransactionStats) {
+        if let Some(primary) = self.role.as_primary() {
+            primary.add_stats(now, stats);
+        }
     }
 
     /// The learner that this primary has proposed as a member, while the outcome is unknown.

@@ -77,6 +77,9 @@ impl Replica {
             role.into_non_member(state, ctx, &change)
         };
 
+        if self.is_primary() || self.is_secondary() {
+            self.state.resident.load(ctx, self.state.set);
+        }
         if was_primary || sealed_for.is_some() || self.is_primary() {
             ctx.pending.followers_changed = true;
         }
@@ -259,12 +262,12 @@ impl ReplicaRole {
     ) -> ReplicaRole {
         let is_next_epoch =
             state.epoch() == change.previous_epoch().next() || planted(Mutant::MissedEpochIgnored);
-        let new = Primary::new;
+        let new = |set, now| Box::new(Primary::new(set, now));
         let (mut primary, is_uninterrupted) = match self {
             ReplicaRole::Primary(primary) if !change.is_reset => (primary, is_next_epoch),
             ReplicaRole::Primary(mut primary) => {
                 primary.redirect_all(state, ctx);
-                (Box::new(new(ctx.now)), false)
+                (new(state.set, ctx.now), false)
             }
             // A replica without a complete copy is never promoted (rule 5). An unassigned replica
             // has one in a new key set, after a restart, or as the last removed member (rule 12).
@@ -273,7 +276,7 @@ impl ReplicaRole {
                 return ReplicaRole::Unassigned;
             }
             ReplicaRole::Unassigned | ReplicaRole::Secondary(_) | ReplicaRole::Learner(_) => {
-                (Box::new(new(ctx.now)), false)
+                (new(state.set, ctx.now), false)
             }
         };
         if !is_uninterrupted || primary.has_resigned() {

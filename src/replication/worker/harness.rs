@@ -10,6 +10,7 @@ use tandem_protocol::message::{
     AckLevel, Command, KeyRules, KeyUpdate, LeaseRequest, OnPending, PeerMessage, ReadConsistency,
     Reply, Request, ToServer,
 };
+use tandem_protocol::system::RESIDENT_PREFIX;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::RequestHandle;
@@ -129,6 +130,17 @@ impl WorkerHarness {
                     WorkerEffect::Read(StoreRead::Get { set, token, key }) => {
                         let (set, token, key) = (*set, *token, key.clone());
                         inputs.push_back(WorkerInput::ReadDone { set, token, key, found: None });
+                    }
+                    WorkerEffect::Read(StoreRead::Range { set, token, prefix, .. })
+                        if prefix == RESIDENT_PREFIX =>
+                    {
+                        let (set, token, records) = (*set, *token, Vec::new());
+                        inputs.push_back(WorkerInput::RangeDone {
+                            set,
+                            token,
+                            records,
+                            through: None,
+                        });
                     }
                     _ => {}
                 }

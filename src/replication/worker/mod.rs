@@ -69,6 +69,7 @@ use crate::effect::{WorkerEffect, WorkerInput};
 use crate::links::{MetaLink, PeerLinks, PeerTimeouts};
 use crate::recovered_replica::{RecoveredReplica, ReplicaSnapshots};
 use crate::replica::{KeyValueRules, PendingWork, Replica, ReplicaContext, WorkerCounters};
+use crate::stats::TransactionStats;
 
 /// How a worker gets its identity.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -236,6 +237,15 @@ impl Worker {
         self.replica(set)?.remaining_ttls(reading.time)
     }
 
+    /// The statistics of the transactions, leases and expiries at this worker's primaries.
+    #[must_use]
+    pub fn transaction_stats(&self, now: Time) -> TransactionStats {
+        let mut stats =
+            TransactionStats { counters: self.counters.transactions, ..Default::default() };
+        self.replicas.iter().for_each(|replica| replica.add_stats(now, &mut stats));
+        stats
+    }
+
     /// The status of a write that only the primary acknowledged, if this worker serves `set`.
     #[must_use]
     pub fn write_status(&self, now: Time, set: KeySet, write: Position) -> Option<WriteStatus> {
@@ -327,6 +337,8 @@ impl Worker {
         self.next_housekeeping = now + self.timing.lease.scaled(1, 6);
         self.pending.retry_open_at = None;
         self.write_window.adapt(now, &self.replicas, &self.timing, &self.limits);
+        let configurations = self.view().sets.iter().filter_map(|it| it.configuration.as_ref());
+        self.counters.loss_epochs = configurations.map(|it| u64::from(it.loss_epoch.0)).sum();
         self.for_each_replica(now, effects, Replica::on_housekeeping);
         self.continue_leaving(now, effects);
         self.shutdown.report_quiesced(&self.replicas, &self.meta, effects);
@@ -342,6 +354,9 @@ impl Worker {
         self.confirm_leadership(now, effects);
         if let Some(set) = self.pending.scans.next(now) {
             self.with_replica(set, now, effects, Replica::start_queued_scan);
+        }
+        if let Some(set) = self.pending.expiry.next(now).filter(|_| !self.shutdown.is_halting()) {
+            self.with_replica(set, now, effects, Replica::on_expiry_turn);
         }
         let mut dirty = std::mem::take(&mut self.pending.dirty);
         if self.me.is_some() {
@@ -429,7 +444,9 @@ impl Machine for Worker {
             }
             WorkerInput::ClientDisconnected { link } => self.replicas.on_client_disconnected(link),
 
-            WorkerInput::CallDone { .. } => {}
+            WorkerInput::CallDone { set, token, reply } => {
+                self.with_replica(set, now, effects, |it, ctx| it.on_call_done(ctx, token, reply));
+            }
             WorkerInput::Format(format) => self.policy.format = self.policy.format.max(format),
 
             WorkerInput::ReadDone { set, token, key, found } => {
@@ -491,7 +508,8 @@ impl Machine for Worker {
             return Some(Time(0));
         }
         let housekeeping = (!self.is_idle()).then_some(self.next_housekeeping);
-        let timers = [housekeeping, self.pending.retry_open_at, self.pending.scans.deadline()];
+        let PendingWork { retry_open_at, scans, expiry, .. } = &self.pending;
+        let timers = [housekeeping, *retry_open_at, scans.deadline(), expiry.deadline()];
         Some(timers.into_iter().flatten().fold(self.meta.next_heartbeat(), Time::min))
     }
 }

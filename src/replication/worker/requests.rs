@@ -39,9 +39,6 @@ impl Worker {
             return Err(Refusal::Uninitialized);
         }
         request.validate(self.policy.sizes)?;
-        if request.command.needs_format_2() {
-            return Err(Refusal::FormatNotFinalized);
-        }
         let set = request.command.set_in(view.spread());
         match view.set(set).ok_or(Refusal::UnknownSet)?.state {
             SetState::Unborn => Err(Refusal::Uninitialized),

@@ -523,6 +523,13 @@ fn log_note(note: WorkerEvent, paused: &mut usize) {
                 super::refusal_message(reason)
             );
         }
+        WorkerEvent::IntentOutlivedLossEpoch { set, record_set } => {
+            let message = format!(
+                "aborted a transaction that began before {record_set} was reopened or restored; if \
+                 {record_set} lost data, the transaction may be partially applied"
+            );
+            summary::record(Level::WARN, set, message, format_args!(""));
+        }
         WorkerEvent::DataInvalidated { set } => {
             let message = "this disk is missing acknowledged writes; resyncing from other replicas";
             summary::record(Level::ERROR, set, message.to_owned(), format_args!(""));

@@ -199,7 +199,9 @@ pub fn downgrade_refusal(refusal: Refusal) -> released::Refusal {
             Old::Unsupported
         }
         Refusal::Malformed | Refusal::TooManySteps { .. } => Old::Malformed,
-        Refusal::TooManyTtls { bytes_max } => Old::TooManyExpire { bytes_max },
+        Refusal::TooManyTtls { bytes_max } | Refusal::TooManyLeases { bytes_max } => {
+            Old::TooManyExpire { bytes_max }
+        }
         Refusal::Full { server } => Old::Full { server },
         Refusal::PermissionDenied | Refusal::CertificateRevoked => Old::FORBIDDEN,
         Refusal::QuotaExceeded => Old::OVER_QUOTA,

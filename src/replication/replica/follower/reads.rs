@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 use tandem_protocol::message::{Command, ReadConsistency, Reply, Request};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::StoredValue;
+use tandem_protocol::system::is_reserved;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, LinkId, Op, RequestHandle};
 
@@ -90,7 +91,10 @@ impl FollowerReads {
         };
         let is_overloaded = self.waiting.len() >= ctx.limits.queue_requests_max;
         let is_cut_off = self.redirect_until.is_some_and(|until| until > ctx.now);
-        if is_overloaded || is_cut_off || seen.loss_epoch > state.loss_epoch() {
+        let needs_primary = is_reserved(&key)
+            || !state.resident.is_loaded()
+            || planted(Mutant::FollowerChecksOnArrival) && state.resident.is_locked(&key);
+        if is_overloaded || is_cut_off || needs_primary || seen.loss_epoch > state.loss_epoch() {
             return state.redirect(ctx, handle);
         }
         let read = WaitingFollowerRead {
@@ -127,7 +131,7 @@ impl FollowerReads {
         }
     }
 
-    /// Returns whether the read has started.
+    /// Returns false if the read has to wait.
     fn start_or_wait(
         &mut self,
         state: &ReplicaState,
@@ -139,6 +143,11 @@ impl FollowerReads {
         if self.current_as_of < Some(read.current_as_of) || !is_monotonic {
             self.waiting.push_back(read);
             return false;
+        }
+        // The intent's transaction may be acknowledged already (rule 37).
+        if state.resident.is_locked(&read.key) && !planted(Mutant::FollowerChecksOnArrival) {
+            state.redirect(ctx, read.handle);
+            return true;
         }
         let token = ctx.counters.next_read();
         self.running.push_back(RunningFollowerRead {
@@ -187,7 +196,10 @@ impl FollowerReads {
         else {
             return;
         };
+        let deadline = found.as_ref().and_then(|it| it.expiration.deadline());
         match found {
+            // Only the primary can delete an expired key (rule 43).
+            _ if deadline.is_some_and(|it| it <= ctx.ttl_time()) => state.redirect(ctx, handle),
             Some(StoredValue { value, revision, .. }) => {
                 let position = state.position_at(started_at.max(revision.op));
                 ctx.reply(handle, Reply::Found { position, revision, value });

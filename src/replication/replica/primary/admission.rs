@@ -6,6 +6,7 @@ use tandem_protocol::types::{LinkId, RequestHandle};
 
 use super::Primary;
 use super::requests::{QueuedRequest, RequestQueueKind};
+use super::validate::validate;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
@@ -20,11 +21,20 @@ impl Primary {
         if self.has_resigned() {
             return state.redirect(ctx, handle);
         }
+        match validate(state, ctx, &request.command) {
+            Ok(()) => {}
+            // The key set's format is not known yet.
+            Err(Refusal::FormatNotFinalized) if !self.is_open() => {
+                return ctx.refuse(handle, Refusal::Busy);
+            }
+            Err(refusal) => return ctx.refuse(handle, refusal),
+        }
         let queued = QueuedRequest::new(ctx, handle, request);
-        if matches!(queued.request.command, Command::Watch { .. }) {
+        if matches!(queued.request.command, Command::Watch { .. } | Command::WatchRows { .. }) {
             self.on_watch(state, ctx, queued);
         } else {
             self.admit(state, ctx, queued);
+            self.run_tasks(state, ctx);
         }
     }
 
@@ -61,18 +71,30 @@ impl Primary {
         }
     }
 
+    /// Whether this primary admits a new write.
+    #[inline]
+    fn accepts_writes(&self, state: &ReplicaState, ctx: &ReplicaContext<'_>) -> bool {
+        self.has_window_space(state, ctx) && ctx.write_window_open
+    }
+
+    /// Whether work that needs no admission, or was admitted earlier, may append an entry.
+    pub(super) fn can_append(&self, state: &ReplicaState, ctx: &ReplicaContext<'_>) -> bool {
+        self.has_window_space(state, ctx) && !state.is_below_write_floor(ctx.limits)
+    }
+
     /// Whether this primary is open for writes, and the windows have space.
-    pub(super) fn accepts_writes(&self, state: &ReplicaState, ctx: &ReplicaContext<'_>) -> bool {
+    #[inline]
+    fn has_window_space(&self, state: &ReplicaState, ctx: &ReplicaContext<'_>) -> bool {
         self.is_open()
             && !self.membership.blocks_writes()
             && state.log.window_ops() < ctx.limits.window_ops_max
             && state.log.window_bytes() < ctx.limits.window_bytes_max
             && ctx.memory.small_writes < ctx.limits.worker_window_bytes_max
-            && ctx.write_window_open
     }
 
     /// Admits all queued requests that can be served now.
     pub(super) fn admit_queued(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        self.run_tasks(state, ctx);
         self.start_confirmed_reads(state, ctx);
         if self.serves_reads(ctx.now, ctx.timing) {
             while let Some(queued) = self.requests.queue.pop_if(RequestQueueKind::Reads, |_| true) {
@@ -81,6 +103,7 @@ impl Primary {
         }
         self.requests.queue.schedule_scans(ctx, state.set);
         while self.admit_queued_write(state, ctx) {}
+        self.run_tasks(state, ctx);
     }
 
     /// Admits the first queued write. Returns false if no write can be admitted now.
@@ -96,24 +119,23 @@ impl Primary {
             self.requests.queue.pop_if(RequestQueueKind::Writes, |it| fits_worker_budget(ctx, it));
         let Some(queued) = first else { return false };
         self.start_write(state, ctx, queued);
+        self.run_tasks(state, ctx);
         true
     }
 
     /// Refuses the queued requests whose deadline has passed.
     pub(super) fn expire_queued(&mut self, ctx: &mut ReplicaContext<'_>) {
-        if self.queued() == 0 {
-            return;
-        }
-        for queued in self.requests.queue.extract(|it| it.deadline <= ctx.now) {
-            ctx.refuse(queued.handle, Refusal::Busy);
+        let now = ctx.now;
+        for handle in self.requests.extract(|it| it.deadline <= now) {
+            ctx.refuse(handle, Refusal::Busy);
         }
     }
 
     /// Refuses all watches and queued requests.
     pub fn refuse_queued(&mut self, ctx: &mut ReplicaContext<'_>) {
         let watches = std::mem::take(&mut self.requests.watches).into_handles();
-        let queued = self.requests.queue.extract(|_| true).into_iter().map(|it| it.handle);
-        for handle in watches.chain(queued) {
+        let polls = self.requests.lease_polls.extract_handles(|_| true);
+        for handle in watches.chain(polls).chain(self.requests.extract(|_| true)) {
             ctx.refuse(handle, Refusal::Busy);
         }
     }

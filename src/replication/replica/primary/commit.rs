@@ -6,7 +6,7 @@
 use tandem_protocol::message::{AckLevel, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{Epoch, Op, Position, ReplicationLogEntry};
+use tandem_protocol::types::{EntryChange, Epoch, Op, Position, ReplicationLogEntry};
 
 use super::Primary;
 use super::progress::FollowerProgress;
@@ -114,10 +114,13 @@ impl Primary {
         {
             self.notify_watches(state, ctx, &entry);
             self.reply_to_waiters(state, ctx, &entry);
+            self.note_deadlines(state, ctx, &entry);
+            self.end_turns(ctx, &entry);
         }
         self.try_open(state, ctx);
         if state.log.committed() > before {
             state.drop_tombstones_if_due(ctx);
+            self.resume_scans(state, ctx);
             self.admit_queued(state, ctx);
         }
         self.try_propose_learner(state, ctx);
@@ -145,6 +148,10 @@ impl Primary {
                     ctx.reply(queued.handle, outcome.into_reply(state.position_at(entry.op)));
                 }
                 CommitWaiter::Unchanged(queued, _) => self.requests.queue.push(ctx, *queued),
+                CommitWaiter::Decided(handle, outcome) => {
+                    let position = state.position_at(entry.op);
+                    ctx.reply(handle, Reply::Executed { position, outcome: *outcome });
+                }
             }
         }
     }
@@ -158,5 +165,10 @@ pub fn write_reply(
 ) -> Reply {
     let position =
         Position { loss_epoch: state.loss_epoch(), epoch: entry.first_epoch, op: entry.op };
+    if let EntryChange::Rows(change) = &entry.change
+        && let Some(outcome) = &change.outcome
+    {
+        return Reply::Executed { position, outcome: outcome.clone() };
+    }
     Reply::Written { position, written: entry.written, ack_level }
 }

@@ -139,7 +139,7 @@ impl Primary {
     /// Opens once every secondary has joined this epoch, the inherited entries are committed, and
     /// no promise to an earlier primary is left.
     pub fn try_open(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
-        if self.phase != PrimaryPhase::Reconciling {
+        if self.phase != PrimaryPhase::Reconciling || !state.resident.is_loaded() {
             return;
         }
         let is_reconciled = self.followers.secondaries().all(|it| it.has_joined)
@@ -153,6 +153,8 @@ impl Primary {
             return ctx.retry_open_at(until);
         }
         self.phase = PrimaryPhase::Open;
+        self.load_tables(state, ctx);
+        self.schedule_expiry(state, ctx);
         ctx.note(WorkerEvent::Opened { set: state.set, epoch: state.epoch() });
         self.admit_queued(state, ctx);
     }
@@ -165,7 +167,7 @@ impl Primary {
         let followers = self.followers.select(|_, _| true);
         if !planted(Mutant::ReadsAfterResignation) {
             self.redirect_all(state, ctx);
-            *self = Primary { phase: PrimaryPhase::Resigned, ..Primary::new(ctx.now) };
+            *self = Primary { phase: PrimaryPhase::Resigned, ..Primary::new(state.set, ctx.now) };
             ctx.pending.followers_changed = true;
         }
         announce_resignation(ctx, state.set, state.epoch(), followers);

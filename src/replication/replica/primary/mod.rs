@@ -17,12 +17,22 @@
 //! | `resync` | copying the key set to a learner |
 //! | `requests` | the bookkeeping of client requests, from the queue to the reply |
 //! | `admission` | whether a request starts, waits or is refused |
+//! | `validate` | the checks of a request that depend on the format |
 //! | `read`, `scan`, `write`, `watch` | the execution of each kind of request |
+//! | `task`, `evaluate` | waiting for keys and reading them; the semantics of commands |
+//! | `primary_ack`, `turns` | primary-only writes; the order of contending optimistic transactions |
+//! | `tables`, `transactions`, `leases` | the newest state of transactions and leases, and their recovery |
+//! | `expiry`, `calls` | expiring keys and leases on time; requests to other key sets |
 
 mod admission;
+mod calls;
 mod commit;
 mod epoch;
+mod evaluate;
+mod expiry;
+mod leases;
 mod liveness;
+mod primary_ack;
 mod progress;
 mod read;
 mod reconfigure;
@@ -30,6 +40,11 @@ mod replicate;
 mod requests;
 mod resync;
 mod scan;
+mod tables;
+mod task;
+mod transactions;
+mod turns;
+mod validate;
 mod watch;
 mod write;
 
@@ -40,16 +55,21 @@ use tandem_protocol::message::ReplicaActivity;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
-use tandem_protocol::types::{Expiry, LinkId, Member, Op};
+use tandem_protocol::types::{Expiry, KeySet, LinkId, Member, Op};
 
+use self::calls::OutgoingCalls;
+use self::expiry::ExpiryProgress;
+use self::leases::{LeaseTable, OrphanSearch, Revocations};
 use self::liveness::FailureDetectionTimers;
 use self::progress::{FollowerProgress, Followers};
 use self::reconfigure::MembershipChange;
 use self::replicate::LocalLogProgress;
 use self::requests::UnansweredRequests;
+use self::transactions::TransactionTable;
 use super::ReplicaContext;
 use super::explore::ModelAssumptions;
 use super::state::ReplicaState;
+use crate::stats::TransactionStats;
 
 /// The phase of a primary within its epoch.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
@@ -73,10 +93,19 @@ pub struct Primary {
     liveness: FailureDetectionTimers,
     membership: MembershipChange,
     requests: UnansweredRequests,
+    /// `transactions`, `leases` and `has_format_row` are built.
+    has_tables: bool,
+    has_format_row: bool,
+    transactions: TransactionTable,
+    leases: LeaseTable,
+    revocations: Revocations,
+    orphans: OrphanSearch,
+    expiry: ExpiryProgress,
+    calls: OutgoingCalls,
 }
 
 impl Primary {
-    pub fn new(now: Time) -> Primary {
+    pub fn new(set: KeySet, now: Time) -> Primary {
         Primary {
             phase: PrimaryPhase::Reconciling,
             reconcile_to: Op(0),
@@ -86,6 +115,14 @@ impl Primary {
             liveness: FailureDetectionTimers::new(now),
             membership: MembershipChange::new(now),
             requests: UnansweredRequests::default(),
+            has_tables: false,
+            has_format_row: false,
+            transactions: TransactionTable::default(),
+            leases: LeaseTable::new(set),
+            revocations: Revocations::default(),
+            orphans: OrphanSearch::default(),
+            expiry: ExpiryProgress::default(),
+            calls: OutgoingCalls::default(),
         }
     }
 
@@ -109,7 +146,16 @@ impl Primary {
         self.maintain_resyncs(state, ctx);
         self.check_liveness(state, ctx);
         self.broadcast_commit_point(state, ctx);
-        self.expire_keys(state, ctx);
+        self.expire_lease_polls(state, ctx);
+        self.expire_turns(ctx);
+        self.schedule_expiry(state, ctx);
+        if self.is_open() && self.has_format_row {
+            self.calls.expire(ctx);
+            self.query_intents(state, ctx);
+            self.collect_records(state, ctx);
+            self.search_orphans(state, ctx);
+            self.continue_revocations(state, ctx);
+        }
         self.admit_queued(state, ctx);
     }
 
@@ -193,7 +239,17 @@ impl Primary {
             && self.membership.is_idle()
             && state.log.window_ops() == 0
             && self.followers.values().all(is_caught_up)
-            && state.expiries.due(until).next().is_none()
+            && self.next_expiry(state).is_none_or(|deadline| deadline > until)
+            && self.transactions.is_empty()
+            && !self.leases.has_revoked()
+            && self.revocations.is_idle()
+            && self.orphans.is_idle()
+    }
+
+    pub fn add_stats(&self, now: Time, stats: &mut TransactionStats) {
+        self.transactions.add_stats(now, stats);
+        stats.leases += self.leases.len() as u64;
+        stats.lock_waiters += self.requests.tasks.waiting() as u64;
     }
 
     /// See `Replica::prefetch`.

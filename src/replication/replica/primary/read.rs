@@ -9,19 +9,44 @@
 
 use tandem_protocol::message::{Command, ReadConsistency, Reply, Request};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::StoredValue;
-use tandem_protocol::types::{Epoch, Expiry, Key, Op, Position};
+use tandem_protocol::row::{Expiration, LeaseId, StoredValue};
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{Epoch, Expiry, Key, Op, Position, RequestHandle, Revision, Value};
 
 use super::Primary;
+use super::leases::LeaseTable;
 use super::requests::{PendingStoreRead, PointRead, QueuedRequest, RequestQueueKind};
+use super::task::Job;
 use crate::effect::{ReadToken, StoreRead};
 use crate::replica::ReplicaContext;
-use crate::replica::state::{ReplicaState, ValueIfPresent, remaining_ttl_ms};
+use crate::replica::state::{ReplicaState, ValueIfPresent};
+
+/// What the read of an existing key returns.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct FoundKey {
+    pub value: Value,
+    revision: Revision,
+    ttl_ms: Option<u64>,
+    lease: Option<LeaseId>,
+}
+
+impl FoundKey {
+    #[inline]
+    pub fn new(stored: StoredValue, leases: &LeaseTable, now: Expiry) -> FoundKey {
+        let StoredValue { value, revision, expiration } = stored;
+        FoundKey {
+            value,
+            revision,
+            ttl_ms: leases.remaining_ttl_ms(expiration, now),
+            lease: expiration.lease(),
+        }
+    }
+}
 
 impl Primary {
     pub(super) fn start_read(
         &mut self,
-        state: &ReplicaState,
+        state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
     ) {
@@ -30,11 +55,22 @@ impl Primary {
             Command::Get { key } => (PointRead::Get, key),
             Command::GetWithTtl { key } => (PointRead::GetWithTtl, key),
             Command::Stat { key } => (PointRead::Stat, key),
-            command => unreachable!("{} does not read one key", command.name()),
+            Command::GetForUpdate { .. } => return self.on_get_for_update(state, ctx, queued),
+            Command::Batch(_) => return self.submit(state, ctx, Job::Request(queued)),
+            _ => return self.on_lease_read(state, ctx, queued),
         };
         if let Some(found) = self.acknowledged_value(state, &key) {
-            let reply = kind.reply(ctx, state.position(), found, || state.latest_expiry(&key));
-            return ctx.reply(handle, reply);
+            let found = with_deadline(found, state.latest_expiry(&key));
+            return ctx.reply(handle, self.point_reply(ctx, kind, state.position(), found));
+        }
+        // The intent's transaction may be acknowledged already (rule 37).
+        let is_locked = if planted(Mutant::ReadPassesResolve) {
+            self.transactions.locks().excludes(&key, false)
+        } else {
+            state.resident.is_locked(&key) && !planted(Mutant::ReadPassesIntent)
+        };
+        if is_locked {
+            return self.submit(state, ctx, Job::Request(kind.request(handle, key, deadline)));
         }
         let read =
             PendingStoreRead::Point { handle, kind, deadline, started_at: state.log.committed() };
@@ -42,7 +78,7 @@ impl Primary {
         ctx.effect(StoreRead::Get { set: state.set, token, key });
     }
 
-    /// The store has read one key, for a client or for the evaluation of a write.
+    /// The store has read one key, for a client or for a task.
     pub fn on_read_done(
         &mut self,
         state: &mut ReplicaState,
@@ -52,30 +88,40 @@ impl Primary {
         found: ValueIfPresent,
     ) {
         match self.requests.reads.finish(token) {
-            Some(PendingStoreRead::Point { handle, kind, started_at, .. })
-                if self.may_return_read(ctx) =>
+            Some(PendingStoreRead::Point { handle, kind, deadline, .. })
+                if !self.may_return_read(ctx) =>
             {
-                let position = state.position_at(started_at);
-                ctx.reply(handle, kind.reply(ctx, position, found, || state.expiries.of(&key)));
+                self.requests.queue.push(ctx, kind.request(handle, key, deadline));
             }
-            Some(PendingStoreRead::Point { handle, kind, deadline, .. }) => {
-                let request = Request::new(kind.command(key));
-                self.requests
-                    .queue
-                    .push(ctx, QueuedRequest { handle, request, deadline, scan_started_at: None });
+            Some(PendingStoreRead::Point { handle, kind, deadline, started_at }) => {
+                let found = with_deadline(found, state.expiries.of(&key));
+                let expiry = found.as_ref().and_then(|it| it.expiration.deadline());
+                if expiry.is_none_or(|it| it > ctx.ttl_time()) {
+                    let position = state.position_at(started_at);
+                    return ctx.reply(handle, self.point_reply(ctx, kind, position, found));
+                }
+                // The task has the key deleted first (rule 43).
+                self.submit(state, ctx, Job::Request(kind.request(handle, key, deadline)));
             }
-            Some(PendingStoreRead::Evaluation { queued, started_at }) => {
-                self.finish_evaluation(state, ctx, *queued, found, started_at);
+            Some(PendingStoreRead::TaskRow { ticket, row }) => {
+                self.on_row_read(state, ctx, ticket, row, found)
             }
-            Some(PendingStoreRead::TransactionKey) => {
-                self.on_transaction_read(state, ctx, token, found)
-            }
-            Some(
-                PendingStoreRead::Scan { .. }
-                | PendingStoreRead::RangeChunk { .. }
-                | PendingStoreRead::DeltaChunk { .. },
-            )
-            | None => {}
+            Some(_) | None => {}
+        }
+        self.run_tasks(state, ctx);
+    }
+
+    #[inline]
+    fn point_reply(
+        &self,
+        ctx: &ReplicaContext<'_>,
+        kind: PointRead,
+        position: Position,
+        found: ValueIfPresent,
+    ) -> Reply {
+        match found {
+            Some(found) => kind.reply(position, FoundKey::new(found, &self.leases, ctx.ttl_time())),
+            None => Reply::Absent { position },
         }
     }
 
@@ -128,39 +174,42 @@ impl Primary {
     }
 }
 
+/// Adds the key's deadline in the TTL table of format 1, if it has one.
+#[inline]
+fn with_deadline(found: ValueIfPresent, deadline: Option<Expiry>) -> ValueIfPresent {
+    found.map(|it| StoredValue { expiration: deadline.map_or(it.expiration, Expiration::At), ..it })
+}
+
 impl PointRead {
-    fn command(self, key: Key) -> Command {
-        match self {
-            PointRead::Get => Command::Get { key },
-            PointRead::GetWithTtl => Command::GetWithTtl { key },
-            PointRead::Stat => Command::Stat { key },
+    pub fn of(command: &Command) -> Option<PointRead> {
+        match command {
+            Command::Get { .. } => Some(PointRead::Get),
+            Command::GetWithTtl { .. } => Some(PointRead::GetWithTtl),
+            Command::Stat { .. } => Some(PointRead::Stat),
+            _ => None,
         }
     }
 
-    #[inline]
-    fn reply(
-        self,
-        ctx: &ReplicaContext<'_>,
-        position: Position,
-        found: ValueIfPresent,
-        expiry: impl FnOnce() -> Option<Expiry>,
-    ) -> Reply {
-        let Some(StoredValue { value, revision, .. }) = found else {
-            return Reply::Absent { position };
+    fn request(self, handle: RequestHandle, key: Key, deadline: Time) -> QueuedRequest {
+        let command = match self {
+            PointRead::Get => Command::Get { key },
+            PointRead::GetWithTtl => Command::GetWithTtl { key },
+            PointRead::Stat => Command::Stat { key },
         };
-        let ttl_ms = || expiry().map(|expiry| remaining_ttl_ms(expiry, ctx.ttl_time()));
+        QueuedRequest { handle, request: Request::new(command), deadline, scan_started_at: None }
+    }
+
+    #[inline]
+    pub fn reply(self, position: Position, found: FoundKey) -> Reply {
+        let FoundKey { value, revision, ttl_ms, lease } = found;
         match self {
             PointRead::Get => Reply::Found { position, revision, value },
             PointRead::GetWithTtl => {
-                Reply::FoundWithTtl { position, revision, value, ttl_ms: ttl_ms(), lease: None }
+                Reply::FoundWithTtl { position, revision, value, ttl_ms, lease }
             }
-            PointRead::Stat => Reply::Stat {
-                position,
-                revision,
-                length: value.len() as u64,
-                ttl_ms: ttl_ms(),
-                lease: None,
-            },
+            PointRead::Stat => {
+                Reply::Stat { position, revision, length: value.len() as u64, ttl_ms, lease }
+            }
         }
     }
 }

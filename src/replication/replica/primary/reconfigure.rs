@@ -211,7 +211,10 @@ impl Primary {
     /// Requests the handover once all admitted writes have committed.
     pub(super) fn try_hand_over(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         let Some(Handover { to, .. }) = self.membership.handover else { return };
-        let is_drained = state.log.window_ops() == 0 && self.requests.latches.is_empty();
+        let tasks = &self.requests.tasks;
+        let has_tasks =
+            tasks.is_loading_write() || planted(Mutant::WaiterBlocksHandover) && !tasks.is_empty();
+        let is_drained = state.log.window_ops() == 0 && !has_tasks;
         if is_drained && self.membership.request.is_none() {
             self.membership.request(state, ctx, ReconfigurationKind::HandOver { to }, None);
         }

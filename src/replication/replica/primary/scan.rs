@@ -1,18 +1,23 @@
 //! Range reads: pages of a scan, and pages of the keys that changed after a revision.
 //!
 //! Like every read, a page is returned only if the leases are valid after the store has read it
-//! (rule 2). The worker's `ScanScheduler` decides when the next page may start.
+//! (rule 2). The worker's `ScanScheduler` decides when the next page may start. At format 2,
+//! a page omits the system rows, which are one contiguous range of keys (rule 47).
 
-use tandem_protocol::message::{Command, Rejection, Reply};
-use tandem_protocol::row::Row;
-use tandem_protocol::types::{ChangedKeys, Key, Op, Position, Record, ReplicationLogEntry};
+use tandem_protocol::message::{ChangeEvent, Command, Rejection, Reply};
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::{Expiration, Row};
+use tandem_protocol::system::{IndexEntry, SYSTEM_END, is_index, is_system};
+use tandem_protocol::types::{
+    ChangedKeys, Key, Op, Position, Record, ReplicationLogEntry, Revision, Value,
+};
 
 use super::Primary;
 use super::requests::{PendingStoreRead, QueuedRequest, RequestQueueKind};
 use super::watch::reply_with_position;
 use crate::effect::{PageLimits, ReadToken, StoreRead};
 use crate::replica::ReplicaContext;
-use crate::replica::state::ReplicaState;
+use crate::replica::state::{ReplicaState, remaining_ttl_ms};
 
 impl Primary {
     /// Starts the first queued range read, when the `ScanScheduler` gives this key set its turn.
@@ -36,17 +41,36 @@ impl Primary {
         queued: QueuedRequest,
     ) {
         let (set, committed, limits) = (state.set, state.log.committed(), ctx.limits);
-        match queued.request.command {
+        let page = |items_max: u32, bytes_max: u32, keys_only| PageLimits {
+            items_max: items_max.clamp(1, limits.page_items_max),
+            bytes_max: bytes_max.clamp(1, ctx.pending.scans.page_bytes(limits.page_bytes_max)),
+            keys_only,
+        };
+        let (prefix, after, size) = match queued.request.command {
+            Command::Scan { .. }
+                if queued.scan_started_at.is_none() && is_blocked(state, &queued, committed) =>
+            {
+                ctx.counters.transactions.lock_waits += 1;
+                return self.requests.blocked_scans.push(ctx, committed, queued);
+            }
             Command::Scan { ref prefix, ref after, items_max, bytes_max, keys_only, .. } => {
-                let size = PageLimits {
-                    items_max: items_max.clamp(1, limits.page_items_max),
-                    bytes_max: bytes_max
-                        .clamp(1, ctx.pending.scans.page_bytes(limits.page_bytes_max)),
-                    keys_only,
+                (prefix.clone(), after.clone(), page(items_max, bytes_max, keys_only))
+            }
+            Command::ScanRows { ref after, items_max, bytes_max, .. } => {
+                (Key::new(), after.clone(), page(items_max, bytes_max, false))
+            }
+            Command::LeaseKeys { lease, ref after, .. } => {
+                let expiration = Expiration::WithLease(lease);
+                // The continuation of a page has an index row instead of a user's key.
+                let row_key = |key: &Key| match queued.scan_started_at {
+                    Some(_) => key.clone(),
+                    None => IndexEntry { key: key.clone(), expiration }.row_key(),
                 };
-                let (prefix, after) = (prefix.clone(), after.clone());
-                let token = self.start_page(ctx, queued, committed);
-                ctx.effect(StoreRead::Range { set, token, prefix, after, size });
+                (
+                    IndexEntry::prefix(expiration).into(),
+                    after.as_ref().map(row_key),
+                    page(u32::MAX, u32::MAX, false),
+                )
             }
             Command::Changes { after, items_max, bytes_max, .. } => {
                 if after.loss_epoch != state.loss_epoch() || after.op > committed {
@@ -56,11 +80,29 @@ impl Primary {
                 let bytes_max = bytes_max.clamp(1, limits.page_bytes_max);
                 let (token, span) =
                     (self.start_page(ctx, queued, committed), (after.op, committed));
-                ctx.effect(StoreRead::Changes { set, token, span, items_max, bytes_max });
+                return ctx.effect(StoreRead::Changes { set, token, span, items_max, bytes_max });
             }
             // `on_watch` queues only a request for the current position.
-            Command::Watch { .. } => reply_with_position(state, ctx, queued.handle),
+            Command::Watch { .. } | Command::WatchRows { .. } => {
+                return reply_with_position(state, ctx, queued.handle);
+            }
             command => unreachable!("{} is not a range read", command.name()),
+        };
+        let token = self.start_page(ctx, queued, committed);
+        ctx.effect(StoreRead::Range { set, token, prefix, after, size });
+    }
+
+    /// Queues the scans whose intents have been resolved. They do not wait for later intents.
+    #[inline]
+    pub(super) fn resume_scans(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        if self.requests.blocked_scans.is_empty() {
+            return;
+        }
+        for (_, mut queued) in
+            self.requests.blocked_scans.extract(|&arrival, it| !is_blocked(state, it, arrival))
+        {
+            queued.scan_started_at = Some(state.log.committed());
+            self.requests.queue.push(ctx, queued);
         }
     }
 
@@ -77,10 +119,10 @@ impl Primary {
             .start(ctx, PendingStoreRead::Scan { queued: Box::new(queued), started_at })
     }
 
-    /// The store has read the records up to the key `through`, for a scan or a resync.
+    /// The store has read the records up to the key `through`, for any purpose.
     pub fn on_range_done(
         &mut self,
-        state: &ReplicaState,
+        state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
         records: Vec<Row>,
@@ -90,34 +132,91 @@ impl Primary {
             Some(PendingStoreRead::Scan { queued, .. }) if !self.may_return_read(ctx) => {
                 self.requests.queue.push(ctx, *queued);
             }
-            // The store found only tombstones, and a client would take an empty page for the last.
-            Some(PendingStoreRead::Scan { queued, started_at })
-                if records.is_empty() && through.is_some() =>
-            {
-                self.continue_scan(ctx, *queued, started_at, through);
-            }
             Some(PendingStoreRead::Scan { queued, started_at }) => {
-                ctx.pending
-                    .scans
-                    .on_page_sent(records.iter().map(|it| it.key.len() + it.value.len()).sum());
-                let position = state.position_at(started_at);
-                let records = records.into_iter().map(Record::from).collect();
-                ctx.reply(
-                    queued.handle,
-                    Reply::Page { position, records, more: through.is_some() },
-                );
+                self.finish_page(state, ctx, *queued, started_at, records, through);
             }
             Some(PendingStoreRead::RangeChunk { chunk, after }) => {
                 self.send_range_chunk(state, ctx, chunk, after, records, through);
             }
+            Some(PendingStoreRead::RevokedKeys { queued }) => {
+                self.on_revoked_keys_read(state, ctx, queued, &records, through)
+            }
+            Some(PendingStoreRead::DueRows) => self.on_due_rows_read(state, ctx, &records, through),
+            Some(PendingStoreRead::GarbageCandidates) => {
+                self.on_garbage_candidates_read(state, ctx, &records, through)
+            }
+            Some(PendingStoreRead::OrphanSearch) => self.on_lease_index_read(&records, through),
             Some(
                 PendingStoreRead::Point { .. }
-                | PendingStoreRead::Evaluation { .. }
-                | PendingStoreRead::TransactionKey
+                | PendingStoreRead::TaskRow { .. }
                 | PendingStoreRead::DeltaChunk { .. },
             )
             | None => {}
         }
+        self.run_tasks(state, ctx);
+    }
+
+    fn finish_page(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        queued: QueuedRequest,
+        started_at: Op,
+        mut rows: Vec<Row>,
+        through: Option<Key>,
+    ) {
+        let command = &queued.request.command;
+        let is_hidden = |key: &Key| match command {
+            Command::Scan { .. } => is_system(key) && state.is_format_2(ctx),
+            Command::ScanRows { .. } => is_index(key),
+            _ => false,
+        };
+        rows.retain(|row| !is_hidden(&row.key));
+        // The store found only tombstones or hidden rows, and a client would take an empty page for
+        // the last.
+        if let Some(through) = through.as_ref().filter(|_| rows.is_empty()) {
+            let through = if is_hidden(through) {
+                Key::from_static(SYSTEM_END).max(through.clone())
+            } else {
+                through.clone()
+            };
+            return self.continue_scan(ctx, queued, started_at, Some(through));
+        }
+        ctx.pending.scans.on_page_sent(rows.iter().map(|it| it.key.len() + it.value.len()).sum());
+        let (position, more, now) =
+            (state.position_at(started_at), through.is_some(), ctx.ttl_time());
+        let reply = match command {
+            Command::ScanRows { .. } => {
+                let event = |Row { key, value, revision, expiration }| {
+                    let deadline = expiration.deadline().or(state.expiries.of(&key));
+                    let (ttl_ms, lease) =
+                        (deadline.map(|it| remaining_ttl_ms(it, now)), expiration.lease());
+                    ChangeEvent { key, value: Some(value), revision, age_ms: 0, ttl_ms, lease }
+                };
+                Reply::Rows {
+                    position,
+                    ttl_clock: now,
+                    rows: rows.into_iter().map(event).collect(),
+                    more,
+                }
+            }
+            Command::LeaseKeys { .. } => {
+                let entries =
+                    rows.iter().filter_map(|row| IndexEntry::decode(&row.key, &row.value));
+                let record = |it: IndexEntry| Record {
+                    key: it.key,
+                    value: Value::new(),
+                    revision: Revision::default(),
+                };
+                Reply::Page { position, records: entries.map(record).collect(), more }
+            }
+            _ => Reply::Page {
+                position,
+                records: rows.into_iter().map(Record::from).collect(),
+                more,
+            },
+        };
+        ctx.reply(queued.handle, reply);
     }
 
     /// Queues the rest of a page, so that other requests run in between.
@@ -130,7 +229,10 @@ impl Primary {
     ) {
         let mut next = QueuedRequest::new(ctx, scan.handle, scan.request);
         next.scan_started_at = Some(started_at);
-        if let Command::Scan { after, .. } = &mut next.request.command {
+        if let Command::Scan { after, .. }
+        | Command::ScanRows { after, .. }
+        | Command::LeaseKeys { after, .. } = &mut next.request.command
+        {
             *after = scanned_through;
         }
         self.requests.queue.push(ctx, next);
@@ -154,22 +256,28 @@ impl Primary {
                 let Some(ChangedKeys { records, mut deleted, through: ends }) = changes else {
                     return ctx.reply(queued.handle, changes_forgotten(position));
                 };
-                let records = records.into_iter().map(Record::from).collect();
-                deleted.retain(|key| !ReplicationLogEntry::is_no_op_key(key));
+                let is_hidden = |key: &Key| is_system(key) && state.is_format_2(ctx);
+                deleted.retain(|key| !ReplicationLogEntry::is_no_op_key(key) && !is_hidden(key));
+                let records = records
+                    .into_iter()
+                    .filter(|it| !is_hidden(&it.key))
+                    .map(Record::from)
+                    .collect();
                 ctx.reply(queued.handle, Reply::Changes { position, ends, records, deleted });
             }
             Some(PendingStoreRead::DeltaChunk { chunk, after }) => {
                 self.send_delta_chunk(state, ctx, chunk, after, changes);
             }
-            Some(
-                PendingStoreRead::Point { .. }
-                | PendingStoreRead::Evaluation { .. }
-                | PendingStoreRead::TransactionKey
-                | PendingStoreRead::RangeChunk { .. },
-            )
-            | None => {}
+            Some(_) | None => {}
         }
     }
+}
+
+/// Whether a scan could miss a transaction whose intent had committed at the op `arrival` (rule 37).
+fn is_blocked(state: &ReplicaState, scan: &QueuedRequest, arrival: Op) -> bool {
+    let Command::Scan { prefix, after, .. } = &scan.request.command else { return false };
+    state.resident.has_lock_in(prefix, after.as_deref(), arrival)
+        && !planted(Mutant::ScanMissesNewKey)
 }
 
 /// The reply to a request for changes that the history does not cover.

@@ -12,6 +12,8 @@ use tandem_protocol::types::{LogEntryId, Op};
 use super::ReplicaState;
 use super::deletes::RecentDeletes;
 use super::log::ReplicaLog;
+use super::outcomes::RecordedOutcomes;
+use super::resident::ResidentRows;
 use crate::dedup::DedupTable;
 use crate::effect::StoreEffect;
 use crate::expiries::ExpiryIndex;
@@ -35,6 +37,9 @@ impl ReplicaState {
     pub fn reset(&mut self, ctx: &mut ReplicaContext<'_>, is_complete: bool) {
         self.restart_log(ReplicaLog::default(), DedupTable::default());
         self.complete_at = is_complete.then_some(Op(0));
+        if is_complete {
+            self.resident = ResidentRows::empty();
+        }
         self.resync_base.clear();
         self.tombstones_until = None;
         ctx.effect(StoreEffect::Clear { set: self.set, at: Op(0), dedup: self.dedup.snapshot() });
@@ -43,6 +48,8 @@ impl ReplicaState {
     fn restart_log(&mut self, log: ReplicaLog, dedup: DedupTable) {
         self.log = log;
         self.dedup = dedup;
+        self.outcomes = RecordedOutcomes::default();
+        self.resident = ResidentRows::default();
         self.expiries = ExpiryIndex::default();
         self.deletes = RecentDeletes::default();
         self.watch = None;

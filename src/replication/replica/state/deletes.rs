@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 
+use tandem_protocol::system::is_system;
 use tandem_protocol::types::{Key, Op, ReplicationLogEntry};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -25,7 +26,10 @@ impl RecentDeletes {
             self.after = Op(entry.op.0 - 1);
         }
         self.through = entry.op;
-        for change in entry.changes().filter(|it| it.value.is_none() && !entry.is_no_op()) {
+        for change in entry
+            .changes()
+            .filter(|it| it.value.is_none() && !entry.is_no_op() && !is_system(it.key))
+        {
             self.recent.push_back((entry.op, xxh3_64(change.key)));
             if self.recent.len() > capacity
                 && let Some((evicted, _)) = self.recent.pop_front()

@@ -1,12 +1,14 @@
 //! The state of a replica that outlasts roles and epochs.
 //!
-//! The tables here (`dedup`, `expiries`, `deletes`, `watch`) change only when an entry commits, so
+//! The tables here change only when an entry commits, so
 //! every replica derives the same tables from the log, and any member can take over as primary.
 
 mod copy;
 mod deletes;
 pub mod log;
+mod outcomes;
 mod persistence;
+mod resident;
 mod watch;
 mod watch_history;
 
@@ -17,16 +19,18 @@ use std::rc::Rc;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{PeerMessage, Refusal, WriteStatus};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::StoredValue;
+use tandem_protocol::row::{FormatVersion, StoredValue};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{
-    Configuration, Epoch, Expiry, Key, KeySet, LinkId, LogEntryId, LossEpoch, Member, Op, Position,
-    ReplicationLogEntry, RequestHandle, Revision,
+    Configuration, Epoch, Expiry, Key, KeyChange, KeySet, LinkId, LogEntryId, LossEpoch, Member,
+    Op, Position, ReplicationLogEntry, RequestHandle, Revision,
 };
 
 use self::deletes::RecentDeletes;
 use self::log::ReplicaLog;
+use self::outcomes::RecordedOutcomes;
 use self::persistence::PersistentStateTracker;
+use self::resident::ResidentRows;
 use super::ReplicaContext;
 use super::explore::ModelAssumptions;
 use crate::dedup::DedupTable;
@@ -42,6 +46,9 @@ pub struct ReplicaState {
     pub configuration: Option<Configuration>,
     pub log: ReplicaLog,
     pub dedup: DedupTable,
+    pub outcomes: RecordedOutcomes,
+    pub resident: ResidentRows,
+    /// The deadlines of format 1.
     pub expiries: ExpiryIndex,
     deletes: RecentDeletes,
     /// Present while the key set is watched.
@@ -72,6 +79,8 @@ impl ReplicaState {
             configuration: None,
             log: ReplicaLog::default(),
             dedup: DedupTable::default(),
+            outcomes: RecordedOutcomes::default(),
+            resident: ResidentRows::default(),
             expiries: ExpiryIndex::default(),
             deletes: RecentDeletes::default(),
             watch: None,
@@ -125,6 +134,12 @@ impl ReplicaState {
         self.configuration.as_ref().map_or(0, Configuration::copies)
     }
 
+    /// Whether the cluster is finalized, as far as this worker knows or this key set shows (rule 35).
+    #[inline]
+    pub fn is_format_2(&self, ctx: &ReplicaContext<'_>) -> bool {
+        ctx.policy.format >= FormatVersion::V2 || self.resident.has_format_row()
+    }
+
     /// Whether there are too few members to accept writes (rule 12).
     pub fn is_below_write_floor(&self, limits: &ServerLimits) -> bool {
         self.member_count() < usize::from(limits.min_write_copies)
@@ -167,6 +182,10 @@ impl ReplicaState {
         let entry = self.log.commit_next()?;
         let revision = self.revision_at(entry.op);
         self.dedup.record(&entry, revision.loss_epoch, ctx.limits.dedup_records_max);
+        self.outcomes.record(&entry, &self.dedup, || {
+            ctx.limits.outcomes_bytes_max / ctx.view.sets.len().max(1)
+        });
+        self.resident.record(&entry, revision);
         self.expiries.record(&entry);
         self.deletes.record(&entry, ctx.limits.recent_deletes_max / ctx.view.sets.len().max(1));
         if let Some(watch) = &mut self.watch {
@@ -181,11 +200,10 @@ impl ReplicaState {
         Some(entry)
     }
 
-    /// The newest uncommitted write to `key`: its op, and the value that it leaves.
-    pub fn uncommitted_value(&self, key: &[u8]) -> Option<(Op, ValueIfPresent)> {
-        let (op, change) = self.log.last_change(key)?;
+    /// The row that a change in the entry `op` leaves.
+    pub fn stored_value(&self, op: Op, change: KeyChange<'_>) -> ValueIfPresent {
         let (revision, expiration) = (self.revision_at(op), change.expiration);
-        Some((op, change.value.map(|it| StoredValue { value: it.clone(), revision, expiration })))
+        change.value.map(|value| StoredValue { value: value.clone(), revision, expiration })
     }
 
     /// The expiry of the newest value of `key`, whether or not that is committed.
@@ -196,10 +214,9 @@ impl ReplicaState {
         }
     }
 
-    /// Whether it is certain that no write after `since` deleted `key`, and none is in progress.
+    /// Whether it is certain that no committed write after `since` deleted `key`.
     pub fn is_undeleted_since(&self, key: &Key, since: Revision) -> bool {
         since.loss_epoch == self.loss_epoch()
-            && self.log.last_change(key).is_none()
             && self.deletes.excludes(key, since.op, self.log.committed())
     }
 

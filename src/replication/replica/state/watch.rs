@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use tandem_protocol::message::ChangeEvent;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Expiration;
+use tandem_protocol::system::is_index;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Expiry, KeyChange, Op, ReplicationLogEntry};
 
@@ -85,19 +86,19 @@ impl ReplicaState {
         self.watch.take_if(|watch| watch.expires_at <= now).is_some()
     }
 
-    /// The changes after the op `after` to keys with `prefix`. `None` if some were evicted.
+    /// The changes after the op `after` to the keys that `is_wanted`. `None` if some were evicted.
     pub fn watch_page(
         &self,
         ctx: &ReplicaContext<'_>,
         after: Op,
-        prefix: &[u8],
         bytes_max: usize,
+        is_wanted: impl Fn(&[u8]) -> bool,
     ) -> Option<WatchPage> {
         let history = &self.watch.as_ref()?.history;
         if after < history.after() && !planted(Mutant::WatchSkipsEvicted) {
             return None;
         }
-        let page = history.page(after, prefix, bytes_max);
+        let page = history.page(after, bytes_max, is_wanted);
         let event =
             |WatchHistoryEntry { op, committed_at, key, value, expiry, lease }| ChangeEvent {
                 key,
@@ -146,7 +147,7 @@ impl WatchState {
         assert_eq!(entry.op, self.history.last().next(), "the history follows the log");
         while self.arrivals.pop_front_if(|(last, _)| *last < entry.op).is_some() {}
         let committed_at = self.arrivals.front().map_or(ctx.now, |&(_, at)| at);
-        for change in entry.changes().filter(|_| !entry.is_no_op()) {
+        for change in entry.changes().filter(|it| !entry.is_no_op() && !is_index(it.key)) {
             self.history.push(entry.op, committed_at, change);
         }
         self.history.advance(entry.op);

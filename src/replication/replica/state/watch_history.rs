@@ -144,9 +144,14 @@ impl WatchHistory {
         self.after = self.after.min(older.after);
     }
 
-    /// The changes after the op `after` of keys with `prefix`. The page ends with the op that fills
+    /// The changes after the op `after` of the keys that `is_wanted`. The page ends with the op that fills
     /// `bytes_max`. It is incomplete if `after` is before `self.after()`: callers check that.
-    pub fn page(&self, after: Op, prefix: &[u8], bytes_max: usize) -> WatchHistoryPage {
+    pub fn page(
+        &self,
+        after: Op,
+        bytes_max: usize,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> WatchHistoryPage {
         let first = self.blocks.partition_point(|block| block.last().op <= after);
         let mut page = WatchHistoryPage { changes: Vec::new(), through: after };
         let mut bytes = 0;
@@ -157,7 +162,7 @@ impl WatchHistory {
                     return page;
                 }
                 page.through = packed.op;
-                if block.key(packed).starts_with(prefix) {
+                if is_wanted(block.key(packed)) {
                     bytes += packed.bytes();
                     page.changes.push(block.unpack(packed));
                 }
@@ -277,7 +282,7 @@ mod tests {
     fn check(history: &WatchHistory, prefix: &[u8], bytes_max: usize) {
         let mut after = history.after();
         while after < history.last() {
-            let page = history.page(after, prefix, bytes_max);
+            let page = history.page(after, bytes_max, |key| key.starts_with(prefix));
             assert!(page.through > after, "every page makes progress");
             let all = (after.0 + 1..=page.through.0).flat_map(changes_of);
             let expected: Vec<_> = all.filter(|it| it.key.starts_with(prefix)).collect();
@@ -297,7 +302,7 @@ mod tests {
         }
         assert_eq!((history.after(), history.bytes()), (Op(100), 0));
         assert_eq!(
-            history.page(Op(120), b"", 1),
+            history.page(Op(120), 1, |_| true),
             WatchHistoryPage { changes: Vec::new(), through: Op(120) }
         );
     }

@@ -3,13 +3,13 @@
 //! ```text
 //!   queue --read---> reads ---------------------------------------------------> reply
 //!     |
-//!     +----write--> latches, transactions --> log entry --> commit waiters ---> reply
-//!                   (while keys are read)         +-------> primary_acks -----> reply
+//!     +----write--> tasks ----------------> log entry --> commit waiters ---> reply
+//!                   (while keys are awaited and read) +-> primary_acks -----> reply
 //! ```
 //!
 //! Every request is in exactly one of these structures, so that it gets exactly one reply.
 
-mod latches;
+mod parked;
 mod primary_acks;
 mod queue;
 mod reads;
@@ -18,16 +18,19 @@ mod uncommitted;
 pub use queue::{CommitWaiter, QueuedRequest, RequestQueueKind};
 pub use reads::{PendingStoreRead, PointRead};
 
-use tandem_protocol::message::Reply;
-use tandem_protocol::types::LinkId;
+use std::collections::BTreeMap;
 
-use self::latches::KeyLatches;
+use tandem_protocol::message::Reply;
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{Key, LinkId, Op, RequestHandle};
+
+use self::parked::ParkedRequests;
 use self::primary_acks::PendingPrimaryOnlyWrites;
 use self::queue::RequestQueue;
 use self::reads::PendingStoreReads;
 use self::uncommitted::UncommittedWrites;
+use super::task::Tasks;
 use super::watch::WaitingWatches;
-use super::write::PendingTransaction;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
@@ -36,8 +39,14 @@ use crate::replica::state::ReplicaState;
 pub struct UnansweredRequests {
     pub queue: RequestQueue,
     pub reads: PendingStoreReads,
-    pub latches: KeyLatches,
-    pub transactions: Vec<PendingTransaction>,
+    pub tasks: Tasks,
+    /// The scans that wait for intents, by the commit point at their arrival.
+    pub blocked_scans: ParkedRequests<Op>,
+    /// The long polls for a lease, by its nonce.
+    pub lease_polls: ParkedRequests<u64>,
+    /// When the current turn on each key ends, and the reads that wait for the next (`turns`).
+    pub turns: BTreeMap<Key, Time>,
+    pub turn_waiters: ParkedRequests<Key>,
     pub uncommitted: UncommittedWrites,
     pub primary_acks: PendingPrimaryOnlyWrites,
     pub watches: WaitingWatches,
@@ -48,12 +57,28 @@ impl UnansweredRequests {
     pub fn is_drained(&self) -> bool {
         self.queue.is_empty()
             && self.primary_acks.is_empty()
-            && self.latches.is_empty()
+            && self.tasks.is_drained()
+            && self.blocked_scans.is_empty()
+            && self.lease_polls.is_empty()
+            && self.turn_waiters.is_empty()
             && !self.reads.has_client_reads()
+    }
+
+    /// Removes the requests that wait for admission or for a key and match `predicate`.
+    pub fn extract(&mut self, predicate: impl Fn(&QueuedRequest) -> bool) -> Vec<RequestHandle> {
+        let mut handles = self.tasks.extract(&predicate);
+        handles.extend(self.blocked_scans.extract_handles(&predicate));
+        handles.extend(self.turn_waiters.extract_handles(&predicate));
+        if self.queue.len() > 0 {
+            handles.extend(self.queue.extract(&predicate).iter().map(|it| it.handle));
+        }
+        handles
     }
 
     /// Drops the waiting requests of a client. Its admitted writes still commit.
     pub fn on_client_disconnected(&mut self, link: LinkId) {
+        self.extract(|queued| queued.handle.link == link);
+        self.lease_polls.extract(|_, queued| queued.handle.link == link);
         self.queue.on_client_disconnected(link);
         self.primary_acks.on_client_disconnected(link);
         self.watches.on_client_disconnected(link);
@@ -61,12 +86,15 @@ impl UnansweredRequests {
 
     /// Redirects all requests to the next primary. A request without a log entry has had no effect.
     /// The outcome of a write with an entry is unknown, so its reply is `Moved`.
-    pub fn redirect(self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
+    pub fn redirect(mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        let mut handles: Vec<_> =
+            self.watches.into_handles().chain(self.reads.into_handles()).collect();
+        handles.extend(self.tasks.into_handles());
+        handles.extend(self.blocked_scans.extract_handles(|_| true));
+        handles.extend(self.lease_polls.extract_handles(|_| true));
+        handles.extend(self.turn_waiters.extract_handles(|_| true));
         let (queued, waiters) = self.queue.into_parts();
-        let transactions = self.transactions.into_iter().map(PendingTransaction::into_request);
-        let waiting = self.latches.into_waiting().chain(transactions).chain(queued);
-        let handles = self.watches.into_handles().chain(self.reads.into_handles());
-        for handle in handles.chain(waiting.map(|queued| queued.handle)) {
+        for handle in handles.into_iter().chain(queued.map(|it| it.handle)) {
             state.redirect(ctx, handle);
         }
         for waiter in waiters.chain(self.primary_acks.into_handles().map(CommitWaiter::Write)) {
@@ -75,6 +103,7 @@ impl UnansweredRequests {
                     ctx.reply(handle, Reply::Moved { configuration: state.configuration.clone() });
                 }
                 CommitWaiter::Unchanged(queued, _) => state.redirect(ctx, queued.handle),
+                CommitWaiter::Decided(handle, _) => state.redirect(ctx, handle),
             }
         }
     }

@@ -6,12 +6,12 @@
 use std::collections::VecDeque;
 
 use tandem_protocol::limits::LARGE_BYTES;
-use tandem_protocol::message::{KeyFootprint, ReadConsistency, Refusal, Request};
+use tandem_protocol::message::{Command, KeyFootprint, Outcome, ReadConsistency, Refusal, Request};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, LinkId, Op, RequestHandle};
 
 use crate::replica::ReplicaContext;
-use crate::replica::primary::write::UnchangedOutcome;
+use crate::replica::primary::evaluate::UnchangedOutcome;
 
 /// A request that has had no effect yet.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -45,6 +45,8 @@ pub enum CommitWaiter {
     /// A write that changes nothing, given the value that the entry wrote. Its reply is a read of
     /// that value (rule 2). It has had no effect, so it counts as queued.
     Unchanged(Box<QueuedRequest>, UnchangedOutcome),
+    /// A query or a resolution, whose outcome is final once the entry has committed.
+    Decided(RequestHandle, Box<Outcome>),
 }
 
 /// The waiting requests of one primary.
@@ -74,20 +76,32 @@ impl QueuedRequest {
     /// An estimate of the memory that the request takes.
     pub fn bytes(&self) -> usize {
         let command = &self.request.command;
-        64 + command.bytes() + size_of_val(command.updates())
+        let elements = match command {
+            Command::Batch(it) => {
+                size_of_val(&it.batch.steps[..]) + size_of_val(&it.batch.conditions[..])
+            }
+            Command::Resolve(it) => size_of_val(&it.resolutions[..]),
+            _ => size_of_val(command.updates()),
+        };
+        64 + command.bytes() + elements
     }
 
+    #[inline]
     pub fn queue(&self) -> RequestQueueKind {
-        match self.request.command.footprint() {
+        let command = &self.request.command;
+        match command.footprint() {
             KeyFootprint::Range { .. } => RequestQueueKind::Scans,
-            KeyFootprint::Write { .. }
-            | KeyFootprint::Updates(_)
-            | KeyFootprint::Batch(_)
-            | KeyFootprint::ById { .. } => RequestQueueKind::Writes,
+            KeyFootprint::Write { .. } | KeyFootprint::Updates(_) => RequestQueueKind::Writes,
             KeyFootprint::Read(_) if self.request.consistency == ReadConsistency::Confirmed => {
                 RequestQueueKind::UnconfirmedReads
             }
-            KeyFootprint::Read(_) => RequestQueueKind::Reads,
+            KeyFootprint::Batch(_) if command.is_write() => RequestQueueKind::Writes,
+            KeyFootprint::Read(_) | KeyFootprint::Batch(_) => RequestQueueKind::Reads,
+            KeyFootprint::ById { .. } => match command {
+                Command::FindLease { .. } => RequestQueueKind::Reads,
+                Command::LeaseKeys { .. } => RequestQueueKind::Scans,
+                _ => RequestQueueKind::Writes,
+            },
         }
     }
 }
@@ -123,10 +137,8 @@ impl RequestQueue {
             return ctx.refuse(queued.handle, Refusal::Busy);
         }
         self.bytes += queued.bytes();
-        let scanned = match queued.request.command.footprint() {
-            KeyFootprint::Range { set, .. } => Some(set),
-            _ => None,
-        };
+        let is_scan = queued.queue() == RequestQueueKind::Scans;
+        let scanned = is_scan.then(|| queued.request.command.set_in(ctx.view.spread()));
         self.queues[queued.queue() as usize].push_back(queued);
         if let Some(set) = scanned {
             self.schedule_scans(ctx, set);
@@ -189,6 +201,11 @@ impl RequestQueue {
         self.insert_commit_waiter(op, CommitWaiter::Write(handle));
     }
 
+    /// Delays the outcome of a query or a resolution until `op` has committed.
+    pub fn await_commit_decided(&mut self, op: Op, handle: RequestHandle, outcome: Outcome) {
+        self.insert_commit_waiter(op, CommitWaiter::Decided(handle, Box::new(outcome)));
+    }
+
     /// Delays an outcome that depends on the uncommitted entry `op`, or refuses the request.
     pub fn await_commit_unchanged(
         &mut self,
@@ -224,9 +241,8 @@ impl RequestQueue {
     }
 
     pub(super) fn on_client_disconnected(&mut self, link: LinkId) {
-        self.extract(|queued| queued.handle.link == link);
         self.commit_waiters
-            .retain(|(_, it)| !matches!(it, CommitWaiter::Write(handle) if handle.link == link));
+            .retain(|(_, it)| !matches!(it, CommitWaiter::Write(handle) | CommitWaiter::Decided(handle, _) if handle.link == link));
     }
 
     /// The requests that wait for admission, and those that wait for a commit.

@@ -9,6 +9,7 @@ use super::queue::QueuedRequest;
 use crate::effect::ReadToken;
 use crate::replica::ReplicaContext;
 use crate::replica::primary::resync::ChunkRead;
+use crate::replica::primary::task::Ticket;
 
 /// The purpose of a read. The type is kept small, because every `get` moves it several times.
 ///
@@ -19,10 +20,16 @@ pub enum PendingStoreRead {
     Point { handle: RequestHandle, kind: PointRead, deadline: Time, started_at: Op },
     /// A client's range read.
     Scan { queued: Box<QueuedRequest>, started_at: Op },
-    /// The current value for a conditional write.
-    Evaluation { queued: Box<QueuedRequest>, started_at: Op },
-    /// One of the keys of a transaction.
-    TransactionKey,
+    /// The row with this index of a task.
+    TaskRow { ticket: Ticket, row: usize },
+    /// A page of a revoked lease's index rows.
+    RevokedKeys { queued: Box<QueuedRequest> },
+    /// The next rows of the TTL index.
+    DueRows,
+    /// Index rows that may be stale.
+    GarbageCandidates,
+    /// The next row of the lease index.
+    OrphanSearch,
     /// A chunk of a full resync, after this key.
     RangeChunk { chunk: ChunkRead, after: Option<Key> },
     /// A chunk of an incremental resync, after this op.
@@ -48,6 +55,10 @@ impl PendingStoreReads {
         self.reads.is_empty()
     }
 
+    pub fn len(&self) -> usize {
+        self.reads.len()
+    }
+
     /// Registers a read, and returns the token for its `StoreRead`.
     pub fn start(&mut self, ctx: &mut ReplicaContext<'_>, read: PendingStoreRead) -> ReadToken {
         let token = ctx.counters.next_read();
@@ -65,21 +76,28 @@ impl PendingStoreReads {
     }
 
     pub(super) fn has_client_reads(&self) -> bool {
-        let is_resync = |it: &PendingStoreRead| {
-            matches!(it, PendingStoreRead::RangeChunk { .. } | PendingStoreRead::DeltaChunk { .. })
-        };
-        !self.reads.iter().all(|(_, read)| is_resync(read))
+        self.reads.iter().any(|(_, read)| read.handle().is_some())
     }
 
     pub(super) fn into_handles(self) -> impl Iterator<Item = RequestHandle> {
-        self.reads.into_iter().filter_map(|(_, read)| match read {
-            PendingStoreRead::Point { handle, .. } => Some(handle),
-            PendingStoreRead::Scan { queued, .. } | PendingStoreRead::Evaluation { queued, .. } => {
+        self.reads.into_iter().filter_map(|(_, read)| read.handle())
+    }
+}
+
+impl PendingStoreRead {
+    /// The request that waits for this read. That of a `TaskRow` is in its task.
+    fn handle(&self) -> Option<RequestHandle> {
+        match self {
+            PendingStoreRead::Point { handle, .. } => Some(*handle),
+            PendingStoreRead::Scan { queued, .. } | PendingStoreRead::RevokedKeys { queued } => {
                 Some(queued.handle)
             }
-            PendingStoreRead::TransactionKey
+            PendingStoreRead::TaskRow { .. }
+            | PendingStoreRead::DueRows
+            | PendingStoreRead::GarbageCandidates
+            | PendingStoreRead::OrphanSearch
             | PendingStoreRead::RangeChunk { .. }
             | PendingStoreRead::DeltaChunk { .. } => None,
-        })
+        }
     }
 }

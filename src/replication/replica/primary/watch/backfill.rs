@@ -77,7 +77,7 @@ impl Primary {
         // If the unsent part has been evicted, the follower starts again from the remainder.
         let after = state.watch.as_ref().map_or(through, |watch| watch.start().max(sent));
         let bytes_max = ctx.limits.chunk_bytes_max as usize;
-        let page = (after < through).then(|| state.watch_page(ctx, after, b"", bytes_max));
+        let page = (after < through).then(|| state.watch_page(ctx, after, bytes_max, |_| true));
         let Some(WatchPage { events: changes, through: sent }) = page.flatten() else {
             follower.backfill = WatchBackfillProgress::Done;
             return;

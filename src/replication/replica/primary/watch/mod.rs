@@ -14,8 +14,9 @@ pub use backfill::WatchBackfillProgress;
 pub use waiting::WaitingWatches;
 
 use tandem_protocol::message::{Command, PeerMessage, Refusal, Reply};
+use tandem_protocol::system::is_system;
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{LinkId, Position, ReplicationLogEntry, RequestHandle};
+use tandem_protocol::types::{Key, LinkId, Position, ReplicationLogEntry, RequestHandle};
 
 use self::waiting::WatchRequest;
 use super::Primary;
@@ -47,8 +48,12 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
     ) {
-        let Command::Watch { ref prefix, after, bytes_max, .. } = queued.request.command else {
-            return;
+        let (prefix, after, bytes_max, has_system_rows) = match queued.request.command {
+            Command::Watch { ref prefix, after, bytes_max, .. } => {
+                (prefix.clone(), after, bytes_max, false)
+            }
+            Command::WatchRows { after, bytes_max, .. } => (Key::new(), after, bytes_max, true),
+            _ => return,
         };
         let handle = queued.handle;
         let is_first_watch = state.watch.is_none();
@@ -64,8 +69,9 @@ impl Primary {
             };
         };
         let bytes_max = bytes_max.clamp(1, ctx.limits.page_bytes_max) as usize;
-        let page =
-            state.watch_page(ctx, from.op, prefix, bytes_max).filter(|_| is_in_log(state, from));
+        let page = state
+            .watch_page(ctx, from.op, bytes_max, |key| is_watched(key, &prefix, has_system_rows))
+            .filter(|_| is_in_log(state, from));
         // A watch of all keys is also answered for no-op entries, so that it sees every position.
         let is_empty = |page: &&WatchPage| {
             page.events.is_empty() && (!prefix.is_empty() || page.through <= from.op)
@@ -76,9 +82,14 @@ impl Primary {
         if self.requests.watches.count() >= WAITING_MAX {
             return ctx.refuse(handle, Refusal::Busy);
         }
-        let request =
-            WatchRequest { handle, bytes_max, after: through, deadline: ctx.now + POLL_TIMEOUT };
-        self.requests.watches.add(prefix.clone(), request);
+        let request = WatchRequest {
+            handle,
+            bytes_max,
+            has_system_rows,
+            after: through,
+            deadline: ctx.now + POLL_TIMEOUT,
+        };
+        self.requests.watches.add(prefix, request);
     }
 
     /// Makes the watch requests due that match a committed entry.
@@ -93,7 +104,13 @@ impl Primary {
         }
         let watches = &mut self.requests.watches;
         if watches.count() > 0 {
-            entry.changes().for_each(|change| watches.on_change(change.key, entry.op));
+            for change in entry.changes() {
+                if is_system(change.key) {
+                    watches.on_system_change(entry.op);
+                } else {
+                    watches.on_change(change.key, entry.op);
+                }
+            }
         }
         if watches.has_due() {
             state.mark_dirty(ctx);
@@ -106,7 +123,9 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
     ) {
         for (prefix, request) in self.requests.watches.take_due() {
-            let page = state.watch_page(ctx, request.after, &prefix, request.bytes_max);
+            let page = state.watch_page(ctx, request.after, request.bytes_max, |key| {
+                is_watched(key, &prefix, request.has_system_rows)
+            });
             reply_with_page(state, ctx, request.handle, page);
         }
     }
@@ -158,6 +177,10 @@ impl Primary {
             send_retention(state, ctx, link);
         }
     }
+}
+
+fn is_watched(key: &[u8], prefix: &[u8], has_system_rows: bool) -> bool {
+    key.starts_with(prefix) && (has_system_rows || !is_system(key))
 }
 
 /// Asks a follower to keep a history for as long as this primary does.

@@ -15,6 +15,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub struct WatchRequest {
     pub handle: RequestHandle,
     pub bytes_max: usize,
+    /// The request is a `Command::WatchRows`, and its prefix is empty.
+    pub has_system_rows: bool,
     /// The client has every matching change up to this op.
     pub after: Op,
     /// When the request is answered even without a change.
@@ -122,6 +124,20 @@ impl WaitingWatches {
         }
     }
 
+    /// Makes the requests due that include system rows, one of which the write `op` changed.
+    pub fn on_system_change(&mut self, op: Op) {
+        let prefix = Key::new();
+        let Some(requests) = self.waiting.get_mut(&prefix) else { return };
+        let before = requests.len();
+        let woken = requests.extract_if(.., |it| it.has_system_rows);
+        self.due.extend(woken.map(|it| due(&prefix, it, Op(op.0 - 1))));
+        self.count -= before - requests.len();
+        if requests.is_empty() {
+            self.waiting.remove(&prefix);
+            remove_length(&mut self.lengths, 0);
+        }
+    }
+
     /// Makes the requests due that match `predicate`. No change up to `committed` matched them, so
     /// their replies only advance the clients' positions.
     pub fn notify_progress(&mut self, committed: Op, predicate: impl Fn(&WatchRequest) -> bool) {
@@ -184,7 +200,13 @@ mod tests {
     fn a_change_matches_exactly_the_prefixes_of_its_key() {
         let all = ["abc", "aba", "ab", "aa", "b", "a", ""];
         let handle = RequestHandle { link: LinkId(1), request: 1 };
-        let request = WatchRequest { handle, bytes_max: 1, after: Op(0), deadline: Time(0) };
+        let request = WatchRequest {
+            handle,
+            has_system_rows: false,
+            bytes_max: 1,
+            after: Op(0),
+            deadline: Time(0),
+        };
         for subset in 0..1_u32 << all.len() {
             let chosen = (0..).zip(all).filter(|(bit, _)| subset >> bit & 1 == 1);
             let prefixes: Vec<Key> = chosen.map(|(_, it)| Key::from(it)).collect();

@@ -237,6 +237,9 @@ impl World {
             }
             WorkerEvent::MetaserverIgnored { .. } | WorkerEvent::Delayed { .. } => return,
             WorkerEvent::DataInvalidated { .. } => Milestone::at("disowned", &[node]),
+            WorkerEvent::IntentOutlivedLossEpoch { .. } => {
+                Milestone::at("intent-outlived", &[node])
+            }
             WorkerEvent::Kept { .. } => Milestone::at("kept", &[node]),
             WorkerEvent::ProtocolViolation { reason, .. } => {
                 self.record(Fact::Accused { process, reason });

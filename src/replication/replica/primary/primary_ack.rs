@@ -16,7 +16,6 @@ use std::rc::Rc;
 
 use tandem_protocol::message::{AckLevel, OnPending, Refusal, Request};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::StoredValue;
 use tandem_protocol::types::{Key, Op, ReplicationLogEntry};
 
 use crate::replica::ReplicaContext;
@@ -25,17 +24,26 @@ use crate::replica::primary::commit::write_reply;
 use crate::replica::state::{ReplicaState, ValueIfPresent};
 
 impl Primary {
-    /// The op for the next write. A new primary first skips the ops that may have been lost.
-    pub(super) fn next_op(&mut self, state: &mut ReplicaState, ctx: &ReplicaContext<'_>) -> Op {
-        if std::mem::take(&mut self.must_skip_ops) && !planted(Mutant::RevisionReused) {
-            for _ in 0..ctx.limits.primary_only_ops_max {
-                state.log.push(Rc::new(ReplicationLogEntry::no_op(
-                    state.epoch(),
-                    state.log.prepared().next(),
-                )));
-            }
+    /// The op that the next entry will get.
+    pub(super) fn next_op(&self, state: &ReplicaState, ctx: &ReplicaContext<'_>) -> Op {
+        Op(state.log.prepared().0 + self.ops_to_skip(ctx) as u64 + 1)
+    }
+
+    /// Assigns `next_op`. A new primary first skips the ops that may have been lost.
+    #[inline]
+    pub(super) fn take_op(&mut self, state: &mut ReplicaState, ctx: &ReplicaContext<'_>) -> Op {
+        for _ in 0..self.ops_to_skip(ctx) {
+            let op = state.log.prepared().next();
+            state.log.push(Rc::new(ReplicationLogEntry::no_op(state.epoch(), op)));
         }
+        self.must_skip_ops = false;
         state.log.prepared().next()
+    }
+
+    #[inline]
+    fn ops_to_skip(&self, ctx: &ReplicaContext<'_>) -> usize {
+        let skips = self.must_skip_ops && !planted(Mutant::RevisionReused);
+        if skips { ctx.limits.primary_only_ops_max } else { 0 }
     }
 
     /// Applies the `[[keys]]` rule for a write to a key whose previous write no follower has yet.
@@ -63,11 +71,7 @@ impl Primary {
 
     /// Acknowledges the writes that the primary's own log has, while the followers keep up. Without
     /// its leases a primary may already be deposed, and its writes lost.
-    pub(in crate::replica::primary) fn send_primary_acks(
-        &mut self,
-        state: &ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-    ) {
+    pub(super) fn send_primary_acks(&mut self, state: &ReplicaState, ctx: &mut ReplicaContext<'_>) {
         if self.requests.primary_acks.is_empty() || !self.is_open() {
             return;
         }
@@ -86,17 +90,13 @@ impl Primary {
     }
 
     /// The value of a key whose newest acknowledged write is not committed yet.
-    pub(in crate::replica::primary) fn acknowledged_value(
+    pub(super) fn acknowledged_value(
         &self,
         state: &ReplicaState,
         key: &Key,
     ) -> Option<ValueIfPresent> {
         let op = self.requests.primary_acks.acknowledged(key)?;
         let change = state.log.uncommitted(op)?.change_of(key)?;
-        Some(change.value.map(|value| StoredValue {
-            value: value.clone(),
-            revision: state.revision_at(op),
-            expiration: change.expiration,
-        }))
+        Some(state.stored_value(op, change))
     }
 }

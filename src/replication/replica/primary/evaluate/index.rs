@@ -1,0 +1,55 @@
+//! Deletes keys that have expired or whose lease was revoked, and stale index rows (rule 43).
+
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::RowChange;
+use tandem_protocol::system::IndexEntry;
+use tandem_protocol::types::Written;
+
+use super::{Evaluator, Mutation};
+use crate::replica::primary::task::{IndexPurpose, TaskRows};
+
+/// The changes for a page of index rows.
+pub struct CleanedPage {
+    pub changes: Vec<RowChange>,
+    /// The number of index rows whose key has another expiration, or does not exist.
+    pub stale: usize,
+}
+
+impl CleanedPage {
+    pub fn into_mutation(self) -> Option<Mutation> {
+        (!self.changes.is_empty()).then(|| Mutation::of_rows(self.changes, None))
+    }
+}
+
+/// Deletes the stale entries. The keys of the others are deleted if `purpose` says so.
+pub fn clean(entries: &[IndexEntry], purpose: &IndexPurpose, rows: &mut TaskRows) -> CleanedPage {
+    let trusts_index = match purpose {
+        IndexPurpose::Expire => planted(Mutant::StaleIndexDeletes),
+        IndexPurpose::Revoke { .. } => planted(Mutant::RevokeIgnoresId),
+        IndexPurpose::CollectGarbage => false,
+    };
+    let mut stale = Vec::new();
+    for entry in entries {
+        let row = rows.get(&entry.key);
+        let is_valid = row.expiration() == entry.expiration;
+        if !is_valid {
+            stale.push(entry.delete());
+        }
+        if (is_valid || trusts_index) && *purpose != IndexPurpose::CollectGarbage {
+            row.delete();
+        }
+    }
+    CleanedPage { stale: stale.len(), changes: [rows.changes(), stale].concat() }
+}
+
+impl Evaluator<'_> {
+    /// Deletes the task's only key if it has expired.
+    pub(super) fn expire(&self, rows: &mut TaskRows) -> Option<Mutation> {
+        let row = rows.at(0);
+        if !row.is_expired(self.ctx.ttl_time()) {
+            return None;
+        }
+        row.delete();
+        Some(self.single_key_mutation(rows, Written::Deleted))
+    }
+}

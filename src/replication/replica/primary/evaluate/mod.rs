@@ -1,0 +1,262 @@
+//! Evaluation: from a task and the newest state of its keys to a log entry or a reply.
+//!
+//! The `Evaluator` defines the semantics of all commands, and has no side effects. An entry carries
+//! the resulting rows, so followers never evaluate anything (rule 1).
+
+mod batch;
+mod index;
+mod lease;
+mod single_key;
+
+pub use single_key::check_ttl_allowed;
+
+use tandem_protocol::message::{BatchRole, Command, Outcome, Refusal, Rejection, Reply};
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::RowChange;
+use tandem_protocol::space::SpaceLevel;
+use tandem_protocol::types::{
+    EntryChange, Key, Position, Record, Revision, RowsChange, ServerId, Written,
+};
+
+use super::Primary;
+use super::leases::LeaseTable;
+use super::read::FoundKey;
+use super::requests::{PointRead, QueuedRequest};
+use super::task::{IndexPurpose, Job, KeyUpkeep, Task, TaskRows};
+use super::transactions::TransactionTable;
+use super::write::WriteRequester;
+use crate::replica::ReplicaContext;
+use crate::replica::state::ReplicaState;
+
+/// The contents of a log entry.
+pub struct Mutation {
+    pub key: Key,
+    pub change: EntryChange,
+    pub written: Written,
+}
+
+/// Why a request gets no log entry.
+enum NoLogEntryReason {
+    Unchanged(UnchangedOutcome),
+    Refused(Refusal),
+}
+
+/// The outcome of a request that changes nothing. It depends on the values that were read.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub enum UnchangedOutcome {
+    /// The key to read or delete does not exist.
+    Absent,
+    Found(PointRead, FoundKey),
+    /// All conditions hold, and there is nothing to write.
+    NothingToWrite,
+    /// The same, with the records that a transaction has read.
+    Records(Vec<Record>),
+    /// A condition failed on a key with this revision.
+    Mismatch(Option<Revision>),
+    Rejected(Rejection),
+    Executed(Outcome),
+}
+
+/// The read-only inputs of an evaluation.
+struct Evaluator<'a> {
+    state: &'a ReplicaState,
+    ctx: &'a ReplicaContext<'a>,
+    transactions: &'a TransactionTable,
+    leases: &'a LeaseTable,
+    /// The revision that the entry will get.
+    revision: Revision,
+    /// While a server is full, writes that add data are refused.
+    full_server: Option<ServerId>,
+}
+
+impl Mutation {
+    /// An entry of format 2. `outcome` is the reply, if a request waits for the entry.
+    pub fn of_rows(rows: Vec<RowChange>, outcome: Option<Outcome>) -> Mutation {
+        let change = EntryChange::Rows(Box::new(RowsChange { rows, outcome }));
+        Mutation { key: Key::new(), change, written: Written::Stored }
+    }
+}
+
+impl UnchangedOutcome {
+    pub fn into_reply(self, position: Position) -> Reply {
+        match self {
+            UnchangedOutcome::Absent => Reply::Absent { position },
+            UnchangedOutcome::Found(kind, found) => kind.reply(position, found),
+            UnchangedOutcome::NothingToWrite => Reply::Unchanged { position },
+            UnchangedOutcome::Records(records) => Reply::Records { position, records },
+            UnchangedOutcome::Mismatch(found) => Reply::Mismatch { position, found },
+            UnchangedOutcome::Rejected(reason) => Reply::Rejected { position, reason },
+            UnchangedOutcome::Executed(outcome) => Reply::Executed { position, outcome },
+        }
+    }
+
+    /// An upper bound on the size of the reply's data.
+    pub fn bytes(&self) -> usize {
+        match self {
+            UnchangedOutcome::Found(_, found) => found.value.len(),
+            UnchangedOutcome::Records(records) => {
+                records.iter().map(|it| 32 + it.key.len() + it.value.len()).sum()
+            }
+            UnchangedOutcome::Executed(outcome) => outcome.bytes(),
+            UnchangedOutcome::Absent
+            | UnchangedOutcome::NothingToWrite
+            | UnchangedOutcome::Mismatch(_)
+            | UnchangedOutcome::Rejected(_) => 0,
+        }
+    }
+}
+
+impl From<UnchangedOutcome> for NoLogEntryReason {
+    fn from(outcome: UnchangedOutcome) -> NoLogEntryReason {
+        NoLogEntryReason::Unchanged(outcome)
+    }
+}
+
+impl From<Refusal> for NoLogEntryReason {
+    fn from(refusal: Refusal) -> NoLogEntryReason {
+        NoLogEntryReason::Refused(refusal)
+    }
+}
+
+impl Evaluator<'_> {
+    fn command(
+        &self,
+        command: &Command,
+        rows: &mut TaskRows,
+    ) -> Result<Mutation, NoLogEntryReason> {
+        if let Some(kind) = PointRead::of(command) {
+            let found = rows
+                .at(0)
+                .take_stored()
+                .map(|it| FoundKey::new(it, self.leases, self.ctx.ttl_time()));
+            return Err(found
+                .map_or(UnchangedOutcome::Absent, |it| UnchangedOutcome::Found(kind, it))
+                .into());
+        }
+        match command {
+            Command::Batch(command) => self.batch(command, rows),
+            Command::Lease(command) => Ok(self.lease(command, rows)?),
+            Command::Transaction { updates } => self.transaction(updates, rows),
+            command => self.single_key(command, rows),
+        }
+    }
+
+    /// Refuses to add a key or lengthen a value while a server is full (rule 16).
+    fn check_space(
+        &self,
+        old_length: Option<usize>,
+        new_length: Option<usize>,
+    ) -> Result<(), Refusal> {
+        let full_server = self.full_server.filter(|_| new_length > old_length);
+        full_server.map_or(Ok(()), |server| Err(Refusal::Full { server }))
+    }
+}
+
+impl Primary {
+    fn evaluator<'a>(
+        &'a self,
+        state: &'a ReplicaState,
+        ctx: &'a ReplicaContext<'a>,
+    ) -> Evaluator<'a> {
+        Evaluator {
+            state,
+            ctx,
+            transactions: &self.transactions,
+            leases: &self.leases,
+            revision: state.revision_at(self.next_op(state, ctx)),
+            full_server: self.full_server(ctx),
+        }
+    }
+
+    /// Evaluates a task whose rows are loaded, and acts on the outcome.
+    pub(super) fn evaluate(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        task: Task,
+    ) {
+        let Task { job, mut rows } = task;
+        let (mutation, requester) = match job {
+            Job::Request(queued) => return self.evaluate_request(state, ctx, queued, rows),
+            Job::Upkeep(KeyUpkeep::Expire, _) => {
+                let mutation = self.evaluator(state, ctx).expire(&mut rows);
+                ctx.counters.transactions.expired_keys += u64::from(mutation.is_some());
+                (mutation, None)
+            }
+            Job::Upkeep(KeyUpkeep::SettleLeases, _) => {
+                (self.evaluator(state, ctx).settle_leases(&mut rows), None)
+            }
+            Job::Index(entries, purpose) => {
+                let page = index::clean(&entries, &purpose, &mut rows);
+                match purpose {
+                    IndexPurpose::Revoke { queued, resume_after } => {
+                        let outcome = Outcome::LeaseKeysDeleted { resume_after };
+                        (
+                            Some(Mutation::of_rows(page.changes, Some(outcome))),
+                            Some(WriteRequester::of(&queued)),
+                        )
+                    }
+                    IndexPurpose::Expire => {
+                        ctx.counters.transactions.expired_keys +=
+                            (entries.len() - page.stale) as u64;
+                        (page.into_mutation(), None)
+                    }
+                    IndexPurpose::CollectGarbage => {
+                        self.expiry.on_garbage_collected(ctx, page.stale, entries.len());
+                        (page.into_mutation(), None)
+                    }
+                }
+            }
+        };
+        if let Some(mutation) = mutation {
+            self.append(state, ctx, mutation, requester);
+        }
+    }
+
+    fn evaluate_request(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        mut queued: QueuedRequest,
+        mut rows: TaskRows,
+    ) {
+        // Another attempt of this write may have been logged while this one waited.
+        if queued.request.command.is_write() && !self.check_write(state, ctx, &mut queued) {
+            return;
+        }
+        let command = &queued.request.command;
+        match self.evaluator(state, ctx).command(command, &mut rows) {
+            Ok(mutation) => {
+                count_outcome(ctx, command, &mutation);
+                self.append(state, ctx, mutation, Some(WriteRequester::of(&queued)));
+            }
+            Err(NoLogEntryReason::Refused(refusal)) => ctx.refuse(queued.handle, refusal),
+            Err(NoLogEntryReason::Unchanged(outcome)) => {
+                let skips_wait = planted(Mutant::ReadOfUncommitted) && command.needs_format_2();
+                let observed = rows.newest_uncommitted().filter(|_| !skips_wait);
+                self.reply_unchanged(state, ctx, queued, outcome, observed.unwrap_or_default());
+            }
+        }
+    }
+
+    /// A server that must store every write and is out of space, if there is one (rule 16).
+    pub(super) fn full_server(&self, ctx: &ReplicaContext<'_>) -> Option<ServerId> {
+        if planted(Mutant::FullIgnored) {
+            return None;
+        }
+        if ctx.level >= Some(SpaceLevel::Hard) {
+            Some(ctx.me.server)
+        } else {
+            self.followers.full_server()
+        }
+    }
+}
+
+fn count_outcome(ctx: &mut ReplicaContext<'_>, command: &Command, mutation: &Mutation) {
+    if let (Command::Batch(command), EntryChange::Rows(change)) = (command, &mutation.change)
+        && matches!(command.role, BatchRole::Commit { .. })
+    {
+        let counters = &mut ctx.counters.transactions;
+        counters.commits += u64::from(matches!(change.outcome, Some(Outcome::Results(_))));
+    }
+}

@@ -1,0 +1,106 @@
+//! Finds keys whose lease no longer exists, after a key set was lost and reopened (rule 45).
+//!
+//! In a cluster that has had a loss, each primary visits every lease in its index once, and again
+//! after each further loss. It takes one step per housekeeping pass.
+
+use tandem_protocol::message::Command;
+use tandem_protocol::row::{Expiration, LeaseId, Row};
+use tandem_protocol::system::{IndexEntry, LEASE_INDEX_PREFIX};
+use tandem_protocol::types::{Key, KeySet};
+
+use crate::effect::{PageLimits, StoreRead};
+use crate::replica::ReplicaContext;
+use crate::replica::primary::Primary;
+use crate::replica::primary::calls::CallPurpose;
+use crate::replica::primary::requests::PendingStoreRead;
+use crate::replica::state::ReplicaState;
+
+/// The progress of the search.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+pub struct OrphanSearch {
+    /// The value of `WorkerCounters::loss_epochs` when the latest search began.
+    loss_epochs: u64,
+    step: OrphanSearchStep,
+}
+
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+enum OrphanSearchStep {
+    #[default]
+    Idle,
+    /// The next index row is after this key.
+    Next(Key),
+    Reading,
+    LookingUp(LeaseId),
+}
+
+impl OrphanSearch {
+    pub fn is_idle(&self) -> bool {
+        self.step == OrphanSearchStep::Idle
+    }
+}
+
+impl Primary {
+    pub(in crate::replica::primary) fn search_orphans(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+    ) {
+        let search = &mut self.orphans;
+        match &search.step {
+            OrphanSearchStep::Idle
+                if self.has_format_row && search.loss_epochs != ctx.counters.loss_epochs =>
+            {
+                search.loss_epochs = ctx.counters.loss_epochs;
+                search.step = OrphanSearchStep::Next(Key::from_static(LEASE_INDEX_PREFIX));
+            }
+            OrphanSearchStep::Next(after) => {
+                let (prefix, after) = (Key::from_static(LEASE_INDEX_PREFIX), Some(after.clone()));
+                search.step = OrphanSearchStep::Reading;
+                let token = self.requests.reads.start(ctx, PendingStoreRead::OrphanSearch);
+                let size = PageLimits::new(1, u32::MAX);
+                ctx.effect(StoreRead::Range { set: state.set, token, prefix, after, size });
+            }
+            &OrphanSearchStep::LookingUp(lease)
+                if !self.calls.is_in_flight(CallPurpose::FindLease) =>
+            {
+                self.calls.start(
+                    ctx,
+                    state.set,
+                    CallPurpose::FindLease,
+                    Command::FindLease { lease },
+                );
+            }
+            OrphanSearchStep::Idle | OrphanSearchStep::Reading | OrphanSearchStep::LookingUp(_) => {
+            }
+        }
+    }
+
+    pub(in crate::replica::primary) fn on_lease_index_read(
+        &mut self,
+        rows: &[Row],
+        through: Option<Key>,
+    ) {
+        let entry = rows.first().and_then(|row| IndexEntry::decode(&row.key, &row.value));
+        self.orphans.step = match entry.and_then(|it| it.expiration.lease()) {
+            Some(lease) => OrphanSearchStep::LookingUp(lease),
+            None => through.map_or(OrphanSearchStep::Idle, OrphanSearchStep::Next),
+        };
+    }
+
+    pub(in crate::replica::primary) fn on_lease_found(
+        &mut self,
+        state: &ReplicaState,
+        exists: bool,
+    ) {
+        let OrphanSearchStep::LookingUp(lease) = self.orphans.step else { return };
+        if !exists {
+            self.revocations.add(lease, state.set);
+        }
+        let next = match lease.nonce.checked_add(1) {
+            Some(nonce) => LeaseId { nonce, ..lease },
+            None => LeaseId { set: KeySet(lease.set.0 + 1), nonce: 0 },
+        };
+        self.orphans.step =
+            OrphanSearchStep::Next(IndexEntry::prefix(Expiration::WithLease(next)).into());
+    }
+}

@@ -1,0 +1,123 @@
+//! The kinds of tasks, and the keys that each needs.
+
+use tandem_protocol::message::{
+    Action, Batch, BatchRole, Command, LeaseAction, Only, Requirement, StepAction, Ttl,
+};
+use tandem_protocol::system::IndexEntry;
+use tandem_protocol::types::Key;
+
+use super::rows::{KeyAccess, TaskRows};
+use crate::replica::primary::requests::QueuedRequest;
+
+/// What a task does with its rows.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub enum Job {
+    /// Executes a client's command.
+    Request(QueuedRequest),
+    /// Maintains one key.
+    Upkeep(KeyUpkeep, Key),
+    /// Validates index rows against their keys, and deletes the stale rows.
+    Index(Vec<IndexEntry>, IndexPurpose),
+}
+
+/// The maintenance of one key.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+pub enum KeyUpkeep {
+    /// Deletes the key if it has expired (rule 43).
+    Expire,
+    /// Revokes the ended leases of a name key, and grants the key to its next waiter (rule 46).
+    SettleLeases,
+}
+
+/// What happens to the keys whose index rows are valid.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub enum IndexPurpose {
+    /// They are deleted, because their deadline has passed.
+    Expire,
+    /// They are deleted for a `Command::DeleteLeaseKeys`.
+    Revoke { queued: Box<QueuedRequest>, resume_after: Option<Key> },
+    /// They are kept.
+    CollectGarbage,
+}
+
+impl Job {
+    /// The request that waits for this job.
+    pub fn request(&self) -> Option<&QueuedRequest> {
+        match self {
+            Job::Request(queued) => Some(queued),
+            Job::Index(_, IndexPurpose::Revoke { queued, .. }) => Some(queued),
+            Job::Upkeep(..)
+            | Job::Index(_, IndexPurpose::Expire | IndexPurpose::CollectGarbage) => None,
+        }
+    }
+
+    /// The role of the job's batch, if it has one.
+    pub fn role(&self) -> Option<&BatchRole> {
+        let Command::Batch(command) = &self.request()?.request.command else { return None };
+        Some(&command.role)
+    }
+
+    /// Whether the job may append an entry.
+    pub fn may_append(&self) -> bool {
+        !matches!(self, Job::Request(queued) if !queued.request.command.is_write())
+    }
+
+    /// Whether the job may wait for a lock without the risk of a deadlock.
+    pub fn may_wait(&self) -> bool {
+        !matches!(self.role(), Some(BatchRole::Prepare { may_wait: false, .. }))
+    }
+
+    /// The job's keys, which are not loaded yet.
+    pub fn rows(&self) -> TaskRows {
+        match self {
+            Job::Request(queued) => command_rows(&queued.request.command),
+            Job::Upkeep(_, key) => TaskRows::one(key.clone(), KeyAccess::REPLACE),
+            Job::Index(entries, _) => {
+                TaskRows::of(entries.iter().map(|it| (&it.key, KeyAccess::REPLACE)))
+            }
+        }
+    }
+}
+
+fn command_rows(command: &Command) -> TaskRows {
+    let access = match command {
+        Command::Batch(command) => return batch_rows(&command.batch),
+        Command::Transaction { updates } => {
+            return TaskRows::of(updates.iter().map(|it| {
+                let is_exclusive = !it.update.action.is_read_only();
+                (&it.key, KeyAccess { is_exclusive, needs_value: true })
+            }));
+        }
+        Command::Lease(it) if it.action == LeaseAction::Renew => KeyAccess::INSPECT,
+        Command::Lease(_) => KeyAccess::REPLACE,
+        _ if command.is_write() => KeyAccess::UPDATE,
+        _ => KeyAccess::READ,
+    };
+    TaskRows::one(command.key().expect("the command has one key").clone(), access)
+}
+
+fn batch_rows(batch: &Batch) -> TaskRows {
+    let conditions = batch.conditions.iter().map(|it| {
+        let needs_value = matches!(it.requires, Requirement::Key(Only::Value(_)));
+        (&it.key, KeyAccess { is_exclusive: false, needs_value })
+    });
+    let steps = batch.steps.iter().map(|it| {
+        let needs_value = match &it.action {
+            StepAction::Get => true,
+            StepAction::Stat | StepAction::PutWithLease { .. } => false,
+            StepAction::Update { update, .. } => {
+                let ignores_value = matches!(
+                    update.action,
+                    Action::Put(_)
+                        | Action::Delete
+                        | Action::Check
+                        | Action::Get
+                        | Action::Expire(Ttl::EXPIRED, _)
+                );
+                !ignores_value || matches!(update.only, Only::Value(_))
+            }
+        };
+        (&it.key, KeyAccess { is_exclusive: it.is_write(), needs_value })
+    });
+    TaskRows::of(conditions.chain(steps))
+}

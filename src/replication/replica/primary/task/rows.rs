@@ -1,0 +1,212 @@
+//! The rows that a task reads and changes: its working copy of a part of the key set.
+
+use tandem_protocol::message::CurrentValue;
+use tandem_protocol::row::{Expiration, RowChange, StoredValue};
+use tandem_protocol::system::IndexEntry;
+use tandem_protocol::types::{Expiry, Key, Op, Revision, Value};
+
+use crate::replica::state::{ReplicaState, ValueIfPresent};
+
+/// What a task needs of a key.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+pub struct KeyAccess {
+    /// The task may change the key.
+    pub is_exclusive: bool,
+    /// Otherwise the value is dropped once it is read, so that deleting many large values takes no
+    /// memory.
+    pub needs_value: bool,
+}
+
+impl KeyAccess {
+    pub const READ: KeyAccess = KeyAccess { is_exclusive: false, needs_value: true };
+    pub const UPDATE: KeyAccess = KeyAccess { is_exclusive: true, needs_value: true };
+    pub const INSPECT: KeyAccess = KeyAccess { is_exclusive: false, needs_value: false };
+    pub const REPLACE: KeyAccess = KeyAccess { is_exclusive: true, needs_value: false };
+}
+
+/// The state of a key that exists.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct KeyState {
+    /// Empty if the task does not need it.
+    pub value: Value,
+    pub length: usize,
+    /// `None` once the task has changed the key.
+    pub revision: Option<Revision>,
+    /// Includes a deadline in the TTL table of format 1.
+    pub expiration: Expiration,
+}
+
+/// One key of a task.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct TaskRow {
+    pub key: Key,
+    pub access: KeyAccess,
+    /// `None` if the key does not exist, or is not loaded yet.
+    pub state: Option<KeyState>,
+    /// The op of the uncommitted entry that the state comes from.
+    pub uncommitted: Option<Op>,
+    /// The expiration for which the key has an index row.
+    indexed: Expiration,
+    is_changed: bool,
+}
+
+/// The rows of a task, with distinct keys in ascending order.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct TaskRows(Vec<TaskRow>);
+
+impl KeyState {
+    pub fn current(&self) -> CurrentValue<'_> {
+        // No condition can name the revision that the task's own change will get.
+        let unassigned = Revision { op: Op(u64::MAX), ..Revision::default() };
+        let revision = self.revision.unwrap_or(unassigned);
+        CurrentValue { value: &self.value, revision, expiry: self.expiration.deadline() }
+    }
+}
+
+impl TaskRow {
+    fn new(key: Key, access: KeyAccess) -> TaskRow {
+        let indexed = Expiration::Never;
+        TaskRow { key, access, state: None, uncommitted: None, indexed, is_changed: false }
+    }
+
+    /// Sets the newest state of the key. `deadline` is its entry in the TTL table of format 1.
+    pub fn load(&mut self, found: ValueIfPresent, deadline: Option<Expiry>) {
+        self.indexed = found.as_ref().map_or(Expiration::Never, |it| it.expiration);
+        self.state = found.map(|StoredValue { value, revision, expiration }| KeyState {
+            length: value.len(),
+            value: if self.access.needs_value { value } else { Value::new() },
+            revision: Some(revision),
+            expiration: deadline.map_or(expiration, Expiration::At),
+        });
+    }
+
+    pub fn current(&self) -> Option<CurrentValue<'_>> {
+        self.state.as_ref().map(KeyState::current)
+    }
+
+    /// Takes the state of a key that exists and is unchanged.
+    pub fn take_stored(&mut self) -> ValueIfPresent {
+        let KeyState { value, revision, expiration, .. } = self.state.take()?;
+        Some(StoredValue { value, revision: revision?, expiration })
+    }
+
+    pub fn length(&self) -> Option<usize> {
+        self.state.as_ref().map(|it| it.length)
+    }
+
+    /// `Never` if the key does not exist.
+    pub fn expiration(&self) -> Expiration {
+        self.state.as_ref().map_or(Expiration::Never, |it| it.expiration)
+    }
+
+    pub fn is_expired(&self, now: Expiry) -> bool {
+        self.expiration().deadline().is_some_and(|deadline| deadline <= now)
+    }
+
+    pub fn put(&mut self, value: Value, expiration: Expiration) {
+        assert!(self.access.is_exclusive, "a task changes only the keys that it holds exclusively");
+        self.state = Some(KeyState { length: value.len(), value, revision: None, expiration });
+        self.is_changed = true;
+    }
+
+    pub fn delete(&mut self) {
+        assert!(self.access.is_exclusive, "a task changes only the keys that it holds exclusively");
+        self.state = None;
+        self.is_changed = true;
+    }
+
+    pub fn is_changed(&self) -> bool {
+        self.is_changed
+    }
+
+    /// Whether the key has or gets an index row.
+    pub fn is_indexed(&self) -> bool {
+        self.indexed != Expiration::Never || self.expiration() != Expiration::Never
+    }
+
+    /// The change of the key's own row.
+    pub fn change(&self) -> RowChange {
+        let value = self.state.as_ref().map(|it| it.value.clone());
+        RowChange { key: self.key.clone(), value, expiration: self.expiration() }
+    }
+
+    /// The changes that keep the indexes in step with the key's expiration (rules 43 and 45).
+    fn index_changes(&self) -> impl Iterator<Item = RowChange> {
+        let (old, new) = (self.indexed, self.expiration());
+        let entry = |expiration| IndexEntry::of(&self.key, expiration).filter(|_| old != new);
+        entry(old).map(|it| it.delete()).into_iter().chain(entry(new).map(|it| it.put()))
+    }
+}
+
+impl TaskRows {
+    pub fn one(key: Key, access: KeyAccess) -> TaskRows {
+        TaskRows(vec![TaskRow::new(key, access)])
+    }
+
+    /// Merges the accesses to the same key.
+    pub fn of<'a>(accesses: impl Iterator<Item = (&'a Key, KeyAccess)>) -> TaskRows {
+        let mut rows: Vec<TaskRow> =
+            accesses.map(|(key, access)| TaskRow::new(key.clone(), access)).collect();
+        rows.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+        rows.dedup_by(|later, first| {
+            let is_same = later.key == first.key;
+            first.access.is_exclusive |= is_same && later.access.is_exclusive;
+            first.access.needs_value |= is_same && later.access.needs_value;
+            is_same
+        });
+        TaskRows(rows)
+    }
+
+    pub fn as_slice(&self) -> &[TaskRow] {
+        &self.0
+    }
+
+    pub fn at(&mut self, index: usize) -> &mut TaskRow {
+        &mut self.0[index]
+    }
+
+    /// # Panics
+    /// If `key` is not one of the task's keys.
+    pub fn get(&mut self, key: &Key) -> &mut TaskRow {
+        let index = self.index_of(key).expect("a task declares all of its keys");
+        &mut self.0[index]
+    }
+
+    fn index_of(&self, key: &Key) -> Option<usize> {
+        self.0.binary_search_by(|row| row.key.cmp(key)).ok()
+    }
+
+    /// Loads the keys that the window changes, in one pass over it.
+    pub fn load_uncommitted(&mut self, state: &ReplicaState) {
+        let mut missing = self.0.len();
+        for entry in state.log.window().rev() {
+            for change in entry.changes() {
+                let index = match &self.0[..] {
+                    [only] => (only.key == change.key).then_some(0),
+                    _ => self.index_of(change.key),
+                };
+                let Some(row) = index.map(|it| &mut self.0[it]) else { continue };
+                if row.uncommitted.is_none() {
+                    row.uncommitted = Some(entry.op);
+                    row.load(state.stored_value(entry.op, change), change.expiry);
+                    missing -= 1;
+                }
+            }
+            if missing == 0 {
+                break;
+            }
+        }
+    }
+
+    /// The newest uncommitted entry that any of the rows comes from.
+    pub fn newest_uncommitted(&self) -> Option<Op> {
+        self.0.iter().filter_map(|row| row.uncommitted).max()
+    }
+
+    /// The changed rows and their index rows. A key that was created and deleted again by the task
+    /// counts as deleted, so that `Only::AbsentSince` notices it.
+    pub fn changes(&self) -> Vec<RowChange> {
+        let changed = || self.0.iter().filter(|row| row.is_changed);
+        changed().map(TaskRow::change).chain(changed().flat_map(TaskRow::index_changes)).collect()
+    }
+}

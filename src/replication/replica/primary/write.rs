@@ -1,0 +1,267 @@
+//! The write path at the primary, up to the log entry (rule 1).
+//!
+//! ```text
+//!   deduplicate --> task: wait for the keys, read them, evaluate --> log entry, or no change
+//!         +-------> plain put of a free key -----------------------> log entry
+//! ```
+
+use std::rc::Rc;
+
+use tandem_protocol::message::{AckLevel, BatchRole, Command, KeyUpdate, Refusal, Reply, Request};
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::FormatVersion;
+use tandem_protocol::system::{ResidentKey, ResidentRow};
+use tandem_protocol::types::{
+    EntryChange, Expiry, Key, Op, Origin, ReplicationLogEntry, RequestHandle, Written,
+};
+
+use super::Primary;
+use super::commit::write_reply;
+use super::evaluate::{Mutation, UnchangedOutcome, check_ttl_allowed};
+use super::requests::QueuedRequest;
+use super::task::Job;
+use crate::dedup::DedupLookup;
+use crate::replica::ReplicaContext;
+use crate::replica::state::ReplicaState;
+
+/// The client of a write, and when it wants its reply.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteRequester {
+    handle: RequestHandle,
+    origin: Option<Origin>,
+    ack_level: AckLevel,
+}
+
+impl WriteRequester {
+    pub fn of(queued: &QueuedRequest) -> WriteRequester {
+        let Request { origin, ack_level, ref command, .. } = queued.request;
+        let origin = origin.filter(|_| !command.is_internal());
+        WriteRequester { handle: queued.handle, origin, ack_level }
+    }
+}
+
+impl Primary {
+    /// Starts an admitted request that may append an entry.
+    pub(super) fn start_write(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        mut queued: QueuedRequest,
+    ) {
+        let handle = queued.handle;
+        if state.is_below_write_floor(ctx.limits) {
+            return ctx.refuse(handle, below_write_floor(state, ctx));
+        }
+        match &queued.request.command {
+            Command::Resolve(it) => return self.on_resolve(state, ctx, handle, &it.resolutions),
+            Command::QueryTransaction { id, may_abort } => {
+                return self.on_query(state, ctx, handle, **id, *may_abort);
+            }
+            Command::DeleteLeaseKeys { .. } => {
+                return self.on_delete_lease_keys(state, ctx, queued);
+            }
+            _ => {}
+        }
+        if !self.check_write(state, ctx, &mut queued) {
+            return;
+        }
+        if let Command::Batch(command) = &mut queued.request.command
+            && planted(Mutant::WatermarkCheckedEarly)
+            && let BatchRole::Commit { id, .. } = &mut command.role
+            && self.transactions.may_commit(id.start, state.loss_epoch())
+        {
+            id.start.op = Op(u64::MAX);
+        }
+        let requester = WriteRequester::of(&queued);
+        let (key, change) = match queued.request.command {
+            Command::Put { key, value } if self.can_put_blindly(ctx, &key) => {
+                (key, EntryChange::Put(value))
+            }
+            // At format 2, a put with a TTL reads the old row to replace its index row.
+            Command::PutWithTtl { key, value, ttl_ms }
+                if self.can_put_blindly(ctx, &key) && !state.is_format_2(ctx) =>
+            {
+                (key, EntryChange::Expiring(value, Expiry(ctx.ttl_time().0.saturating_add(ttl_ms))))
+            }
+            _ => return self.submit(state, ctx, Job::Request(queued)),
+        };
+        self.append(
+            state,
+            ctx,
+            Mutation { key, change, written: Written::Stored },
+            Some(requester),
+        );
+    }
+
+    /// A put needs the current value only if a server is full, to see whether it adds data.
+    #[inline]
+    fn can_put_blindly(&self, ctx: &ReplicaContext<'_>, key: &Key) -> bool {
+        let is_free = self.is_key_free(key)
+            || planted(Mutant::WritePassesLock) && !self.requests.tasks.is_using(key);
+        is_free && self.full_server(ctx).is_none()
+    }
+
+    /// Returns true if a write may be executed. Otherwise it is a retry (rule 14) or is refused, and
+    /// its reply is taken care of.
+    #[inline]
+    pub(super) fn check_write(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        queued: &mut QueuedRequest,
+    ) -> bool {
+        let (handle, request) = (queued.handle, &mut queued.request);
+        let Some(origin) = request.origin else {
+            ctx.refuse(handle, Refusal::Malformed);
+            return false;
+        };
+        if let Some(op) =
+            self.requests.uncommitted.find(&origin).filter(|_| !planted(Mutant::RetryTwice))
+        {
+            self.requests.queue.await_commit(op, handle);
+            return false;
+        }
+        let forgotten = || Reply::Forgotten { position: state.position() };
+        let reply = match state.dedup.look_up(&origin, state.loss_epoch()) {
+            DedupLookup::New => match self.check_new_write(state, ctx, request) {
+                Ok(()) => return true,
+                Err(refusal) => Reply::Refused(refusal),
+            },
+            DedupLookup::Done(position, _) if request.command.needs_format_2() => {
+                let outcome = state.outcomes.get(position.op).cloned();
+                outcome.map_or_else(forgotten, |outcome| Reply::Executed { position, outcome })
+            }
+            DedupLookup::Done(position, written) => Reply::committed(position, written),
+            DedupLookup::Forgotten => forgotten(),
+            DedupLookup::NoBase => {
+                Reply::Refused(Refusal::BaseNeeded { base: state.position().revision() })
+            }
+        };
+        ctx.reply(handle, reply);
+        false
+    }
+
+    #[inline]
+    fn check_new_write(
+        &self,
+        state: &ReplicaState,
+        ctx: &ReplicaContext<'_>,
+        request: &mut Request,
+    ) -> Result<(), Refusal> {
+        if request.ack_level == AckLevel::Primary {
+            self.apply_key_rule(state, ctx, request)?;
+        }
+        match &request.command {
+            Command::PutWithTtl { key, .. } | Command::CasWithTtl { key, .. } => {
+                check_ttl_allowed(state, ctx, key)
+            }
+            Command::Transaction { updates } => self.check_transaction(state, ctx, updates),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that all keys are in this key set, and that all followers can store the entry.
+    fn check_transaction(
+        &self,
+        state: &ReplicaState,
+        ctx: &ReplicaContext<'_>,
+        updates: &[KeyUpdate],
+    ) -> Result<(), Refusal> {
+        let partitioner = ctx.view.spread();
+        if updates.iter().any(|update| partitioner.key_set(&update.key) != state.set) {
+            return Err(Refusal::Malformed);
+        }
+        let mut streaming = self.followers.iter().filter(|(_, it)| it.is_streaming());
+        match streaming.find(|&(member, _)| !ctx.peers.supports_transactions(member)) {
+            None => Ok(()),
+            Some((_, follower)) if follower.link.is_some() => Err(Refusal::Unsupported),
+            // A follower's version is unknown until its link is up.
+            Some(_) => Err(Refusal::Busy),
+        }
+    }
+
+    /// A request that changes nothing is a read (rule 2). Its reply waits until the entry that it
+    /// observed has committed, and needs valid leases.
+    pub(super) fn reply_unchanged(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        queued: QueuedRequest,
+        outcome: UnchangedOutcome,
+        observed: Op,
+    ) {
+        let committed = state.log.committed();
+        if observed > committed && !planted(Mutant::ConditionOnUncommitted) {
+            self.requests.queue.await_commit_unchanged(ctx, observed, queued, outcome);
+        } else if self.serves_reads(ctx.now, ctx.timing) {
+            ctx.reply(
+                queued.handle,
+                outcome.into_reply(state.position_at(observed.max(committed))),
+            );
+        } else {
+            self.requests.queue.push(ctx, queued);
+        }
+    }
+
+    /// Appends an entry to the log. From here on its request cannot be refused.
+    #[inline]
+    pub(super) fn append(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        mutation: Mutation,
+        requester: Option<WriteRequester>,
+    ) {
+        let Mutation { key, mut change, written } = mutation;
+        if let EntryChange::Rows(change) = &mut change
+            && !std::mem::replace(&mut self.has_format_row, true)
+        {
+            change.rows.push(ResidentRow::Format(FormatVersion::V2).put());
+        }
+        let (epoch, op) = (state.epoch(), self.take_op(state, ctx));
+        let origin = requester.and_then(|it| it.origin);
+        let entry = Rc::new(ReplicationLogEntry {
+            epoch,
+            first_epoch: epoch,
+            op,
+            origin,
+            key,
+            change,
+            written,
+        });
+        self.requests.uncommitted.insert(&entry);
+        match requester {
+            Some(WriteRequester { handle, ack_level: AckLevel::Primary, .. })
+                if state.log.window_ops() < ctx.limits.primary_only_ops_max =>
+            {
+                self.requests.primary_acks.push(op, handle);
+            }
+            Some(WriteRequester { handle, .. })
+                if planted(Mutant::PreparedEarly) && has_intent(&entry) =>
+            {
+                ctx.reply(handle, write_reply(state, &entry, AckLevel::Every));
+            }
+            Some(WriteRequester { handle, .. }) => self.requests.queue.await_commit(op, handle),
+            None => {}
+        }
+        let affects_tables =
+            matches!(entry.change, EntryChange::Rows(_)) || !self.leases.is_empty();
+        let appended = affects_tables.then(|| entry.clone());
+        state.log.push(entry);
+        state.mark_dirty(ctx);
+        if let Some(entry) = appended {
+            self.update_tables(state, ctx, &entry);
+        }
+    }
+}
+
+fn below_write_floor(state: &ReplicaState, ctx: &ReplicaContext<'_>) -> Refusal {
+    Refusal::BelowWriteFloor {
+        copies: state.member_count() as u16,
+        floor: ctx.limits.min_write_copies,
+    }
+}
+
+fn has_intent(entry: &ReplicationLogEntry) -> bool {
+    entry.changes().any(|it| matches!(ResidentKey::decode(it.key), Some(ResidentKey::Intent(_))))
+}

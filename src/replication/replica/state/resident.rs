@@ -1,0 +1,170 @@
+//! The resident system rows of a replica, as of its commit point (rule 47).
+//!
+//! A member loads them from its store after a restart or a resync, while entries keep committing. A
+//! committed entry is always newer than what a read in progress returns, so it takes precedence.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::Row;
+use tandem_protocol::system::{Intent, RESIDENT_PREFIX, ResidentKey, ResidentRow};
+use tandem_protocol::types::{EntryChange, Key, KeySet, Op, ReplicationLogEntry, Revision, Value};
+
+use crate::effect::{PageLimits, ReadToken, StoreRead};
+use crate::replica::ReplicaContext;
+
+/// The rows, and the exclusive locks of the intents among them.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+pub struct ResidentRows {
+    rows: BTreeMap<ResidentKey, (Value, Revision)>,
+    /// The op of the intent that has locked each key.
+    locked: BTreeMap<Key, Op>,
+    has_format_row: bool,
+    load: ResidentLoad,
+}
+
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+enum ResidentLoad {
+    #[default]
+    Needed,
+    Reading {
+        token: ReadToken,
+        /// The rows that entries have put or deleted since the load began.
+        overwritten: BTreeSet<ResidentKey>,
+    },
+    Done,
+}
+
+impl ResidentRows {
+    /// The rows of a key set that is known to be empty.
+    pub fn empty() -> ResidentRows {
+        ResidentRows { load: ResidentLoad::Done, ..ResidentRows::default() }
+    }
+
+    #[inline]
+    pub fn is_loaded(&self) -> bool {
+        matches!(self.load, ResidentLoad::Done)
+    }
+
+    pub fn is_reading(&self) -> bool {
+        matches!(self.load, ResidentLoad::Reading { .. })
+    }
+
+    #[inline]
+    pub fn has_format_row(&self) -> bool {
+        self.has_format_row
+    }
+
+    pub fn rows(&self) -> impl Iterator<Item = (ResidentKey, &Value, Revision)> {
+        // At format 1, rows with the reserved prefix are a user's.
+        let rows = self.rows.iter().filter(|_| self.has_format_row);
+        rows.map(|(&key, (value, revision))| (key, value, *revision))
+    }
+
+    /// Whether a committed intent changes `key`.
+    #[inline]
+    pub fn is_locked(&self, key: &[u8]) -> bool {
+        self.locked.contains_key(key)
+    }
+
+    /// Whether an intent with an op up to `through` changes a key with `prefix` above `after`.
+    pub fn has_lock_in(&self, prefix: &[u8], after: Option<&[u8]>, through: Op) -> bool {
+        let from =
+            after.filter(|it| *it >= prefix).map_or(Bound::Included(prefix), Bound::Excluded);
+        let locks = self.locked.range::<[u8], _>((from, Bound::Unbounded));
+        locks.take_while(|(key, _)| key.starts_with(prefix)).any(|(_, &op)| op <= through)
+    }
+
+    /// Records a committed entry.
+    #[inline]
+    pub(super) fn record(&mut self, entry: &ReplicationLogEntry, revision: Revision) {
+        let EntryChange::Rows(change) = &entry.change else { return };
+        for row in &change.rows {
+            let Some(key) = ResidentKey::decode(&row.key) else { continue };
+            match &mut self.load {
+                ResidentLoad::Needed => return,
+                ResidentLoad::Reading { overwritten, .. } => drop(overwritten.insert(key)),
+                ResidentLoad::Done => {}
+            }
+            self.set(key, row.value.as_ref(), revision);
+        }
+    }
+
+    fn set(&mut self, key: ResidentKey, value: Option<&Value>, revision: Revision) {
+        let old = match value {
+            _ if key == ResidentKey::Dependencies => return,
+            Some(value) => self.rows.insert(key, (value.clone(), revision)),
+            None => self.rows.remove(&key),
+        };
+        match key {
+            ResidentKey::Format => {
+                self.has_format_row = value.and_then(|it| ResidentRow::decode(key, it)).is_some();
+            }
+            ResidentKey::Intent(_) => {
+                if let Some((intent, old)) =
+                    old.and_then(|(it, old)| Some((Intent::decode(&it)?, old)))
+                {
+                    for key in intent.exclusive() {
+                        if self.locked.get(key) == Some(&old.op) {
+                            self.locked.remove(key);
+                        }
+                    }
+                }
+                if let Some(intent) = value.and_then(Intent::decode) {
+                    self.locked.extend(intent.exclusive().map(|key| (key.clone(), revision.op)));
+                }
+            }
+            ResidentKey::AbortWatermark
+            | ResidentKey::Dependencies
+            | ResidentKey::Record(_)
+            | ResidentKey::Lease(_) => {}
+        }
+    }
+
+    /// Starts to load the rows, unless that has begun. The store must have a complete copy.
+    pub fn load(&mut self, ctx: &mut ReplicaContext<'_>, set: KeySet) {
+        if self.load == ResidentLoad::Needed {
+            let token = read_page(ctx, set, None);
+            self.load = ResidentLoad::Reading { token, overwritten: BTreeSet::new() };
+        }
+    }
+
+    pub fn is_read(&self, read: ReadToken) -> bool {
+        matches!(self.load, ResidentLoad::Reading { token, .. } if token == read)
+    }
+
+    /// The store has read the rows up to the key `through`.
+    pub fn on_page(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        set: KeySet,
+        rows: Vec<Row>,
+        through: Option<Key>,
+    ) {
+        let ResidentLoad::Reading { overwritten, .. } = std::mem::take(&mut self.load) else {
+            return;
+        };
+        for Row { key, value, revision, .. } in rows {
+            let Some(key) = ResidentKey::decode(&key) else { continue };
+            let is_dropped =
+                planted(Mutant::LocksNotRebuilt) && matches!(key, ResidentKey::Intent(_));
+            if !overwritten.contains(&key) && !is_dropped {
+                self.set(key, Some(&value), revision);
+            }
+        }
+        self.load = match through {
+            Some(after) => {
+                ResidentLoad::Reading { token: read_page(ctx, set, Some(after)), overwritten }
+            }
+            None => ResidentLoad::Done,
+        };
+    }
+}
+
+fn read_page(ctx: &mut ReplicaContext<'_>, set: KeySet, after: Option<Key>) -> ReadToken {
+    let (token, prefix) = (ctx.counters.next_read(), Key::from_static(RESIDENT_PREFIX));
+    let size = PageLimits::new(ctx.limits.page_items_max, ctx.limits.page_bytes_max);
+    ctx.effect(StoreRead::Range { set, token, prefix, after, size });
+    token
+}
