@@ -103,12 +103,14 @@ fn everything(engine: &MemoryEngine) -> Vec<Row> {
     page.records
 }
 
+type Content = (Value, Expiration);
+
 /// A model store: an unordered list of `(key, value or tombstone, revision)`.
 #[derive(Default)]
-struct Model(Vec<(Key, Option<(Value, Expiration)>, Revision)>);
+struct Model(Vec<(Key, Option<Content>, Revision)>);
 
 impl Model {
-    fn set(&mut self, key: &Key, value: Option<(Value, Expiration)>, revision: Revision) {
+    fn set(&mut self, key: &Key, value: Option<Content>, revision: Revision) {
         self.0.retain(|row| row.0 != key);
         self.0.push((key.clone(), value, revision));
     }
