@@ -118,7 +118,8 @@ fn add_coordinator(
             begin(ModelRevision::default());
         } else {
             begin(log.commit_point());
-            if spec.stale_starts {
+            // A first attempt has every older start revision too, by beginning earlier.
+            if program.is_retry {
                 (0..log.commit_point().op).for_each(|op| begin(log.revision(op)));
             }
         }

@@ -126,8 +126,6 @@ pub struct TransactionSpec {
     /// Whether timeouts may expire at any moment: a coordinator gives up, or a query aborts a
     /// transaction. Otherwise they expire only in the check that recovery drains every state.
     pub timeouts: bool,
-    /// Whether a start revision may be any committed revision, and not only the latest.
-    pub stale_starts: bool,
     /// Whether other steps may happen between the admission and the evaluation of a batch that
     /// meets no lock, as when its rows are read from disk.
     pub slow_loads: bool,
@@ -183,11 +181,7 @@ impl TransactionSpec {
         ];
         let faults = faults.into_iter().filter(|(_, count)| *count > 0);
         parts.extend(faults.map(|(name, count)| format!("{name}: {count}")));
-        let options = [
-            ("timeouts", self.timeouts),
-            ("stale start revisions", self.stale_starts),
-            ("slow loads", self.slow_loads),
-        ];
+        let options = [("timeouts", self.timeouts), ("slow loads", self.slow_loads)];
         parts.extend(options.into_iter().filter(|(_, on)| *on).map(|(name, _)| name.to_owned()));
         parts.join("; ")
     }

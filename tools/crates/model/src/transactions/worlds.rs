@@ -1,6 +1,7 @@
 //! The transaction worlds that are explored. `tools/model --list` prints their bounds.
 
 use super::keys::Keys;
+use super::spec::ReadKind::{Atomic, Follower, Scan};
 use super::spec::{FaultBudget, Program, ReadKind, TransactionSpec};
 
 const NO_FAULTS: FaultBudget = FaultBudget { failovers: 0, raises: 0, losses: 0, fills: 0 };
@@ -35,10 +36,9 @@ fn world(name: &'static str, programs: &[Program]) -> TransactionSpec {
         name,
         programs: programs.to_vec(),
         read: Keys::NONE,
-        read_kind: ReadKind::Atomic,
+        read_kind: Atomic,
         faults: FAILOVER,
         timeouts: true,
-        stale_starts: false,
         slow_loads: false,
         deep: false,
         mutant: None,
@@ -56,10 +56,6 @@ impl TransactionSpec {
 
     fn with_slow_loads(self) -> TransactionSpec {
         TransactionSpec { slow_loads: true, ..self }
-    }
-
-    fn with_stale_starts(self) -> TransactionSpec {
-        TransactionSpec { stale_starts: true, ..self }
     }
 
     fn without_timeouts(self) -> TransactionSpec {
@@ -82,12 +78,14 @@ fn small() -> Vec<TransactionSpec> {
         world("txn-full", &[abc]).with_faults(FaultBudget { fills: 1, ..FAILOVER }),
         world("txn-write", &[writes("bc").reading("a"), writes("a")]).with_slow_loads(),
         world("txn-condition", &[writes("b").requiring("ac"), writes("a"), writes("c")]),
-        world("txn-get", &[ac, writes("a")]).with_read(ReadKind::Atomic, "a"),
-        world("txn-follower", &[ac, writes("a")]).with_read(ReadKind::Follower, "a"),
-        world("txn-scan", &[ac, xc]).with_read(ReadKind::Scan, "ax"),
-        world("txn-read-batch", &[ac, xc]).with_read(ReadKind::Atomic, "ax"),
-        world("txn-read-only", &[abc]).with_read(ReadKind::Atomic, "abc"),
+        world("txn-get", &[ac, writes("a")]).with_read(Atomic, "a"),
+        world("txn-follower", &[ac, writes("a")]).with_read(Follower, "a"),
+        world("txn-scan", &[ac, xc]).with_read(Scan, "ax"),
+        world("txn-read-batch", &[ac, xc]).with_read(Atomic, "ax"),
+        world("txn-read-only", &[abc]).with_read(Atomic, "abc"),
         world("txn-retry", &[abc, abc.retry(), abc]).with_faults(NO_FAULTS).without_timeouts(),
+        world("txn-retry-faults", &[abc, abc.retry()]),
+        world("txn-loss", &[abc, writes("b")]).with_faults(FaultBudget { failovers: 1, ..LOSS }),
     ]
 }
 
@@ -96,25 +94,25 @@ fn two_transactions() -> Vec<TransactionSpec> {
     let (abc, ab, bc) = (writes("abc"), writes("ab"), writes("bc"));
     vec![
         // The record key set of one is a participant of the other.
-        world("txn-two", &[abc, ab]).with_stale_starts(),
+        world("txn-two", &[abc, ab]),
         // Both have the same record key set, and so the same abort watermark.
-        world("txn-two-records", &[abc, bc]).with_stale_starts(),
+        world("txn-two-records", &[abc, bc]),
         world("txn-two-wide", &[abc, abc]),
         // Only shared locks prevent write skew.
         world("txn-two-skew", &[writes("c").reading("a"), writes("a").reading("bc")]),
-        world("txn-two-read", &[abc, ab]).with_read(ReadKind::Atomic, "abc").with_faults(NO_FAULTS),
+        world("txn-two-read", &[abc, ab]).with_read(Atomic, "abc").with_faults(NO_FAULTS),
         world("txn-two-raise", &[abc, bc]).with_faults(FaultBudget { raises: 1, ..NO_FAULTS }),
         world("txn-two-loss", &[abc, ab]).with_faults(LOSS),
     ]
 }
 
+/// Worlds that take too long for CI.
 fn large() -> Vec<TransactionSpec> {
-    let (abc, ab, bc) = (writes("abc"), writes("ab"), writes("bc"));
+    let (abc, ab, bc, ac) = (writes("abc"), writes("ab"), writes("bc"), writes("ac"));
     vec![
         world("txn-failovers", &[abc, ab]).with_faults(failovers(2)).with_slow_loads(),
-        world("txn-mixed", &[abc, ab, writes("b")]).with_read(ReadKind::Atomic, "bc"),
-        world("txn-three", &[ab, bc, writes("ac")]),
-        world("txn-retry-faults", &[abc, abc.retry(), ab]),
-        world("txn-loss-failover", &[abc, bc]).with_faults(FaultBudget { failovers: 1, ..LOSS }),
+        world("txn-two-write", &[abc, ab, writes("b")]),
+        world("txn-mixed", &[abc, ab, writes("b")]).with_read(Atomic, "bc").without_timeouts(),
+        world("txn-three", &[ab, bc, ac]),
     ]
 }

@@ -6,6 +6,7 @@ use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Position, Value};
 use tandem_sim::invariants::Invariants;
 use tandem_sim::oracle::{Fact, GroundTruth};
 
+use crate::search::ModelViolation;
 use crate::world::server::ModelServer;
 
 /// The one key set of every world.
@@ -13,8 +14,6 @@ pub const SET: KeySet = KeySet(0);
 
 /// The one key that clients write and read.
 pub const KEY: Key = Key::from_static(b"k");
-
-use crate::search::ModelViolation;
 
 /// The ground truth about all processes, and the invariants.
 #[derive(Clone, Debug, Default, Hash)]
