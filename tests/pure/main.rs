@@ -1,6 +1,7 @@
 //! Tests that run the state machines in the simulator. They depend only on the pure crates, so
 //! they build quickly and start no process.
 
+mod format_2;
 mod idle;
 mod pauses;
 mod scenarios;

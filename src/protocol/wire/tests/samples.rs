@@ -24,6 +24,7 @@ mod rows;
 mod settings;
 mod shortages;
 mod sizes;
+mod transactions;
 
 const CREDENTIALS: CertificateValidity = CertificateValidity {
     ends: 1_827_000_000,
@@ -211,6 +212,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     samples.extend(rows::all());
     samples.extend(settings::all());
     samples.extend(commands::all());
+    samples.extend(transactions::all());
     samples
 }
 

@@ -1,0 +1,130 @@
+//! The commands and replies of `FEATURE_FORMAT_2`. They have no old encoding.
+
+use super::*;
+use crate::message::{
+    Batch, BatchCommand, BatchRole, Condition, Decision, KeyMetadata, LeaseAction, LeaseCommand,
+    LeaseInfo, LeaseKind, LeaseState, Outcome, Requirement, Resolution, ResolveCommand,
+    SetRevision, Step, StepAction, StepResult, TransactionId, TransactionNonce, Update,
+};
+use crate::row::LeaseId;
+
+const LEASE: LeaseId = LeaseId { set: SET, nonce: 77 };
+const ID: TransactionId =
+    TransactionId { nonce: TransactionNonce(1 << 100), record_set: SET, start: REVISION };
+
+pub(super) fn all() -> Vec<(&'static str, Message)> {
+    let requests = requests().into_iter().map(|(name, it)| (name, Message::Command(it)));
+    requests.chain(replies().into_iter().map(|(name, it)| (name, Message::Reply(it)))).collect()
+}
+
+fn requests() -> Vec<(&'static str, Request)> {
+    let (key, set, lease) = (|| bytes("key"), SET, LEASE);
+    let batch = Batch {
+        conditions: vec![
+            Condition::new(key(), Only::Present),
+            Condition { key: key(), requires: Requirement::Lease { nonce: 77, attaches: SET } },
+        ],
+        steps: vec![
+            Step::get(key()),
+            Step::stat(key()),
+            Step::update(key(), Update { only: Only::Absent, action: Action::Append }, bytes("x")),
+            Step { key: key(), action: StepAction::PutWithLease { value: bytes("v"), lease } },
+        ],
+    };
+    let in_role = |role| Command::Batch(Box::new(BatchCommand { batch: batch.clone(), role }));
+    let intents = vec![SetRevision { set, revision: REVISION }];
+    let decisions = [Decision::Commit { record: REVISION, intent: REVISION }, Decision::Abort];
+    let resolutions = decisions.map(|decision| Resolution { nonce: ID.nonce, decision }).into();
+    let on_lease =
+        |action| Command::Lease(Box::new(LeaseCommand { key: key(), nonce: 77, action }));
+    let acquire = LeaseAction::Acquire {
+        kind: LeaseKind::Lock,
+        value: bytes("v"),
+        ttl_ms: 9_000,
+        waits: true,
+    };
+    let commands = [
+        ("command.get_for_update", Command::GetForUpdate { key: key() }),
+        ("command.batch", in_role(BatchRole::Standalone)),
+        (
+            "command.prepare",
+            in_role(BatchRole::Prepare { id: ID, may_wait: true, timeout_ms: 500 }),
+        ),
+        ("command.commit", in_role(BatchRole::Commit { id: ID, intents })),
+        ("command.resolve", Command::Resolve(Box::new(ResolveCommand { set, resolutions }))),
+        ("command.lease.acquire", on_lease(acquire)),
+        ("command.lease.renew", on_lease(LeaseAction::Renew)),
+        ("command.lease.revoke", on_lease(LeaseAction::Revoke)),
+        ("command.lease.await", on_lease(LeaseAction::Await { timeout_ms: 500 })),
+        ("command.find_lease", Command::FindLease { lease }),
+        ("command.lease_keys", Command::LeaseKeys { set, lease, after: Some(key()) }),
+        (
+            "command.scan_rows",
+            Command::ScanRows { set, after: Some(key()), items_max: 9, bytes_max: 999 },
+        ),
+        ("command.watch_rows", Command::WatchRows { set, after: Some(POSITION), bytes_max: 999 }),
+        (
+            "command.query_transaction",
+            Command::QueryTransaction { id: Box::new(ID), may_abort: true },
+        ),
+        ("command.delete_lease_keys", Command::DeleteLeaseKeys { set, lease, after: None }),
+    ];
+    let request = |command: Command| Request {
+        origin: command.is_write().then(origin),
+        ..Request::new(command)
+    };
+    commands.map(|(name, command)| (name, request(command))).into()
+}
+
+fn replies() -> Vec<(&'static str, Reply)> {
+    let (position, revision) = (POSITION, REVISION);
+    let executed = |outcome| Reply::Executed { position, outcome };
+    let metadata =
+        KeyMetadata { revision: Some(revision), length: 1, ttl_ms: Some(9), lease: Some(LEASE) };
+    let results = vec![
+        StepResult::Written(Written::Counter(-9)),
+        StepResult::Unchanged,
+        StepResult::Unmet,
+        StepResult::TooLong,
+        StepResult::Rejected(Rejection::Overflow),
+        StepResult::Absent,
+        StepResult::Found(bytes("v"), metadata),
+        StepResult::Stat(metadata),
+    ];
+    let lease = LeaseInfo {
+        id: LEASE,
+        key: bytes("key"),
+        kind: LeaseKind::Named,
+        state: LeaseState::Held { since: revision },
+        ttl_ms: 9_000,
+        remaining_ms: 8_000,
+        sets: vec![SET],
+    };
+    let row = ChangeEvent {
+        key: bytes("key"),
+        value: Some(bytes("v")),
+        revision,
+        age_ms: 0,
+        ttl_ms: None,
+        lease: Some(LEASE),
+    };
+    vec![
+        ("reply.results", executed(Outcome::Results(results))),
+        ("reply.condition_failed", executed(Outcome::ConditionFailed { index: 2 })),
+        ("reply.lock_conflict", executed(Outcome::LockConflict)),
+        ("reply.aborted", executed(Outcome::Aborted)),
+        ("reply.committed", executed(Outcome::Committed { record: revision })),
+        ("reply.pending", executed(Outcome::Pending)),
+        ("reply.resolved", executed(Outcome::Resolved)),
+        ("reply.lease", executed(Outcome::Lease(Some(Box::new(lease))))),
+        (
+            "reply.lease_keys_deleted",
+            executed(Outcome::LeaseKeysDeleted { resume_after: Some(bytes("key")) }),
+        ),
+        ("reply.rows", Reply::Rows { position, ttl_clock: Expiry(9), rows: vec![row], more: true }),
+        ("reply.too_many_steps", Reply::Refused(Refusal::TooManySteps { steps_max: 9 })),
+        ("reply.format_not_finalized", Reply::Refused(Refusal::FormatNotFinalized)),
+        ("reply.reserved_key", Reply::Refused(Refusal::ReservedKey)),
+        ("reply.too_many_leases", Reply::Refused(Refusal::TooManyLeases { bytes_max: 9 })),
+    ]
+}

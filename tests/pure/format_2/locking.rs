@@ -1,0 +1,133 @@
+//! Goal: locks exclude what rule 37 says, are granted in order, and never outlive their client.
+//! Method: the steps of two-phase commit are sent by hand, and stop where a coordinator could die.
+
+use tandem_protocol::message::{Condition, StepResult};
+use tandem_protocol::system::RESIDENT_PREFIX;
+use tandem_protocol::types::Written;
+
+use super::*;
+
+fn scan(set: u16) -> Command {
+    let (set, prefix) = (KeySet(set), Key::new());
+    Command::Scan { set, prefix, after: None, items_max: 2, bytes_max: 999, keys_only: false }
+}
+
+#[test]
+fn results_and_failed_conditions_are_in_the_order_of_the_transaction() {
+    let (mut node, [a, b, c]) = (Node::new(), [2, 0, 1].map(|set| key(set, 0)));
+    let add = |key, by| update(key, Action::Increment(by), "");
+    let TransactionOutcome::Committed { results, .. } =
+        node.transact(batch([add(&a, 1), add(&b, 2), add(&a, 3), add(&c, 5)]))
+    else {
+        panic!("it commits");
+    };
+    assert_eq!(results, [1, 2, 4, 5].map(|it| StepResult::Written(Written::Counter(it))));
+
+    let conditions =
+        vec![Condition::new(b.clone(), Only::Present), Condition::new(c.clone(), Only::Absent)];
+    let failed = node.transact(Batch { conditions, ..batch([put(&a, "x"), put(&b, "x")]) });
+    assert_eq!(failed, TransactionOutcome::ConditionFailed { index: 1 });
+    assert_eq!([node.stored(&a), node.stored(&b)], [Some("4".into()), Some("2".into())]);
+    assert_eq!(node.worker.transaction_stats(node.now).intents, 0);
+}
+
+#[test]
+fn recovery_finishes_a_committed_transaction_and_deletes_its_record() {
+    let (mut node, a) = (Node::new(), key(0, 0));
+    let id = node.begin();
+    let intent = node.prepare(id, batch([put(&a, "new")]));
+    assert!(matches!(node.commit(id, intent), Outcome::Results(_)));
+    let (get, scan) = (node.send(Command::Get { key: a.clone() }), node.send(scan(0)));
+    assert!(node.replies.is_empty(), "both reads wait for the intent");
+    assert!(node.run_until(|it| it.replies.len() == 2) < Span::from_millis(200));
+    assert!(matches!(node.reply(get), Some(Reply::Found { value, .. }) if value == "new"));
+    assert!(matches!(node.reply(scan), Some(Reply::Page { records, .. }) if records.len() == 1));
+    node.run_until(|it| it.worker.transaction_stats(it.now).records == 0);
+    assert_eq!(node.count_rows(2, RESIDENT_PREFIX), 2, "only the format and the dependencies");
+}
+
+#[test]
+fn recovery_aborts_an_abandoned_transaction_for_good() {
+    let (mut node, a) = (Node::new(), key(0, 0));
+    let id = node.begin();
+    let intent = node.prepare(id, batch([put(&a, "new")]));
+    let get = node.send(Command::Get { key: a.clone() });
+    assert!(node.run_until(|it| !it.replies.is_empty()) < Span::from_millis(700));
+    assert!(matches!(node.reply(get), Some(Reply::Absent { .. })));
+    assert_eq!(node.commit(id, intent), Outcome::Aborted);
+    node.commit_transaction(batch([put(&a, "next"), put(&key(2, 0), "next")]));
+}
+
+#[test]
+fn a_transaction_is_blocked_while_its_record_key_set_is_unreachable() {
+    let mut node = Node::new();
+    node.unreachable.insert(KeySet(2));
+    let id = node.begin();
+    node.prepare(id, batch([put(&key(0, 0), "new")]));
+    node.run_for(5_000);
+    assert_eq!(node.worker.transaction_stats(node.now).blocked, [(KeySet(2), 1)].into());
+    node.unreachable.clear();
+    node.run_until(|it| it.worker.transaction_stats(it.now).intents == 0);
+}
+
+#[test]
+fn a_start_revision_in_the_future_aborts_only_its_own_transaction() {
+    let (mut node, a) = (Node::new(), key(0, 0));
+    let start = Revision { loss_epoch: LossEpoch(9), op: tandem_protocol::types::Op(u64::MAX) };
+    let id = TransactionId { start, ..node.begin() };
+    node.prepare(id, batch([put(&a, "new")]));
+    node.run_until(|it| it.worker.transaction_stats(it.now).intents == 0);
+    let id = node.begin();
+    let intent = node.prepare(id, batch([put(&a, "new")]));
+    assert!(matches!(node.commit(id, intent), Outcome::Results(_)));
+}
+
+#[test]
+fn waiters_are_served_in_order_and_a_prepare_that_may_not_wait_conflicts() {
+    let (mut node, a) = (Node::new(), key(0, 0));
+    let holder = node.begin();
+    node.prepare(holder, batch([Step::get(a.clone())]));
+    assert!(matches!(node.call(Command::Get { key: a.clone() }), Reply::Absent { .. }));
+    for digit in ["1", "2", "3"] {
+        node.send(in_role(batch([update(&a, Action::Append, digit)]), BatchRole::Standalone));
+    }
+    // The shared lock alone would admit this read, but it must not overtake the writers.
+    let role = BatchRole::Prepare { id: node.begin(), may_wait: false, timeout_ms: 0 };
+    assert_eq!(
+        outcome(node.call(in_role(batch([Step::get(a.clone())]), role))),
+        Outcome::LockConflict
+    );
+    assert_eq!(node.stored(&a), None);
+    node.abort(holder, KeySet(0));
+    assert_eq!(node.stored(&a), Some("123".into()));
+}
+
+#[test]
+fn a_prepare_that_may_not_wait_conflicts_when_a_latch_becomes_a_lock() {
+    let (mut node, a) = (Node::new(), key(0, 0));
+    let mut effects = Vec::new();
+    for _ in 0..2 {
+        let role = BatchRole::Prepare { id: node.begin(), may_wait: false, timeout_ms: 0 };
+        let request = node.request(in_role(batch([put(&a, "new")]), role));
+        node.worker.handle(node.now, request, &mut effects);
+    }
+    let second = Sent(node.requests);
+    let [read] = <[WorkerEffect; 1]>::try_from(effects).expect("the second waits for the latch");
+    let done = node.perform(read).expect("the store reads");
+    node.input(done);
+    assert_eq!(node.reply(second).map(outcome), Some(Outcome::LockConflict));
+}
+
+#[test]
+fn reads_for_update_take_turns() {
+    let (mut node, a) = (Node::new(), key(0, 0));
+    let reads = [(); 3].map(|()| node.send(Command::GetForUpdate { key: a.clone() }));
+    assert!(node.reply(reads[0]).is_some() && node.replies.is_empty());
+    node.call(Command::Put { key: a.clone(), value: "1".into() });
+    assert!(
+        matches!(node.reply(reads[1]), Some(Reply::FoundWithTtl { value, .. }) if value == "1")
+    );
+    assert!(node.replies.is_empty());
+    // The second reader never writes, so its turn times out.
+    assert!(node.run_until(|it| !it.replies.is_empty()) < Span::from_millis(150));
+}
