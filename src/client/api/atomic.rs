@@ -3,7 +3,7 @@
 use std::future::Future;
 
 use tandem_os::clock;
-use tandem_protocol::coordinator::TransactionOutcome;
+use tandem_protocol::coordinator::{TransactionLimits, TransactionOutcome};
 use tandem_protocol::message::{
     Action, Batch, Condition, Only, Refusal, Step, StepResult, Ttl, Update,
 };
@@ -116,10 +116,20 @@ impl Session {
         &self,
         batch: Batch,
     ) -> impl Future<Output = Result<BatchOutcome>> + use<> {
+        self.execute_batch_within(batch, TransactionLimits::default())
+    }
+
+    /// Like `execute_batch`, with limits.
+    #[doc(hidden)]
+    pub fn execute_batch_within(
+        &self,
+        batch: Batch,
+        limits: TransactionLimits,
+    ) -> impl Future<Output = Result<BatchOutcome>> + use<> {
         let subject = ErrorContext::of_batch(&batch);
         let by = clock::now() + Span::from(self.timeout());
         let submitted = match self.mailbox().partitioner.get() {
-            Some(_) => Ok(SubmittedTransaction::new(self.clone(), batch, by)),
+            Some(_) => Ok(SubmittedTransaction::new(self.clone(), batch, limits, by)),
             None => Err((self.clone(), batch)),
         };
         async move {
@@ -127,7 +137,7 @@ impl Session {
                 Ok(submitted) => submitted,
                 Err((session, batch)) => {
                     session.view(&subject.what()).await?;
-                    SubmittedTransaction::new(session, batch, by)
+                    SubmittedTransaction::new(session, batch, limits, by)
                 }
             };
             batch_result(&subject, (&mut submitted.outcome).await.ok())
@@ -151,9 +161,14 @@ struct SubmittedTransaction {
 }
 
 impl SubmittedTransaction {
-    fn new(session: Session, batch: Batch, by: Time) -> SubmittedTransaction {
+    fn new(
+        session: Session,
+        batch: Batch,
+        limits: TransactionLimits,
+        by: Time,
+    ) -> SubmittedTransaction {
         let ((reply, outcome), slot) = (oneshot::channel(), session.slot());
-        session.mailbox().post(EventLoopMessage::Transact { slot, batch, by, reply });
+        session.mailbox().post(EventLoopMessage::Transact { slot, batch, limits, by, reply });
         SubmittedTransaction { session, outcome }
     }
 }

@@ -163,6 +163,14 @@ impl Error {
             && matches!(self.kind(), ErrorKind::FormatNotFinalized | ErrorKind::Unsupported)
     }
 
+    /// For an oversized transaction, the limit that it exceeds, with its unit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn transaction_limit(&self) -> Option<&str> {
+        let Error::NotDone { what, .. } = self else { return None };
+        what.strip_prefix(OVERSIZED_TRANSACTION).map(str::trim_start)
+    }
+
     /// Whether a retry found its condition unmet, while an earlier attempt is unanswered.
     pub(crate) fn is_retry_unmet(&self) -> bool {
         matches!(self, Error::Unknown { why: Unknown::Earlier(_), .. })

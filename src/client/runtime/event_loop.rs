@@ -16,7 +16,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tandem_protocol::Machine;
-use tandem_protocol::coordinator::{Coordinator, TransactionOutcome, TransactionSettings};
+use tandem_protocol::coordinator::{
+    Coordinator, TransactionLimits, TransactionOutcome, TransactionSettings,
+};
 use tandem_protocol::message::{
     Batch, ClusterAnswer, ClusterRequest, Refusal, Reply, Request, SizeLimits,
 };
@@ -311,8 +313,8 @@ impl<T: Transport> EventLoop<T> {
                     self.submit(now, slot, terms.request(command), by, reply_to);
                 }
             }
-            EventLoopMessage::Transact { slot, batch, by, reply } => {
-                self.transact(now, slot, batch, by, reply);
+            EventLoopMessage::Transact { slot, batch, limits, by, reply } => {
+                self.transact(now, slot, batch, limits, by, reply);
             }
             EventLoopMessage::TransactionDropped { slot } => {
                 self.with_transactions(now, slot, |it| it.cancel_dropped(now));
@@ -384,6 +386,7 @@ impl<T: Transport> EventLoop<T> {
         now: Time,
         slot: SessionSlot,
         batch: Batch,
+        limits: TransactionLimits,
         deadline: Time,
         reply: oneshot::Sender<TransactionOutcome>,
     ) {
@@ -397,7 +400,8 @@ impl<T: Transport> EventLoop<T> {
         let key_sets = batch.keys().count().min(partitioner.count.into());
         let nonce = transactions.next_nonce();
         let settings = TransactionSettings { nonce, partitioner, sizes, deadline };
-        let coordinator = Coordinator::new(batch, settings, |set| machine.base(set));
+        let coordinator =
+            Coordinator::new(batch, settings, |set| machine.base(set)).with_limits(now, limits);
         self.with_transactions(now, slot, |it| it.add(coordinator, key_sets, deadline, reply));
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
-use tandem_protocol::coordinator::TransactionOutcome;
+use tandem_protocol::coordinator::{TransactionLimits, TransactionOutcome};
 use tandem_protocol::message::{
     self, AckLevel, Batch, CertificateId, ClusterRequest, ReadConsistency, Request,
 };
@@ -75,6 +75,7 @@ pub(crate) enum EventLoopMessage {
     Transact {
         slot: SessionSlot,
         batch: Batch,
+        limits: TransactionLimits,
         by: Time,
         reply: oneshot::Sender<TransactionOutcome>,
     },

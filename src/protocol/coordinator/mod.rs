@@ -14,6 +14,8 @@
 //! aborts the intents whose replies arrive late. It holds nothing that recovery needs, so the host
 //! may also drop it at any time.
 
+#[cfg(test)]
+mod limit_tests;
 mod parts;
 mod read_only;
 mod two_phase;
@@ -43,6 +45,16 @@ pub struct TransactionSettings {
     pub partitioner: Partitioner,
     pub sizes: SizeLimits,
     pub deadline: Time,
+}
+
+/// Optional limits of a transaction.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
+pub struct TransactionLimits {
+    /// The transaction aborts if it has not sent its commit within this time. A commit that was
+    /// sent still has until the deadline, because giving up would make its outcome unknown.
+    pub patience: Option<Span>,
+    /// A read that needs several replies is refused once its values exceed this size.
+    pub read_bytes_max: Option<usize>,
 }
 
 /// Identifies a call of a coordinator, which has at most one in flight for each key set.
@@ -126,6 +138,9 @@ pub struct Coordinator {
     record_revision: Revision,
     calls_in_flight: usize,
     jitter: u64,
+    /// See `TransactionLimits`.
+    commit_by: Option<Time>,
+    read_bytes_max: Option<usize>,
 }
 
 impl Coordinator {
@@ -155,7 +170,26 @@ impl Coordinator {
             id: None,
             calls_in_flight: 0,
             jitter: settings.nonce.0 as u64,
+            commit_by: None,
+            read_bytes_max: None,
         }
+    }
+
+    /// Applies `limits` to a new coordinator.
+    #[must_use]
+    pub fn with_limits(self, now: Time, limits: TransactionLimits) -> Coordinator {
+        let commit_by = limits.patience.map(|patience| now + patience);
+        Coordinator { commit_by, read_bytes_max: limits.read_bytes_max, ..self }
+    }
+
+    /// Whether the transaction has neither sent its commit nor ended.
+    fn can_abort(&self) -> bool {
+        use CoordinatorPhase::{Committing, Complete, Executing};
+        !matches!(self.phase, Executing | Committing | Complete)
+    }
+
+    fn next_attempt_at(&self) -> Option<Time> {
+        if let CoordinatorPhase::Starting(start) = self.phase { Some(start) } else { None }
     }
 
     /// Whether the outcome was reported and no call is in flight.
@@ -279,22 +313,21 @@ impl Machine for Coordinator {
     type Effect = CoordinatorEffect;
 
     fn handle(&mut self, now: Time, input: CoordinatorInput, effects: &mut Vec<CoordinatorEffect>) {
-        use CoordinatorPhase::{Committing, Complete, Executing};
-        match input {
-            CoordinatorInput::Tick => {}
-            CoordinatorInput::Completed { call, outcome } => {
-                self.on_completed(now, usize::from(call.0), outcome, effects);
-            }
-            CoordinatorInput::Cancel if matches!(self.phase, Executing | Committing | Complete) => {
-            }
-            CoordinatorInput::Cancel => self.fail(now, timed_out(Waiting::Turn), effects),
+        let gives_up =
+            input == CoordinatorInput::Cancel || self.commit_by.is_some_and(|it| it <= now);
+        if let CoordinatorInput::Completed { call, outcome } = input {
+            self.on_completed(now, usize::from(call.0), outcome, effects);
         }
-        if self.deadline().is_some_and(|start| start <= now) {
+        if gives_up && self.can_abort() {
+            self.fail(now, timed_out(Waiting::Turn), effects);
+        }
+        if self.next_attempt_at().is_some_and(|start| start <= now) {
             self.start_attempt(now, effects);
         }
     }
 
     fn deadline(&self) -> Option<Time> {
-        if let CoordinatorPhase::Starting(start) = self.phase { Some(start) } else { None }
+        let commit_by = self.commit_by.filter(|_| self.can_abort());
+        self.next_attempt_at().into_iter().chain(commit_by).min()
     }
 }

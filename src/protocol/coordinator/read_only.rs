@@ -60,6 +60,9 @@ impl Coordinator {
                 }
                 let bytes_max = self.settings.sizes.batch_bytes_max();
                 match self.parts[part].add_results(results, position.revision(), bytes_max) {
+                    Ok(()) if let Some(refusal) = self.excess_of_reads(part) => {
+                        self.fail(now, NotDoneReason::Refused(refusal), effects);
+                    }
                     Ok(()) => self.continue_reads(part, effects),
                     Err(reason) => self.fail(now, reason, effects),
                 }
@@ -69,6 +72,17 @@ impl Coordinator {
             }
             Some(_) | None => self.fail(now, NotDoneReason::UnexpectedReply, effects),
         }
+    }
+
+    /// The refusal of a read that would continue although its values already exceed the limit.
+    fn excess_of_reads(&self, part: usize) -> Option<Refusal> {
+        let bytes_max = self.read_bytes_max.filter(|_| !self.parts[part].has_all_results())?;
+        let results = self.parts.iter().flat_map(|part| &part.results);
+        let length =
+            |it: &StepResult| if let StepResult::Found(value, _) = it { value.len() } else { 0 };
+        (results.map(length).sum::<usize>() > bytes_max).then(|| Refusal::TransactionTooLarge {
+            bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX),
+        })
     }
 
     /// Reads the rest of a part, or starts the validation once all parts are read.

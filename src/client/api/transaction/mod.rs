@@ -253,6 +253,12 @@ impl Transaction {
         Ok(self.read(key).await?.value())
     }
 
+    /// Whether the cluster is known to have format 2.
+    #[doc(hidden)]
+    pub fn is_format_2(&self) -> bool {
+        self.session.format().is_format_2()
+    }
+
     /// The keys that the transaction has read or written.
     #[doc(hidden)]
     pub fn keys(&self) -> impl Iterator<Item = &Key> {
