@@ -19,6 +19,7 @@ mod log_entry;
 pub mod message;
 pub mod mutants;
 pub mod overload;
+pub mod pipeline;
 pub mod placement;
 pub mod records;
 pub mod row;

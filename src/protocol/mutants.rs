@@ -267,7 +267,7 @@ mutants! {
     CursorNotRewound "cursor-not-rewound"
         "the expiry cursor is not moved back for an earlier deadline";
     PipelineUnordered "pipeline-unordered"
-        "the commands of a Redis connection run concurrently";
+        "a command of a Redis connection overtakes an earlier one";
     ContinuesAfterTimeout "continues-after-timeout"
         "a Redis connection runs further commands after a write with an unknown outcome";
     RevokeMissesIntent "revoke-misses-intent"

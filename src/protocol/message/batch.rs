@@ -196,6 +196,12 @@ impl Step {
         }
     }
 
+    /// The bytes of the key and the values.
+    #[must_use]
+    pub fn data_bytes(&self) -> usize {
+        self.key.len() + self.values().map(Value::len).sum::<usize>()
+    }
+
     fn values(&self) -> impl Iterator<Item = &Value> {
         let (stored, expected) = match &self.action {
             StepAction::Get | StepAction::Stat => (None, None),

@@ -10,6 +10,7 @@ mod disks;
 mod member;
 mod metaserver;
 mod moves;
+mod pipelines;
 mod revisions;
 mod settings;
 
@@ -276,6 +277,18 @@ pub const ALL: &[Case] = &[
         against: Mutant::SeenForgotten,
         check: "monotonic",
         run: consistency::older_than_seen,
+    },
+    Case {
+        name: "random-pipelines",
+        against: Mutant::PipelineUnordered,
+        check: "command-order",
+        run: pipelines::random_pipelines,
+    },
+    Case {
+        name: "random-pipelines",
+        against: Mutant::ContinuesAfterTimeout,
+        check: "command-order",
+        run: pipelines::random_pipelines,
     },
     Case {
         name: "half-a-transaction",

@@ -1,0 +1,24 @@
+//! Ordered pipelines with group commit (rule 44).
+//!
+//! A pipeline is a list of commands that must take effect in order. Each command is a list of steps
+//! that must be atomic. The steps of a transaction run in order, so a pipeline is ordered if it is
+//! cut into transactions between commands, and each starts when the previous one has completed.
+//!
+//! ```text
+//!   connection A: a1 a2 a3 --+
+//!   connection B: b1 b2 b3 --+--> group: one transaction, a1 a2 a3 b1 b2 b3
+//!                                   | aborted
+//!                                   +--> sequential execution: a1, then a2 a3 (one key set)
+//!                                                              b1, then b2, then b3
+//! ```
+
+mod cancellation;
+mod commands;
+mod health;
+mod scheduler;
+
+pub use cancellation::Cancellation;
+pub use commands::{BatchFailure, CommandOutcome, OrderedPipeline, fits_in_group};
+pub use scheduler::{
+    BatchId, BatchOwner, ConnectionId, PipelineScheduler, SchedulerEffect, SchedulerInput,
+};

@@ -1,0 +1,327 @@
+//! Cuts the pipelines of all connections into transactions.
+//!
+//! Invariant: a pipeline is with its connection, waiting for a group, or in exactly one batch.
+//! Order follows from that alone. Everything else here concerns speed and fault isolation.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::commands::{BatchFailure, Extent, OrderedPipeline, fits_in_group};
+use super::health::SuspectSets;
+use crate::Machine;
+use crate::message::{Batch, StepResult};
+use crate::mutants::{Mutant, planted};
+use crate::time::{Span, Time, backoff};
+
+/// The **patience** is how long a group may delay other connections. It is a multiple of the
+/// smoothed latency of writes, so that groups also succeed on slow disks and networks.
+const PATIENCE_LATENCIES: u64 = 4;
+const PATIENCE_MIN: Span = Span::from_millis(250);
+const PATIENCE_MAX: Span = Span::from_millis(2_000);
+
+/// The range of the exponential backoff for which grouping is suspended after a failure.
+const SUSPENSION_MIN: Span = Span::from_millis(100);
+const SUSPENSION_MAX: Span = Span(SUSPENSION_MIN.0 << SUSPENSION_DOUBLINGS_MAX);
+const SUSPENSION_DOUBLINGS_MAX: u32 = 5;
+
+/// Identifies a connection, which has at most one pipeline in the scheduler.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+pub struct ConnectionId(pub u64);
+
+/// Batches are numbered in the order in which they start.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd)]
+pub struct BatchId(u64);
+
+/// Whose commands a batch has.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum BatchOwner {
+    Connection(ConnectionId),
+    /// Any number of connections. The driver aborts the transaction if it has not sent the commit
+    /// within `patience`.
+    Group {
+        patience: Span,
+    },
+}
+
+#[derive(Debug)]
+pub enum SchedulerInput<E> {
+    Submit {
+        connection: ConnectionId,
+        pipeline: OrderedPipeline<E>,
+    },
+    Executed {
+        id: BatchId,
+        result: Result<Vec<StepResult>, BatchFailure<E>>,
+    },
+    /// Only a tick starts a group, so the driver should first submit all pipelines that it has.
+    Tick,
+}
+
+#[derive(Debug)]
+pub enum SchedulerEffect<E> {
+    /// Run the batch as a transaction, and report `Executed`.
+    Execute { id: BatchId, batch: Batch, owner: BatchOwner },
+    /// The pipeline has outcomes for all commands, or for as many as it should buffer.
+    Return { connection: ConnectionId, pipeline: OrderedPipeline<E> },
+}
+
+/// A pipeline, and the number of its commands that are in a batch or wait for a group.
+#[derive(Debug)]
+struct BatchMember<E> {
+    connection: ConnectionId,
+    pipeline: OrderedPipeline<E>,
+    commands: usize,
+    extent: Extent,
+}
+
+#[derive(Debug)]
+struct RunningBatch<E> {
+    owner: BatchOwner,
+    members: Vec<BatchMember<E>>,
+    extent: Extent,
+    started_at: Time,
+}
+
+/// The scheduler of one sidecar. `E` is the type of its errors.
+#[derive(Debug)]
+pub struct PipelineScheduler<E> {
+    waiting: VecDeque<BatchMember<E>>,
+    running: BTreeMap<BatchId, RunningBatch<E>>,
+    next_id: BatchId,
+    /// The running batches before this one are overdue.
+    first_on_time: BatchId,
+    /// The group that the next one waits for. With one at a time, groups do not conflict.
+    group: Option<BatchId>,
+    suspects: SuspectSets,
+    suspended_until: Time,
+    /// The number of recent failures of groups. Each success takes one away.
+    failures: u32,
+    jitter: u64,
+    /// An exponentially weighted moving average.
+    write_latency: Span,
+}
+
+impl<E: Clone> Machine for PipelineScheduler<E> {
+    type Input = SchedulerInput<E>;
+    type Effect = SchedulerEffect<E>;
+
+    fn handle(&mut self, now: Time, input: Self::Input, effects: &mut Vec<Self::Effect>) {
+        match input {
+            SchedulerInput::Submit { connection, pipeline } => {
+                self.schedule(now, connection, pipeline, effects);
+            }
+            SchedulerInput::Executed { id, result } => self.on_executed(now, id, result, effects),
+            SchedulerInput::Tick => {
+                self.note_overdue(now);
+                self.start_group(now, effects);
+            }
+        }
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        if self.group.is_none() && !self.waiting.is_empty() {
+            return Some(Time(0));
+        }
+        let oldest = self.running.range(self.first_on_time..).next();
+        oldest.map(|(_, batch)| batch.started_at + self.patience())
+    }
+}
+
+impl<E: Clone> PipelineScheduler<E> {
+    /// `seed` makes the backoff differ between sidecars.
+    #[must_use]
+    pub fn new(seed: u64) -> PipelineScheduler<E> {
+        PipelineScheduler {
+            waiting: VecDeque::new(),
+            running: BTreeMap::new(),
+            next_id: BatchId::default(),
+            first_on_time: BatchId::default(),
+            group: None,
+            suspects: SuspectSets::default(),
+            suspended_until: Time(0),
+            failures: 0,
+            jitter: seed,
+            write_latency: Span(0),
+        }
+    }
+
+    /// Decides how a pipeline continues.
+    fn schedule(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        mut pipeline: OrderedPipeline<E>,
+        effects: &mut Vec<SchedulerEffect<E>>,
+    ) {
+        if !pipeline.advance() {
+            return effects.push(SchedulerEffect::Return { connection, pipeline });
+        }
+        if now >= self.suspended_until && pipeline.wants_group() {
+            let commands = pipeline.remaining();
+            let extent = pipeline.extent(commands);
+            if fits_in_group(extent.steps, extent.bytes)
+                && !self.suspects.contains_any(pipeline.sets(), extent.is_write)
+            {
+                return self.waiting.push_back(BatchMember {
+                    connection,
+                    pipeline,
+                    commands,
+                    extent,
+                });
+            }
+        }
+        self.start_run(now, connection, pipeline, effects);
+    }
+
+    /// Starts the next batch of sequential execution.
+    fn start_run(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        pipeline: OrderedPipeline<E>,
+        effects: &mut Vec<SchedulerEffect<E>>,
+    ) {
+        let commands = pipeline.next_run();
+        let extent = pipeline.extent(commands);
+        let member = BatchMember { connection, pipeline, commands, extent };
+        self.start(now, BatchOwner::Connection(connection), vec![member], effects);
+    }
+
+    /// Concatenates the waiting pipelines, oldest first, as far as they fit.
+    fn start_group(&mut self, now: Time, effects: &mut Vec<SchedulerEffect<E>>) {
+        if self.group.is_some() {
+            return;
+        }
+        let is_write = self.waiting.iter().any(|it| it.extent.is_write);
+        let (mut members, mut steps, mut bytes) = (Vec::new(), 0, 0);
+        while let Some(next) = self.waiting.pop_front() {
+            if now < self.suspended_until
+                || self.suspects.contains_any(next.pipeline.sets(), is_write)
+            {
+                self.start_run(now, next.connection, next.pipeline, effects);
+                continue;
+            }
+            (steps, bytes) = (steps + next.extent.steps, bytes + next.extent.bytes);
+            if !fits_in_group(steps, bytes) {
+                self.waiting.push_front(next);
+                break;
+            }
+            members.push(next);
+        }
+        if !members.is_empty() {
+            let owner = BatchOwner::Group { patience: self.patience() };
+            self.group = Some(self.start(now, owner, members, effects));
+        }
+    }
+
+    fn start(
+        &mut self,
+        now: Time,
+        owner: BatchOwner,
+        members: Vec<BatchMember<E>>,
+        effects: &mut Vec<SchedulerEffect<E>>,
+    ) -> BatchId {
+        let extent = members.iter().map(|it| it.extent).reduce(Extent::union);
+        let extent = extent.expect("a batch has a member");
+        let mut steps = Vec::with_capacity(extent.steps);
+        for member in &members {
+            steps.extend(member.pipeline.steps().take(member.extent.steps).cloned());
+        }
+        let id = self.next_id;
+        self.next_id.0 += 1;
+        self.running.insert(id, RunningBatch { owner, members, extent, started_at: now });
+        let batch = Batch { conditions: Vec::new(), steps };
+        effects.push(SchedulerEffect::Execute { id, batch, owner });
+        id
+    }
+
+    fn on_executed(
+        &mut self,
+        now: Time,
+        id: BatchId,
+        result: Result<Vec<StepResult>, BatchFailure<E>>,
+        effects: &mut Vec<SchedulerEffect<E>>,
+    ) {
+        let batch = self.running.remove(&id).expect("a batch is executed once");
+        let is_current_group = self.group.take_if(|it| *it == id).is_some();
+        match result {
+            Ok(results) => {
+                assert_eq!(results.len(), batch.extent.steps, "every step has a result");
+                self.suspects.clear(batch.extent);
+                if batch.extent.is_write {
+                    self.note_write_latency(now.since(batch.started_at));
+                }
+                self.failures = self.failures.saturating_sub(u32::from(is_current_group));
+                let mut results = results.into_iter();
+                for BatchMember { connection, mut pipeline, commands, .. } in batch.members {
+                    pipeline.complete(commands, &mut results);
+                    self.schedule(now, connection, pipeline, effects);
+                }
+            }
+            Err(failure) => {
+                if !matches!(failure, BatchFailure::Refused(_)) {
+                    self.suspects.suspect(batch.extent);
+                    if is_current_group {
+                        self.suspend(now);
+                    }
+                }
+                for member in batch.members {
+                    self.on_failed(now, batch.owner, member, &failure, effects);
+                }
+            }
+        }
+    }
+
+    fn on_failed(
+        &mut self,
+        now: Time,
+        owner: BatchOwner,
+        member: BatchMember<E>,
+        failure: &BatchFailure<E>,
+        effects: &mut Vec<SchedulerEffect<E>>,
+    ) {
+        let BatchMember { connection, mut pipeline, commands, extent } = member;
+        let may_have_written = matches!(failure, BatchFailure::Unknown(_)) && extent.is_write;
+        if matches!(owner, BatchOwner::Connection(_)) || may_have_written {
+            pipeline.fail(commands, failure);
+            return self.schedule(now, connection, pipeline, effects);
+        }
+        // The cause may be another connection's command, so only a batch of its own can fail a
+        // pipeline. A refusal would be repeated in the next group.
+        if matches!(failure, BatchFailure::Refused(_)) {
+            pipeline.isolate();
+        }
+        if planted(Mutant::PipelineUnordered) {
+            pipeline.postpone_next_command();
+        }
+        self.start_run(now, connection, pipeline, effects);
+    }
+
+    /// Suspects the key sets of slow batches, and stops waiting for a slow group.
+    fn note_overdue(&mut self, now: Time) {
+        while let Some((&id, batch)) = self.running.range(self.first_on_time..).next()
+            && batch.started_at + self.patience() <= now
+        {
+            self.first_on_time = BatchId(id.0 + 1);
+            self.suspects.suspect(batch.extent);
+            if self.group.take_if(|it| *it == id).is_some() {
+                self.suspend(now);
+            }
+        }
+    }
+
+    /// Large groups of different sidecars can conflict every time, so retrying does not help.
+    fn suspend(&mut self, now: Time) {
+        let delay = backoff(&mut self.jitter, SUSPENSION_MIN, SUSPENSION_MAX, self.failures);
+        self.suspended_until = now + delay;
+        self.failures = SUSPENSION_DOUBLINGS_MAX.min(self.failures + 1);
+    }
+
+    fn patience(&self) -> Span {
+        Span(self.write_latency.0 * PATIENCE_LATENCIES).clamp(PATIENCE_MIN, PATIENCE_MAX)
+    }
+
+    /// The cap keeps a single stall, such as a failover, from dominating the average.
+    fn note_write_latency(&mut self, latency: Span) {
+        self.write_latency = Span((7 * self.write_latency.0 + latency.min(self.patience()).0) / 8);
+    }
+}
