@@ -8,6 +8,7 @@ mod curves;
 mod harness;
 mod interference;
 mod overhead;
+mod pipelines;
 mod recovery;
 mod run;
 mod scan;
@@ -77,6 +78,8 @@ enum Task {
     Rejoin(rejoin::Options),
     /// Compare gets and puts through the Redis sidecar with Redis.
     Redis(sidecar::Options),
+    /// Compare the sidecar's ordered pipelines with unordered ones.
+    Pipelines(pipelines::Options),
     /// Measure the overhead of a Prometheus scrape every second.
     Metrics(metrics::Options),
     /// Measure the overhead of a thousand watches on writes.
@@ -112,6 +115,7 @@ impl Task {
             Task::Rejoin(_) => "rejoin",
             Task::Curves(_) => "curves",
             Task::Redis(_) => "redis",
+            Task::Pipelines(_) => "pipelines",
             Task::Metrics(_) => "metrics",
             Task::Watchers(_) => "watchers",
             Task::Access(_) => "access",
@@ -133,6 +137,7 @@ impl Task {
             Task::Memory(options) => options.time_max(),
             Task::Rejoin(options) => options.time_max(),
             Task::Redis(options) => options.time_max(),
+            Task::Pipelines(options) => options.time_max(),
             Task::Metrics(options) => options.time_max(),
             Task::Watchers(options) => options.time_max(),
             Task::Access(options) => options.time_max(),
@@ -155,6 +160,7 @@ impl Task {
             Task::Memory(options) => memory::run(bench, options),
             Task::Rejoin(options) => rejoin::run(bench, options),
             Task::Redis(options) => sidecar::run(bench, options),
+            Task::Pipelines(options) => pipelines::run(bench, options),
             Task::Metrics(options) => metrics::run(bench, options),
             Task::Watchers(options) => watchers::run(bench, options),
             Task::Access(options) => access::run(bench, options),

@@ -162,20 +162,28 @@ impl SystemsUnderTest {
         Ok(SystemsUnderTest { testbed, redis, etcd, echo, sidecar, keys, value_bytes, servers })
     }
 
-    /// Starts a sidecar for the cluster.
+    /// Starts the sidecar of `System::Sidecar`.
     ///
     /// # Errors
     /// The sidecar does not listen in time.
     pub fn start_sidecar(&mut self, bench: &BenchContext) -> Result<()> {
+        self.sidecar = Some(self.spawn_sidecar(bench, &["--resp-unordered"])?);
+        Ok(())
+    }
+
+    /// Starts a sidecar for the cluster, and returns its port.
+    ///
+    /// # Errors
+    /// The sidecar does not listen in time.
+    pub fn spawn_sidecar(&self, bench: &BenchContext, options: &[&str]) -> Result<u16> {
         let port = ports::free(1)?[0];
         let mut command = self.testbed.cluster.client(CLIENT);
-        command.args(["--resp", &port.to_string(), "--resp-unordered"]).stderr(Stdio::null());
+        command.args(["--resp", &port.to_string()]).args(options).stderr(Stdio::null());
         bench.children.start(&mut command)?;
         wait::until("the sidecar", STARTUP_TIMEOUT, || {
             TcpStream::connect((Ipv4Addr::LOCALHOST, port)).map_err(|error| error.to_string())
         })?;
-        self.sidecar = Some(port);
-        Ok(())
+        Ok(port)
     }
 
     /// Stops all systems.

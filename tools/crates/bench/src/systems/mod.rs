@@ -7,4 +7,4 @@ pub mod echo;
 pub mod etcd;
 mod etcd_wire;
 pub mod redis;
-mod resp;
+pub mod resp;
