@@ -35,13 +35,13 @@ pub struct Args {
     #[arg(long, help_heading = HEADING)]
     resp_flush: bool,
 
-    /// Run a MULTI that spans key sets non-atomically, one command at a time, instead of rejecting
-    /// it with CROSSSLOT.
+    /// Run a MULTI or a multi-key command non-atomically instead of rejecting it, if it exceeds the
+    /// limits of a transaction or, at format 1, spans key sets.
     #[arg(long, help_heading = HEADING)]
     resp_split: bool,
 
-    /// Run pipelined commands concurrently. This is faster, but commands on different keys may take
-    /// effect in any order.
+    /// Run pipelined commands concurrently. This can be faster, but commands on different keys may
+    /// take effect in any order.
     #[arg(long, help_heading = HEADING)]
     resp_unordered: bool,
 

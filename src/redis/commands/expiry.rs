@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tandem_client::{Action, Lifetime, Only, Update, When};
 use tandem_os::clock;
 
-use super::parsed::{AtomicCommand, ParsedCommand};
+use super::parsed::ParsedCommand;
 use super::strings::get_and_update;
 use super::{ParseResult, is_keyword, number, quoted, single_key, syntax_error};
 use crate::execution::key_command::{KeyCommand, KeyOp};
@@ -93,9 +93,7 @@ pub fn set(args: &[Bytes]) -> ParseResult {
     let options = SetOrGetexOptions::parse(&args[3..], &names)?;
     let (lifetime, only) = (options.ttl("set")?, options.only);
     if options.returns_value {
-        let (key, operand) = (key.clone(), value.clone());
-        let update = Update { only, action: Action::Put(lifetime) };
-        return Ok(ParsedCommand::Atomic(AtomicCommand::GetAndUpdate { key, update, operand }));
+        return get_and_update(key, only, Action::Put(lifetime), value.clone());
     }
     let op = match (only, lifetime) {
         (Only::Always, Lifetime::Endless) => KeyOp::Put(value.clone(), None),
@@ -127,7 +125,7 @@ pub fn getex(args: &[Bytes]) -> ParseResult {
         Lifetime::Endless => (Lifetime::Endless, When::Expiring),
         lifetime => (lifetime, When::Always),
     };
-    get_and_update(&args[1], Only::Present, Action::Expire(lifetime, when))
+    get_and_update(&args[1], Only::Present, Action::Expire(lifetime, when), Bytes::new())
 }
 
 pub fn expire(args: &[Bytes], unit: i64, is_absolute: bool) -> ParseResult {

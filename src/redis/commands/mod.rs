@@ -153,7 +153,7 @@ fn multi_key(
     aggregate: ReplyAggregation,
 ) -> ParseResult {
     let key_commands = args[1..].iter().map(|key| KeyCommand::new(key, op.clone(), format));
-    Ok(ParsedCommand::MultiKey(key_commands.collect(), aggregate))
+    Ok(ParsedCommand::Compound(key_commands.collect(), aggregate))
 }
 
 #[cfg(test)]

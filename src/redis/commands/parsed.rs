@@ -1,7 +1,6 @@
 //! A parsed command, classified by how it must be executed.
 
 use bytes::Bytes;
-use tandem_client::Update;
 
 use crate::connection::subscriptions::SubscriptionKind;
 use crate::execution::key_command::KeyCommand;
@@ -13,8 +12,10 @@ use crate::script::ScriptInvocation;
 pub enum ParsedCommand {
     Reply(RespReply),
     SingleKey(KeyCommand),
-    /// The same kind of operation on several keys.
-    MultiKey(Vec<KeyCommand>, ReplyAggregation),
+    /// Several operations that take effect atomically. None depends on the result of another.
+    Compound(Vec<KeyCommand>, ReplyAggregation),
+    /// The commands of a `MULTI`, all of which consist of steps.
+    Transaction(Vec<ParsedCommand>),
     Atomic(AtomicCommand),
     /// A Lua script.
     Eval(ScriptInvocation),
@@ -24,18 +25,20 @@ pub enum ParsedCommand {
     Local(LocalCommand, Vec<Bytes>),
 }
 
-/// How per-key replies are combined into one reply.
+/// How the replies of operations are combined into one reply.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum ReplyAggregation {
     List,
     Sum,
     /// `OK` unless one failed.
     Ok,
+    /// The first reply unless one failed.
+    First,
 }
 
 impl ReplyAggregation {
     #[must_use]
-    pub fn reply(self, replies: Vec<RespReply>) -> RespReply {
+    pub fn reply(self, mut replies: Vec<RespReply>) -> RespReply {
         if let Some(error) = replies.iter().find(|it| matches!(it, RespReply::Error(_))) {
             return error.clone();
         }
@@ -44,19 +47,14 @@ impl ReplyAggregation {
             ReplyAggregation::List => RespReply::Array(replies),
             ReplyAggregation::Sum => RespReply::Integer(replies.iter().map(number).sum()),
             ReplyAggregation::Ok => RespReply::OK,
+            ReplyAggregation::First => replies.swap_remove(0),
         }
     }
 }
 
-/// A read-modify-write command, which runs as a transaction.
+/// A command whose writes depend on its reads, so that it runs as an optimistic transaction.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AtomicCommand {
-    /// Returns the old value and applies an update.
-    GetAndUpdate {
-        key: Bytes,
-        update: Update,
-        operand: Bytes,
-    },
     /// `INCRBYFLOAT`.
     AddFloat {
         key: Bytes,

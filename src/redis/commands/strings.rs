@@ -68,20 +68,25 @@ pub(super) fn mset(args: &[Bytes]) -> ParseResult {
         op: KeyOp::Put(value, None),
         format: ReplyFormat::Ok,
     };
-    Ok(ParsedCommand::MultiKey(
+    Ok(ParsedCommand::Compound(
         pairs(args)?.into_iter().map(key_command).collect(),
         ReplyAggregation::Ok,
     ))
 }
 
-pub(super) fn get_and_update(key: &Bytes, only: Only, action: Action) -> ParseResult {
-    let (key, operand) = (key.clone(), Bytes::new());
-    let update = Update { only, action };
-    Ok(ParsedCommand::Atomic(AtomicCommand::GetAndUpdate { key, update, operand }))
+/// Returns the old value, and applies an update.
+pub(super) fn get_and_update(
+    key: &Bytes,
+    only: Only,
+    action: Action,
+    operand: Bytes,
+) -> ParseResult {
+    let get = KeyCommand::new(key, KeyOp::Get, ReplyFormat::Value);
+    let update = KeyOp::Update(Update { only, action }, operand);
+    let update = KeyCommand::new(key, update, ReplyFormat::Done);
+    Ok(ParsedCommand::Compound(vec![get, update], ReplyAggregation::First))
 }
 
 pub(super) fn getset(args: &[Bytes]) -> ParseResult {
-    let (key, operand) = (args[1].clone(), args[2].clone());
-    let update = Update { only: Only::Always, action: Action::Put(Lifetime::Endless) };
-    Ok(ParsedCommand::Atomic(AtomicCommand::GetAndUpdate { key, update, operand }))
+    get_and_update(&args[1], Only::Always, Action::Put(Lifetime::Endless), args[2].clone())
 }

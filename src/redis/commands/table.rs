@@ -88,7 +88,9 @@ pub const COMMANDS: &[CommandSpec] = &[
     write("function", -2, NO_KEYS, function),
     read("get", 2, ONE, |args| single_key(args, KeyOp::Get, ReplyFormat::Value)),
     read("getbit", 3, ONE, getbit),
-    write("getdel", 2, ONE, |args| get_and_update(&args[1], Only::Present, Action::Delete)),
+    write("getdel", 2, ONE, |args| {
+        get_and_update(&args[1], Only::Present, Action::Delete, Bytes::new())
+    }),
     write("getex", -2, ONE, getex),
     read("getrange", 4, ONE, getrange),
     write("getset", 3, ONE, getset),

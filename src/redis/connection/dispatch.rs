@@ -1,33 +1,26 @@
 //! Runs a connection's commands in the order sent.
 //!
-//! A command starts when the previous one has its reply. Consecutive commands on one key may be
-//! batched into one operation. With `--resp-unordered`, all single-key commands are batched.
+//! ```text
+//!   consists of steps --> queue --> ordered pipeline (`pipeline.rs`)
+//!   one key, at format 1 or with --resp-unordered --> coalesced --> concurrent requests
+//!   any other --> runs alone, after all earlier commands have their replies
+//! ```
+//!
+//! At most one of the two buffers has commands.
 
 use bytes::Bytes;
-use tandem_protocol::types::KeySet;
 
 use super::RespConnection;
+use super::backlog::cancelled;
+use super::pipeline::PipelineQueue;
 use super::subscriptions::SubscriptionKind;
 use crate::commands::parsed::{KeyspaceCommand, LocalCommand, ParsedCommand};
 use crate::commands::{CommandSpec, find, is_keyword, unknown};
 use crate::execution::errors::is_unavailable;
 use crate::execution::key_command::KeyCommand;
-use crate::execution::{keyspace, multi_key};
+use crate::execution::keyspace;
 use crate::resp::parser::RespRequest;
 use crate::resp::reply::{RespReply, RespVersion};
-
-/// The commands that had arrived when an earlier one timed out or had an unknown outcome.
-///
-/// The client sent them before it saw the error. After a failed write they must not take effect:
-/// `DEL lock` would overtake `SET total`. After a failed read, those for the same key set fail at
-/// once, or each of them would wait for the timeout again.
-#[derive(Debug, Default)]
-pub struct BacklogAfterFailure {
-    /// The input offset at which these commands end.
-    end: u64,
-    follows_write: bool,
-    unavailable: Vec<KeySet>,
-}
 
 impl RespConnection {
     pub(super) async fn dispatch(&mut self, received: RespRequest) {
@@ -51,24 +44,33 @@ impl RespConnection {
         };
         if self.multi.is_some() && !matches!(command.name, "discard" | "exec" | "quit" | "reset") {
             return match self.enqueue(command, args) {
-                Ok(()) => self.reply(RespReply::Simple("QUEUED")).await,
+                Ok(()) => self.reply_in_order(RespReply::Simple("QUEUED")).await,
                 Err(error) => self.reject(error).await,
             };
         }
         let mut parsed = self.parse(command, &args);
-        let joins_batch = matches!(&parsed, ParsedCommand::SingleKey(it) if self.joins_batch(it));
-        if !joins_batch && !self.batch.is_empty() {
+        if self.server.is_format_2() && !self.server.options.is_unordered {
+            parsed = self.pipelined_form(parsed);
+            if PipelineQueue::accepts(&parsed) {
+                return self.push_to_pipeline(parsed).await;
+            }
+        }
+        let is_coalesced = self.can_coalesce(&parsed);
+        if !is_coalesced && self.has_buffered_commands() {
+            self.server.refresh_format();
             self.flush().await;
             // An absolute expiry time is converted to a TTL when the command is parsed.
             parsed = self.parse(command, &args);
         }
+        if !is_coalesced && matches!(parsed, ParsedCommand::SingleKey(_)) {
+            if self.is_cancelled(Some(&parsed)) {
+                parsed = ParsedCommand::Reply(cancelled());
+            }
+            self.await_transactions(&parsed).await;
+        }
         match parsed {
             _ if self.is_closing => {}
-            ParsedCommand::SingleKey(key_command) if joins_batch => self.batch.add(key_command),
-            ParsedCommand::SingleKey(key_command) if !self.is_cancelled(Some(&key_command.key)) => {
-                self.await_transactions(&key_command).await;
-                self.batch.add(key_command);
-            }
+            ParsedCommand::SingleKey(key_command) => self.coalesced.add(key_command),
             ParsedCommand::Local(LocalCommand::Subscribe(topic), _) => {
                 self.subscribe(topic, &args[1..]).await;
             }
@@ -127,7 +129,7 @@ impl RespConnection {
             if matches!(
                 parsed,
                 ParsedCommand::SingleKey(_)
-                    | ParsedCommand::MultiKey(..)
+                    | ParsedCommand::Compound(..)
                     | ParsedCommand::Atomic(_)
             ) {
                 command.keys_of(args).try_for_each(|key| self.server.check_key(key))?;
@@ -137,44 +139,48 @@ impl RespConnection {
         checked.unwrap_or_else(ParsedCommand::Reply)
     }
 
-    /// Whether a command can be batched with the commands before it.
-    fn joins_batch(&self, key_command: &KeyCommand) -> bool {
-        let server = &self.server;
-        !self.batch.is_empty()
-            && self.batch.accepts(
-                key_command,
-                server.options.is_unordered,
-                server.options.value_bytes_max,
-            )
-            && !(key_command.op.is_write() && server.key_locks.is_locked(&key_command.key))
+    /// Whether a command can be sent together with the single-key commands before it.
+    fn can_coalesce(&self, parsed: &ParsedCommand) -> bool {
+        let ParsedCommand::SingleKey(key_command) = parsed else { return false };
+        let options = &self.server.options;
+        !self.coalesced.is_empty()
+            && self.coalesced.accepts(key_command, options.is_unordered, options.value_bytes_max)
+            && !self.server.key_locks.blocks(parsed)
     }
 
-    /// Lets a write wait for the transactions on its key, which would otherwise never commit under
-    /// a stream of writes.
-    async fn await_transactions(&self, key_command: &KeyCommand) {
+    /// Lets a write wait for the optimistic transactions on its keys, which would otherwise never
+    /// commit under a stream of writes.
+    pub(super) async fn await_transactions(&self, parsed: &ParsedCommand) {
         let locks = &self.server.key_locks;
-        if key_command.op.is_write() && locks.is_locked(&key_command.key) {
-            // The write is correct without the lock, so it proceeds after a timeout too.
-            let turn = locks.lock([key_command.key.clone()].into());
+        if locks.blocks(parsed) {
+            // The write is correct without the locks, so it proceeds after a timeout too.
+            let turn = locks.lock(locks.contended_keys(parsed).cloned().collect());
             drop(Box::pin(tokio::time::timeout(self.server.options.timeout, turn)).await);
         }
     }
 
-    /// Runs the commands of the batch, and buffers their replies.
+    pub(super) fn has_buffered_commands(&self) -> bool {
+        !self.queue.is_empty() || !self.coalesced.is_empty()
+    }
+
+    /// Runs the buffered commands, and buffers their replies.
     pub(super) async fn flush(&mut self) {
-        if self.batch.is_empty() {
+        if !self.queue.is_empty() {
+            self.flush_pipeline().await;
+        }
+        if self.coalesced.is_empty() {
             return;
         }
-        self.batch.run(&mut self.pipeline).await;
-        if let Some((key, is_write)) = self.batch.unavailable() {
-            Box::pin(self.cancel_backlog(Some(&key).filter(|_| !is_write))).await;
+        self.coalesced.run(&mut self.requests).await;
+        if let Some((key, is_write)) = self.coalesced.unavailable() {
+            Box::pin(self.note_failure(Some(&key).filter(|_| !is_write))).await;
         }
-        while let Some(reply) = self.batch.next_reply() {
+        while let Some(reply) = self.coalesced.next_reply() {
             self.reply(reply).await;
         }
     }
 
-    /// Runs a command that is not part of a batch.
+    /// Runs a command alone. No commands may be buffered.
     pub(super) async fn run(
         &mut self,
         command: &'static CommandSpec,
@@ -186,22 +192,8 @@ impl RespConnection {
             ParsedCommand::Local(LocalCommand::Exec, _) => self.exec().await,
             ParsedCommand::Local(LocalCommand::Watch, _) => self.watch(&args[1..]).await,
             ParsedCommand::Local(local, _) => return self.run_local(local, args).await,
-            ParsedCommand::SingleKey(key_command) if self.is_cancelled(Some(&key_command.key)) => {
-                self.backlog.follows_write |= key_command.op.is_write();
-                return cancelled();
-            }
-            _ if self.is_cancelled(None) => return cancelled(),
-            ParsedCommand::SingleKey(key_command) => {
-                self.batch.add(key_command);
-                self.batch.run(&mut self.pipeline).await;
-                match self.batch.next_reply().expect("the batch had one command") {
-                    error @ RespReply::Error(_) => Err(error),
-                    reply => Ok(reply),
-                }
-            }
-            ParsedCommand::MultiKey(key_commands, aggregate) => {
-                multi_key::run(&self.server, &self.session, key_commands, aggregate).await
-            }
+            _ if self.is_cancelled(Some(&parsed)) => return cancelled(),
+            ParsedCommand::SingleKey(key_command) => self.run_single_key(key_command).await,
             ParsedCommand::Keyspace(KeyspaceCommand::DeleteAll)
                 if !self.server.options.may_flush =>
             {
@@ -211,43 +203,24 @@ impl RespConnection {
                 ))
             }
             ParsedCommand::Keyspace(keys) => {
-                keyspace::run(&self.session, &self.server.cursors, &keys).await
+                let reply = keyspace::run(&self.session, &self.server.cursors, &keys).await;
+                reply.map(|it| self.server.limit_reply(it))
             }
-            ParsedCommand::Atomic(_) | ParsedCommand::Eval(_) => {
-                self.commit_one(command, args).await
-            }
+            parsed => self.run_atomically(command, args, parsed).await,
         };
         if result.as_ref().is_err_and(is_unavailable) && !self.is_cancelled(None) {
-            self.cancel_backlog(None).await;
+            self.note_failure(None).await;
         }
         result.unwrap_or_else(|error| error)
     }
 
-    /// Cancels the commands that have arrived: all of them, or after a failed read of `key` those
-    /// for its key set.
-    async fn cancel_backlog(&mut self, read_of: Option<&Bytes>) {
-        if self.server.options.is_unordered {
-            return;
+    async fn run_single_key(&mut self, key_command: KeyCommand) -> Result<RespReply, RespReply> {
+        self.coalesced.add(key_command);
+        self.coalesced.run(&mut self.requests).await;
+        match self.coalesced.next_reply().expect("there was one command") {
+            error @ RespReply::Error(_) => Err(error),
+            reply => Ok(reply),
         }
-        if self.input.parsed_offset() > self.backlog.end {
-            self.backlog = BacklogAfterFailure::default();
-        }
-        let set = match read_of {
-            Some(key) => self.server.spread().await.ok().map(|it| it.key_set(key)),
-            None => None,
-        };
-        self.backlog.unavailable.extend(set);
-        self.backlog.follows_write |= set.is_none();
-        self.input.read_ahead(&self.server);
-        self.backlog.end = self.input.received_offset();
-    }
-
-    /// Whether the current command must fail without running. `key` is its only key, if known.
-    pub(super) fn is_cancelled(&self, key: Option<&Bytes>) -> bool {
-        let BacklogAfterFailure { end, follows_write, unavailable } = &self.backlog;
-        let set = || Some(self.server.known_spread()?.key_set(key?));
-        self.input.parsed_offset() <= *end
-            && (*follows_write || set().is_some_and(|it| unavailable.contains(&it)))
     }
 
     async fn subscribe(&mut self, topic: SubscriptionKind, names: &[Bytes]) {
@@ -258,9 +231,4 @@ impl RespConnection {
             }
         }
     }
-}
-
-#[must_use]
-pub fn cancelled() -> RespReply {
-    RespReply::error("TRYAGAIN not executed, because an earlier command of the pipeline failed")
 }

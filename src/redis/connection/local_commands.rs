@@ -5,7 +5,7 @@ use bytes::Bytes;
 use tandem_os::clock;
 
 use super::RespConnection;
-use super::transaction::{MultiState, WatchedKeys};
+use super::multi::{MultiState, WatchedKeys};
 use crate::commands::parsed::LocalCommand;
 use crate::commands::{
     COMMANDS, CommandSpec, KeySpec, find, is_keyword, syntax_error, wrong_arity,

@@ -1,11 +1,15 @@
 //! One client's connection: its state, and the loop that reads commands and writes replies.
 
+mod atomic;
+mod backlog;
 mod dispatch;
 mod input;
 mod local_commands;
+mod multi;
+mod optimistic;
 mod output;
+mod pipeline;
 pub mod subscriptions;
-mod transaction;
 
 use std::io;
 use std::rc::Rc;
@@ -16,15 +20,16 @@ use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use crate::execution::batch::CommandBatch;
+use crate::execution::coalescing::CoalescedCommands;
 use crate::resp::parser::{ProtocolError, RequestParser};
-use crate::resp::reply::{RespReply, RespVersion, value_bytes};
-use crate::server::{BufferReservation, RespServer};
-use dispatch::BacklogAfterFailure;
+use crate::resp::reply::{RespReply, RespVersion};
+use crate::server::{BufferReservation, RespServer, SpareBuffers};
+use backlog::BacklogAfterFailure;
 use input::ConnectionReader;
+use multi::{MultiState, WatchedKeys};
 use output::ConnectionWriter;
+pub use pipeline::PipelineQueue;
 use subscriptions::Subscriptions;
-use transaction::{MultiState, WatchedKeys};
 
 /// Buffered replies are written to the socket once they reach this size.
 const WRITE_BYTES: usize = 64 << 10;
@@ -36,7 +41,8 @@ pub struct RespConnection {
     pub server: Rc<RespServer>,
     pub id: u64,
     pub session: Session,
-    pub pipeline: CommandPipeline,
+    /// Sends the requests of `coalesced`.
+    pub requests: CommandPipeline,
     pub version: RespVersion,
     pub name: Bytes,
     /// The client has not authenticated.
@@ -46,8 +52,11 @@ pub struct RespConnection {
     pub watched: WatchedKeys,
     pub is_closing: bool,
     pub subscriptions: Subscriptions,
-    /// Single-key commands that were parsed and have not run yet.
-    pub batch: CommandBatch,
+    /// Commands that were parsed and have not run yet; see `dispatch.rs`.
+    pub queue: PipelineQueue,
+    pub coalesced: CoalescedCommands,
+    /// The cluster refused a command of the latest pipeline.
+    pub was_refused: bool,
     pub backlog: BacklogAfterFailure,
     pub input: ConnectionReader,
     output: ConnectionWriter,
@@ -68,7 +77,7 @@ impl RespConnection {
         let needs_auth = server.options.password.is_some();
         RespConnection {
             id,
-            pipeline: session.command_pipeline(),
+            requests: session.command_pipeline(),
             session,
             version: RespVersion::Resp2,
             name: Bytes::new(),
@@ -77,7 +86,9 @@ impl RespConnection {
             watched: WatchedKeys::default(),
             is_closing: false,
             subscriptions: Subscriptions::default(),
-            batch: CommandBatch::default(),
+            queue: PipelineQueue::default(),
+            coalesced: CoalescedCommands::default(),
+            was_refused: false,
             backlog: BacklogAfterFailure::default(),
             input: ConnectionReader::new(reader, RequestParser::new(server.limits(), needs_auth)),
             output: ConnectionWriter::new(writer),
@@ -111,7 +122,7 @@ impl RespConnection {
         while !self.is_closing {
             match self.input.next(self.needs_auth) {
                 Ok(Some(received)) => self.dispatch(received).await,
-                Ok(None) if self.batch.is_empty() => break,
+                Ok(None) if !self.has_buffered_commands() => break,
                 // More commands may be read ahead meanwhile.
                 Ok(None) => self.flush().await,
                 Err(ProtocolError(message)) => {
@@ -132,8 +143,11 @@ impl RespConnection {
         self.update_reservation();
         let is_sent = self.output.buffer.is_empty();
         if is_sent {
-            let buffer = std::mem::take(&mut self.output.buffer);
-            self.server.keep_spare(std::mem::take(&mut self.batch), buffer);
+            self.server.keep_spare(SpareBuffers {
+                queue: std::mem::take(&mut self.queue),
+                coalesced: std::mem::take(&mut self.coalesced),
+                replies: std::mem::take(&mut self.output.buffer),
+            });
         }
         let messages = tokio::select! {
             biased;
@@ -142,7 +156,11 @@ impl RespConnection {
             messages = self.subscriptions.next(), if is_sent => messages,
         };
         if is_sent {
-            (self.batch, self.output.buffer) = self.server.take_spare();
+            SpareBuffers {
+                queue: self.queue,
+                coalesced: self.coalesced,
+                replies: self.output.buffer,
+            } = self.server.take_spare();
         }
         match messages {
             Ok(messages) => messages.iter().for_each(|it| self.output.push(it, self.version)),
@@ -154,8 +172,6 @@ impl RespConnection {
     pub(super) async fn reply(&mut self, reply: RespReply) {
         // A client without the password must not be able to take much memory.
         let limit = if self.needs_auth { WRITE_BYTES } else { self.server.options.reply_bytes_max };
-        // Only a read can fail here: a transaction checks its replies before it commits.
-        let reply = self.server.check_reply_size(value_bytes(&reply)).err().unwrap_or(reply);
         self.output.push(&self.explain_denial(reply), self.version);
         if self.output.buffer.len() >= WRITE_BYTES.min(limit) {
             self.output.try_write();
@@ -207,7 +223,8 @@ impl RespConnection {
     /// Drops the unsent replies and the commands that have not run.
     pub(super) fn abort(&mut self) {
         self.output.discard();
-        self.batch = CommandBatch::default();
+        self.queue = PipelineQueue::default();
+        self.coalesced = CoalescedCommands::default();
         self.is_closing = true;
     }
 

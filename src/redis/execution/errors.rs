@@ -2,7 +2,7 @@
 
 use tandem_client::CommitError;
 use tandem_client::{Error, ErrorKind};
-use tandem_protocol::message::{Rejection, TRANSACTION_KEYS_MAX};
+use tandem_protocol::message::Rejection;
 
 use crate::resp::reply::RespReply;
 
@@ -16,18 +16,29 @@ pub fn error_reply(error: &Error) -> RespReply {
         _ if !error.is_surely_not_done() => "UNCERTAIN",
         _ if let Error::Rejected { why, .. } = error => return rejected(*why),
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "OOM",
+        ErrorKind::ValueTooLarge if let Some(limit) = error.transaction_limit() => {
+            return oversized(limit);
+        }
         ErrorKind::ValueTooLarge if let Some(bytes_max) = error.size_limit() => {
             let message = "ERR string exceeds maximum allowed size";
             return RespReply::Error(format!("{message}: the limit is {bytes_max} bytes"));
         }
         ErrorKind::KeyTooLarge
         | ErrorKind::EmptyKey
+        | ErrorKind::ReservedKey
         | ErrorKind::TooManyTtls
         | ErrorKind::InvalidRequest
         | ErrorKind::Unsupported => "ERR",
         _ => "TRYAGAIN",
     };
     RespReply::Error(format!("{kind} {error}"))
+}
+
+/// The error of a transaction that exceeds `limit`. A retry cannot succeed.
+#[must_use]
+pub fn oversized(limit: &str) -> RespReply {
+    let message = "ERR the transaction was not applied: it exceeds the limit of";
+    RespReply::Error(format!("{message} {limit}; split it"))
 }
 
 /// The error of an increment that the stored value does not permit.
@@ -42,22 +53,12 @@ pub fn rejected(reason: Rejection) -> RespReply {
 #[must_use]
 pub fn commit_failed(error: &CommitError) -> RespReply {
     match error {
-        CommitError::Failed(error)
-            if error.kind() == ErrorKind::ValueTooLarge
-                && error.is_surely_not_done()
-                && let Some(bytes_max) = error.size_limit() =>
-        {
-            RespReply::Error(format!(
-                "ERR the transaction was not applied: it exceeds the limit of \
-                 {TRANSACTION_KEYS_MAX} keys, or of {bytes_max} bytes for its keys and new values \
-                 together"
-            ))
-        }
         CommitError::Failed(error) => error_reply(error),
         CommitError::Apart { .. } => RespReply::Error(format!(
-            "CROSSSLOT Keys in request don't hash to the same slot: {error}. Use the same \
-             {{tag}} in all keys (requires hash_tags = true), or start the sidecar with \
-             --resp-split to run MULTI without atomicity"
+            "CROSSSLOT Keys in request don't hash to the same slot: {error}. Run `tandem admin \
+             finalize-format` to enable transactions on any keys, use the same {{tag}} in all keys \
+             (requires hash_tags = true), or start the sidecar with --resp-split to run MULTI \
+             without atomicity"
         )),
         _ => RespReply::Error(format!("ERR {error}")),
     }
@@ -78,4 +79,36 @@ pub fn is_unavailable(error: &RespReply) -> bool {
 #[must_use]
 pub fn not_an_integer() -> RespReply {
     RespReply::error("ERR value is not an integer or out of range")
+}
+
+/// The error of a command that has changed `changed` keys although some groups failed.
+#[must_use]
+pub fn combine(mut errors: Vec<RespReply>, changed: usize) -> RespReply {
+    let is_unknown =
+        |it: &RespReply| matches!(it, RespReply::Error(it) if it.starts_with("UNCERTAIN"));
+    match errors.swap_remove(errors.iter().position(is_unknown).unwrap_or(0)) {
+        RespReply::Error(cause) if changed > 0 => RespReply::Error(format!(
+            "UNCERTAIN the command was partly applied: at least {changed} keys changed; error \
+             for the remaining keys: {cause}"
+        )),
+        error => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a partial write is never reported as not applied.
+    //! Method: errors by hand.
+
+    use super::*;
+
+    #[test]
+    fn a_partial_write_is_uncertain() {
+        let (timeout, unknown) = (RespReply::error("TRYAGAIN a"), RespReply::error("UNCERTAIN b"));
+        assert_eq!(combine(vec![timeout.clone()], 0), timeout);
+        assert_eq!(combine(vec![timeout.clone(), unknown.clone()], 0), unknown);
+        assert!(
+            matches!(combine(vec![timeout], 1), RespReply::Error(it) if it.starts_with("UNCERT"))
+        );
+    }
 }

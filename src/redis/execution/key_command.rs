@@ -1,7 +1,7 @@
 //! A command on one key: the operation for the cluster, and the format of its reply.
 //!
-//! The key's primary evaluates the operation. Inside a transaction, `transactional.rs` evaluates
-//! the same operation on the transaction's buffered state.
+//! The operation is sent as a request of its own if the command is alone, and otherwise as a step
+//! of a transaction (`steps.rs`).
 
 use std::time::Duration;
 
@@ -60,6 +60,19 @@ impl KeyCommand {
         KeyCommand::new(key, KeyOp::Update(update, operand.clone()), format)
     }
 
+    /// The bytes of the key and the values.
+    #[must_use]
+    pub fn data_bytes(&self) -> usize {
+        let values = match &self.op {
+            KeyOp::Update(Update { only: Only::Value(expected), .. }, value) => {
+                expected.len() + value.len()
+            }
+            KeyOp::Put(value, _) | KeyOp::Update(_, value) => value.len(),
+            KeyOp::Get | KeyOp::Stat | KeyOp::Delete | KeyOp::Add(_) => 0,
+        };
+        self.key.len() + values
+    }
+
     /// An update of the key's TTL.
     #[must_use]
     pub fn expire(key: &Bytes, lifetime: Lifetime, when: tandem_client::When) -> KeyCommand {
@@ -86,6 +99,22 @@ impl KeyOp {
             KeyOp::Update(update, operand) => Command::update(key, update.clone(), operand.clone()),
         };
         pipeline.submit(command, tag);
+    }
+
+    /// The update that performs a write, and its operand. A read has none.
+    #[must_use]
+    pub fn update(&self) -> Option<(Update, Bytes)> {
+        let (action, operand) = match self {
+            KeyOp::Get | KeyOp::Stat => return None,
+            KeyOp::Update(update, operand) => return Some((update.clone(), operand.clone())),
+            KeyOp::Put(value, ttl_ms) => {
+                let lifetime = ttl_ms.map_or(Lifetime::Endless, Lifetime::Milliseconds);
+                (Action::Put(lifetime), value.clone())
+            }
+            KeyOp::Delete => (Action::Delete, Bytes::new()),
+            KeyOp::Add(by) => (Action::Increment(*by), Bytes::new()),
+        };
+        Some((Update { only: Only::Always, action }, operand))
     }
 
     /// Decodes the server's response to this operation.

@@ -1,7 +1,7 @@
-//! A FIFO queue per key for the sidecar's own transactions.
+//! A FIFO queue per key for the sidecar's own optimistic transactions.
 //!
-//! Transactions are optimistic, so n concurrent ones on a hot key would run about n² / 2 times.
-//! With the queue, only those of different sidecars conflict. Correctness never depends on it.
+//! Without it, n concurrent transactions on a hot key would run about n² / 2 times. With the queue,
+//! only those of different sidecars conflict. Correctness never depends on it.
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::{Mutex, OwnedMutexGuard};
+
+use crate::commands::parsed::ParsedCommand;
 
 /// Invariant: a key has an entry exactly while a `KeyLock` for it exists.
 #[derive(Debug, Default)]
@@ -23,10 +25,23 @@ pub struct KeyLock<'a> {
 }
 
 impl KeyLocks {
+    /// The locked keys that a command's steps write.
+    pub fn contended_keys<'a>(
+        &self,
+        command: &'a ParsedCommand,
+    ) -> impl Iterator<Item = &'a Bytes> {
+        let writes = command.operations().filter(|it| it.op.is_write());
+        writes.map(|it| &it.key).filter(|key| self.is_locked(key))
+    }
+
+    /// Whether a command's steps write a locked key.
     #[must_use]
-    pub fn is_locked(&self, key: &Bytes) -> bool {
-        let locks = self.0.borrow();
-        !locks.is_empty() && locks.contains_key(key)
+    pub fn blocks(&self, command: &ParsedCommand) -> bool {
+        !self.0.borrow().is_empty() && self.contended_keys(command).next().is_some()
+    }
+
+    fn is_locked(&self, key: &Bytes) -> bool {
+        self.0.borrow().contains_key(key)
     }
 
     /// Locks keys in ascending order, which prevents deadlocks.

@@ -9,8 +9,7 @@ use tandem_protocol::message::{Command, Reply as ServerReply};
 use tandem_protocol::types::{Key, KeySet};
 
 use super::cursors::{ScanCursorTable, ScanPosition};
-use super::errors::error_reply;
-use super::multi_key::combine;
+use super::errors::{combine, error_reply};
 use crate::commands::parsed::KeyspaceCommand;
 use crate::glob;
 use crate::resp::reply::RespReply;

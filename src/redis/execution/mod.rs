@@ -1,18 +1,23 @@
 //! Runs parsed commands against the cluster. Nothing here depends on a connection's state.
 //!
-//! | Commands | Run by |
-//! |---|---|
-//! | on one key | `key_command.rs`, coalesced by `batch.rs`, formatted by `reply_format.rs` |
-//! | on several keys | `multi_key.rs`, atomically per key set |
-//! | on all keys | `keyspace.rs`, with the `SCAN` cursors of `cursors.rs` |
-//! | in a transaction or script | `transactional.rs`, queued per key by `key_locks.rs` |
+//! | Commands | Run as | Files |
+//! |---|---|---|
+//! | alone, on one key | one request | `key_command.rs`, `coalescing.rs` |
+//! | pipelined, compound or in `MULTI` | steps of a transaction | `steps.rs`, `pipelines.rs` |
+//! | whose writes depend on their reads | an optimistic transaction | `transactional.rs` |
+//! | on all keys | scans | `keyspace.rs`, `cursors.rs` |
+//!
+//! A new command should consist of steps, which the primaries evaluate without retries.
 
-pub mod batch;
+pub mod coalescing;
 pub mod cursors;
 pub mod errors;
+pub mod format1;
 pub mod key_command;
 pub mod key_locks;
 pub mod keyspace;
-pub mod multi_key;
+pub mod pipelines;
+pub mod reads;
 pub mod reply_format;
+pub mod steps;
 pub mod transactional;

@@ -1,13 +1,12 @@
-//! Evaluates commands inside an uncommitted transaction, for `EXEC`, scripts and read-modify-write
-//! commands. The caller commits.
+//! Evaluates commands inside an optimistic transaction, for scripts and other commands whose writes
+//! depend on their reads. The caller commits.
 
 use bytes::Bytes;
-use tandem_client::{Action, Error, Lifetime, Only, Transaction, Update};
-use tandem_protocol::message::UpdateOutcome;
+use tandem_client::{Error, Lifetime, Transaction};
+use tandem_protocol::message::{KeyMetadata, StepResult, UpdateOutcome};
 use tandem_protocol::types::Written;
 
-use super::errors::rejected;
-use super::key_command::{KeyCommand, KeyOp, KeyOutcome};
+use super::key_command::{KeyCommand, KeyOp};
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
 use crate::resp::number::{float, sum};
 use crate::resp::reply::RespReply;
@@ -17,85 +16,54 @@ use crate::resp::reply::RespReply;
 /// # Errors
 /// A key could not be read.
 pub async fn apply_to_transaction(
-    parsed: &ParsedCommand,
+    parsed: ParsedCommand,
     transaction: &mut Transaction,
 ) -> Result<RespReply, Error> {
-    Ok(match parsed {
-        ParsedCommand::Reply(reply) => reply.clone(),
-        ParsedCommand::SingleKey(it) => apply_key_command(it, transaction).await?,
-        ParsedCommand::MultiKey(key_commands, aggregate) => {
-            let mut replies = Vec::with_capacity(key_commands.len());
-            for it in key_commands {
-                replies.push(apply_key_command(it, transaction).await?);
+    match parsed {
+        ParsedCommand::Atomic(it) => it.apply(transaction).await,
+        ParsedCommand::Eval(script) => script.run(transaction).await,
+        parsed => {
+            let mut results = Vec::new();
+            for operation in parsed.operations() {
+                results.push(apply_operation(operation, transaction).await?);
             }
-            aggregate.reply(replies)
+            Ok(parsed.reply(&mut results.into_iter()))
         }
-        ParsedCommand::Atomic(it) => it.apply(transaction).await?,
-        ParsedCommand::Eval(script) => script.run(transaction).await?,
-        ParsedCommand::Keyspace(_) | ParsedCommand::Local(..) => {
-            RespReply::error("ERR this command is not allowed in a transaction")
-        }
-    })
+    }
 }
 
-async fn apply_key_command(
-    key_command: &KeyCommand,
+/// Computes the result that a primary would return for the operation's step.
+async fn apply_operation(
+    KeyCommand { key, op, .. }: &KeyCommand,
     transaction: &mut Transaction,
-) -> Result<RespReply, Error> {
-    let key = &key_command.key;
-    let outcome = match &key_command.op {
-        KeyOp::Get => KeyOutcome::Value(transaction.get(key.clone()).await?),
-        KeyOp::Stat => match transaction.get_with_ttl(key).await? {
-            Some((value, left)) => {
-                let left = left.map(std::time::Duration::from_millis);
-                KeyOutcome::Stat(Some(value.len() as u64), left)
-            }
-            None => KeyOutcome::Stat(None, None),
-        },
-        KeyOp::Put(value, ttl_ms) => {
-            transaction.overwrite(key, value.clone(), *ttl_ms);
-            KeyOutcome::Done(1)
-        }
-        KeyOp::Delete if transaction.delete(key.clone()).await? => KeyOutcome::Done(1),
-        KeyOp::Delete => KeyOutcome::Unmet,
-        KeyOp::Add(by) => {
-            let update = Update { only: Only::Always, action: Action::Increment(*by) };
-            return Ok(update_reply(
-                key_command,
-                transaction.update(key, &update, &Bytes::new()).await?,
-            ));
-        }
-        KeyOp::Update(update, operand) => {
-            return Ok(update_reply(key_command, transaction.update(key, update, operand).await?));
-        }
+) -> Result<StepResult, Error> {
+    if let KeyOp::Put(value, ttl_ms) = op {
+        transaction.overwrite(key, value.clone(), *ttl_ms);
+        return Ok(StepResult::Written(Written::Stored));
+    }
+    if let Some((update, operand)) = op.update() {
+        return Ok(match transaction.update(key, &update, &operand).await? {
+            UpdateOutcome::Changed(_, written) => StepResult::Written(written),
+            UpdateOutcome::Unchanged => StepResult::Unchanged,
+            UpdateOutcome::Unmet => StepResult::Unmet,
+            UpdateOutcome::TooLong => StepResult::TooLong,
+            UpdateOutcome::Rejected(reason) => StepResult::Rejected(reason),
+        });
+    }
+    let Some((value, ttl_ms)) = transaction.get_with_ttl(key).await? else {
+        return Ok(StepResult::Absent);
     };
-    Ok(key_command.format.reply(outcome))
-}
-
-fn update_reply(key_command: &KeyCommand, updated: UpdateOutcome) -> RespReply {
-    key_command.format.reply(match updated {
-        UpdateOutcome::Changed(_, Written::Counter(number)) => KeyOutcome::Done(number),
-        UpdateOutcome::Changed(..) | UpdateOutcome::Unchanged => KeyOutcome::Done(1),
-        UpdateOutcome::Unmet => KeyOutcome::Unmet,
-        UpdateOutcome::TooLong => return too_long(),
-        UpdateOutcome::Rejected(reason) => return rejected(reason),
+    let metadata = KeyMetadata { revision: None, length: value.len() as u32, ttl_ms, lease: None };
+    Ok(if *op == KeyOp::Get {
+        StepResult::Found(value, metadata)
+    } else {
+        StepResult::Stat(metadata)
     })
-}
-
-fn too_long() -> RespReply {
-    RespReply::error("ERR string exceeds maximum allowed size")
 }
 
 impl AtomicCommand {
     async fn apply(&self, transaction: &mut Transaction) -> Result<RespReply, Error> {
         Ok(match self {
-            AtomicCommand::GetAndUpdate { key, update, operand } => {
-                let value = transaction.get(key.clone()).await?;
-                match transaction.update(key, update, operand).await? {
-                    UpdateOutcome::TooLong => too_long(),
-                    _ => RespReply::value(value),
-                }
-            }
             AtomicCommand::AddFloat { key, by } => {
                 let value = transaction.get(key.clone()).await?.unwrap_or(Bytes::from_static(b"0"));
                 if float(&value).and(float(by)).is_none() {

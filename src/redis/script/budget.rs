@@ -22,7 +22,7 @@ pub const BYTES_MAX: usize = 64 << 20;
 /// Replies are written and dropped recursively.
 pub const REPLY_DEPTH_MAX: usize = 128;
 
-/// Keys that are not in `KEYS`. A transaction with more could not be committed.
+/// Keys that are not in `KEYS`. Each may cost a round trip and a restart.
 pub const UNDECLARED_KEYS_MAX: usize = TRANSACTION_KEYS_MAX;
 
 /// A heap limit, and the interval between checks that is safe with it.

@@ -74,7 +74,7 @@ impl ScriptAttemptState {
             return Err(ScriptStopReason::MissingKeys);
         }
         let reply =
-            match Box::pin(apply_to_transaction(&parsed, &mut self.transaction)).now_or_never() {
+            match Box::pin(apply_to_transaction(parsed, &mut self.transaction)).now_or_never() {
                 Some(Ok(reply)) => reply,
                 Some(Err(error)) => RespReply::Error(format!("ERR {error}")),
                 // The transaction has all keys of the command, so a command on keys does not wait.

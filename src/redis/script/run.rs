@@ -61,7 +61,13 @@ pub async fn run(
     transaction.prefetch(&declared).await?;
     let inputs = ScriptInitialState::new(script.is_read_only);
     let mut run = ScriptRunner { script, inputs, time_left: TIME_MAX };
-    let result = run.attempts(transaction).await;
+    let mut extended = transaction.clone();
+    let result = run.attempts(&mut extended).await;
+    // Inconsistent reads can make a script loop, so they are validated even if it exceeds a limit.
+    // At format 1, undeclared keys could instead replace that error by `CROSSSLOT`.
+    if result.is_ok() || transaction.is_format_2() {
+        *transaction = extended;
+    }
     if TIME_MAX - run.time_left > TIME_BEFORE_YIELD {
         tokio::task::yield_now().await;
     }
@@ -76,13 +82,9 @@ pub async fn run(
 }
 
 impl ScriptRunner<'_> {
-    async fn attempts(
-        &mut self,
-        transaction: &mut Transaction,
-    ) -> Result<RespReply, ScriptAbortReason> {
+    /// Leaves all reads in `base`, and the writes only if the script runs to its end.
+    async fn attempts(&mut self, base: &mut Transaction) -> Result<RespReply, ScriptAbortReason> {
         let script = self.script;
-        // Undeclared keys stay out of the caller's transaction until the script has finished.
-        let mut base = transaction.clone();
         let mut undeclared = UndeclaredKeyReads::default();
         let (mut tier, mut restarts) = (ScriptHeapTier::SMALL, 0);
         loop {
@@ -94,7 +96,7 @@ impl ScriptRunner<'_> {
             let (outcome, execution) = attempt.map_err(ScriptAbortReason::Interpreter)?;
             match outcome {
                 Ok(reply) => {
-                    *transaction = execution.transaction;
+                    *base = execution.transaction;
                     return Ok(reply);
                 }
                 Err(ScriptStopReason::Exceeded(ScriptLimit::Memory))
@@ -107,12 +109,12 @@ impl ScriptRunner<'_> {
                 }
                 Err(ScriptStopReason::MissingKeys) => {
                     restarts += 1;
-                    undeclared.read(&execution.missing, &mut base).await?;
+                    undeclared.read(&execution.missing, base).await?;
                     if restarts == RESTARTS_BEFORE_DRY_RUN
                         && let Some(_permit) = DryRunPermit::take()
                     {
                         let keys = self.dry_run(base.clone()).await?;
-                        undeclared.read(&keys, &mut base).await?;
+                        undeclared.read(&keys, base).await?;
                     }
                 }
             }

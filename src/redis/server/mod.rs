@@ -1,5 +1,6 @@
 //! The accept loop, and the state and limits that all connections share.
 
+mod format;
 pub mod listener;
 mod socket_file;
 
@@ -13,18 +14,21 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tandem_client::{Client, Session};
 use tandem_os::clock;
+use tandem_protocol::coordinator::TransactionLimits;
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::task::spawn_local;
 
-use crate::connection::RespConnection;
-use crate::execution::batch::CommandBatch;
+use crate::connection::{PipelineQueue, RespConnection};
+use crate::execution::coalescing::CoalescedCommands;
 use crate::execution::cursors::ScanCursorTable;
 use crate::execution::key_locks::KeyLocks;
 use crate::execution::keyspace::random_number;
+use crate::execution::pipelines::PipelineRunner;
 use crate::resp::parser::RequestLimits;
-use crate::resp::reply::{RespReply, RespVersion};
+use crate::resp::reply::{RespReply, RespVersion, value_bytes};
+use format::KnownFormat;
 use listener::ListeningSocket;
 
 /// The sidecar's options.
@@ -33,7 +37,8 @@ pub struct SidecarOptions {
     pub password: Option<Vec<u8>>,
     /// Whether `FLUSHALL` may delete all keys.
     pub may_flush: bool,
-    /// Whether a transaction whose keys span several key sets may run without atomicity.
+    /// Whether a transaction that cannot be atomic may run without atomicity: an oversized one, or
+    /// at format 1 one that spans key sets.
     pub allow_split: bool,
     /// Whether the single-key commands of a pipeline run concurrently.
     pub is_unordered: bool,
@@ -47,6 +52,26 @@ pub struct SidecarOptions {
     pub value_bytes_max: usize,
 }
 
+impl SidecarOptions {
+    /// The limit on the values in one reply. The largest value always fits.
+    fn reply_values_max(&self) -> usize {
+        self.reply_bytes_max.max(self.value_bytes_max)
+    }
+
+    /// The limits of a transaction that consists of steps.
+    pub(crate) fn transaction_limits(&self) -> TransactionLimits {
+        TransactionLimits { patience: None, read_bytes_max: Some(self.reply_values_max()) }
+    }
+}
+
+/// Empty buffers that an idle connection has released.
+#[derive(Default)]
+pub struct SpareBuffers {
+    pub queue: PipelineQueue,
+    pub coalesced: CoalescedCommands,
+    pub replies: BytesMut,
+}
+
 /// Bytes of commands and replies that all connections may buffer, beyond one full reply buffer.
 const BUFFERED_BYTES_MAX: usize = 1 << 30;
 
@@ -56,7 +81,7 @@ const EXEMPT_BYTES: usize = 64 << 10;
 /// The size of the shared read buffer.
 const READ_BYTES: usize = 64 << 10;
 
-/// The size of the buffer pool, and the largest batch capacity that is pooled.
+/// The size of the buffer pool, and the largest capacity for commands that is pooled.
 const SPARES_MAX: usize = 128;
 const SPARE_COMMANDS_MAX: usize = 256;
 
@@ -72,6 +97,8 @@ pub struct RespServer {
     pub options: SidecarOptions,
     pub cursors: RefCell<ScanCursorTable>,
     pub key_locks: KeyLocks,
+    pub pipelines: PipelineRunner,
+    format: KnownFormat,
     /// The cluster's mapping of keys to key sets, which never changes.
     partitioner: Cell<Option<Partitioner>>,
     http_reported_at: Cell<Option<Time>>,
@@ -85,14 +112,17 @@ pub struct RespServer {
     last_id: Cell<u64>,
     buffered_bytes: Cell<usize>,
     buffer: RefCell<Box<[u8]>>,
-    /// A pool of empty batches and reply buffers that idle connections have released.
-    spares: RefCell<Vec<(CommandBatch, BytesMut)>>,
+    spares: RefCell<Vec<SpareBuffers>>,
 }
 
 impl RespServer {
+    /// Must run on a thread of `net::run_on_thread`.
     #[must_use]
     pub fn new(client: Client, options: SidecarOptions) -> Rc<RespServer> {
+        let session = client.session().with_timeout(options.timeout);
         Rc::new(RespServer {
+            pipelines: PipelineRunner::spawn(session.clone(), options.transaction_limits()),
+            format: KnownFormat::new(session),
             client,
             options,
             cursors: RefCell::new(ScanCursorTable::new(random_number())),
@@ -111,8 +141,9 @@ impl RespServer {
         })
     }
 
-    /// Accepts connections forever. Must run on a thread of `net::run_on_thread`.
+    /// Accepts connections forever.
     pub async fn accept(self: Rc<RespServer>, socket: ListeningSocket) {
+        self.refresh_format();
         loop {
             let accepted = match &socket {
                 ListeningSocket::Tcp(socket) => socket.accept().await.map(|(stream, _)| {
@@ -180,16 +211,21 @@ impl RespServer {
     }
 
     /// Returns an idle connection's buffers to the pool, unless they are large.
-    pub(super) fn keep_spare(&self, batch: CommandBatch, replies: BytesMut) {
-        assert!(batch.is_empty() && replies.is_empty(), "no client gets another client's replies");
+    pub(super) fn keep_spare(&self, buffers: SpareBuffers) {
+        let SpareBuffers { queue, coalesced, replies } = &buffers;
+        assert!(
+            queue.is_empty() && coalesced.is_empty() && replies.is_empty(),
+            "no client gets another client's replies"
+        );
+        let is_small = queue.capacity().max(coalesced.capacity()) <= SPARE_COMMANDS_MAX
+            && replies.capacity() <= READ_BYTES;
         let mut spares = self.spares.borrow_mut();
-        let is_small = batch.capacity() <= SPARE_COMMANDS_MAX && replies.capacity() <= READ_BYTES;
         if is_small && spares.len() < SPARES_MAX {
-            spares.push((batch, replies));
+            spares.push(buffers);
         }
     }
 
-    pub(super) fn take_spare(&self) -> (CommandBatch, BytesMut) {
+    pub(super) fn take_spare(&self) -> SpareBuffers {
         self.spares.borrow_mut().pop().unwrap_or_default()
     }
 
@@ -237,10 +273,16 @@ impl RespServer {
     /// # Errors
     /// A reply with so many bytes of values cannot be buffered.
     pub fn check_reply_size(&self, bytes: usize) -> Result<(), RespReply> {
-        if bytes > self.options.reply_bytes_max.max(self.options.value_bytes_max) {
+        if bytes > self.options.reply_values_max() {
             return Err(RespReply::error("ERR not applied: the reply exceeds --resp-reply-buffer"));
         }
         Ok(())
+    }
+
+    /// Replaces the reply to a read by an error if it cannot be buffered.
+    #[must_use]
+    pub fn limit_reply(&self, reply: RespReply) -> RespReply {
+        self.check_reply_size(value_bytes(&reply)).err().unwrap_or(reply)
     }
 
     pub fn report_http_request(&self) {

@@ -4,6 +4,8 @@
 //! non-loopback listener requires a password.
 //! Method: send commands as client libraries do, over a Unix socket in the cluster's directory.
 
+mod format1;
+mod groups;
 mod pipelines;
 mod revocation;
 mod scan;
@@ -65,8 +67,7 @@ fn a_counter_survives_a_killed_server() {
 
 #[test]
 fn transactions_and_scripts_are_atomic() {
-    let plan = ClusterSpec { key_sets: 1, ..ClusterSpec::default() };
-    let cluster = TestCluster::start(&plan);
+    let cluster = TestCluster::start(&ClusterSpec::default());
     until_healthy(&client(&cluster));
     let sidecar = Sidecar::start(&cluster, &[]);
     let (mut one, mut other) = (sidecar.connect(), sidecar.connect());

@@ -8,7 +8,7 @@ use redis_protocol::resp2::types::OwnedFrame::{Integer, Null};
 use tandem_local::{ClusterSpec, Role, keys_led_by};
 use tandem_protocol::types::ServerId;
 
-use super::{Sidecar, TIMEOUT, assert_error, ok, small_cluster, text};
+use super::{Redis, Sidecar, TIMEOUT, assert_error, ok, small_cluster, text};
 use crate::cluster::harness::{TestCluster, busiest, client, until_healthy, wait};
 
 #[test]
@@ -26,11 +26,12 @@ fn an_increment_with_an_unknown_outcome_is_not_sent_again() {
         process.pause(config).expect("it may be paused");
         wait::until_paused(process.pid, TIMEOUT);
     }
-    let replies = redis.pipeline(&["INCR counter", "INCR counter", "SET later 1"]);
+    // `CLIENT` ends the transaction of the commands before it.
+    let replies = redis.pipeline(&["INCR counter", "INCR counter", "CLIENT ID", "SET later 1"]);
     stalled.iter().for_each(|it| it.resume(config).expect("it may continue"));
     assert_error(&replies[0], "UNCERTAIN");
     assert_error(&replies[1], "UNCERTAIN");
-    assert_error(&replies[2], "TRYAGAIN not executed");
+    assert_error(&replies[3], "TRYAGAIN not executed");
     redis.until_ok("SET barrier 1");
     let state = redis.pipeline(&["GET counter", "GET later"]);
     assert!(state == [text("2"), Null] || state == [text("0"), Null], "{state:?}");
@@ -39,7 +40,7 @@ fn an_increment_with_an_unknown_outcome_is_not_sent_again() {
 #[test]
 fn merged_increments_overflow_where_single_ones_do() {
     let cluster = small_cluster(1);
-    let sidecar = Sidecar::start(&cluster, &[]);
+    let sidecar = Sidecar::start(&cluster, &["--resp-unordered"]);
     let mut redis = sidecar.connect();
     let almost = format!("SET n {}", i64::MAX - 1);
     for increments in [["INCR n", "INCR n", "DECR n"], ["INCR n", "INCRBY n 5", "INCRBY n -1"]] {
@@ -79,7 +80,26 @@ fn a_reader_sees_pipelined_writes_in_order() {
 }
 
 #[test]
-fn nothing_overtakes_a_failed_write_and_a_partial_write_is_uncertain() {
+fn nothing_overtakes_a_failed_write() {
+    with_a_dead_key_set(
+        |plan| plan,
+        |redis, dead, live| {
+            assert_error(&redis.ask(&["MSET", dead, "2", live, "2"]), "TRYAGAIN");
+            assert_eq!(redis.ask(&["GET", live]), Null);
+        },
+    );
+}
+
+#[test]
+fn at_format_1_nothing_overtakes_a_failed_write_and_a_partial_write_is_uncertain() {
+    with_a_dead_key_set(ClusterSpec::at_format_1, |redis, dead, live| {
+        assert_error(&redis.ask(&["MSET", dead, "2", live, "2"]), "UNCERTAIN");
+        assert_error(&redis.ask(&["DEL", dead, live]), "UNCERTAIN");
+    });
+}
+
+/// Checks the order of pipelines. `check` gets a key of the dead key set, and an absent live key.
+fn with_a_dead_key_set(format: fn(ClusterSpec) -> ClusterSpec, check: fn(&mut Redis, &str, &str)) {
     let plan = ClusterSpec {
         servers: 2,
         replicas: 1,
@@ -87,7 +107,7 @@ fn nothing_overtakes_a_failed_write_and_a_partial_write_is_uncertain() {
         spawn: false,
         ..ClusterSpec::default()
     };
-    let mut cluster = TestCluster::start(&plan);
+    let mut cluster = TestCluster::start(&format(plan));
     let status = until_healthy(&client(&cluster));
     let key = |server: usize| keys_led_by(&status.servers[server], &status, "k", 1).expect("keys");
     let (live, dead) = (key(0).remove(0), key(1).remove(0));
@@ -107,8 +127,7 @@ fn nothing_overtakes_a_failed_write_and_a_partial_write_is_uncertain() {
     assert_eq!(replies[2], Integer(1));
     // A cancelled write is a failed write too.
     assert_error(&redis.pipeline(&[&get_dead, &set_dead, &set_live])[2], "TRYAGAIN not executed");
-    assert_error(&redis.ask(&["MSET", &dead, "2", &live, "2"]), "UNCERTAIN");
-    assert_error(&redis.ask(&["DEL", &dead, &live]), "UNCERTAIN");
+    check(&mut redis, &dead, &live);
     // A transaction does not run without the WATCH that failed.
     assert_error(&redis.ask(&["WATCH", &dead]), "TRYAGAIN");
     assert_eq!(redis.pipeline(&["MULTI", &set_live, "EXEC"])[2], Null);

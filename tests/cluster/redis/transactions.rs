@@ -1,11 +1,12 @@
-//! Goal: multi-key commands are atomic within a key set, `WATCH` notices every change, and `MULTI`
+//! Goal: multi-key commands are atomic on any keys, `WATCH` notices every change, and `MULTI`
 //! reports errors as Redis does.
-//! Method: real processes, with concurrent clients of one sidecar.
+//! Method: real processes, with concurrent clients.
 
 use redis_protocol::resp2::types::OwnedFrame::{self, Array, Integer, Null};
-use tandem_local::{ClusterSpec, Role};
+use tandem_local::{ClusterSpec, Role, key_in};
+use tandem_protocol::types::KeySet;
 
-use super::{Sidecar, assert_error, ok, small_cluster, text};
+use super::{Redis, Sidecar, assert_error, ok, small_cluster, text};
 use crate::cluster::harness::{TestCluster, busiest, client, metrics, until_healthy};
 
 fn elements(reply: OwnedFrame) -> Vec<OwnedFrame> {
@@ -14,44 +15,82 @@ fn elements(reply: OwnedFrame) -> Vec<OwnedFrame> {
 }
 
 #[test]
-fn multi_key_commands_are_atomic_within_a_key_set() {
-    let cluster = TestCluster::start(&ClusterSpec { key_sets: 1, ..ClusterSpec::default() });
+fn multi_key_commands_are_atomic_across_key_sets() {
+    let cluster = TestCluster::start(&ClusterSpec { key_sets: 3, ..ClusterSpec::default() });
     until_healthy(&client(&cluster));
     let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let keys = [0, 1, 2].map(|set| key_in(KeySet(set), 3, "k"));
+    assert_multi_key_commands_are_atomic(&sidecar, keys.each_ref().map(String::as_str));
+}
+
+pub(super) fn assert_multi_key_commands_are_atomic(sidecar: &Sidecar, [a, b, c]: [&str; 3]) {
     std::thread::scope(|scope| {
         let writers = ["x", "y"].map(|value| {
             let mut redis = sidecar.connect();
             scope.spawn(move || {
-                for _ in 0..100 {
-                    assert_eq!(redis.ask(&["MSET", "a", value, "b", value, "c", value]), ok());
-                    let deleted = redis.ask(&["DEL", "a", "b", "c", "a"]);
+                for _ in 0..50 {
+                    assert_eq!(redis.ask(&["MSET", a, value, b, value, c, value]), ok());
+                    let deleted = redis.ask(&["DEL", a, b, c, a]);
                     assert!(matches!(deleted, Integer(0 | 3)), "{deleted:?}");
                 }
             })
         });
         let mut redis = sidecar.connect();
         while !writers.iter().all(|it| it.is_finished()) {
-            let values = elements(redis.ask(&["MGET", "a", "b", "c"]));
+            let values = elements(redis.ask(&["MGET", a, b, c]));
             assert!(values.iter().all(|it| *it == values[0]), "{values:?}");
-            let count = redis.ask(&["EXISTS", "a", "b", "c", "a"]);
+            let count = redis.ask(&["EXISTS", a, b, c, a]);
             assert!(matches!(count, Integer(0 | 4)), "{count:?}");
         }
     });
 }
 
+/// A command on `count` keys, each of which is repeated `repeats` times.
+pub(super) fn with_keys(name: &str, count: usize, repeats: usize) -> Vec<String> {
+    let keys = (0..count).flat_map(|it| std::iter::repeat_n(format!("key-{it}"), repeats));
+    std::iter::once(name.to_owned()).chain(keys).collect()
+}
+
+pub(super) fn ask_all(redis: &mut Redis, arguments: &[String]) -> OwnedFrame {
+    redis.ask(&arguments.iter().map(String::as_str).collect::<Vec<_>>())
+}
+
 #[test]
-fn multi_key_commands_may_exceed_the_limits_of_a_transaction() {
+fn an_oversized_transaction_changes_nothing_unless_it_may_be_split() {
+    const OVERSIZED: &str = "ERR the transaction was not applied: it exceeds the limit of";
+    let cluster = small_cluster(1);
+    let large = "v".repeat(900_000);
+    let keys = ["a", "b", "c", "d", "e"];
+    let mset: Vec<&str> =
+        std::iter::once("MSET").chain(keys.iter().flat_map(|it| [*it, &large])).collect();
+    let exec = |redis: &mut Redis| {
+        redis.ask(&["MULTI"]);
+        keys.iter().for_each(|key| drop(redis.ask(&["SET", key, &large])));
+        redis.ask(&["EXEC"])
+    };
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let mut redis = sidecar.connect();
+    assert_error(&redis.ask(&mset), OVERSIZED);
+    assert_error(&exec(&mut redis), OVERSIZED);
+    assert_error(&ask_all(&mut redis, &with_keys("MSET", 20_000, 2)), OVERSIZED);
+    assert_eq!(redis.ask(&["DBSIZE"]), Integer(0));
+    drop(sidecar);
+
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s", "--resp-split"]);
+    let mut redis = sidecar.connect();
+    assert_eq!((redis.ask(&mset), exec(&mut redis)), (ok(), Array(vec![ok(); 5])));
+    assert_eq!(redis.ask(&["DBSIZE"]), Integer(5));
+}
+
+#[test]
+fn multi_key_commands_may_be_larger_than_a_group() {
     let cluster = small_cluster(2);
     let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     let mut redis = sidecar.connect();
-    let keys: Vec<String> = (0..5_000).map(|it| format!("key-{it}")).collect();
-    let with = |name, repeats| {
-        let arguments = keys.iter().flat_map(|it| std::iter::repeat_n(it.as_str(), repeats));
-        std::iter::once(name).chain(arguments).collect::<Vec<_>>()
-    };
-    assert_eq!(redis.ask(&with("MSET", 2)), ok());
-    assert_eq!(redis.ask(&with("MGET", 1)), Array(keys.iter().map(|it| text(it)).collect()));
-    assert_eq!(redis.ask(&with("DEL", 1)), Integer(5_000));
+    assert_eq!(ask_all(&mut redis, &with_keys("MSET", 5_000, 2)), ok());
+    let mget = with_keys("MGET", 5_000, 1);
+    assert_eq!(ask_all(&mut redis, &mget), Array(mget[1..].iter().map(|it| text(it)).collect()));
+    assert_eq!(ask_all(&mut redis, &with_keys("DEL", 5_000, 1)), Integer(5_000));
     let large = "v".repeat(600_000);
     assert_eq!(redis.ask(&["MSET", "a", &large, "b", &large, "c", &large]), ok());
     assert_error(&redis.ask(&["MSET", "new", "1", "", "1"]), "ERR the key is empty");
@@ -82,14 +121,24 @@ fn a_large_mget_is_not_starved_by_writes() {
 }
 
 #[test]
-fn a_transaction_with_an_oversized_reply_is_not_applied() {
+fn an_oversized_reply_is_an_error_only_if_nothing_was_applied() {
     let cluster = small_cluster(1);
     let sidecar = Sidecar::start(&cluster, &["--resp-reply-buffer", "1MiB"]);
     let mut redis = sidecar.connect();
     assert_eq!(redis.ask(&["SET", "k", &"v".repeat(600_000)]), ok());
-    let replies = redis.pipeline(&["MULTI", "GET k", "APPEND k x", "GET k", "EXEC", "STRLEN k"]);
+    let replies = redis.pipeline(&["MULTI", "GET k", "RENAME k l", "GET l", "EXEC", "STRLEN k"]);
     assert_error(&replies[4], "ERR not applied");
     assert_eq!(replies[5], Integer(600_000));
+    assert_error(&redis.ask(&["MGET", "k", "k"]), "ERR not applied");
+    // The sidecar stops reading long before it has 6 GB.
+    assert_error(
+        &redis.ask(&[&["MGET"][..], &["k"; 10_000]].concat()),
+        "ERR the transaction was not",
+    );
+    // Steps have their results only after the commit.
+    let replies =
+        elements(redis.pipeline(&["MULTI", "GET k", "APPEND k x", "GET k", "EXEC"]).remove(4));
+    assert_eq!(replies[1], Integer(600_001));
 }
 
 #[test]
@@ -136,13 +185,6 @@ fn transaction_errors_match_redis() {
     assert_error(&redis.ask(&["INCR", "a"]), "ERR value is not an integer");
     assert_error(&redis.pipeline(&["MULTI", "SET a 2", "GET", "EXEC"])[3], "EXECABORT");
     assert_eq!(redis.ask(&["AUTH", "default", "anything"]), ok());
-
-    let large = "v".repeat(600_000);
-    for (count, value) in [(1_025, "v"), (2, &large)] {
-        redis.ask(&["MULTI"]);
-        (0..count).for_each(|key| drop(redis.ask(&["SET", &key.to_string(), value])));
-        assert_error(&redis.ask(&["EXEC"]), "ERR the transaction was not applied: it exceeds");
-    }
 }
 
 #[test]
@@ -176,4 +218,60 @@ fn scripts_on_a_hot_key_do_not_conflict() {
     });
     assert_eq!(sidecar.connect().ask(&["GET", "hot"]), text("100"));
     assert_eq!(metrics::metric(port + 1, "tandem_answers_total{outcome=\"mismatch\"}"), Ok(0.0));
+}
+
+#[test]
+fn no_transaction_fails_on_a_hot_key() {
+    const CONNECTIONS: i64 = 100;
+    let cluster = small_cluster(4);
+    // Each sidecar keeps its socket open when the next one replaces the file.
+    let connect = |options| {
+        let sidecar = Sidecar::start(&cluster, options);
+        let connections: Vec<Redis> = (0..CONNECTIONS / 2).map(|_| sidecar.connect()).collect();
+        std::fs::remove_file(&sidecar.socket).expect("the socket exists");
+        (sidecar, connections)
+    };
+    let (_one, mut connections) = connect(&["--timeout", "60s"][..]);
+    let (_other, others) = connect(&["--timeout", "60s", "--resp-unordered"]);
+    connections.extend(others);
+    let [a, b] = [0, 3].map(|set| key_in(KeySet(set), 4, "k"));
+    let transaction = ["MULTI", &format!("INCR {a}"), &format!("INCR {b}"), "EXEC"];
+    let script = "return {redis.call('incr', KEYS[1]), redis.call('incr', KEYS[2])}";
+    std::thread::scope(|scope| {
+        for redis in &mut connections {
+            scope.spawn(|| {
+                let replies = [
+                    redis.pipeline(&transaction).remove(3),
+                    redis.ask(&["EVAL", script, "2", &a, &b]),
+                ];
+                for counts in replies.map(elements) {
+                    assert!(matches!(counts[..], [Integer(a), Integer(b)] if a == b), "{counts:?}");
+                }
+            });
+        }
+    });
+    let total = text(&(2 * CONNECTIONS).to_string());
+    assert_eq!(connections[0].ask(&["MGET", &a, &b]), Array(vec![total; 2]));
+}
+
+#[test]
+fn a_script_that_only_reads_or_fails_sees_one_state() {
+    let cluster = small_cluster(4);
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let [a, b] = [0, 3].map(|set| key_in(KeySet(set), 4, "k"));
+    // Undeclared keys are read one after the other.
+    let differ = "redis.call('get', ARGV[1]) ~= redis.call('get', ARGV[2])";
+    let scripts = ["return 1", "error('torn')", "string.rep('a', 2^30)"]
+        .map(|it| format!("if {differ} then {it} end"));
+    let (mut writer, mut reader) = (sidecar.connect(), sidecar.connect());
+    std::thread::scope(|scope| {
+        let writes = scope.spawn(|| {
+            for value in (0..200).map(|it: i32| it.to_string()) {
+                assert_eq!(writer.ask(&["MSET", &a, &value, &b, &value]), ok());
+            }
+        });
+        for script in scripts.iter().cycle().take_while(|_| !writes.is_finished()) {
+            assert_eq!(reader.ask(&["EVAL", script, "0", &a, &b]), Null, "{script}");
+        }
+    });
 }

@@ -13,7 +13,7 @@ for (const RESP of [2, 3]) {
   assert.equal(await client.get("greeting"), "hello");
   assert.equal(await client.get("absent"), null);
   assert.deepEqual(await Promise.all([client.del("n"), client.incr("n"), client.incr("n")]).then((it) => it.slice(1)), [1, 2]);
-  assert.deepEqual(await client.multi().set("{t}n", "1").incr("{t}n").exec(), ["OK", 2]);
+  assert.deepEqual(await client.multi().set("n", "1").incr("n").set("m", "1").exec(), ["OK", 2, "OK"]);
   client.destroy();
 }
 
@@ -25,8 +25,8 @@ assert.deepEqual(replies.map(([, reply]) => reply), ["OK", 2, "2"]);
 
 const Redlock = redlock.default ?? redlock;
 const locks = new Redlock([io], { retryCount: 0 });
-let lock = await locks.acquire(["resource"], 5000);
-await assert.rejects(locks.acquire(["resource"], 5000));
+let lock = await locks.acquire(["resource", "other"], 5000);
+await assert.rejects(locks.acquire(["other"], 5000));
 lock = await lock.extend(5000);
 await lock.release();
 

@@ -27,10 +27,10 @@ def check(protocol):
         pipeline.set("a", 1).incr("a").get("a").delete("a")
         assert pipeline.execute() == [True, 2, "2", 1]
     with client.pipeline() as pipeline:
-        pipeline.set("{t}a", 1).incr("{t}a").rename("{t}a", "{t}b").get("{t}b")
+        pipeline.set("a", 1).incr("a").rename("a", "b").get("b")
         assert pipeline.execute() == [True, 2, True, "2"]
-    client.transaction(lambda it: it.multi() or it.incr("{t}b"), "{t}b")
-    assert client.get("{t}b") == "3"
+    client.transaction(lambda it: it.multi() or it.incr("b"), "b")
+    assert client.get("b") == "3"
 
     # The library's lock has three scripts.
     with client.lock("lock", timeout=30) as lock:

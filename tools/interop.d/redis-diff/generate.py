@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from servers import Command
 
-# The keys of a tag share a key set. Transactions and scripts stay within one tag (CROSSSLOT).
+# The keys of a tag share a key set. A batch uses three keys, of one tag or of any.
 TAGS = [[b"{%s}%s" % (tag, name) for name in (b"a", b"b", b"c \xff")] for tag in (b"x", b"y", b"z")]
 KEYS = [key for keys in TAGS for key in keys]
 
@@ -35,7 +35,6 @@ EXPIREAT k t ?NX|XX|GT|LT; PEXPIREAT k t; TTL k; PTTL k; EXPIRETIME k; PEXPIRETI
 PING ?v; ECHO v; SELECT b; NOSUCHCOMMAND ?v
 """
 TEMPLATES = [line.encode().split() for line in SYNTAX.split(";")]
-MULTI_KEY = (b"MGET", b"MSET", b"DEL", b"UNLINK", b"EXISTS", b"TOUCH")
 CONNECTION = """
 UNWATCH; CLIENT SETNAME hello|caf\xe9; CLIENT GETNAME; AUTH v; AUTH default v; AUTH other v; DISCARD; EXEC;
 SCRIPT EXISTS v; EVALSHA v b; EVAL v; EVAL return n
@@ -72,7 +71,7 @@ class Step:
 class Generator:
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
-        self.keys = self.random.choice(TAGS)
+        self.keys = self.random.choice(TAGS) if self.chance(0.3) else self.random.sample(KEYS, 3)
         # Different TTLs are at least 1,000 s apart, so no reply depends on timing.
         self.ttls = self.random.sample(range(1_000, 1_000_000, 1_000), 400)
 
@@ -129,10 +128,9 @@ class Generator:
                 seconds = self.ttls.pop() + (now if unit.endswith(b"AT") else 0)
                 words[place] = b"%d" % (seconds * (1_000 if unit.startswith(b"P") else 1))
 
-    def command(self, now: int, is_atomic: bool) -> list[bytes]:
+    def command(self, now: int) -> list[bytes]:
         template = self.random.choice(TEMPLATES)
-        spans_tags = template[0] in MULTI_KEY and not is_atomic and self.chance(0.5)
-        words = self.fill(template, KEYS if spans_tags else self.keys)
+        words = self.fill(template, KEYS if self.chance(0.2) else self.keys)
         if self.chance(0.2):
             self.mutate(words)
         self.fix_times(words, now)
@@ -140,7 +138,7 @@ class Generator:
 
     def script(self, now: int) -> list[Command]:
         source = self.random.choice(SCRIPTS)
-        command = self.command(now, True)
+        command = self.command(now)
         # The second call would compare a TTL with itself.
         if source.count(PCALL) > 1 and b"EXPIRE" in command[0].upper():
             source = SCRIPTS[0]
@@ -170,7 +168,7 @@ class Generator:
                 key, name = self.random.choice(self.keys), self.random.choice([b"INCRBY", b"SET"])
                 commands += [[name, key, self.random.choice(INTEGERS)] for _ in range(3)]
             else:
-                commands.append(self.command(now, is_atomic))
+                commands.append(self.command(now))
         return commands
 
     def transaction(self, now: int) -> list[Command]:

@@ -1,4 +1,5 @@
-//! `MGET`, `MSET`, `DEL`, `EXISTS` and their synonyms outside a transaction.
+//! `MGET`, `MSET`, `DEL`, `EXISTS` and their synonyms without cross-shard transactions: at format 1,
+//! and with `--resp-split` if a command is too large for one transaction.
 //!
 //! The keys are grouped by key set. Each group is atomic (rule 22), and groups run concurrently. A
 //! group beyond the limits of a transaction is split. A write that was applied to only some groups
@@ -8,16 +9,15 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tandem_client::{Action, Commit, Error, Lifetime, Only, Session, Update};
+use tandem_client::{Action, Commit, Lifetime, Only, Session, Update};
 use tandem_os::clock;
-use tandem_protocol::message::Reply as ServerReply;
 use tandem_protocol::message::{KeyUpdate, TRANSACTION_KEYS_MAX};
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{Position, Revision};
 
-use super::errors::{commit_failed, contended, error_reply};
+use super::errors::{combine, commit_failed, contended, error_reply};
 use super::key_command::{KeyCommand, KeyOp, KeyOutcome};
+use super::reads::{RevisionAtPosition, submit_all};
 use crate::commands::parsed::ReplyAggregation;
 use crate::resp::reply::{RespReply, value_bytes};
 use crate::server::RespServer;
@@ -83,20 +83,6 @@ pub async fn run(
     }))
 }
 
-/// The error of a command that has changed `changed` keys although some groups failed.
-#[must_use]
-pub fn combine(mut errors: Vec<RespReply>, changed: usize) -> RespReply {
-    let is_unknown =
-        |it: &RespReply| matches!(it, RespReply::Error(it) if it.starts_with("UNCERTAIN"));
-    match errors.swap_remove(errors.iter().position(is_unknown).unwrap_or(0)) {
-        RespReply::Error(cause) if changed > 0 => RespReply::Error(format!(
-            "UNCERTAIN the command was partly applied: at least {changed} keys changed; error \
-             for the remaining keys: {cause}"
-        )),
-        error => error,
-    }
-}
-
 /// Splits the keys into groups that each fit into one transaction.
 fn group<'a>(
     key_commands: impl Iterator<Item = &'a KeyCommand>,
@@ -107,8 +93,7 @@ fn group<'a>(
     // The index and the size of each key set's last group.
     let mut open = BTreeMap::new();
     for key_command in key_commands {
-        let value = if let KeyOp::Put(value, _) = &key_command.op { value.len() } else { 0 };
-        let bytes = key_command.key.len() + value + UPDATE_OVERHEAD_BYTES;
+        let bytes = key_command.data_bytes() + UPDATE_OVERHEAD_BYTES;
         let set = partitioner.key_set(&key_command.key);
         match open.get_mut(&set) {
             Some(&mut (index, ref mut size))
@@ -230,47 +215,6 @@ async fn read(
         .collect()
 }
 
-/// Runs one operation per key concurrently, and returns the results in order.
-pub async fn submit_all<'a>(
-    session: &Session,
-    ops: impl IntoIterator<Item = (&'a Bytes, &'a KeyOp)>,
-) -> Vec<Result<ServerReply, Error>> {
-    let mut pipeline = session.command_pipeline();
-    (0..).zip(ops).for_each(|(tag, (key, op))| op.submit(key, &mut pipeline, tag));
-    let mut ended = Vec::new();
-    while pipeline.in_flight() > 0 {
-        pipeline.next_batch(&mut ended).await;
-    }
-    ended.sort_unstable_by_key(|&(tag, _)| tag);
-    ended.into_iter().map(|(_, answer)| answer).collect()
-}
-
-/// The revision of a key, and the log position at which the key was read.
-#[derive(Clone, Copy, Debug)]
-pub struct RevisionAtPosition {
-    pub position: Position,
-    /// None if the key was absent.
-    pub revision: Option<Revision>,
-}
-
-impl RevisionAtPosition {
-    /// # Errors
-    /// The read failed.
-    pub fn of(answer: &Result<ServerReply, Error>) -> Result<RevisionAtPosition, RespReply> {
-        let (position, revision) = match answer.as_ref().map_err(error_reply)? {
-            ServerReply::Found { position, revision, .. } => (position, Some(*revision)),
-            ServerReply::Stat { position, revision, .. } => (position, Some(*revision)),
-            ServerReply::Absent { position } => (position, None),
-            _ => {
-                return Err(RespReply::error(
-                    "ERR the server's response does not match the request",
-                ));
-            }
-        };
-        Ok(RevisionAtPosition { position: *position, revision })
-    }
-}
-
 /// Whether all reads were true at the earliest of their positions. A value is known to be current
 /// from its revision through the position of its read, and an absence only at that position.
 fn is_snapshot(reads: &[RevisionAtPosition]) -> bool {
@@ -280,11 +224,10 @@ fn is_snapshot(reads: &[RevisionAtPosition]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: only reads that were true together count as a snapshot, and a partial write is never
-    //! reported as not applied.
-    //! Method: positions and errors by hand.
+    //! Goal: only reads that were true together count as a snapshot.
+    //! Method: positions by hand.
 
-    use tandem_protocol::types::Op;
+    use tandem_protocol::types::{Op, Position};
 
     use super::*;
 
@@ -301,15 +244,5 @@ mod tests {
         assert!(is_snapshot(&[read(Some(3), 5), read(None, 5), read(Some(5), 9)]));
         assert!(!is_snapshot(&[read(Some(3), 5), read(Some(6), 6)]));
         assert!(!is_snapshot(&[read(Some(3), 5), read(None, 6)]));
-    }
-
-    #[test]
-    fn a_partial_write_is_uncertain() {
-        let (timeout, unknown) = (RespReply::error("TRYAGAIN a"), RespReply::error("UNCERTAIN b"));
-        assert_eq!(combine(vec![timeout.clone()], 0), timeout);
-        assert_eq!(combine(vec![timeout.clone(), unknown.clone()], 0), unknown);
-        assert!(
-            matches!(combine(vec![timeout], 1), RespReply::Error(it) if it.starts_with("UNCERT"))
-        );
     }
 }

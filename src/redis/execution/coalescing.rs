@@ -1,4 +1,5 @@
-//! A batch of one connection's single-key commands, which are sent to the cluster together.
+//! Single-key commands of one connection that are sent as separate, concurrent requests: a lone
+//! command, an unordered pipeline, or consecutive commands on one key at format 1.
 //!
 //! A session does not preserve order, so a batch has one operation per key. Commands of one kind on
 //! one key are coalesced: reads share one read, the last of several values is stored, and
@@ -27,7 +28,7 @@ const COMMANDS_MAX: usize = 1_024;
 const READ_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Default)]
-pub struct CommandBatch {
+pub struct CoalescedCommands {
     operations: Vec<CoalescedOp>,
     /// The hash of each operation's key, and its index.
     by_key: HashTable<(u64, usize)>,
@@ -72,7 +73,7 @@ fn hash(key: &[u8]) -> u64 {
     xxh3_64_with_seed(key, *SEED)
 }
 
-impl CommandBatch {
+impl CoalescedCommands {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.key_commands.is_empty()

@@ -1,0 +1,127 @@
+//! The driver of the pipeline scheduler (rule 44): one task that runs the transactions of all
+//! connections' ordered pipelines.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use tandem_client::{BatchOutcome, Error, Session};
+use tandem_os::clock;
+use tandem_protocol::Machine;
+use tandem_protocol::coordinator::TransactionLimits;
+use tandem_protocol::message::Batch;
+use tandem_protocol::pipeline::{
+    BatchFailure, BatchId, BatchOwner, ConnectionId, OrderedPipeline, PipelineScheduler,
+    SchedulerEffect, SchedulerInput,
+};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::spawn_local;
+
+use super::errors::{error_reply, is_unavailable};
+use super::keyspace::random_number;
+
+pub type RespPipeline = OrderedPipeline<Error>;
+
+/// The connections' handle to the task, which ends when the handle is dropped.
+pub struct PipelineRunner {
+    /// Each connection has at most one submission.
+    submissions: mpsc::UnboundedSender<PipelineSubmission>,
+}
+
+struct PipelineSubmission {
+    connection: ConnectionId,
+    pipeline: RespPipeline,
+    owner: PipelineOwner,
+}
+
+struct PipelineOwner {
+    /// The session for the batches that have only this connection's commands.
+    session: Session,
+    done: oneshot::Sender<RespPipeline>,
+}
+
+impl PipelineRunner {
+    /// Starts the task. Groups run on `session`.
+    #[must_use]
+    pub fn spawn(session: Session, limits: TransactionLimits) -> PipelineRunner {
+        let (submissions, receiver) = mpsc::unbounded_channel();
+        spawn_local(drive(receiver, session, limits));
+        PipelineRunner { submissions }
+    }
+
+    /// Runs a pipeline until its next commands have outcomes. Returns none during a shutdown.
+    pub async fn run(
+        &self,
+        connection: ConnectionId,
+        session: Session,
+        pipeline: RespPipeline,
+    ) -> Option<RespPipeline> {
+        let (done, returned) = oneshot::channel();
+        let owner = PipelineOwner { session, done };
+        self.submissions.send(PipelineSubmission { connection, pipeline, owner }).ok()?;
+        returned.await.ok()
+    }
+}
+
+async fn drive(
+    mut submissions: mpsc::UnboundedReceiver<PipelineSubmission>,
+    group_session: Session,
+    limits: TransactionLimits,
+) {
+    let mut scheduler = PipelineScheduler::new(random_number());
+    let mut owners: HashMap<ConnectionId, PipelineOwner> = HashMap::new();
+    let mut running = FuturesUnordered::new();
+    let (mut received, mut inputs, mut effects) = (Vec::new(), Vec::new(), Vec::new());
+    loop {
+        let timeout = scheduler.deadline().map(|it| Duration::from(it.since(clock::now())));
+        tokio::select! {
+            biased;
+            count = submissions.recv_many(&mut received, usize::MAX) => if count == 0 { return },
+            Some(executed) = running.next() => inputs.push(executed),
+            () = tokio::time::sleep(timeout.unwrap_or_default()), if timeout.is_some() => {}
+        }
+        inputs.extend(std::iter::from_fn(|| running.next().now_or_never().flatten()));
+        for PipelineSubmission { connection, pipeline, owner } in received.drain(..) {
+            owners.insert(connection, owner);
+            inputs.push(SchedulerInput::Submit { connection, pipeline });
+        }
+        let now = clock::now();
+        for input in inputs.drain(..).chain([SchedulerInput::Tick]) {
+            scheduler.handle(now, input, &mut effects);
+        }
+        for effect in effects.drain(..) {
+            match effect {
+                SchedulerEffect::Execute { id, batch, owner } => {
+                    let (session, patience) = match owner {
+                        BatchOwner::Connection(it) => (&owners[&it].session, None),
+                        BatchOwner::Group { patience } => (&group_session, Some(patience)),
+                    };
+                    let limits = TransactionLimits { patience, ..limits };
+                    running.push(execute(session.clone(), id, batch, limits));
+                }
+                SchedulerEffect::Return { connection, pipeline } => {
+                    let owner = owners.remove(&connection).expect("a pipeline has an owner");
+                    // A connection stops waiting only during a shutdown.
+                    let _ = owner.done.send(pipeline);
+                }
+            }
+        }
+    }
+}
+
+async fn execute(
+    session: Session,
+    id: BatchId,
+    batch: Batch,
+    limits: TransactionLimits,
+) -> SchedulerInput<Error> {
+    let result = match session.execute_batch_within(batch, limits).await {
+        Ok(BatchOutcome::Committed { results, .. }) => Ok(results),
+        Ok(BatchOutcome::ConditionFailed { .. }) => unreachable!("a pipeline has no conditions"),
+        Err(error) if !error.is_surely_not_done() => Err(BatchFailure::Unknown(error)),
+        Err(error) if is_unavailable(&error_reply(&error)) => Err(BatchFailure::Unavailable(error)),
+        Err(error) => Err(BatchFailure::Refused(error)),
+    };
+    SchedulerInput::Executed { id, result }
+}

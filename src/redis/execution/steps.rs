@@ -1,0 +1,101 @@
+//! Translates commands to the steps of a transaction (rule 48), and their results to replies.
+
+use std::time::Duration;
+
+use tandem_protocol::message::{Step, StepResult};
+use tandem_protocol::types::Written;
+
+use super::errors::rejected;
+use super::key_command::{KeyCommand, KeyOp, KeyOutcome};
+use crate::commands::parsed::ParsedCommand;
+use crate::resp::reply::RespReply;
+
+impl ParsedCommand {
+    /// Whether steps are all that the command needs. A constant reply has no steps.
+    #[must_use]
+    pub fn consists_of_steps(&self) -> bool {
+        matches!(
+            self,
+            ParsedCommand::Reply(_)
+                | ParsedCommand::SingleKey(_)
+                | ParsedCommand::Compound(..)
+                | ParsedCommand::Transaction(_)
+        )
+    }
+
+    /// The operations of a command that consists of steps. Each is one step.
+    pub fn operations(&self) -> impl Iterator<Item = &KeyCommand> {
+        let commands = match self {
+            ParsedCommand::Transaction(commands) => commands,
+            command => std::slice::from_ref(command),
+        };
+        commands.iter().flat_map(|command| match command {
+            ParsedCommand::SingleKey(operation) => std::slice::from_ref(operation),
+            ParsedCommand::Compound(operations, _) => operations,
+            _ => &[],
+        })
+    }
+
+    pub fn steps(&self) -> impl Iterator<Item = Step> {
+        self.operations().map(KeyCommand::step)
+    }
+
+    /// Whether one of the command's steps is a write.
+    #[must_use]
+    pub fn has_write_step(&self) -> bool {
+        self.operations().any(|it| it.op.is_write())
+    }
+
+    /// Takes one result for each of the command's steps, and returns its reply. As in Redis, an
+    /// error of one command does not affect the others.
+    pub fn reply(self, results: &mut impl Iterator<Item = StepResult>) -> RespReply {
+        let mut reply_to = |operation: &KeyCommand| {
+            operation.reply(results.next().expect("every step has a result"))
+        };
+        match self {
+            ParsedCommand::Reply(reply) => reply,
+            ParsedCommand::SingleKey(operation) => reply_to(&operation),
+            ParsedCommand::Compound(operations, aggregation) => {
+                aggregation.reply(operations.iter().map(reply_to).collect())
+            }
+            ParsedCommand::Transaction(commands) => {
+                RespReply::Array(commands.into_iter().map(|it| it.reply(results)).collect())
+            }
+            ParsedCommand::Atomic(_)
+            | ParsedCommand::Eval(_)
+            | ParsedCommand::Keyspace(_)
+            | ParsedCommand::Local(..) => {
+                RespReply::error("ERR this command is not allowed in a transaction")
+            }
+        }
+    }
+}
+
+impl KeyCommand {
+    fn step(&self) -> Step {
+        let key = self.key.clone();
+        match self.op.update() {
+            Some((update, operand)) => Step::update(key, update, operand),
+            None if self.op == KeyOp::Get => Step::get(key),
+            None => Step::stat(key),
+        }
+    }
+
+    fn reply(&self, result: StepResult) -> RespReply {
+        self.format.reply(match result {
+            StepResult::Written(Written::Counter(number)) => KeyOutcome::Done(number),
+            StepResult::Written(_) | StepResult::Unchanged => KeyOutcome::Done(1),
+            StepResult::Unmet => KeyOutcome::Unmet,
+            StepResult::Found(value, _) => KeyOutcome::Value(Some(value)),
+            StepResult::Stat(key) => {
+                KeyOutcome::Stat(Some(key.length.into()), key.ttl_ms.map(Duration::from_millis))
+            }
+            StepResult::Absent if self.op == KeyOp::Get => KeyOutcome::Value(None),
+            StepResult::Absent => KeyOutcome::Stat(None, None),
+            StepResult::TooLong => {
+                return RespReply::error("ERR string exceeds maximum allowed size");
+            }
+            StepResult::Rejected(reason) => return rejected(reason),
+        })
+    }
+}
