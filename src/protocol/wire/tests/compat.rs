@@ -80,6 +80,10 @@ fn replies_survive_the_old_encoding() {
                 // A deleted key has no TTL.
                 events.iter_mut().filter(|it| it.value.is_none()).for_each(|it| it.ttl_ms = None);
             }
+            if let Reply::FoundWithTtl { lease, .. } | Reply::Stat { lease, .. } = &mut reply {
+                // Older clients do not know leases.
+                *lease = None;
+            }
             let expected = match reply.clone() {
                 Reply::Refused(refusal) => Reply::Refused(merged(refusal)),
                 reply => reply,

@@ -69,9 +69,7 @@ impl UnansweredRequests {
         let mut handles = self.tasks.extract(&predicate);
         handles.extend(self.blocked_scans.extract_handles(&predicate));
         handles.extend(self.turn_waiters.extract_handles(&predicate));
-        if self.queue.len() > 0 {
-            handles.extend(self.queue.extract(&predicate).iter().map(|it| it.handle));
-        }
+        handles.extend(self.queue.extract(&predicate).iter().map(|it| it.handle));
         handles
     }
 
