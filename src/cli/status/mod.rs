@@ -6,6 +6,7 @@
 mod certificates;
 mod data_size;
 mod fetch;
+pub mod format;
 pub mod losses;
 mod metaservers;
 mod planned;

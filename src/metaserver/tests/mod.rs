@@ -10,6 +10,7 @@ mod disks;
 mod durability;
 mod elastic;
 mod failures;
+mod format;
 mod full_disk;
 mod generations;
 mod losses;

@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 use tandem_protocol::message::{
-    CausesReport, MetaserverStatus, Overview, PlannedWork, ReplicaShortage, SetLoss,
-    SettingsStatus, ShortageAction, StaleReplica,
+    CausesReport, FormatBlocker, FormatStatus, MetaserverStatus, Overview, PlannedWork,
+    ReplicaShortage, SetLoss, SettingsStatus, ShortageAction, StaleReplica,
 };
 use tandem_protocol::records::Recovery;
 use tandem_protocol::space::{DataSize, SpaceLevel, SpaceUsage};
@@ -72,6 +72,7 @@ pub fn overview(overview: &Overview) -> Value {
         .collect();
     json!({
         "settings": overview.settings.as_ref().map(settings),
+        "format": overview.format.as_ref().map(format),
         "cluster": status.cluster.to_string(),
         "view": status.version.0,
         "ready": is_ready(status),
@@ -216,6 +217,19 @@ fn planned_work(report: &CausesReport) -> Vec<Value> {
         })
     };
     report.planned.iter().map(one).collect()
+}
+
+fn format(status: &FormatStatus) -> Value {
+    let blocker = |it: &FormatBlocker| match *it {
+        FormatBlocker::OlderServer(id) => json!({ "server": id.0, "reason": "older-version" }),
+        FormatBlocker::ServerDown(id) => json!({ "server": id.0, "reason": "down" }),
+        FormatBlocker::StandbyMissing(id) => json!({ "metaserver": id, "reason": "missing" }),
+    };
+    json!({
+        "version": status.version.number(),
+        "can_finalize": status.can_finalize(),
+        "blockers": status.blockers.iter().map(blocker).collect::<Vec<Value>>(),
+    })
 }
 
 fn settings(status: &SettingsStatus) -> Value {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tandem::client::{Client, ClientOptions, block_on};
-use tandem_local::{CLIENT, Load, status};
+use tandem_local::{ADMIN, CLIENT, Load, status};
 use tandem_protocol::status::Status;
 use tandem_protocol::types::ServerId;
 
@@ -27,6 +27,13 @@ pub fn until_healthy(client: &Client) -> Status {
         let status = block_on(status::fetch(client)).map_err(|error| format!("{error:#}"))?;
         if status::is_healthy(&status) { Ok(status) } else { Err(format!("{:?}", status.sets)) }
     })
+}
+
+/// Finalizes a healthy cluster, and waits until all its servers are at format 2.
+pub fn finalize_format(cluster: &TestCluster) {
+    let output = cluster.client(ADMIN).args(["admin", "finalize-format"]).output();
+    let output = output.expect("the binary starts");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 /// Waits until `load` has at least `more` further writes acknowledged.

@@ -9,10 +9,11 @@ use super::{RECOVERY_TIMEOUT, TestCluster};
 
 /// Starts a cluster with metrics, and returns the metaserver's HTTP port. Server N listens on that
 /// port plus N.
-pub fn start(plan: ClusterSpec) -> (TestCluster, u16) {
+pub fn start(mut plan: ClusterSpec) -> (TestCluster, u16) {
     let meta = ports::consecutive(plan.servers + 1).expect("free ports");
     let section = format!("\n[metrics]\nlisten = \"127.0.0.1:{meta}\"");
-    (TestCluster::start(&ClusterSpec { settings: vec![section], ..plan }), meta)
+    plan.settings.push(section);
+    (TestCluster::start(&plan), meta)
 }
 
 /// Sends an HTTP request, and returns the status code and the body.

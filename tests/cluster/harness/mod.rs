@@ -14,5 +14,7 @@ pub mod sidecar;
 mod test_cluster;
 pub mod wait;
 
-pub use conditions::{RECOVERY_TIMEOUT, busiest, client, until_healthy, until_progress};
+pub use conditions::{
+    RECOVERY_TIMEOUT, busiest, client, finalize_format, until_healthy, until_progress,
+};
 pub use test_cluster::{BINARY, TestCluster};

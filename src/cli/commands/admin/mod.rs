@@ -7,9 +7,11 @@ mod config;
 mod debug_bundle;
 mod drain;
 mod fence;
+mod finalize_format;
 mod meta;
 mod move_primary;
 mod moves;
+mod raise;
 mod rebalance;
 mod recover;
 mod remove;
@@ -59,6 +61,7 @@ pub const COMMANDS: &[CommandEntry] = &[
     CommandEntry::command::<revoke::Args>("revoke").under(SETTINGS),
     CommandEntry::command::<debug_bundle::Args>("debug-bundle").under(MAINTENANCE),
     CommandEntry::command::<restart::Args>("restart").under(MAINTENANCE),
+    CommandEntry::command::<finalize_format::Args>("finalize-format").under(MAINTENANCE),
     CommandEntry::group::<meta::Args>("meta", meta::COMMANDS).under(MAINTENANCE),
     CommandEntry::command::<stop_cluster::Args>("stop-cluster").under(MAINTENANCE),
     CommandEntry::command::<accept_loss::Args>("accept-loss").under(DISASTER),
@@ -105,6 +108,15 @@ mod tests {
             assert!(task(line).contains("accept_loss: false"), "{line}");
             assert!(task(&format!("{line} --accept-loss")).contains("accept_loss: true"), "{line}");
         }
+    }
+
+    #[test]
+    fn set_accepts_only_known_settings_with_valid_values() {
+        assert!(task("admin set replicas=3").contains("Replicas(3)"));
+        assert!(task("admin set min-token=18446744073709551615").contains("MinToken(1844"));
+        assert!(error("admin set replicas=0").contains("replicas=N with N at least 1"));
+        assert!(error("admin set min-token=-1").contains("min-token=N"));
+        assert!(error("admin set color=3").contains("replicas=N or min-token=N"));
     }
 
     #[test]

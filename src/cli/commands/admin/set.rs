@@ -1,40 +1,61 @@
-//! `tandem admin set`: changes the replication factor.
+//! `tandem admin set`: changes the replication factor, or raises the fencing tokens.
+
+use std::collections::BTreeSet;
 
 use serde_json::json;
-use tandem_protocol::message::{ClusterRequest, MoveCommand};
+use tandem_protocol::message::{ClusterRefusal, ClusterRequest, MoveCommand};
+use tandem_protocol::token;
+use tandem_protocol::types::LossEpoch;
 use tandem_server::Exit;
 
-use super::moves;
+use super::{moves, raise};
 use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
+use crate::metaserver;
 use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::GlobalOptions;
 
-/// Change the replication factor (replicas=N).
+/// Change the replication factor (replicas=N) or raise the fencing tokens (min-token=N).
 ///
-/// Waits until every key set has the new number of replicas. Client requests do not fail during
-/// the change. Update cluster.toml to match. The default timeout is 1h.
+/// replicas=N waits until every key set has the new number of replicas. Client requests do not fail
+/// during the change. Update cluster.toml to match. The default timeout is 1h.
+///
+/// min-token=N makes all future fencing tokens exceed N, for example after a migration from etcd.
+/// It cannot be undone. It pauses each key set briefly, restarts watches, and leaves a gap in an
+/// archive.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Setting to change. Only replicas=N is supported.
-    #[arg(value_name = "NAME=VALUE", value_parser = replicas)]
-    replicas: u16,
-    /// Print the planned moves without making any change.
+    /// Setting to change: replicas=N or min-token=N.
+    #[arg(value_name = "NAME=VALUE", value_parser = setting)]
+    setting: ClusterSetting,
+    /// Print the planned change without making it.
     #[arg(long)]
     dry_run: bool,
 }
 
 const EXAMPLES: &str = "\
 Examples:
-  tandem admin set replicas=3 --dry-run";
+  tandem admin set replicas=3 --dry-run
+  tandem admin set min-token=5000000";
 
-/// Parses `replicas=N`, the only setting that this command can change.
-fn replicas(text: &str) -> Result<u16, String> {
-    let value = text.split_once('=').filter(|(name, _)| name.trim() == "replicas");
-    let count = value.and_then(|(_, value)| value.trim().parse().ok()).filter(|&it| it > 0);
-    count.ok_or_else(|| "expected replicas=N with N at least 1, such as replicas=3".to_owned())
+#[derive(Clone, Copy, Debug)]
+enum ClusterSetting {
+    Replicas(u16),
+    MinToken(u64),
+}
+
+fn setting(text: &str) -> Result<ClusterSetting, &'static str> {
+    let (name, value) = text.split_once('=').unwrap_or((text, ""));
+    let value = value.trim();
+    match name.trim() {
+        "replicas" => (value.parse().ok().filter(|&it| it > 0).map(ClusterSetting::Replicas))
+            .ok_or("expected replicas=N with N at least 1, such as replicas=3"),
+        "min-token" => (value.parse().ok().map(ClusterSetting::MinToken))
+            .ok_or("expected min-token=N with an unsigned 64-bit N, such as min-token=5000000"),
+        _ => Err("expected replicas=N or min-token=N"),
+    }
 }
 
 impl CliCommand for Args {
@@ -45,11 +66,19 @@ impl CliCommand for Args {
 
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
-        moves::profile(!self.dry_run)
+        moves::profile(matches!(self.setting, ClusterSetting::Replicas(_)) && !self.dry_run)
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let copies = self.replicas;
+        match self.setting {
+            ClusterSetting::Replicas(copies) => self.set_replicas(context, copies),
+            ClusterSetting::MinToken(token) => self.set_min_token(context, token),
+        }
+    }
+}
+
+impl Args {
+    fn set_replicas(&self, context: &CommandContext, copies: u16) -> Result<Exit, CommandError> {
         if self.dry_run {
             return moves::dry_run(context, MoveCommand::SetCopies { copies });
         }
@@ -62,6 +91,32 @@ impl ClientTask for Args {
                 replicas = counted(copies, "replica")
             ))?,
         }
+        Ok(Exit::Success)
+    }
+
+    /// Tokens are derived from revisions (rule 32), so this raises the revisions.
+    fn set_min_token(&self, context: &CommandContext, token: u64) -> Result<Exit, CommandError> {
+        let status = metaserver::status(context, context.timeout)?;
+        let loss_epochs = status.sets.iter().map(|it| Some(it.configuration.as_ref()?.loss_epoch));
+        let Some(loss_epochs) = loss_epochs.collect::<Option<Vec<LossEpoch>>>() else {
+            return Err(metaserver::refusal(ClusterRefusal::Unborn));
+        };
+        let Some(floor) = token::floor_above(token, &BTreeSet::from_iter(loss_epochs.clone()))
+        else {
+            let message = format!("no 64-bit fencing tokens are left above {token}");
+            return Err(CommandError { exit: Exit::Refused, message });
+        };
+        let (changed, dry_run) =
+            (loss_epochs.iter().filter(|&&it| it < floor).count(), self.dry_run);
+        let key_sets = counted(changed, "key set");
+        let text = if dry_run {
+            format!("dry run: would raise the revisions of {key_sets}")
+        } else {
+            raise::to_floor(context, floor)?;
+            format!("all future fencing tokens exceed {token} (raised the revisions of {key_sets})")
+        };
+        let json = || json!({ "min_token": token, "changed": changed, "dry_run": dry_run });
+        context.print(json, &text)?;
         Ok(Exit::Success)
     }
 }

@@ -111,6 +111,13 @@ impl MetricsSource for ClusterMetrics {
                 "1 if this metaserver's cluster.toml is rejected or differs from the settings";
             sheet.gauge("settings_file_mismatch", help, f64::from(differs));
         }
+        if let Some(mut format) = overview.format.clone() {
+            self.standbys.add_format_blockers(&mut format);
+            let help = "Format version of the cluster's data";
+            sheet.gauge("format_version", help, format.version.number().into());
+            let help = "1 if there is a later format version, and all processes support it";
+            sheet.gauge("format_finalizable", help, f64::from(format.can_finalize()));
+        }
         let status = &overview.status;
 
         let up =

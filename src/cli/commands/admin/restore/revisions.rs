@@ -2,29 +2,20 @@
 //!
 //! Otherwise a revision or fencing token from the old cluster could match, or exceed, a new one.
 
-use std::thread;
-use std::time::Duration;
-
 use tandem_client::block_on;
-use tandem_os::clock;
-use tandem_protocol::message::{ClusterAnswer, ClusterRequest, Command};
-use tandem_protocol::time::Span;
+use tandem_protocol::message::Command;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Revision};
 use tandem_server::Exit;
 use tandem_server::logs::print_stderr;
 
 use crate::backup::recovery_point::RecoveryPoint;
+use crate::commands::admin::raise;
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::metaserver;
-use crate::output::counted;
 
 /// Loss epochs above the backup's highest. The old cluster may have used some after the backup:
 /// this covers one rebuild and five more reopenings.
 const MARGIN: u32 = 16;
-
-/// The interval between requests. Each request starts the next key sets.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns whether all new revisions will be above those of the backup. If not, it has printed a
 /// warning: a restore must also work with older versions, and without the metaserver.
@@ -69,26 +60,5 @@ fn raise(context: &CommandContext, backup: &RecoveryPoint) -> Result<(), Command
         return Ok(());
     }
     let floor = LossEpoch(backup.loss_epoch_max.saturating_add(MARGIN));
-    let (mut fewest_left, mut progressed_at) = (u16::MAX, clock::now());
-    loop {
-        let request = ClusterRequest::RaiseRevisions { floor };
-        let ClusterAnswer::Moving { left } =
-            metaserver::request(context, request, context.timeout)?
-        else {
-            return metaserver::unexpected_response();
-        };
-        if left == 0 {
-            return Ok(());
-        }
-        if left < fewest_left {
-            (fewest_left, progressed_at) = (left, clock::now());
-        } else if clock::now().since(progressed_at) > Span::from(context.timeout) {
-            let message = format!(
-                "{key_sets} unavailable or being copied (see `tandem status`)",
-                key_sets = counted(left, "key set")
-            );
-            return Err(unavailable(message));
-        }
-        thread::sleep(POLL_INTERVAL);
-    }
+    raise::to_floor(context, floor)
 }

@@ -7,6 +7,7 @@ mod causes;
 mod clock;
 mod consistency;
 mod disks;
+mod format;
 mod member;
 mod metaserver;
 mod moves;
@@ -301,6 +302,12 @@ pub const ALL: &[Case] = &[
         against: Mutant::OldTermWrites,
         check: "configuration",
         run: metaserver::two_metaservers,
+    },
+    Case {
+        name: "backup-of-an-older-client",
+        against: Mutant::OldScanSkips,
+        check: "read",
+        run: format::backup_of_an_older_client,
     },
     Case {
         name: "old-state",
