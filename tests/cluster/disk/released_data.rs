@@ -1,6 +1,6 @@
 //! Data that released versions stored.
 //!
-//! Goal: every later version opens it without loss.
+//! Goal: every later version opens it without loss, and keeps it through a finalization.
 //! Method: start a cluster on the files of a released version, and read all data. `tests/kept` has
 //! the state of a metaserver and three durable servers after a graceful stop, a backup, and for
 //! d42ed80 an archive. `tests/kept/VERSION.json.xz` lists the keys as that version printed them.
@@ -10,11 +10,13 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tandem::client::block_on;
+use tandem::client::{Commit, Ttl, block_on};
 use tandem_local::{ADMIN, CLIENT, ClusterSpec};
 
 use crate::cluster::backup::archive::{archiving_until, small_cluster, stop};
-use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{TestCluster, client, finalize_format, until_healthy, wait};
+
+const D42ED80_SETTINGS: &[&str] = &["checkpoint_log = \"256KiB\"", "hash_tags = true"];
 
 fn kept(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/kept").join(name)
@@ -67,6 +69,48 @@ fn open_and_verify(version: &str, settings: &[&str]) -> TestCluster {
     cluster
 }
 
+/// The remaining TTL of each of `keys`, in whole days.
+fn ttl_days(cluster: &TestCluster, keys: &[&str]) -> Vec<Option<u64>> {
+    let session = client(cluster).session();
+    let days = |key: &&str| {
+        let stat = block_on(session.stat(key.to_string())).expect("the cluster serves");
+        stat.expires_in.map(|it| it.as_secs() / 86_400)
+    };
+    keys.iter().map(days).collect()
+}
+
+/// Finalizes the cluster and restarts it. All keys keep their revisions, and `expiring` their TTLs.
+fn finalize_and_verify(cluster: &mut TestCluster, expiring: &[&str]) {
+    let (keys, before) = (scan(cluster), ttl_days(cluster, expiring));
+    assert!(before.iter().all(Option::is_some), "{before:?}");
+    let status = json_lines(&output(cluster.client(CLIENT).args(["status", "-o", "json"])));
+    assert_eq!(status[0]["format"]["version"], 1);
+    finalize_format(cluster);
+    // The first write of format 2 goes to every key set, next to the released version's rows.
+    let session = client(cluster).session();
+    let mut transaction = session.transaction();
+    for number in 0..200 {
+        let put = transaction.put(format!("~new/{number}"), "1", Ttl::Milliseconds(3_600_000));
+        block_on(put).expect("the cluster serves");
+    }
+    let commit = block_on(transaction.commit()).expect("format 2 has such transactions");
+    assert!(matches!(commit, Commit::Done { .. }), "{commit:?}");
+
+    cluster.kill_all().expect("the processes run");
+    cluster.start_all().expect("the binary starts");
+    until_healthy(&client(cluster));
+    let is_new = |it: &Value| it["key"].as_str().is_some_and(|key| key.starts_with("~new/"));
+    let (new, old): (Vec<Value>, Vec<Value>) = scan(cluster).into_iter().partition(is_new);
+    assert_same(&old, &keys);
+    assert_eq!(new.len(), 200);
+    for (after, before) in ttl_days(cluster, expiring).into_iter().zip(before) {
+        assert!(
+            after.zip(before).is_some_and(|(it, before)| before.abs_diff(it) <= 1),
+            "{after:?}"
+        );
+    }
+}
+
 /// Restores `source` into an empty cluster, and compares its keys and values with `expected`.
 fn assert_restores(source: &Path, options: &[&str], expected: &[Value]) {
     let target = small_cluster();
@@ -85,8 +129,25 @@ fn assert_restores(source: &Path, options: &[&str], expected: &[Value]) {
 }
 
 #[test]
-fn state_stored_by_5dd34ea_opens_without_loss() {
-    open_and_verify("5dd34ea", &["checkpoint_log = \"1MiB\""]);
+fn state_stored_by_5dd34ea_is_finalized_without_loss() {
+    let mut cluster = open_and_verify("5dd34ea", &["checkpoint_log = \"1MiB\""]);
+    finalize_and_verify(&mut cluster, &["forever-lock"]);
+    let session = client(&cluster).session();
+    let lock = block_on(session.try_lock("forever-lock", "another", Duration::from_secs(60)));
+    assert!(lock.expect("the cluster serves").is_none(), "the lock is still held");
+}
+
+#[test]
+fn state_stored_by_d42ed80_is_finalized_without_loss() {
+    let mut cluster = open_and_verify("d42ed80", D42ED80_SETTINGS);
+    finalize_and_verify(&mut cluster, &["year/1", "lease/worker", "leased/a", "leased/b"]);
+    let session = client(&cluster).session();
+    let lease = block_on(session.lease("worker")).expect("the cluster serves");
+    let mut lease = lease.expect("the lease exists");
+    assert!(lease.keys().eq(["leased/a", "leased/b"]));
+    assert!(block_on(lease.keep_alive()).expect("the cluster serves"));
+    block_on(lease.revoke()).expect("the cluster serves");
+    assert!(output(cluster.client(CLIENT).args(["scan", "lease"])).is_empty());
 }
 
 #[test]
@@ -101,7 +162,7 @@ fn the_backup_and_the_archive_of_d42ed80_restore_completely() {
 #[test]
 fn state_stored_by_d42ed80_opens_without_loss_and_its_archive_continues() {
     const LAST_MOMENT: &str = "2026-12-26T06:08:56.272Z";
-    let cluster = open_and_verify("d42ed80", &["checkpoint_log = \"256KiB\"", "hash_tags = true"]);
+    let cluster = open_and_verify("d42ed80", D42ED80_SETTINGS);
     unpack("d42ed80", cluster.directory(), &["archive"]);
     let archive = cluster.directory().join("archive");
     // Nothing was written since its last checkpoint, so the segment continues without a gap.

@@ -77,7 +77,7 @@ enum Drill {
     ReconnectStorm(reconnect_storm::Options),
     /// Attack server and metaserver: everything is refused, and memory does not grow.
     Attack(attack::Options),
-    /// Run a rolling upgrade from an older binary under load: no request fails.
+    /// Run a rolling upgrade from an older binary under load, and finalize it: no request fails.
     Upgrade(upgrade::Options),
     /// Write to a durable cluster at full speed, kill all processes, and restart them: compaction
     /// keeps up, no server is suspected, and nothing is lost.

@@ -5,5 +5,4 @@ pub mod elastic;
 pub mod grow;
 pub mod halt;
 pub mod stop;
-pub mod transactional_load;
 pub mod upgrade;

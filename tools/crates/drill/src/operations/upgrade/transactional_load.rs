@@ -5,8 +5,7 @@
 //! workload, so it also tests a client of one version against servers of another.
 
 use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{JoinHandle, spawn};
@@ -15,7 +14,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::{Value, json};
 use tandem_client::{Client, Commit, Key, Session, Ttl, block_on};
-use tandem_local::{CLIENT, wait};
+use tandem_local::wait;
+
+use super::cli::Cli;
 
 /// How long to wait for the workload or its watch to make progress.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,34 +28,6 @@ pub enum Writer {
     Commands,
     /// One session of the current library, whose retries span servers of both versions.
     Library,
-}
-
-/// The command line of one binary.
-#[derive(Clone, Debug)]
-pub struct Cli {
-    pub binary: PathBuf,
-    pub config: PathBuf,
-}
-
-impl Cli {
-    fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(&self.binary);
-        command.args(["--role", "client", "--as", CLIENT, "-o", "json", "--config"]);
-        command.arg(&self.config).args(arguments).stdin(Stdio::null());
-        command
-    }
-
-    fn run(&self, arguments: &[&str]) -> Result<Value> {
-        let output = self.command(arguments).output()?;
-        let message = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{arguments:?}: {}: {message}", output.status);
-        serde_json::from_slice(&output.stdout).with_context(|| format!("output of {arguments:?}"))
-    }
-}
-
-/// Whether `binary` has transactions and watches. Version 0.1.0 has neither.
-pub fn is_supported_by(binary: &Path) -> Result<bool> {
-    Ok(Command::new(binary).args(["--role", "client", "txn", "--help"]).output()?.status.success())
 }
 
 #[derive(Default)]

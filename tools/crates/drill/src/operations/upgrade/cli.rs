@@ -1,0 +1,49 @@
+//! Runs the client commands of a given binary, of any version, against the drill's cluster.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+/// The command line of one binary.
+#[derive(Clone, Debug)]
+pub struct Cli {
+    pub binary: PathBuf,
+    pub config: PathBuf,
+    /// The client or admin that runs the commands.
+    pub identity: &'static str,
+}
+
+impl Cli {
+    pub fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(&self.binary);
+        command.args(["--role", "client", "--as", self.identity, "-o", "json", "--config"]);
+        command.arg(&self.config).args(arguments).stdin(Stdio::null());
+        command
+    }
+
+    /// Runs a command that must succeed. Returns its JSON document, or null if it prints nothing.
+    pub fn run(&self, arguments: &[&str]) -> Result<Value> {
+        let output = self.command(arguments).output()?;
+        let message = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "{arguments:?}: {}: {message}", output.status);
+        if output.stdout.is_empty() {
+            return Ok(Value::Null);
+        }
+        serde_json::from_slice(&output.stdout).with_context(|| format!("output of {arguments:?}"))
+    }
+
+    /// Runs a command that must fail. Returns its message.
+    pub fn run_failing(&self, arguments: &[&str]) -> Result<String> {
+        let output = self.command(arguments).output()?;
+        ensure!(!output.status.success(), "{arguments:?} of {} succeeded", self.binary.display());
+        Ok(String::from_utf8_lossy(&output.stderr).trim().to_owned())
+    }
+}
+
+/// Whether `binary` has the client command `words`.
+pub fn has_command(binary: &Path, words: &[&str]) -> Result<bool> {
+    let mut help = Command::new(binary);
+    Ok(help.args(["--role", "client"]).args(words).arg("--help").output()?.status.success())
+}

@@ -1,0 +1,218 @@
+//! A rolling upgrade of a durable cluster under load, from an older binary to the current one.
+//!
+//! ```text
+//!   upgrade --> roll back --> upgrade --> finalize --> restart a server --> try the older binary
+//! ```
+//!
+//! Each rolling restart takes the servers first and the metaserver last. Without an older binary,
+//! the cluster starts at format 1 with the current one, and there is no rollback.
+
+mod cli;
+mod cross_shard;
+mod holders;
+mod refusals;
+mod stored;
+mod transactional_load;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use tandem_client::Session;
+use tandem_local::stats::{MedianMax, ms};
+use tandem_local::testbed::HEALTH_TIMEOUT;
+use tandem_local::{ADMIN, CLIENT, ClusterPaths, Load, RestartResult, Role, Testbed, bar, restart};
+use tandem_os::clock;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::ServerId;
+
+use self::cli::{Cli, has_command};
+use self::cross_shard::CrossShardLoad;
+use self::holders::Holder;
+use self::stored::StoredKeys;
+use self::transactional_load::{TransactionalLoad, Writer};
+use crate::fixture::Scale;
+use crate::report::DrillReport;
+
+/// Writes that have to be acknowledged after the last restart.
+const PROGRESS: u64 = 50;
+
+/// The most rolling restarts in one run.
+const ROLLING_RESTARTS_MAX: u32 = 3;
+
+#[derive(Args, Debug)]
+pub struct Options {
+    /// The older `tandem` binary that the cluster starts with [default: the current binary].
+    #[arg(long, value_name = "PATH")]
+    from: Option<PathBuf>,
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(2..))]
+    servers: u16,
+    #[command(flatten)]
+    scale: Scale,
+}
+
+impl Options {
+    pub fn time_max(&self) -> Duration {
+        HEALTH_TIMEOUT * 3 * (ROLLING_RESTARTS_MAX * (u32::from(self.servers) + 1) + 3)
+    }
+}
+
+/// # Errors
+/// A guarantee was violated, or the cluster does not regain full redundancy.
+pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
+    let find = |it: &Path| it.canonicalize().with_context(|| format!("finding {}", it.display()));
+    let (old, new) = (find(options.from.as_ref().unwrap_or(&paths.binary))?, find(&paths.binary)?);
+    let is_older = !has_command(&old, &["admin", "finalize-format"])?;
+    let plan = options.scale.plan(options.servers);
+    let plan = if is_older { plan } else { plan.at_format_1() };
+    let first = ClusterPaths { binary: old.clone(), folder: paths.folder.clone() };
+    let testbed = Testbed::start(&first, &plan)?;
+    let stored = StoredKeys::store(&testbed.client.session())?;
+    let mut drill = UpgradeDrill::start(testbed, options, &old, &new)?;
+
+    drill.rolling_restart("upgrade", &new)?;
+    if old != new {
+        drill.rolling_restart("rollback", &old)?;
+        drill.rolling_restart("upgrade", &new)?;
+    }
+    let mut report = DrillReport::default();
+    drill.finalize(&new, &mut report)?;
+    let cross_shard = CrossShardLoad::start(drill.testbed.connect()?.session());
+    drill.restart("format 2", Role::Server(ServerId(1)))?;
+    report.metric("cross_shard_transactions", cross_shard.finish()?);
+
+    let mut testbed = drill.finish(&mut report)?;
+    if is_older {
+        let old = cli(&testbed, &old, ADMIN);
+        refusals::check(&mut testbed, &old, &new)?;
+    }
+    stored.verify(&testbed.client.session())?;
+    let older = options.from.as_ref().map(|it| it.display().to_string());
+    report.metric("from", older.unwrap_or_else(|| "the current program".to_owned()));
+    report.metric("keys_kept", stored::KEYS);
+    report.metric("ttls_kept", stored::KEYS / stored::TTL_EVERY);
+    Ok(report)
+}
+
+fn cli(testbed: &Testbed, binary: &Path, identity: &'static str) -> Cli {
+    Cli { binary: binary.into(), config: testbed.cluster.config().path().into(), identity }
+}
+
+/// The cluster, and the clients that use it throughout.
+struct UpgradeDrill {
+    load: Load,
+    workloads: Vec<TransactionalLoad>,
+    holders: Vec<Holder>,
+    /// Checks on the holders.
+    session: Session,
+    restarts: Vec<RestartResult>,
+    testbed: Testbed,
+}
+
+impl UpgradeDrill {
+    /// Starts clients of both versions. They run against the old servers, against every mix of
+    /// versions, and against the new servers at both formats.
+    fn start(testbed: Testbed, options: &Options, old: &Path, new: &Path) -> Result<UpgradeDrill> {
+        let load = testbed.load(usize::from(options.scale.clients))?;
+        let (mut workloads, mut holders) = (Vec::new(), Vec::new());
+        if has_command(old, &["txn"])? {
+            for (name, binary, writer) in [
+                ("old-commands", old, Writer::Commands),
+                ("new-commands", new, Writer::Commands),
+                ("new-library", new, Writer::Library),
+            ] {
+                let (cli, client) = (cli(&testbed, binary, CLIENT), testbed.connect()?);
+                holders.push(match writer {
+                    Writer::Commands => Holder::with_commands(name, cli.clone())?,
+                    Writer::Library => Holder::with_library(name, &client.session())?,
+                });
+                workloads.push(TransactionalLoad::start(name, cli, writer, &client)?);
+            }
+        } else {
+            println!("  {} has no transactions, watches or leases, so none are run", old.display());
+        }
+        let (session, restarts) = (testbed.client.session(), Vec::new());
+        let mut drill = UpgradeDrill { load, workloads, holders, session, restarts, testbed };
+        drill.check_clients()?;
+        Ok(drill)
+    }
+
+    fn check_clients(&mut self) -> Result<()> {
+        self.workloads.iter_mut().try_for_each(TransactionalLoad::wait_for_round)?;
+        self.holders.iter_mut().try_for_each(|it| it.check(&self.session))?;
+        self.load.check()
+    }
+
+    fn rolling_restart(&mut self, phase: &'static str, binary: &Path) -> Result<()> {
+        self.testbed.cluster.set_binary(binary);
+        let servers = self.testbed.cluster.config().servers().iter().map(|it| Role::Server(it.id));
+        let roles: Vec<Role> = servers.chain([Role::Meta]).collect();
+        let bar = bar(phase, roles.len() as u64)?;
+        for role in roles {
+            bar.suspend(|| self.restart(phase, role))?;
+            bar.inc(1);
+        }
+        bar.finish_and_clear();
+        for process in self.testbed.cluster.processes()? {
+            let runs = std::fs::read_link(format!("/proc/{}/exe", process.pid))?;
+            let is_client = process.role == Role::Client;
+            ensure!(is_client || runs == binary, "{:?} runs {}", process.role, runs.display());
+        }
+        Ok(())
+    }
+
+    fn restart(&mut self, phase: &str, role: Role) -> Result<()> {
+        let name = match role {
+            Role::Server(id) => format!("server {}", id.0),
+            Role::Meta | Role::Standby(_) | Role::Client => "metaserver".to_owned(),
+        };
+        let done = restart(&mut self.testbed, &self.load, role)?;
+        println!(
+            "  {phase:<8}  {name:<10} stopped in {:>7.1} ms, healthy after {:>7.1} ms; longest \
+             wait {:>6.1} ms; {} requests failed",
+            ms(done.stopped),
+            ms(done.recovery_time),
+            ms(done.slowest.latency),
+            self.load.tally().failed()
+        );
+        self.restarts.push(done);
+        self.check_clients().with_context(|| format!("after the {phase} of {name}"))
+    }
+
+    /// Finalizes the format, and waits until the holders have outlived their TTL at format 2.
+    fn finalize(&mut self, new: &Path, report: &mut DrillReport) -> Result<()> {
+        cross_shard::check_refused(&self.session)?;
+        holders::put_canary(&self.session, "canary-of-format-1")?;
+        let _ = self.load.take_slowest();
+        let begun = clock::now();
+        let reply = cli(&self.testbed, new, ADMIN).run(&["admin", "finalize-format"])?;
+        ensure!(reply["format"] == 2 && reply["changed"] == true, "finalize-format: {reply}");
+        report.metric("finalize_ms", ms(clock::now().since(begun)));
+        self.testbed.until_progress(&self.load, PROGRESS)?;
+        report.metric("finalize_longest_wait_ms", ms(self.load.take_slowest().latency));
+        holders::put_canary(&self.session, "canary-of-format-2")?;
+        holders::until_expired(&self.session, "canary-of-format-1")?;
+        holders::until_expired(&self.session, "canary-of-format-2")?;
+        self.check_clients().context("after the finalization")
+    }
+
+    /// Stops all clients, and returns the cluster.
+    fn finish(self, report: &mut DrillReport) -> Result<Testbed> {
+        let UpgradeDrill { load, workloads, holders, session, restarts, testbed } = self;
+        testbed.until_progress(&load, PROGRESS)?;
+        let transactions: Result<u64> = workloads.into_iter().map(TransactionalLoad::finish).sum();
+        report.metric("transactions_watched", transactions?);
+        report.metric("locks_kept", holders.len());
+        report.metric("leases_kept", holders.len());
+        holders.into_iter().try_for_each(|it| it.finish(&session))?;
+        report.finish_load(load, &testbed.client)?;
+        let worst =
+            |of: fn(&RestartResult) -> Span| ms(MedianMax::of(restarts.iter().map(of)).worst);
+        report.metric("processes_restarted", restarts.len());
+        report.metric("longest_wait_ms", worst(|it| it.slowest.latency));
+        report.metric("longest_stop_ms", worst(|it| it.stopped));
+        report.metric("longest_until_whole_ms", worst(|it| it.recovery_time));
+        Ok(testbed)
+    }
+}
