@@ -74,6 +74,20 @@ fn a_revocation_waits_for_an_attach_that_is_committed_but_not_resolved() {
 }
 
 #[test]
+fn a_page_of_keys_waits_for_an_attach_that_is_committed_but_not_resolved() {
+    let (mut node, mut keys) = (Node::new(), Vec::from_iter(keys(0).take(3)));
+    keys.sort();
+    node.call(acquire(1, 99_000, false));
+    let (id, Batch { conditions, steps }) = (node.begin(), attach(1, 0, keys.iter().cloned()));
+    let intents = vec![node.prepare(id, batch(steps))];
+    node.call(in_role(Batch { conditions, steps: Vec::new() }, BatchRole::Commit { id, intents }));
+    let (lease, after) = (LeaseId { set: KeySet(SETS - 1), nonce: 1 }, Some(keys[0].clone()));
+    let page = node.call(Command::LeaseKeys { set: KeySet(0), lease, after });
+    let Reply::Page { records, .. } = page else { panic!("not a page") };
+    assert_eq!(Vec::from_iter(records.into_iter().map(|it| it.key)), keys[1..]);
+}
+
+#[test]
 fn a_lock_passes_to_its_waiters_in_order() {
     let mut node = Node::new();
     let mut previous = state(node.call(acquire(9, 99_000, true)));

@@ -47,7 +47,7 @@ impl Primary {
             keys_only,
         };
         let (prefix, after, size) = match queued.request.command {
-            Command::Scan { .. }
+            Command::Scan { .. } | Command::LeaseKeys { .. }
                 if queued.scan_started_at.is_none() && is_blocked(state, &queued, committed) =>
             {
                 ctx.counters.transactions.lock_waits += 1;
@@ -62,9 +62,9 @@ impl Primary {
             Command::LeaseKeys { lease, ref after, .. } => {
                 let expiration = Expiration::WithLease(lease);
                 // The continuation of a page has an index row instead of a user's key.
-                let row_key = |key: &Key| match queued.scan_started_at {
-                    Some(_) => key.clone(),
-                    None => IndexEntry { key: key.clone(), expiration }.row_key(),
+                let row_key = |key: &Key| {
+                    let entry = IndexEntry { key: key.clone(), expiration };
+                    if is_index(key) { entry.key } else { entry.row_key() }
                 };
                 (
                     IndexEntry::prefix(expiration).into(),
@@ -275,9 +275,17 @@ impl Primary {
 
 /// Whether a scan could miss a transaction whose intent had committed at the op `arrival` (rule 37).
 fn is_blocked(state: &ReplicaState, scan: &QueuedRequest, arrival: Op) -> bool {
-    let Command::Scan { prefix, after, .. } = &scan.request.command else { return false };
-    state.resident.has_lock_in(prefix, after.as_deref(), arrival)
-        && !planted(Mutant::ScanMissesNewKey)
+    match &scan.request.command {
+        Command::Scan { prefix, after, .. } => {
+            state.resident.has_lock_in(prefix, after.as_deref(), arrival)
+                && !planted(Mutant::ScanMissesNewKey)
+        }
+        Command::LeaseKeys { lease, .. } => {
+            let prefix = IndexEntry::prefix(Expiration::WithLease(*lease));
+            state.resident.has_lock_in(&prefix, None, arrival)
+        }
+        _ => false,
+    }
 }
 
 /// The reply to a request for changes that the history does not cover.

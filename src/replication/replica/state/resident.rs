@@ -8,7 +8,9 @@ use std::ops::Bound;
 
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Row;
-use tandem_protocol::system::{Intent, RESIDENT_PREFIX, ResidentKey, ResidentRow};
+use tandem_protocol::system::{
+    Intent, LEASE_INDEX_PREFIX, RESIDENT_PREFIX, ResidentKey, ResidentRow,
+};
 use tandem_protocol::types::{EntryChange, Key, KeySet, Op, ReplicationLogEntry, Revision, Value};
 
 use crate::effect::{PageLimits, ReadToken, StoreRead};
@@ -18,7 +20,7 @@ use crate::replica::ReplicaContext;
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct ResidentRows {
     rows: BTreeMap<ResidentKey, (Value, Revision)>,
-    /// The op of the intent that has locked each key.
+    /// The op of the intent that has locked each key, or that adds this row to the lease index.
     locked: BTreeMap<Key, Op>,
     has_format_row: bool,
     load: ResidentLoad,
@@ -105,14 +107,14 @@ impl ResidentRows {
                 if let Some((intent, old)) =
                     old.and_then(|(it, old)| Some((Intent::decode(&it)?, old)))
                 {
-                    for key in intent.exclusive() {
+                    for key in awaited_keys(&intent) {
                         if self.locked.get(key) == Some(&old.op) {
                             self.locked.remove(key);
                         }
                     }
                 }
                 if let Some(intent) = value.and_then(Intent::decode) {
-                    self.locked.extend(intent.exclusive().map(|key| (key.clone(), revision.op)));
+                    self.locked.extend(awaited_keys(&intent).map(|key| (key.clone(), revision.op)));
                 }
             }
             ResidentKey::AbortWatermark
@@ -160,6 +162,12 @@ impl ResidentRows {
             None => ResidentLoad::Done,
         };
     }
+}
+
+/// The rows of an intent that a read must not miss.
+fn awaited_keys(intent: &Intent) -> impl Iterator<Item = &Key> {
+    let added = intent.rows.iter().filter(|row| row.value.is_some()).map(|row| &row.key);
+    intent.exclusive().chain(added.filter(|key| key.starts_with(LEASE_INDEX_PREFIX)))
 }
 
 fn read_page(ctx: &mut ReplicaContext<'_>, set: KeySet, after: Option<Key>) -> ReadToken {
