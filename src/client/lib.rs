@@ -67,10 +67,10 @@ pub use api::atomic::{WriteBatch, WriteBatchAnswer};
 pub use api::builder::ClientBuilder;
 pub use api::error::{Error, ErrorKind, Result};
 pub use api::handle::{Client, ReadFrom, Session, WriteTo, block_on};
-pub use api::lease::Lease;
+pub use api::lease::{AttachAnswer, Lease};
 pub use api::lock::Lock;
 #[doc(hidden)]
-pub use api::lock::vacancy;
+pub use api::lock::contender::LockContender;
 pub use api::options::{CONNECTIONS_MAX, ClientOptions, ConnectError, TIMEOUT};
 #[doc(hidden)]
 pub use api::pipeline::{CommandPipeline, Completion};

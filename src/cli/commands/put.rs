@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
-use tandem_client::{WriteTo, block_on};
+use tandem_client::{AttachAnswer, Only, WriteTo, block_on};
 use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
@@ -35,6 +35,9 @@ pub struct Args {
     /// Attach the key to this lease, so that the key expires with the lease [default: no lease]
     #[arg(long, value_name = "NAME", conflicts_with_all = ["ttl", "ack"])]
     lease: Option<OsString>,
+    /// With --lease: write the key only if it does not exist, and exit with 1 otherwise.
+    #[arg(long, requires = "lease", conflicts_with_all = ["ttl", "ack"])]
+    if_absent: bool,
     #[command(flatten)]
     acks: AckModeArgs,
 }
@@ -75,6 +78,7 @@ impl CliCommand for Args {
                 key,
                 value,
                 lease: values::bytes("--lease", lease)?,
+                if_absent: self.if_absent,
             }),
             None => ValidatedTask::client(PutTask {
                 key,
@@ -116,17 +120,24 @@ pub(super) struct PutWithLeaseTask {
     pub(super) key: Key,
     pub(super) value: ValueSource,
     pub(super) lease: Key,
+    pub(super) if_absent: bool,
 }
 
 impl ClientTask for PutWithLeaseTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let (key, value, name) = (self.key.clone(), self.value.read()?, &self.lease);
         let Some(mut lease) = lease::find(context, name)? else { return Ok(Exit::NotFound) };
-        if !block_on(lease.put(key, value))? {
-            let message = format!("lease {} has expired or was revoked", text::in_quotes(name));
-            return Err(CommandError { exit: Exit::NotFound, message });
-        }
-        context.print(|| json!({ "stored": true }), "stored")?;
-        Ok(Exit::Success)
+        let only = if self.if_absent { Only::Absent } else { Only::Always };
+        let message = match block_on(lease.put_if(key, only, value))? {
+            AttachAnswer::Attached => {
+                context.print(|| json!({ "stored": true }), "stored")?;
+                return Ok(Exit::Success);
+            }
+            AttachAnswer::Unmet => format!("key {} already exists", text::in_quotes(&self.key)),
+            AttachAnswer::LeaseEnded => {
+                format!("lease {} has expired or was revoked", text::in_quotes(name))
+            }
+        };
+        Err(CommandError { exit: Exit::NotFound, message })
     }
 }

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_client::{Error, Lock, Measure, NotDone, Session, Watch, WatchFrom, vacancy};
+use tandem_client::{Error, Lock, LockContender, NotDone, Session};
 use tandem_os::clock;
 use tandem_protocol::text;
 use tandem_protocol::time::{Span, Time};
@@ -21,6 +21,7 @@ use crate::signals::ShutdownSignals;
 const QUIET_WAIT: Span = Span::from_millis(1_000);
 
 /// After a signal, an attempt in flight has this long to finish, so that its lock can be released.
+/// Leaving the queue has the same time.
 const LAST_ANSWER: Duration = Duration::from_secs(1);
 
 const TOO_SLOW: &str = "the cluster answered too slowly to hold the lock with this --ttl";
@@ -46,80 +47,126 @@ pub async fn acquire(
     value: &Bytes,
     signals: &mut ShutdownSignals,
 ) -> Result<Lock, CommandError> {
-    let interrupted = || CommandError { exit: Exit::Unavailable, message: String::new() };
-    let session = context.session();
-    let started = clock::now();
-    let give_up = request.wait.map_or(Time(u64::MAX), |wait| started + Span::from(wait));
-    let mut waiter = LockWaiter { request, watch: None, report_at: Some(started + QUIET_WAIT) };
-    loop {
-        let mut attempt = pin!(attempt(&session, request, value));
-        let outcome = tokio::select! {
-            biased;
-            _ = signals.next() => {
-                let outcome = timeout(LAST_ANSWER, attempt).await;
-                if let Ok(Ok(LockAttemptOutcome::Acquired(lock))) = outcome {
-                    release(*lock).await;
-                }
-                return Err(interrupted());
-            }
-            outcome = &mut attempt => outcome,
-        };
-        let is_over = clock::now() >= give_up;
-        let expires = match outcome {
-            Ok(LockAttemptOutcome::Acquired(lock)) => return Ok(*lock),
-            Ok(LockAttemptOutcome::Taken { expires }) if is_over => {
-                return Err(still_taken(request, expires));
-            }
-            Ok(LockAttemptOutcome::Taken { expires }) => expires,
-            Ok(LockAttemptOutcome::Retry) => continue,
-            Ok(LockAttemptOutcome::TooSlow) if is_over => {
-                return Err(CommandError { exit: Exit::Unavailable, message: TOO_SLOW.to_owned() });
-            }
-            Ok(LockAttemptOutcome::TooSlow) => {
-                print_stderr(format_args!("tandem: {TOO_SLOW}; retrying"));
-                continue;
-            }
-            // A contender that is already waiting outlasts an outage.
-            Err(error) if is_timeout(&error) && waiter.watch.is_some() && !is_over => continue,
-            Err(error) => return Err(error.into()),
-        };
-        tokio::select! {
-            biased;
-            _ = signals.next() => return Err(interrupted()),
-            () = sleep_until(give_up) => {}
-            waited = waiter.wait(&session, expires) => waited?,
-        }
-    }
+    let (session, waits) = (context.session(), request.wait != Some(Duration::ZERO));
+    let contender =
+        LockContender::new(&session, request.name.clone(), value.clone(), request.ttl, waits);
+    let report_at = Some(clock::now() + QUIET_WAIT);
+    let mut waiter = LockWaiter { session, request, contender, report_at };
+    let acquired = waiter.run(signals).await;
+    // If this fails, the place in the queue expires after the TTL.
+    let _ = timeout(LAST_ANSWER, waiter.contender.leave()).await;
+    acquired
 }
 
-async fn attempt(
-    session: &Session,
-    request: &LockRequest,
-    value: &Bytes,
-) -> Result<LockAttemptOutcome, Error> {
-    let LockRequest { name, ttl, .. } = request;
-    let is_unknown = match session.try_lock(name.clone(), value.clone(), *ttl).await {
-        Ok(Some(mut lock)) => {
-            // A slow reply has used up part of the validity.
-            if clock::now() >= LockDeadlines::of(&lock).renew && !renew_late(&mut lock).await? {
-                return Ok(LockAttemptOutcome::TooSlow);
+/// The state of a contender between its attempts.
+struct LockWaiter<'a> {
+    session: Session,
+    request: &'a LockRequest,
+    contender: LockContender,
+    /// None once the wait has been reported.
+    report_at: Option<Time>,
+}
+
+impl LockWaiter<'_> {
+    async fn run(&mut self, signals: &mut ShutdownSignals) -> Result<Lock, CommandError> {
+        let interrupted = || CommandError { exit: Exit::Unavailable, message: String::new() };
+        let request = self.request;
+        let give_up = request.wait.map_or(Time(u64::MAX), |wait| clock::now() + Span::from(wait));
+        let (mut is_waiting, mut is_retry) = (false, false);
+        loop {
+            let outcome = {
+                let mut attempt = pin!(self.attempt());
+                tokio::select! {
+                    biased;
+                    _ = signals.next() => {
+                        let outcome = timeout(LAST_ANSWER, attempt).await;
+                        if let Ok(Ok(LockAttemptOutcome::Acquired(lock))) = outcome {
+                            release(*lock).await;
+                        }
+                        return Err(interrupted());
+                    }
+                    outcome = &mut attempt => outcome,
+                }
+            };
+            let is_over = clock::now() >= give_up;
+            let was_retry = std::mem::take(&mut is_retry);
+            let expires = match outcome {
+                Ok(LockAttemptOutcome::Acquired(lock)) => return Ok(*lock),
+                Ok(LockAttemptOutcome::Taken { expires }) => expires,
+                Ok(LockAttemptOutcome::Retry) if !was_retry => {
+                    is_retry = true;
+                    continue;
+                }
+                // The lock keeps changing hands.
+                Ok(LockAttemptOutcome::Retry) => true,
+                Ok(LockAttemptOutcome::TooSlow) if is_over => {
+                    let message = TOO_SLOW.to_owned();
+                    return Err(CommandError { exit: Exit::Unavailable, message });
+                }
+                Ok(LockAttemptOutcome::TooSlow) => {
+                    print_stderr(format_args!("tandem: {TOO_SLOW}; retrying"));
+                    continue;
+                }
+                // A contender that is already waiting outlasts an outage.
+                Err(error) if is_timeout(&error) && is_waiting && !is_over => continue,
+                Err(error) => return Err(error.into()),
+            };
+            if is_over {
+                return Err(still_taken(request, expires));
             }
-            if clock::now() >= LockDeadlines::of(&lock).terminate {
-                release(lock).await;
-                return Ok(LockAttemptOutcome::TooSlow);
+            is_waiting = true;
+            tokio::select! {
+                biased;
+                _ = signals.next() => return Err(interrupted()),
+                () = sleep_until(give_up) => {}
+                waited = self.wait(expires) => waited?,
             }
-            return Ok(LockAttemptOutcome::Acquired(Box::new(lock)));
         }
-        Ok(None) => false,
-        // The key may be this process's own. It expires like that of any dead holder.
-        Err(Error::Unknown { .. }) => true,
-        Err(error) => return Err(error),
-    };
-    Ok(match session.measure(name.clone()).await? {
-        Measure { length: None, .. } if is_unknown => LockAttemptOutcome::TooSlow,
-        Measure { length: None, .. } => LockAttemptOutcome::Retry,
-        Measure { expires_in, .. } => LockAttemptOutcome::Taken { expires: expires_in.is_some() },
-    })
+    }
+
+    async fn attempt(&mut self) -> Result<LockAttemptOutcome, Error> {
+        let is_unknown = match self.contender.attempt().await {
+            Ok(Some(mut lock)) => {
+                // A slow reply has used up part of the validity.
+                let is_late = clock::now() >= LockDeadlines::of(&lock).renew;
+                if is_late && !renew_late(&mut lock).await?
+                    || clock::now() >= LockDeadlines::of(&lock).terminate
+                {
+                    // Nothing runs under the lock, so a failure needs no message.
+                    let _ = timeout(LAST_ANSWER, lock.release()).await;
+                    return Ok(LockAttemptOutcome::TooSlow);
+                }
+                return Ok(LockAttemptOutcome::Acquired(Box::new(lock)));
+            }
+            Ok(None) => false,
+            // The key may be this process's own, which the next attempt finds out.
+            Err(Error::Unknown { .. }) => true,
+            Err(error) => return Err(error),
+        };
+        let stat = self.session.stat(self.request.name.clone()).await?;
+        Ok(match stat.length {
+            None if is_unknown => LockAttemptOutcome::TooSlow,
+            None => LockAttemptOutcome::Retry,
+            Some(_) => LockAttemptOutcome::Taken { expires: stat.expires_in.is_some() },
+        })
+    }
+
+    /// Returns when the next attempt is due.
+    async fn wait(&mut self, expires: bool) -> Result<(), Error> {
+        let mut due = pin!(self.contender.wait());
+        if let Some(report_at) = self.report_at {
+            if expires {
+                tokio::select! {
+                    biased;
+                    () = sleep_until(report_at) => {}
+                    result = &mut due => return result,
+                }
+            }
+            print_stderr(format_args!("tandem: waiting: {}", obstacle(self.request, expires)));
+            self.report_at = None;
+        }
+        due.await
+    }
 }
 
 /// Renews a lock that is not in use yet; false if the lock is lost, or may be.
@@ -127,39 +174,6 @@ async fn renew_late(lock: &mut Lock) -> Result<bool, Error> {
     match lock.renew().await {
         Err(Error::Unknown { .. }) => Ok(false),
         renewed => renewed,
-    }
-}
-
-/// The state of a contender between its attempts.
-struct LockWaiter<'a> {
-    request: &'a LockRequest,
-    /// Started after the first attempt, so that a free lock needs no watch.
-    watch: Option<Watch>,
-    /// None once the wait has been reported.
-    report_at: Option<Time>,
-}
-
-impl LockWaiter<'_> {
-    /// Returns when another attempt may succeed.
-    async fn wait(&mut self, session: &Session, expires: bool) -> Result<(), Error> {
-        let name = &self.request.name;
-        let Some(watch) = &mut self.watch else {
-            // The key may be deleted before the watch starts, so another attempt follows.
-            let watch = self.watch.insert(session.watch_key(name.clone(), WatchFrom::Now));
-            return watch.ready().await;
-        };
-        if let Some(report_at) = self.report_at {
-            if expires {
-                tokio::select! {
-                    biased;
-                    () = sleep_until(report_at) => {}
-                    result = vacancy(watch) => return result,
-                }
-            }
-            print_stderr(format_args!("tandem: waiting: {}", obstacle(self.request, expires)));
-            self.report_at = None;
-        }
-        vacancy(watch).await
     }
 }
 

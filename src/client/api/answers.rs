@@ -1,7 +1,7 @@
 //! The results of operations. Every result has the position at which it was computed, and every
 //! value has the revision of the write that stored it.
 
-use tandem_protocol::message::{Batch, Command, Reply};
+use tandem_protocol::message::{Batch, Command, LeaseAction, Reply};
 use tandem_protocol::session::SessionCallOutcome;
 use tandem_protocol::types::{Position, Revision, Value, Written};
 
@@ -114,7 +114,12 @@ impl ErrorContext {
             Command::Changes { .. } => ("read changes under prefix", &EVERY_KEY),
             Command::ScanRows { .. } => ("scan", &EVERY_KEY),
             Command::WatchRows { .. } => ("watch", &EVERY_KEY),
-            Command::Lease(it) => ("request for the lease on", &it.key),
+            Command::Lease(it) => match it.action {
+                LeaseAction::Acquire { .. } => ("acquire", &it.key),
+                LeaseAction::Renew => ("renew", &it.key),
+                LeaseAction::Revoke => ("release", &it.key),
+                LeaseAction::Await { .. } => ("wait for", &it.key),
+            },
             Command::FindLease { .. }
             | Command::LeaseKeys { .. }
             | Command::DeleteLeaseKeys { .. } => ("lease request under prefix", &EVERY_KEY),

@@ -2,8 +2,8 @@
 
 use std::future::Future;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
@@ -34,6 +34,9 @@ use crate::runtime::cluster_requests::AskError;
 use crate::runtime::event_loop::SLOTS_MAX;
 use crate::runtime::mailbox::{self, ConsistencyOptions, EventLoopMailbox, SessionPurpose};
 
+/// Each lease or lock waiter has at most one request in flight in the background.
+const BACKGROUND_OUTSTANDING_MAX: usize = 1 << 20;
+
 /// A handle to a cluster. Run operations on a [`Session`] from [`Client::session`].
 ///
 /// Clones are cheap and share the same connections. The client shuts down when the last clone and
@@ -49,6 +52,8 @@ pub(crate) struct SharedClientState {
     /// The random upper bits of all session IDs, which make them unique across clients.
     pub(crate) origin: u128,
     pub(crate) sessions: AtomicU32,
+    /// The session for `SessionPurpose::Background`, which is opened on first use.
+    pub(crate) background_slot: OnceLock<SessionSlot>,
     pub(crate) timeout: Span,
     pub(crate) outstanding_max: usize,
     pub(crate) value_bytes_max: u32,
@@ -71,6 +76,10 @@ impl Client {
     }
 
     fn open(&self, used_for: SessionPurpose) -> Session {
+        self.handle_to(self.open_slot(used_for))
+    }
+
+    fn open_slot(&self, used_for: SessionPurpose) -> SessionSlot {
         let slot = self.shared.sessions.fetch_add(1, Ordering::Relaxed);
         assert!(slot < SLOTS_MAX, "a client opens at most {SLOTS_MAX} sessions in total");
         let id = SessionId(self.shared.origin | u128::from(slot));
@@ -78,9 +87,14 @@ impl Client {
         settings.outstanding_max = match used_for {
             SessionPurpose::Operations => self.shared.outstanding_max,
             SessionPurpose::Watch => KEY_SETS_MAX.into(),
+            SessionPurpose::Background => BACKGROUND_OUTSTANDING_MAX,
         };
         let slot = SessionSlot(slot);
         self.shared.mailbox.post(mailbox::EventLoopMessage::Open { slot, settings, used_for });
+        slot
+    }
+
+    fn handle_to(&self, slot: SessionSlot) -> Session {
         let batch_permits = Semaphore::new((self.shared.outstanding_max / 2).max(1));
         let open = Arc::new(SessionGuard { client: self.clone(), slot, batch_permits });
         Session { open, timeout: self.shared.timeout, terms: ConsistencyOptions::default() }
@@ -185,8 +199,8 @@ impl Client {
     }
 
     /// Closes the client, its clones and its connections. Operations in flight fail with
-    /// [`Error::Closed`](crate::Error::Closed). Transactions first release their locks, which takes
-    /// at most half a second.
+    /// [`Error::Closed`](crate::Error::Closed). Transactions and abandoned lock waiters first
+    /// release their locks, which takes at most half a second.
     pub async fn close(self) {
         let (done, closed) = oneshot::channel();
         self.shared.mailbox.post(mailbox::EventLoopMessage::Stop { done: Some(done) });
@@ -201,7 +215,7 @@ fn by(timeout: Span) -> Time {
 }
 
 /// Converts a TTL to milliseconds, at least 1, because servers refuse zero.
-fn milliseconds(ttl: Duration) -> u64 {
+pub(crate) fn milliseconds(ttl: Duration) -> u64 {
     u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1)
 }
 
@@ -216,7 +230,10 @@ struct SessionGuard {
 
 impl Drop for SessionGuard {
     fn drop(&mut self) {
-        self.client.shared.mailbox.post(mailbox::EventLoopMessage::Close { slot: self.slot });
+        let shared = &self.client.shared;
+        if shared.background_slot.get() != Some(&self.slot) {
+            shared.mailbox.post(mailbox::EventLoopMessage::Close { slot: self.slot });
+        }
     }
 }
 
@@ -314,14 +331,28 @@ impl Session {
 
     /// Waits for `duration`, or until the client is closed. Needs no runtime.
     pub(crate) async fn sleep(&self, duration: Duration) {
+        self.sleep_until(by(duration.into())).await;
+    }
+
+    /// Like `sleep`. Returns false if the client was closed.
+    pub(crate) async fn sleep_until(&self, at: Time) -> bool {
         let (ring, rung) = oneshot::channel();
-        self.open
-            .client
-            .shared
-            .mailbox
-            .post(mailbox::EventLoopMessage::Alarm { at: by(duration.into()), ring });
-        // The event loop signals by dropping the sender.
-        let _ = rung.await;
+        self.mailbox().post(mailbox::EventLoopMessage::Alarm { at, ring });
+        rung.await.is_ok()
+    }
+
+    /// Runs `task` with the event loop, until it completes or the client is closed.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.mailbox().post(mailbox::EventLoopMessage::Spawn { task: Box::pin(task) });
+    }
+
+    /// The client's session for renewals and long polls, with the timeout of this handle. Thousands
+    /// of leases therefore leave the application's limit of operations in flight untouched.
+    pub(crate) fn for_background(&self) -> Session {
+        let client = &self.open.client;
+        let open = || client.open_slot(SessionPurpose::Background);
+        let slot = *client.shared.background_slot.get_or_init(open);
+        Session { timeout: self.timeout, ..client.handle_to(slot) }
     }
 
     /// Another session of the same client, for the queries of one watch.

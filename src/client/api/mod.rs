@@ -11,7 +11,6 @@ pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod options;
 pub(crate) mod pipeline;
-pub(crate) mod renewals;
 pub(crate) mod scan;
 pub(crate) mod snapshot;
 pub(crate) mod start;

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::thread;
 
 use rustix::rand::{GetRandomFlags, getrandom};
@@ -97,6 +97,7 @@ impl Client {
             mailbox,
             origin: random >> 32 << 32,
             sessions: AtomicU32::new(0),
+            background_slot: OnceLock::new(),
             timeout: options.timeout.into(),
             outstanding_max: options.outstanding_max.min(tokio::sync::Semaphore::MAX_PERMITS),
             value_bytes_max: options.limits.value_bytes_max,

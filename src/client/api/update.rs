@@ -73,7 +73,8 @@ impl Session {
             .map_or_else(|| subject.unexpected_reply(), Ok)
     }
 
-    /// Reads the value of a key and its remaining TTL.
+    /// Reads the value of a key and its remaining TTL. The TTL of a key that is attached to a lease
+    /// is that of the lease, which may take a second request.
     ///
     /// # Errors
     /// See [`Error`](crate::Error). A failed read has no effect and is safe to retry.
@@ -81,10 +82,9 @@ impl Session {
         let command = Command::GetWithTtl { key: key.into() };
         let subject = ErrorContext::of(&command);
         match subject.answer(self.submit(command).await)? {
-            Reply::FoundWithTtl { position, revision, value, ttl_ms, .. } => {
-                let (item, expires_in) =
-                    (Some(Item { value, revision }), ttl_ms.map(Duration::from_millis));
-                Ok(ReadWithTtl { position, item, expires_in })
+            Reply::FoundWithTtl { position, revision, value, ttl_ms, lease } => {
+                let expires_in = self.remaining_ttl(ttl_ms, lease).await?;
+                Ok(ReadWithTtl { position, item: Some(Item { value, revision }), expires_in })
             }
             Reply::Absent { position } => {
                 Ok(ReadWithTtl { position, item: None, expires_in: None })
@@ -101,8 +101,9 @@ impl Session {
         let command = Command::Stat { key: key.into() };
         let subject = ErrorContext::of(&command);
         match subject.answer(self.submit(command).await)? {
-            Reply::Stat { length, ttl_ms, .. } => {
-                Ok(Stat { length: Some(length), expires_in: ttl_ms.map(Duration::from_millis) })
+            Reply::Stat { length, ttl_ms, lease, .. } => {
+                let expires_in = self.remaining_ttl(ttl_ms, lease).await?;
+                Ok(Stat { length: Some(length), expires_in })
             }
             Reply::Absent { .. } => Ok(Stat { length: None, expires_in: None }),
             _ => subject.unexpected_reply(),

@@ -11,10 +11,12 @@
 //! | `errors.rs` | the causes inside `Error` |
 //! | `transport.rs` | requests and answers of a custom `Transport`, or of an old server |
 //! | `options.rs` | `ClientOptions::from_config` and `Client::connect` |
+//! | `format1/` | locks and leases at format 1 |
 //! | `aliases.rs` | renamed methods |
 
 mod aliases;
 mod errors;
+pub(crate) mod format1;
 mod operations;
 mod options;
 pub(crate) mod transport;

@@ -95,7 +95,8 @@ impl OverloadBatcher {
                 EventLoopMessage::Open { .. }
                 | EventLoopMessage::ClusterRequest { .. }
                 | EventLoopMessage::View { .. }
-                | EventLoopMessage::Alarm { .. } => {}
+                | EventLoopMessage::Alarm { .. }
+                | EventLoopMessage::Spawn { .. } => {}
             }
             ready.push_back(command);
         }

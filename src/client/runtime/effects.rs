@@ -11,6 +11,7 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::{LinkId, Member, WorkerId};
 
 use super::event_loop::ATTEMPT_BITS;
+use super::failover_polls::FailoverPolls;
 use super::pending_replies::{PendingReplies, ReplyTo};
 use super::transactions::{SessionTransactions, TransactionCall};
 use crate::api::answers::result_of;
@@ -33,6 +34,7 @@ pub(super) struct SessionEffectExecutor<'a, T> {
     pub(super) overload: &'a RefCell<OverloadDetector>,
     pub(super) overload_state: OverloadState,
     pub(super) batcher: &'a mut OverloadBatcher,
+    pub(super) failovers: &'a mut FailoverPolls,
     pub(super) pipelines: &'a mut ActivePipelines,
     pub(super) pending_replies: &'a mut PendingReplies,
     pub(super) transactions: &'a mut SessionTransactions,
@@ -108,6 +110,7 @@ impl<T: Transport> SessionHost for SessionEffectExecutor<'_, T> {
             self.overload.borrow_mut().on_response();
         }
         self.batcher.on_end(self.slot, operation);
+        self.failovers.on_end(operation);
         // The machine's limit also counts the calls of transactions.
         if let SessionCallOutcome::NotDone(NotDoneReason::TooMany { outstanding_max }) =
             &mut outcome

@@ -20,7 +20,7 @@ use tandem_protocol::coordinator::{
     Coordinator, TransactionLimits, TransactionOutcome, TransactionSettings,
 };
 use tandem_protocol::message::{
-    Batch, ClusterAnswer, ClusterRequest, Refusal, Reply, Request, SizeLimits,
+    Batch, ClusterAnswer, ClusterRequest, Command, LeaseAction, Refusal, Reply, Request, SizeLimits,
 };
 use tandem_protocol::session::{
     AttemptId, NotDoneReason, SessionInput, SessionMachine, SessionSettings,
@@ -29,8 +29,10 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, LinkId};
 use tandem_protocol::view::View;
 use tokio::sync::oneshot;
+use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::alarms::Alarms;
 use super::effects::SessionEffectExecutor;
 use super::mailbox::{EventLoopMailbox, EventLoopMessage, SessionPurpose, ViewSender};
 use super::pending_replies::{PendingReplies, ReplyTo};
@@ -67,6 +69,14 @@ impl SessionEntry {
     #[inline]
     fn deadline(&self) -> Option<Time> {
         earliest(self.machine.deadline(), self.transactions.deadline())
+    }
+
+    /// Whether closing the session now could leave a lock behind, of a transaction or of a lease.
+    fn is_releasing_locks(&self) -> bool {
+        let mut commands = self.pending_replies.calls().filter_map(|it| self.machine.command(it));
+        !self.transactions.is_idle()
+            || commands
+                .any(|it| matches!(it, Command::Lease(it) if it.action == LeaseAction::Revoke))
     }
 }
 
@@ -110,7 +120,9 @@ pub(crate) struct EventLoop<T: Transport> {
     /// Shared with the sessions that have the same view.
     view: Rc<View>,
     views: Vec<(Time, ViewSender)>,
-    alarms: Vec<(Time, oneshot::Sender<()>)>,
+    alarms: Alarms,
+    /// Renewals and revocations of leases. They are aborted when the event loop exits.
+    tasks: JoinSet<()>,
     /// A lower bound of the sessions' deadlines.
     sessions_due: Option<Time>,
     /// A reusable buffer for `SessionEffectExecutor::follow_ups`.
@@ -156,7 +168,8 @@ impl<T: Transport> EventLoop<T> {
             pipelines: ActivePipelines::default(),
             view: Rc::default(),
             views: Vec::new(),
-            alarms: Vec::new(),
+            alarms: Alarms::default(),
+            tasks: JoinSet::new(),
             sessions_due: None,
             follow_ups: Vec::new(),
         }
@@ -289,7 +302,7 @@ impl<T: Transport> EventLoop<T> {
             self.cluster_requests.deadline(),
             self.batcher.deadline(),
             self.shutdown.as_ref().map(|it| it.by),
-            self.alarms.iter().map(|&(at, _)| at).min(),
+            self.alarms.deadline(),
         ];
         views.chain(others.into_iter().flatten()).min()
     }
@@ -342,7 +355,11 @@ impl<T: Transport> EventLoop<T> {
             EventLoopMessage::View { reply, .. } => {
                 let _ = reply.send(Ok(View::clone(&self.view)));
             }
-            EventLoopMessage::Alarm { at, ring } => self.alarms.push((at, ring)),
+            EventLoopMessage::Alarm { at, ring } => self.alarms.add(at, ring),
+            EventLoopMessage::Spawn { task } => {
+                while self.tasks.try_join_next().is_some() {}
+                self.tasks.spawn(task);
+            }
         }
     }
 
@@ -364,7 +381,7 @@ impl<T: Transport> EventLoop<T> {
     }
 
     fn close_when_resolved(&mut self, slot: SessionSlot) {
-        if self.entry(slot).is_some_and(|it| !it.transactions.is_idle()) {
+        if self.entry(slot).is_some_and(|it| it.is_releasing_locks()) {
             self.closing.push(slot);
         } else {
             self.close(slot);
@@ -472,6 +489,7 @@ impl<T: Transport> EventLoop<T> {
             (Some(entry), reply_to) => {
                 let call = entry.pending_replies.register(reply_to);
                 self.batcher.on_begin(slot, &request.command);
+                self.failovers.on_begin(now, &request.command);
                 self.feed(now, slot, SessionInput::Submit { call, request, deadline: by });
             }
             // The session is closed. Dropping the sender reports that.
@@ -595,7 +613,7 @@ impl<T: Transport> EventLoop<T> {
     }
 
     fn on_time(&mut self, now: Time) {
-        self.alarms.retain(|(at, ring)| *at > now && !ring.is_closed());
+        self.alarms.on_time(now);
         if self.sessions_due.is_some_and(|due| due <= now) {
             self.sessions_due = None;
             for index in 0..self.sessions.len() {
@@ -660,6 +678,7 @@ impl<T: Transport> EventLoop<T> {
             overload: &self.overload,
             overload_state: self.overload_state,
             batcher: &mut self.batcher,
+            failovers: &mut self.failovers,
             pipelines: &mut self.pipelines,
             pending_replies,
             transactions,

@@ -1,4 +1,4 @@
-//! Failover notifications for a client with watches (rule 24).
+//! Failover notifications for a client with watches or lock waiters (rule 24).
 //!
 //! A watch request may wait for a long time, so a missing reply does not show that its primary is
 //! gone. The client therefore keeps a long poll (`ClusterRequest::AwaitFailover`) at a few servers,
@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::ClusterRequest;
+use tandem_protocol::message::{ClusterRequest, Command};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{LinkId, Member, ServerId};
 use tandem_protocol::view::View;
@@ -22,6 +22,11 @@ const START_DELAY: Span = Span::from_millis(100);
 
 /// A server whose link failed is polled again after this time.
 const RETRY_DELAY: Span = Span::from_millis(2_000);
+
+#[inline]
+fn awaits_lease(command: &Command) -> bool {
+    matches!(command, Command::Lease(_)) && command.is_long_poll()
+}
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum FailoverPollState {
@@ -37,7 +42,7 @@ enum FailoverPollState {
 pub(crate) struct FailoverPolls {
     /// Spreads the polls of many clients over the servers.
     offset: usize,
-    /// The number of open sessions that belong to watches.
+    /// The number of open sessions that belong to watches, and of long polls for a lease.
     watches: usize,
     /// By incarnation, because a link to a killed process looks alive for seconds.
     polls: BTreeMap<Member, FailoverPollState>,
@@ -60,6 +65,21 @@ impl FailoverPolls {
 
     pub(crate) fn on_watch_closed(&mut self) {
         self.watches -= 1;
+    }
+
+    /// A session has started an operation.
+    #[inline]
+    pub(crate) fn on_begin(&mut self, now: Time, command: &Command) {
+        if awaits_lease(command) {
+            self.on_watch_opened(now);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn on_end(&mut self, command: &Command) {
+        if awaits_lease(command) {
+            self.on_watch_closed();
+        }
     }
 
     fn schedule(&mut self, at: Time) {

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use futures_util::future::BoxFuture;
 use tandem_protocol::coordinator::{TransactionLimits, TransactionOutcome};
 use tandem_protocol::message::{
     self, AckLevel, Batch, CertificateId, ClusterRequest, ReadConsistency, Request,
@@ -48,6 +49,8 @@ impl ConsistencyOptions {
 pub(crate) enum SessionPurpose {
     Operations,
     Watch,
+    /// Renewals and long polls of all leases. This session lives as long as the client.
+    Background,
 }
 
 /// A command from a handle to the loop.
@@ -98,10 +101,14 @@ pub(crate) enum EventLoopMessage {
         by: Time,
         reply: ViewSender,
     },
-    /// A timer for handles, which have no runtime. The event loop drops `ring` at this time.
+    /// A timer for handles, which have no runtime.
     Alarm {
         at: Time,
         ring: oneshot::Sender<()>,
+    },
+    /// Runs a task on the event loop's runtime, at most until the event loop exits.
+    Spawn {
+        task: BoxFuture<'static, ()>,
     },
     Stop {
         done: Option<oneshot::Sender<()>>,
@@ -120,6 +127,7 @@ impl EventLoopMessage {
             | EventLoopMessage::ClusterRequest { .. }
             | EventLoopMessage::View { .. }
             | EventLoopMessage::Alarm { .. }
+            | EventLoopMessage::Spawn { .. }
             | EventLoopMessage::Stop { .. } => 0,
         }
     }

@@ -1,5 +1,6 @@
 //! The event loop, and the components that it drives besides the session state machines.
 
+mod alarms;
 pub(crate) mod cluster_requests;
 mod effects;
 pub(crate) mod event_loop;

@@ -71,6 +71,10 @@ impl PendingReplies {
         Some(reply_to)
     }
 
+    pub(crate) fn calls(&self) -> impl Iterator<Item = CallId> {
+        self.slab.iter().map(|(_, &(call, _))| call)
+    }
+
     /// All replies that are still pending.
     pub(crate) fn into_all(self) -> impl Iterator<Item = (CallId, ReplyTo)> {
         self.slab.into_iter().map(|(_, pending)| pending)

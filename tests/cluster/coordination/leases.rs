@@ -1,57 +1,30 @@
 //! Leases.
 //!
-//! Goal: a lease renews and deletes exactly the keys that it still owns, a rejected request changes
-//! nothing, and leases in the format of earlier versions stay usable.
-//! Method: leases have long TTLs, and a renewal shows as a new revision of the key.
+//! Goal: a lease renews and deletes exactly the keys that it still owns, a renewal is one write,
+//! and a rejected request changes nothing.
+//! Method: leases have long TTLs. What both formats promise is tested at both.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tandem::client::{Action, Lease, Lifetime, Only, Operation, Session, Update, When, block_on};
-use tandem_local::{ADMIN, CLIENT, ClusterSpec, Role};
-use tandem_protocol::types::{Revision, ServerId};
+use tandem::client::{AttachAnswer, Error, Only, Ttl, WatchEvent, WatchFrom, block_on};
+use tandem_local::{ADMIN, CLIENT, ClusterSpec};
+use tandem_protocol::row::FormatVersion::{self, V1, V2};
 
+use super::{
+    FORMATS, HOUR, TIMEOUT, attach, entries, find, grant, keys, revision, start, ttl, until_absent,
+};
 use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
 const TTL: Duration = Duration::from_secs(1);
-const HOUR: Duration = Duration::from_secs(3_600);
-
-fn start(servers: u16) -> (TestCluster, Session) {
-    let cluster =
-        TestCluster::start(&ClusterSpec { servers, replicas: 1, ..ClusterSpec::default() });
-    let client = client(&cluster);
-    until_healthy(&client);
-    (cluster, client.session().with_timeout(TIMEOUT))
-}
-
-fn grant(session: &Session, name: &'static str) -> Lease {
-    block_on(session.grant_lease(name, HOUR)).expect("the cluster serves").expect("a new name")
-}
-
-fn find(session: &Session, name: &'static str) -> Lease {
-    block_on(session.lease(name)).expect("the cluster serves").expect("it is alive")
-}
-
-fn attach(lease: &mut Lease, key: &str) {
-    assert_eq!(block_on(lease.put(key.to_owned(), "same")), Ok(true), "{key}");
-}
-
-fn revision(session: &Session, key: &str) -> Option<Revision> {
-    block_on(session.get(key.to_owned())).expect("the cluster serves").item.map(|it| it.revision)
-}
-
-fn ttl(session: &Session, key: &'static str) -> Duration {
-    block_on(session.measure(key)).expect("the cluster serves").expires_in.expect("it has a TTL")
-}
-
-fn keys(lease: &Lease) -> Vec<String> {
-    lease.keys().map(|it| String::from_utf8_lossy(it).into_owned()).collect()
-}
 
 #[test]
 fn a_lease_leaves_keys_alone_that_it_no_longer_owns() {
-    let (_made, session) = start(1);
+    FORMATS.into_iter().for_each(leaves_keys_alone);
+}
+
+fn leaves_keys_alone(format: FormatVersion) {
+    let (_made, session) = start(1, format);
     let taken = ["moved", "with ttl", "lock", "recreated"];
     for renews_first in [false, true] {
         let (mut old, mut new) = (grant(&session, "old"), grant(&session, "new"));
@@ -72,7 +45,7 @@ fn a_lease_leaves_keys_alone_that_it_no_longer_owns() {
         if renews_first {
             let own = revision(&session, "own");
             assert_eq!(block_on(old.keep_alive()), Ok(true));
-            assert!(revision(&session, "own") > own);
+            assert_eq!(revision(&session, "own") > own, format == V1);
             assert_eq!(keys(&find(&session, "old")), ["own"]);
         }
         block_on(find(&session, "old").revoke()).expect("the cluster serves");
@@ -85,7 +58,11 @@ fn a_lease_leaves_keys_alone_that_it_no_longer_owns() {
 
 #[test]
 fn a_handle_does_not_act_on_a_later_lease_of_the_same_name() {
-    let (_made, session) = start(1);
+    FORMATS.into_iter().for_each(ignores_a_later_lease);
+}
+
+fn ignores_a_later_lease(format: FormatVersion) {
+    let (_made, session) = start(1, format);
     let mut former = grant(&session, "web");
     block_on(find(&session, "web").revoke()).expect("the cluster serves");
     attach(&mut grant(&session, "web"), "key");
@@ -98,21 +75,12 @@ fn a_handle_does_not_act_on_a_later_lease_of_the_same_name() {
 }
 
 #[test]
-fn a_key_that_is_attached_late_expires_with_the_lease() {
-    let (_made, session) = start(1);
-    let mut lease = grant(&session, "web");
-    let action = Action::Expire(Lifetime::Milliseconds(600_000), When::Always);
-    let age = Update { only: Only::Present, action };
-    block_on(session.update("lease/web", &age, "")).expect("the cluster serves");
-    attach(&mut lease, "late");
-    assert!(ttl(&session, "late") <= HOUR / 6);
-    assert_eq!(block_on(lease.keep_alive()), Ok(true));
-    assert!(ttl(&session, "late") > HOUR / 2);
+fn rejected_requests_change_nothing() {
+    FORMATS.into_iter().for_each(changes_nothing_when_rejected);
 }
 
-#[test]
-fn rejected_requests_change_nothing() {
-    let (mut cluster, session) = start(1);
+fn changes_nothing_when_rejected(format: FormatVersion) {
+    let (mut cluster, session) = start(1, format);
     let run = |cluster: &TestCluster, name: &str, arguments: &[&str]| {
         let output = cluster.client(name).args(arguments).output().expect("the process runs");
         (output.status.code(), String::from_utf8(output.stdout).expect("valid UTF-8"))
@@ -147,9 +115,11 @@ fn rejected_requests_change_nothing() {
     assert_eq!(run(&cluster, CLIENT, &["lease", "revoke", "app/foreign"]).0, Some(5));
     assert_eq!(state(), before);
 
-    // A key that cannot be renewed is reported, and stays attached like the others.
-    assert!(block_on(foreign.keep_alive()).is_err_and(|it| it.is_forbidden()));
-    assert!(revision(&session, "app/shared") > before[1]);
+    if format == V1 {
+        // A key that cannot be renewed is reported, and stays attached like the others.
+        assert!(block_on(foreign.keep_alive()).is_err_and(|it| it.is_forbidden()));
+        assert!(revision(&session, "app/shared") > before[1]);
+    }
     assert_eq!(run(&cluster, ADMIN, &["lease", "revoke", "app/foreign"]).0, Some(0));
     assert_eq!(
         run(&cluster, ADMIN, &["get", "app/shared", "other/secret"]),
@@ -159,7 +129,11 @@ fn rejected_requests_change_nothing() {
 
 #[test]
 fn concurrent_puts_and_renewals_lose_no_key() {
-    let (_made, session) = start(1);
+    FORMATS.into_iter().for_each(loses_no_key);
+}
+
+fn loses_no_key(format: FormatVersion) {
+    let (_made, session) = start(1, format);
     grant(&session, "web");
     let is_done = AtomicBool::new(false);
     let name = |writer: usize, number: usize| format!("key/{writer}/{}", number % 10);
@@ -189,96 +163,97 @@ fn concurrent_puts_and_renewals_lose_no_key() {
     assert!(attached.iter().all(|key| revision(&session, key).is_none()));
 }
 
-/// The lease record is written directly, because attaching this many keys one by one is slow.
 #[test]
-fn a_lease_may_have_more_keys_than_requests_in_flight() {
-    let (_made, session) = start(1);
-    let names: Vec<String> = (0..1_100).map(|number| format!("key/{number:04}")).collect();
-    let put = |key: &String| Operation::PutFor {
-        key: key.clone().into(),
-        value: "1".into(),
-        lifetime_ms: 600_000,
-    };
-    let results = block_on(session.batch(names.iter().map(put).collect()));
-    let mut record = "lease 1 3600000".to_owned();
-    for (key, result) in names.iter().zip(results) {
-        let position = result.expect("the cluster serves").position().expect("it was written");
-        record += &format!("\n{}.{} {key}", position.loss_epoch.0, position.op.0);
-    }
-    block_on(session.put_for("lease/large", record, HOUR)).expect("the cluster serves");
-    assert_eq!(block_on(find(&session, "large").keep_alive()), Ok(true));
-    assert!(ttl(&session, "key/0000").min(ttl(&session, "key/1099")) > HOUR / 2);
-    assert_eq!(keys(&block_on(session.leases()).expect("the cluster serves")[0]), names);
-    block_on(find(&session, "large").revoke()).expect("the cluster serves");
-    assert_eq!(block_on(session.scan("", Default::default()).next()), Ok(None));
-}
-
-/// The lease record is on one server. The other server is paused, so it applies the renewals of its
-/// keys after they have timed out.
-#[test]
-fn a_renewal_with_an_unknown_outcome_does_not_detach_a_key() {
-    let (cluster, session) = start(2);
+fn a_renewal_is_one_write_and_wakes_no_watcher() {
+    let (_made, session) = start(1, V2);
     let mut lease = grant(&session, "web");
-    let names: Vec<String> = (0..16).map(|number| format!("key/{number:02}")).collect();
-    names.iter().for_each(|key| attach(&mut lease, key));
-    let view = block_on(client(&cluster).view(TIMEOUT)).expect("a view");
-    let server_of = |key: &str| {
-        let configuration = view.configuration(view.spread().key_set(key.as_bytes()));
-        configuration.expect("it is served").primary.server
-    };
-    let other = ServerId(3 - server_of("lease/web").0);
-    let (far, near): (Vec<_>, Vec<_>) = names.iter().partition(|key| server_of(key) == other);
-    let hasty = session.with_timeout(Duration::from_millis(200));
-    let mut lease = wait::until("the lease", TIMEOUT, || {
-        block_on(hasty.lease("web")).map_err(|it| it.to_string())
-    })
-    .expect("it is alive");
-
-    let before = (revision(&session, far[0]), revision(&session, near[0]));
-    let config = cluster.config().path();
-    let server = cluster.process(Role::Server(other)).expect("the process runs");
-    server.pause(config).expect("the process runs");
-    wait::until("a renewal of the keys that are served", TIMEOUT, || {
-        let error = block_on(lease.keep_alive()).expect_err("a server is paused");
-        if revision(&session, near[0]) > before.1 { Ok(()) } else { Err(error.to_string()) }
+    let names: Vec<String> = (0..200).map(|number| format!("key/{number:03}")).collect();
+    assert_eq!(block_on(lease.put_all(names.iter().map(|key| (key.clone(), "1")))), Ok(true));
+    // Reading a key waits for the resolution of its intent.
+    assert!(names.iter().all(|key| ttl(&session, key) > HOUR / 2));
+    let revisions = || names.iter().map(|key| revision(&session, key)).collect::<Vec<_>>();
+    let (mut watch, before) = (session.watch("", WatchFrom::Now), revisions());
+    block_on(watch.ready()).expect("the cluster serves");
+    // The deletion of the transaction's record may be one of the entries.
+    wait::until("renewals without other entries", TIMEOUT, || {
+        let first = entries(&session, "lease/web");
+        (0..10).for_each(|_| assert_eq!(block_on(lease.keep_alive()), Ok(true)));
+        let count = entries(&session, "lease/web") - first;
+        if count == 10 { Ok(()) } else { Err(format!("{count} entries")) }
     });
-    server.resume(config).expect("it is paused");
-    wait::until("the late renewal", TIMEOUT, || {
-        if revision(&session, far[0]) > before.0 { Ok(()) } else { Err("not yet".to_owned()) }
-    });
-    assert!(wait::until("a renewal", TIMEOUT, || block_on(lease.keep_alive())
-        .map_err(|it| it.to_string())));
+    assert_eq!(revisions(), before);
     assert_eq!(keys(&find(&session, "web")), names);
-    block_on(find(&session, "web").revoke()).expect("the cluster serves");
-    assert!(names.iter().all(|key| revision(&session, key).is_none()));
+
+    block_on(lease.revoke()).expect("the cluster serves");
+    assert!(revisions().iter().all(Option::is_none));
+    for _ in 0..=names.len() {
+        let event = block_on(watch.next()).expect("the cluster serves");
+        assert!(matches!(event, WatchEvent::Changed { value: None, .. }), "{event:?}");
+    }
 }
 
-/// Earlier versions list a key even if its put was refused, and renew without recording revisions.
+/// With one key set, the keys fill several pages.
 #[test]
-fn a_lease_of_an_earlier_version_stays_usable_for_both_versions() {
-    let (_made, session) = start(1);
-    let record = format!("3600000\na\nlonger\nno ttl\n{}", "k".repeat(1_100));
-    block_on(async {
-        session.put_for("lease/web", record.clone(), HOUR / 6).await?;
-        session.put_for("a", "1", HOUR / 6).await?;
-        session.put_for("longer", "1", 3 * HOUR).await?;
-        session.put("no ttl", "1").await
-    })
-    .expect("the cluster serves");
-    let mut lease = find(&session, "web");
-    attach(&mut lease, "b");
-    attach(&mut lease, "b");
-    block_on(session.put_for("b", "renewed by an earlier version", HOUR / 6))
-        .expect("the cluster serves");
-    assert_eq!(block_on(lease.keep_alive()), Ok(true));
-    assert!(["lease/web", "a", "b"].iter().all(|key| ttl(&session, key) > HOUR / 2));
-    assert!(ttl(&session, "longer") > 2 * HOUR);
-    let stored =
-        block_on(session.get("lease/web")).expect("the cluster serves").item.expect("it is alive");
-    assert_eq!(stored.value, format!("{record}\nb"));
+fn a_large_lease_is_listed_and_revoked_completely() {
+    let spec = ClusterSpec { servers: 1, replicas: 1, key_sets: 1, ..ClusterSpec::default() };
+    let cluster = TestCluster::start(&spec);
+    let session = client(&cluster).session().with_timeout(TIMEOUT);
+    let mut lease = grant(&session, "large");
+    let names: Vec<String> = (0..5_000).map(|number| format!("key/{number:04}")).collect();
+    assert_eq!(block_on(lease.put_all(names.iter().map(|key| (key.clone(), "1")))), Ok(true));
+    // Neither a lock nor an attached key under the prefix is a lease.
+    let _lock = block_on(session.lock("lease/lock", "me", HOUR)).expect("the cluster serves");
+    attach(&mut grant(&session, "small"), "lease/key");
+    let listed = block_on(session.leases()).expect("the cluster serves");
+    assert_eq!(listed.iter().map(keys).collect::<Vec<_>>(), [names, vec!["lease/key".to_owned()]]);
+    for name in ["lock", "key"] {
+        assert!(block_on(session.lease(name)).expect("the cluster serves").is_none());
+    }
     block_on(lease.revoke()).expect("the cluster serves");
-    let exists = ["lease/web", "a", "b", "no ttl"].map(|key| revision(&session, key).is_some());
-    assert_eq!(exists, [false, false, false, true]);
+    assert_eq!(block_on(session.scan("key/", Default::default()).next()), Ok(None));
+}
+
+#[test]
+fn updates_in_place_keep_a_key_attached_and_the_name_key_ends_the_lease() {
+    let (_made, session) = start(1, V2);
+    let mut lease = grant(&session, "web");
+    let names = ["counted", "kept", "overwritten", "z"];
+    assert_eq!(block_on(lease.put_all(names.map(|key| (key, "1")))), Ok(true));
+    block_on(session.incr("counted", 1)).expect("the cluster serves");
+    block_on(session.transact(async |transaction| {
+        transaction.put("kept", "2", Ttl::Unchanged).await?;
+        transaction.put("overwritten", "2", Ttl::Endless).await?;
+        Ok::<_, Error>(())
+    }))
+    .expect("the cluster serves");
+    assert_eq!(block_on(lease.refresh_keys()), Ok(true));
+    assert_eq!(keys(&lease), ["counted", "kept", "z"]);
+
+    block_on(session.delete("lease/web")).expect("the cluster serves");
+    assert_eq!(block_on(lease.keep_alive()), Ok(false));
+    assert_eq!(block_on(lease.put("late", "1")), Ok(false));
+    ["counted", "kept", "z", "late"].iter().for_each(|key| until_absent(&session, key));
+    assert!(revision(&session, "overwritten").is_some());
+}
+
+#[test]
+fn only_one_lease_claims_an_absent_key() {
+    for format in FORMATS {
+        let (_made, session) = start(1, format);
+        let (mut first, mut second) = (grant(&session, "first"), grant(&session, "second"));
+        let claim = |lease: &mut tandem::client::Lease| {
+            let name = lease.name().clone();
+            block_on(lease.put_if("slot", Only::Absent, name)).expect("the cluster serves")
+        };
+        assert_eq!(claim(&mut first), AttachAnswer::Attached);
+        assert_eq!(claim(&mut second), AttachAnswer::Unmet);
+        assert_eq!(keys(&second), [""; 0]);
+        block_on(find(&session, "first").revoke()).expect("the cluster serves");
+        assert_eq!(claim(&mut first), AttachAnswer::LeaseEnded);
+        assert_eq!(claim(&mut second), AttachAnswer::Attached);
+        let item = block_on(session.get("slot")).expect("the cluster serves").item;
+        assert_eq!(item.expect("it is claimed").value, "second");
+    }
 }
 
 #[test]
@@ -299,6 +274,8 @@ fn keys_expire_with_their_lease() {
     assert_eq!(run(&["lease", "grant", "web"]).0, Some(1));
     assert_eq!(run(&["put", "a key", "1", "--lease", "web"]).0, Some(0));
     assert_eq!(run(&["put", "a key", "2", "--lease", "web"]).0, Some(0));
+    assert_eq!(run(&["put", "a key", "3", "--lease", "web", "--if-absent"]).0, Some(1));
+    assert_eq!(run(&["get", "a key"]), (Some(0), "2".to_owned()));
     assert_eq!(run(&["put", "b", "1", "--lease", "other"]).0, Some(1));
     assert_eq!(run(&["lease", "list"]), (Some(0), "web\t1h\ta key\n".to_owned()));
     assert_eq!(run(&["lease", "revoke", "web"]).0, Some(0));
@@ -335,7 +312,7 @@ fn keys_expire_with_their_lease() {
     assert_eq!(run(&["lease", "keep-alive", &name, "--once"]).0, Some(1));
 
     assert_eq!(run(&["lease", "grant", "web", "--ttl", "1h"]).0, Some(0));
-    assert_eq!(run(&["put", "a", "1", "--lease", "web"]).0, Some(0));
+    assert_eq!(run(&["put", "a", "1", "--lease", "web", "--if-absent"]).0, Some(0));
     assert_eq!(run(&["put", "b", "1", "--lease", "web"]).0, Some(0));
     assert_eq!(run(&["put", "b", "no ttl"]).0, Some(0));
     assert_eq!(run(&["lease", "revoke", "web"]).0, Some(0));

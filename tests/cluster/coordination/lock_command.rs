@@ -67,14 +67,15 @@ impl Fixture {
     }
 
     fn until_renewed(&self, name: &str, times: usize) {
-        let revision = || {
-            let read = block_on(self.session.get(name.to_owned())).expect("the cluster serves");
-            read.item.expect("the lock is held").revision
+        let left = || {
+            let stat = block_on(self.session.stat(name.to_owned())).expect("the cluster serves");
+            stat.expires_in.expect("the lock is held")
         };
         for _ in 0..times {
-            let before = revision();
+            let mut last = left();
             wait::until("a renewal", TIMEOUT, || {
-                if revision() > before { Ok(()) } else { Err("none yet".to_owned()) }
+                let before = std::mem::replace(&mut last, left());
+                if last > before { Ok(()) } else { Err("none yet".to_owned()) }
             });
         }
     }
@@ -245,6 +246,23 @@ fn a_contender_tries_once_or_reports_why_it_waits() {
     block_on(fixture.session.delete("deploy")).expect("the cluster serves");
     assert_eq!(patient.exit_code(), Some(9));
     assert!(!patient.stderr.text().contains("secret"));
+}
+
+/// A contender that stayed in the queue would be granted the lock for ten minutes.
+#[test]
+fn a_contender_that_gives_up_leaves_the_queue() {
+    let fixture = Fixture::start();
+    block_on(fixture.session.put("job", "data")).expect("the cluster serves");
+    let mut interrupted = fixture.lock("job", LONG, "exit 9");
+    interrupted.stderr.until("waiting");
+    let mut impatient = fixture.lock_with("", &["job", "--ttl", LONG, "--wait", "100ms"], "exit 9");
+    assert_eq!(impatient.exit_code(), Some(1));
+    let mut patient = fixture.lock("job", LONG, "exit 9");
+    patient.stderr.until("waiting");
+    interrupted.signal(Signal::INT);
+    assert_eq!(interrupted.exit_code(), Some(3));
+    block_on(fixture.session.delete("job")).expect("the cluster serves");
+    assert_eq!(patient.exit_code(), Some(9));
 }
 
 #[test]

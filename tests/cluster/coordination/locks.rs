@@ -10,16 +10,16 @@ use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, spawn};
 use std::time::Duration;
 
-use tandem::client::{Client, Lock, block_on};
+use tandem::client::{Client, Commit, Lock, Ttl, block_on};
 use tandem_local::{CLIENT, ClusterSpec, Hosts, Role};
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::ServerId;
 
+use super::{FORMATS, HOUR, TIMEOUT, entries, start};
 use crate::cluster::harness::network::{Network, Node, isolated};
 use crate::cluster::harness::{TestCluster, busiest, client, preload, until_healthy, wait};
 
 const CONTENDERS: u64 = 20;
-const TIMEOUT: Duration = Duration::from_secs(60);
-const HOUR: Duration = Duration::from_secs(3_600);
 const TTL: Duration = Duration::from_secs(1);
 
 /// The contenders for one lock, and the resource that the lock protects.
@@ -191,11 +191,11 @@ fn commands_run_one_at_a_time() {
 
 #[test]
 fn a_former_holder_cannot_renew_or_release_a_lock_with_the_same_value() {
-    let cluster =
-        TestCluster::start(&ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
-    let client = client(&cluster);
-    until_healthy(&client);
-    let session = client.session().with_timeout(TIMEOUT);
+    FORMATS.into_iter().for_each(ignores_a_former_holder);
+}
+
+fn ignores_a_former_holder(format: FormatVersion) {
+    let (_made, session) = start(1, format);
     let take = || {
         block_on(session.delete("leader")).expect("the cluster serves");
         block_on(session.try_lock("leader", "primary", HOUR))
@@ -215,11 +215,11 @@ fn a_former_holder_cannot_renew_or_release_a_lock_with_the_same_value() {
 /// The paused server applies each renewal after its caller has timed out.
 #[test]
 fn a_renewal_with_an_unknown_outcome_does_not_lose_the_lock() {
-    let cluster =
-        TestCluster::start(&ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
-    let client = client(&cluster);
-    until_healthy(&client);
-    let session = client.session().with_timeout(TIMEOUT);
+    FORMATS.into_iter().for_each(survives_an_unanswered_renewal);
+}
+
+fn survives_an_unanswered_renewal(format: FormatVersion) {
+    let (cluster, session) = start(1, format);
     let hasty = session.with_timeout(Duration::from_millis(200));
     let item = || block_on(session.get("job")).expect("the cluster serves").item;
     let mut lock = wait::until("the lock", TIMEOUT, || {
@@ -231,13 +231,13 @@ fn a_renewal_with_an_unknown_outcome_does_not_lose_the_lock() {
     let config = cluster.config().path();
     let server = cluster.process(Role::Server(ServerId(1))).expect("the process runs");
     let renew_unanswered = |lock: &mut Lock| {
-        let before = item();
+        let before = entries(&session, "job");
         server.pause(config).expect("the process runs");
         let error = block_on(lock.renew()).expect_err("the server is paused");
         assert!(!error.is_surely_not_done(), "{error}");
         server.resume(config).expect("it is paused");
         wait::until("the late renewal", TIMEOUT, || {
-            if item() == before { Err("the revision is the same".to_owned()) } else { Ok(()) }
+            if entries(&session, "job") > before { Ok(()) } else { Err("no entry".to_owned()) }
         });
     };
     renew_unanswered(&mut lock);
@@ -252,8 +252,33 @@ fn a_renewal_with_an_unknown_outcome_does_not_lose_the_lock() {
 }
 
 #[test]
+fn a_fenced_transaction_commits_only_while_its_lock_is_held() {
+    let (_made, session) = start(1, FormatVersion::V2);
+    let mut lock = block_on(session.lock("job", "me", HOUR)).expect("the cluster serves");
+    let begin = |lock: &Lock, value: &'static str| {
+        let mut transaction = session.transaction();
+        let is_held = block_on(lock.fence(&mut transaction)).expect("the cluster serves");
+        transaction.put_blind("result", value, Ttl::Endless);
+        (is_held, transaction)
+    };
+    let (is_held, transaction) = begin(&lock, "held");
+    assert!(is_held && block_on(lock.renew()) == Ok(true));
+    assert!(matches!(block_on(transaction.commit()), Ok(Commit::Done { .. })));
+
+    let (is_held, transaction) = begin(&lock, "lost before the commit");
+    block_on(session.delete("job")).expect("the cluster serves");
+    let _next = block_on(session.lock("job", "me", HOUR)).expect("the cluster serves");
+    assert_eq!((is_held, block_on(transaction.commit())), (true, Ok(Commit::Conflict)));
+    let (is_held, transaction) = begin(&lock, "lost before the transaction");
+    assert_eq!((is_held, block_on(transaction.commit())), (false, Ok(Commit::Conflict)));
+    let retried = session.transact(async |it| lock.fence(it).await);
+    assert_eq!((block_on(retried), lock.is_held()), (Ok(false), false));
+    let item = block_on(session.get("result")).expect("the cluster serves").item;
+    assert_eq!(item.expect("it was written").value, "held");
+}
+
+#[test]
 fn commands_take_several_keys() {
-    const HOUR: Duration = Duration::from_secs(3_600);
     let cluster =
         TestCluster::start(&ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
     let client = client(&cluster);

@@ -1,6 +1,72 @@
-//! Locks, leases and leader elections.
+//! Locks, leases and leader elections, and what their tests share.
 
+mod auto_renewal;
 mod elections;
+mod finalization;
 mod leases;
+mod leases_format_1;
 mod lock_command;
+mod lock_queue;
 mod locks;
+
+use std::time::Duration;
+
+use tandem::client::{Lease, Session, block_on};
+use tandem_local::ClusterSpec;
+use tandem_protocol::row::FormatVersion;
+use tandem_protocol::types::Revision;
+
+use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3_600);
+
+const FORMATS: [FormatVersion; 2] = [FormatVersion::V1, FormatVersion::V2];
+
+/// Starts a cluster with one replica of each key set.
+fn start(servers: u16, format: FormatVersion) -> (TestCluster, Session) {
+    let spec = ClusterSpec { servers, replicas: 1, ..ClusterSpec::default() };
+    let cluster =
+        TestCluster::start(&if format == FormatVersion::V1 { spec.at_format_1() } else { spec });
+    let client = client(&cluster);
+    until_healthy(&client);
+    (cluster, client.session().with_timeout(TIMEOUT))
+}
+
+/// The number of log entries in the key set of `key`.
+fn entries(session: &Session, key: &str) -> u64 {
+    block_on(session.get(key.to_owned())).expect("the cluster serves").position.op.0
+}
+
+fn until_absent(session: &Session, key: &str) {
+    wait::until("the deletion of the key", TIMEOUT, || {
+        revision(session, key).map_or(Ok(()), |it| Err(format!("{key} is at {it:?}")))
+    });
+}
+
+fn grant(session: &Session, name: &'static str) -> Lease {
+    block_on(session.grant_lease(name, HOUR)).expect("the cluster serves").expect("a new name")
+}
+
+fn find(session: &Session, name: &'static str) -> Lease {
+    block_on(session.lease(name)).expect("the cluster serves").expect("it is alive")
+}
+
+fn attach(lease: &mut Lease, key: &str) {
+    assert_eq!(block_on(lease.put(key.to_owned(), "same")), Ok(true), "{key}");
+}
+
+fn revision(session: &Session, key: &str) -> Option<Revision> {
+    block_on(session.get(key.to_owned())).expect("the cluster serves").item.map(|it| it.revision)
+}
+
+fn ttl(session: &Session, key: &str) -> Duration {
+    block_on(session.stat(key.to_owned()))
+        .expect("the cluster serves")
+        .expires_in
+        .expect("it has a TTL")
+}
+
+fn keys(lease: &Lease) -> Vec<String> {
+    lease.keys().map(|it| String::from_utf8_lossy(it).into_owned()).collect()
+}

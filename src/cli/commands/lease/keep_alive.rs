@@ -1,4 +1,4 @@
-//! `tandem lease keep-alive`: renews a lease and its keys until it is interrupted.
+//! `tandem lease keep-alive`: renews a lease until it is interrupted.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::parser::globals::GlobalOptions;
 use crate::parser::values;
 use crate::signals::{self, ShutdownSignals};
 
-/// Renew a lease and its keys until Ctrl-C.
+/// Renew a lease until Ctrl-C.
 ///
 /// Exits with 1 if the lease has expired or was revoked.
 #[derive(Debug, clap::Args)]
@@ -57,15 +57,15 @@ impl ClientTask for LeaseKeepAliveTask {
 }
 
 /// Renews a lease until a signal arrives or the lease expires. A signal does not interrupt a
-/// renewal, which has to record the new revisions of the keys.
+/// renewal, which at format 1 has to record the new revisions of the keys.
 fn renew(mut lease: Lease, once: bool, timeout: Duration) -> Result<Exit, CommandError> {
     let runtime = signals::runtime()?;
     runtime.block_on(async {
         let mut signals = ShutdownSignals::listen()?;
-        let period = (lease.lifetime() / 4).max(Duration::from_millis(1));
+        let period = (lease.ttl() / 4).max(Duration::from_millis(1));
         if !once {
-            // A key set that does not answer must not delay the next renewal of the other keys.
-            lease.set_timeout(timeout.min(lease.lifetime() / 2));
+            // At format 1, a key set that does not answer must not delay the other keys.
+            lease.set_timeout(timeout.min(lease.ttl() / 2)).await;
         }
         let name = text::in_quotes(lease.name()).to_string();
         let mut ticks = interval(period);
@@ -83,7 +83,7 @@ fn renew(mut lease: Lease, once: bool, timeout: Duration) -> Result<Exit, Comman
                 Err(error) if once => return Err(error.into()),
                 Err(error) if clock::now() < lease.expires_by() => {
                     print_stderr(format_args!(
-                        "tandem: could not renew all keys of lease {name}: {error}; retrying"
+                        "tandem: could not renew lease {name}: {error}; retrying"
                     ));
                     continue;
                 }

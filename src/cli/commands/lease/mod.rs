@@ -17,8 +17,8 @@ use crate::failure::CommandError;
 /// Manage leases, which let a group of keys expire together.
 ///
 /// A lease expires with its keys unless it is renewed. Deleting a key, or overwriting it
-/// without --lease, detaches the key from its lease. A lease is stored as the key lease/NAME
-/// and is maintained by clients, so its keys are not deleted atomically.
+/// without --lease, detaches the key from its lease. Each lease has the key lease/NAME, and
+/// deleting that key revokes the lease.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {}
@@ -37,9 +37,9 @@ pub const COMMANDS: &[CommandEntry] = &[
     CommandEntry::command::<list::Args>("list"),
 ];
 
-/// Reads the lease `name`. Prints an error if the lease does not exist.
+/// Reads the lease `name`, without its keys. Prints an error if the lease does not exist.
 pub(super) fn find(context: &CommandContext, name: &Key) -> Result<Option<Lease>, CommandError> {
-    let lease = block_on(context.session().lease(name.clone()))?;
+    let lease = block_on(context.session().lease_without_keys(name.clone()))?;
     if lease.is_none() {
         print_stderr(format_args!("tandem: lease {} not found", text::in_quotes(name)));
     }

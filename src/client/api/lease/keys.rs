@@ -1,226 +1,178 @@
-//! Requests to all keys of a lease: renewals, deletions and checks.
-//!
-//! Every write is conditional on the lease's claim, so it leaves a key alone that was deleted or
-//! overwritten since the lease last wrote it.
+//! The keys of leases in the state machine (rule 45): attaching them, and listing them.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeSet;
 
-use tandem_protocol::message::{Action, Command, Only, Reply, Ttl, Update, When};
-use tandem_protocol::types::{Key, LossEpoch, Op, Revision, Value};
+use tandem_protocol::message::{
+    Action, Batch, Command, Condition, LeaseInfo, Only, Reply, Requirement, Step, StepAction,
+    StepResult, Update,
+};
+use tandem_protocol::row::LeaseId;
+use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Revision, Value};
 
-use super::record::{KeyOwnershipProof, LeaseRecord};
-use crate::api::error::{Error, ErrorKind, Result};
+use super::AttachAnswer;
+use super::requests::{HeldLease, is_transient};
+use crate::api::atomic::BatchOutcome;
+use crate::api::error::{Error, ErrorKind, Result, describe};
 use crate::api::handle::Session;
-use crate::api::pipeline::CommandPipeline;
-use crate::api::renewals::{InFlightRenewals, expiry, renewal, unanswered};
+use crate::compat::{NotDone, Unknown};
 
-/// The maximum number of requests in flight per lease.
-const IN_FLIGHT_MAX: usize = 1_024;
+/// The number of requests whose replies are held in memory together.
+const CHUNK_REQUESTS_MAX: usize = 16_384;
 
-/// The renewals of a lease's keys. Their results are kept until they are saved in the lease's
-/// record.
-pub(super) struct LeaseKeyRenewals {
-    renewals: InFlightRenewals,
-    /// By tag.
-    in_flight: BTreeMap<u64, (Key, KeyOwnershipProof)>,
-    next_tag: u64,
-    /// The keys' revisions after their renewals.
-    renewed: BTreeMap<Key, KeyOwnershipProof>,
-    /// Claims whose keys were deleted or overwritten.
-    void: BTreeMap<Key, KeyOwnershipProof>,
+/// A row of the lease index. It is stale if the key was overwritten since it was attached.
+struct Candidate {
+    /// The index of the lease in the caller's list.
+    owner: usize,
+    key: Key,
 }
 
-impl LeaseKeyRenewals {
-    pub(super) fn new(session: &Session, ttl: Duration) -> LeaseKeyRenewals {
-        LeaseKeyRenewals {
-            renewals: InFlightRenewals::new(session, ttl),
-            in_flight: BTreeMap::new(),
-            next_tag: 0,
-            renewed: BTreeMap::new(),
-            void: BTreeMap::new(),
+/// The next page of one lease's keys in one key set.
+struct PageCursor {
+    owner: usize,
+    set: KeySet,
+    after: Option<Key>,
+}
+
+/// Stores and attaches all `items` in one transaction, if the lease is held and `condition` holds.
+pub(super) async fn attach(
+    lease: &HeldLease,
+    items: Vec<(Key, Value)>,
+    condition: Option<Condition>,
+) -> Result<AttachAnswer> {
+    let (session, name_key) = (&lease.requests.session, &lease.requests.key);
+    let partitioner = session.spread().await?;
+    let mut sets: BTreeSet<KeySet> = items.iter().map(|it| partitioner.key_set(&it.0)).collect();
+    if sets.is_empty() {
+        sets.insert(lease.id.set);
+    }
+    let requirement = |attaches| Condition {
+        key: name_key.clone(),
+        requires: Requirement::Lease { nonce: lease.id.nonce, attaches },
+    };
+    let lease_conditions = sets.len();
+    let conditions = sets.into_iter().map(requirement).chain(condition).collect();
+    let put =
+        |(key, value)| Step { key, action: StepAction::PutWithLease { value, lease: lease.id } };
+    let steps = items.into_iter().map(put).collect();
+    match session.execute_batch(Batch { conditions, steps }).await? {
+        BatchOutcome::Committed { results, .. }
+            if results.iter().all(|it| matches!(it, StepResult::Written(_))) =>
+        {
+            Ok(AttachAnswer::Attached)
+        }
+        BatchOutcome::Committed { .. } => Err(Error::Unknown {
+            what: describe("attach a key to", name_key),
+            why: Unknown::Misfit,
+        }),
+        BatchOutcome::ConditionFailed { index } if index < lease_conditions => {
+            Ok(AttachAnswer::LeaseEnded)
+        }
+        BatchOutcome::ConditionFailed { .. } => Ok(AttachAnswer::Unmet),
+    }
+}
+
+/// Lists the attached keys of each lease, except for those that this client may not read.
+pub(super) async fn list(session: &Session, leases: &[LeaseInfo]) -> Result<Vec<BTreeSet<Key>>> {
+    let mut keys = vec![BTreeSet::new(); leases.len()];
+    let mut cursors = first_pages(leases);
+    while !cursors.is_empty() {
+        let candidates = read_pages(session, leases, &mut cursors).await?;
+        let owners = owners(session, candidates.iter().map(|it| &it.key)).await;
+        for (Candidate { owner, key }, lease) in candidates.into_iter().zip(owners) {
+            match lease {
+                Ok(lease) if lease == Some(leases[owner].id) => drop(keys[owner].insert(key)),
+                Err(error) if !error.is_forbidden() => return Err(error),
+                Ok(_) | Err(_) => {}
+            }
         }
     }
+    Ok(keys)
+}
 
-    /// Renews the keys of `record`. A key that fails does not keep the others from being renewed;
-    /// the first error is returned. The future may be dropped at any point.
-    pub(super) async fn renew(&mut self, session: &Session, record: &LeaseRecord) -> Result<()> {
-        let mut record = record.clone();
-        self.apply(&mut record);
-        // A key whose earlier renewal is unanswered has no known revision.
-        let waiting: BTreeSet<Key> = self.in_flight.values().map(|(key, _)| key.clone()).collect();
-        let mut due: Vec<(Key, KeyOwnershipProof)> = record
-            .keys()
-            .iter()
-            .filter(|(key, _)| !waiting.contains(*key))
-            .map(|(key, &claim)| (key.clone(), claim))
+/// Fails if this client may not write one of the lease's keys. Changes nothing.
+///
+/// This guards against mistakes only, because deleting the name key also revokes the lease. So a
+/// key set that is unavailable or lost does not prevent a revocation.
+pub(super) async fn check_revocable(session: &Session, lease: LeaseInfo) -> Result<()> {
+    let leases = [lease];
+    let mut cursors = first_pages(&leases);
+    while !cursors.is_empty() {
+        let candidates = match read_pages(session, &leases, &mut cursors).await {
+            Err(error) if is_transient(&error) || error.kind() == ErrorKind::DataLost => break,
+            candidates => candidates?,
+        };
+        let probes = candidates.iter().map(|it| write_probe(it.key.clone())).collect();
+        let results = candidates.iter().zip(session.execute_all(probes).await);
+        let denied: Vec<(&Key, Error)> = results
+            .filter_map(|(it, result)| Some((&it.key, result.err().filter(Error::is_forbidden)?)))
             .collect();
-        let first_tag = self.next_tag;
-        let mut failure = None;
-        loop {
-            while self.in_flight.len() < IN_FLIGHT_MAX
-                && let Some((key, claim)) = due.pop()
-            {
-                self.submit(key, claim, record.ttl);
+        let owners = owners(session, denied.iter().map(|&(key, _)| key)).await;
+        for ((_, denial), owner) in denied.into_iter().zip(owners) {
+            if owner.is_err() || owner == Ok(Some(leases[0].id)) {
+                return Err(without_key(denial, &leases[0].key));
             }
-            let Some((_, (oldest, _))) = self.in_flight.first_key_value() else {
-                return failure.map_or(Ok(()), Err);
-            };
-            let Some(results) = self.renewals.collect(session).await else {
-                return Err(failure.unwrap_or_else(|| unanswered(oldest)));
-            };
-            for (tag, result) in results {
-                let Some((key, claim)) = self.in_flight.remove(&tag) else { continue };
-                let current = match result {
-                    Ok(renewed) => self.note(&key, claim, renewed),
-                    Err(error) if is_impossible_key(&error) => None,
-                    Err(error) => {
-                        failure = failure.or(Some(error));
-                        None
-                    }
-                };
-                // The renewal of an earlier call does not count for this one.
-                if tag < first_tag {
-                    let recorded = record.keys().get(&key).copied().filter(|&it| it > claim);
-                    due.extend(current.max(recorded).map(|claim| (key, claim)));
-                }
-            }
-        }
-    }
-
-    fn submit(&mut self, key: Key, claim: KeyOwnershipProof, ttl: Duration) {
-        let update = match claim {
-            KeyOwnershipProof::Revision(revision) => renewal(revision, ttl),
-            // The key may have another owner by now, so its TTL is never shortened.
-            KeyOwnershipProof::Legacy => {
-                Update { only: Only::Present, action: Action::Expire(expiry(ttl), When::Later) }
-            }
-        };
-        self.renewals.submit(key.clone(), &update, self.next_tag);
-        self.in_flight.insert(self.next_tag, (key, claim));
-        self.next_tag += 1;
-    }
-
-    /// Records the result of a renewal, and returns the new claim.
-    fn note(
-        &mut self,
-        key: &Key,
-        claim: KeyOwnershipProof,
-        renewed: Option<Revision>,
-    ) -> Option<KeyOwnershipProof> {
-        match (claim, renewed) {
-            // Earlier versions list a key before they store it, so its absence proves nothing.
-            (KeyOwnershipProof::Legacy, _) => Some(claim),
-            (KeyOwnershipProof::Revision(_), Some(revision)) => {
-                self.renewed.insert(key.clone(), KeyOwnershipProof::Revision(revision));
-                Some(KeyOwnershipProof::Revision(revision))
-            }
-            (KeyOwnershipProof::Revision(_), None) => {
-                self.void.insert(key.clone(), claim);
-                None
-            }
-        }
-    }
-
-    /// Merges the results into `record`.
-    pub(super) fn apply(&self, record: &mut LeaseRecord) {
-        self.renewed.iter().for_each(|(key, &claim)| record.insert(key.clone(), claim));
-        self.void.iter().for_each(|(key, &claim)| record.remove(key, claim));
-    }
-
-    pub(super) fn has_results(&self) -> bool {
-        !self.renewed.is_empty() || !self.void.is_empty()
-    }
-
-    /// Forgets the results, once the lease's record has them.
-    pub(super) fn clear_results(&mut self) {
-        self.renewed.clear();
-        self.void.clear();
-    }
-}
-
-/// Deletes the keys that still belong to the lease.
-pub(super) async fn delete(session: &Session, claims: &[(Key, KeyOwnershipProof)]) -> Result<()> {
-    let results = for_each(session, claims, |pipeline, (key, claim), tag| {
-        let update = match *claim {
-            KeyOwnershipProof::Revision(revision) => {
-                Update { only: Only::Revision(revision), action: Action::Delete }
-            }
-            KeyOwnershipProof::Legacy => {
-                let action = Action::Expire(Ttl::EXPIRED, When::Expiring);
-                Update { only: Only::Present, action }
-            }
-        };
-        pipeline.submit(Command::update(key.clone(), update, Value::new()), tag);
-    });
-    first_failure(results.await)
-}
-
-/// Fails if this client may not write one of the keys. Changes nothing.
-pub(super) async fn check_writable(session: &Session, keys: &[&Key]) -> Result<()> {
-    // Ops count from 1, so this condition never holds.
-    let only = Only::Revision(Revision { loss_epoch: LossEpoch(0), op: Op(0) });
-    let probe = Update { only, action: Action::Delete };
-    let results = for_each(session, keys, |pipeline, &key, tag| {
-        pipeline.submit(Command::update(key.clone(), probe.clone(), Value::new()), tag);
-    });
-    first_failure(results.await)
-}
-
-/// Removes the keys that are absent or have no TTL, or that this client may not read.
-pub(super) async fn retain_visible(
-    session: &Session,
-    records: &mut [&mut LeaseRecord],
-) -> Result<()> {
-    let mut claims = Vec::new();
-    for (owner, record) in records.iter().enumerate() {
-        claims.extend(record.keys().iter().map(|(key, &claim)| (owner, key.clone(), claim)));
-    }
-    let results = for_each(session, &claims, |pipeline, (_, key, _), tag| {
-        pipeline.submit(Command::Stat { key: key.clone() }, tag);
-    });
-    for (index, result) in results.await {
-        let is_visible = match result {
-            Ok(reply) => matches!(reply, Reply::Stat { ttl_ms: Some(_), .. }),
-            Err(error) if error.is_forbidden() || is_impossible_key(&error) => false,
-            Err(error) => return Err(error),
-        };
-        if !is_visible {
-            let (owner, key, claim) = &claims[index];
-            records[*owner].remove(key, *claim);
         }
     }
     Ok(())
 }
 
-/// Submits a request for each item, and returns each result with its item's index.
-async fn for_each<T>(
+/// A request that needs write permission for `key`, and changes nothing.
+pub(crate) fn write_probe(key: Key) -> Command {
+    // Ops count from 1, so this condition never holds.
+    let only = Only::Revision(Revision { loss_epoch: LossEpoch(0), op: Op(0) });
+    Command::update(key, Update { only, action: Action::Delete }, Value::new())
+}
+
+/// Names the lease instead of its key, which the client may not be allowed to read.
+fn without_key(denial: Error, name_key: &Key) -> Error {
+    let Error::NotDone { why, .. } = denial else { return denial };
+    Error::NotDone { what: describe("delete the keys of", name_key), why }
+}
+
+/// Reads the lease that each key is attached to.
+pub(super) async fn owners<'a>(
     session: &Session,
-    items: &[T],
-    submit: impl Fn(&mut CommandPipeline, &T, u64),
-) -> Vec<(usize, Result<Reply>)> {
-    let mut pipeline = session.command_pipeline();
-    let mut rest = (0..).zip(items);
-    let mut ended = Vec::with_capacity(items.len());
-    loop {
-        for (tag, item) in rest.by_ref().take(IN_FLIGHT_MAX - pipeline.in_flight()) {
-            submit(&mut pipeline, item, tag);
+    keys: impl Iterator<Item = &'a Key>,
+) -> Vec<Result<Option<LeaseId>>> {
+    let stats = keys.map(|key| Command::Stat { key: key.clone() }).collect();
+    let owner = |reply| if let Reply::Stat { lease, .. } = reply { lease } else { None };
+    session.execute_all(stats).await.into_iter().map(|result| result.map(owner)).collect()
+}
+
+fn first_pages(leases: &[LeaseInfo]) -> Vec<PageCursor> {
+    let sets = leases.iter().enumerate().flat_map(|(owner, lease)| {
+        lease.sets.iter().map(move |&set| PageCursor { owner, set, after: None })
+    });
+    sets.collect()
+}
+
+/// Reads the pages of some of the `cursors`, and adds the cursors of the pages that follow them.
+/// Omits the name keys.
+async fn read_pages(
+    session: &Session,
+    leases: &[LeaseInfo],
+    cursors: &mut Vec<PageCursor>,
+) -> Result<Vec<Candidate>> {
+    let chunk = cursors.split_off(cursors.len().saturating_sub(CHUNK_REQUESTS_MAX));
+    let commands = chunk.iter().map(|PageCursor { owner, set, after }| Command::LeaseKeys {
+        set: *set,
+        lease: leases[*owner].id,
+        after: after.clone(),
+    });
+    let pages = session.execute_all(commands.collect()).await;
+    let mut candidates = Vec::new();
+    for (PageCursor { owner, set, .. }, page) in chunk.into_iter().zip(pages) {
+        let Reply::Page { records, more, .. } = page? else {
+            let what = describe("list the keys of", &leases[owner].key);
+            return Err(Error::NotDone { what, why: NotDone::Misfit });
+        };
+        if let Some(last) = records.last().filter(|_| more) {
+            cursors.push(PageCursor { owner, set, after: Some(last.key.clone()) });
         }
-        if pipeline.in_flight() == 0 {
-            return ended.into_iter().map(|(tag, result)| (tag as usize, result)).collect();
-        }
-        pipeline.next_batch(&mut ended).await;
+        // A slice would keep its whole network buffer in memory.
+        let keys = records.iter().map(|record| Key::copy_from_slice(&record.key));
+        let keys = keys.filter(|key| *key != leases[owner].key);
+        candidates.extend(keys.map(|key| Candidate { owner, key }));
     }
-}
-
-fn first_failure(results: Vec<(usize, Result<Reply>)>) -> Result<()> {
-    let mut errors = results.into_iter().filter_map(|(_, result)| result.err());
-    errors.find(|it| !it.is_retry_unmet() && !is_impossible_key(it)).map_or(Ok(()), Err)
-}
-
-/// Whether the key is invalid, and so cannot exist. Earlier versions listed a key even if its put
-/// was refused.
-fn is_impossible_key(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::KeyTooLarge | ErrorKind::EmptyKey)
-        && error.is_surely_not_done()
+    Ok(candidates)
 }

@@ -40,6 +40,8 @@ pub struct Transaction {
     guards: BTreeMap<Key, Only>,
     /// Keys that a retry has read in advance. They become part of the transaction when it uses them.
     read_ahead: BTreeMap<Key, KeyRead>,
+    /// The key of a lock that `Lock::fence` found lost. A commit with writes conflicts on it.
+    pub(super) lost_lock: Option<Key>,
 }
 
 /// The result of [`Transaction::commit`].
@@ -137,6 +139,7 @@ impl Session {
             keys: BTreeMap::new(),
             guards: BTreeMap::new(),
             read_ahead: BTreeMap::new(),
+            lost_lock: None,
         }
     }
 
@@ -377,6 +380,9 @@ impl Transaction {
                 let update = Update { only: Only::Always, action };
                 batch.steps.push(Step::update(key.clone(), update, operand));
             }
+        }
+        if let Some(key) = self.lost_lock.as_ref().filter(|_| !batch.steps.is_empty()) {
+            return Err(key.clone());
         }
         // One key set checks all conditions at one instant, and so does a commit that holds locks.
         // Otherwise each key must have been unchanged from its read until its validation, so that

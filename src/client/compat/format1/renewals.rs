@@ -11,10 +11,10 @@ use tandem_protocol::message::{Action, Command, Only, Ttl, Update, When};
 use tandem_protocol::session::Waiting;
 use tandem_protocol::types::{Key, Revision, Value};
 
-use super::error::{Error, Result, describe};
-use super::handle::Session;
-use super::pipeline::CommandPipeline;
-use super::update::{UpdateAnswer, update_answer};
+use crate::api::error::{Error, Result, describe};
+use crate::api::handle::Session;
+use crate::api::pipeline::CommandPipeline;
+use crate::api::update::{UpdateAnswer, update_answer};
 use crate::compat::Unknown;
 
 /// A renewal is retried for this many TTLs. It can be applied for one TTL and extends the key by
@@ -22,27 +22,27 @@ use crate::compat::Unknown;
 const RETRY_TTLS: u32 = 3;
 
 /// The result of a renewal: the key's new revision, or none if the condition did not hold.
-pub(crate) type RenewalResult = Result<Option<Revision>>;
+pub(super) type RenewalResult = Result<Option<Revision>>;
 
 /// The renewals that one lock or lease has in flight.
-pub(crate) struct InFlightRenewals {
+pub(super) struct InFlightRenewals {
     pipeline: CommandPipeline,
 }
 
 impl InFlightRenewals {
-    pub(crate) fn new(session: &Session, ttl: Duration) -> InFlightRenewals {
+    pub(super) fn new(session: &Session, ttl: Duration) -> InFlightRenewals {
         let timeout = session.timeout().max(ttl.saturating_mul(RETRY_TTLS));
         InFlightRenewals { pipeline: session.with_timeout(timeout).command_pipeline() }
     }
 
     /// Adds an update of `key`, which the next call of `collect` sends.
-    pub(crate) fn submit(&mut self, key: Key, update: &Update, tag: u64) {
+    pub(super) fn submit(&mut self, key: Key, update: &Update, tag: u64) {
         self.pipeline.submit(Command::update(key, update.clone(), Value::new()), tag);
     }
 
     /// Waits for at least one result. Returns none after the timeout of `session`; the renewals
     /// then stay in flight, as they do if the future is dropped.
-    pub(crate) async fn collect(&mut self, session: &Session) -> Option<Vec<(u64, RenewalResult)>> {
+    pub(super) async fn collect(&mut self, session: &Session) -> Option<Vec<(u64, RenewalResult)>> {
         let mut ended = Vec::new();
         tokio::select! {
             biased;
@@ -62,17 +62,17 @@ impl InFlightRenewals {
 }
 
 /// The update that sets the TTL of a key, if the key is still at `revision`.
-pub(crate) fn renewal(revision: Revision, ttl: Duration) -> Update {
+pub(super) fn renewal(revision: Revision, ttl: Duration) -> Update {
     Update { only: Only::Revision(revision), action: Action::Expire(expiry(ttl), When::Always) }
 }
 
 /// Converts a TTL for an update. The minimum is 1 ms, because zero deletes the key.
-pub(crate) fn expiry(ttl: Duration) -> Ttl {
+pub(super) fn expiry(ttl: Duration) -> Ttl {
     Ttl::Milliseconds(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1))
 }
 
 /// The revision that a conditional update produced; none if its condition did not hold.
-pub(crate) fn new_revision(outcome: Result<UpdateAnswer>) -> RenewalResult {
+pub(super) fn new_revision(outcome: Result<UpdateAnswer>) -> RenewalResult {
     match outcome {
         Ok(UpdateAnswer::Done { position, .. }) => Ok(Some(position.revision())),
         Ok(UpdateAnswer::Unmet { .. }) => Ok(None),
@@ -83,7 +83,7 @@ pub(crate) fn new_revision(outcome: Result<UpdateAnswer>) -> RenewalResult {
 }
 
 /// The error for a renewal of `key` that is still in flight after the caller's timeout.
-pub(crate) fn unanswered(key: &[u8]) -> Error {
+pub(super) fn unanswered(key: &[u8]) -> Error {
     let why = Unknown::Deadline { waiting: Waiting::Answer };
     Error::Unknown { what: describe("renew", key), why }
 }

@@ -1,0 +1,119 @@
+//! The leases of format 1.
+//!
+//! Goal: the client-side algorithm keeps its keys, and its records stay usable at format 2.
+//! Method: leases have long TTLs, and a renewal shows as a new revision of the key.
+
+use std::time::Duration;
+
+use tandem::client::{Action, Lifetime, Only, Operation, Update, When, block_on};
+use tandem_local::Role;
+use tandem_protocol::row::FormatVersion::{V1, V2};
+use tandem_protocol::types::ServerId;
+
+use super::{HOUR, TIMEOUT, attach, find, grant, keys, revision, start, ttl};
+use crate::cluster::harness::{client, wait};
+
+#[test]
+fn a_key_that_is_attached_late_expires_with_the_lease() {
+    let (_made, session) = start(1, V1);
+    let mut lease = grant(&session, "web");
+    let action = Action::Expire(Lifetime::Milliseconds(600_000), When::Always);
+    let age = Update { only: Only::Present, action };
+    block_on(session.update("lease/web", &age, "")).expect("the cluster serves");
+    attach(&mut lease, "late");
+    assert!(ttl(&session, "late") <= HOUR / 6);
+    assert_eq!(block_on(lease.keep_alive()), Ok(true));
+    assert!(ttl(&session, "late") > HOUR / 2);
+}
+
+/// The lease record is written directly, because attaching this many keys one by one is slow.
+#[test]
+fn a_lease_may_have_more_keys_than_requests_in_flight() {
+    let (_made, session) = start(1, V2);
+    let names: Vec<String> = (0..1_100).map(|number| format!("key/{number:04}")).collect();
+    let put = |key: &String| Operation::PutFor {
+        key: key.clone().into(),
+        value: "1".into(),
+        lifetime_ms: 600_000,
+    };
+    let results = block_on(session.batch(names.iter().map(put).collect()));
+    let mut record = "lease 1 3600000".to_owned();
+    for (key, result) in names.iter().zip(results) {
+        let position = result.expect("the cluster serves").position().expect("it was written");
+        record += &format!("\n{}.{} {key}", position.loss_epoch.0, position.op.0);
+    }
+    block_on(session.put_for("lease/large", record, HOUR)).expect("the cluster serves");
+    assert_eq!(block_on(find(&session, "large").keep_alive()), Ok(true));
+    assert!(ttl(&session, "key/0000").min(ttl(&session, "key/1099")) > HOUR / 2);
+    assert_eq!(keys(&block_on(session.leases()).expect("the cluster serves")[0]), names);
+    block_on(find(&session, "large").revoke()).expect("the cluster serves");
+    assert_eq!(block_on(session.scan("", Default::default()).next()), Ok(None));
+}
+
+/// The lease record is on one server. The other server is paused, so it applies the renewals of its
+/// keys after they have timed out.
+#[test]
+fn a_renewal_with_an_unknown_outcome_does_not_detach_a_key() {
+    let (cluster, session) = start(2, V1);
+    let mut lease = grant(&session, "web");
+    let names: Vec<String> = (0..16).map(|number| format!("key/{number:02}")).collect();
+    names.iter().for_each(|key| attach(&mut lease, key));
+    let view = block_on(client(&cluster).view(TIMEOUT)).expect("a view");
+    let server_of = |key: &str| {
+        let configuration = view.configuration(view.spread().key_set(key.as_bytes()));
+        configuration.expect("it is served").primary.server
+    };
+    let other = ServerId(3 - server_of("lease/web").0);
+    let (far, near): (Vec<_>, Vec<_>) = names.iter().partition(|key| server_of(key) == other);
+    let hasty = session.with_timeout(Duration::from_millis(200));
+    let mut lease = wait::until("the lease", TIMEOUT, || {
+        block_on(hasty.lease("web")).map_err(|it| it.to_string())
+    })
+    .expect("it is alive");
+
+    let before = (revision(&session, far[0]), revision(&session, near[0]));
+    let config = cluster.config().path();
+    let server = cluster.process(Role::Server(other)).expect("the process runs");
+    server.pause(config).expect("the process runs");
+    wait::until("a renewal of the keys that are served", TIMEOUT, || {
+        let error = block_on(lease.keep_alive()).expect_err("a server is paused");
+        if revision(&session, near[0]) > before.1 { Ok(()) } else { Err(error.to_string()) }
+    });
+    server.resume(config).expect("it is paused");
+    wait::until("the late renewal", TIMEOUT, || {
+        if revision(&session, far[0]) > before.0 { Ok(()) } else { Err("not yet".to_owned()) }
+    });
+    assert!(wait::until("a renewal", TIMEOUT, || block_on(lease.keep_alive())
+        .map_err(|it| it.to_string())));
+    assert_eq!(keys(&find(&session, "web")), names);
+    block_on(find(&session, "web").revoke()).expect("the cluster serves");
+    assert!(names.iter().all(|key| revision(&session, key).is_none()));
+}
+
+/// Earlier versions list a key even if its put was refused, and renew without recording revisions.
+#[test]
+fn a_lease_of_an_earlier_version_stays_usable_for_both_versions() {
+    let (_made, session) = start(1, V2);
+    let record = format!("3600000\na\nlonger\nno ttl\n{}", "k".repeat(1_100));
+    block_on(async {
+        session.put_for("lease/web", record.clone(), HOUR / 6).await?;
+        session.put_for("a", "1", HOUR / 6).await?;
+        session.put_for("longer", "1", 3 * HOUR).await?;
+        session.put("no ttl", "1").await
+    })
+    .expect("the cluster serves");
+    let mut lease = find(&session, "web");
+    attach(&mut lease, "b");
+    attach(&mut lease, "b");
+    block_on(session.put_for("b", "renewed by an earlier version", HOUR / 6))
+        .expect("the cluster serves");
+    assert_eq!(block_on(lease.keep_alive()), Ok(true));
+    assert!(["lease/web", "a", "b"].iter().all(|key| ttl(&session, key) > HOUR / 2));
+    assert!(ttl(&session, "longer") > 2 * HOUR);
+    let stored =
+        block_on(session.get("lease/web")).expect("the cluster serves").item.expect("it is alive");
+    assert_eq!(stored.value, format!("{record}\nb"));
+    block_on(lease.revoke()).expect("the cluster serves");
+    let exists = ["lease/web", "a", "b", "no ttl"].map(|key| revision(&session, key).is_some());
+    assert_eq!(exists, [false, false, false, true]);
+}
