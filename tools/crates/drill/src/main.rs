@@ -25,7 +25,7 @@ use tandem_local::{ClusterPaths, Output, supervise};
 use crate::failures::{kill, meta_outage, pairs, primary_only, shrink};
 use crate::operations::{autoscale, elastic, grow, halt, stop, upgrade};
 use crate::report::DrillReport;
-use crate::stress::{churn, compaction, flood, key_sets, reconnect_storm, throughput};
+use crate::stress::{churn, compaction, flood, key_sets, leases, reconnect_storm, throughput};
 
 /// Tests and measures a local Tandem cluster under load, failures, floods and attacks.
 #[derive(Debug, Parser)]
@@ -91,6 +91,9 @@ enum Drill {
     /// Kill a server of idle clusters with up to 4,096 key sets: no other server is suspected.
     /// Measures idle CPU time and the time to full replication.
     KeySets(key_sets::Options),
+    /// Renew, revoke and expire 10,000 leases with 10 keys each, and one lease with 100,000 keys: a
+    /// renewal is one write, and wakes no watcher.
+    Leases(leases::Options),
     /// Let the load rise tenfold and fall again: the number of servers follows it without
     /// oscillation, and no request fails.
     #[command(alias = "tide")]
@@ -125,6 +128,7 @@ impl Drill {
             Drill::Watch(_) => "watch",
             Drill::Churn(_) => "churn",
             Drill::KeySets(_) => "key-sets",
+            Drill::Leases(_) => "leases",
             Drill::Autoscale(_) => as_invoked("autoscale", "tide"),
             Drill::PrimaryOnly(_) => as_invoked("primary-only", "early"),
             Drill::Ttl(_) => "ttl",
@@ -151,6 +155,7 @@ impl Drill {
             | Drill::Watch(_)
             | Drill::Churn(_)
             | Drill::KeySets(_)
+            | Drill::Leases(_)
             | Drill::Autoscale(_)
             | Drill::PrimaryOnly(_)
             | Drill::Ttl(_)
@@ -178,6 +183,7 @@ impl Drill {
             Drill::Compaction(options) => MINUTE * 5 + options.length(),
             Drill::Churn(options) => MINUTE + options.time_max(),
             Drill::KeySets(options) => MINUTE + options.time_max(),
+            Drill::Leases(options) => MINUTE + options.time_max(),
             Drill::Autoscale(options) => MINUTE + options.time_max(),
             Drill::PrimaryOnly(options) => MINUTE + options.time_max(),
             Drill::Ttl(options) => MINUTE + options.time_max(),
@@ -203,6 +209,7 @@ impl Drill {
             Drill::Watch(options) => watch::run(paths, options),
             Drill::Churn(options) => churn::run(paths, options),
             Drill::KeySets(options) => key_sets::run(paths, options),
+            Drill::Leases(options) => leases::run(paths, options),
             Drill::Autoscale(options) => autoscale::run(paths, options),
             Drill::PrimaryOnly(options) => primary_only::run(paths, options),
             Drill::Ttl(options) => ttl::run(paths, options),

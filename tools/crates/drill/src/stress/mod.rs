@@ -4,6 +4,7 @@ pub mod churn;
 pub mod compaction;
 pub mod flood;
 pub mod key_sets;
+pub mod leases;
 pub mod partition;
 pub mod reconnect_storm;
 pub mod throughput;
