@@ -5,7 +5,7 @@
 use tandem_protocol::message::{PeerMessage, ToMeta};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::ttl_clock::TtlClock;
-use tandem_protocol::types::{Incarnation, Member};
+use tandem_protocol::types::{Expiry, Incarnation, Member};
 
 use super::Worker;
 use crate::effect::{PeerChannel, WorkerEffect};
@@ -78,6 +78,12 @@ impl TtlClockSync {
 }
 
 impl Worker {
+    /// The reading of the TTL clock, once this worker has one.
+    #[must_use]
+    pub fn ttl_time(&self, now: Time) -> Option<Expiry> {
+        Some(self.clock.read(now, self.me?)?.time)
+    }
+
     /// Handles a reading from `source`: a peer, or the process that the metaserver follows.
     pub(super) fn on_clock_reading(
         &mut self,

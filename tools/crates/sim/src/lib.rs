@@ -14,7 +14,7 @@
 //! |---|---|
 //! | `world` | the event loop, nodes, clocks and processes |
 //! | `network`, `storage` | the simulated connections and disks |
-//! | `clients` | sessions, watchers and their workload |
+//! | `clients` | sessions, coordinators, watchers and their workload |
 //! | `faults` | fault injection |
 //! | `oracle` | the facts of a run, and the sequential specification |
 //! | `invariants` | the properties that are checked against those facts |
@@ -44,6 +44,7 @@ use std::fmt;
 
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::KeyRules;
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Span;
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::ServerId;
@@ -105,6 +106,8 @@ pub struct WorldSettings {
     pub disk_max: Span,
     /// The longest latency of a store operation; zero means synchronous completion.
     pub store_max: Span,
+    /// This many store reads in a million take long, and return the state at their completion.
+    pub slow_reads_ppm: u64,
     pub rates: Rates,
     /// Timers fire up to this late.
     pub tick_late: Span,
@@ -116,6 +119,8 @@ pub struct WorldSettings {
     pub idle_after: Option<Span>,
     /// The `[[keys]]` entries of `cluster.toml`.
     pub key_rules: KeyRules,
+    /// The format at which the cluster starts.
+    pub format: FormatVersion,
 }
 
 impl WorldSettings {
@@ -135,12 +140,14 @@ impl WorldSettings {
             disk_min: Span::from_micros(500),
             disk_max: Span::from_micros(500),
             store_max: Span::ZERO,
+            slow_reads_ppm: 0,
             rates: Rates::Exact,
             tick_late: Span::ZERO,
             replace_after: Span::from_millis(2_000),
             restart_after: Span::from_millis(300),
             idle_after: None,
             key_rules: KeyRules::default(),
+            format: FormatVersion::V2,
         }
     }
 }

@@ -154,6 +154,6 @@ impl SafetyChecker {
         let first = (position.loss_epoch, Op(0));
         let last: (LossEpoch, Op) = (position.loss_epoch, position.op);
         let mut writes = self.truth.committed.get(&SET)?.range(first..=last);
-        writes.next_back().and_then(|(_, write)| write.changes.first()?.1.clone())
+        writes.next_back().and_then(|(_, write)| write.changes.first()?.value.clone())
     }
 }

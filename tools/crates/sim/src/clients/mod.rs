@@ -4,14 +4,17 @@
 //! primaries. It has the inputs and effects of a session, so one workload drives every kind of
 //! client.
 
+mod format_2;
 pub mod operations;
 pub mod repeater;
+pub mod transactions;
 pub mod watchers;
 pub mod workload;
 
 use std::collections::BTreeMap;
 
 use tandem_protocol::Machine;
+use tandem_protocol::coordinator::TransactionOutcome;
 use tandem_protocol::message::{ReadConsistency, Refusal, Reply, Request};
 use tandem_protocol::session::{
     AttemptId, CallId, NotDoneReason, SessionCallOutcome, SessionEffect, SessionInput,
@@ -40,6 +43,7 @@ pub struct ClientProcess {
     pub workload: Option<Workload>,
     /// The outcomes of completed operations; only filled without a workload.
     pub outcomes: BTreeMap<OperationId, SessionCallOutcome>,
+    pub transaction_outcomes: BTreeMap<OperationId, TransactionOutcome>,
     pub next_tick: Option<ScheduledTick>,
     /// A request for the view is in flight.
     pub asking: bool,

@@ -1,5 +1,6 @@
 //! Submits client operations, and records their outcomes.
 
+use tandem_protocol::coordinator::CoordinatorCall;
 use tandem_protocol::message::{AckLevel, Command, Expect, ReadConsistency, Reply, Request};
 use tandem_protocol::session::{CallId, SessionCallOutcome, SessionInput};
 use tandem_protocol::time::{Span, Time};
@@ -28,6 +29,8 @@ pub struct InFlight {
     pub mode: OperationMode,
     /// The id of its write, once an attempt was sent.
     pub write: Option<WriteId>,
+    /// The transaction and the call, if a coordinator submitted the operation.
+    pub coordinator: Option<(OperationId, CoordinatorCall)>,
 }
 
 impl InFlight {
@@ -72,6 +75,17 @@ impl World {
         mode: OperationMode,
         timeout: Span,
     ) -> OperationId {
+        self.submit_for(client, operation, mode, timeout, None)
+    }
+
+    pub(super) fn submit_for(
+        &mut self,
+        client: ClientId,
+        operation: Command,
+        mode: OperationMode,
+        timeout: Span,
+        coordinator: Option<(OperationId, CoordinatorCall)>,
+    ) -> OperationId {
         self.operation_last += 1;
         let id = OperationId(self.operation_last);
         let set = operation.key_set(self.settings.key_sets);
@@ -80,7 +94,7 @@ impl World {
             if let OperationMode::Follower(age_max) = mode { age_max } else { Span::ZERO };
         self.record(Fact::Invoked { by, operation: id, set, age_max, command: &operation });
         let Some(node) = self.clients.get_mut(&client) else { return id };
-        let in_flight = InFlight { operation, mode, write: None };
+        let in_flight = InFlight { operation, mode, write: None, coordinator };
         let input =
             in_flight.input(CallId(id.0), node.host.clock.read(self.events.now()) + timeout);
         node.running.in_flight.insert(id, in_flight);
@@ -126,6 +140,9 @@ impl World {
             self.counts.add(count, 1);
         }
         self.record(Fact::Ended { operation, write: in_flight.write, ending });
+        if let Some(coordinator) = in_flight.coordinator {
+            self.coordinator_call_ended(coordinator, outcome.clone());
+        }
         self.schedule_next_operation(client);
     }
 }

@@ -51,6 +51,7 @@ impl RepeatedCall {
             | Command::Incr { .. }
             | Command::Update(_)
             | Command::Transaction { .. } => true,
+            Command::Batch(_) | Command::Lease(_) => self.operation.is_write(),
             // The simulator cannot tell equal deletes apart.
             Command::Delete { .. }
             | Command::Get { .. }
@@ -60,9 +61,7 @@ impl RepeatedCall {
             | Command::Watch { .. }
             | Command::Changes { .. }
             | Command::GetForUpdate { .. }
-            | Command::Batch(_)
             | Command::Resolve(_)
-            | Command::Lease(_)
             | Command::FindLease { .. }
             | Command::LeaseKeys { .. }
             | Command::ScanRows { .. }
@@ -207,6 +206,9 @@ impl Repeater {
                 );
             }
             Reply::Written { .. } => {
+                self.end(now, index, SessionCallOutcome::Done(answer), true, effects);
+            }
+            Reply::Executed { .. } if self.calls[index].operation.is_write() => {
                 self.end(now, index, SessionCallOutcome::Done(answer), true, effects);
             }
             Reply::Found { .. }

@@ -6,21 +6,31 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::{
-    Action, Command, Expect, KeyUpdate, Lifetime, Only, Reply, Update, When,
+    Action, Batch, Command, Expect, KeyUpdate, Lifetime, Only, Reply, Update, When,
 };
 use tandem_protocol::placement::key_set;
+use tandem_protocol::row::{FormatVersion, LeaseId};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet, Revision, Value};
 
 use crate::ClientId;
 use crate::clients::ClientMachine;
 use crate::clients::operations::OperationMode;
+use crate::clients::transactions::HostFaults;
 use crate::random::features::{Feature, Features};
 use crate::rng::Rng;
 use crate::world::{Event, World};
 
 /// The longest TTL of a key, in milliseconds.
-const TTL_MS_MAX: u64 = 900;
+pub(super) const TTL_MS_MAX: u64 = 900;
+
+/// What a client does next.
+#[derive(Clone, Debug)]
+pub enum Operation {
+    Command(Command),
+    /// A transaction on any keys, which needs a coordinator.
+    Transaction(Batch),
+}
 
 /// The rate and the mix of a client's operations.
 #[derive(Clone, Debug)]
@@ -38,12 +48,18 @@ pub struct Workload {
     /// Shares in a million: reads, then scans; the rest are writes of all kinds.
     pub reads_ppm: u64,
     pub scans_ppm: u64,
+    /// With `Feature::CrossShard`, the share of batches, and the share of hot keys in them.
+    pub batches_ppm: u64,
+    pub hot_ppm: u64,
+    pub host_faults: HostFaults,
     /// A pinned client times half of its requests for the very end of its server's lease.
     pub targets_lease_end: bool,
     /// The kinds of operations beyond plain reads and writes.
     pub features: Features,
     /// The last revision of each key that this client received, committed or not.
     pub revisions: BTreeMap<Key, Revision>,
+    /// The leases that this client has asked for and not abandoned, with their name keys.
+    pub leases: Vec<(LeaseId, Key)>,
     /// The next operation is already scheduled.
     pub is_scheduled: bool,
 }
@@ -98,7 +114,7 @@ impl Workload {
         }
     }
 
-    fn update(&self, rng: &mut Rng, key: &Key) -> Update {
+    pub(super) fn update(&self, rng: &mut Rng, key: &Key) -> Update {
         let only = match (rng.below(8), self.revisions.get(key)) {
             (0, _) => Only::Absent,
             (1, _) => Only::Present,
@@ -197,31 +213,56 @@ impl World {
     /// Starts a client's next operation, if its workload allows one.
     pub(crate) fn start_next_operation(&mut self, client: ClientId) {
         let unique = self.next_operation();
+        let busy = self.outstanding(client);
         let Some(node) = self.clients.get_mut(&client) else { return };
-        let busy = node.running.in_flight.len();
         let Some(workload) = &mut node.running.workload else { return };
         workload.is_scheduled = false;
         if workload.left == 0 || busy >= workload.outstanding_max {
             return;
         }
         workload.left -= 1;
-        let mut operation = workload.operation(&mut self.rng, unique);
-        // Equal writes in flight could not be told apart.
-        if operation.is_write()
-            && node.running.in_flight.values().any(|it| it.operation == operation)
-            && let Some(key) = operation.key().cloned()
-        {
-            operation = Command::Get { key };
-        }
+        // At format 1, the operations of format 2 are tried rarely, because they are refused.
+        let tries_format_2 = self.format == FormatVersion::V2 || self.rng.chance(30_000);
+        let coordinates = matches!(node.running.machine, ClientMachine::Session(_));
+        let operation = tries_format_2
+            .then(|| workload.format_2_operation(&mut self.rng, unique, coordinates))
+            .flatten()
+            .unwrap_or_else(|| Operation::Command(workload.operation(&mut self.rng, unique)));
         let timeout = workload.timeout;
-        let mode = workload.mode(&mut self.rng, &operation);
-        self.submit_as(client, operation, mode, timeout);
+        // Equal writes in flight could not be told apart.
+        let in_flight = || node.running.in_flight.values().map(|it| &it.operation);
+        let is_in_flight = |batch: &Batch| {
+            in_flight().any(|it| matches!(it, Command::Batch(it) if it.batch == *batch))
+                || self.transactions.values().any(|it| it.client == client && it.batch == *batch)
+        };
+        match operation {
+            Operation::Transaction(batch) if is_in_flight(&batch) => {}
+            Operation::Transaction(batch) => {
+                let faults = workload.host_faults;
+                self.transact(client, batch, timeout, faults);
+            }
+            Operation::Command(command)
+                if command.is_write() && in_flight().any(|it| *it == command) => {}
+            Operation::Command(command) => {
+                let mode = workload.mode(&mut self.rng, &command);
+                self.submit_as(client, command, mode, timeout);
+            }
+        }
         self.schedule_next_operation(client);
     }
 
+    /// The number of operations and transactions for which a client's application waits.
+    fn outstanding(&self, client: ClientId) -> usize {
+        let in_flight =
+            self.clients.get(&client).into_iter().flat_map(|it| it.running.in_flight.values());
+        let transactions =
+            self.transactions.values().filter(|it| it.client == client && !it.is_reported);
+        in_flight.filter(|it| it.coordinator.is_none()).count() + transactions.count()
+    }
+
     pub(crate) fn schedule_next_operation(&mut self, client: ClientId) {
+        let busy = self.outstanding(client);
         let Some(node) = self.clients.get_mut(&client) else { return };
-        let busy = node.running.in_flight.len();
         let Some(workload) = &mut node.running.workload else { return };
         if workload.is_scheduled || workload.left == 0 || busy >= workload.outstanding_max {
             return;

@@ -82,6 +82,8 @@ pub enum Fault {
     Raise(LossEpoch),
     /// An operator changes the cluster settings, or a file.
     Settings(SettingsEdit),
+    /// An operator asks to finalize format 2.
+    FinalizeFormat,
 }
 
 /// The kinds of faults, for choosing and for counting.
@@ -151,6 +153,7 @@ impl Fault {
             Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => None,
             Fault::LoseState { .. } | Fault::Destroy(_) | Fault::Fence(_) => None,
             Fault::Recover(..) | Fault::Revive(_) | Fault::Raise(_) | Fault::Settings(_) => None,
+            Fault::FinalizeFormat => None,
         }
     }
 
@@ -170,6 +173,7 @@ impl Fault {
             }
             Fault::Power | Fault::Start(_) | Fault::Mend(..) | Fault::MendAll => [None, None],
             Fault::Space(..) | Fault::TakeImage(_) | Fault::Clone(_) => [None, None],
+            Fault::FinalizeFormat => [None, None],
             Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => {
                 [None, None]
             }
@@ -298,6 +302,7 @@ impl World {
             }
             Fault::Scale(servers) => drop(self.scale_to(servers)),
             Fault::Settings(edit) => self.edit_settings(edit),
+            Fault::FinalizeFormat => self.finalize_format(),
             Fault::Copies(copies) => {
                 self.ask_metaserver(ClusterRequest::SetCopies { copies });
             }

@@ -1,6 +1,6 @@
 //! An update on `Only::AbsentSince` succeeds only if no write has changed the key since then.
 
-use tandem_protocol::message::Reply;
+use tandem_protocol::message::{Outcome, Reply};
 use tandem_protocol::time::Time;
 
 use super::Invariant;
@@ -19,6 +19,10 @@ impl Invariant for AbsentSince {
         let end = match answer {
             Reply::Written { position, .. } => (position.loss_epoch, position.op),
             Reply::Unchanged { position } => (position.loss_epoch, position.op.next()),
+            Reply::Executed { position, outcome: Outcome::Results(_) } => {
+                let is_logged = request.command.is_write();
+                (position.loss_epoch, if is_logged { position.op } else { position.op.next() })
+            }
             _ => return Ok(()),
         };
         let Some(committed) = truth.committed.get(&set) else { return Ok(()) };

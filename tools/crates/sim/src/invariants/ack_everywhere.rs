@@ -4,11 +4,10 @@
 //! A deposed primary may still acknowledge a write that it committed earlier. `acknowledged_kept`
 //! checks those acknowledgements.
 
-use tandem_protocol::message::Reply;
 use tandem_protocol::time::Time;
 
 use super::Invariant;
-use crate::oracle::{Fact, GroundTruth};
+use crate::oracle::{Fact, GroundTruth, logged_at};
 
 #[derive(Clone, Debug, Default, Hash)]
 pub struct AckEverywhere;
@@ -17,10 +16,8 @@ impl Invariant for AckEverywhere {
     const NAME: &'static str = "ack-everywhere";
 
     fn check(&mut self, _: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
-        let Fact::Answered { process, set, answer: Reply::Written { position, .. }, .. } = *fact
-        else {
-            return Ok(());
-        };
+        let Fact::Answered { process, set, request, answer } = *fact else { return Ok(()) };
+        let Some(position) = logged_at(request, answer) else { return Ok(()) };
         let Some(configuration) = truth.configurations.get(&set) else {
             return Err(format!("{set} acknowledged {position} before it was created"));
         };

@@ -2,7 +2,7 @@
 //! write gets that position, and no primary of the latest epoch opens without the write.
 //!
 //! This covers every strict acknowledgement, even next to lost primary-only writes, and every
-//! acknowledgement of a transaction.
+//! acknowledgement of a transaction. It also covers the outcomes that rule 49 requires to be logged.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, LossEpoch, Op};
 
 use super::Invariant;
-use crate::oracle::{Fact, GroundTruth, WriteId, write_id};
+use crate::oracle::{Fact, GroundTruth, WriteId, logged_at, write_id};
 
 #[derive(Clone, Debug, Default, Hash)]
 pub struct AcknowledgedKept {
@@ -23,7 +23,8 @@ impl Invariant for AcknowledgedKept {
 
     fn check(&mut self, _: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
         match *fact {
-            Fact::Answered { set, request, answer: Reply::Written { position, .. }, .. } => {
+            Fact::Answered { set, request, answer, .. } => {
+                let Some(position) = logged_at(request, answer) else { return Ok(()) };
                 let Some(write) = request.origin.map(write_id) else { return Ok(()) };
                 let slot = (position.loss_epoch, position.op);
                 let committed = truth.committed_at(set, position.revision());
@@ -33,6 +34,12 @@ impl Invariant for AcknowledgedKept {
                         {:?} was committed",
                         committed.map(|it| it.write)
                     ));
+                }
+                if let Reply::Executed { outcome, .. } = answer
+                    && let Some(logged) = committed.map(|it| it.outcome.as_ref())
+                    && logged != Some(outcome)
+                {
+                    return Err(format!("{write:?} got {outcome:?}, but its entry has {logged:?}"));
                 }
                 let known = self.acknowledged.entry(set).or_default().insert(slot, write);
                 if known.is_some_and(|known| known != write) {

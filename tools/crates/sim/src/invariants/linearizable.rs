@@ -8,17 +8,22 @@
 //! Rule 20 allows two exceptions, and only for writes that a primary really acknowledged before
 //! their commit. Such a write may be lost, and does not order later operations until it commits.
 //! The primary's `get` of its key may return it.
+//!
+//! A slow store read returns the state at its completion, and so does a page that first skips the
+//! system rows. Such a reply may match any state from its position up to the server's commit point
+//! when it replied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
-use tandem_protocol::message::{Command, Reply};
+use tandem_protocol::message::{Command, Outcome, Reply};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::DRIFT_PPM;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Position, Revision};
 
 use super::Invariant;
-use crate::oracle::semantics::{Changes, State, fits};
+use crate::oracle::semantics::fits;
+use crate::oracle::state::State;
 use crate::oracle::{Committed, Fact, GroundTruth, OperationEnd, OperationId, WriteId};
 
 /// An operation that completed with a reply.
@@ -32,6 +37,8 @@ struct CompletedOperation {
     answer: Reply,
     /// A primary-only write that was not committed when it ended.
     may_be_lost: bool,
+    /// The reply's position is that of the operation's own entry.
+    is_logged: bool,
 }
 
 /// A `get` that returned an uncommitted write.
@@ -46,7 +53,8 @@ struct UncommittedRead {
 impl UncommittedRead {
     fn of(key: &Key, answer: &Reply) -> Option<UncommittedRead> {
         let (position, revision) = match *answer {
-            Reply::Found { position, revision, .. } => (position, Some(revision)),
+            Reply::Found { position, revision, .. }
+            | Reply::FoundWithTtl { position, revision, .. } => (position, Some(revision)),
             Reply::Absent { position } => (position, None),
             _ => return None,
         };
@@ -82,8 +90,7 @@ impl CompletedOperation {
 
     fn order_key(&self) -> Option<OrderKey> {
         let position = self.answer.position()?;
-        let is_write = matches!(self.answer, Reply::Written { .. });
-        Some((position.loss_epoch, position.op, !is_write))
+        Some((position.loss_epoch, position.op, !self.is_logged))
     }
 }
 
@@ -95,6 +102,9 @@ pub struct Linearizable {
     /// For each key set, the successive maxima of the order keys of completed operations. Each has
     /// the time when it became the maximum, and its operation's index.
     highest: BTreeMap<KeySet, Vec<(Time, OrderKey, usize)>>,
+    has_slow_reads: bool,
+    /// For the position of a slow read, the latest op that its result may reflect.
+    slow_reads: BTreeMap<(KeySet, Position), Op>,
 }
 
 impl Invariant for Linearizable {
@@ -117,6 +127,13 @@ impl Invariant for Linearizable {
                 else {
                     return Ok(());
                 };
+                // These outcomes say nothing about any key, and need no lease.
+                if let Reply::Executed {
+                    outcome: Outcome::LockConflict | Outcome::Aborted, ..
+                } = answer
+                {
+                    return Ok(());
+                }
                 let PendingOperation { set, command, began, after } = pending;
                 let answer = answer.clone();
                 let mut completed = CompletedOperation {
@@ -127,10 +144,35 @@ impl Invariant for Linearizable {
                     write,
                     answer,
                     may_be_lost: false,
+                    is_logged: false,
                 };
-                completed.may_be_lost = matches!(ending, OperationEnd::PrimaryAcked(_))
-                    && completed.entry(truth).is_none();
+                let has_entry = completed.entry(truth).is_some();
+                completed.may_be_lost =
+                    matches!(ending, OperationEnd::PrimaryAcked(_)) && !has_entry;
+                completed.is_logged = match completed.answer {
+                    Reply::Executed { .. } => has_entry,
+                    _ => matches!(completed.answer, Reply::Written { .. }),
+                };
                 self.end(completed, after)
+            }
+            Fact::SlowReads => {
+                self.has_slow_reads = true;
+                Ok(())
+            }
+            Fact::Answered { process, set, request, answer }
+                if self.has_slow_reads
+                    || matches!(answer, Reply::Page { .. } | Reply::Rows { .. }) =>
+            {
+                let applied = truth.replicas.get(&(process, set)).map(|it| it.applied);
+                if let Some((position, applied)) = answer.position().zip(applied)
+                    && applied > position.op
+                    && !request.command.is_write()
+                    && !matches!(request.command, Command::Batch(_))
+                {
+                    let latest = self.slow_reads.entry((set, position)).or_default();
+                    *latest = applied.max(*latest);
+                }
+                Ok(())
             }
             Fact::ReadUncommitted { key, answer } => {
                 self.uncommitted_reads.extend(UncommittedRead::of(key, answer));
@@ -222,7 +264,7 @@ impl Linearizable {
         truth: &GroundTruth,
     ) -> Result<(), String> {
         completed.sort_by_key(|it| it.order_key());
-        let (mut state, mut at) = (State::new(), Revision::default());
+        let (mut state, mut at) = (State::default(), Revision::default());
         for it in completed.iter() {
             let Some((loss_epoch, op, is_read)) = it.order_key() else { continue };
             let op = if is_read { op } else { Op(op.0.saturating_sub(1)) };
@@ -231,7 +273,7 @@ impl Linearizable {
             } else {
                 for (revision, write) in truth.writes_after(set, at).take_while(|it| it.0.op <= op)
                 {
-                    write.apply_to(&mut state, revision);
+                    state.apply(revision, write);
                 }
             }
             at = Revision { loss_epoch, op };
@@ -248,11 +290,11 @@ impl Linearizable {
         truth: &GroundTruth,
     ) -> Result<(), String> {
         let CompletedOperation { set, command, answer, .. } = completed;
-        let mut changes = &Changes::new();
-        if let Reply::Written { position, .. } = *answer {
+        let mut own_entry = None;
+        if let Some(position) = answer.position().filter(|_| completed.is_logged) {
             let early = truth.primary_acked.get(&(*set, position));
             match completed.entry(truth) {
-                Some(entry) => changes = &entry.changes,
+                Some(entry) => own_entry = Some(entry),
                 None if completed.may_be_lost
                     && early.is_some_and(|it| it.write == completed.write) =>
                 {
@@ -268,17 +310,42 @@ impl Linearizable {
             }
         }
         let is_uncommitted = || match command {
-            Command::Get { key } => UncommittedRead::of(key, answer)
-                .is_some_and(|it| self.uncommitted_reads.contains(&it)),
+            Command::Get { key } | Command::GetWithTtl { key } | Command::GetForUpdate { key } => {
+                let read = UncommittedRead::of(key, answer);
+                read.is_some_and(|it| self.uncommitted_reads.contains(&it))
+            }
             _ => false,
         };
-        if fits(command, answer, changes, state) || is_uncommitted() {
+        if fits(command, answer, own_entry, state)
+            || is_uncommitted()
+            || self.fits_slow_read(completed, state, truth)
+        {
             return Ok(());
         }
         Err(format!(
-            "a wrong answer: {}, with {changes:?}, but the state is {state:?}",
+            "a wrong answer: {}, with {own_entry:?}, but the state is {state:?}",
             completed.describe()
         ))
+    }
+
+    /// Whether a read matches a later state than `state`, which a slow store read may have seen.
+    fn fits_slow_read(
+        &self,
+        completed: &CompletedOperation,
+        state: &State,
+        truth: &GroundTruth,
+    ) -> bool {
+        let CompletedOperation { set, command, answer, .. } = completed;
+        let Some(position) = answer.position().filter(|_| !command.is_write()) else {
+            return false;
+        };
+        let Some(&latest) = self.slow_reads.get(&(*set, position)) else { return false };
+        let mut state = state.clone();
+        let later = truth.writes_after(*set, position.revision());
+        later.take_while(|(revision, _)| revision.op <= latest).any(|(revision, write)| {
+            state.apply(revision, write);
+            fits(command, answer, None, &state)
+        })
     }
 }
 

@@ -9,22 +9,33 @@ pub mod ack_everywhere;
 pub mod acknowledged_kept;
 pub mod ages_persisted;
 pub mod applied_once;
+pub mod atomic;
 pub mod bounded_queues;
 pub mod calm;
+pub mod commits_visible;
 pub mod committed_prefix;
+pub mod cuts_consistent;
 pub mod epochs_grow;
+pub mod expires_on_time;
 pub mod full_refuses;
 pub mod healed;
 pub mod incarnations_grow;
+pub mod lease_lifecycle;
 pub mod leases_disjoint;
 pub mod linearizable;
+pub mod locks_hold;
 pub mod monotonic;
+pub mod no_deadlock;
 pub mod one_primary;
+pub mod quiescent;
 pub mod read_exclusion;
 pub mod refusals_hold;
 pub mod revisions_unique;
+pub mod serializable;
 pub mod settings_kept;
 pub mod states_agree;
+#[cfg(test)]
+pub(super) mod tests;
 pub mod true_alarms;
 pub mod true_causes;
 pub mod watches;
@@ -34,6 +45,7 @@ use std::fmt;
 
 use tandem_protocol::time::Time;
 
+use crate::oracle::commits::Commit;
 use crate::oracle::{Fact, GroundTruth};
 
 /// A property of every run.
@@ -44,7 +56,17 @@ pub trait Invariant {
     ///
     /// # Errors
     /// Describes how the fact violates the invariant.
-    fn check(&mut self, at: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String>;
+    fn check(&mut self, _: Time, _: &Fact<'_>, _: &GroundTruth) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// Checks an entry at the instant at which it commits.
+    ///
+    /// # Errors
+    /// Describes how the entry violates the invariant.
+    fn check_commit(&mut self, _: Time, _: &Commit, _: &GroundTruth) -> Result<(), String> {
+        Ok(())
+    }
 }
 
 /// A violated invariant.
@@ -124,6 +146,58 @@ impl Invariants {
     }
 }
 
+/// The invariants of transactions, TTLs and leases (rules 36 to 49). They check each commit, and the
+/// facts about clients.
+#[derive(Clone, Debug, Default)]
+pub struct RowInvariants {
+    atomic: atomic::Atomic,
+    commits_visible: commits_visible::CommitsVisible,
+    pub cuts_consistent: cuts_consistent::CutsConsistent,
+    expires_on_time: expires_on_time::ExpiresOnTime,
+    lease_lifecycle: lease_lifecycle::LeaseLifecycle,
+    locks_hold: locks_hold::LocksHold,
+    no_deadlock: no_deadlock::NoDeadlock,
+    serializable: serializable::Serializable,
+}
+
+impl RowInvariants {
+    /// Checks a fact against every invariant. `commit` is set if the fact commits an entry.
+    ///
+    /// # Errors
+    /// The first violation.
+    pub fn check(
+        &mut self,
+        at: Time,
+        fact: &Fact<'_>,
+        commit: Option<&Commit>,
+        truth: &GroundTruth,
+    ) -> Result<(), Violation> {
+        check_either(&mut self.locks_hold, at, fact, commit, truth)?;
+        check_either(&mut self.atomic, at, fact, commit, truth)?;
+        check_either(&mut self.commits_visible, at, fact, commit, truth)?;
+        check_either(&mut self.expires_on_time, at, fact, commit, truth)?;
+        check_either(&mut self.lease_lifecycle, at, fact, commit, truth)?;
+        check_either(&mut self.no_deadlock, at, fact, commit, truth)?;
+        check_either(&mut self.serializable, at, fact, commit, truth)?;
+        check_either(&mut self.cuts_consistent, at, fact, commit, truth)
+    }
+}
+
+fn check_either<I: Invariant>(
+    invariant: &mut I,
+    at: Time,
+    fact: &Fact<'_>,
+    commit: Option<&Commit>,
+    truth: &GroundTruth,
+) -> Result<(), Violation> {
+    let Some(commit) = commit else { return check(invariant, at, fact, truth) };
+    invariant.check_commit(at, commit, truth).map_err(|message| {
+        let Commit { set, revision, entry, .. } = commit;
+        let message = format!("{revision:?} of {set} {message}: {entry:?}");
+        Violation { at, invariant: I::NAME, message }
+    })
+}
+
 fn check<I: Invariant>(
     invariant: &mut I,
     at: Time,
@@ -132,96 +206,4 @@ fn check<I: Invariant>(
 ) -> Result<(), Violation> {
     let checked = invariant.check(at, fact, truth);
     checked.map_err(|message| Violation { at, invariant: I::NAME, message })
-}
-
-#[cfg(test)]
-pub(super) mod tests {
-    //! Builders of facts for the tests of the invariants.
-
-    use std::rc::Rc;
-
-    use tandem_protocol::message::{Command, Reply, Request};
-    use tandem_protocol::types::{
-        Configuration, EntryChange, Epoch, Incarnation, Key, LossEpoch, Member, Op, Origin,
-        Position, ReplicationLogEntry, RequestNumber, Revision, ServerId, SessionId, Value,
-        Written,
-    };
-
-    use super::*;
-
-    pub fn member(server: u16, incarnation: u64) -> Member {
-        Member { server: ServerId(server), incarnation: Incarnation(incarnation) }
-    }
-
-    pub fn configuration(epoch: u64, primary: Member, secondaries: &[Member]) -> Configuration {
-        let secondaries = secondaries.to_vec();
-        Configuration { loss_epoch: LossEpoch(0), epoch: Epoch(epoch), primary, secondaries }
-    }
-
-    pub fn origin(session: u128, number: u64) -> Origin {
-        Origin {
-            session: SessionId(session),
-            number: RequestNumber(number),
-            answered_below: RequestNumber(0),
-            base: Revision::default(),
-        }
-    }
-
-    pub fn entry(
-        epoch: u64,
-        op: u64,
-        key: &'static str,
-        value: &'static str,
-    ) -> Rc<ReplicationLogEntry> {
-        Rc::new(ReplicationLogEntry {
-            epoch: Epoch(epoch),
-            first_epoch: Epoch(epoch),
-            op: Op(op),
-            origin: Some(origin(1, op)),
-            key: Key::from_static(key.as_bytes()),
-            change: EntryChange::Put(Value::from_static(value.as_bytes())),
-            written: Written::Stored,
-        })
-    }
-
-    pub fn position(epoch: u64, op: u64) -> Position {
-        Position { loss_epoch: LossEpoch(0), epoch: Epoch(epoch), op: Op(op) }
-    }
-
-    pub fn revision(op: u64) -> Revision {
-        Revision { loss_epoch: LossEpoch(0), op: Op(op) }
-    }
-
-    pub fn put(key: &'static str, value: &'static str) -> Command {
-        Command::Put {
-            key: Key::from_static(key.as_bytes()),
-            value: Value::from_static(value.as_bytes()),
-        }
-    }
-
-    pub fn get(key: &'static str) -> Command {
-        Command::Get { key: Key::from_static(key.as_bytes()) }
-    }
-
-    pub fn request(operation: Command, origin: Option<Origin>) -> Request {
-        Request { origin, ..Request::new(operation) }
-    }
-
-    pub fn stored(epoch: u64, op: u64) -> Reply {
-        Reply::committed(position(epoch, op), Written::Stored)
-    }
-
-    pub fn absent(epoch: u64, op: u64) -> Reply {
-        Reply::Absent { position: position(epoch, op) }
-    }
-
-    /// Passes facts to one invariant, and adds each fact to the ground truth after its check.
-    pub fn run<I: Invariant + Default>(facts: &[Fact<'_>]) -> Result<(), String> {
-        let (mut invariant, mut truth) = (I::default(), GroundTruth::default());
-        for (index, fact) in facts.iter().enumerate() {
-            invariant.check(Time(index as u64), fact, &truth)?;
-            truth.add(fact);
-        }
-        Ok(())
-    }
 }

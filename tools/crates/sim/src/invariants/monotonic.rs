@@ -35,7 +35,7 @@ impl Invariant for Monotonic {
                 self.pending.insert(operation, (by, set, seen));
                 Ok(())
             }
-            Fact::Ended { operation, ending, .. } => {
+            Fact::Ended { operation, write, ending } => {
                 let Some((by, set, before)) = self.pending.remove(&operation) else {
                     return Ok(());
                 };
@@ -43,7 +43,10 @@ impl Invariant for Monotonic {
                 let Some(position) = answer.position() else { return Ok(()) };
                 let state = (position.loss_epoch, position.op);
                 // The reply to a retried write has the write's original position.
-                let is_write = matches!(answer, Reply::Written { .. });
+                let is_write = match answer {
+                    Reply::Executed { .. } => write.is_some(),
+                    _ => matches!(answer, Reply::Written { .. }),
+                };
                 if state < before && !is_write {
                     return Err(format!("{by:?} saw {before:?} of {set}, and now {state:?}"));
                 }

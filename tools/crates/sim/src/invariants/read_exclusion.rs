@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::message::{Command, Reply};
+use tandem_protocol::message::{Command, Outcome, Reply};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Epoch, KeySet, LossEpoch};
 
@@ -28,7 +28,7 @@ impl Invariant for ReadExclusion {
             return Ok(());
         }
         // A watch needs no lease: it returns committed history, which `watches` checks.
-        if let Command::Watch { .. } = request.command {
+        if let Command::Watch { .. } | Command::WatchRows { .. } = request.command {
             return Ok(());
         }
         let Some(position) = answer.position() else { return Ok(()) };
@@ -47,8 +47,15 @@ impl Invariant for ReadExclusion {
             | Reply::Page { .. }
             | Reply::Rows { .. }
             | Reply::Changes { .. } => true,
+            // The outcomes of recovery are final, so a deposed primary may report them.
+            Reply::Executed { outcome, .. } => {
+                !request.command.is_write()
+                    && matches!(
+                        outcome,
+                        Outcome::Results(_) | Outcome::ConditionFailed { .. } | Outcome::Lease(_)
+                    )
+            }
             Reply::Written { .. }
-            | Reply::Executed { .. }
             | Reply::Refused(_)
             | Reply::Forgotten { .. }
             | Reply::Moved { .. } => false,

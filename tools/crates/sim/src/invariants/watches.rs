@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::ChangeEvent;
+use tandem_protocol::row::StoredValue;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, Op, Position, Record, Revision, Value};
 use tandem_protocol::watch::WatchScope;
@@ -110,7 +111,8 @@ impl Delivered {
         let (mut cursors, mut unlisted) = (BTreeMap::new(), BTreeMap::new());
         for (&set, position) in start {
             cursors.insert(set, Cursor { revision: position.revision(), key: None });
-            for (key, (value, revision)) in truth.state_at(set, position.revision()) {
+            for (key, row) in truth.state_at(set, position.revision()).keys {
+                let StoredValue { value, revision, .. } = row;
                 if lists && scope.contains(&key) {
                     unlisted.insert(key.clone(), (set, Record { key, value, revision }));
                 }
@@ -175,7 +177,7 @@ impl Delivered {
         let whole = Op(cursor.revision.op.0 - u64::from(cursor.key.is_some()));
         let mut writes = truth.writes_after(set, Revision { op: whole, ..cursor.revision });
         writes.find_map(|(revision, write)| {
-            let changes = write.changes.iter().map(|(key, value)| (revision, key, value.as_ref()));
+            let changes = write.changes.iter().map(|it| (revision, &it.key, it.value.as_ref()));
             let is_new = |key| revision > cursor.revision || Some(key) > cursor.key.as_ref();
             changes.filter(|&(_, key, _)| self.scope.contains(key) && is_new(key)).min()
         })

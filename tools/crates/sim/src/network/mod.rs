@@ -10,6 +10,7 @@
 //! `Network` holds the connections and the messages in flight. The world decides when messages
 //! arrive: it schedules events at the times that these methods return.
 
+pub mod calls;
 mod connections;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -33,6 +34,8 @@ pub struct NetworkSettings {
     /// Lost and duplicated datagrams per million.
     pub drop_ppm: u64,
     pub duplicate_ppm: u64,
+    /// Late requests per million requests of format 2; see `calls`.
+    pub late_ppm: u64,
     /// The idle timeout: a connection that is blocked for this long closes.
     pub idle: Span,
     /// The longest pause between attempts to connect.
@@ -50,6 +53,7 @@ impl NetworkSettings {
             tail_max: Span::ZERO,
             drop_ppm: 0,
             duplicate_ppm: 0,
+            late_ppm: 0,
             idle: Span::from_millis(3_000),
             reconnect_max: Span::from_millis(200),
         }

@@ -9,7 +9,7 @@
 use tandem_protocol::message::KeySetSeal;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Revision, Value};
 
-use super::semantics::State;
+use super::state::State;
 use crate::Process;
 use crate::oracle::{Committed, Fact, GroundTruth};
 use crate::stats::counts::Count;
@@ -118,9 +118,9 @@ impl GroundTruth {
     /// All keys of `set` at `at`.
     #[must_use]
     pub fn state_at(&self, set: KeySet, at: Revision) -> State {
-        let mut state = State::new();
+        let mut state = State::default();
         for (revision, write) in self.writes_through(set, at) {
-            write.apply_to(&mut state, revision);
+            state.apply(revision, write);
         }
         state
     }
@@ -132,6 +132,12 @@ impl GroundTruth {
         let (value, revision) =
             writes.find_map(|(revision, write)| Some((write.change_of(key)?, revision)))?;
         Some((value?, revision))
+    }
+
+    /// Whether `set` may have lost writes since `loss_epoch`. A raise loses none.
+    #[must_use]
+    pub fn has_lost_since(&self, set: KeySet, loss_epoch: LossEpoch) -> bool {
+        !self.survives(set, Revision { loss_epoch, op: EVERY_OP }, self.loss_epoch(set))
     }
 
     /// Whether the write at `revision` is part of the history of `loss_epoch`.
@@ -161,7 +167,7 @@ mod tests {
         let at = |loss_epoch| Revision { loss_epoch: LossEpoch(loss_epoch), op: Op(9) };
         assert_eq!(truth.value_at(set, &key, at(0)), Some((&Value::from("y"), revision(2))));
         assert_eq!(truth.value_at(set, &key, at(1)), Some((&Value::from("x"), revision(1))));
-        assert_eq!(truth.state_at(set, at(2)), State::new());
+        assert_eq!(truth.state_at(set, at(2)), State::default());
         assert!(truth.survives(set, revision(1), LossEpoch(1)));
         assert!(!truth.survives(set, revision(2), LossEpoch(1)));
     }

@@ -3,27 +3,32 @@
 //! Only the simulator has this global knowledge. Invariants check each new fact against the ground
 //! truth before the fact is added.
 
+pub mod commits;
 mod lineage;
 pub mod primary_only;
 mod probes;
 pub mod semantics;
+pub mod state;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use tandem_protocol::message::{ChangeEvent, Command, Reply, Request};
+use tandem_protocol::coordinator::TransactionOutcome;
+use tandem_protocol::message::{Batch, BatchRole, ChangeEvent, Command, Outcome, Reply, Request};
+use tandem_protocol::placement::key_set;
 use tandem_protocol::records::ExitKind;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{
-    Configuration, Epoch, Key, KeySet, LossEpoch, Member, Op, Origin, Position, Record,
-    ReplicationLogEntry, RequestNumber, Revision, ServerId, SessionId, Value, Written,
+    Configuration, Epoch, Expiry, Key, KeySet, LogEntryId, LossEpoch, Member, Op, Origin, Position,
+    Record, ReplicationLogEntry, RequestNumber, Revision, ServerId, SessionId,
 };
 use tandem_protocol::watch::WatchScope;
 use tandem_replication::effect::StoreEffect;
 
 use super::trace::stable_hash;
 use super::{ClientId, Process};
-use crate::oracle::semantics::{Changes, State};
+use commits::Commits;
+pub use state::Committed;
 
 /// Identifies an operation of a client over all its attempts.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash)]
@@ -58,6 +63,16 @@ pub enum WatchStep<'a> {
     Saved,
     /// The application resumes from the saved position.
     Rewound,
+}
+
+/// A step of a transaction on any keys, as its client sees it.
+#[derive(Clone, Copy, Debug)]
+pub enum TransactionStep<'a> {
+    Began(&'a Batch),
+    /// Its coordinator has sent a request that may write.
+    Sent(WriteId),
+    /// The application has the outcome, or has crashed without one.
+    Ended(Option<&'a TransactionOutcome>),
 }
 
 /// An observation that the simulator reports to the invariants.
@@ -100,6 +115,31 @@ pub enum Fact<'a> {
     },
     /// From now on nothing is lost or delayed: the only faults are crashes.
     OnlyCrashes,
+    /// From now on a store read may return a later state than the one in which it was issued.
+    SlowReads,
+    /// A primary assigned the op of an entry when its TTL clock showed `clock`.
+    Logged {
+        set: KeySet,
+        id: LogEntryId,
+        clock: Expiry,
+    },
+    /// A server received a request. `Requested` follows.
+    Received {
+        set: KeySet,
+        command: &'a Command,
+    },
+    /// A server returns the value that `key` got at `revision`. Its TTL clock has shown at least
+    /// `clock` since the request arrived.
+    Returned {
+        set: KeySet,
+        key: &'a Key,
+        revision: Revision,
+        clock: Expiry,
+    },
+    Transacted {
+        transaction: OperationId,
+        step: TransactionStep<'a>,
+    },
     /// A process knows this configuration of `set`.
     Viewed {
         process: Process,
@@ -263,50 +303,25 @@ impl<'a> Fact<'a> {
     }
 }
 
-/// A committed write.
-#[derive(Clone, Debug, Hash)]
-pub struct Committed {
-    pub fingerprint: u64,
-    pub changes: Changes,
-    pub written: Written,
-    pub write: Option<WriteId>,
-}
-
-impl Committed {
-    #[must_use]
-    pub fn of(entry: &ReplicationLogEntry) -> Committed {
-        let changes = entry
-            .changes()
-            .filter(|_| !entry.is_no_op())
-            .map(|it| (it.key.clone(), it.value.cloned()))
-            .collect();
-        Committed {
-            fingerprint: fingerprint(entry),
-            changes,
-            written: entry.written,
-            write: entry.origin.map(write_id),
-        }
-    }
-
-    /// The new value of `key`, if this write changes it.
-    #[must_use]
-    pub fn change_of(&self, key: &Key) -> Option<Option<&Value>> {
-        self.changes.iter().find(|(it, _)| it == key).map(|(_, value)| value.as_ref())
-    }
-
-    pub fn apply_to(&self, state: &mut State, revision: Revision) {
-        for (key, value) in &self.changes {
-            match value {
-                Some(value) => state.insert(key.clone(), (value.clone(), revision)),
-                None => state.remove(key),
-            };
-        }
-    }
-}
-
 #[must_use]
 pub fn write_id(origin: Origin) -> WriteId {
     (origin.session, origin.number)
+}
+
+/// The position of the entry that `answer` acknowledges. Of the writes of format 2, only a failed
+/// prepare has no entry (rule 49).
+#[must_use]
+pub fn logged_at(request: &Request, answer: &Reply) -> Option<Position> {
+    let is_logged = match (&request.command, answer) {
+        (Command::Batch(it), Reply::Executed { outcome, .. })
+            if matches!(it.role, BatchRole::Prepare { .. }) =>
+        {
+            matches!(outcome, Outcome::Results(_))
+        }
+        (command, Reply::Executed { .. }) => command.is_write(),
+        (_, answer) => matches!(answer, Reply::Written { .. }),
+    };
+    answer.position().filter(|_| is_logged)
 }
 
 /// Identifies an entry's write, regardless of the epoch that prepared it.
@@ -350,6 +365,7 @@ pub struct GroundTruth {
     /// The state from which a recovered key set continues.
     pub ancestors: BTreeMap<(KeySet, LossEpoch), Revision>,
     pub primary_acked: BTreeMap<(KeySet, Position), Committed>,
+    pub commits: Commits,
 }
 
 impl GroundTruth {
@@ -368,6 +384,12 @@ impl GroundTruth {
     #[must_use]
     pub fn committed_at(&self, set: KeySet, at: Revision) -> Option<&Committed> {
         self.committed.get(&set)?.get(&(at.loss_epoch, at.op))
+    }
+
+    /// The key set that stores `key`.
+    #[must_use]
+    pub fn key_set(&self, key: &Key) -> KeySet {
+        key_set(key, self.configurations.len() as u16)
     }
 
     fn replica(&mut self, process: Process, set: KeySet) -> &mut ReplicaState {
@@ -423,7 +445,10 @@ impl GroundTruth {
                 replica.newest = replica.newest.max(at);
             }
             Fact::PrimaryAcked { set, position, entry, .. } => {
-                self.primary_acked.insert((set, position), Committed::of(entry));
+                self.primary_acked.insert((set, position), self.describe(set, entry));
+            }
+            Fact::Logged { set, id, clock } => {
+                self.commits.clocks.insert((set, id), clock);
             }
             Fact::KeptForRecovery { process, set, lost, loss_epoch } => {
                 let ancestor =
@@ -435,6 +460,10 @@ impl GroundTruth {
             | Fact::Finished { .. }
             | Fact::Reported { .. }
             | Fact::OnlyCrashes
+            | Fact::SlowReads
+            | Fact::Received { .. }
+            | Fact::Returned { .. }
+            | Fact::Transacted { .. }
             | Fact::Watched { .. }
             | Fact::Opened { .. }
             | Fact::Serving { .. }
@@ -461,11 +490,7 @@ impl GroundTruth {
         replica.applied = replica.applied.max(revision.op);
         replica.log = replica.log.split_off(&revision.op.next());
         let position = (revision.loss_epoch, revision.op);
-        self.committed
-            .entry(set)
-            .or_default()
-            .entry(position)
-            .or_insert_with(|| Committed::of(entry));
+        self.commit(set, revision, entry);
         if let Some(origin) = entry.origin {
             let known = self.writes.entry((set, write_id(origin))).or_insert(position);
             *known = position.max(*known);

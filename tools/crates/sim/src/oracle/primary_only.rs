@@ -57,9 +57,11 @@ impl Uncommitted {
         let mut answered = self.answered.range((set, Op(0))..=(set, Op(u64::MAX))).rev();
         let newest = answered.find_map(|(&(_, op), it)| Some((op, it.change_of(key)?.value)));
         match (newest, answer) {
-            (Some((op, Some(written))), Reply::Found { position, revision, value }) => {
-                *revision == Position { op, ..*position }.revision() && value == written
-            }
+            (
+                Some((op, Some(written))),
+                Reply::Found { position, revision, value }
+                | Reply::FoundWithTtl { position, revision, value, .. },
+            ) => *revision == Position { op, ..*position }.revision() && value == written,
             (Some((_, None)), Reply::Absent { .. }) => true,
             _ => false,
         }
@@ -80,7 +82,11 @@ impl World {
             _ => matches!(operation, Command::Cas { .. } | Command::CasWithTtl { .. }),
         };
         let is_allowed = is_asked || rule.is_some() && !is_conditional();
-        is_allowed && operation.is_write() && !matches!(operation, Command::Transaction { .. })
+        let is_atomic = matches!(
+            operation,
+            Command::Transaction { .. } | Command::Batch(_) | Command::Lease(_)
+        );
+        is_allowed && operation.is_write() && !is_atomic
     }
 
     /// Applies the `[[keys]]` rules to a request, as a server's connection handler does.
@@ -113,7 +119,8 @@ impl World {
         if let Some((position, entry)) = self.track_primary_ack(server, request, answer) {
             return self.record(Fact::PrimaryAcked { process, set, position, entry: &entry });
         }
-        if let Command::Get { key } = &request.command
+        if let Command::Get { key } | Command::GetWithTtl { key } | Command::GetForUpdate { key } =
+            &request.command
             && self.running(server).is_some_and(|it| it.uncommitted.explains(set, key, answer))
         {
             self.counts.add(Count::UncommittedReads, 1);

@@ -8,7 +8,8 @@
 use std::rc::Rc;
 
 use tandem_protocol::space::SpaceLevel;
-use tandem_protocol::types::{Epoch, KeySet, Op, ReplicationLogEntry, Revision, ServerId};
+use tandem_protocol::system::is_system;
+use tandem_protocol::types::{Epoch, Expiry, KeySet, Op, ReplicationLogEntry, Revision, ServerId};
 use tandem_replication::effect::PageLimits;
 use tandem_replication::replica::log::ReplicaLog;
 
@@ -55,6 +56,28 @@ impl World {
         }
     }
 
+    /// The TTL clock of a server.
+    pub(crate) fn ttl_clock(&self, server: ServerId) -> Option<Expiry> {
+        let node = self.servers.get(&server)?;
+        node.running.as_ref()?.worker.ttl_time(node.host.clock.read(self.now()))
+    }
+
+    /// Notes the TTL clock for the entries that a server's primaries have just added.
+    pub(crate) fn probe_new_entries(&mut self, server: ServerId) {
+        let Some(running) = self.running(server) else { return };
+        let mut new = Vec::new();
+        for replica in running.worker.replicas().iter().filter(|it| it.is_primary()) {
+            let ids = replica.log().window().rev().map(|it| (replica.set(), it.id()));
+            new.extend(ids.take_while(|it| {
+                it.1.epoch == replica.epoch() && !self.truth.commits.clocks.contains_key(it)
+            }));
+        }
+        for (set, id) in new {
+            let Some(clock) = self.ttl_clock(server) else { return };
+            self.record(Fact::Logged { set, id, clock });
+        }
+    }
+
     /// The windows of a full server's primaries, before it handles an input.
     pub(crate) fn windows_of_full(&self, server: ServerId) -> Vec<Window> {
         let running = self.running(server);
@@ -76,7 +99,9 @@ impl World {
                 continue;
             };
             for entry in replica.log().window().filter(|it| it.op > prepared) {
-                for key in entry.changes().map(|it| it.key) {
+                // Resolutions and the grants of locks are exempt from the check for space.
+                let keys = entry.changes().map(|it| it.key).filter(|_| entry.origin.is_some());
+                for key in keys.filter(|it| !is_system(it)) {
                     let length = match window.iter().rev().find_map(|it| it.change_of(key)) {
                         Some(last) => last.value.map(|it| it.len()),
                         None => running.engine.get(set, key).map(|it| it.value.len()),
@@ -112,6 +137,9 @@ impl World {
                 let (Some(tracked), true) = (settled, member) else { continue };
                 let loss_epoch = replica.position().loss_epoch;
                 let at = Revision { loss_epoch, op: tracked.applied };
+                if self.slow_pages.get(&set).is_some_and(|it| at < *it) {
+                    continue;
+                }
                 let page = running.engine.range(set, &[], None, PageLimits::ALL);
                 let digest = stable_hash(&page.records);
                 found.push(Fact::Digested { process, set, at, digest });

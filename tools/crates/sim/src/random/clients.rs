@@ -14,7 +14,8 @@ use super::driver::RandomDriver;
 use super::options::one_of;
 use crate::clients::watchers::Consumer;
 use crate::clients::workload::{Workload, keys_for};
-use crate::random::features::{Feature, Features};
+use crate::invariants::quiescent;
+use crate::random::features::Feature;
 use crate::world::World;
 
 /// How long a final operation on a healed cluster may take.
@@ -22,6 +23,9 @@ const FINAL_OPERATION_TIMEOUT: Span = Span::from_millis(10_000);
 
 /// How long a watch on a healed cluster may take to catch up.
 const CATCH_UP_MAX: Span = Span::from_millis(20_000);
+
+/// How long a healed cluster may take to end all transactions and to delete what has expired.
+const CLEANUP_MAX: Span = Span::from_millis(30_000);
 
 impl RandomDriver<'_> {
     /// Adds sessions, one pinned client per server, and sometimes a repeater and watchers.
@@ -37,12 +41,18 @@ impl RandomDriver<'_> {
             left: 0,
             reads_ppm: self.swarm.reads_ppm,
             scans_ppm: 30_000,
+            batches_ppm: self.swarm.batches_ppm,
+            hot_ppm: self.swarm.hot_ppm,
+            host_faults: self.swarm.host_faults,
             targets_lease_end: self.rng.chance(500_000),
             features: self.features,
             revisions: BTreeMap::new(),
+            leases: Vec::new(),
             is_scheduled: false,
         };
-        for _ in 0..self.rng.between(1, 3) {
+        // Only sessions coordinate transactions, so those need more of them.
+        let more = if self.features.has(Feature::CrossShard) { 2 } else { 0 };
+        for _ in 0..self.rng.between(1, 3) + more {
             self.clients.push(self.world.add_client(None, Some(workload.clone())));
         }
         for server in 1..=self.world.settings.servers {
@@ -50,7 +60,7 @@ impl RandomDriver<'_> {
             self.clients.push(self.world.add_client(pinned, Some(workload.clone())));
         }
         if self.rng.chance(700_000) {
-            let workload = Workload { features: Features::NONE, ..workload };
+            let workload = Workload { features: self.features.of_format_2(), ..workload };
             self.clients.push(self.world.add_repeater(Some(workload)));
         }
         if self.features.has(Feature::Watches) {
@@ -107,6 +117,24 @@ impl RandomDriver<'_> {
             if let Some(workload) = &mut client.running.workload {
                 workload.left = 0;
             }
+        }
+    }
+
+    /// Stops the clients, and waits until the cluster has cleaned up after them.
+    pub(super) fn await_quiescence(&mut self) {
+        self.pause_clients();
+        let was_healthy = self.world.violation.is_none();
+        self.wait(CLEANUP_MAX, |world| {
+            let running = world.transactions.keys().next();
+            running
+                .map(|it| format!("the coordinator of {it:?} still runs"))
+                .or_else(|| quiescent::obstacle(world))
+        });
+        if let Some(violation) = &mut self.world.violation
+            && was_healthy
+            && violation.invariant == "healed"
+        {
+            violation.invariant = quiescent::NAME;
         }
     }
 

@@ -9,10 +9,12 @@
 
 use std::collections::BTreeSet;
 
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::ServerId;
 
 use super::disasters::Disasters;
+use super::format::Finalization;
 use super::idle::IdlePeriods;
 use super::moves::MoveFaults;
 use super::options::{SimulationOptions, Swarm};
@@ -26,6 +28,7 @@ use crate::invariants::Violation;
 use crate::random::disk_images::Images;
 use crate::random::features::Features;
 use crate::rng::Rng;
+use crate::stats::counts::Count;
 use crate::stats::coverage::Milestone;
 use crate::world::World;
 use crate::{ClientId, Node};
@@ -58,6 +61,8 @@ pub(super) struct RandomDriver<'a> {
     pub(super) idle: Option<IdlePeriods>,
     pub(super) raises: Option<Raises>,
     pub(super) editor: Option<SettingsEditor>,
+    /// For a run that ends at format 2.
+    pub(super) finalization: Option<Finalization>,
     /// Timed faults that replace the random ones: all or some faults of an earlier run.
     pub script: Option<std::vec::IntoIter<(Time, Fault)>>,
     pub(super) last_injected_at: Time,
@@ -156,6 +161,7 @@ impl RandomDriver<'_> {
                     self.move_if_due();
                     self.raise_if_due();
                     self.edit_settings_if_due();
+                    self.finalize_format_if_due();
                     self.take_over_if_due();
                     self.restore_image_if_due();
                     self.cause_disaster_if_due();
@@ -203,11 +209,19 @@ impl RandomDriver<'_> {
                     let message = "a key set is lost within the budget of faults";
                     self.report_violation("kept", message.to_owned());
                 }
-                "promoted" | "removed" => self.failovers += 1,
+                "promoted" | "removed" => {
+                    self.failovers += 1;
+                    let is_format_2 = self.world.format == FormatVersion::V2;
+                    self.world.counts.add(Count::FailoversAtFormat2, is_format_2.into());
+                }
                 _ => {}
             }
-            // Acknowledgements are frequent, so each one triggers a fault less often.
-            let share = if milestone.name == "acknowledged" { 10 } else { 1 };
+            // These milestones are frequent, so each one triggers a fault less often.
+            let share = match milestone.name {
+                "acknowledged" => 10,
+                "prepared" | "committed" | "resolved" | "lease ended" => 4,
+                _ => 1,
+            };
             if aim && self.script.is_none() && self.rng.chance(self.swarm.aim_ppm / share) {
                 self.fault(Some(&milestone));
             }

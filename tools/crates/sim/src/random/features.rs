@@ -44,10 +44,18 @@ pub enum Feature {
     Raises,
     /// An operator edits the files of all metaservers, applies settings and revokes certificates.
     Settings,
+    /// Clients run batches and transactions on any keys. Their coordinators crash and pause.
+    CrossShard,
+    /// Clients acquire, renew, revoke and abandon leases, and attach keys to them.
+    Leases,
+    /// Clients contend for locks.
+    Locks,
+    /// Some store reads are slow, and complete out of order.
+    SlowReads,
 }
 
 impl Feature {
-    pub const ALL: [Feature; 16] = [
+    pub const ALL: [Feature; 20] = [
         Feature::Watches,
         Feature::Updates,
         Feature::Transactions,
@@ -64,6 +72,10 @@ impl Feature {
         Feature::Revive,
         Feature::Raises,
         Feature::Settings,
+        Feature::CrossShard,
+        Feature::Leases,
+        Feature::Locks,
+        Feature::SlowReads,
     ];
 
     /// The name on the command line and in trace files.
@@ -86,6 +98,10 @@ impl Feature {
             Feature::Revive => "revive",
             Feature::Raises => "raises",
             Feature::Settings => "settings",
+            Feature::CrossShard => "cross-shard",
+            Feature::Leases => "leases",
+            Feature::Locks => "locks",
+            Feature::SlowReads => "slow-reads",
         }
     }
 }
@@ -110,6 +126,14 @@ impl Features {
     #[must_use]
     pub fn without(self, other: Features) -> Features {
         Features(self.0 & !other.0)
+    }
+
+    /// The subset that needs format 2.
+    #[must_use]
+    pub fn of_format_2(self) -> Features {
+        self.iter()
+            .filter(|it| matches!(it, Feature::CrossShard | Feature::Leases | Feature::Locks))
+            .collect()
     }
 
     pub(crate) fn draw(rng: &mut Rng) -> Features {

@@ -15,6 +15,7 @@ mod disk_images;
 mod divergence;
 mod driver;
 pub mod features;
+mod format;
 mod idle;
 pub(crate) mod maintenance;
 mod moves;
@@ -38,7 +39,7 @@ use super::rng::Rng;
 use super::trace::Trace;
 use super::world::World;
 use crate::random::features::{Feature, Features};
-use crate::stats::counts::Counts;
+use crate::stats::counts::{Count, Counts};
 use crate::stats::coverage::Coverage;
 use disasters::Disasters;
 use disk_images::Images;
@@ -137,6 +138,8 @@ pub fn simulate_with(
     let has = |feature| features.has(feature);
     let mut settings = draw_settings(&mut rng, features);
     settings.durable |= options.power_cuts > 0;
+    let finalization;
+    (settings.format, finalization) = format::draw(&mut rng, features, options.failovers);
     let mut world = World::new(settings, rng.next_u64(), Trace::new(options.hash, options.text));
     world.fault_state = Some(FaultState::default());
     if has(Feature::Settings) || has(Feature::Moves) {
@@ -159,6 +162,7 @@ pub fn simulate_with(
         idle: has(Feature::Idle).then(|| IdlePeriods::new(seed)),
         raises: has(Feature::Raises).then(|| Raises::new(seed)),
         editor: has(Feature::Settings).then(|| SettingsEditor::new(seed)),
+        finalization,
         script: script.map(Vec::into_iter),
         last_injected_at: Time(0),
         observe,
@@ -215,10 +219,12 @@ impl RandomDriver<'_> {
         let quiet = NetworkSettings::quiet();
         let settings = &mut self.world.network.settings;
         (settings.drop_ppm, settings.tail_ppm) = (quiet.drop_ppm, quiet.tail_ppm);
+        settings.late_ppm = quiet.late_ppm;
         self.revert_moves();
         self.settle();
         self.check_stability();
         self.await_settings();
+        self.await_quiescence();
         self.access_every_key();
         self.await_watches();
         self.world.digest_replicas();
@@ -260,9 +266,9 @@ impl RandomDriver<'_> {
         if let Err(message) = checked {
             self.report_violation("calm", message);
         }
-        if let Some(message) = healed::obstacle(&self.world) {
-            self.report_violation("healed", message);
-        }
+        // A worker that has just woken needs a round trip to renew its leases (rule 27).
+        let waking = self.idle.as_ref().map_or(Span::ZERO, |_| self.world.settings.timing.lease);
+        self.wait(waking, healed::obstacle);
     }
 
     fn check_history(&mut self) {
@@ -275,6 +281,7 @@ impl RandomDriver<'_> {
     fn report(self, seed: u64) -> SimulationReport {
         let mut world = self.world;
         world.count_lost_writes();
+        world.counts.add(Count::CutsMoved, world.row_invariants.cuts_consistent.cuts_moved);
         let fault_state = world.fault_state.unwrap_or_default();
         let epochs = world.truth.history.len() as u64;
         SimulationReport {

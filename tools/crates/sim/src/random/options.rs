@@ -10,6 +10,7 @@ use tandem_protocol::time::Span;
 use tandem_protocol::timing::{DRIFT_PPM, Timing};
 use tandem_protocol::types::Key;
 
+use crate::clients::transactions::HostFaults;
 use crate::network::NetworkSettings;
 use crate::random::features::{Feature, Features};
 use crate::rng::Rng;
@@ -69,6 +70,7 @@ pub(super) fn draw_settings(rng: &mut Rng, features: Features) -> WorldSettings 
         tail_max: Span::from_millis(rng.between(5, 150)),
         drop_ppm: [0, 0, 10_000, 200_000][rng.below(4) as usize],
         duplicate_ppm: [0, 50_000][rng.below(2) as usize],
+        late_ppm: one_of(rng, [0, 5_000, 50_000]),
         idle: Span::from_millis([300, 1_000, 3_000][rng.below(3) as usize]),
         reconnect_max: Span::from_millis([50, 200][rng.below(2) as usize]),
     };
@@ -86,6 +88,11 @@ pub(super) fn draw_settings(rng: &mut Rng, features: Features) -> WorldSettings 
         disk_min: Span::from_micros(50),
         disk_max: Span::from_micros([100, 5_000, 50_000][rng.below(3) as usize]),
         store_max: Span::from_micros([0, 0, 200, 5_000][rng.below(4) as usize]),
+        slow_reads_ppm: if features.has(Feature::SlowReads) {
+            one_of(rng, [20_000, 300_000])
+        } else {
+            0
+        },
         rates: draw_rates(rng),
         tick_late: Span::from_micros([0, 1_000, 10_000][rng.below(3) as usize]),
         replace_after: Span::from_millis([300, 2_000][rng.below(2) as usize]),
@@ -135,6 +142,10 @@ fn draw_limits(rng: &mut Rng, features: Features) -> ServerLimits {
         page_items_max: one_of(rng, [usual.page_items_max, 1, 2]),
         page_bytes_max: one_of(rng, [usual.page_bytes_max, 1, 24]),
         datagram_sets_max: one_of(rng, [usual.datagram_sets_max, usual.datagram_sets_max, 2]),
+        intents_max: one_of(rng, [usual.intents_max, usual.intents_max, 2]),
+        outcomes_bytes_max: one_of(rng, [usual.outcomes_bytes_max, usual.outcomes_bytes_max, 1]),
+        leases_bytes_max: one_of(rng, [usual.leases_bytes_max, usual.leases_bytes_max, 2_000]),
+        index_page_rows_max: one_of(rng, [usual.index_page_rows_max, 1, 2]),
         ..usual
     }
 }
@@ -183,6 +194,9 @@ pub(super) struct Swarm {
     pub think_max: Span,
     pub timeout: Span,
     pub reads_ppm: u64,
+    pub batches_ppm: u64,
+    pub hot_ppm: u64,
+    pub host_faults: HostFaults,
 }
 
 impl Swarm {
@@ -206,6 +220,13 @@ impl Swarm {
             think_max: Span::from_millis([2, 10, 40][rng.below(3) as usize]),
             timeout: Span::from_millis(rng.between(200, 4_000)),
             reads_ppm: rng.between(200_000, 700_000),
+            batches_ppm: one_of(rng, [150_000, 400_000, 700_000]),
+            hot_ppm: one_of(rng, [0, 300_000, 800_000]),
+            host_faults: HostFaults {
+                crash_ppm: one_of(rng, [0, 1_000, 10_000]),
+                pause_ppm: one_of(rng, [0, 3_000, 30_000]),
+                cancel_ppm: one_of(rng, [0, 3_000]),
+            },
         }
     }
 }

@@ -1,112 +1,119 @@
 //! Counters that show how much a run exercised each feature.
 
-/// The counters. Client operations count only if they completed with a result.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Count {
-    /// Changes delivered to watchers.
-    WatchEvents,
-    /// Keys delivered in the state listing of a watch.
-    WatchListedKeys,
-    WatchRestarts,
-    /// Restarts in worlds with ample watch history, other than after the loss of a key set.
-    WatchRestartsWithAmpleHistory,
-    /// Watches that were dropped and resumed from a saved position.
-    WatchResumes,
-    Transactions,
-    Updates,
-    /// Successful `cas` operations on a remembered revision.
-    RevisionSwaps,
-    /// Writes that a primary acknowledged before they were committed.
-    PrimaryOnlyWrites,
-    /// Primary-only writes that only a `[[keys]]` rule requested.
-    PrimaryOnlyWritesByRule,
-    /// Primary-only writes that were never committed.
-    PrimaryOnlyWritesLost,
-    /// Reads that returned a primary-only write before its commit.
-    UncommittedReads,
-    ConfirmedReads,
-    /// Workers that were idle at the end of an idle period.
-    IdleWorkers,
-    /// Requests to drain, scale, or change the number of replicas.
-    Moves,
-    Takeovers,
-    /// Writes that a full server refused.
-    WritesRefusedForSpace,
-    DisksPutBack,
-    Rebuilds,
-    /// Rebuilds that gave up key sets (`--without`).
-    RebuildsWithLoss,
-    Recovers,
-    Revives,
-    /// Key sets that continued with all their data in a higher loss epoch.
-    Raises,
-    /// Versions of the cluster settings that became durable.
-    SettingsVersions,
+/// Declares every counter with its name in summaries.
+macro_rules! counts {
+    ($($(#[$doc:meta])* $count:ident $name:literal;)*) => {
+        /// The counters. Client operations count only if they completed with a result.
+        #[derive(Clone, Copy, Debug, Eq, PartialEq)]
+        pub enum Count {
+            $($(#[$doc])* $count,)*
+        }
+
+        impl Count {
+            pub const ALL: [Count; [$($name),*].len()] = [$(Count::$count,)*];
+
+            /// The name in summaries.
+            #[must_use]
+            pub fn name(self) -> &'static str {
+                match self { $(Count::$count => $name,)* }
+            }
+        }
+    };
 }
 
-impl Count {
-    pub const ALL: [Count; 24] = [
-        Count::WatchEvents,
-        Count::WatchListedKeys,
-        Count::WatchRestarts,
-        Count::WatchRestartsWithAmpleHistory,
-        Count::WatchResumes,
-        Count::Transactions,
-        Count::Updates,
-        Count::RevisionSwaps,
-        Count::PrimaryOnlyWrites,
-        Count::PrimaryOnlyWritesByRule,
-        Count::PrimaryOnlyWritesLost,
-        Count::UncommittedReads,
-        Count::ConfirmedReads,
-        Count::IdleWorkers,
-        Count::Moves,
-        Count::Takeovers,
-        Count::WritesRefusedForSpace,
-        Count::DisksPutBack,
-        Count::Rebuilds,
-        Count::RebuildsWithLoss,
-        Count::Recovers,
-        Count::Revives,
-        Count::Raises,
-        Count::SettingsVersions,
-    ];
-
-    /// The name in summaries.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Count::WatchEvents => "watch_events",
-            Count::WatchListedKeys => "watch_listed_keys",
-            Count::WatchRestarts => "watch_restarts",
-            Count::WatchRestartsWithAmpleHistory => "watch_restarts_with_ample_history",
-            Count::WatchResumes => "watch_resumes",
-            Count::Transactions => "transactions",
-            Count::Updates => "updates",
-            Count::RevisionSwaps => "revision_swaps",
-            Count::PrimaryOnlyWrites => "primary_only_writes",
-            Count::PrimaryOnlyWritesByRule => "primary_only_writes_by_rule",
-            Count::PrimaryOnlyWritesLost => "primary_only_writes_lost",
-            Count::UncommittedReads => "uncommitted_reads",
-            Count::ConfirmedReads => "confirmed_reads",
-            Count::IdleWorkers => "idle_workers",
-            Count::Moves => "moves",
-            Count::Takeovers => "takeovers",
-            Count::WritesRefusedForSpace => "writes_refused_for_space",
-            Count::DisksPutBack => "disks_put_back",
-            Count::Rebuilds => "rebuilds",
-            Count::RebuildsWithLoss => "rebuilds_with_loss",
-            Count::Recovers => "recovers",
-            Count::Revives => "revives",
-            Count::Raises => "raises",
-            Count::SettingsVersions => "settings_versions",
-        }
-    }
+counts! {
+    /// Changes delivered to watchers.
+    WatchEvents "watch_events";
+    /// Keys delivered in the state listing of a watch.
+    WatchListedKeys "watch_listed_keys";
+    WatchRestarts "watch_restarts";
+    /// Restarts in worlds with ample watch history, other than after the loss of a key set.
+    WatchRestartsWithAmpleHistory "watch_restarts_with_ample_history";
+    /// Watches that were dropped and resumed from a saved position.
+    WatchResumes "watch_resumes";
+    Transactions "transactions";
+    Updates "updates";
+    /// Successful `cas` operations on a remembered revision.
+    RevisionSwaps "revision_swaps";
+    /// Writes that a primary acknowledged before they were committed.
+    PrimaryOnlyWrites "primary_only_writes";
+    /// Primary-only writes that only a `[[keys]]` rule requested.
+    PrimaryOnlyWritesByRule "primary_only_writes_by_rule";
+    /// Primary-only writes that were never committed.
+    PrimaryOnlyWritesLost "primary_only_writes_lost";
+    /// Reads that returned a primary-only write before its commit.
+    UncommittedReads "uncommitted_reads";
+    ConfirmedReads "confirmed_reads";
+    /// Workers that were idle at the end of an idle period.
+    IdleWorkers "idle_workers";
+    /// Requests to drain, scale, or change the number of replicas.
+    Moves "moves";
+    Takeovers "takeovers";
+    /// Writes that a full server refused.
+    WritesRefusedForSpace "writes_refused_for_space";
+    DisksPutBack "disks_put_back";
+    Rebuilds "rebuilds";
+    /// Rebuilds that gave up key sets (`--without`).
+    RebuildsWithLoss "rebuilds_with_loss";
+    Recovers "recovers";
+    Revives "revives";
+    /// Key sets that continued with all their data in a higher loss epoch.
+    Raises "raises";
+    /// Versions of the cluster settings that became durable.
+    SettingsVersions "settings_versions";
+    /// Failovers after a server has learned that the cluster is at format 2.
+    FailoversAtFormat2 "failovers_at_format_2";
+    /// Worlds that went from format 1 to format 2.
+    Finalizations "finalizations";
+    /// Store reads that completed after later ones.
+    SlowReads "slow_reads";
+    /// Requests that arrived after their retries, or again after their replies.
+    LateRequests "late_requests";
+    /// Transaction records that committed.
+    CrossShardCommits "cross_shard_commits";
+    /// Read-only transactions on several key sets.
+    CrossShardReads "cross_shard_reads";
+    CrossShardFailedConditions "cross_shard_failed_conditions";
+    CrossShardUnknownOutcomes "cross_shard_unknown_outcomes";
+    /// Validations of read-only transactions that found a change.
+    FailedValidations "failed_validations";
+    /// Prepares that could not wait for a lock.
+    LockConflicts "lock_conflicts";
+    /// Requests that arrived while an intent had an exclusive lock on one of their keys.
+    RequestsForLockedKeys "requests_for_locked_keys";
+    DiscardedIntents "discarded_intents";
+    CoordinatorCrashes "coordinator_crashes";
+    CoordinatorPauses "coordinator_pauses";
+    /// Raises of an abort watermark.
+    RecoveryAborts "recovery_aborts";
+    /// Queries that found a transaction record.
+    RecoveryCommits "recovery_commits";
+    /// Commits that failed because recovery had aborted their attempt.
+    CommitsAfterAbort "commits_after_abort";
+    /// Primaries that opened while their key set had intents.
+    OpeningsWithIntents "openings_with_intents";
+    OpeningsWithLeases "openings_with_leases";
+    /// Keys that were deleted at their deadline, at format 2.
+    ExpiredKeys "expired_keys";
+    Renewals "renewals";
+    ExpiredLeases "expired_leases";
+    /// Keys that were deleted with a lease of another key set.
+    KeysDeletedByRemoteLeases "keys_deleted_by_remote_leases";
+    /// Locks that went to a contender that had waited.
+    GrantsToWaiters "grants_to_waiters";
+    /// Random cuts that had to be moved to become consistent.
+    CutsMoved "cuts_moved";
 }
 
 /// A value for each counter.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Counts([u64; Count::ALL.len()]);
+
+impl Default for Counts {
+    fn default() -> Counts {
+        Counts([0; Count::ALL.len()])
+    }
+}
 
 impl Counts {
     #[must_use]

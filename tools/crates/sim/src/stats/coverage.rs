@@ -184,7 +184,7 @@ impl Coverage {
 }
 
 /// The milestones that a suite of runs must reach.
-pub const MILESTONES: [&str; 33] = [
+pub const MILESTONES: [&str; 38] = [
     "opened",
     "paused",
     "resigned",
@@ -218,6 +218,11 @@ pub const MILESTONES: [&str; 33] = [
     "read at a secondary",
     "recovery started",
     "recovery done",
+    "prepared",
+    "committed",
+    "resolved",
+    "watermark raised",
+    "lease ended",
 ];
 
 impl fmt::Display for Coverage {

@@ -3,3 +3,4 @@
 pub mod counts;
 pub mod coverage;
 mod milestones;
+mod situations;

@@ -7,6 +7,7 @@ use tandem_metaserver::effect::MetaInput;
 use tandem_metaserver::rebuild::RebuiltState;
 use tandem_protocol::message::{CertificateId, ClusterRequest, SettingsRequest};
 use tandem_protocol::records::MetaRecord;
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::Scaling;
 use tandem_protocol::settings::{
     ClusterSettings, SettingsCache, SettingsFile, SettingsFileOrigin, VersionedSettings,
@@ -155,7 +156,13 @@ impl World {
 
     pub(crate) fn offer_settings(&mut self, server: ServerId, offered: &VersionedSettings) {
         let cluster = self.servers.get(&server).and_then(|it| it.directory.cluster);
-        self.settings_cache(server).map(|it| it.accept(cluster, offered));
+        if self.settings_cache(server).is_some_and(|it| it.accept(cluster, offered)) {
+            self.give_format(server, offered.format);
+        }
+    }
+
+    pub(crate) fn cached_format(&mut self, server: ServerId) -> Option<FormatVersion> {
+        Some(self.settings_cache(server)?.get()?.format)
     }
 
     pub(crate) fn wipe_settings(&mut self, server: ServerId) {

@@ -1,11 +1,11 @@
 //! The simulated driver: passes inputs to state machines, and performs their effects in order.
 //!
-//! A store completes either synchronously, or later and in order, depending on the settings. A
-//! process with a planned crash dies between two effects.
+//! A store completes either synchronously, or later and in order, depending on the settings. Only
+//! slow reads are overtaken. A process with a planned crash dies between two effects.
 
 use tandem_metaserver::effect::{MetaEffect, MetaEvent, MetaInput};
 use tandem_protocol::Machine;
-use tandem_protocol::message::{PeerMessage, Refusal, Reply, ToMeta};
+use tandem_protocol::message::{KeyFootprint, PeerMessage, Refusal, Reply, Request, ToMeta};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::session::{SessionEffect, SessionInput};
 use tandem_protocol::time::Span;
@@ -13,19 +13,23 @@ use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{KeySet, LinkId, ServerId};
 use tandem_protocol::view::View;
 use tandem_replication::effect::{
-    PeerChannel, StoreEffect, WorkerEffect, WorkerEvent, WorkerInput,
+    PeerChannel, StoreEffect, StoreRead, WorkerEffect, WorkerEvent, WorkerInput,
 };
 use tandem_replication::replica::Replica;
 
-use super::node::Target;
+use super::node::{Input, Target};
 use crate::invariants::Violation;
+use crate::network::calls::{CALL_LINK, Caller};
 use crate::network::{Channel, Payload};
-use crate::oracle::{Fact, OperationId, write_id};
+use crate::oracle::{Fact, OperationId, TransactionStep, write_id};
 use crate::stats::counts::Count;
 use crate::stats::coverage::Milestone;
 use crate::storage::server_disk::ServerDisk;
 use crate::world::{Event, World};
 use crate::{ClientId, Node, Process};
+
+/// The longest time that a slow store read takes.
+const SLOW_READ_MAX: Span = Span::from_millis(200);
 
 impl World {
     pub(crate) fn handle_worker(&mut self, server: ServerId, input: WorkerInput) {
@@ -42,6 +46,7 @@ impl World {
             let Some(running) = it.running.as_mut() else { return };
             let mut effects = Vec::new();
             running.worker.handle(reading, input, &mut effects);
+            self.probe_new_entries(server);
             self.probe_admitted_writes(server, windows);
             for effect in effects {
                 if self.reaches_crash_point(node, process) {
@@ -79,9 +84,16 @@ impl World {
             None
         };
         self.apply_key_rules(server, input);
+        let clock = sent.as_ref().and_then(|_| self.ttl_clock(server));
+        if let Some(Request { command, .. }) = &sent {
+            self.record(Fact::Received { set: command.key_set(self.settings.key_sets), command });
+        }
         let Some(running) = self.running_mut(server) else { return };
         match input {
-            WorkerInput::Request { handle, .. } => {
+            WorkerInput::Request { handle, request } => {
+                if let (KeyFootprint::Read(_), Some(clock)) = (request.command.footprint(), clock) {
+                    running.read_arrivals.insert(*handle, clock);
+                }
                 running.unanswered.extend(sent.map(|request| (*handle, request)));
                 self.record(Fact::Requested { process });
             }
@@ -152,19 +164,40 @@ impl World {
                     self.events.schedule(at, Event::Start { node });
                 }
             }
-            // Only format 2 has calls, and simulated workers are at format 1.
-            WorkerEffect::Call { .. } => {}
+            WorkerEffect::Call { from: set, to, token, command, .. } => {
+                self.call(Caller { server, process, set, token }, to, command);
+            }
             WorkerEffect::MayExit => self.kill(node),
             // No simulated administrator stops the whole cluster.
             WorkerEffect::StopDelayed { .. } => {}
             WorkerEffect::AdvanceDiskGeneration { .. } => self.advance_disk_generation(server),
             WorkerEffect::Log { note } => self.worker_noted(server, process, note),
+            WorkerEffect::Read(read) if self.rng.chance(self.settings.slow_reads_ppm) => {
+                let longest = SLOW_READ_MAX.scaled(1, 1 << self.rng.below(8));
+                let at = self.now() + self.rng.span(Span::ZERO, longest);
+                self.events.schedule(at, Event::SlowRead { server, process, read });
+            }
             WorkerEffect::Read(read) => {
                 let done = self.running(server).map(|it| it.engine.read(read));
                 done.into_iter().for_each(|done| self.complete(server, done));
             }
             WorkerEffect::Store(effect) => self.perform_store(server, process, effect),
         }
+    }
+
+    /// Like the durable engine, a slow read returns the state at its completion.
+    pub(crate) fn run_slow_read(&mut self, server: ServerId, process: Process, read: StoreRead) {
+        let running = self.servers[&server].running.as_ref();
+        let Some(running) = running.filter(|it| it.number == process) else { return };
+        if let StoreRead::Range { set, .. } | StoreRead::Changes { set, .. } = read
+            && let Some(position) = running.worker.replica(set).map(Replica::position)
+        {
+            let latest = self.slow_pages.entry(set).or_default();
+            *latest = position.revision().max(*latest);
+        }
+        let done = Input::Worker(running.engine.read(read));
+        self.counts.add(Count::SlowReads, 1);
+        self.deliver_input(Node::Server(server), process, done);
     }
 
     fn send_peer(&mut self, node: Node, link: LinkId, lane: PeerChannel, message: PeerMessage) {
@@ -193,9 +226,28 @@ impl World {
         if let Reply::Refused(Refusal::Full { .. }) = answer {
             self.counts.add(Count::WritesRefusedForSpace, 1);
         }
+        let arrival = self.running_mut(server).and_then(|it| it.read_arrivals.remove(&handle));
+        if let Reply::Found { revision, .. } | Reply::FoundWithTtl { revision, .. } = answer
+            && let Some((key, clock)) =
+                request.command.key().zip(arrival.min(self.ttl_clock(server)))
+            && !self.is_below_write_floor(server, set)
+        {
+            self.record(Fact::Returned { set, key, revision, clock });
+        }
         self.record_reply(server, process, &request, &answer);
+        if handle.link == CALL_LINK {
+            return self.reply_to_call(server, handle, answer);
+        }
+        self.repeat_request(set, &request, &answer);
         let payload = Payload::Reply { number: handle.request, answer };
         self.send(handle.link, Node::Server(server), Channel::Control, payload);
+    }
+
+    /// Such a primary cannot delete an expired key, and keeps serving it (rule 43).
+    fn is_below_write_floor(&self, server: ServerId, set: KeySet) -> bool {
+        let replica = self.running(server).and_then(|it| it.worker.replica(set));
+        let copies = replica.and_then(Replica::configuration).map(|it| it.copies());
+        copies.is_some_and(|it| it < usize::from(self.settings.min_write_copies))
     }
 
     fn is_secondary(&self, server: ServerId, set: KeySet) -> bool {
@@ -481,10 +533,16 @@ impl World {
                     });
                     if let Some(in_flight) = fits {
                         in_flight.write = Some(write_id(origin));
+                        if let Some((transaction, _)) = in_flight.coordinator {
+                            let step = TransactionStep::Sent(write_id(origin));
+                            self.record(Fact::Transacted { transaction, step });
+                        }
                     }
                 }
-                let payload = Payload::Request { number: attempt.0, request };
-                self.send(link, node, Channel::Control, payload);
+                if !self.strand_request(link, &request) {
+                    let payload = Payload::Request { number: attempt.0, request };
+                    self.send(link, node, Channel::Control, payload);
+                }
             }
             SessionEffect::FetchView => {
                 if !std::mem::replace(&mut running.asking, true) {

@@ -7,6 +7,7 @@ pub mod clock;
 pub(crate) mod cluster_settings;
 mod effects;
 pub mod event_queue;
+mod format;
 pub mod node;
 pub(crate) mod processes;
 
@@ -14,28 +15,31 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_metaserver::effect::MetaInput;
 use tandem_protocol::Machine;
-use tandem_protocol::message::ToServer;
+use tandem_protocol::message::{Request, ToServer};
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::session::{SessionInput, SessionMachine, SessionSettings};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{
-    ClusterId, Epoch, KeySet, LinkId, LossEpoch, Member, ServerId, SessionId,
+    ClusterId, Epoch, KeySet, LinkId, LossEpoch, Member, Revision, ServerId, SessionId,
 };
 use tandem_protocol::view::View;
-use tandem_replication::effect::WorkerInput;
+use tandem_replication::effect::{StoreRead, WorkerInput};
 
 use super::clients::{ClientMachine, ClientProcess, Pinned};
 use super::faults::{Fault, FaultState};
-use super::invariants::{Invariants, Violation};
+use super::invariants::{Invariants, RowInvariants, Violation};
 use super::network::{Channel, Network, Payload, Side};
 use super::rng::Rng;
 use super::trace::Trace;
 use super::{ClientId, Node, Process, WorldSettings};
 use crate::clients::repeater::Repeater;
+use crate::clients::transactions::RunningTransaction;
 use crate::clients::watchers::WatchClient;
 use crate::clients::workload::Workload;
 use crate::faults::clones::ClonedServer;
 use crate::faults::rebuild::LostState;
-use crate::oracle::{Fact, GroundTruth};
+use crate::network::calls::Caller;
+use crate::oracle::{Fact, GroundTruth, OperationId};
 use crate::stats::counts::Counts;
 use crate::stats::coverage::Milestone;
 use crate::storage::meta_disk::{MetaDisk, StateDirectory};
@@ -98,6 +102,29 @@ pub enum Event {
         process: Process,
         input: WorkerInput,
     },
+    /// A slow store read runs.
+    SlowRead {
+        server: ServerId,
+        process: Process,
+        read: StoreRead,
+    },
+    /// A call or a late request arrives.
+    Requested {
+        server: ServerId,
+        process: Process,
+        request: Box<Request>,
+        caller: Option<Caller>,
+    },
+    /// The reply to a call arrives, or the format version.
+    Input {
+        server: ServerId,
+        process: Process,
+        input: Box<WorkerInput>,
+    },
+    /// A coordinator may have steps to take.
+    Coordinate {
+        transaction: OperationId,
+    },
     /// A server measures its disk and its replicas.
     Measure {
         server: ServerId,
@@ -159,9 +186,14 @@ pub struct World {
     pub clients: BTreeMap<ClientId, ClientNode>,
     /// The watches of some of these clients.
     pub(super) watchers: BTreeMap<ClientId, WatchClient>,
+    /// The coordinators that run on some of these clients.
+    pub transactions: BTreeMap<OperationId, RunningTransaction>,
+    /// The highest format that is on its way to a server.
+    pub format: FormatVersion,
     pub network: Network,
     pub truth: GroundTruth,
     pub invariants: Invariants,
+    pub row_invariants: RowInvariants,
     pub trace: Trace,
     /// The milestones since the random driver last took them.
     pub milestones: Vec<Milestone>,
@@ -182,6 +214,9 @@ pub struct World {
     pub(super) cluster_settings: Option<SettingsWorld>,
     /// The latest epoch that opened, by key set.
     pub(super) opened: BTreeMap<KeySet, Epoch>,
+    /// The latest revision of each key set at which a slow read of a page ran. A chunk of a copy can
+    /// be that new, although it is labelled with the revision at which its read was issued.
+    pub(super) slow_pages: BTreeMap<KeySet, Revision>,
     /// Set if a random driver causes the faults, which are then counted and limited by a budget.
     pub fault_state: Option<FaultState>,
     /// A run with more inputs than this counts as a livelock.
@@ -191,7 +226,7 @@ pub struct World {
     pub(super) cluster: ClusterId,
     process_last: u32,
     pub(super) operation_last: u64,
-    /// The number of the last request to the metaserver.
+    /// The number of the last request that arrived without a connection.
     pub(super) asked_last: u64,
 }
 
@@ -214,15 +249,19 @@ impl World {
             running: None,
             answers: BTreeMap::new(),
         };
-        World {
+        let has_slow_reads = settings.slow_reads_ppm > 0;
+        let mut world = World {
             network: Network::new(settings.network),
             meta,
             deposed: None,
             servers,
             clients: BTreeMap::new(),
             watchers: BTreeMap::new(),
+            transactions: BTreeMap::new(),
+            format: settings.format,
             truth: GroundTruth::default(),
             invariants: Invariants::default(),
+            row_invariants: RowInvariants::default(),
             trace,
             milestones: Vec::new(),
             violation: None,
@@ -235,6 +274,7 @@ impl World {
             counts: Counts::default(),
             cluster_settings: None,
             opened: BTreeMap::new(),
+            slow_pages: BTreeMap::new(),
             fault_state: None,
             steps_max: u64::MAX,
             events: EventQueue::default(),
@@ -244,7 +284,11 @@ impl World {
             operation_last: 0,
             asked_last: 0,
             settings,
+        };
+        if has_slow_reads {
+            world.record(Fact::SlowReads);
         }
+        world
     }
 
     fn draw_clock(settings: &WorldSettings, rng: &mut Rng) -> NodeClock {
@@ -297,6 +341,7 @@ impl World {
             in_flight: BTreeMap::new(),
             workload,
             outcomes: BTreeMap::new(),
+            transaction_outcomes: BTreeMap::new(),
             next_tick: None,
             asking: false,
         };
@@ -333,7 +378,11 @@ impl World {
     pub(super) fn record(&mut self, fact: Fact<'_>) {
         let at = self.events.now();
         if self.violation.is_none() && self.is_checked {
-            self.violation = self.invariants.check(at, &fact, &self.truth).err();
+            let (truth, commit) = (&self.truth, self.truth.first_commit(&fact));
+            let checked = self.invariants.check(at, &fact, truth);
+            let check_rows = |()| self.row_invariants.check(at, &fact, commit.as_ref(), truth);
+            self.violation = checked.and_then(check_rows).err();
+            self.count_situations(&fact, commit.as_ref());
         }
         self.truth.add(&fact);
     }
@@ -401,6 +450,14 @@ impl World {
                 self.synced(server, process);
                 self.deliver_input(Node::Server(server), process, Input::Worker(input));
             }
+            Event::SlowRead { server, process, read } => self.run_slow_read(server, process, read),
+            Event::Requested { server, process, request, caller } => {
+                self.on_requested(server, process, *request, caller);
+            }
+            Event::Input { server, process, input } => {
+                self.deliver_input(Node::Server(server), process, Input::Worker(*input));
+            }
+            Event::Coordinate { transaction } => self.coordinate(transaction),
             Event::Measure { server, process } => self.measure_periodically(server, process),
             Event::Persisted { process } => self.persisted(process),
             Event::ViewAsked { client, node } => self.view_asked(client, node),

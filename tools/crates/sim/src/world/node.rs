@@ -14,7 +14,7 @@ use tandem_protocol::session::SessionInput;
 use tandem_protocol::space::SpaceUsage;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::RequestHandle;
-use tandem_protocol::types::{LinkId, Member};
+use tandem_protocol::types::{Expiry, LinkId, Member};
 use tandem_protocol::view::View;
 use tandem_replication::effect::WorkerInput;
 use tandem_replication::worker::Worker;
@@ -23,6 +23,7 @@ use tandem_store::MemoryEngine;
 use super::clock::NodeClock;
 use crate::clients::ClientProcess;
 use crate::invariants::ages_persisted::UnsavedAges;
+use crate::network::calls::Caller;
 use crate::oracle::primary_only::Uncommitted;
 use crate::storage::meta_disk::{MetaDisk, StateDirectory};
 use crate::storage::server_disk::ServerDisk;
@@ -93,6 +94,10 @@ pub struct ServerProcess {
     pub unanswered: BTreeMap<RequestHandle, Request>,
     /// Unanswered writes whose clients have disconnected. The worker may still acknowledge them.
     pub abandoned: BTreeMap<RequestHandle, Request>,
+    /// The TTL clock at the arrival of each unanswered point read.
+    pub read_arrivals: BTreeMap<RequestHandle, Expiry>,
+    /// The callers of unanswered calls, by request number.
+    pub callers: BTreeMap<u64, Caller>,
     pub uncommitted: Uncommitted,
     /// Completions that are due before anything else.
     pub completions: VecDeque<WorkerInput>,

@@ -110,6 +110,8 @@ impl World {
             wanted: BTreeMap::new(),
             unanswered: BTreeMap::new(),
             abandoned: BTreeMap::new(),
+            read_arrivals: BTreeMap::new(),
+            callers: BTreeMap::new(),
             uncommitted: Uncommitted::default(),
             completions: VecDeque::new(),
             completed_last: Time(0),
@@ -126,6 +128,7 @@ impl World {
         let ahead_ms = WALL_AHEAD_MS + 40 * u64::from(server.0);
         let input = Input::Worker(WorkerInput::WallClock { ahead_ms });
         self.deliver_input(Node::Server(server), number, input);
+        self.restore_format(server);
         if let Some(after) = self.settings.idle_after {
             self.deliver_input(
                 Node::Server(server),
@@ -164,7 +167,7 @@ impl World {
             thresholds: SpaceThresholds::default(),
             replace_after: self.settings.replace_after,
             new_cluster: self.cluster,
-            new_format: tandem_protocol::row::FormatVersion::V1,
+            new_format: self.settings.format,
             wall_ahead_ms: WALL_AHEAD_MS,
         };
         let now = self.meta.host.clock.read(self.events.now());

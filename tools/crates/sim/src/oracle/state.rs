@@ -1,0 +1,241 @@
+//! Committed entries, and the state of a key set that results from them.
+//!
+//! The oracle decodes the system rows itself (rule 47). It never asks a replica for its locks,
+//! leases or indexes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tandem_protocol::message::{LeaseState, Outcome, SetRevision, TransactionNonce};
+use tandem_protocol::row::{Expiration, LeaseId, RowChange, StoredValue};
+use tandem_protocol::system::{Intent, LeaseRecord, ResidentKey, ResidentRow, is_system};
+use tandem_protocol::types::{
+    EntryChange, Expiry, Key, LogEntryId, ReplicationLogEntry, Revision, Value, Written,
+};
+
+use super::{WriteId, fingerprint, write_id};
+
+/// A committed entry.
+#[derive(Clone, Debug)]
+pub struct Committed {
+    pub id: LogEntryId,
+    pub fingerprint: u64,
+    /// The changes of user keys. A deadline in the TTL table of format 1 counts as an expiration.
+    pub changes: Vec<RowChange>,
+    /// The changes of index rows.
+    pub index: Vec<RowChange>,
+    /// The new resident rows; `None` for a delete.
+    pub resident: Vec<(ResidentKey, Option<ResidentRow>)>,
+    pub is_format_2: bool,
+    pub written: Written,
+    pub outcome: Option<Outcome>,
+    /// `None` if the primary wrote the entry on its own.
+    pub write: Option<WriteId>,
+    /// The primary's TTL clock when it assigned the op, if that is known.
+    pub clock: Option<Expiry>,
+}
+
+/// The fingerprint determines the content of an entry.
+impl std::hash::Hash for Committed {
+    fn hash<H: std::hash::Hasher>(&self, hasher: &mut H) {
+        self.fingerprint.hash(hasher);
+    }
+}
+
+impl Committed {
+    #[must_use]
+    pub fn of(entry: &ReplicationLogEntry, clock: Option<Expiry>) -> Committed {
+        let (mut changes, mut index, mut resident) = (Vec::new(), Vec::new(), Vec::new());
+        for change in entry.changes().filter(|_| !entry.is_no_op()) {
+            let expiration = change.expiry.map_or(change.expiration, Expiration::At);
+            let row =
+                RowChange { key: change.key.clone(), value: change.value.cloned(), expiration };
+            if let Some(key) = ResidentKey::decode(&row.key) {
+                let decode = |value| ResidentRow::decode(key, value).expect("a valid resident row");
+                resident.push((key, change.value.map(decode)));
+            } else if is_system(&row.key) {
+                index.push(row);
+            } else {
+                changes.push(row);
+            }
+        }
+        let rows = if let EntryChange::Rows(rows) = &entry.change { Some(rows) } else { None };
+        Committed {
+            id: entry.id(),
+            fingerprint: fingerprint(entry),
+            changes,
+            index,
+            resident,
+            is_format_2: rows.is_some(),
+            written: entry.written,
+            outcome: rows.and_then(|it| it.outcome.clone()),
+            write: entry.origin.map(write_id),
+            clock,
+        }
+    }
+
+    /// The new value of the user key `key`, if this entry changes it.
+    #[must_use]
+    pub fn change_of(&self, key: &Key) -> Option<Option<&Value>> {
+        self.changes.iter().find(|it| it.key == key).map(|it| it.value.as_ref())
+    }
+
+    fn new_rows(&self) -> impl Iterator<Item = &ResidentRow> {
+        self.resident.iter().filter_map(|(_, row)| row.as_ref())
+    }
+
+    fn deleted_rows(&self) -> impl Iterator<Item = ResidentKey> {
+        self.resident.iter().filter(|(_, row)| row.is_none()).map(|(key, _)| *key)
+    }
+
+    /// The intent that this entry creates.
+    #[must_use]
+    pub fn new_intent(&self) -> Option<&Intent> {
+        self.new_rows().find_map(|row| match row {
+            ResidentRow::Intent(intent) => Some(intent),
+            _ => None,
+        })
+    }
+
+    /// The transaction record that this entry creates, with its list of intents.
+    #[must_use]
+    pub fn new_record(&self) -> Option<(TransactionNonce, &[SetRevision])> {
+        self.new_rows().find_map(|row| match row {
+            ResidentRow::Record { nonce, intents } => Some((*nonce, intents.as_slice())),
+            _ => None,
+        })
+    }
+
+    pub fn deleted_intents(&self) -> impl Iterator<Item = TransactionNonce> {
+        self.deleted_rows().filter_map(|key| match key {
+            ResidentKey::Intent(nonce) => Some(nonce),
+            _ => None,
+        })
+    }
+
+    pub fn deleted_records(&self) -> impl Iterator<Item = TransactionNonce> {
+        self.deleted_rows().filter_map(|key| match key {
+            ResidentKey::Record(nonce) => Some(nonce),
+            _ => None,
+        })
+    }
+
+    /// The nonces of the leases whose records this entry writes or deletes.
+    pub fn changed_leases(&self) -> impl Iterator<Item = u64> {
+        self.resident.iter().filter_map(|(key, _)| match key {
+            ResidentKey::Lease(nonce) => Some(*nonce),
+            _ => None,
+        })
+    }
+
+    /// Whether this entry makes all changes that `intent` has for user keys.
+    #[must_use]
+    pub fn applies(&self, intent: &Intent) -> bool {
+        user_changes(intent).all(|row| self.changes.contains(row))
+    }
+}
+
+/// The changes of user keys that an intent has prepared.
+pub fn user_changes(intent: &Intent) -> impl Iterator<Item = &RowChange> {
+    intent.rows.iter().filter(|row| !is_system(&row.key))
+}
+
+/// All rows of one key set.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub struct State {
+    pub keys: BTreeMap<Key, StoredValue>,
+    /// The keys of all index rows.
+    pub index: BTreeSet<Key>,
+    pub intents: BTreeMap<TransactionNonce, Intent>,
+    pub records: BTreeMap<TransactionNonce, Vec<SetRevision>>,
+    pub leases: BTreeMap<u64, LeaseRecord>,
+    pub abort_watermark: Revision,
+    pub is_format_2: bool,
+}
+
+impl State {
+    pub fn apply(&mut self, revision: Revision, entry: &Committed) {
+        for RowChange { key, value, expiration } in entry.changes.iter().cloned() {
+            match value {
+                Some(value) => self.keys.insert(key, StoredValue { value, revision, expiration }),
+                None => self.keys.remove(&key),
+            };
+        }
+        for row in &entry.index {
+            match row.value {
+                Some(_) => self.index.insert(row.key.clone()),
+                None => self.index.remove(&row.key),
+            };
+        }
+        for (key, row) in &entry.resident {
+            match row.clone() {
+                Some(row) => self.put_resident(row),
+                None => self.delete_resident(*key),
+            }
+        }
+    }
+
+    fn put_resident(&mut self, row: ResidentRow) {
+        match row {
+            ResidentRow::Format(_) => self.is_format_2 = true,
+            ResidentRow::AbortWatermark(revision) => self.abort_watermark = revision,
+            ResidentRow::Dependencies(_) => {}
+            ResidentRow::Intent(intent) => drop(self.intents.insert(intent.id.nonce, intent)),
+            ResidentRow::Record { nonce, intents } => drop(self.records.insert(nonce, intents)),
+            ResidentRow::Lease { nonce, record } => drop(self.leases.insert(nonce, record)),
+        }
+    }
+
+    fn delete_resident(&mut self, key: ResidentKey) {
+        match key {
+            ResidentKey::Format => self.is_format_2 = false,
+            ResidentKey::AbortWatermark => self.abort_watermark = Revision::default(),
+            ResidentKey::Dependencies => {}
+            ResidentKey::Intent(nonce) => drop(self.intents.remove(&nonce)),
+            ResidentKey::Record(nonce) => drop(self.records.remove(&nonce)),
+            ResidentKey::Lease(nonce) => drop(self.leases.remove(&nonce)),
+        }
+    }
+
+    /// The intents whose locks conflict with an exclusive or a shared lock on `key`.
+    pub fn conflicts<'a>(
+        &'a self,
+        key: &'a Key,
+        is_exclusive: bool,
+    ) -> impl Iterator<Item = &'a Intent> {
+        self.intents.values().filter(move |intent| {
+            intent.exclusive().any(|it| it == key) || is_exclusive && intent.shared.contains(key)
+        })
+    }
+
+    /// Whether the lease with this nonce is waiting or held.
+    #[must_use]
+    pub fn is_live(&self, nonce: u64) -> bool {
+        self.leases.get(&nonce).is_some_and(|it| it.state != LeaseState::Revoked)
+    }
+
+    /// The lease that `key` is attached to.
+    #[must_use]
+    pub fn lease_of(&self, key: &Key) -> Option<LeaseId> {
+        self.keys.get(key)?.expiration.lease()
+    }
+
+    /// Whether the lease with this nonce is held, and still has its name key.
+    #[must_use]
+    pub fn holds(&self, nonce: u64) -> bool {
+        self.leases.get(&nonce).is_some_and(|record| {
+            matches!(record.state, LeaseState::Held { .. })
+                && self.lease_of(&record.key).is_some_and(|it| it.nonce == nonce)
+        })
+    }
+
+    /// The leases that wait for `key`, each with the revision at which it joined the queue.
+    pub fn waiters<'a>(
+        &'a self,
+        key: &'a Key,
+    ) -> impl Iterator<Item = (Revision, u64, &'a LeaseRecord)> {
+        self.leases.iter().filter_map(move |(&nonce, record)| match record.state {
+            LeaseState::Waiting { since } if record.key == key => Some((since, nonce, record)),
+            _ => None,
+        })
+    }
+}
