@@ -24,8 +24,8 @@ const BACKOFF_MAX: Span = Span::from_millis(100);
 
 impl Session {
     /// Runs `body` as a strictly serializable transaction on any keys, and commits it. After a
-    /// conflict, `body` runs again on a new [`Transaction`], so it should have no other effects.
-    /// Transactions that conflict on a hot key queue for it in FIFO order.
+    /// conflict, a clone of `body` runs on a new [`Transaction`], so it should have no other
+    /// effects. Transactions that conflict on a hot key queue for it in FIFO order.
     ///
     /// If `body` returns an error, nothing is written. Its reads are validated first, and an error
     /// that may come from an inconsistent state is retried like a conflict.
@@ -51,12 +51,14 @@ impl Session {
     /// retried. At format 1, keys in several key sets give [`ErrorKind::FormatNotFinalized`].
     pub async fn transact<T, E: From<Error>>(
         &self,
-        mut body: impl AsyncFnMut(&mut Transaction) -> std::result::Result<T, E>,
+        // With `AsyncFnMut`, the compiler cannot prove that the future is `Send` if the closure
+        // captures a reference.
+        body: impl AsyncFnOnce(&mut Transaction) -> std::result::Result<T, E> + Clone,
     ) -> std::result::Result<T, E> {
         let mut attempts = self.transaction_attempts();
         loop {
             let mut transaction = attempts.begin().await?;
-            let result = body(&mut transaction).await;
+            let result = body.clone()(&mut transaction).await;
             if result.is_err() {
                 transaction.discard_writes();
             }
