@@ -1,14 +1,12 @@
-//! `tandem txn`: runs an optimistic transaction on keys of one key set.
+//! `tandem txn`: runs an optimistic transaction on any keys.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use tandem_client::{Commit, CommitError, Lifetime, Transaction, block_on};
-use tandem_os::clock;
+use tandem_client::{Commit, CommitError, Transaction, Ttl, block_on};
 use tandem_protocol::text;
-use tandem_protocol::time::Span;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
 
@@ -18,60 +16,86 @@ use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
 use crate::parser::globals::GlobalOptions;
 
-/// Run an atomic transaction on keys of one key set.
+/// Run an atomic transaction on any keys.
 ///
-/// All keys must belong to the same key set. If a condition fails, nothing is written and the
-/// exit code is 1.
+/// If a condition fails, the steps before `else` write nothing, the steps after `else` run instead,
+/// and the exit code is 1.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// Operations and conditions, each quoted as one argument: 'get KEY', 'put KEY VALUE',
-    /// 'delete KEY', 'incr KEY [BY]', 'expect KEY VALUE' or 'absent KEY'.
+    /// 'delete KEY', 'incr KEY [BY]', 'expect KEY VALUE' or 'absent KEY'. The word 'else' starts
+    /// the operations that run if a condition fails.
     #[arg(required = true, value_name = "STEP")]
     steps: Vec<OsString>,
 }
 
 const EXAMPLES: &str = "\
 Examples:
-  tandem txn 'absent order/7' 'put order/7 open'
-  tandem txn 'expect order/7 open' 'put order/7 paid' 'get order/7' -o json
-
-Transactions on several keys:
-  Create the cluster with hash_tags = true in cluster.toml. Keys with the same
-  tag in braces then belong to the same key set:
-
-  tandem txn 'expect {7}state open' 'put {7}state paid' 'incr {7}version'";
+  tandem txn 'absent order/7' 'put order/7 open' 'incr orders'
+  tandem txn 'incr alice -10' 'incr bob 10' -o json
+  tandem txn 'expect order/7 open' 'put order/7 paid' else 'get order/7'";
 
 impl CliCommand for Args {
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        let steps = self.steps.iter().map(|it| TxnStep::parse(it.as_bytes()));
-        Ok(ValidatedTask::client(TxnTask { steps: steps.collect::<Result<_, _>>()? }))
+        let is_else = |it: &OsString| it.as_bytes().trim_ascii().eq_ignore_ascii_case(b"else");
+        let parse = |branch: &[OsString]| -> Result<Vec<TxnStep>, String> {
+            branch.iter().map(|it| TxnStep::parse(it.as_bytes())).collect()
+        };
+        let mut branches = self.steps.split(is_else).map(parse);
+        let steps = branches.next().unwrap_or(Ok(Vec::new()))?;
+        let otherwise = branches.next().transpose()?;
+        let problem = match &otherwise {
+            _ if branches.next().is_some() => "a transaction has at most one `else`",
+            Some(_) if !steps.iter().any(TxnStep::is_condition) => {
+                "`else` needs a condition before it: `expect KEY VALUE` or `absent KEY`"
+            }
+            Some(branch) if branch.is_empty() => "`else` needs at least one operation after it",
+            Some(branch) if branch.iter().any(TxnStep::is_condition) => {
+                "conditions must come before `else`"
+            }
+            Some(_) | None => {
+                let otherwise = otherwise.unwrap_or_default();
+                return Ok(ValidatedTask::client(TxnTask { steps, otherwise }));
+            }
+        };
+        Err(problem.to_owned())
     }
 }
 
 #[derive(Debug)]
 struct TxnTask {
     steps: Vec<TxnStep>,
+    /// The else branch, which has no conditions.
+    otherwise: Vec<TxnStep>,
+}
+
+/// What one attempt has done, provided that it commits.
+struct TxnReport {
+    /// The number of the step whose condition failed, counted from 1.
+    unmet: Option<usize>,
+    /// Of the branch that ran.
+    results: Vec<TxnStepResult>,
 }
 
 impl ClientTask for TxnTask {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let steps = &self.steps;
-        // A conflict with another client restarts the transaction, until the timeout expires.
-        let deadline = clock::now() + Span::from(context.timeout);
+        let mut attempts = context.session().transaction_attempts();
         block_on(async {
             loop {
-                let mut transaction = context.session().transaction();
-                let mut results = Vec::with_capacity(steps.len());
-                for (number, step) in (1..).zip(steps) {
-                    match step.apply(&mut transaction).await? {
-                        Some(result) => results.push(result),
-                        None => return print_failed_condition(context, number),
+                let mut transaction = attempts.begin().await?;
+                let report = match self.apply(&mut transaction).await {
+                    Ok(report) => Ok(report),
+                    Err(TxnStepError::Read(error)) => return Err(error.into()),
+                    // Like a failed condition, this counts only if the reads are validated.
+                    Err(TxnStepError::NotANumber(key)) => {
+                        transaction.discard_writes();
+                        Err(not_a_number(&key))
                     }
-                }
-                match transaction.commit().await {
-                    Ok(Commit::Done { .. }) => return print_results(context, &results),
-                    Ok(Commit::Conflict) if clock::now() < deadline => {}
+                };
+                match attempts.commit(transaction).await {
+                    Ok(Commit::Done { .. }) => return print_report(context, &report?),
+                    Ok(Commit::Conflict) if attempts.may_retry() => {}
                     Ok(Commit::Conflict) => {
                         let message = "the transaction timed out after repeated conflicts with \
                                        other clients; it had no effect and is safe to retry";
@@ -81,16 +105,64 @@ impl ClientTask for TxnTask {
                         });
                     }
                     Err(CommitError::Failed(error)) => return Err(error.into()),
+                    // Format 1 cannot validate these reads, and nothing is written.
+                    Err(_) if self.otherwise.is_empty() && !is_applied(&report) => {
+                        return print_report(context, &report?);
+                    }
                     Err(cross_shard) => {
                         let message = format!(
-                            "{cross_shard}; give them the same hash tag, as in {{tag}}a and \
-                             {{tag}}b, which requires `hash_tags` in cluster.toml"
+                            "{cross_shard}; run `tandem admin finalize-format`, or give them the \
+                             same hash tag, as in {{tag}}a and {{tag}}b, which requires \
+                             `hash_tags` in cluster.toml"
                         );
                         return Err(CommandError { exit: Exit::Refused, message });
                     }
                 }
             }
         })
+    }
+}
+
+fn is_applied(report: &Result<TxnReport, CommandError>) -> bool {
+    matches!(report, Ok(TxnReport { unmet: None, .. }))
+}
+
+fn not_a_number(key: &Key) -> CommandError {
+    let name = text::in_quotes(key);
+    let message =
+        format!("the value of {name} is not a 64-bit integer, or the increment would overflow");
+    CommandError { exit: Exit::Refused, message }
+}
+
+impl TxnTask {
+    /// Runs the steps. After a failed condition, the else branch replaces their writes. Their reads
+    /// stay in the transaction, so the condition still fails when the else branch commits.
+    async fn apply(&self, transaction: &mut Transaction) -> Result<TxnReport, TxnStepError> {
+        let mut report = TxnReport { unmet: None, results: Vec::new() };
+        for (number, step) in (1..).zip(&self.steps) {
+            let Some(result) = step.apply(transaction).await? else {
+                transaction.discard_writes();
+                report = TxnReport { unmet: Some(number), results: Vec::new() };
+                for step in &self.otherwise {
+                    report.results.extend(step.apply(transaction).await?);
+                }
+                break;
+            };
+            report.results.push(result);
+        }
+        Ok(report)
+    }
+}
+
+/// Why a step could not run.
+enum TxnStepError {
+    Read(tandem_client::Error),
+    NotANumber(Key),
+}
+
+impl From<tandem_client::Error> for TxnStepError {
+    fn from(error: tandem_client::Error) -> TxnStepError {
+        TxnStepError::Read(error)
     }
 }
 
@@ -144,33 +216,31 @@ impl TxnStep {
         }
     }
 
+    fn is_condition(&self) -> bool {
+        matches!(self, TxnStep::Expect(..))
+    }
+
     /// Applies the step to `transaction`. Returns none if the step is a condition that fails.
     async fn apply(
         &self,
         transaction: &mut Transaction,
-    ) -> Result<Option<TxnStepResult>, CommandError> {
+    ) -> Result<Option<TxnStepResult>, TxnStepError> {
         Ok(Some(match self {
             TxnStep::Get(key) => TxnStepResult::Value(transaction.get(key.clone()).await?),
             TxnStep::Put(key, value) => {
-                transaction.put(key.clone(), value.clone(), Lifetime::Endless).await?;
+                transaction.put_blind(key.clone(), value.clone(), Ttl::Endless);
                 TxnStepResult::Done
             }
             TxnStep::Delete(key) => {
-                transaction.delete(key.clone()).await?;
+                transaction.delete_blind(key.clone());
                 TxnStepResult::Done
             }
             TxnStep::Incr(key, by) => {
                 let value = transaction.get(key.clone()).await?.unwrap_or(Bytes::from_static(b"0"));
                 let number = std::str::from_utf8(&value).ok().and_then(|it| it.parse::<i64>().ok());
-                let Some(sum) = number.and_then(|it| it.checked_add(*by)) else {
-                    let name = text::in_quotes(key);
-                    let message = format!(
-                        "the value of {name} is not a 64-bit integer, or the increment would \
-                         overflow"
-                    );
-                    return Err(CommandError { exit: Exit::Refused, message });
-                };
-                transaction.put(key.clone(), sum.to_string(), Lifetime::Unchanged).await?;
+                let sum = number.and_then(|it| it.checked_add(*by));
+                let sum = sum.ok_or_else(|| TxnStepError::NotANumber(key.clone()))?;
+                transaction.put(key.clone(), sum.to_string(), Ttl::Unchanged).await?;
                 TxnStepResult::Number(sum)
             }
             TxnStep::Expect(key, value) if transaction.get(key.clone()).await? == *value => {
@@ -211,16 +281,9 @@ fn split(line: &[u8]) -> Result<Vec<Bytes>, String> {
     Ok(words)
 }
 
-fn print_failed_condition(context: &CommandContext, step: usize) -> Result<Exit, CommandError> {
-    let json = || json!({ "done": false, "unmet": step });
-    context.print(json, &format!("not committed: the condition in step {step} failed"))?;
-    Ok(Exit::NotFound)
-}
-
-fn print_results(
-    context: &CommandContext,
-    results: &[TxnStepResult],
-) -> Result<Exit, CommandError> {
+fn print_report(context: &CommandContext, report: &TxnReport) -> Result<Exit, CommandError> {
+    let TxnReport { unmet, results } = report;
+    let exit = if unmet.is_some() { Exit::NotFound } else { Exit::Success };
     if context.format == OutputFormat::Json {
         let object = |it: &TxnStepResult| match it {
             TxnStepResult::Value(Some(value)) => output::bytes_field("value", value).into(),
@@ -229,8 +292,12 @@ fn print_results(
             TxnStepResult::Done => json!({}),
         };
         let objects: Vec<Value> = results.iter().map(object).collect();
-        output::json(&json!({ "done": true, "results": objects }))?;
-        return Ok(Exit::Success);
+        output::json(&match unmet {
+            None => json!({ "done": true, "results": objects }),
+            Some(step) if results.is_empty() => json!({ "done": false, "unmet": step }),
+            Some(step) => json!({ "done": false, "unmet": step, "else_results": objects }),
+        })?;
+        return Ok(exit);
     }
     for it in results {
         match it {
@@ -240,8 +307,14 @@ fn print_results(
             TxnStepResult::Done => {}
         }
     }
-    output::line("committed")?;
-    Ok(Exit::Success)
+    output::line(match unmet {
+        None => "committed".to_owned(),
+        Some(step) if results.is_empty() => {
+            format!("not committed: the condition in step {step} failed")
+        }
+        Some(step) => format!("committed the else branch: the condition in step {step} failed"),
+    })?;
+    Ok(exit)
 }
 
 #[cfg(test)]
@@ -256,9 +329,28 @@ mod tests {
     fn each_argument_is_one_step() {
         let steps = vec![TxnStep::Get("a b".into()), TxnStep::Put("c".into(), "--text".into())];
         let parsed = parse_words(["txn", "get 'a b'", "put c --text"].map(OsString::from));
-        assert_eq!(format!("{:?}", parsed.expect("valid steps").task), client(TxnTask { steps }));
+        let task = TxnTask { steps, otherwise: Vec::new() };
+        assert_eq!(format!("{:?}", parsed.expect("valid steps").task), client(task));
         assert!(parse_line("txn").is_err());
         assert!(error("txn frobnicate").contains("put KEY VALUE"));
+    }
+
+    #[test]
+    fn else_separates_conditions_from_the_operations_that_replace_them() {
+        let parse = |steps: &[&str]| parse_words(["txn"].iter().chain(steps).map(OsString::from));
+        let steps = vec![TxnStep::Expect("a".into(), None)];
+        let task = TxnTask { steps, otherwise: vec![TxnStep::Get("else".into())] };
+        let parsed = parse(&["absent a", "else", "get else"]).expect("valid steps");
+        assert_eq!(format!("{:?}", parsed.task), client(task));
+        for invalid in [
+            &["else", "get a"][..],
+            &["put a 1", "else", "get a"],
+            &["absent a", "else"],
+            &["absent a", "else", "absent b"],
+            &["absent a", "else", "get a", "else", "get b"],
+        ] {
+            assert!(parse(invalid).is_err(), "{invalid:?}");
+        }
     }
 
     #[test]
