@@ -15,6 +15,7 @@ pub mod shortages;
 mod table;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 use tandem_protocol::message::Overview;
 use tandem_protocol::status::{SetStatus, Status};

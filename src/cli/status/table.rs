@@ -15,7 +15,10 @@ use tandem_server::status::{
     CertificateStatusReport, is_in_etcd, of_server, resource, server_state, set_state, step,
 };
 
-use super::{certificates, data_size, format, losses, metaservers, planned, settings, shortages};
+use super::{
+    certificates, data_size, format, losses, metaservers, planned, settings, shortages,
+    transactions,
+};
 use crate::output::counted;
 
 /// Renders all sections. With `all_sets`, each key set gets a line.
@@ -50,6 +53,7 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
     let _ = write!(text, "\n{}\n", summary(status));
     text.push_str(&data_size::line(overview));
     text.extend(overview.format.as_ref().map(format::line));
+    text.extend(overview.transactions.as_ref().map(transactions::lines));
     for parts in overview.unknown.chunk_by(|a, b| a.reason == b.reason) {
         let names: Vec<&str> = parts.iter().map(|it| it.name).collect();
         let _ = writeln!(text, "UNKNOWN: {}: {}", names.join(", "), parts[0].reason);

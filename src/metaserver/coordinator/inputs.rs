@@ -224,7 +224,10 @@ impl MetaServer {
             // These belong to a stop that an earlier metaserver process started.
             ToMeta::Quiesced | ToMeta::Halted => false,
             // The driver handles these.
-            ToMeta::Credentials(_) | ToMeta::QuotaUsage(_) | ToMeta::SizeLimits { .. } => false,
+            ToMeta::Credentials(_)
+            | ToMeta::QuotaUsage(_)
+            | ToMeta::Transactions(_)
+            | ToMeta::SizeLimits { .. } => false,
         }
     }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::TransactionReport;
 use super::{
     Access, CertificateValidity, KeyRules, KeySetLoad, StoredKeySetReport, WorkerStateReport,
 };
@@ -232,6 +233,9 @@ pub enum ToMeta {
     /// Precedes a `StateReport`: `TakeBack` has moved a stale replica of a lost key set to this
     /// loss epoch, which the rebuilt state must not reuse. Requires `FEATURE_COMMANDS`.
     StaleReplicaLossEpoch(KeySetSeal),
+    /// This worker's statistics, when they have changed and on a new link. Requires
+    /// `FEATURE_FORMAT_2`.
+    Transactions(Box<TransactionReport>),
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).

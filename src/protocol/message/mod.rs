@@ -33,6 +33,7 @@ mod request;
 mod revocation;
 mod settings;
 mod state_report;
+mod transaction_report;
 mod two_phase;
 mod update;
 
@@ -79,6 +80,7 @@ pub use request::{AckLevel, ReadConsistency, Request};
 pub use revocation::{CertificateId, CertificateIdError, Revocations, RevokedCertificate};
 pub use settings::{SettingsReport, SettingsRequest, SettingsStatus};
 pub use state_report::{ReplicaStateReport, StoredKeySetReport, WorkerStateReport};
+pub use transaction_report::TransactionReport;
 pub use two_phase::{
     BatchCommand, BatchRole, Decision, RESOLUTIONS_MAX, Resolution, ResolveCommand, SetRevision,
     TransactionId, TransactionNonce,

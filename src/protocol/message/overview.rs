@@ -26,7 +26,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{
     CausesReport, CredentialsReport, ElasticReport, LostWrites, MetaserverSpace, MetaserverStatus,
-    ProcessExit, ReplicaShortage, SetLoss,
+    ProcessExit, ReplicaShortage, SetLoss, TransactionReport,
 };
 use super::{FormatStatus, SettingsStatus};
 use crate::space::{DataSize, SpaceUsage};
@@ -96,6 +96,8 @@ sections! {
     14 "metaservers" metaservers: Vec<MetaserverStatus>,
     /// The sizes of the key sets, where they are known, in the order of the key sets.
     17 "sizes" sizes: Vec<(KeySet, DataSize)>,
+    /// The sum over the connected servers that report it.
+    40 "transactions" transactions: Option<TransactionReport>,
     28 "planned_work" causes: Option<CausesReport>,
     35 "format" format: Option<FormatStatus>,
 }

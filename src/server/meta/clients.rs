@@ -30,6 +30,7 @@ use super::SharedView;
 use crate::meta::monitoring::backups::LastBackup;
 use crate::meta::monitoring::certificates::CertificateExpiries;
 use crate::meta::monitoring::standbys::StandbyTracker;
+use crate::meta::monitoring::transactions::TransactionReports;
 use crate::meta::servers::exits::LastServerExits;
 use crate::process::notify::Watchdog;
 
@@ -68,6 +69,7 @@ pub struct MetaStatusSources {
     pub certificates: CertificateExpiries,
     pub endings: LastServerExits,
     pub standbys: StandbyTracker,
+    pub transactions: TransactionReports,
 }
 
 impl MetaStatusSources {
@@ -77,6 +79,7 @@ impl MetaStatusSources {
         overview.certificates = Some(self.certificates.report());
         overview.process_exits = self.endings.report();
         overview.metaservers = self.standbys.report();
+        overview.transactions = self.transactions.total();
         overview.format.iter_mut().for_each(|it| self.standbys.add_format_blockers(it));
     }
 }

@@ -35,6 +35,7 @@ use super::clients::PendingClusterRequest;
 use super::restart::RestartHandler;
 use crate::driver::{DriverHandle, Tickable};
 use crate::meta::monitoring::certificates::CertificateExpiries;
+use crate::meta::monitoring::transactions::TransactionReports;
 use crate::meta::runtime::MetaRuntime;
 use crate::meta::servers::exits::LastServerExits;
 use crate::meta::servers::{port_probe, supervisor};
@@ -58,6 +59,7 @@ pub struct ControlThread {
     pub credentials: LiveCredentials,
     pub certificates: CertificateExpiries,
     pub endings: LastServerExits,
+    pub transactions: TransactionReports,
     pub reset_seed: [u8; 32],
     pub settings: MetaOptions,
     pub records: Vec<MetaRecord>,
@@ -143,7 +145,13 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
     spawn_local(watchdog.feed());
     spawn_local(driver.clone().run_timer());
     let (certificates, endings) = (control.certificates, control.endings);
-    let acceptor = Rc::new(ServerAcceptor { driver: driver.clone(), file, certificates, endings });
+    let acceptor = Rc::new(ServerAcceptor {
+        driver: driver.clone(),
+        file,
+        certificates,
+        endings,
+        transactions: control.transactions,
+    });
     let listener = endpoint.clone();
     spawn_local(async move { listener.serve(acceptor).await });
     notify::ready();
@@ -237,6 +245,7 @@ struct ServerAcceptor {
     file: ConfigFileWatcher,
     certificates: CertificateExpiries,
     endings: LastServerExits,
+    transactions: TransactionReports,
 }
 
 impl ConnectionHandler for ServerAcceptor {
@@ -262,6 +271,7 @@ impl ConnectionHandler for ServerAcceptor {
         self.endings.on_connect(member.server);
         self.file.on_connect(member.server);
         let (driver, certificates) = (self.driver.clone(), self.certificates.clone());
+        let transactions = self.transactions.clone();
         spawn_local(async move {
             // The format may have been raised since the handshake.
             let hello = connection.hello();
@@ -288,11 +298,13 @@ impl ConnectionHandler for ServerAcceptor {
             let reader = ServerMessageReader {
                 driver: driver_here,
                 certificates: certificates_here,
+                transactions: transactions.clone(),
                 server,
                 link,
             };
             let reason = connection.run(reader).await;
             certificates.on_disconnect(server, link);
+            transactions.on_disconnect(link);
             tracing::debug!(%member, "control connection closed: {reason}");
             driver.with(|_, runtime| {
                 runtime.servers.remove(&link);
@@ -308,6 +320,7 @@ impl ConnectionHandler for ServerAcceptor {
 struct ServerMessageReader {
     driver: MetaDriver,
     certificates: CertificateExpiries,
+    transactions: TransactionReports,
     server: ServerId,
     link: LinkId,
 }
@@ -333,6 +346,10 @@ impl FrameHandler for ServerMessageReader {
         let message = wire::decode_to_meta(frame).map_err(CloseReason::Wire)?;
         if let ToMeta::Credentials(facts) = message {
             self.certificates.on_report(self.server, self.link, facts);
+            return Ok(());
+        }
+        if let ToMeta::Transactions(report) = message {
+            self.transactions.on_report(self.link, *report);
             return Ok(());
         }
         if let ToMeta::QuotaUsage(stored) = message {

@@ -186,6 +186,7 @@ fn parts(
     let (requests, inbox) = tokio::sync::mpsc::channel(clients::REQUESTS_WAITING_MAX);
     let certificates = CertificateExpiries::new(credentials.clone());
     let endings = LastServerExits::default();
+    let transactions = monitoring::transactions::TransactionReports::default();
     let backups = LastBackup::load(&config.meta().state);
     backups.merge(&records, &requests);
     let clients = clients::ClientListener {
@@ -206,6 +207,7 @@ fn parts(
             },
             certificates: certificates.clone(),
             endings: endings.clone(),
+            transactions: transactions.clone(),
             standbys: StandbyTracker::default(),
         },
     };
@@ -216,6 +218,7 @@ fn parts(
         credentials,
         certificates,
         endings,
+        transactions,
         reset_seed,
         settings,
         records,

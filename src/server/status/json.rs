@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tandem_protocol::message::{
     CausesReport, FormatBlocker, FormatStatus, MetaserverStatus, Overview, PlannedWork,
-    ReplicaShortage, SetLoss, SettingsStatus, ShortageAction, StaleReplica,
+    ReplicaShortage, SetLoss, SettingsStatus, ShortageAction, StaleReplica, TransactionReport,
 };
 use tandem_protocol::records::Recovery;
 use tandem_protocol::space::{DataSize, SpaceLevel, SpaceUsage};
@@ -100,6 +100,7 @@ pub fn overview(overview: &Overview) -> Value {
         })),
         "metaservers": overview.metaservers.iter().map(metaserver).collect::<Vec<Value>>(),
         "data": data_size(overview),
+        "transactions": overview.transactions.as_ref().map(transactions),
         "sets": sets,
         "shortages": overview.shortages.iter().map(shortage).collect::<Vec<Value>>(),
         "failures": causes.map(|it| it.failures),
@@ -114,6 +115,21 @@ pub fn overview(overview: &Overview) -> Value {
 pub fn page(all: Overview) -> Value {
     let Overview { status, spaces, losses, causes, .. } = all;
     overview(&Overview { status, spaces, losses, causes, ..Overview::default() })
+}
+
+fn transactions(report: &TransactionReport) -> Value {
+    let blocked = |(set, count): (&KeySet, &u64)| json!({ "key_set": set.0, "intents": count });
+    json!({
+        "intents": report.intents,
+        "records": report.records,
+        "blocked": report.blocked.iter().map(blocked).collect::<Vec<Value>>(),
+        "commits": report.commits,
+        "lock_waiters": report.lock_waiters,
+        "lock_waits": report.lock_waits,
+        "aborts": { "conflict": report.conflict_aborts, "recovery": report.recovery_aborts },
+        "leases": report.leases,
+        "expired_keys": report.expired_keys,
+    })
 }
 
 fn space_json(space: &SpaceUsage) -> Value {

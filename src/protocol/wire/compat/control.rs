@@ -40,6 +40,7 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
         ToMeta::LostWrite { .. } if features & FEATURE_KEY_RULES == 0 => None,
         ToMeta::Load(_) if features & FEATURE_ELASTIC == 0 => None,
         ToMeta::SetSizes(_) if features & FEATURE_SET_SIZES == 0 => None,
+        ToMeta::Transactions(_) if features & FEATURE_FORMAT_2 == 0 => None,
         ToMeta::SizeLimits { .. } if features & FEATURE_SIZES == 0 => None,
         ToMeta::StaleReplicas { .. } | ToMeta::StaleReplicaKept { .. }
             if features & FEATURE_LOSSES == 0 =>

@@ -235,6 +235,7 @@ fn hellos() -> Vec<(&'static str, Message)> {
     vec![
         ("hello.replication", Message::Hello(hello(LinkPurpose::Replication))),
         ("hello.bulk", Message::Hello(hello(LinkPurpose::Bulk))),
+        ("hello.calls", Message::Hello(hello(LinkPurpose::Calls))),
         ("hello.control", Message::Hello(hello(LinkPurpose::Control))),
         ("hello.client", Message::Hello(hello(LinkPurpose::Client))),
         ("hello_ack", Message::HelloAck(ack)),

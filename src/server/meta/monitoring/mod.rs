@@ -5,3 +5,4 @@ pub(super) mod certificates;
 pub(super) mod cluster_metrics;
 pub(super) mod http;
 pub(super) mod standbys;
+pub(super) mod transactions;

@@ -155,6 +155,7 @@ impl RebuildReportCollector {
             | ToMeta::QuotaUsage(_)
             | ToMeta::Load(_)
             | ToMeta::SetSizes(_)
+            | ToMeta::Transactions(_)
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }
             | ToMeta::Idle { .. }

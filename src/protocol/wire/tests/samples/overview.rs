@@ -4,7 +4,7 @@ use super::*;
 use crate::message::{
     CausesReport, CertificateValidity, CredentialsReport, ElasticReport, LostWrites,
     MetaserverSpace, MetaserverState, MetaserverStatus, Overview, PlannedWork, ProcessExit,
-    ReplicaShortage, SetLoss, ShortageAction,
+    ReplicaShortage, SetLoss, ShortageAction, TransactionReport,
 };
 use crate::records::PlannedCause;
 use crate::space::{Resource, SpaceLevel, SpaceUsage};
@@ -40,6 +40,18 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         }],
         stopped: vec![server],
     };
+    let transactions = TransactionReport {
+        commits: 9,
+        lock_waiters: 10,
+        lock_waits: 1,
+        conflict_aborts: 2,
+        recovery_aborts: 3,
+        expired_keys: 4,
+        intents: 5,
+        records: 6,
+        leases: 7,
+        blocked: [(SET, 8)].into(),
+    };
     vec![
         ("meta_request.overview", Message::ClusterRequest(ClusterRequest::Overview)),
         ("overview.status", with(|it| it.status.version = ViewVersion(5))),
@@ -58,5 +70,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("overview.elastic", with(|it| it.elastic = elastic)),
         ("overview.metaservers", with(|it| it.metaservers = vec![standby])),
         ("overview.causes", with(|it| it.causes = Some(causes))),
+        ("overview.transactions", with(|it| it.transactions = Some(transactions.clone()))),
+        ("to_meta.transactions", Message::ToMeta(ToMeta::Transactions(Box::new(transactions)))),
     ]
 }

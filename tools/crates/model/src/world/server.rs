@@ -351,6 +351,7 @@ impl ModelWorld {
             | ToMeta::QuotaUsage(_)
             | ToMeta::Load(_)
             | ToMeta::SetSizes(_)
+            | ToMeta::Transactions(_)
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }
             | ToMeta::Sealed { .. }

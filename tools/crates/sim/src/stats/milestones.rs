@@ -61,6 +61,7 @@ fn of_message_to_meta(from: Node, message: &ToMeta) -> Option<Milestone> {
         | ToMeta::QuotaUsage(_)
         | ToMeta::Load(_)
         | ToMeta::SetSizes(_)
+        | ToMeta::Transactions(_)
         | ToMeta::LostWrite { .. }
         | ToMeta::Clock { .. }
         | ToMeta::Sealed { .. }
