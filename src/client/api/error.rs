@@ -83,6 +83,8 @@ pub enum ErrorKind {
     FormatNotFinalized,
     /// The key starts with the reserved prefix `\0tandem{`.
     ReservedKey,
+    /// The key set has too many leases, locks and lock waiters.
+    TooManyLeases,
 }
 
 impl ErrorKind {
@@ -102,7 +104,8 @@ impl ErrorKind {
             Refusal::ValueTooLarge { .. }
             | Refusal::TransactionTooLarge { .. }
             | Refusal::TooManySteps { .. } => ErrorKind::ValueTooLarge,
-            Refusal::TooManyTtls { .. } | Refusal::TooManyLeases { .. } => ErrorKind::TooManyTtls,
+            Refusal::TooManyTtls { .. } => ErrorKind::TooManyTtls,
+            Refusal::TooManyLeases { .. } => ErrorKind::TooManyLeases,
             Refusal::Lost => ErrorKind::DataLost,
             Refusal::Malformed | Refusal::UnknownSet => ErrorKind::InvalidRequest,
             Refusal::ReservedKey => ErrorKind::ReservedKey,

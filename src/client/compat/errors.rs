@@ -1,5 +1,6 @@
 //! The released causes of an `Error`, and their conversion from and to the session's types.
 
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message;
 use tandem_protocol::session::{NotDoneReason, UnknownOutcomeReason, Waiting};
 use tandem_protocol::wire::compat::{self, downgrade_reply};
@@ -39,22 +40,27 @@ pub enum Unknown {
 // The released `Refusal` cannot gain variants. Inside an `Error`, a newer refusal is a permanent
 // refusal with a limit that no cluster has. These values are never sent.
 const FORMAT_NOT_FINALIZED: Refusal = Refusal::TooManyExpire { bytes_max: u32::MAX };
+const TOO_MANY_LEASES: Refusal = Refusal::TooManyExpire { bytes_max: u32::MAX - 1 };
 const RESERVED_KEY: Refusal = Refusal::KeyTooLarge { bytes_max: u32::MAX };
 const TOO_MANY_STEPS: Refusal = Refusal::ValueTooLarge { bytes_max: u32::MAX };
 
 fn downgrade_refusal(refusal: message::Refusal) -> Refusal {
     match refusal {
         message::Refusal::FormatNotFinalized => FORMAT_NOT_FINALIZED,
+        message::Refusal::TooManyLeases { .. } => TOO_MANY_LEASES,
         message::Refusal::ReservedKey => RESERVED_KEY,
         message::Refusal::TooManySteps { .. } => TOO_MANY_STEPS,
         refusal => compat::downgrade_refusal(refusal),
     }
 }
 
-/// The inverse of `downgrade_refusal`. The limit on steps becomes that of one key set.
+/// The inverse of `downgrade_refusal`. The limits of one key set are constants.
 fn upgrade_refusal(refusal: Refusal) -> message::Refusal {
     match refusal {
         FORMAT_NOT_FINALIZED => message::Refusal::FormatNotFinalized,
+        TOO_MANY_LEASES => {
+            message::Refusal::TooManyLeases { bytes_max: ServerLimits::default().leases_bytes_max }
+        }
         RESERVED_KEY => message::Refusal::ReservedKey,
         TOO_MANY_STEPS => {
             message::Refusal::TooManySteps { steps_max: message::BATCH_STEPS_MAX as u32 }
@@ -106,5 +112,30 @@ impl Unknown {
     pub(crate) fn refusal(&self) -> Option<message::Refusal> {
         let Unknown::Refused(refusal) = self else { return None };
         Some(upgrade_refusal(refusal.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: each refusal that is newer than the released type keeps its kind and its message.
+    //! Method: an `Error` is built from each.
+
+    use super::*;
+    use crate::{Error, ErrorKind};
+
+    #[test]
+    fn newer_refusals_survive_the_released_error() {
+        use message::Refusal::{FormatNotFinalized, ReservedKey, TooManyLeases, TooManySteps};
+        for (refusal, kind, phrase) in [
+            (FormatNotFinalized, ErrorKind::FormatNotFinalized, "finalize-format"),
+            (ReservedKey, ErrorKind::ReservedKey, "are reserved"),
+            (TooManySteps { steps_max: 1 }, ErrorKind::ValueTooLarge, "operations"),
+            (TooManyLeases { bytes_max: 1 }, ErrorKind::TooManyLeases, "too many leases"),
+        ] {
+            let why = NotDoneReason::Refused(refusal).into();
+            let error = Error::NotDone { what: "put".to_owned(), why };
+            assert_eq!((error.kind(), error.size_limit()), (kind, None));
+            assert!(error.to_string().contains(phrase), "{error}");
+        }
     }
 }
