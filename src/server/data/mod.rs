@@ -18,6 +18,7 @@ mod format;
 mod links;
 mod load;
 mod metrics;
+mod nonces;
 mod quotas;
 mod runtime;
 mod settings;

@@ -20,7 +20,7 @@ use super::super::access::Authorizer;
 use super::super::batch::InputBatch;
 use super::super::metrics::WorkerMetrics;
 use super::super::thread::WorkerDriver;
-use crate::data::codec;
+use crate::data::{codec, nonces};
 
 /// Admits connections according to the view, and hands them to the driver.
 pub struct LinkAcceptor {
@@ -343,6 +343,11 @@ impl FrameHandler for ClientReader {
         if let Err(refusal) = checked {
             self.refuse(handle, refusal);
             return Ok(());
+        }
+        if request.command.needs_format_2()
+            && self.connection.hello().purpose == LinkPurpose::Client
+        {
+            nonces::hash_nonces(&mut request.command);
         }
         self.batch.push(WorkerInput::Request { handle, request });
         Ok(())

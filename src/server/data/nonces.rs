@@ -1,0 +1,43 @@
+//! Replaces the transaction nonces of clients with their hashes (rule 36).
+//!
+//! Whoever knows a nonce can abort the transaction's intents, even after its commit. A client that
+//! may only read can see the stored intents, as a backup does. So key sets store the hash, and only
+//! the coordinator knows the preimage. Servers call each other with the stored nonce.
+
+use aws_lc_rs::digest::{SHA256, digest};
+use tandem_protocol::message::{BatchRole, Command, TransactionNonce};
+
+/// Converts the nonces in a coordinator's command to their stored form.
+#[inline]
+pub fn hash_nonces(command: &mut Command) {
+    match command {
+        Command::Batch(it) => match &mut it.role {
+            BatchRole::Prepare { id, .. } | BatchRole::Commit { id, .. } => {
+                id.nonce = hash(id.nonce)
+            }
+            BatchRole::Standalone => {}
+        },
+        Command::Resolve(it) => it.resolutions.iter_mut().for_each(|it| it.nonce = hash(it.nonce)),
+        _ => {}
+    }
+}
+
+/// The first half of the SHA-256. All servers of all versions must agree on this function.
+fn hash(TransactionNonce(nonce): TransactionNonce) -> TransactionNonce {
+    let digest = digest(&SHA256, &nonce.to_le_bytes());
+    TransactionNonce(u128::from_le_bytes(std::array::from_fn(|index| digest.as_ref()[index])))
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: the stored form of a nonce never changes.
+    //! Method: the output of `head -c 16 /dev/zero | sha256sum`.
+
+    use super::*;
+
+    #[test]
+    fn the_hash_is_a_truncated_sha_256() {
+        let expected = 0x3747_08ff_f771_9dd5_979e_c875_d56c_d228_u128.swap_bytes();
+        assert_eq!(hash(TransactionNonce(0)), TransactionNonce(expected));
+    }
+}
