@@ -58,6 +58,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Server {{ $labels.server }} is down: the metaserver receives no heartbeats"
+      - alert: TandemTransactionsBlocked
+        expr: tandem_transaction_intents_blocked > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Keys on {{ $labels.instance }} are locked until key set {{ $labels.key_set }} is available"
       - alert: TandemStandbyMissing
         expr: tandem_metaserver_up == 0
         for: 1m

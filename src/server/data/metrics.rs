@@ -4,12 +4,12 @@
 //! them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tandem_os::clock;
-use tandem_protocol::message::{Command, LinkPurpose, Reply, Request};
+use tandem_protocol::message::{Command, LinkPurpose, Reply, Request, TransactionReport};
 use tandem_protocol::space::SpaceUsage;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::RequestHandle;
@@ -18,6 +18,7 @@ use tandem_replication::replica::Replica;
 
 use super::context::ServerContext;
 use super::thread::WorkerDriver;
+use super::transaction_stats;
 use super::warmup::{self, Warmup};
 use crate::metrics::{LatencyHistogram, MetricsSnapshot, MetricsSource};
 
@@ -60,6 +61,8 @@ pub struct WorkerMetrics {
     is_warm: AtomicBool,
     used: AtomicU64,
     capacity: AtomicU64,
+    /// Replaced once a second.
+    transactions: Mutex<TransactionReport>,
 }
 
 /// Adds to a counter that only this thread writes.
@@ -119,6 +122,10 @@ impl WorkerMetrics {
     /// Counts key sets whose leases expired.
     pub fn on_paused(&self, sets: usize) {
         add(&self.pauses, sets as u64);
+    }
+
+    pub fn transactions(&self) -> MutexGuard<'_, TransactionReport> {
+        self.transactions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn on_space(&self, space: &SpaceUsage) {
@@ -218,6 +225,7 @@ impl MetricsSource for ServerMetrics {
             "Times that a key set paused because a lease expired",
             pauses,
         );
+        transaction_stats::add_metrics(&mut sheet, self.0.metrics.iter().map(|it| &**it));
         let clients = self.sum(|it| &it.clients) as f64;
         sheet.gauge("clients", "Open client connections", clients);
         let up = self.0.metrics[0].has_metaserver.load(Relaxed) as f64;

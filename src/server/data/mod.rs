@@ -26,6 +26,7 @@ mod sizes;
 mod space;
 pub mod storage;
 mod thread;
+mod transaction_stats;
 mod warmup;
 
 use std::collections::BTreeMap;

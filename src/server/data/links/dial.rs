@@ -26,6 +26,7 @@ use super::super::context::ServerContext;
 use super::super::runtime::WorkerRuntime;
 use super::super::settings;
 use super::super::thread::WorkerDriver;
+use super::super::transaction_stats;
 use super::accept::PeerReader;
 use super::failures::DialFailures;
 
@@ -122,6 +123,7 @@ pub async fn maintain_control_link(
                 driver.with(|_, runtime| runtime.meta = Some(connection.clone()));
                 settings::report(&driver);
                 driver.submit(WorkerInput::MetaUp);
+                transaction_stats::report_again(&driver);
                 let heard = Rc::new(Cell::new(clock::now()));
                 let (driver_here, heard_here) = (driver.clone(), heard.clone());
                 let reader = MetaserverMessageReader {

@@ -1,0 +1,80 @@
+//! Publishes a worker's transaction statistics to the metrics, and to the metaserver for `status`.
+
+use std::time::Duration;
+
+use tandem_os::clock;
+use tandem_protocol::message::{ToMeta, TransactionReport};
+use tandem_replication::stats::TransactionStats;
+use tandem_replication::worker::Worker;
+
+use super::metrics::WorkerMetrics;
+use super::thread::WorkerDriver;
+use crate::metrics::MetricsSnapshot;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Publishes changes every second, for the life of the worker. An idle worker has none.
+pub async fn watch(driver: WorkerDriver) {
+    loop {
+        driver.until(|machine| !machine.is_idle()).await;
+        tokio::time::sleep(INTERVAL).await;
+        driver.with(|machine, runtime| {
+            let report = measure(machine);
+            let old = std::mem::replace(&mut *runtime.metrics.transactions(), report.clone());
+            if report != old {
+                runtime.send_meta(&ToMeta::Transactions(Box::new(report)), false);
+            }
+        });
+    }
+}
+
+/// Repeats the last report on a new link to the metaserver.
+pub fn report_again(driver: &WorkerDriver) {
+    driver.with(|_, runtime| {
+        let report = Box::new(runtime.metrics.transactions().clone());
+        runtime.send_meta(&ToMeta::Transactions(report), false);
+    });
+}
+
+fn measure(machine: &Worker) -> TransactionReport {
+    let TransactionStats { counters, intents, records, leases, lock_waiters, blocked } =
+        machine.transaction_stats(clock::now());
+    TransactionReport {
+        commits: counters.commits,
+        lock_waits: counters.lock_waits,
+        conflict_aborts: counters.lock_conflicts,
+        recovery_aborts: counters.timeouts,
+        expired_keys: counters.expired_keys,
+        lock_waiters,
+        intents,
+        records,
+        leases,
+        blocked,
+    }
+}
+
+/// Adds the sums over all workers.
+pub fn add_metrics<'a>(
+    sheet: &mut MetricsSnapshot,
+    workers: impl Iterator<Item = &'a WorkerMetrics>,
+) {
+    let reports: Vec<TransactionReport> = workers.map(|it| it.transactions().clone()).collect();
+    let sum: TransactionReport = reports.iter().sum();
+    sheet.counter("lock_waits", "Requests that waited for a transaction's lock", sum.lock_waits);
+    sheet.gauge("lock_waiters", "Requests that are waiting for a key", sum.lock_waiters as f64);
+    sheet.counter("transaction_commits", "Committed cross-shard transactions", sum.commits);
+    let aborts = [("conflict", sum.conflict_aborts), ("recovery", sum.recovery_aborts)];
+    let aborts = aborts.map(|(cause, count)| (vec![("cause", cause.to_owned())], count));
+    sheet.counters("transaction_aborts", "Aborted attempts of cross-shard transactions", aborts);
+    let help = "Write intents of transactions that are not resolved yet";
+    sheet.gauge("transaction_intents", help, sum.intents as f64);
+    let help = "Records of committed transactions that are not deleted yet";
+    sheet.gauge("transaction_records", help, sum.records as f64);
+    let blocked = sum.blocked.iter();
+    let blocked = blocked.map(|(set, count)| (vec![("key_set", set.0.to_string())], *count as f64));
+    let help =
+        "Write intents that keep their locks because this key set does not report an outcome";
+    sheet.gauges("transaction_intents_blocked", help, blocked);
+    sheet.gauge("leases", "Leases and locks, including waiting ones", sum.leases as f64);
+    sheet.counter("expired_keys", "Keys deleted because their TTL ran out", sum.expired_keys);
+}
