@@ -14,6 +14,7 @@ mod run;
 mod scan;
 mod sidecar;
 mod systems;
+mod transactions;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -86,6 +87,8 @@ enum Task {
     Watchers(watchers::Options),
     /// Measure the read overhead of access rules for a thousand clients, and revocation time.
     Access(access::Options),
+    /// Compare the latency of cross-shard transactions with a put, and contend on one hot key.
+    Transactions(transactions::Options),
     /// Measure how throughput and memory scale with keys, values, key sets, clients, servers and
     /// replicas.
     Curves(curves::Options),
@@ -119,6 +122,7 @@ impl Task {
             Task::Metrics(_) => "metrics",
             Task::Watchers(_) => "watchers",
             Task::Access(_) => "access",
+            Task::Transactions(_) => "transactions",
             Task::Echo { .. } => "echo",
         }
     }
@@ -141,6 +145,7 @@ impl Task {
             Task::Metrics(options) => options.time_max(),
             Task::Watchers(options) => options.time_max(),
             Task::Access(options) => options.time_max(),
+            Task::Transactions(options) => options.time_max(),
             Task::Curves(options) => options.time_max(),
             Task::Echo { .. } => unreachable!("the echo is not supervised"),
         }
@@ -164,6 +169,7 @@ impl Task {
             Task::Metrics(options) => metrics::run(bench, options),
             Task::Watchers(options) => watchers::run(bench, options),
             Task::Access(options) => access::run(bench, options),
+            Task::Transactions(options) => transactions::run(bench, options),
             Task::Curves(options) => curves::run(bench, options),
             Task::Echo { .. } => unreachable!("the echo is not supervised"),
         }
