@@ -1,10 +1,12 @@
-//! Reads, writes, TTLs and watches.
+//! Reads, writes, transactions, TTLs and watches.
 
 mod encodings;
 mod follower_reads;
 mod large_values;
 mod primary_only_writes;
 mod raised_limits;
+mod transaction_recovery;
+mod transactions;
 mod ttl;
 mod wall_clock;
 mod watches;
