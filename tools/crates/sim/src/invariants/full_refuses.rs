@@ -1,9 +1,9 @@
 //! A full primary admits no write that increases its data, and refuses no read or delete for lack
 //! of space.
 
-use tandem_protocol::message::{Command, Outcome, Refusal, Reply, StepResult};
+use tandem_protocol::message::{Command, Refusal, Reply};
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{EntryChange, ReplicationLogEntry, Written};
+use tandem_protocol::types::Written;
 
 use super::Invariant;
 use crate::oracle::{Fact, GroundTruth};
@@ -17,7 +17,7 @@ impl Invariant for FullRefuses {
     fn check(&mut self, _: Time, fact: &Fact<'_>, _: &GroundTruth) -> Result<(), String> {
         match *fact {
             Fact::Admitted { process, set, entry, key, before } => {
-                let counts = before.is_some() && has_counter(entry);
+                let counts = before.is_some() && matches!(entry.written, Written::Counter(_));
                 let length = entry.change_of(key).and_then(|it| it.value).map(|it| it.len());
                 if length <= before || counts {
                     return Ok(());
@@ -37,14 +37,6 @@ impl Invariant for FullRefuses {
             _ => Ok(()),
         }
     }
-}
-
-/// Whether the entry, or a step of its batch, changes a counter, which may gain a digit.
-fn has_counter(entry: &ReplicationLogEntry) -> bool {
-    let is_counter = |written| matches!(written, Written::Counter(_));
-    let EntryChange::Rows(change) = &entry.change else { return is_counter(entry.written) };
-    let Some(Outcome::Results(results)) = &change.outcome else { return is_counter(entry.written) };
-    results.iter().any(|it| matches!(*it, StepResult::Written(written) if is_counter(written)))
 }
 
 #[cfg(test)]

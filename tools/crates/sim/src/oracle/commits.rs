@@ -12,6 +12,7 @@ use tandem_protocol::types::{
     Expiry, Key, KeySet, LogEntryId, LossEpoch, Op, ReplicationLogEntry, Revision,
 };
 
+use super::lineage::EVERY_OP;
 use super::state::{Committed, State, user_changes};
 use super::{Fact, GroundTruth};
 
@@ -155,10 +156,15 @@ impl GroundTruth {
     /// The committed state of `set` now.
     #[must_use]
     pub fn state(&self, set: KeySet) -> Rc<State> {
-        let loss_epoch = self.loss_epoch(set);
-        match self.commits.states.get(&(set, loss_epoch)) {
-            Some((_, state)) => state.clone(),
-            None => Rc::new(self.state_at(set, Revision { loss_epoch, op: Op(u64::MAX) })),
+        let mut end = Revision { loss_epoch: self.loss_epoch(set), op: EVERY_OP };
+        // A loss epoch without a commit has the state of its ancestor.
+        loop {
+            let latest = self.commits.states.get(&(set, end.loss_epoch));
+            match (latest, self.ancestors.get(&(set, end.loss_epoch))) {
+                (Some((op, state)), _) if *op <= end.op => return state.clone(),
+                (None, Some(&ancestor)) if end.op == EVERY_OP => end = ancestor,
+                _ => return Rc::new(self.state_at(set, end)),
+            }
         }
     }
 

@@ -15,7 +15,7 @@ use crate::oracle::{Committed, Fact, GroundTruth};
 use crate::stats::counts::Count;
 use crate::world::World;
 
-const EVERY_OP: Op = Op(u64::MAX);
+pub(super) const EVERY_OP: Op = Op(u64::MAX);
 
 impl World {
     /// The metaserver has stored that `set` is open in `loss_epoch`.

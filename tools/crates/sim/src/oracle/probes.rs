@@ -7,8 +7,10 @@
 
 use std::rc::Rc;
 
+use tandem_protocol::message::{Action, Command, StepAction, Update};
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::system::is_system;
+use tandem_protocol::types::Key;
 use tandem_protocol::types::{Epoch, Expiry, KeySet, Op, ReplicationLogEntry, Revision, ServerId};
 use tandem_replication::effect::PageLimits;
 use tandem_replication::replica::log::ReplicaLog;
@@ -16,6 +18,7 @@ use tandem_replication::replica::log::ReplicaLog;
 use crate::oracle::Fact;
 use crate::trace::stable_hash;
 use crate::world::World;
+use crate::world::node::ServerProcess;
 
 /// A key set, its primary's prepared point, and the writes in its window.
 type Window = (KeySet, Op, Vec<Rc<ReplicationLogEntry>>);
@@ -106,7 +109,9 @@ impl World {
                         Some(last) => last.value.map(|it| it.len()),
                         None => running.engine.get(set, key).map(|it| it.value.len()),
                     };
-                    found.push((running.number, set, entry.clone(), key.clone(), length));
+                    if length.is_none() || !increments(running, entry, key) {
+                        found.push((running.number, set, entry.clone(), key.clone(), length));
+                    }
                 }
                 window.push(entry.clone());
             }
@@ -146,5 +151,22 @@ impl World {
             }
         }
         found
+    }
+}
+
+/// Whether the transaction or the batch behind `entry` increments `key`. Like `incr`, it may add a
+/// digit at a full server.
+fn increments(running: &ServerProcess, entry: &ReplicationLogEntry, key: &Key) -> bool {
+    let is_increment = |it: &Update| matches!(it.action, Action::Increment(_));
+    let mut requests = running.unanswered.values().chain(running.abandoned.values());
+    match requests.find(|it| it.origin == entry.origin).map(|it| &it.command) {
+        Some(Command::Batch(command)) => command.batch.steps.iter().any(|step| {
+            matches!(&step.action, StepAction::Update { update, .. } if is_increment(update))
+                && step.key == key
+        }),
+        Some(command) => {
+            command.updates().iter().any(|it| it.key == key && is_increment(&it.update))
+        }
+        None => false,
     }
 }

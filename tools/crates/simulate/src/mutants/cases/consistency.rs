@@ -63,7 +63,7 @@ pub fn half_a_transaction() -> Result<(), String> {
 }
 
 /// Server 1 follows server 2, and has committed op 1.
-fn follower() -> WorkerHarness {
+pub(super) fn follower() -> WorkerHarness {
     let mut harness = WorkerHarness::new(ServerLimits::default());
     harness.learn(configuration(1, 2, &[1]), &[]);
     harness.accept(2, 20);

@@ -14,6 +14,7 @@ mod moves;
 mod pipelines;
 mod revisions;
 mod settings;
+mod transactions;
 
 use tandem_protocol::mutants::Mutant;
 
@@ -314,6 +315,66 @@ pub const ALL: &[Case] = &[
         against: Mutant::OldStateDecides,
         check: "configuration",
         run: disks::old_state,
+    },
+    Case {
+        name: "retry-is-refused",
+        against: Mutant::EarlierReplyAccepted,
+        check: "refusals-hold",
+        run: transactions::retry_is_refused,
+    },
+    Case {
+        name: "intent-during-follower-read",
+        against: Mutant::FollowerChecksOnArrival,
+        check: "commits-visible",
+        run: transactions::intent_commits_during_a_follower_read,
+    },
+    Case {
+        name: "waiter-during-a-handover",
+        against: Mutant::WaiterBlocksHandover,
+        check: "handover",
+        run: transactions::waiter_during_a_handover,
+    },
+    Case {
+        name: "commit-waits-too-long",
+        against: Mutant::WatermarkCheckedEarly,
+        check: "atomic",
+        run: transactions::commit_waits_past_its_timeout,
+    },
+    Case {
+        name: "intent-beyond-the-log",
+        against: Mutant::ConfirmedByAbsence,
+        check: "atomic",
+        run: transactions::intent_beyond_the_log,
+    },
+    Case {
+        name: "late-resolution-with-a-ttl",
+        against: Mutant::CursorNotRewound,
+        check: "quiescent",
+        run: transactions::late_resolution_with_a_ttl,
+    },
+    Case {
+        name: "revoke-overtakes-attach",
+        against: Mutant::RevokeMissesIntent,
+        check: "lease-lifecycle",
+        run: transactions::revocation_overtakes_an_attach,
+    },
+    Case {
+        name: "contender-follows-a-release",
+        against: Mutant::AcquireSkipsQueue,
+        check: "lease-lifecycle",
+        run: transactions::contender_follows_a_release,
+    },
+    Case {
+        name: "query-before-the-commit",
+        against: Mutant::RecordUncommitted,
+        check: "atomic",
+        run: transactions::query_before_the_commit,
+    },
+    Case {
+        name: "renewal-follows-an-overwrite",
+        against: Mutant::RenewByValue,
+        check: "linearizable",
+        run: transactions::renewal_follows_an_overwrite,
     },
 ];
 
