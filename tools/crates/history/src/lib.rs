@@ -39,6 +39,7 @@ pub mod expiry;
 pub mod generate;
 pub mod history;
 pub mod line;
+pub mod list_append;
 pub mod model;
 pub mod operation;
 pub mod recorder;

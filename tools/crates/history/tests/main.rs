@@ -4,4 +4,5 @@ mod anomalies;
 mod brute;
 mod builder;
 mod lines;
+mod list_append;
 mod random;
