@@ -55,6 +55,9 @@ impl Snapshot {
                 ControlFlow::Break(piece) => return Ok(piece),
                 ControlFlow::Continue(read) => read,
             };
+            if read == SnapshotRequest::OpenLog && self.session.supports_format_2().await? {
+                self.progress.allow_ops_without_changes();
+            }
             let result = self.read(read).await;
             if let Some(piece) = self.progress.on_result(result)? {
                 return Ok(piece);

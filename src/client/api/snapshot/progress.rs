@@ -100,6 +100,8 @@ pub(super) struct SnapshotProgress {
     scanned: bool,
     /// False once a server has refused a watch because it predates watches.
     has_log: bool,
+    /// At format 2, entries that change only system rows have no events.
+    allows_ops_without_changes: bool,
     attempts: u32,
 }
 
@@ -112,6 +114,7 @@ impl SnapshotProgress {
             after: None,
             scanned: false,
             has_log: true,
+            allows_ops_without_changes: false,
             attempts: 1,
         }
     }
@@ -158,6 +161,11 @@ impl SnapshotProgress {
                 }
             };
         }
+    }
+
+    /// Trusts the log to be complete, as that of every server of format 2 is.
+    pub(super) fn allow_ops_without_changes(&mut self) {
+        self.allows_ops_without_changes = true;
     }
 
     /// See `Snapshot::advance_to`.
@@ -265,7 +273,7 @@ impl SnapshotProgress {
         // A server of an earlier version may skip ops that it has dropped. The no-op entries of a
         // new primary look the same; they cost one restart.
         let ops = changes.chunk_by(|one, next| one.revision == next.revision).count() as u64;
-        if after.op.0 + ops != position.op.0 {
+        if after.op.0 + ops != position.op.0 && !self.allows_ops_without_changes {
             let (what, why) = (what(), Rejection::ChangesForgotten);
             return self.on_error(Error::Rejected { what, position, why });
         }

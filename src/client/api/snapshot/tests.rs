@@ -31,6 +31,8 @@ struct Primary {
     /// The maximum number of keys in a reply from the trail.
     trail_keys_max: usize,
     refuses_watches: bool,
+    /// Some entries change no key, as at format 2.
+    has_system_entries: bool,
     /// The keys of each op; false = deleted.
     history: Vec<BTreeMap<Key, bool>>,
     log_start: Option<u64>,
@@ -52,6 +54,9 @@ impl Primary {
 
     fn write(&mut self, count: u64) {
         for _ in 0..count {
+            if self.has_system_entries && self.draw(2) == 0 {
+                self.history.push(BTreeMap::new());
+            }
             let keys = 0..=self.draw(self.transaction_keys_max);
             let change = |_| (Key::from(self.draw(KEYS).to_string()), self.draw(4) > 0);
             let write = keys.map(change).collect();
@@ -203,6 +208,19 @@ fn a_snapshot_is_exact_and_terminates_under_constant_writes() {
             end == wanted
         };
         assert_eq!([1, 2, 3].map(is_exact)[1..], [true, true], "seed {seed}");
+    }
+}
+
+#[test]
+fn entries_without_changes_do_not_restart_a_snapshot_at_format_2() {
+    for seed in 0..20 {
+        let primary = Primary { seed, load: 2, transaction_keys_max: 2, ..Primary::default() };
+        let mut primary =
+            filled(Primary { trail_keys_max: 16, has_system_entries: true, ..primary });
+        let mut progress = SnapshotProgress::new();
+        progress.allow_ops_without_changes();
+        read_to_end(&mut primary, &mut progress, &mut State::new());
+        assert!(primary.log_start.is_some());
     }
 }
 
