@@ -86,6 +86,8 @@ pub use api::update::update_answer;
 #[doc(hidden)]
 pub use api::update::{ReadWithTtl as Look, Stat as Measure};
 pub use api::update::{ReadWithTtl, Stat, UpdateAnswer};
+#[doc(hidden)]
+pub use api::watch::RowEvent;
 pub use api::watch::{Watch, WatchEvent, WatchFrom};
 #[doc(inline)]
 pub use compat::{

@@ -9,28 +9,39 @@
 //! holds the revision of the snapshot, so a truncated file is detected.
 
 use std::fs::File;
-use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufReader, Read};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tandem_os::scheduler::yield_cpu;
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::{Key, KeySet, Record, Revision};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::damaged;
+use super::row::{self, SavedRow};
 use crate::failure::CommandError;
 
 const MAGIC: &[u8; 8] = b"TANDEMBK";
 /// A file without TTLs is written in format 1, which version 0.1.0 can read.
 const FORMAT: u32 = 1;
 const FORMAT_WITH_TTLS: u32 = 2;
+/// The files of a cluster of format 2.
+const FORMAT_WITH_ROWS: u32 = 3;
 const HEADER_BYTES: usize = 16;
 /// Enough for a full scan page plus the largest record.
 pub const BLOCK_BYTES_MAX: u32 = 66 << 20;
 
 /// The bytes that are read or written before the thread yields the CPU.
 const STEP_BYTES: usize = 128 << 10;
+
+/// Smaller blocks are buffered.
+const BUFFER_BYTES: usize = 8 << 10;
+
+/// `write_rows` starts a new block before a block exceeds this size.
+const ROWS_BYTES_MAX: usize = 1 << 20;
 
 /// A block of a key set's file. The variants are encoded by position, so the enum is append-only.
 #[derive(Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -45,34 +56,67 @@ pub enum BackupBlock {
     },
     /// The keys that expire, with their remaining TTLs in milliseconds. Precedes the `End` block.
     Ttls(Vec<(Key, u64)>),
+    /// Distinct keys with their expirations. Replaces the other blocks of keys in file format 3.
+    Rows(Vec<SavedRow>),
 }
 
-/// Writes one key set's file.
+impl BackupBlock {
+    /// The puts and deletes of a block. A `Ttls` block has none.
+    pub fn into_rows(self) -> impl Iterator<Item = SavedRow> {
+        let (rows, records, deleted) = match self {
+            BackupBlock::Rows(rows) => (rows, Vec::new(), Vec::new()),
+            BackupBlock::Records(records) => (Vec::new(), records, Vec::new()),
+            BackupBlock::Changes { records, deleted } => (Vec::new(), records, deleted),
+            BackupBlock::Ttls(_) | BackupBlock::End { .. } => Default::default(),
+        };
+        let records =
+            records.into_iter().map(|it| SavedRow::new(it.key, Some(it.value), None, None));
+        rows.into_iter().chain(records).chain(deleted.into_iter().map(SavedRow::delete))
+    }
+}
+
+/// Writes one file. It is open only during a write, because a backup writes to all files at once.
 pub struct BackupFileWriter {
-    out: BufWriter<File>,
+    path: PathBuf,
     set: KeySet,
     blocks: u32,
-    bytes: u64,
+    /// The length of the file, without `buffer`.
+    flushed: u64,
+    buffer: Vec<u8>,
 }
 
 impl BackupFileWriter {
-    pub fn create(path: &Path, set: KeySet) -> io::Result<BackupFileWriter> {
-        let out = BufWriter::new(File::options().write(true).create_new(true).open(path)?);
-        let mut writer = BackupFileWriter { out, set, blocks: 0, bytes: 0 };
-        writer.header()?;
-        Ok(writer)
+    pub fn create(path: &Path, set: KeySet, format: FormatVersion) -> io::Result<BackupFileWriter> {
+        let format = match format {
+            FormatVersion::V1 => FORMAT,
+            FormatVersion::V2 => FORMAT_WITH_ROWS,
+        };
+        let header = [MAGIC, &format.to_le_bytes()[..], &set.0.to_le_bytes(), &[0; 2]].concat();
+        File::create_new(path)?.write_all_at(&header, 0)?;
+        let (path, flushed) = (path.to_owned(), HEADER_BYTES as u64);
+        Ok(BackupFileWriter { path, set, blocks: 0, flushed, buffer: Vec::new() })
     }
 
-    fn header(&mut self) -> io::Result<()> {
-        self.out.write_all(MAGIC)?;
-        self.out.write_all(&FORMAT.to_le_bytes())?;
-        self.out.write_all(&self.set.0.to_le_bytes())?;
-        self.out.write_all(&[0; 2])?;
-        (self.blocks, self.bytes) = (0, HEADER_BYTES as u64);
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Writes rows in order: a row overrides the earlier rows of its key.
+    pub fn write_rows(&mut self, rows: impl IntoIterator<Item = SavedRow>) -> io::Result<()> {
+        let mut rows = rows.into_iter().peekable();
+        while let Some(first) = rows.next() {
+            let mut bytes = first.bytes();
+            let mut block = vec![first];
+            while let Some(row) = rows.next_if(|it| bytes + it.bytes() <= ROWS_BYTES_MAX) {
+                bytes += row.bytes();
+                block.push(row);
+            }
+            self.write(&BackupBlock::Rows(row::latest(block)))?;
+        }
         Ok(())
     }
 
-    pub fn write(&mut self, block: &BackupBlock) -> io::Result<()> {
+    pub fn write(&mut self, block: &impl Serialize) -> io::Result<()> {
         let payload = postcard::to_stdvec(block).map_err(io::Error::other)?;
         // A reader would treat a larger block as corruption.
         let length = u32::try_from(payload.len()).ok().filter(|&it| it <= BLOCK_BYTES_MAX);
@@ -82,38 +126,53 @@ impl BackupFileWriter {
                 "a block of {bytes} bytes exceeds the limit of {BLOCK_BYTES_MAX} bytes"
             ))
         })?;
-        yield_cpu();
-        self.out.write_all(&length.to_le_bytes())?;
-        self.out.write_all(&checksum(&payload, self.set, self.blocks).to_le_bytes())?;
-        for step in payload.chunks(STEP_BYTES) {
-            yield_cpu();
-            self.out.write_all(step)?;
-        }
+        self.buffer.extend(length.to_le_bytes());
+        self.buffer.extend(checksum(&payload, self.set, self.blocks).to_le_bytes());
         self.blocks += 1;
-        self.bytes += 12 + u64::from(length);
-        Ok(())
+        if self.buffer.len() + payload.len() <= BUFFER_BYTES {
+            self.buffer.extend(payload);
+            return Ok(());
+        }
+        self.flush(&payload).map(drop)
+    }
+
+    fn open(&self) -> io::Result<File> {
+        File::options().write(true).open(&self.path)
+    }
+
+    /// Appends the buffer and `more` to the file.
+    fn flush(&mut self, more: &[u8]) -> io::Result<File> {
+        let file = self.open()?;
+        for step in [&self.buffer[..]].into_iter().chain(more.chunks(STEP_BYTES)) {
+            yield_cpu();
+            file.write_all_at(step, self.flushed)?;
+            self.flushed += step.len() as u64;
+        }
+        self.buffer.clear();
+        Ok(file)
     }
 
     /// Discards all blocks that were written.
     pub fn restart(&mut self) -> io::Result<()> {
-        self.out.seek(SeekFrom::Start(0))?;
-        self.out.get_ref().set_len(0)?;
-        self.header()
+        self.buffer.clear();
+        (self.blocks, self.flushed) = (0, HEADER_BYTES as u64);
+        self.open()?.set_len(self.flushed)
     }
 
-    /// Writes the last blocks, syncs the file, and returns its length.
+    /// Writes the last blocks of a key set, and calls `sync`. Only format 1 has `ttls`.
     pub fn end(mut self, revision: Revision, ttls: Vec<(Key, u64)>) -> io::Result<u64> {
-        let has_ttls = !ttls.is_empty();
-        if has_ttls {
+        if !ttls.is_empty() {
             self.write(&BackupBlock::Ttls(ttls))?;
+            self.open()?.write_all_at(&FORMAT_WITH_TTLS.to_le_bytes(), MAGIC.len() as u64)?;
         }
         self.write(&BackupBlock::End { revision })?;
-        self.out.flush()?;
-        if has_ttls {
-            self.out.get_ref().write_all_at(&FORMAT_WITH_TTLS.to_le_bytes(), MAGIC.len() as u64)?;
-        }
-        self.out.get_ref().sync_all()?;
-        Ok(self.bytes)
+        self.sync()
+    }
+
+    /// Makes the file durable, and returns its length.
+    pub fn sync(mut self) -> io::Result<u64> {
+        self.flush(&[])?.sync_all()?;
+        Ok(self.flushed)
     }
 }
 
@@ -127,6 +186,7 @@ pub struct BackupFileReader {
     input: BufReader<File>,
     path: PathBuf,
     set: KeySet,
+    format: u32,
     blocks: u32,
 }
 
@@ -134,7 +194,8 @@ impl BackupFileReader {
     pub fn open(path: PathBuf, set: KeySet) -> Result<BackupFileReader, CommandError> {
         let unreadable = |error| damaged(format!("cannot read {}: {error}", path.display()));
         let file = File::open(&path).map_err(unreadable)?;
-        let mut reader = BackupFileReader { input: BufReader::new(file), path, set, blocks: 0 };
+        let mut reader =
+            BackupFileReader { input: BufReader::new(file), path, set, format: 0, blocks: 0 };
         let header: [u8; HEADER_BYTES] = reader.take()?;
         let [format, number] = [&header[8..12], &header[12..16]].map(|bytes| {
             bytes.iter().rev().fold(0_u32, |number, &byte| number << 8 | u32::from(byte))
@@ -142,9 +203,9 @@ impl BackupFileReader {
         if &header[..8] != MAGIC {
             return Err(reader.is_damaged("is not a backup file"));
         }
-        if !(FORMAT..=FORMAT_WITH_TTLS).contains(&format) {
+        if !(FORMAT..=FORMAT_WITH_ROWS).contains(&format) {
             let message = format!(
-                "has format {format}, but this version reads only formats up to {FORMAT_WITH_TTLS}"
+                "has format {format}, but this version reads only formats up to {FORMAT_WITH_ROWS}"
             );
             return Err(reader.is_damaged(&message));
         }
@@ -153,10 +214,10 @@ impl BackupFileReader {
                 reader.is_damaged(&format!("belongs to key set {number}, not key set {}", set.0))
             );
         }
-        Ok(reader)
+        Ok(BackupFileReader { format, ..reader })
     }
 
-    fn is_damaged(&self, message: &str) -> CommandError {
+    pub fn is_damaged(&self, message: &str) -> CommandError {
         damaged(format!("the backup is damaged: {} {message}", self.path.display()))
     }
 
@@ -173,6 +234,22 @@ impl BackupFileReader {
 
     /// The next block and its length in the file.
     pub fn next(&mut self) -> Result<(BackupBlock, u64), CommandError> {
+        let (block, bytes) = self.read()?;
+        // No checksum covers the header.
+        let is_of_format = match block {
+            BackupBlock::Rows(_) => self.format == FORMAT_WITH_ROWS,
+            BackupBlock::Ttls(_) => self.format == FORMAT_WITH_TTLS,
+            BackupBlock::Records(_) | BackupBlock::Changes { .. } => self.format < FORMAT_WITH_ROWS,
+            BackupBlock::End { .. } => true,
+        };
+        if !is_of_format {
+            return Err(self.is_damaged("has a block that does not match its format"));
+        }
+        Ok((block, bytes))
+    }
+
+    /// Like `next`, for a file with another type of blocks.
+    pub fn read<B: DeserializeOwned>(&mut self) -> Result<(B, u64), CommandError> {
         let length = u32::from_le_bytes(self.take()?);
         let sum = u64::from_le_bytes(self.take()?);
         if length > BLOCK_BYTES_MAX {
@@ -238,8 +315,8 @@ mod tests {
         let revision = Revision { loss_epoch: LossEpoch(1), op: Op(9) };
         let (key, value) = (Bytes::from("key"), Bytes::from(vec![3; 40]));
         let records = vec![Record { key: key.clone(), value, revision }];
-        let mut writer =
-            BackupFileWriter::create(&path, SET).expect("the temporary directory is writable");
+        let mut writer = BackupFileWriter::create(&path, SET, FormatVersion::V1)
+            .expect("the temporary directory is writable");
         writer.write(&BackupBlock::Records(Vec::new())).expect("the file is writable");
         writer.restart().expect("the file is writable");
         writer.write(&BackupBlock::Records(records)).expect("the file is writable");

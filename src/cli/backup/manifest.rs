@@ -6,7 +6,9 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use tandem_protocol::cut::Cut;
 use tandem_protocol::placement::Partitioner;
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::{KeySet, LossEpoch, Op, Revision};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -15,8 +17,12 @@ use crate::failure::CommandError;
 
 pub const NAME: &str = "manifest.json";
 const TEMPORARY: &str = "manifest.unfinished";
-/// Incremented when the meaning of a field changes.
-const FORMAT: u32 = 1;
+/// The file with the leases and the intents.
+pub const SYSTEM_FILE: &str = "system.tandem";
+
+/// The format of a manifest is that of its cluster. Released versions reject format 2.
+const FORMAT_1: u32 = 1;
+const FORMAT_2: u32 = 2;
 
 /// One key set of a backup.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -51,13 +57,13 @@ pub fn path_of(directory: &Path, set: KeySet) -> PathBuf {
 pub fn is_backup_file(name: &str) -> bool {
     let set = name.strip_prefix("set-").and_then(|it| it.strip_suffix(".tandem"));
     let is_set = set.is_some_and(|it| it.len() == 5 && it.bytes().all(|it| it.is_ascii_digit()));
-    is_set || name == NAME || name == TEMPORARY
+    is_set || [NAME, TEMPORARY, SYSTEM_FILE].contains(&name)
 }
 
 /// The contents of `manifest.json`.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct BackupManifest {
-    pub format: u32,
+    format: u32,
     /// The version of the binary that took the backup.
     pub version: String,
     /// The ID of the source cluster.
@@ -74,11 +80,27 @@ struct ChecksummedManifest {
 }
 
 impl BackupManifest {
-    pub fn new(cluster: String, mut sets: Vec<ManifestKeySet>) -> BackupManifest {
+    pub fn new(
+        format: FormatVersion,
+        cluster: String,
+        mut sets: Vec<ManifestKeySet>,
+    ) -> BackupManifest {
+        let format = match format {
+            FormatVersion::V1 => FORMAT_1,
+            FormatVersion::V2 => FORMAT_2,
+        };
         sets.sort_by_key(|it| it.set);
         let key_sets = u16::try_from(sets.len()).unwrap_or(u16::MAX);
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        BackupManifest { format: FORMAT, version, cluster, key_sets, sets }
+        BackupManifest { format, version, cluster, key_sets, sets }
+    }
+
+    pub fn format(&self) -> FormatVersion {
+        if self.format == FORMAT_1 { FormatVersion::V1 } else { FormatVersion::V2 }
+    }
+
+    pub fn cut(&self) -> Cut {
+        self.sets.iter().map(ManifestKeySet::revision).collect()
     }
 
     /// The source cluster's mapping of keys to key sets. See `ClusterId::has_tags`.
@@ -125,10 +147,10 @@ impl BackupManifest {
         let sealed: ChecksummedManifest = serde_json::from_slice(&text)
             .map_err(|error| corrupt(format!("cannot be parsed: {error}")))?;
         let ChecksummedManifest { manifest, xxh3 } = sealed;
-        if manifest.format != FORMAT {
+        if !(FORMAT_1..=FORMAT_2).contains(&manifest.format) {
             let format = manifest.format;
             return Err(corrupt(format!(
-                "has format {format}, but this version reads only format {FORMAT}"
+                "has format {format}, but this version reads only formats up to {FORMAT_2}"
             )));
         }
         if manifest.seal()? != xxh3 {

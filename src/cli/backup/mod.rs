@@ -1,23 +1,27 @@
 //! The on-disk formats of backups and archives, and the code that writes, reads and verifies them.
 //!
 //! ```text
-//!   DIR/manifest.json    the cluster ID, and the revision of each key set; written last
-//!   DIR/set-00000.tandem the records of one key set, in checksummed blocks
+//!   DIR/manifest.json     the cluster ID, and the revision of each key set; written last
+//!   DIR/set-00000.tandem  the keys of one key set, in checksummed blocks
+//!   DIR/system.tandem     at format 2: the leases, and the intents of undecided transactions
 //! ```
 //!
-//! Each key set is a consistent snapshot at its own revision. There is no common point in time
-//! across key sets. A directory without a manifest is an unfinished backup. An `archive` adds a
-//! change log to a series of backups.
+//! At format 2 the revisions are a consistent cut (rule 42). A directory without a manifest is an
+//! unfinished backup. An `archive` adds a change log to a series of backups.
 
 pub mod archive;
+mod capture;
 pub mod file;
+mod format1;
 pub mod manifest;
+pub mod positions;
 pub mod recovery_point;
-pub mod snapshot;
-mod ttls;
+mod replay;
+pub mod row;
+mod system;
+pub mod take;
 pub mod verify;
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -56,26 +60,27 @@ fn cores() -> usize {
 }
 
 /// Calls `work` for each item on a pool of threads, until one call fails.
-pub fn in_parallel<T: Sync, E: Send>(
+pub fn in_parallel<T, E: Send>(
     threads: usize,
-    items: &[T],
-    work: impl Fn(&T) -> Result<(), E> + Sync,
+    items: impl IntoIterator<Item = T, IntoIter: Send>,
+    work: impl Fn(T) -> Result<(), E> + Sync,
 ) -> Result<(), E> {
-    let next = AtomicUsize::new(0);
-    let failure = Mutex::new(None);
+    // The remaining items, or the first failure.
+    let state = Mutex::new(Ok(items.into_iter()));
+    let lock = || state.lock().unwrap_or_else(PoisonError::into_inner);
+    let next = || lock().as_mut().ok().and_then(Iterator::next);
     thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {
-                while let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    if let Err(error) = work(item) {
-                        next.store(items.len(), Ordering::Relaxed);
-                        failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(error);
-                    }
+                if let Err(error) = std::iter::from_fn(next).try_for_each(&work)
+                    && let state @ Ok(_) = &mut *lock()
+                {
+                    *state = Err(error);
                 }
             });
         }
     });
-    failure.into_inner().unwrap_or_else(PoisonError::into_inner).map_or(Ok(()), Err)
+    state.into_inner().unwrap_or_else(PoisonError::into_inner).map(drop)
 }
 
 /// Reports the time of a backup to the metaserver, which exports it as a metric.

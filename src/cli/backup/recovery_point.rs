@@ -1,22 +1,19 @@
 //! The source of a restore: a backup, or an archive at a point in time.
-//!
-//! At a point in time, a key set is its base backup plus a prefix of the later changes. The prefix
-//! ends before the first transaction that has a later change, so it has no gap and no partial
-//! transaction, even if commit times are not monotonic.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use tandem_client::WatchPosition;
-use tandem_protocol::types::{Key, KeySet, Record, ReplicationLogEntry, Revision};
+use tandem_protocol::types::{KeySet, Revision};
 use tandem_server::print_stderr;
 
 use super::archive::directory;
-use super::archive::log::{self, ArchiveRecord, ArchivedChange};
 use super::archive::segment::ArchiveSegment;
 use super::archive::survey::{self, SegmentScan};
-use super::file::{BackupBlock, BackupFileReader};
+use super::file::BackupFileReader;
 use super::manifest::{BackupManifest, ManifestKeySet};
+use super::replay::{BlockStream, ReplayPlan};
+use super::row::LiveLeases;
+use super::system::SystemRows;
 use super::{damaged, format_time};
 use crate::failure::CommandError;
 
@@ -29,33 +26,10 @@ pub struct RecoveryPoint {
     pub newest: Vec<Revision>,
     /// The highest loss epoch in the backup, or in any segment of the archive.
     pub loss_epoch_max: u32,
-    replay: Option<ArchiveReplayPlan>,
-}
-
-/// The changes to replay on top of a base backup, up to the time `at`.
-struct ArchiveReplayPlan {
-    at: u64,
-    /// When the base backup ended.
-    taken_ms: u64,
-    log: PathBuf,
-    sets: BTreeMap<KeySet, KeySetReplayRange>,
+    pub leases: LiveLeases,
+    replay: Option<ReplayPlan>,
     /// Keeps a running archiver from deleting the segment.
     _pin: Option<std::fs::File>,
-}
-
-/// The changes of one key set that are restored.
-#[derive(Default)]
-struct KeySetReplayRange {
-    /// The offsets of their records in the log.
-    offsets: Vec<u64>,
-    /// The first revision that is not restored.
-    end: Option<Revision>,
-}
-
-impl KeySetReplayRange {
-    fn end_before(&mut self, revision: Revision) {
-        self.end = Some(self.end.map_or(revision, |end| end.min(revision)));
-    }
 }
 
 impl RecoveryPoint {
@@ -81,7 +55,8 @@ impl RecoveryPoint {
                 );
                 return Err(CommandError::usage(message));
             }
-            return Ok(RecoveryPoint::of(directory.to_owned(), manifest, None));
+            let leases = SystemRows::load(directory, &manifest)?.resident.live_leases();
+            return Ok(RecoveryPoint::of(directory.to_owned(), manifest, leases));
         };
         let survey = match at {
             Some(at) => containing(&segments, at)?,
@@ -106,19 +81,12 @@ impl RecoveryPoint {
                 manifest.cluster
             ));
         }
-        let mut replay = ArchiveReplayPlan {
-            at: at.unwrap_or(range.to),
-            taken_ms: range.from,
-            log: survey.segment.log(),
-            sets: BTreeMap::new(),
-            _pin: survey.segment.pin(),
-        };
-        let is_last = |complete_ms: u64, offset: u64| match at {
-            Some(at) => complete_ms >= at,
-            None => offset >= checkpoint.offsets.end,
-        };
-        replay.find_prefixes(&manifest, is_last).map_err(damaged)?;
-        let mut point = RecoveryPoint::of(survey.segment.backup(), manifest, Some(replay));
+        let (pin, backup) = (survey.segment.pin(), survey.segment.backup());
+        let mut replay = ReplayPlan::new(survey.segment.log(), range, at);
+        let system = SystemRows::load(&backup, &manifest)?;
+        let leases = replay.read_log(&manifest, system, checkpoint.offsets.end).map_err(damaged)?;
+        let mut point = RecoveryPoint::of(backup, manifest, leases);
+        (point.replay, point._pin) = (Some(replay), pin);
         let position: WatchPosition = checkpoint.position.parse().unwrap_or_default();
         for (newest, logged) in point.newest.iter_mut().zip(position.key_sets().values()) {
             *newest = logged.revision().max(*newest);
@@ -130,182 +98,30 @@ impl RecoveryPoint {
         Ok(point)
     }
 
-    fn of(
-        directory: PathBuf,
-        manifest: BackupManifest,
-        replay: Option<ArchiveReplayPlan>,
-    ) -> RecoveryPoint {
+    fn of(directory: PathBuf, manifest: BackupManifest, leases: LiveLeases) -> RecoveryPoint {
         let newest = manifest.sets.iter().map(ManifestKeySet::revision).collect();
         let loss_epoch_max = manifest.sets.iter().map(|it| it.loss_epoch).max().unwrap_or(0);
-        RecoveryPoint { directory, manifest, newest, loss_epoch_max, replay }
+        RecoveryPoint {
+            directory,
+            manifest,
+            newest,
+            loss_epoch_max,
+            leases,
+            replay: None,
+            _pin: None,
+        }
     }
 
     /// The point in time as RFC 3339; none for a backup.
     pub fn at(&self) -> Option<String> {
-        self.replay.as_ref().map(|it| format_time(it.at))
+        self.replay.as_ref().map(|it| format_time(it.at()))
     }
 
     /// The content of a key set.
     pub fn source(&self, file: &ManifestKeySet) -> Result<BlockStream<'_>, CommandError> {
-        let set = KeySet(file.set);
-        let base = BackupFileReader::open(file.path(&self.directory), set)?;
-        let cursor = match &self.replay {
-            None => None,
-            Some(replay) => {
-                let prefix = replay.sets.get(&set);
-                Some(ReplayCursor {
-                    replay,
-                    log: log::ArchiveLogReader::open(&replay.log).map_err(damaged)?,
-                    offsets: prefix.map(|it| it.offsets.as_slice()).unwrap_or_default().iter(),
-                    base: file.revision(),
-                    end: prefix.and_then(|it| it.end),
-                    last: file.revision(),
-                    ttls: Vec::new(),
-                })
-            }
-        };
-        Ok(BlockStream { base: Some(base), cursor, end: file.revision() })
+        let base = BackupFileReader::open(file.path(&self.directory), KeySet(file.set))?;
+        BlockStream::new(base, file, self.replay.as_ref(), &self.leases)
     }
-}
-
-impl ArchiveReplayPlan {
-    /// Reads the log up to the checkpoint for whose time and end offset `is_last` holds. Every
-    /// change after that checkpoint was committed after `self.at`.
-    fn find_prefixes(
-        &mut self,
-        manifest: &BackupManifest,
-        is_last: impl Fn(u64, u64) -> bool,
-    ) -> Result<(), String> {
-        let mut reader = log::ArchiveLogReader::open(&self.log)?;
-        let mut latest: Option<(KeySet, ArchivedChange)> = None;
-        loop {
-            let offset = reader.offset();
-            match reader.read_at(offset)? {
-                ArchiveRecord::Changes { set, mut changes } => {
-                    let Some(base) = manifest.sets.get(usize::from(set.0)) else {
-                        let path = self.log.display();
-                        return Err(format!(
-                            "{path} contains changes from a cluster with more key sets"
-                        ));
-                    };
-                    changes.retain(|it| is_after(it, base.revision()));
-                    let prefix = self.sets.entry(set).or_default();
-                    if prefix.end.is_none() && !changes.is_empty() {
-                        prefix.offsets.push(offset);
-                    }
-                    if let Some(late) = changes.iter().find(|it| it.at > self.at) {
-                        prefix.end_before(late.revision);
-                    }
-                    latest = changes.pop().map(|it| (set, it));
-                }
-                ArchiveRecord::Complete { at, .. } if is_last(at, reader.offset()) => {
-                    // Format 1 has checkpoints inside transactions that are not before their time.
-                    if let Some((set, change)) = latest.filter(|(_, it)| it.at >= at) {
-                        self.sets.entry(set).or_default().end_before(change.revision);
-                    }
-                    return Ok(());
-                }
-                ArchiveRecord::Complete { .. } => {}
-            }
-        }
-    }
-
-    /// The remainder at `self.at` of a TTL that was `ttl_ms` at `since_ms`; none if it has expired.
-    fn remaining(&self, ttl_ms: u64, since_ms: u64) -> Option<u64> {
-        ttl_ms.checked_sub(self.at.saturating_sub(since_ms)).filter(|&left| left > 0)
-    }
-}
-
-/// The blocks of a key set, up to `WatchHistoryBlock::End`. An expired key appears as a delete.
-pub struct BlockStream<'a> {
-    base: Option<BackupFileReader>,
-    cursor: Option<ReplayCursor<'a>>,
-    end: Revision,
-}
-
-impl BlockStream<'_> {
-    /// The next block, and its length in the backup's file.
-    pub fn next(&mut self) -> Result<(BackupBlock, u64), CommandError> {
-        if let Some(cursor) = self.cursor.as_mut().filter(|it| !it.ttls.is_empty()) {
-            return Ok((BackupBlock::Ttls(std::mem::take(&mut cursor.ttls)), 0));
-        }
-        if let Some(base) = &mut self.base {
-            let (block, bytes) = base.next()?;
-            match (block, &mut self.cursor) {
-                (BackupBlock::End { .. }, Some(_)) => self.base = None,
-                (BackupBlock::Ttls(ttls), Some(cursor)) => return Ok((cursor.age(ttls), bytes)),
-                (block, _) => return Ok((block, bytes)),
-            }
-        }
-        let Some(cursor) = &mut self.cursor else {
-            return Ok((BackupBlock::End { revision: self.end }, 0));
-        };
-        Ok((cursor.next()?.unwrap_or(BackupBlock::End { revision: cursor.last }), 0))
-    }
-}
-
-/// The changes of a key set after its base backup.
-struct ReplayCursor<'a> {
-    replay: &'a ArchiveReplayPlan,
-    log: log::ArchiveLogReader,
-    offsets: std::slice::Iter<'a, u64>,
-    /// The base backup has all changes up to this revision.
-    base: Revision,
-    /// The first revision that is not restored.
-    end: Option<Revision>,
-    /// The highest revision so far.
-    last: Revision,
-    /// The remaining TTLs of the keys in the previous block. They form the next block.
-    ttls: Vec<(Key, u64)>,
-}
-
-impl ReplayCursor<'_> {
-    /// Takes the TTLs of the base backup, and returns the deletes of the keys that have expired.
-    fn age(&mut self, ttls: Vec<(Key, u64)>) -> BackupBlock {
-        let mut deleted = Vec::new();
-        for (key, ttl_ms) in ttls {
-            match self.replay.remaining(ttl_ms, self.replay.taken_ms) {
-                Some(left) => self.ttls.push((key, left)),
-                None => deleted.push(key),
-            }
-        }
-        BackupBlock::Changes { records: Vec::new(), deleted }
-    }
-
-    fn next(&mut self) -> Result<Option<BackupBlock>, CommandError> {
-        let Some(&offset) = self.offsets.next() else { return Ok(None) };
-        let ArchiveRecord::Changes { changes, .. } = self.log.read_at(offset).map_err(damaged)?
-        else {
-            return Err(damaged(format!(
-                "{} changed while it was read",
-                self.replay.log.display()
-            )));
-        };
-        // A block contains each key at most once.
-        let newest: BTreeMap<Key, ArchivedChange> = changes
-            .into_iter()
-            .filter(|it| is_after(it, self.base) && self.end.is_none_or(|end| it.revision < end))
-            .map(|it| (it.key.clone(), it))
-            .collect();
-        let (mut records, mut deleted) = (Vec::new(), Vec::new());
-        for ArchivedChange { key, value, revision, at, lifetime_ms } in newest.into_values() {
-            self.last = self.last.max(revision);
-            match (value, lifetime_ms.map(|ttl_ms| self.replay.remaining(ttl_ms, at))) {
-                (None, _) | (_, Some(None)) => deleted.push(key),
-                (Some(value), left) => {
-                    self.ttls.extend(left.flatten().map(|left| (key.clone(), left)));
-                    records.push(Record { key, value, revision });
-                }
-            }
-        }
-        Ok(Some(BackupBlock::Changes { records, deleted }))
-    }
-}
-
-/// Whether a logged change is a write after the revision `base`. During a rolling upgrade, an
-/// earlier archiver may have logged the no-op entries of any key set.
-fn is_after(change: &ArchivedChange, base: Revision) -> bool {
-    change.revision > base && !ReplicationLogEntry::is_no_op_key(&change.key)
 }
 
 /// The newest segment. If it is damaged, the user has to choose an earlier recovery point.

@@ -5,11 +5,13 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use tandem_protocol::placement::Partitioner;
-use tandem_protocol::types::{Key, KeySet, Record};
+use tandem_protocol::types::{Key, KeySet};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::file::{BackupBlock, BackupFileReader};
 use super::manifest::{BackupManifest, ManifestKeySet};
+use super::row::{LiveLeases, SavedRow};
+use super::system::SystemRows;
 use super::{damaged, in_parallel, progress_bar};
 use crate::failure::CommandError;
 
@@ -30,10 +32,11 @@ pub fn verify_backup(
     directory: &Path,
     manifest: &BackupManifest,
 ) -> Result<BackupContentSummary, CommandError> {
+    let leases = SystemRows::load(directory, manifest)?.resident.live_leases();
     let progress = progress_bar(BAR, manifest.bytes());
     let total = Mutex::new(BackupContentSummary::default());
     let result = in_parallel(super::cores(), &manifest.sets, |file| {
-        let checked = check_set(directory, manifest.spread(), file);
+        let checked = check_set(directory, manifest.spread(), &leases, file);
         progress.inc(file.bytes);
         let content = checked?;
         let mut total = total.lock().unwrap_or_else(PoisonError::into_inner);
@@ -50,30 +53,28 @@ pub fn verify_backup(
 fn check_set(
     directory: &Path,
     partitioner: Partitioner,
+    leases: &LiveLeases,
     file: &ManifestKeySet,
 ) -> Result<BackupContentSummary, CommandError> {
     let (path, set) = (file.path(directory), KeySet(file.set));
     let corrupt = |why: &str| damaged(format!("the backup is damaged: {} {why}", path.display()));
     let mut reader = BackupFileReader::open(path.clone(), set)?;
     let mut keys: BTreeMap<Key, (u64, u128)> = BTreeMap::new();
-    let put = |keys: &mut BTreeMap<Key, (u64, u128)>, records: Vec<Record>| {
-        for record in records {
-            if partitioner.key_set(&record.key) != set {
-                return Err(corrupt("contains a key from another key set"));
-            }
-            let bytes = (record.key.len() + record.value.len()) as u64;
-            let hash = hash(&record);
-            keys.insert(record.key, (bytes, hash));
-        }
-        Ok(())
-    };
     loop {
         match reader.next()?.0 {
-            BackupBlock::Records(records) => put(&mut keys, records)?,
-            BackupBlock::Changes { records, deleted } => {
-                put(&mut keys, records)?;
-                for key in deleted {
-                    keys.remove(&key);
+            block @ (BackupBlock::Records(_)
+            | BackupBlock::Changes { .. }
+            | BackupBlock::Rows(_)) => {
+                for SavedRow { key, value, .. } in block.into_rows().map(|it| it.restored(leases)) {
+                    let Some(value) = value else {
+                        keys.remove(&key);
+                        continue;
+                    };
+                    if partitioner.key_set(&key) != set {
+                        return Err(corrupt("contains a key from another key set"));
+                    }
+                    let summary = ((key.len() + value.len()) as u64, hash(&key, &value));
+                    keys.insert(key, summary);
                 }
             }
             BackupBlock::Ttls(ttls) => {
@@ -100,10 +101,10 @@ fn check_set(
     }
 }
 
-fn hash(record: &Record) -> u128 {
+fn hash(key: &[u8], value: &[u8]) -> u128 {
     let mut hasher = Xxh3::new();
-    hasher.update(&(record.key.len() as u64).to_le_bytes());
-    hasher.update(&record.key);
-    hasher.update(&record.value);
+    hasher.update(&(key.len() as u64).to_le_bytes());
+    hasher.update(key);
+    hasher.update(value);
     hasher.digest128()
 }

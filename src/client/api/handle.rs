@@ -356,7 +356,9 @@ impl Session {
     }
 
     /// Another session of the same client, for the queries of one watch.
-    pub(crate) fn for_watch(&self) -> Session {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_watch(&self) -> Session {
         self.open.client.open(SessionPurpose::Watch)
     }
 

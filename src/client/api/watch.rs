@@ -8,7 +8,9 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use tandem_os::clock;
 use tandem_protocol::message::{ChangeEvent, Command, Reply};
-use tandem_protocol::types::{Key, Record, Revision, Value};
+use tandem_protocol::row::LeaseId;
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{Key, KeySet, Record, Revision, Value};
 use tandem_protocol::watch::{
     RestartReason, WatchPosition, WatchQuery, WatchQueryId, WatchScope, WatchStart, Watcher,
     WatcherEvent,
@@ -64,6 +66,33 @@ pub enum WatchEvent {
     /// An existing key. A key that changes during the listing is instead delivered as
     /// [`WatchEvent::Changed`] after the listing.
     Present { key: Key, value: Value, revision: Revision },
+}
+
+/// A change with everything that an archive stores. See `Watch::next_row`.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct RowEvent {
+    pub set: KeySet,
+    pub key: Key,
+    /// `None` for a delete.
+    pub value: Option<Value>,
+    pub revision: Revision,
+    /// The commit time on the local wall clock.
+    pub at: SystemTime,
+    /// The TTL as of `at`.
+    pub ttl: Option<Duration>,
+    pub lease: Option<LeaseId>,
+}
+
+impl RowEvent {
+    fn new(set: KeySet, change: ChangeEvent, served_at: Time) -> RowEvent {
+        let ChangeEvent { key, value, revision, age_ms, ttl_ms, lease } = change;
+        let age = Duration::from_millis(age_ms.into());
+        let since_served = Duration::from(clock::now().since(served_at));
+        let at = SystemTime::from(clock::wall_clock()) - since_served - age;
+        let ttl = ttl_ms.map(|left| Duration::from_millis(left) + age);
+        RowEvent { set, key, value, revision, at, ttl, lease }
+    }
 }
 
 /// A stream of changes to a key or prefix. See [`Session::watch`].
@@ -173,6 +202,28 @@ impl Watch {
         }
     }
 
+    /// Also delivers the resident system rows. Needs format 2, and a watch of all keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_system_rows(mut self) -> Watch {
+        self.watcher.include_system_rows();
+        self
+    }
+
+    /// Like [`Watch::next`], but returns `None` for every event other than a change.
+    #[doc(hidden)]
+    pub async fn next_row(&mut self) -> Result<Option<RowEvent>> {
+        loop {
+            match self.watcher.next_event() {
+                Some(WatcherEvent::Changed { set, change, served_at }) => {
+                    return Ok(Some(RowEvent::new(set, change, served_at)));
+                }
+                Some(WatcherEvent::Restarted(_) | WatcherEvent::Present(_)) => return Ok(None),
+                None => self.step().await?,
+            }
+        }
+    }
+
     /// Waits until the watch has started. Every later change is guaranteed to be delivered.
     ///
     /// # Errors
@@ -210,13 +261,10 @@ impl Watch {
 
     fn convert(&mut self, event: WatcherEvent) -> WatchEvent {
         match event {
-            WatcherEvent::Changed { change, served_at } => {
-                let ChangeEvent { key, value, revision, age_ms, ttl_ms, .. } = change;
-                let age = Duration::from_millis(age_ms.into());
-                let since_served = Duration::from(clock::now().since(served_at));
-                let at = SystemTime::from(clock::wall_clock()) - since_served - age;
-                let lifetime = ttl_ms.map(|left| Duration::from_millis(left) + age);
-                WatchEvent::Changed { key, value, revision, at, lifetime }
+            WatcherEvent::Changed { set, change, served_at } => {
+                let RowEvent { key, value, revision, at, ttl, .. } =
+                    RowEvent::new(set, change, served_at);
+                WatchEvent::Changed { key, value, revision, at, lifetime: ttl }
             }
             WatcherEvent::Restarted(reason) => {
                 self.restart_reason = Some(reason);

@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::message::{ChangeEvent, Command, Reply};
 use super::placement::Partitioner;
 use super::time::{Span, Time};
-use super::types::{ClusterId, KeySet, Position, Record, ReplicationLogEntry};
+use super::types::{ClusterId, Key, KeySet, Position, Record, ReplicationLogEntry};
 use position::{PartlyDeliveredTransaction, WatchIdentity};
 pub use position::{RestartReason, WatchPosition, WatchScanCursor, WatchScope};
 
@@ -54,7 +54,7 @@ pub enum WatchStart {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum WatcherEvent {
     /// A committed change. Its age and its remaining TTL are as of `served_at`, or slightly before.
-    Changed { change: ChangeEvent, served_at: Time },
+    Changed { set: KeySet, change: ChangeEvent, served_at: Time },
     /// Changes were missed. The existing keys follow.
     Restarted(RestartReason),
     /// An existing key. A key that changes during the listing is delivered as a change instead.
@@ -139,6 +139,7 @@ pub struct Watcher {
     cluster: ClusterId,
     partitioner: Partitioner,
     has_precise_times: bool,
+    has_system_rows: bool,
     phase: WatchPhase,
     /// The positions from which changes are delivered after the listing.
     start: BTreeMap<KeySet, Position>,
@@ -163,6 +164,7 @@ impl Watcher {
             cluster: ClusterId::default(),
             partitioner: Partitioner::from(1),
             has_precise_times: false,
+            has_system_rows: false,
             phase: WatchPhase::Detached(start),
             start: BTreeMap::new(),
             unsent: VecDeque::new(),
@@ -178,6 +180,12 @@ impl Watcher {
     /// more round trip.
     pub fn use_precise_times(&mut self) {
         self.has_precise_times = true;
+    }
+
+    /// Also delivers the changes of resident system rows (rule 42). The scope must be all keys.
+    pub fn include_system_rows(&mut self) {
+        assert_eq!(self.scope, WatchScope::Prefix(Key::new()));
+        self.has_system_rows = true;
     }
 
     #[must_use]
@@ -304,7 +312,10 @@ impl Watcher {
         self.last_query.0 += 1;
         self.in_flight.insert(self.last_query, InFlightWatchQuery { set, kind, sent_at: now });
         let prefix = self.scope.prefix().clone();
-        let command = Command::Watch { set, prefix, after: from, bytes_max };
+        let command = match self.has_system_rows {
+            true => Command::WatchRows { set, after: from, bytes_max },
+            false => Command::Watch { set, prefix, after: from, bytes_max },
+        };
         Some(WatchQuery { id: self.last_query, command })
     }
 
@@ -412,7 +423,7 @@ impl Watcher {
                     let (op, key) = (change.revision.op, change.key.clone());
                     self.position.partial.insert(set, PartlyDeliveredTransaction { op, key });
                 }
-                WatcherEvent::Changed { change, served_at }
+                WatcherEvent::Changed { set, change, served_at }
             }
             PendingWatchStep::Present(record) => {
                 self.position.listing = Some(WatchScanCursor { after: Some(record.key.clone()) });

@@ -221,7 +221,7 @@ fn precise_time(queries: &[(u64, u64, u32)]) -> u64 {
         let answer = cluster.answer(&operation).expect("there is a change");
         watcher.on_reply(at(received), id, answer).expect("the answer fits");
     }
-    let Some(WatcherEvent::Changed { change, served_at }) = watcher.next_event() else {
+    let Some(WatcherEvent::Changed { change, served_at, .. }) = watcher.next_event() else {
         panic!("a change")
     };
     served_at.since(Time(0)).as_millis() - u64::from(change.age_ms)

@@ -3,5 +3,7 @@
 pub mod archive;
 mod export;
 mod full_backups;
+mod leases;
 mod restore;
 mod revisions;
+mod transactions;

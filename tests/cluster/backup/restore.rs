@@ -18,13 +18,12 @@ use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healt
 const HOUR: Duration = Duration::from_secs(3_600);
 
 fn start(settings: &[&str]) -> (TestCluster, Session) {
+    start_from(ClusterSpec::default(), settings)
+}
+
+fn start_from(plan: ClusterSpec, settings: &[&str]) -> (TestCluster, Session) {
     let settings = settings.iter().map(|&it| it.to_owned()).collect();
-    let cluster = TestCluster::start(&ClusterSpec {
-        key_sets: 2,
-        servers: 2,
-        settings,
-        ..ClusterSpec::default()
-    });
+    let cluster = TestCluster::start(&ClusterSpec { key_sets: 2, servers: 2, settings, ..plan });
     let client = client(&cluster);
     until_healthy(&client);
     (cluster, client.session().with_timeout(RECOVERY_TIMEOUT))
@@ -81,8 +80,27 @@ fn deleted_prefixes_are_restored_into_a_live_cluster() {
 }
 
 #[test]
-fn a_held_lock_is_not_overwritten() {
+fn a_held_lock_is_never_overwritten() {
     let (cluster, session) = start(&[]);
+    put(&session, &["lock", "leased"], "old");
+    let backup = back_up(&cluster);
+    block_on(session.delete("lock")).expect("the cluster serves");
+    let lock = block_on(session.try_lock("lock", "holder", HOUR)).expect("the cluster serves");
+    let lease = block_on(session.grant_lease("name", HOUR)).expect("the cluster serves");
+    let (mut lock, mut lease) = lock.zip(lease).expect("both are free");
+    assert!(block_on(lease.put("leased", "new")).expect("the cluster serves"));
+
+    let counts = done(&cluster, &["admin", "restore", &backup, "--over"]);
+    assert_eq!(counts["skipped"]["keys"], 2);
+    let counts = done(&cluster, &["admin", "restore", &backup, "--over-ttl"]);
+    assert_eq!(counts["skipped_keys"], json!([{ "key": "lock", "reason": "locked" }]));
+    assert_eq!(values(&session, &["lock", "leased"]), "holder old");
+    assert!(block_on(lock.renew()).expect("the cluster serves"));
+}
+
+#[test]
+fn a_lock_of_format_1_is_overwritten_only_on_request() {
+    let (cluster, session) = start_from(ClusterSpec::default().at_format_1(), &[]);
     let lock = |holder| {
         let taken = block_on(session.try_lock("lock", holder, HOUR));
         taken.expect("the cluster serves").expect("the lock is free")

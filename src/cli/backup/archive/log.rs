@@ -16,6 +16,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use tandem_protocol::row::LeaseId;
 use tandem_protocol::types::{Key, KeySet, Revision, Value};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
@@ -39,6 +40,29 @@ pub enum ArchiveRecord {
     /// A checkpoint: every change committed before `at` is in an earlier record. The watch resumes
     /// from `position`.
     Complete { at: u64, position: String },
+    /// Like `Changes`, if a key is attached to a lease. Only clusters of format 2 have such keys.
+    AttachedChanges { set: KeySet, changes: Vec<ArchivedRow> },
+}
+
+impl ArchiveRecord {
+    pub fn of_rows(set: KeySet, rows: Vec<ArchivedRow>) -> ArchiveRecord {
+        if rows.iter().any(|it| it.lease.is_some()) {
+            return ArchiveRecord::AttachedChanges { set, changes: rows };
+        }
+        ArchiveRecord::Changes { set, changes: rows.into_iter().map(|it| it.change).collect() }
+    }
+
+    /// The inverse of `of_rows`; none for a checkpoint.
+    pub fn into_rows(self) -> Option<(KeySet, Vec<ArchivedRow>)> {
+        match self {
+            ArchiveRecord::Changes { set, changes } => {
+                let rows = changes.into_iter().map(|change| ArchivedRow { change, lease: None });
+                Some((set, rows.collect()))
+            }
+            ArchiveRecord::AttachedChanges { set, changes } => Some((set, changes)),
+            ArchiveRecord::Complete { .. } => None,
+        }
+    }
 }
 
 /// The variant index of `ArchiveRecord::Complete` in its encoding.
@@ -54,6 +78,13 @@ pub struct ArchivedChange {
     pub at: u64,
     /// The TTL, counted from `at`.
     pub lifetime_ms: Option<u64>,
+}
+
+/// A change of a key or, at format 2, of a resident system row.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+pub struct ArchivedRow {
+    pub change: ArchivedChange,
+    pub lease: Option<LeaseId>,
 }
 
 /// Whether the file is a change log.
@@ -220,6 +251,12 @@ impl ArchiveLogReader {
         let read =
             self.input.seek_relative(by).map_err(ArchiveLogError::from).and_then(|()| self.next());
         read.and_then(|it| it.ok_or(ArchiveLogError::Short)).map_err(|fault| self.describe(&fault))
+    }
+
+    /// Like `read_at`, for a record with changes.
+    pub fn read_rows_at(&mut self, offset: u64) -> Result<(KeySet, Vec<ArchivedRow>), String> {
+        let rows = self.read_at(offset)?.into_rows();
+        rows.ok_or_else(|| format!("{} changed while it was read", self.path.display()))
     }
 
     pub fn describe(&self, fault: &ArchiveLogError) -> String {

@@ -11,6 +11,7 @@ use tandem_server::print_stderr;
 
 use super::super::file::{BackupBlock, BackupFileReader};
 use super::super::manifest::BackupManifest;
+use super::super::system::SystemRows;
 use super::directory::ArchiveDirectory;
 use super::segment::ArchiveSegment;
 use super::survey::SegmentScan;
@@ -69,7 +70,9 @@ fn delete(segment: &ArchiveSegment) {
 /// Checks every checksum of a base backup in constant memory. Returns early if it is cancelled.
 pub fn read_base(segment: &ArchiveSegment, cancel: &AtomicBool) -> Result<(), CommandError> {
     let backup = segment.backup();
-    for file in BackupManifest::load(&backup)?.sets {
+    let manifest = BackupManifest::load(&backup)?;
+    SystemRows::load(&backup, &manifest)?;
+    for file in manifest.sets {
         let mut reader = BackupFileReader::open(file.path(&backup), KeySet(file.set))?;
         while !matches!(reader.next()?.0, BackupBlock::End { .. }) {
             if cancel.load(Ordering::Relaxed) {

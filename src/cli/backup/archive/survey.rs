@@ -5,6 +5,8 @@
 
 use std::ops::Range;
 
+use tandem_protocol::system::is_system;
+
 use super::super::manifest::BackupManifest;
 use super::log::{self, ArchiveLogError, ArchiveRecord};
 use super::segment::{ArchiveSegment, SegmentState};
@@ -159,7 +161,6 @@ impl SegmentScan<'_> {
         loop {
             let start = reader.offset();
             match reader.next()? {
-                Some(ArchiveRecord::Changes { changes, .. }) => count += changes.len() as u64,
                 Some(ArchiveRecord::Complete { at, position }) => {
                     // In format 1, times follow the wall clock when it steps backwards.
                     to = at.max(to);
@@ -168,6 +169,10 @@ impl SegmentScan<'_> {
                         from.map(|from| SegmentRecoveryWindow { from, to, changes: count });
                     let offsets = start..reader.offset();
                     self.checkpoint = Some(ArchiveCheckpoint { position, offsets });
+                }
+                Some(record) => {
+                    let rows = record.into_rows().into_iter().flat_map(|(_, rows)| rows);
+                    count += rows.filter(|it| !is_system(&it.change.key)).count() as u64;
                 }
                 None => return Ok(()),
             }

@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, UNIX_EPOCH};
 
+use tandem_client::RowEvent;
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Record, Revision, Value};
 use tempfile::TempDir;
@@ -23,9 +25,10 @@ use super::retention;
 use super::segment::{ArchiveSegment, SegmentState};
 use super::survey::{SegmentEnd, SegmentScan};
 use super::timeline::ClockReadings;
-use super::writer::{CommittedChange, SegmentWriter};
+use super::writer::SegmentWriter;
 use crate::backup::format_time;
 use crate::backup::recovery_point::RecoveryPoint;
+use crate::backup::row::{SavedExpiration, SavedRow};
 
 /// All times of the tests are milliseconds after this one.
 const T0: u64 = 1_800_000_000_000;
@@ -46,13 +49,13 @@ fn now(ms: u64) -> ClockReadings {
     ClockReadings { monotonic: Time(ms * 1_000_000), wall: i128::from(T0 + ms) * 1_000_000 }
 }
 
-fn put(op: u64, key: &'static str, value: impl Into<Value>, ms: u64) -> CommittedChange {
+fn put(op: u64, key: &'static str, value: impl Into<Value>, ms: u64) -> RowEvent {
     let at = UNIX_EPOCH + Duration::from_millis(T0 + ms);
     let (key, value) = (key.into(), Some(value.into()));
-    CommittedChange { set: SET, key, value, revision: revision(op), at, ttl: None }
+    RowEvent { set: SET, key, value, revision: revision(op), at, ttl: None, lease: None }
 }
 
-fn append(writer: &mut SegmentWriter, change: CommittedChange, ms: u64) {
+fn append(writer: &mut SegmentWriter, change: RowEvent, ms: u64) {
     writer.append(change, now(ms)).expect("writable");
 }
 
@@ -66,13 +69,17 @@ fn begin(archive: &Path, cluster: &str, from: u64) -> SegmentWriter {
     let mut writer = SegmentWriter::create(archive, cluster, now(from - 1)).expect("writable");
     let backup = writer.segment().backup();
     fs::create_dir(&backup).expect("writable");
-    let mut file = file::BackupFileWriter::create(&path_of(&backup, SET), SET).expect("writable");
+    let mut file = file::BackupFileWriter::create(&path_of(&backup, SET), SET, FormatVersion::V1)
+        .expect("writable");
     let record =
         |key: &'static str| Record { key: key.into(), value: "0".into(), revision: revision(1) };
     file.write(&BackupBlock::Records(vec![record("base"), record("lock")])).expect("writable");
     let bytes = file.end(revision(1), vec![("lock".into(), 250)]).expect("writable");
-    let manifest =
-        BackupManifest::new(cluster.to_owned(), vec![ManifestKeySet::new(SET, revision(1), bytes)]);
+    let manifest = BackupManifest::new(
+        FormatVersion::V1,
+        cluster.to_owned(),
+        vec![ManifestKeySet::new(SET, revision(1), bytes)],
+    );
     manifest.store(&backup).expect("writable");
     writer.end_base(now(from - 1));
     checkpoint(&mut writer, from);
@@ -148,9 +155,7 @@ fn restore_with_warnings(path: &Path, at: Option<u64>) -> Result<(Keys, Vec<Stri
     let point = point.map_err(|it| it.message)?;
     let mut source = point.source(&point.manifest.sets[0]).map_err(|it| it.message)?;
     loop {
-        let (records, deleted) = match source.next().map_err(|it| it.message)?.0 {
-            BackupBlock::Records(records) => (records, Vec::new()),
-            BackupBlock::Changes { records, deleted } => (records, deleted),
+        let block = match source.next().map_err(|it| it.message)?.0 {
             BackupBlock::Ttls(ttls) => {
                 for (key, ttl) in ttls {
                     keys.get_mut(&key).expect("a TTL follows its key").1 = Some(ttl);
@@ -158,9 +163,15 @@ fn restore_with_warnings(path: &Path, at: Option<u64>) -> Result<(Keys, Vec<Stri
                 continue;
             }
             BackupBlock::End { .. } => return Ok((keys, warnings)),
+            block => block,
         };
-        keys.extend(records.into_iter().map(|it| (it.key, (it.value, None))));
-        keys.retain(|key, _| !deleted.contains(key));
+        for SavedRow { key, value, expiration } in block.into_rows() {
+            let ttl = if let SavedExpiration::After(ttl) = expiration { Some(ttl) } else { None };
+            match value {
+                Some(value) => keys.insert(key, (value, ttl)),
+                None => keys.remove(&key),
+            };
+        }
     }
 }
 
@@ -333,7 +344,7 @@ fn ttls_are_as_of_the_recovery_point() {
     let archive = archive(&[]);
     let mut writer = begin(archive.path(), "a", 1_000);
     let ttl = Some(Duration::from_millis(100));
-    append(&mut writer, CommittedChange { ttl, ..put(2, "base", "2", 1_100) }, 1_100);
+    append(&mut writer, RowEvent { ttl, ..put(2, "base", "2", 1_100) }, 1_100);
     append(&mut writer, put(3, "lock", "3", 1_240), 1_240);
     checkpoint(&mut writer, 1_300);
     let at = |ms| restore(archive.path(), Some(ms)).expect("restorable");
@@ -351,7 +362,7 @@ fn times_do_not_follow_the_wall_clock_backwards() {
     let stepped =
         |ms| ClockReadings { wall: now(ms).wall - i128::from(HOUR_MS) * 1_000_000, ..now(ms) };
     let change = put(5, "count", "after the step", 1_350);
-    let change = CommittedChange { at: change.at - Duration::from_millis(HOUR_MS), ..change };
+    let change = RowEvent { at: change.at - Duration::from_millis(HOUR_MS), ..change };
     writer.append(change, stepped(1_360)).expect("writable");
     writer.checkpoint(now(1_400).monotonic, "position", stepped(1_400)).expect("writable");
     assert!(writer.has_clock_stepped());
@@ -379,7 +390,7 @@ fn no_op_entries_of_another_key_set_do_not_cut_a_restore_short() {
     let archive = archive(&[]);
     let mut writer = begin(archive.path(), "a", 1_000);
     append(&mut writer, put(9, "kept", "1", 1_010), 1_010);
-    append(&mut writer, CommittedChange { value: None, ..put(3, "", "", 1_090) }, 1_090);
+    append(&mut writer, RowEvent { value: None, ..put(3, "", "", 1_090) }, 1_090);
     checkpoint(&mut writer, 1_100);
     let restored = restore(archive.path(), Some(1_050)).expect("restorable");
     assert!(restored.contains_key("kept".as_bytes()));
@@ -422,7 +433,7 @@ fn records_are_bounded_and_larger_ones_of_format_1_are_read() {
     let mut reader = log::ArchiveLogReader::open(&writer.segment().log()).expect("readable");
     let counts = std::iter::from_fn(|| reader.next().expect("intact")).map(|it| match it {
         ArchiveRecord::Changes { changes, .. } => changes.len(),
-        ArchiveRecord::Complete { .. } => 0,
+        ArchiveRecord::Complete { .. } | ArchiveRecord::AttachedChanges { .. } => 0,
     });
     assert_eq!(counts.collect::<Vec<_>>(), [0, 1, 1, 1, 1, 0]);
 

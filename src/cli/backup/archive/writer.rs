@@ -5,12 +5,12 @@
 
 use std::io;
 use std::path::Path;
-use std::time::{Duration, SystemTime};
 
+use tandem_client::RowEvent;
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{Key, KeySet, Revision, Value};
+use tandem_protocol::types::{KeySet, Value};
 
-use super::log::{self, ArchiveRecord, ArchivedChange};
+use super::log::{self, ArchiveRecord, ArchivedChange, ArchivedRow};
 use super::segment::{ArchiveSegment, SegmentState, SyncedPosition};
 use super::survey::ArchiveCheckpoint;
 use super::timeline::{ArchiveClock, ClockReadings};
@@ -20,22 +20,11 @@ use super::timeline::{ArchiveClock, ClockReadings};
 const BATCH_CHANGES_MAX: usize = 1_024;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// A change as the watch delivered it.
-#[derive(Clone, Debug)]
-pub struct CommittedChange {
-    pub set: KeySet,
-    pub key: Key,
-    pub value: Option<Value>,
-    pub revision: Revision,
-    pub at: SystemTime,
-    pub ttl: Option<Duration>,
-}
-
 /// Changes of one key set that are not in the log yet.
 #[derive(Default)]
 struct ChangeBatch {
     set: u16,
-    changes: Vec<ArchivedChange>,
+    changes: Vec<ArchivedRow>,
     bytes: usize,
 }
 
@@ -104,8 +93,8 @@ impl SegmentWriter {
         self.timeline.has_stepped()
     }
 
-    pub fn append(&mut self, change: CommittedChange, now: ClockReadings) -> io::Result<()> {
-        let CommittedChange { set, key, value, revision, at, ttl } = change;
+    pub fn append(&mut self, change: RowEvent, now: ClockReadings) -> io::Result<()> {
+        let RowEvent { set, key, value, revision, at, ttl, lease } = change;
         let bytes = key.len() + value.as_ref().map_or(0, Value::len);
         let is_full = self.batch.changes.len() >= BATCH_CHANGES_MAX
             || self.batch.bytes + bytes > BATCH_BYTES_MAX;
@@ -118,7 +107,8 @@ impl SegmentWriter {
         let lifetime_ms = ttl.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX));
         self.batch.set = set.0;
         self.batch.bytes += bytes;
-        self.batch.changes.push(ArchivedChange { key, value, revision, at, lifetime_ms });
+        let change = ArchivedChange { key, value, revision, at, lifetime_ms };
+        self.batch.changes.push(ArchivedRow { change, lease });
         Ok(())
     }
 
@@ -127,7 +117,7 @@ impl SegmentWriter {
         if changes.is_empty() {
             return Ok(());
         }
-        self.log.append(&ArchiveRecord::Changes { set: KeySet(set), changes })
+        self.log.append(&ArchiveRecord::of_rows(KeySet(set), changes))
     }
 
     /// Records that the base backup is complete. The backup has no write that is later than `now`.

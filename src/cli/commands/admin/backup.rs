@@ -7,7 +7,7 @@ use serde_json::json;
 use tandem_client::block_on;
 use tandem_server::Exit;
 
-use crate::backup::snapshot::take_backup;
+use crate::backup::take::take_backup;
 use crate::backup::{now_ms, report_to_metaserver};
 use crate::command::{CliCommand, ClientTask, TaskProfile, TaskWorkload, ValidatedTask};
 use crate::context::CommandContext;
@@ -15,9 +15,9 @@ use crate::failure::CommandError;
 use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::GlobalOptions;
 
-/// Back up all keys online, as one snapshot per key set.
+/// Back up all keys online, as a consistent snapshot.
 ///
-/// Each key set is consistent at one revision, but key sets are captured at different times.
+/// The backup contains each transaction entirely or not at all. Writes do not pause.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {

@@ -6,6 +6,10 @@
 //!
 //! While a base backup runs, changes go to both the current segment and the next one. So there is
 //! no gap between two segments unless the watch was restarted.
+//!
+//! At format 2 the watch includes the resident system rows (rule 42). A watch of format 1 lacks
+//! them, so each of its checkpoints first proves that the cluster is not finalized. Once it is, the
+//! segment ends at the previous checkpoint, and a segment of format 2 begins.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,10 +20,10 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use tandem_client::{
-    self as client, ErrorKind, Session, Watch, WatchEvent, WatchFrom, WatchPosition,
+    self as client, ErrorKind, RowEvent, Session, Watch, WatchFrom, WatchPosition,
 };
 use tandem_os::clock;
-use tandem_protocol::placement::Partitioner;
+use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::Key;
 use tandem_server::process::inherited;
@@ -33,9 +37,10 @@ use crate::backup::archive::directory::ArchiveDirectory;
 use crate::backup::archive::segment::{self, ArchiveSegment, SegmentState};
 use crate::backup::archive::survey::{self, SegmentScan};
 use crate::backup::archive::timeline::ClockReadings;
-use crate::backup::archive::writer::{CommittedChange, SegmentWriter};
+use crate::backup::archive::writer::SegmentWriter;
 use crate::backup::archive::{RetentionPolicy, retention, unwritable};
-use crate::backup::snapshot::take_backup;
+use crate::backup::positions::is_finalized;
+use crate::backup::take::take_backup;
 use crate::backup::{format_time, now_ms, report_to_metaserver};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
@@ -51,8 +56,11 @@ const SHORT_PAUSE: Duration = Duration::from_millis(10);
 /// The delay before a failed base backup is retried.
 const RETRY_DELAY: Span = Span::from_millis(10_000);
 
-/// The delay before a lost key set is asked again.
-const LOST_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The timeout of a query for the cluster's format. The archiver handles nothing else meanwhile.
+const FORMAT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The delay before a key set that is lost, or not finalized yet, is asked again.
+const OUTAGE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// How often the archive's progress is reported to the metaserver, for its metrics.
 const REPORT_INTERVAL_MS: u64 = 60_000;
@@ -92,7 +100,8 @@ pub fn run(
             policy,
             started: ClockReadings::read(),
             cluster: view.cluster.to_string(),
-            partitioner: view.spread(),
+            key_sets: view.spread().count,
+            format: FormatVersion::V1,
             threads,
             done,
             outcomes,
@@ -133,6 +142,8 @@ enum ArchiverJobResult {
 struct TimedWatchPosition {
     time: Time,
     position: WatchPosition,
+    /// The client has learned that the cluster has format 2.
+    has_format_2: bool,
 }
 
 impl TimedWatchPosition {
@@ -154,7 +165,9 @@ struct Archiver<'scope, 'env> {
     policy: RetentionPolicy,
     started: ClockReadings,
     cluster: String,
-    partitioner: Partitioner,
+    key_sets: u16,
+    /// The format of the watch, and of the segments that receive its changes.
+    format: FormatVersion,
     threads: &'scope Scope<'scope, 'env>,
     done: mpsc::UnboundedSender<ArchiverJobResult>,
     outcomes: mpsc::UnboundedReceiver<ArchiverJobResult>,
@@ -179,8 +192,14 @@ impl Archiver<'_, '_> {
             (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
         inherited::disable_default_termination();
         let session = self.context.session();
-        let interval = Span::from_millis(MARK_INTERVAL_MS.max(self.partitioner.count.into()));
-        let mut watch = watch_all(&session, self.resume()?);
+        let interval = Span::from_millis(MARK_INTERVAL_MS.max(self.key_sets.into()));
+        let impatient = session.with_timeout(FORMAT_TIMEOUT);
+        // After an error, the first checkpoint corrects the format.
+        if impatient.supports_format_2().await.unwrap_or(false) {
+            self.format = FormatVersion::V2;
+        }
+        let from = self.resume()?;
+        let mut watch = self.watch_all(&session, from);
         let mut marking = Box::pin(mark(&session, Duration::ZERO));
         let mut awaited: Option<TimedWatchPosition> = None;
         let mut stop: Option<PendingShutdown> = None;
@@ -215,16 +234,14 @@ impl Archiver<'_, '_> {
                 Some(outcome) = self.outcomes.recv() => self.on_outcome(outcome)?,
                 mark = &mut marking, if has_begun && awaited.is_none() => awaited = Some(mark?),
                 event = next_event(&mut watch) => match event? {
-                    None => {}
-                    Some(WatchEvent::Changed { key, value, revision, at, lifetime }) => {
-                        let set = self.partitioner.key_set(&key);
-                        let ttl = lifetime;
-                        self.append(&CommittedChange { set, key, value, revision, at, ttl })?;
-                    }
-                    // The watch has restarted.
-                    Some(_) => {
-                        self.on_gap()?;
-                        watch = watch_all(&session, WatchFrom::Now);
+                    WatchProgress::Started => {}
+                    WatchProgress::Changed(change) => self.append(&change)?,
+                    WatchProgress::Restarted => {
+                        self.on_gap(
+                            "the change history is no longer available, or a key set was revived \
+                             or restored",
+                        )?;
+                        watch = self.watch_all(&session, WatchFrom::Now);
                         // The new watch never passes a mark of an earlier loss epoch.
                         awaited = None;
                         marking.set(mark(&session, Duration::ZERO));
@@ -238,8 +255,25 @@ impl Archiver<'_, '_> {
                 stop = Some(PendingShutdown { requested: clock::now(), checkpoints: 0 });
                 marking.set(mark(&session, Duration::ZERO));
             }
-            let reached = awaited.take_if(|it| it.is_reached(&watch));
-            let Some(TimedWatchPosition { time, .. }) = reached else { continue };
+            // A watch of format 1 is not told of changes of system rows, so it may never reach a mark.
+            let is_format_1 = self.format == FormatVersion::V1;
+            let reached = awaited.take_if(|it| it.is_reached(&watch) || is_format_1 && it.has_format_2);
+            let Some(TimedWatchPosition { time, has_format_2, .. }) = reached else { continue };
+            if is_format_1 {
+                let finalized = match has_format_2 {
+                    true => Ok(true),
+                    false => is_finalized(&impatient, self.key_sets).await,
+                };
+                if matches!(finalized, Ok(true)) {
+                    self.format = FormatVersion::V2;
+                    self.on_gap("the cluster was finalized to format 2")?;
+                    watch = self.watch_all(&session, WatchFrom::Now);
+                }
+                if !matches!(finalized, Ok(false)) {
+                    marking.set(mark(&session, OUTAGE_RETRY_DELAY));
+                    continue;
+                }
+            }
             self.checkpoint(time, watch.position())?;
             warn_at = Some(clock::now() + STALL_WARNING);
             if let Some(stop) = &mut stop
@@ -254,6 +288,11 @@ impl Archiver<'_, '_> {
             let pause = (time + interval).since(clock::now()).into();
             marking.set(mark(&session, if stop.is_some() { SHORT_PAUSE } else { pause }));
         }
+    }
+
+    fn watch_all(&self, session: &Session, from: WatchFrom) -> Watch {
+        let watch = session.watch(Key::new(), from).with_precise_times();
+        if self.format == FormatVersion::V2 { watch.with_system_rows() } else { watch }
     }
 
     fn failed(&self, error: &io::Error) -> CommandError {
@@ -279,6 +318,7 @@ impl Archiver<'_, '_> {
             ));
             return Ok(WatchFrom::Now);
         };
+        self.format = newest.manifest.as_ref().map_or(self.format, |it| it.format());
         let segment = newest.segment.clone();
         self.jobs.push_back(ArchiverJob::CheckBase(Box::new(segment.clone())));
         let writer = SegmentWriter::resume(segment, checkpoint, range.to, ClockReadings::read());
@@ -301,11 +341,14 @@ impl Archiver<'_, '_> {
                  the cluster was re-created, or this is a different cluster"
             ));
         }
+        if survey.manifest.as_ref().is_some_and(|it| it.format() < self.format) {
+            return Some(format!("the cluster was finalized to format 2 after segment {name}"));
+        }
         let is_owned = survey.segment.is_owned() && segment::is_file(&survey.segment.log());
         (!is_owned).then(|| format!("segment {name} is unmarked or behind a symbolic link"))
     }
 
-    fn append(&mut self, change: &CommittedChange) -> Result<(), CommandError> {
+    fn append(&mut self, change: &RowEvent) -> Result<(), CommandError> {
         let now = ClockReadings::read();
         let mut writers = self.current.iter_mut().chain(&mut self.next);
         let appended = writers.try_for_each(|it| it.append(change.clone(), now));
@@ -342,12 +385,11 @@ impl Archiver<'_, '_> {
     }
 
     /// The watch has missed changes, so no open segment can be continued.
-    fn on_gap(&mut self) -> Result<(), CommandError> {
+    fn on_gap(&mut self, cause: &str) -> Result<(), CommandError> {
         let since =
             self.complete_ms.map(|at| format!(" from {}", format_time(at))).unwrap_or_default();
         print_stderr(format_args!(
-            "tandem: the change history is no longer available, or a key set was revived or \
-             restored: the archive has a gap{since} until its next base backup is complete"
+            "tandem: {cause}: the archive has a gap{since} until its next base backup is complete"
         ));
         self.jobs.clear();
         self.backup_due = Some(clock::now());
@@ -450,15 +492,18 @@ impl<'scope> Archiver<'scope, '_> {
     }
 }
 
-fn watch_all(session: &Session, from: WatchFrom) -> Watch {
-    session.watch(Key::new(), from).with_precise_times()
+enum WatchProgress {
+    Started,
+    Changed(RowEvent),
+    Restarted,
 }
 
-/// The next event, or none when the watch has just begun.
-async fn next_event(watch: &mut Watch) -> client::Result<Option<WatchEvent>> {
-    retry_while_lost(async || match watch.has_begun() {
-        true => watch.next().await.map(Some),
-        false => watch.ready().await.map(|()| None),
+async fn next_event(watch: &mut Watch) -> client::Result<WatchProgress> {
+    retry_during_outage(async || match watch.has_begun() {
+        true => {
+            Ok(watch.next_row().await?.map_or(WatchProgress::Restarted, WatchProgress::Changed))
+        }
+        false => watch.ready().await.map(|()| WatchProgress::Started),
     })
     .await
 }
@@ -466,21 +511,27 @@ async fn next_event(watch: &mut Watch) -> client::Result<Option<WatchEvent>> {
 /// Takes a mark after `pause`. During an outage it waits until every key set answers.
 async fn mark(session: &Session, pause: Duration) -> client::Result<TimedWatchPosition> {
     sleep(pause).await;
-    retry_while_lost(async || {
+    retry_during_outage(async || {
         let time = clock::now();
-        Ok(TimedWatchPosition { time, position: session.watch_position().await? })
+        let position = session.watch_position().await?;
+        let has_format_2 = session.supports_format_2().await.unwrap_or(false);
+        Ok(TimedWatchPosition { time, position, has_format_2 })
     })
     .await
 }
 
-/// A lost key set is an outage: a replica may return, or an administrator may revive it.
-async fn retry_while_lost<T>(
+/// A lost key set is an outage: a replica may return, or an administrator may revive it. So is a
+/// server that has not learned of the finalization yet.
+async fn retry_during_outage<T>(
     mut attempt: impl AsyncFnMut() -> client::Result<T>,
 ) -> client::Result<T> {
     loop {
         match attempt().await {
-            Err(error) if error.kind() == ErrorKind::DataLost => {
-                sleep(LOST_RETRY_DELAY).await;
+            Err(error)
+                if error.kind() == ErrorKind::DataLost
+                    || error.kind() == ErrorKind::FormatNotFinalized =>
+            {
+                sleep(OUTAGE_RETRY_DELAY).await;
             }
             result => return result,
         }

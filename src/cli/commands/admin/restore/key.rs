@@ -6,14 +6,22 @@
 //!      +--has a TTL--> Compare <--mismatch after an unknown outcome
 //! ```
 //!
-//! A lock or lease is a key with a TTL, and nothing else identifies it, so no key with a TTL is
-//! overwritten. Setting a TTL changes the key's revision, so the write's condition makes the check
-//! atomic. A write with an unknown outcome is repeated only with the same condition, so it cannot
-//! overwrite a value that was written after it.
+//! At format 1, a lock or lease is a key with a TTL, and nothing else identifies it. So no key with a
+//! TTL or a lease is overwritten without `--over-ttl`, and a lock of format 2 never is. Setting a TTL
+//! or a lease changes the key's revision, so the write's condition makes the check atomic. A write
+//! with an unknown outcome is repeated only with the same condition, so it cannot overwrite a value
+//! that was written after it.
 
-use tandem_client::{CommandPipeline, Error, Expect, Unknown};
-use tandem_protocol::message::{Command, Reply};
-use tandem_protocol::types::{Key, Value};
+use std::ops::ControlFlow;
+
+use tandem_client::{BatchOutcome, Error, Expect, Unknown};
+use tandem_protocol::message::{
+    Batch, Command, Condition, LeaseKind, Only, Outcome, Reply, Requirement, Step, StepAction,
+    StepResult,
+};
+use tandem_protocol::row::LeaseId;
+use tandem_protocol::system::is_reserved;
+use tandem_protocol::types::{Key, KeySet, Revision, Value};
 
 /// The maximum number of write attempts for one key.
 const ATTEMPTS_MAX: u32 = 10;
@@ -44,12 +52,47 @@ pub(super) enum SkipReason {
     HasTtl,
     /// Another client wrote the key during the restore.
     Modified,
+    /// The key is a held lock.
+    Locked,
+    /// The key is the name key of a lease in the backup, and exists without that lease.
+    NameTaken,
+    /// The key's lease was revoked during the restore.
+    LeaseRevoked,
+    /// The key is from an older version, and has the prefix of system rows.
+    Reserved,
 }
+
+/// How a key expires in the target cluster.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) enum TargetExpiration {
+    Never,
+    /// The TTL in milliseconds.
+    After(u64),
+    WithLease {
+        lease: LeaseId,
+        name_key: Key,
+        /// The key set of the attached key.
+        attaches: KeySet,
+    },
+}
+
+/// The next request for a key.
+pub(super) enum KeyRequest {
+    /// Its result goes to `KeyRestore::on_result`.
+    Command(Command),
+    /// Its result goes to `KeyRestore::on_attached`.
+    Attach(Batch),
+}
+
+/// The index of the condition on the lease in `KeyRequest::Attach`.
+const LEASE_CONDITION: usize = 1;
 
 #[derive(Clone, Debug, Eq, PartialEq)]
 enum RestoreStep {
     /// Reads the key's revision and TTL.
     Inspect,
+    /// Finds out whether the key, which has this revision and lease, is a lock.
+    FindLease(Revision, LeaseId),
     Write(Expect),
     /// Reads the key's value, and compares it with the backup's.
     Compare {
@@ -63,7 +106,7 @@ enum RestoreStep {
 pub(super) struct KeyRestore {
     pub(super) key: Key,
     value: Value,
-    ttl_ms: Option<u64>,
+    expiration: TargetExpiration,
     policy: ConflictPolicy,
     step: RestoreStep,
     attempts: u32,
@@ -75,13 +118,15 @@ impl KeyRestore {
     pub(super) fn new(
         key: Key,
         value: Value,
-        ttl_ms: Option<u64>,
+        expiration: TargetExpiration,
         policy: ConflictPolicy,
     ) -> KeyRestore {
         let step = RestoreStep::Inspect;
         let mut restore =
-            KeyRestore { key, value, ttl_ms, policy, step, attempts: 0, in_doubt: false };
-        if !policy.expects_keys {
+            KeyRestore { key, value, expiration, policy, step, attempts: 0, in_doubt: false };
+        if is_reserved(&restore.key) {
+            restore.step = RestoreStep::Done(RestoreOutcome::Skipped(SkipReason::Reserved));
+        } else if !policy.expects_keys {
             restore.step = restore.write(Expect::Absent);
         }
         restore
@@ -90,10 +135,6 @@ impl KeyRestore {
     /// The length of the key and its value.
     pub(super) fn bytes(&self) -> usize {
         self.key.len() + self.value.len()
-    }
-
-    pub(super) fn outcome(&self) -> Option<RestoreOutcome> {
-        if let RestoreStep::Done(outcome) = self.step { Some(outcome) } else { None }
     }
 
     /// Whether the next request is a write.
@@ -106,27 +147,78 @@ impl KeyRestore {
         self.in_doubt
     }
 
-    /// Sends the next request, if there is no outcome yet.
-    pub(super) fn submit(&self, pipeline: &mut CommandPipeline, tag: u64) {
+    /// The next request, or the outcome.
+    pub(super) fn next(&self) -> ControlFlow<RestoreOutcome, KeyRequest> {
         let (key, value) = (self.key.clone(), self.value.clone());
-        match (self.step.clone(), self.ttl_ms) {
-            (RestoreStep::Inspect, _) => pipeline.submit(Command::Stat { key }, tag),
-            (RestoreStep::Write(expect), None) => {
-                pipeline.submit(Command::Cas { key, expect, value: Some(value) }, tag);
+        let command = match (self.step.clone(), self.expiration.clone()) {
+            (RestoreStep::Inspect, _) => Command::Stat { key },
+            (RestoreStep::FindLease(_, lease), _) => Command::FindLease { lease },
+            (RestoreStep::Write(expect), TargetExpiration::Never) => {
+                Command::Cas { key, expect, value: Some(value) }
             }
-            (RestoreStep::Write(expect), Some(ttl_ms)) => {
-                pipeline.submit(Command::CasWithTtl { key, expect, value, ttl_ms }, tag);
+            (RestoreStep::Write(expect), TargetExpiration::After(ttl_ms)) => {
+                Command::CasWithTtl { key, expect, value, ttl_ms }
             }
-            (RestoreStep::Compare { .. }, _) => pipeline.submit(Command::Get { key }, tag),
-            (RestoreStep::Done(_), _) => {}
-        }
+            (
+                RestoreStep::Write(expect),
+                TargetExpiration::WithLease { lease, name_key, attaches },
+            ) => {
+                let only = match expect {
+                    Expect::Absent => Only::Absent,
+                    Expect::Value(value) => Only::Value(value),
+                    Expect::Revision(revision) => Only::Revision(revision),
+                };
+                let requires = Requirement::Lease { nonce: lease.nonce, attaches };
+                let conditions =
+                    vec![Condition::new(key.clone(), only), Condition { key: name_key, requires }];
+                let steps = vec![Step { key, action: StepAction::PutWithLease { value, lease } }];
+                return ControlFlow::Continue(KeyRequest::Attach(Batch { conditions, steps }));
+            }
+            (RestoreStep::Compare { .. }, _) => Command::Get { key },
+            (RestoreStep::Done(outcome), _) => return ControlFlow::Break(outcome),
+        };
+        ControlFlow::Continue(KeyRequest::Command(command))
+    }
+
+    pub(super) fn on_attached(&mut self, result: Result<BatchOutcome, Error>) -> Result<(), Error> {
+        let RestoreStep::Write(expect) = self.step.clone() else {
+            unreachable!("only a write attaches a key")
+        };
+        self.step = match result {
+            Ok(BatchOutcome::ConditionFailed { index: LEASE_CONDITION }) => {
+                RestoreStep::Done(RestoreOutcome::Skipped(SkipReason::LeaseRevoked))
+            }
+            Ok(BatchOutcome::ConditionFailed { .. }) => self.on_written(expect, Ok(false))?,
+            Ok(BatchOutcome::Committed { results, .. }) => match results[..] {
+                [StepResult::Written(_)] => self.on_written(expect, Ok(true))?,
+                _ => return Err(self.unexpected_answer()),
+            },
+            Err(error) => self.on_written(expect, Err(error))?,
+        };
+        Ok(())
     }
 
     /// Handles the result of the last request.
     pub(super) fn on_result(&mut self, result: Result<Reply, Error>) -> Result<(), Error> {
         self.step = match self.step.clone() {
             RestoreStep::Inspect => self.on_inspected(result?)?,
-            RestoreStep::Write(expect) => self.on_written(expect, result)?,
+            RestoreStep::FindLease(revision, _) => match result? {
+                Reply::Executed { outcome: Outcome::Lease(Some(lease)), .. }
+                    if lease.kind == LeaseKind::Lock && lease.key == self.key =>
+                {
+                    RestoreStep::Done(RestoreOutcome::Skipped(SkipReason::Locked))
+                }
+                Reply::Executed { outcome: Outcome::Lease(_), .. } => {
+                    self.write(Expect::Revision(revision))
+                }
+                _ => return Err(self.unexpected_answer()),
+            },
+            RestoreStep::Write(expect) => match result {
+                Ok(Reply::Written { .. }) => self.on_written(expect, Ok(true))?,
+                Ok(Reply::Mismatch { .. }) => self.on_written(expect, Ok(false))?,
+                Ok(_) => return Err(self.unexpected_answer()),
+                Err(error) => self.on_written(expect, Err(error))?,
+            },
             RestoreStep::Compare { equal, different } => RestoreStep::Done(match result? {
                 Reply::Found { value, .. } if value == self.value => equal,
                 _ => RestoreOutcome::Skipped(different),
@@ -145,34 +237,40 @@ impl KeyRestore {
     }
 
     fn on_inspected(&self, answer: Reply) -> Result<RestoreStep, Error> {
-        let (revision, length, ttl_ms) = match answer {
-            Reply::Stat { revision, length, ttl_ms, .. } => (revision, length, ttl_ms),
+        let (revision, length, ttl_ms, lease) = match answer {
+            Reply::Stat { revision, length, ttl_ms, lease, .. } => {
+                (revision, length, ttl_ms, lease)
+            }
             Reply::Absent { .. } => return Ok(self.write(Expect::Absent)),
             _ => return Err(self.unexpected_answer()),
         };
-        if ttl_ms.is_none() || self.policy.over_ttl {
+        if let Some(lease) = lease.filter(|_| self.policy.over_ttl) {
+            return Ok(RestoreStep::FindLease(revision, lease));
+        }
+        if ttl_ms.is_none() && lease.is_none() || self.policy.over_ttl {
             return Ok(self.write(Expect::Revision(revision)));
         }
-        Ok(if self.ttl_ms.is_some() && length == self.value.len() as u64 {
+        let expires = self.expiration != TargetExpiration::Never;
+        Ok(if expires && length == self.value.len() as u64 {
             RestoreStep::Compare { equal: RestoreOutcome::Unchanged, different: SkipReason::HasTtl }
         } else {
             RestoreStep::Done(RestoreOutcome::Skipped(SkipReason::HasTtl))
         })
     }
 
+    /// Takes whether the condition of a write held.
     fn on_written(
         &mut self,
         expect: Expect,
-        result: Result<Reply, Error>,
+        result: Result<bool, Error>,
     ) -> Result<RestoreStep, Error> {
         self.attempts += 1;
         let may_retry = self.attempts < ATTEMPTS_MAX;
         self.in_doubt |= result.as_ref().is_err_and(|error| !error.is_surely_not_done());
         match result {
-            Ok(Reply::Written { .. }) => return Ok(RestoreStep::Done(written(&expect))),
+            Ok(true) => return Ok(RestoreStep::Done(written(&expect))),
             // The last attempt of a compare-and-swap wrote nothing, so its comparison failed.
-            Ok(Reply::Mismatch { .. }) | Err(Error::Unknown { why: Unknown::Earlier(_), .. }) => {}
-            Ok(_) => return Err(self.unexpected_answer()),
+            Ok(false) | Err(Error::Unknown { why: Unknown::Earlier(_), .. }) => {}
             Err(Error::Unknown { .. }) if may_retry => return Ok(RestoreStep::Write(expect)),
             Err(error) => return Err(error),
         }
@@ -238,7 +336,8 @@ mod tests {
         policy: ConflictPolicy,
         results: impl IntoIterator<Item = Result<Reply, Error>>,
     ) -> RestoreStep {
-        let mut restore = KeyRestore::new("key".into(), "old".into(), None, policy);
+        let mut restore =
+            KeyRestore::new("key".into(), "old".into(), TargetExpiration::Never, policy);
         results.into_iter().for_each(|it| restore.on_result(it).expect("the restore continues"));
         restore.step
     }
@@ -267,6 +366,21 @@ mod tests {
         assert_eq!(after(ConflictPolicy::default(), []), RestoreStep::Write(Expect::Absent));
         let step = after(ConflictPolicy::default(), [mismatch()]);
         assert_eq!(step, RestoreStep::Done(RestoreOutcome::Skipped(SkipReason::Modified)));
+    }
+
+    #[test]
+    fn a_key_with_a_lease_in_another_key_set_is_kept() {
+        let (position, lease) = (Position::default(), Some(LeaseId { set: KeySet(1), nonce: 2 }));
+        let attached =
+            Reply::Stat { position, revision: revision(4), length: 3, ttl_ms: None, lease };
+        let skipped = RestoreOutcome::Skipped(SkipReason::HasTtl);
+        assert_eq!(after(OVER, [Ok(attached)]), RestoreStep::Done(skipped));
+    }
+
+    #[test]
+    fn a_reserved_key_of_an_older_version_is_skipped() {
+        let restore = KeyRestore::new("\0tandem{".into(), "".into(), TargetExpiration::Never, OVER);
+        assert_eq!(restore.step, RestoreStep::Done(RestoreOutcome::Skipped(SkipReason::Reserved)));
     }
 
     #[test]

@@ -1,13 +1,16 @@
 //! `tandem admin restore`: writes the keys of a backup into a cluster of any size.
 //!
 //! ```text
-//!   verify the backup -> check prefixes, limits and the target -> write each key once -> summary
+//!   verify the backup -> check prefixes, limits and the target -> grant the leases
+//!                     -> write each key once -> summary
 //! ```
 //!
 //! Nothing is written until all checks have passed. A restore never deletes a key, and every write
 //! is conditional (see `key`).
 
+mod keep_alive;
 mod key;
+mod leases;
 mod rate_limit;
 mod revisions;
 mod selection;
@@ -26,7 +29,9 @@ use tandem_protocol::types::Key;
 use tandem_server::Exit;
 use tandem_server::process::inherited::SignalCatchGuard;
 
+use self::keep_alive::with_keep_alive;
 use self::key::ConflictPolicy;
+use self::leases::RestoredLeases;
 use self::rate_limit::RateLimit;
 use self::selection::RestoreSelection;
 use self::summary::RestoreSummary;
@@ -49,8 +54,9 @@ const RATE_UNDER_LOAD: u64 = 8 << 20;
 /// Restore keys from a backup or an archive.
 ///
 /// The target cluster may have any number of key sets and servers. The entire backup is
-/// verified before the first write, and a restore never deletes keys. With --at, each key set
-/// is restored with all writes up to that time and no later writes.
+/// verified before the first write, and a restore never deletes keys. With --at, the writes up
+/// to that time are restored, and each transaction entirely or not at all. The restore itself is
+/// not atomic.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -60,11 +66,12 @@ pub struct Args {
     /// Restore only keys that start with PREFIX. May be repeated [default: all keys]
     #[arg(long = "prefix", value_name = "PREFIX")]
     prefixes: Vec<OsString>,
-    /// Overwrite existing keys, except keys with a TTL, which may be held locks or leases.
+    /// Overwrite existing keys, except keys with a TTL or a lease, which may be held locks.
     /// Without this option, the cluster or each --prefix must be empty.
     #[arg(long)]
     over: bool,
-    /// Like --over, but also overwrite keys with a TTL, including held locks and leases.
+    /// Like --over, but also overwrite keys with a TTL or a lease. This includes the held locks of
+    /// format 1 and of older clients.
     #[arg(long)]
     over_ttl: bool,
     /// Count the keys that would be created, overwritten or skipped, without writing.
@@ -235,9 +242,12 @@ fn write_all(
     let manifest = &selection.point.manifest;
     let progress = progress_bar(BAR, manifest.bytes());
     // Writers record their failures in `shared`, at once, so that the others stop too.
-    let _ = in_parallel(threads, &manifest.sets, |file| {
-        let session = context.session();
-        RestoreWriter::new(&session, &shared).restore(selection, file, &progress)
+    let _ = with_keep_alive(&context.session(), |keep_alive| {
+        let leases = RestoredLeases::grant(&context.session(), selection, &shared, keep_alive)?;
+        in_parallel(threads, &manifest.sets, |file| {
+            let session = context.session();
+            RestoreWriter::new(&session, &leases, &shared).restore(selection, file, &progress)
+        })
     });
     progress.finish_and_clear();
     shared.finish()

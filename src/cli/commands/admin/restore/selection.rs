@@ -7,6 +7,7 @@ use tandem_protocol::types::Key;
 use crate::backup::file::BackupBlock;
 use crate::backup::manifest::ManifestKeySet;
 use crate::backup::recovery_point::RecoveryPoint;
+use crate::backup::row::{SavedExpiration, SavedRow};
 use crate::failure::CommandError;
 
 /// A backup and the prefixes to restore from it.
@@ -22,13 +23,17 @@ pub(super) struct LatestKeyVersion {
     /// The number of the block that contains this version.
     pub(super) block: u32,
     pub(super) value_bytes: usize,
-    pub(super) ttl_ms: Option<u64>,
+    pub(super) expiration: SavedExpiration,
 }
 
 /// The selected keys of one key set.
 pub(super) type SelectedKeyIndex = BTreeMap<Key, LatestKeyVersion>;
 
 impl RestoreSelection<'_> {
+    pub(super) fn contains(&self, key: &Key) -> bool {
+        is_selected(self.prefixes, key)
+    }
+
     /// Reads a key set once, without keeping its values.
     pub(super) fn index(&self, file: &ManifestKeySet) -> Result<SelectedKeyIndex, CommandError> {
         let mut source = self.point.source(file)?;
@@ -43,27 +48,25 @@ impl RestoreSelection<'_> {
     }
 }
 
+fn is_selected(prefixes: &[Key], key: &Key) -> bool {
+    prefixes.is_empty() || prefixes.iter().any(|prefix| key.starts_with(prefix))
+}
+
 fn apply(index: &mut SelectedKeyIndex, prefixes: &[Key], block: BackupBlock, number: u32) {
-    let (records, deleted) = match block {
-        BackupBlock::Records(records) => (records, Vec::new()),
-        BackupBlock::Changes { records, deleted } => (records, deleted),
-        BackupBlock::Ttls(ttls) => {
-            for (key, ttl_ms) in ttls {
-                index.entry(key).and_modify(|version| version.ttl_ms = Some(ttl_ms));
-            }
-            return;
+    if let BackupBlock::Ttls(ttls) = block {
+        for (key, ttl_ms) in ttls {
+            index.entry(key).and_modify(|it| it.expiration = SavedExpiration::After(ttl_ms));
         }
-        BackupBlock::End { .. } => return,
-    };
-    for record in records {
-        if prefixes.is_empty() || prefixes.iter().any(|prefix| record.key.starts_with(prefix)) {
-            let version =
-                LatestKeyVersion { block: number, value_bytes: record.value.len(), ttl_ms: None };
-            index.insert(record.key, version);
-        }
+        return;
     }
-    for key in deleted {
-        index.remove(&key);
+    let selected = block.into_rows().filter(|it| is_selected(prefixes, &it.key));
+    for SavedRow { key, value, expiration } in selected {
+        match value.map(|it| it.len()) {
+            Some(value_bytes) => {
+                index.insert(key, LatestKeyVersion { block: number, value_bytes, expiration })
+            }
+            None => index.remove(&key),
+        };
     }
 }
 
@@ -85,7 +88,7 @@ mod tests {
         keys.iter().map(record).collect()
     }
 
-    fn indexed(prefixes: &[Key]) -> Vec<(Key, u32, Option<u64>)> {
+    fn indexed(prefixes: &[Key]) -> Vec<(Key, u32, SavedExpiration)> {
         let deleted = vec![Key::from("b"), Key::from("elsewhere")];
         let blocks = [
             BackupBlock::Records(records(&["a", "b", "c"])),
@@ -95,13 +98,14 @@ mod tests {
         ];
         let mut index = SelectedKeyIndex::new();
         (0..).zip(blocks).for_each(|(number, block)| apply(&mut index, prefixes, block, number));
-        index.into_iter().map(|(key, it)| (key, it.block, it.ttl_ms)).collect()
+        index.into_iter().map(|(key, it)| (key, it.block, it.expiration)).collect()
     }
 
     #[test]
     fn the_last_version_of_a_selected_key_counts() {
         let [a, c, d] = ["a", "c", "d"].map(Key::from);
-        assert_eq!(indexed(&[]), [(a.clone(), 0, Some(7)), (c, 2, None), (d.clone(), 3, None)]);
-        assert_eq!(indexed(&[a.clone(), d.clone()]), [(a, 0, Some(7)), (d, 3, None)]);
+        let (ttl, never) = (SavedExpiration::After(7), SavedExpiration::Never);
+        assert_eq!(indexed(&[]), [(a.clone(), 0, ttl), (c, 2, never), (d.clone(), 3, never)]);
+        assert_eq!(indexed(&[a.clone(), d.clone()]), [(a, 0, ttl), (d, 3, never)]);
     }
 }

@@ -132,6 +132,10 @@ impl RestoreSummary {
                     "it has a TTL and may be a held lock or lease (see --over-ttl)"
                 }
                 SkipReason::Modified => "another client wrote it during the restore",
+                SkipReason::Locked => "it is a held lock",
+                SkipReason::NameTaken => "it is the name of a lease, and is already in use",
+                SkipReason::LeaseRevoked => "its lease was revoked during the restore",
+                SkipReason::Reserved => "its prefix is reserved in this version",
             };
             print_stderr(format_args!("tandem: skipped {}: {reason}", text::escaped(key)));
         }
@@ -176,6 +180,10 @@ fn skipped_json((key, reason): &(Key, SkipReason)) -> Value {
     let reason = match reason {
         SkipReason::HasTtl => "has_ttl",
         SkipReason::Modified => "modified",
+        SkipReason::Locked => "locked",
+        SkipReason::NameTaken => "name_taken",
+        SkipReason::LeaseRevoked => "lease_revoked",
+        SkipReason::Reserved => "reserved",
     };
     object.insert("reason".to_owned(), reason.into());
     object.into()

@@ -3,6 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 
 use tandem_client::{Error, ErrorKind, Expect, Session, Unknown, block_on};
+use tandem_protocol::system::is_reserved;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision};
 use tandem_server::Exit;
@@ -32,7 +33,7 @@ impl RestoreRequirements {
         self.unmatched.retain(|prefix| {
             index.range(prefix.clone()..).next().is_none_or(|(key, _)| !key.starts_with(prefix))
         });
-        for (key, version) in index {
+        for (key, version) in index.iter().filter(|it| !is_reserved(it.0)) {
             if key.len() > self.longest_key.len() {
                 self.longest_key = key.clone();
             }

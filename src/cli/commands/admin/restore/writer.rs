@@ -4,25 +4,28 @@
 //! to complete, so that the summary is accurate.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{self, Wake, Waker};
+use std::task::{self, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 
 use indicatif::ProgressBar;
-use tandem_client::{CommandPipeline, Session};
+use tandem_client::{BatchOutcome, CommandPipeline, Error, Session};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
-use tandem_protocol::types::Record;
 use tandem_server::Exit;
 use tandem_server::process::inherited::SignalCatchGuard;
 
-use super::key::{ConflictPolicy, KeyRestore};
+use super::key::{ConflictPolicy, KeyRequest, KeyRestore};
+use super::leases::RestoredLeases;
 use super::rate_limit::RateLimit;
 use super::selection::RestoreSelection;
 use super::summary::RestoreSummary;
 use crate::backup::file::BackupBlock;
 use crate::backup::manifest::ManifestKeySet;
+use crate::backup::row::SavedRow;
 use crate::failure::CommandError;
 
 /// The limits on the keys in flight for each key set, and on their bytes. A single key may exceed
@@ -51,13 +54,13 @@ pub(super) struct SharedRestoreState {
 pub(super) struct RestoreAborted;
 
 impl SharedRestoreState {
-    fn fail(&self, failure: CommandError) -> RestoreAborted {
+    pub(super) fn fail(&self, failure: CommandError) -> RestoreAborted {
         self.failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(failure);
         self.failed.store(true, Ordering::Relaxed);
         RestoreAborted
     }
 
-    fn proceed(&self) -> Result<(), RestoreAborted> {
+    pub(super) fn proceed(&self) -> Result<(), RestoreAborted> {
         if self.failed.load(Ordering::Relaxed) {
             return Err(RestoreAborted);
         }
@@ -73,9 +76,15 @@ impl SharedRestoreState {
     }
 }
 
+type PendingAttach<'a> = Pin<Box<dyn Future<Output = Result<BatchOutcome, Error>> + 'a>>;
+
 pub(super) struct RestoreWriter<'a> {
+    session: &'a Session,
+    leases: &'a RestoredLeases,
     shared: &'a SharedRestoreState,
     pipeline: CommandPipeline,
+    /// The transactions that attach keys to leases, with their tags.
+    attaches: Vec<(u64, PendingAttach<'a>)>,
     waker: Waker,
     /// By the tag of their request.
     in_flight: BTreeMap<u64, KeyRestore>,
@@ -93,9 +102,16 @@ impl Wake for ThreadWaker {
 }
 
 impl<'a> RestoreWriter<'a> {
-    pub(super) fn new(session: &Session, shared: &'a SharedRestoreState) -> RestoreWriter<'a> {
+    pub(super) fn new(
+        session: &'a Session,
+        leases: &'a RestoredLeases,
+        shared: &'a SharedRestoreState,
+    ) -> RestoreWriter<'a> {
         RestoreWriter {
+            session,
+            leases,
             shared,
+            attaches: Vec::new(),
             pipeline: session.command_pipeline(),
             waker: Arc::new(ThreadWaker(thread::current())).into(),
             in_flight: BTreeMap::new(),
@@ -143,15 +159,16 @@ impl<'a> RestoreWriter<'a> {
         for number in 0.. {
             shared.proceed()?;
             let (block, bytes) = source.next().map_err(fail)?;
-            let records = match block {
-                BackupBlock::Records(records) | BackupBlock::Changes { records, .. } => records,
-                BackupBlock::Ttls(_) => Vec::new(),
-                BackupBlock::End { .. } => break,
-            };
-            for Record { key, value, .. } in records {
-                if let Some(&version) = index.get(&key).filter(|it| it.block == number) {
+            if matches!(block, BackupBlock::End { .. }) {
+                break;
+            }
+            for SavedRow { key, value, .. } in block.into_rows() {
+                if let Some(value) = value
+                    && let Some(&version) = index.get(&key).filter(|it| it.block == number)
+                    && let Some(expiration) = self.leases.expiration(&key, version.expiration)
+                {
                     index.remove(&key);
-                    self.start(KeyRestore::new(key, value, version.ttl_ms, shared.policy))?;
+                    self.start(KeyRestore::new(key, value, expiration, shared.policy))?;
                 }
             }
             // Sends the started requests before the next block is read.
@@ -183,15 +200,24 @@ impl<'a> RestoreWriter<'a> {
 
     /// Counts a key that is done, or sends its next request.
     fn advance(&mut self, key: KeyRestore) {
-        if let Some(outcome) = key.outcome() {
-            self.summary.count(&key.key, key.bytes(), outcome);
-        } else if self.shared.proceed().is_err() {
+        let request = match key.next() {
+            ControlFlow::Break(outcome) => {
+                return self.summary.count(&key.key, key.bytes(), outcome);
+            }
+            ControlFlow::Continue(request) => request,
+        };
+        if self.shared.proceed().is_err() {
             self.summary.unknown += u64::from(key.is_in_doubt());
-        } else {
-            self.next_tag += 1;
-            self.bytes += key.bytes();
-            key.submit(&mut self.pipeline, self.next_tag);
-            self.in_flight.insert(self.next_tag, key);
+            return;
+        }
+        self.next_tag += 1;
+        self.bytes += key.bytes();
+        self.in_flight.insert(self.next_tag, key);
+        match request {
+            KeyRequest::Command(command) => self.pipeline.submit(command, self.next_tag),
+            KeyRequest::Attach(batch) => {
+                self.attaches.push((self.next_tag, Box::pin(self.session.execute_batch(batch))));
+            }
         }
     }
 
@@ -208,18 +234,31 @@ impl<'a> RestoreWriter<'a> {
 
     /// Sends the submitted requests, and handles results. Waits up to `timeout` if there are none.
     fn poll(&mut self, timeout: Span) {
-        let mut results = Vec::new();
-        let _ = self.pipeline.poll_done(&mut task::Context::from_waker(&self.waker), &mut results);
-        if results.is_empty() {
+        let mut context = task::Context::from_waker(&self.waker);
+        let (mut results, mut attached) = (Vec::new(), Vec::new());
+        let _ = self.pipeline.poll_done(&mut context, &mut results);
+        self.attaches.retain_mut(|(tag, attach)| {
+            let Poll::Ready(result) = attach.as_mut().poll(&mut context) else { return true };
+            attached.push((*tag, result));
+            false
+        });
+        if results.is_empty() && attached.is_empty() {
             thread::park_timeout(timeout.into());
         }
         for (tag, result) in results {
-            let Some(mut key) = self.in_flight.remove(&tag) else { continue };
-            self.bytes -= key.bytes();
-            if let Err(error) = key.on_result(result) {
-                self.shared.fail(error.into());
-            }
-            self.advance(key);
+            self.complete(tag, |key| key.on_result(result));
         }
+        for (tag, result) in attached {
+            self.complete(tag, |key| key.on_attached(result));
+        }
+    }
+
+    fn complete(&mut self, tag: u64, on_result: impl FnOnce(&mut KeyRestore) -> Result<(), Error>) {
+        let Some(mut key) = self.in_flight.remove(&tag) else { return };
+        self.bytes -= key.bytes();
+        if let Err(error) = on_result(&mut key) {
+            self.shared.fail(error.into());
+        }
+        self.advance(key);
     }
 }

@@ -1,0 +1,375 @@
+//! Backs up a cluster of format 2 at a consistent cut, without pausing writes (rule 42).
+//!
+//! ```text
+//!   subscribe to all logs -> scan a few key sets at a time -> find the cut -> apply the intents
+//!                            and read all logs meanwhile                      that have records
+//! ```
+//!
+//! Pages are fuzzy. Invariant: in a key set's file, a page is followed by every change that was
+//! received after the page was requested. The page reflects all earlier changes, so the file ends
+//! in the state at its last change.
+//!
+//! Until the scans end, all changes are before the cut, and go straight to the files. Memory holds
+//! the resident rows, one page of each log, and the changes that arrive while the cut is sought.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tandem_client::{CommandPipeline, Error, ErrorKind, block_on};
+use tandem_os::clock;
+use tandem_protocol::cut::{Cut, DependencyGraph, ResidentState};
+use tandem_protocol::message::{ChangeEvent, Command, Reply, SetRevision};
+use tandem_protocol::row::FormatVersion;
+use tandem_protocol::system::is_system;
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{Expiry, Key, KeySet, Op, Position};
+use tandem_server::Exit;
+
+use super::file::BackupFileWriter;
+use super::manifest::{ManifestKeySet, path_of};
+use super::positions::{commit_points, unexpected_reply};
+use super::row::SavedRow;
+use super::system::SystemRows;
+use super::take::{BackupJob, read_failure};
+use super::{THREADS_MAX, in_parallel, threads_under_load};
+use crate::failure::CommandError;
+
+/// The size of a page. The server's limits may be lower.
+const ITEMS_MAX: u32 = 4_096;
+const BYTES_MAX: u32 = 256 << 10;
+
+/// How often a backup starts again because it has missed changes, and the pause in between.
+const ATTEMPTS_MAX: u32 = 5;
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The limit on the reads of commit points that move the cut. Correct clients need one at most.
+const ROUNDS_MAX: u32 = 100;
+
+/// Why an attempt has failed.
+enum CaptureError {
+    /// Another attempt may succeed.
+    Transient(CommandError),
+    Fatal(CommandError),
+}
+
+impl From<CommandError> for CaptureError {
+    fn from(failure: CommandError) -> CaptureError {
+        CaptureError::Fatal(failure)
+    }
+}
+
+impl CaptureError {
+    fn of_read(set: KeySet, error: Error) -> CaptureError {
+        // Finalization does not reach all servers at once.
+        match error.kind() == ErrorKind::HistoryCompacted || error.needs_format_2() {
+            true => CaptureError::Transient(read_failure(set, error)),
+            false => CaptureError::Fatal(read_failure(set, error)),
+        }
+    }
+
+    fn transient(message: String) -> CaptureError {
+        CaptureError::Transient(CommandError { exit: Exit::Unavailable, message })
+    }
+}
+
+pub fn write_files(job: &BackupJob<'_>) -> Result<Vec<ManifestKeySet>, CommandError> {
+    let mut attempts = 1;
+    loop {
+        match Capture::subscribe(job).and_then(Capture::run) {
+            Ok(files) => return Ok(files),
+            Err(CaptureError::Transient(_)) if attempts < ATTEMPTS_MAX => attempts += 1,
+            Err(CaptureError::Transient(failure) | CaptureError::Fatal(failure)) => {
+                return Err(failure);
+            }
+        }
+        job.remove_files()?;
+        std::thread::sleep(RETRY_DELAY);
+    }
+}
+
+/// The state of the scan of one key set.
+enum ScanState {
+    /// The scan has not started, or has ended.
+    Idle,
+    /// A page is in flight.
+    Reading,
+    /// The next page is requested when the log has caught up with the previous page.
+    Paused { after: Option<Key> },
+}
+
+/// A long poll of a log.
+#[derive(Clone, Copy)]
+struct LogPoll {
+    /// The log was known to have changes, so a timeout means that the key set is unavailable.
+    expects_changes: bool,
+}
+
+struct KeySetCapture {
+    set: KeySet,
+    file: BackupFileWriter,
+    scan: ScanState,
+    /// The changes up to here were received.
+    log: Position,
+    /// The key set is known to have committed this op.
+    committed: Op,
+    poll: Option<LogPoll>,
+    /// Changes that were received, but are not in the file yet.
+    held: VecDeque<ChangeEvent>,
+}
+
+impl KeySetCapture {
+    fn is_behind(&self) -> bool {
+        self.log.op < self.committed
+    }
+
+    fn on_committed(&mut self, position: Position) -> Result<(), CaptureError> {
+        if position.loss_epoch != self.log.loss_epoch {
+            let set = self.set;
+            let message = format!("cannot back up key set {set}: it was revived or restored");
+            return Err(CaptureError::transient(message));
+        }
+        self.committed = self.committed.max(position.op);
+        Ok(())
+    }
+
+    fn write(
+        &mut self,
+        changes: Vec<ChangeEvent>,
+        resident: &mut ResidentState,
+    ) -> Result<(), CommandError> {
+        let rows = changes.into_iter().filter_map(|it| {
+            resident.on_change(self.set, &it.key, it.value.as_ref());
+            (!is_system(&it.key)).then(|| SavedRow::new(it.key, it.value, it.ttl_ms, it.lease))
+        });
+        self.file.write_rows(rows).map_err(|error| self.unwritable(&error))
+    }
+
+    fn unwritable(&self, error: &io::Error) -> CommandError {
+        CommandError::unwritable(self.file.path(), error)
+    }
+}
+
+/// One attempt of a backup.
+struct Capture<'a> {
+    job: &'a BackupJob<'a>,
+    /// The tag of a poll is its key set. The tags of pages follow those of the polls.
+    requests: CommandPipeline,
+    sets: Vec<KeySetCapture>,
+    resident: ResidentState,
+    /// The key sets whose scans have not started.
+    unscanned: std::ops::Range<u16>,
+    scans_running: usize,
+    scanned_bytes: usize,
+    /// The latest reading of the TTL clock, and when it was received.
+    ttl_clock: (Expiry, Time),
+    /// The dependencies of the changes that were received after the scans; none until then.
+    graph: Option<DependencyGraph>,
+}
+
+impl<'a> Capture<'a> {
+    fn subscribe(job: &'a BackupJob<'a>) -> Result<Capture<'a>, CaptureError> {
+        let mut sets = Vec::new();
+        for (set, log) in (0..).map(KeySet).zip(read_commit_points(job)?) {
+            let path = path_of(job.directory, set);
+            let file = BackupFileWriter::create(&path, set, FormatVersion::V2)
+                .map_err(|error| CommandError::unwritable(&path, &error))?;
+            let (scan, held) = (ScanState::Idle, VecDeque::new());
+            sets.push(KeySetCapture { set, file, scan, log, committed: log.op, poll: None, held });
+        }
+        Ok(Capture {
+            job,
+            requests: job.session.for_watch().with_timeout(job.context.timeout).command_pipeline(),
+            sets,
+            resident: ResidentState::default(),
+            unscanned: 0..job.key_sets,
+            scans_running: 0,
+            scanned_bytes: 0,
+            ttl_clock: (Expiry(0), clock::now()),
+            graph: None,
+        })
+    }
+
+    fn run(mut self) -> Result<Vec<ManifestKeySet>, CaptureError> {
+        self.scan()?;
+        let cut = self.find_cut()?;
+        Ok(self.finish(&cut)?)
+    }
+
+    fn scan(&mut self) -> Result<(), CaptureError> {
+        (0..self.job.key_sets).try_for_each(|set| self.proceed(KeySet(set)))?;
+        let scans_max = threads_under_load(&self.job.context.limits);
+        loop {
+            while self.scans_running < scans_max
+                && let Some(set) = self.unscanned.next()
+            {
+                self.scans_running += 1;
+                self.sets[usize::from(set)].scan = ScanState::Paused { after: None };
+                self.proceed(KeySet(set))?;
+            }
+            if self.scans_running == 0 {
+                return Ok(());
+            }
+            self.receive()?;
+        }
+    }
+
+    /// Finds a consistent cut that contains everything that the files have.
+    fn find_cut(&mut self) -> Result<Cut, CaptureError> {
+        // The entries so far committed before the first cut is read, so it has their dependencies.
+        self.graph = Some(DependencyGraph::default());
+        let mut cut = self.catch_up()?;
+        for _ in 0..ROUNDS_MAX {
+            let received: Cut = self.sets.iter().map(|it| it.log.revision()).collect();
+            if self.graph.get_or_insert_default().advance(&mut cut, &received) {
+                return Ok(cut);
+            }
+            let later = self.catch_up()?;
+            self.graph.get_or_insert_default().discard_invalid(&received, &later);
+        }
+        let message = "cannot find a consistent cut: a faulty client keeps sending transactions \
+                       with invalid revisions";
+        Err(CaptureError::transient(message.to_owned()))
+    }
+
+    /// Reads the commit points, and the logs up to them.
+    fn catch_up(&mut self) -> Result<Cut, CaptureError> {
+        for (set, position) in (0..).zip(read_commit_points(self.job)?) {
+            self.sets[usize::from(set)].on_committed(position)?;
+            self.proceed(KeySet(set))?;
+        }
+        let committed = |it: &KeySetCapture| Position { op: it.committed, ..it.log }.revision();
+        let cut = self.sets.iter().map(committed).collect();
+        while self.sets.iter().any(KeySetCapture::is_behind) {
+            self.receive()?;
+        }
+        Ok(cut)
+    }
+
+    /// Writes the changes of a key set that need not be held, and sends its next requests.
+    fn proceed(&mut self, set: KeySet) -> Result<(), CommandError> {
+        let capture = &mut self.sets[usize::from(set.0)];
+        if matches!(capture.scan, ScanState::Reading) {
+            return Ok(());
+        }
+        let (is_scanning, is_behind) = (self.graph.is_none(), capture.is_behind());
+        if is_scanning {
+            let changes = std::mem::take(&mut capture.held);
+            capture.write(changes.into(), &mut self.resident)?;
+        }
+        if !is_behind && let ScanState::Paused { after } = &mut capture.scan {
+            let (after, items_max, bytes_max) = (after.take(), ITEMS_MAX, BYTES_MAX);
+            let tag = u64::from(self.job.key_sets) + u64::from(set.0);
+            self.requests.submit(Command::ScanRows { set, after, items_max, bytes_max }, tag);
+            capture.scan = ScanState::Reading;
+        }
+        if capture.poll.is_none() && (is_scanning || is_behind) {
+            let poll = Command::WatchRows { set, after: Some(capture.log), bytes_max: BYTES_MAX };
+            self.requests.submit(poll, set.0.into());
+            capture.poll = Some(LogPoll { expects_changes: is_behind });
+        }
+        Ok(())
+    }
+
+    /// Waits for at least one reply, and handles all that have arrived.
+    fn receive(&mut self) -> Result<(), CaptureError> {
+        self.job.check_cancelled()?;
+        let mut results = Vec::new();
+        block_on(self.requests.next_batch(&mut results));
+        let key_sets = u64::from(self.job.key_sets);
+        for (tag, result) in results {
+            let set = KeySet((tag % key_sets) as u16);
+            if tag < key_sets {
+                self.on_poll(set, result)?;
+            } else {
+                self.on_page(set, result.map_err(|error| CaptureError::of_read(set, error))?)?;
+            }
+            self.proceed(set)?;
+        }
+        Ok(())
+    }
+
+    fn on_poll(&mut self, set: KeySet, result: Result<Reply, Error>) -> Result<(), CaptureError> {
+        let capture = &mut self.sets[usize::from(set.0)];
+        let expects_changes = capture.poll.take().is_some_and(|it| it.expects_changes);
+        let (position, events) = match result {
+            Ok(Reply::Events { position, events }) => (position, events),
+            Ok(_) => return Err(CaptureError::of_read(set, unexpected_reply())),
+            Err(error) if error.kind() == ErrorKind::TimedOut && !expects_changes => return Ok(()),
+            Err(error) => return Err(CaptureError::of_read(set, error)),
+        };
+        capture.on_committed(position)?;
+        capture.log = position;
+        if let Some(graph) = &mut self.graph {
+            for ChangeEvent { key, value, revision, .. } in &events {
+                graph.on_change(SetRevision { set, revision: *revision }, key, value.as_ref());
+            }
+        }
+        capture.held.extend(events);
+        Ok(())
+    }
+
+    fn on_page(&mut self, set: KeySet, reply: Reply) -> Result<(), CaptureError> {
+        let Reply::Rows { position, rows, more, ttl_clock } = reply else {
+            return Err(CaptureError::of_read(set, unexpected_reply()));
+        };
+        self.ttl_clock = (ttl_clock, clock::now());
+        let capture = &mut self.sets[usize::from(set.0)];
+        capture.on_committed(position)?;
+        capture.scan = match (more, rows.last()) {
+            (true, Some(last)) => ScanState::Paused { after: Some(last.key.clone()) },
+            // Ending the scan here would silently omit keys.
+            (true, None) => return Err(CaptureError::of_read(set, unexpected_reply())),
+            (false, _) => {
+                self.scans_running -= 1;
+                self.job.progress.inc(1);
+                ScanState::Idle
+            }
+        };
+        let bytes = |it: &ChangeEvent| it.key.len() + it.value.as_ref().map_or(0, |it| it.len());
+        self.scanned_bytes += rows.iter().map(bytes).sum::<usize>();
+        self.job.progress.set_message(format!("{} MiB", self.scanned_bytes >> 20));
+        Ok(capture.write(rows, &mut self.resident)?)
+    }
+
+    /// Writes the changes up to `cut` and the committed intents, and syncs all files.
+    fn finish(self, cut: &Cut) -> Result<Vec<ManifestKeySet>, CommandError> {
+        let Capture { job, mut sets, mut resident, ttl_clock: (reading, received_at), .. } = self;
+        for capture in &mut sets {
+            let held = std::mem::take(&mut capture.held).into_iter();
+            let changes = held.take_while(|it| it.revision <= cut[capture.set]).collect();
+            capture.write(changes, &mut resident)?;
+        }
+        let elapsed = Duration::from(clock::now().since(received_at));
+        let ttl_clock = Expiry(reading.0.saturating_add(elapsed.as_millis() as u64));
+        for (set, intent) in resident.committed_intents() {
+            let capture = &mut sets[usize::from(set.0)];
+            let written = capture.file.write_rows(SavedRow::of_intent(intent, ttl_clock));
+            written.map_err(|error| capture.unwritable(&error))?;
+        }
+        let stored = SystemRows { resident, ttl_clock }.store(job.directory, cut);
+        stored.map_err(|error| CommandError::unwritable(job.directory, &error))?;
+        end_files(sets, cut)
+    }
+}
+
+fn read_commit_points(job: &BackupJob<'_>) -> Result<Vec<Position>, CaptureError> {
+    job.check_cancelled()?;
+    let points = (0..).zip(block_on(commit_points(&job.session, job.key_sets)));
+    points.map(|(set, it)| it.map_err(|error| CaptureError::of_read(KeySet(set), error))).collect()
+}
+
+/// Ends the files in parallel, because each needs a sync.
+fn end_files(sets: Vec<KeySetCapture>, cut: &Cut) -> Result<Vec<ManifestKeySet>, CommandError> {
+    let files = Mutex::new(Vec::new());
+    in_parallel(THREADS_MAX, sets, |KeySetCapture { set, file, .. }| {
+        let path = file.path().to_owned();
+        let ended = file.end(cut[set], Vec::new());
+        let bytes = ended.map_err(|error| CommandError::unwritable(&path, &error))?;
+        let mut files = files.lock().unwrap_or_else(PoisonError::into_inner);
+        files.push(ManifestKeySet::new(set, cut[set], bytes));
+        Ok::<(), CommandError>(())
+    })?;
+    Ok(files.into_inner().unwrap_or_else(PoisonError::into_inner))
+}

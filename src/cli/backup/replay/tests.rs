@@ -1,0 +1,185 @@
+//! Goal: no time of an archive restores a part of a transaction, however wrong its commit times are,
+//! and an invalid dependency does not hold back later times.
+//! Method: archives of two key sets with handwritten entries, restored at every time.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use tandem_client::{RowEvent, WatchPosition};
+use tandem_protocol::cut::{Cut, ResidentState};
+use tandem_protocol::message::{SetRevision, TransactionId, TransactionNonce};
+use tandem_protocol::row::{Expiration, FormatVersion, RowChange};
+use tandem_protocol::system::{Intent, ResidentKey, ResidentRow};
+use tandem_protocol::time::Time;
+use tandem_protocol::types::{Expiry, Key, KeySet, Op, Position, Revision};
+use tempfile::TempDir;
+
+use crate::backup::archive::timeline::ClockReadings;
+use crate::backup::archive::writer::SegmentWriter;
+use crate::backup::file::{BackupBlock, BackupFileWriter};
+use crate::backup::manifest::{BackupManifest, ManifestKeySet, SYSTEM_FILE, path_of};
+use crate::backup::recovery_point::RecoveryPoint;
+use crate::backup::row::SavedExpiration;
+use crate::backup::system::SystemRows;
+
+/// The first recovery point. All other times are milliseconds after it.
+const T0: u64 = 1_800_000_000_000;
+const SETS: [KeySet; 2] = [KeySet(0), KeySet(1)];
+const NONCE: TransactionNonce = TransactionNonce(1);
+
+/// The TTL clock at `T0`, and the deadline of the participant's key.
+const TTL_CLOCK: Expiry = Expiry(500);
+const DEADLINE: Expiry = Expiry(1_500);
+
+fn now(ms: u64) -> ClockReadings {
+    ClockReadings { monotonic: Time((1 + ms) * 1_000_000), wall: i128::from(T0 + ms) * 1_000_000 }
+}
+
+fn revision(op: u64) -> Revision {
+    Revision { op: Op(op), ..Revision::default() }
+}
+
+fn depends_on(set: u16, op: u64) -> RowChange {
+    ResidentRow::Dependencies(vec![SetRevision { set: KeySet(set), revision: revision(op) }]).put()
+}
+
+fn put(key: &'static str) -> RowChange {
+    RowChange::put(key.into(), "value".into())
+}
+
+fn intent() -> RowChange {
+    let id = TransactionId { nonce: NONCE, record_set: SETS[1], start: revision(0) };
+    let rows = vec![RowChange { expiration: Expiration::At(DEADLINE), ..put("participant") }];
+    ResidentRow::Intent(Intent { id, timeout_ms: 1, shared: Vec::new(), rows }).put()
+}
+
+fn commit() -> [RowChange; 3] {
+    let record = ResidentRow::Record { nonce: NONCE, intents: Vec::new() };
+    [put("record"), record.put(), depends_on(0, 1)]
+}
+
+struct TestArchive {
+    directory: TempDir,
+    writer: SegmentWriter,
+    ops: [u64; 2],
+}
+
+impl TestArchive {
+    /// The base backup has no keys. It may have the intent, as op 1 of key set 0.
+    fn begin(has_intent: bool) -> TestArchive {
+        let directory = TempDir::new().expect("a temporary directory");
+        let before = ClockReadings { monotonic: Time(0), wall: now(0).wall - 1_000_000 };
+        let mut writer = SegmentWriter::create(directory.path(), "a", before).expect("writable");
+        let (backup, ops) = (writer.segment().backup(), [has_intent.into(), 0]);
+        std::fs::create_dir(&backup).expect("writable");
+        let cut: Cut = ops.map(revision).into_iter().collect();
+        let files = SETS.map(|set| {
+            let file = BackupFileWriter::create(&path_of(&backup, set), set, FormatVersion::V2);
+            let bytes = file.and_then(|it| it.end(cut[set], Vec::new())).expect("writable");
+            ManifestKeySet::new(set, cut[set], bytes)
+        });
+        let mut resident = ResidentState::default();
+        resident.on_change(SETS[0], &intent().key, intent().value.filter(|_| has_intent).as_ref());
+        SystemRows { resident, ttl_clock: TTL_CLOCK }.store(&backup, &cut).expect("writable");
+        let manifest = BackupManifest::new(FormatVersion::V2, "a".to_owned(), files.into());
+        manifest.store(&backup).expect("writable");
+        writer.end_base(before);
+        let mut archive = TestArchive { directory, writer, ops };
+        archive.checkpoint(0);
+        archive
+    }
+
+    fn append(&mut self, set: usize, ms: u64, changes: impl IntoIterator<Item = RowChange>) {
+        self.ops[set] += 1;
+        let (at, revision) = (UNIX_EPOCH + Duration::from_millis(T0 + ms), revision(self.ops[set]));
+        for RowChange { key, value, .. } in changes {
+            let row = RowEvent { set: SETS[set], key, value, revision, at, ttl: None, lease: None };
+            self.writer.append(row, now(ms)).expect("writable");
+        }
+    }
+
+    fn checkpoint(&mut self, ms: u64) {
+        let positions = self.ops.map(|op| Position { op: Op(op), ..Position::default() });
+        let position = WatchPosition::of_key_sets(SETS.into_iter().zip(positions).collect());
+        self.writer
+            .checkpoint(now(ms).monotonic, &position.to_string(), now(ms))
+            .expect("writable");
+    }
+
+    fn restore(&self, ms: u64) -> BTreeMap<Key, SavedExpiration> {
+        let point = open(self.directory.path(), Some(T0 + ms)).expect("restorable");
+        let mut keys = BTreeMap::new();
+        for file in &point.manifest.sets {
+            let mut source = point.source(file).expect("readable");
+            while let (BackupBlock::Rows(rows), _) = source.next().expect("readable") {
+                keys.extend(rows.into_iter().map(|it| (it.key, it.expiration)));
+            }
+        }
+        keys
+    }
+}
+
+fn open(path: &Path, at: Option<u64>) -> Result<RecoveryPoint, String> {
+    RecoveryPoint::with_warnings(path, at, &mut |it| panic!("{it}")).map_err(|it| it.message)
+}
+
+#[test]
+fn a_transaction_is_atomic_for_any_order_of_its_commit_times() {
+    for order in 0..16 {
+        let [prepared, committed, resolved, deleted] = [0, 1, 2, 3].map(|it| 1 + (order >> it & 1));
+        let mut archive = TestArchive::begin(false);
+        archive.append(0, prepared, [intent()]);
+        archive.append(1, committed, commit());
+        let resolution =
+            [put("participant"), ResidentKey::Intent(NONCE).delete(), depends_on(1, 1)];
+        archive.append(0, resolved, resolution);
+        archive.append(1, deleted, [ResidentKey::Record(NONCE).delete(), depends_on(0, 2)]);
+        archive.checkpoint(3);
+        for ms in 0..=3 {
+            let expected = if prepared.max(committed) <= ms { 2 } else { 0 };
+            assert_eq!(archive.restore(ms).len(), expected, "order {order} at {ms}");
+        }
+    }
+}
+
+#[test]
+fn an_intent_of_the_base_backup_is_applied_with_its_ttl_once_it_has_a_record() {
+    let mut archive = TestArchive::begin(true);
+    archive.append(1, 100, commit());
+    archive.checkpoint(2_000);
+    assert!(archive.restore(99).is_empty());
+    assert_eq!(archive.restore(300)[&b"participant"[..]], SavedExpiration::After(700));
+}
+
+#[test]
+fn an_invalid_dependency_holds_back_only_the_last_checkpoint() {
+    let mut archive = TestArchive::begin(false);
+    archive.append(1, 10, [put("faulty"), depends_on(0, u64::MAX)]);
+    archive.append(1, 20, [put("later")]);
+    archive.checkpoint(100);
+    assert!(archive.restore(50).is_empty());
+    archive.checkpoint(200);
+    assert_eq!((archive.restore(15).len(), archive.restore(200).len()), (1, 2));
+}
+
+#[test]
+fn a_missing_corrupt_or_foreign_system_file_is_rejected() {
+    let [own, other] = [true, false].map(TestArchive::begin);
+    let [path, foreign] = [&own, &other].map(|it| it.writer.segment().backup().join(SYSTEM_FILE));
+    let intact = std::fs::read(&path).expect("readable");
+    let truncated = (0..intact.len()).map(|length| intact[..length].to_vec());
+    let flipped = (0..intact.len()).map(|index| {
+        let mut bytes = intact.clone();
+        bytes[index] ^= 0x10;
+        bytes
+    });
+    let is_rejected = || open(own.directory.path(), None).is_err_and(|it| it.contains(SYSTEM_FILE));
+    assert!(!is_rejected());
+    for bytes in truncated.chain(flipped).chain([std::fs::read(foreign).expect("readable")]) {
+        std::fs::write(&path, &bytes).expect("writable");
+        assert!(is_rejected(), "{bytes:?}");
+    }
+    std::fs::remove_file(&path).expect("writable");
+    assert!(is_rejected());
+}

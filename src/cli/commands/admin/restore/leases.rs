@@ -1,0 +1,216 @@
+//! Recreates the leases of a backup, before their keys are attached to them (rule 45).
+//!
+//! A lease keeps its name key and its nonce, so a repeated restore finds it again. Its ID names the
+//! key set of the name key, which differs if the target has another number of key sets.
+//!
+//! The target may not get a lease: its name is taken or not selected, or the cluster has format 1.
+//! The keys of such a lease get its TTL instead, so that they still expire.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::PoisonError;
+use std::thread;
+
+use tandem_client::{ErrorKind, Session, block_on};
+use tandem_os::clock;
+use tandem_protocol::message::{
+    Command, LeaseAction, LeaseCommand, LeaseKind, LeaseState, Outcome, Reply,
+};
+use tandem_protocol::placement::Partitioner;
+use tandem_protocol::row::LeaseId;
+use tandem_protocol::types::{Key, Value};
+
+use super::keep_alive::LeaseKeepAlive;
+use super::key::{RestoreOutcome, SkipReason, TargetExpiration};
+use super::selection::RestoreSelection;
+use super::writer::{RestoreAborted, SharedRestoreState};
+use crate::backup::file::BackupBlock;
+use crate::backup::positions::unexpected_reply;
+use crate::backup::row::{SavedExpiration, SavedRow};
+use crate::failure::CommandError;
+
+/// The number of leases that are granted concurrently.
+const LEASES_MAX: usize = 64;
+
+struct RestoredLease {
+    name_key: Key,
+    /// The value of the name key, if that key is selected.
+    value: Option<Value>,
+    ttl_ms: u64,
+    /// The ID in the target cluster.
+    id: LeaseId,
+    /// Whether the target has the lease.
+    exists: bool,
+}
+
+pub(super) struct RestoredLeases {
+    by_saved_id: BTreeMap<LeaseId, RestoredLease>,
+    partitioner: Partitioner,
+    /// At format 1, a name key is restored like the other keys of its lease.
+    has_format_2: bool,
+}
+
+impl RestoredLeases {
+    /// Grants the selected leases, and counts their name keys in the summary.
+    pub(super) fn grant(
+        session: &Session,
+        selection: &RestoreSelection<'_>,
+        shared: &SharedRestoreState,
+        keep_alive: &LeaseKeepAlive,
+    ) -> Result<RestoredLeases, RestoreAborted> {
+        let mut restored =
+            RestoredLeases::read(session, selection).map_err(|it| shared.fail(it))?;
+        let mut leases: Vec<&mut RestoredLease> = restored.by_saved_id.values_mut().collect();
+        for leases in leases.chunks_mut(LEASES_MAX).filter(|_| restored.has_format_2) {
+            shared.proceed()?;
+            let granter = LeaseGranter { session, shared, keep_alive };
+            granter.grant(leases).map_err(|error| shared.fail(error.into()))?;
+        }
+        Ok(restored)
+    }
+
+    fn read(
+        session: &Session,
+        selection: &RestoreSelection<'_>,
+    ) -> Result<RestoredLeases, CommandError> {
+        let partitioner = block_on(session.spread())?;
+        let mut values = read_name_keys(selection)?;
+        let leases = selection.point.leases.iter().map(|(&saved, record)| {
+            let (name_key, value) = (record.key.clone(), values.remove(&saved));
+            let id = LeaseId { set: partitioner.key_set(&name_key), ..saved };
+            (saved, RestoredLease { name_key, value, ttl_ms: record.ttl_ms, id, exists: false })
+        });
+        let by_saved_id = leases.collect();
+        let has_format_2 = block_on(session.supports_format_2())?;
+        Ok(RestoredLeases { by_saved_id, partitioner, has_format_2 })
+    }
+
+    /// The expiration of a key in the target; none for a name key, which `grant` has restored.
+    pub(super) fn expiration(&self, key: &Key, saved: SavedExpiration) -> Option<TargetExpiration> {
+        let lease = match saved {
+            SavedExpiration::Never => return Some(TargetExpiration::Never),
+            SavedExpiration::After(ttl_ms) => return Some(TargetExpiration::After(ttl_ms)),
+            SavedExpiration::WithLease(saved) => &self.by_saved_id[&saved],
+        };
+        if self.has_format_2 && *key == lease.name_key {
+            return None;
+        }
+        let (name_key, attaches) = (lease.name_key.clone(), self.partitioner.key_set(key));
+        Some(match lease.exists {
+            true => TargetExpiration::WithLease { lease: lease.id, name_key, attaches },
+            false => TargetExpiration::After(lease.ttl_ms),
+        })
+    }
+}
+
+/// The values of the selected name keys, by the saved IDs of their leases.
+fn read_name_keys(
+    selection: &RestoreSelection<'_>,
+) -> Result<BTreeMap<LeaseId, Value>, CommandError> {
+    let point = selection.point;
+    let selected = point.leases.iter().filter(|(_, record)| selection.contains(&record.key));
+    let sets: BTreeSet<u16> = selected.map(|(id, _)| id.set.0).collect();
+    let mut values = BTreeMap::new();
+    for file in point.manifest.sets.iter().filter(|it| sets.contains(&it.set)) {
+        let mut source = point.source(file)?;
+        while let (BackupBlock::Rows(rows), _) = source.next()? {
+            for SavedRow { key, value, expiration } in rows {
+                if let (Some(value), SavedExpiration::WithLease(id)) = (value, expiration)
+                    && point.leases[&id].key == key
+                    && selection.contains(&key)
+                {
+                    values.insert(id, value);
+                }
+            }
+        }
+    }
+    Ok(values)
+}
+
+struct LeaseGranter<'a> {
+    session: &'a Session,
+    shared: &'a SharedRestoreState,
+    keep_alive: &'a LeaseKeepAlive,
+}
+
+impl LeaseGranter<'_> {
+    fn grant(&self, leases: &mut [&mut RestoredLease]) -> tandem_client::Result<()> {
+        let stats = leases.iter().map(|it| Command::Stat { key: it.name_key.clone() });
+        let stats = block_on(self.session.execute_all(stats.collect()));
+        // The leases to grant or to renew, with the outcome if that succeeds.
+        let mut pending = Vec::new();
+        for (lease, stat) in leases.iter_mut().zip(stats) {
+            let outcome = match stat {
+                Ok(Reply::Absent { .. }) => RestoreOutcome::Created,
+                Ok(Reply::Stat { lease: Some(id), .. }) if id == lease.id => {
+                    lease.exists = true;
+                    RestoreOutcome::Unchanged
+                }
+                Ok(Reply::Stat { .. }) => RestoreOutcome::Skipped(SkipReason::NameTaken),
+                Ok(_) => return Err(unexpected_reply()),
+                // A client may be restricted to the prefixes that it restores.
+                Err(error)
+                    if error.kind() == ErrorKind::PermissionDenied && lease.value.is_none() =>
+                {
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            let Some(value) = lease.value.clone() else { continue };
+            let action = match outcome {
+                RestoreOutcome::Created => {
+                    let (kind, ttl_ms) = (LeaseKind::Named, lease.ttl_ms);
+                    Some(LeaseAction::Acquire { kind, value, ttl_ms, waits: false })
+                }
+                RestoreOutcome::Unchanged => Some(LeaseAction::Renew),
+                RestoreOutcome::Overwritten | RestoreOutcome::Skipped(_) => None,
+            };
+            match action.filter(|_| !self.shared.policy.dry_run) {
+                Some(action) => pending.push((&mut **lease, action, outcome)),
+                None => self.count(lease, outcome),
+            }
+        }
+        self.send(pending)
+    }
+
+    fn send(
+        &self,
+        pending: Vec<(&mut RestoredLease, LeaseAction, RestoreOutcome)>,
+    ) -> tandem_client::Result<()> {
+        let mut commands = Vec::new();
+        for (lease, action, _) in &pending {
+            thread::sleep(self.shared.rate_limit.take(clock::now(), lease.bytes()).into());
+            if self.shared.proceed().is_err() {
+                return Ok(());
+            }
+            let (key, nonce, action) = (lease.name_key.clone(), lease.id.nonce, action.clone());
+            commands.push(Command::Lease(Box::new(LeaseCommand { key, nonce, action })));
+        }
+        let sent_at = clock::now();
+        let replies = block_on(self.session.execute_all(commands));
+        for ((lease, _, outcome), reply) in pending.into_iter().zip(replies) {
+            let Reply::Executed { outcome: Outcome::Lease(state), .. } = reply? else {
+                return Err(unexpected_reply());
+            };
+            lease.exists = state.is_some_and(|it| matches!(it.state, LeaseState::Held { .. }));
+            if lease.exists {
+                self.keep_alive.add(lease.name_key.clone(), lease.id.nonce, lease.ttl_ms, sent_at);
+                self.count(lease, outcome);
+            } else {
+                self.count(lease, RestoreOutcome::Skipped(SkipReason::Modified));
+            }
+        }
+        Ok(())
+    }
+
+    fn count(&self, lease: &RestoredLease, outcome: RestoreOutcome) {
+        let mut summary = self.shared.summary.lock().unwrap_or_else(PoisonError::into_inner);
+        summary.count(&lease.name_key, lease.bytes(), outcome);
+    }
+}
+
+impl RestoredLease {
+    /// The length of the name key and its value.
+    fn bytes(&self) -> usize {
+        self.name_key.len() + self.value.as_ref().map_or(0, Value::len)
+    }
+}
