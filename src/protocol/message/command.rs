@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Action, Batch, BatchCommand, BatchRole, KeyUpdate, LeaseAction, LeaseCommand, Only, Outcome,
-    Reply, ResolveCommand, Step, TransactionId, Update,
+    Reply, ResolveCommand, SetRevision, Step, TransactionId, Update,
 };
 use crate::placement::Partitioner;
 use crate::row::LeaseId;
@@ -78,8 +78,9 @@ pub enum Command {
     /// From a server: asks the record key set for the outcome of a transaction (rule 39).
     QueryTransaction { id: Box<TransactionId>, may_abort: bool },
     /// From a server: deletes one page of the keys that a revoked lease has in `set`, after the
-    /// index row `after` (rule 45).
-    DeleteLeaseKeys { set: KeySet, lease: LeaseId, after: Option<Key> },
+    /// index row `after` (rule 45). The sender's commit point `cause` includes the revocation, so the
+    /// deletion depends on it (rule 42).
+    DeleteLeaseKeys { set: KeySet, lease: LeaseId, cause: SetRevision, after: Option<Key> },
 }
 
 /// The condition of a compare-and-swap.

@@ -18,7 +18,8 @@ use super::raw::BorrowedBytes;
 use crate::limits::LARGE_BYTES;
 use crate::message::{
     AckLevel, BatchCommand, Command, Expect, KeyFootprint, KeyUpdate, LeaseCommand,
-    ReadConsistency, Request, ResolveCommand, TRANSACTION_KEYS_MAX, TransactionId, Update, bounded,
+    ReadConsistency, Request, ResolveCommand, SetRevision, TRANSACTION_KEYS_MAX, TransactionId,
+    Update, bounded,
 };
 use crate::row::LeaseId;
 use crate::types::{KeySet, Origin, Position, Revision, Value};
@@ -127,6 +128,7 @@ enum CommandHeader<'a> {
     DeleteLeaseKeys {
         set: KeySet,
         lease: LeaseId,
+        cause: SetRevision,
         after: Option<BorrowedBytes<'a>>,
     },
 }
@@ -235,9 +237,9 @@ fn split(request: &Request) -> (RequestHeader<'_>, Option<&Value>) {
         Command::QueryTransaction { ref id, may_abort } => {
             (Header::QueryTransaction { id: **id, may_abort }, None)
         }
-        Command::DeleteLeaseKeys { set, lease, ref after } => {
+        Command::DeleteLeaseKeys { set, lease, cause, ref after } => {
             let after = after.as_deref().map(BorrowedBytes);
-            (Header::DeleteLeaseKeys { set, lease, after }, None)
+            (Header::DeleteLeaseKeys { set, lease, cause, after }, None)
         }
     };
     let Request { origin, consistency, ack_level, .. } = *request;
@@ -300,8 +302,8 @@ pub fn decode_command<'a>(frame: impl Into<Frame<'a>>) -> Result<Request, WireEr
         Header::QueryTransaction { id, may_abort } => {
             Command::QueryTransaction { id: Box::new(id), may_abort }
         }
-        Header::DeleteLeaseKeys { set, lease, after } => {
-            Command::DeleteLeaseKeys { set, lease, after: after.map(share) }
+        Header::DeleteLeaseKeys { set, lease, cause, after } => {
+            Command::DeleteLeaseKeys { set, lease, cause, after: after.map(share) }
         }
     };
     no_tail(frame.kind, tail)?;

@@ -10,7 +10,7 @@ use tandem_protocol::message::{
     AckLevel, Command, KeyRules, KeyUpdate, LeaseRequest, OnPending, PeerMessage, ReadConsistency,
     Reply, Request, ToServer,
 };
-use tandem_protocol::system::RESIDENT_PREFIX;
+use tandem_protocol::system::{LEASE_INDEX_PREFIX, RESIDENT_PREFIX};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::RequestHandle;
@@ -132,7 +132,7 @@ impl WorkerHarness {
                         inputs.push_back(WorkerInput::ReadDone { set, token, key, found: None });
                     }
                     WorkerEffect::Read(StoreRead::Range { set, token, prefix, .. })
-                        if prefix == RESIDENT_PREFIX =>
+                        if prefix == RESIDENT_PREFIX || prefix.starts_with(LEASE_INDEX_PREFIX) =>
                     {
                         let (set, token, records) = (*set, *token, Vec::new());
                         inputs.push_back(WorkerInput::RangeDone {

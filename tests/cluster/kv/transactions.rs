@@ -14,8 +14,9 @@ use tandem::client::{
     WatchFrom, WriteBatch, WriteBatchAnswer, block_on,
 };
 use tandem_local::{CLIENT, ClusterSpec, Role};
-use tandem_protocol::message::{BATCH_STEPS_MAX, Command};
+use tandem_protocol::message::{BATCH_STEPS_MAX, Command, SetRevision};
 use tandem_protocol::row::LeaseId;
+use tandem_protocol::types::Revision;
 
 use crate::cluster::harness::{
     RECOVERY_TIMEOUT, TestCluster, busiest, client, until_healthy, wait,
@@ -264,7 +265,8 @@ fn an_oversized_transaction_is_refused_and_changes_nothing() {
 fn access_rules_apply_to_every_key_of_a_transaction() {
     let (mut cluster, _client, session) = start();
     let lease = LeaseId { set: KeySet(0), nonce: 1 };
-    let internal = Command::DeleteLeaseKeys { set: lease.set, lease, after: None };
+    let cause = SetRevision { set: lease.set, revision: Revision::default() };
+    let internal = Command::DeleteLeaseKeys { set: lease.set, lease, cause, after: None };
     let refused = block_on(session.execute(internal));
     assert!(refused.is_err_and(|it| it.is_forbidden()), "even without [access]");
 

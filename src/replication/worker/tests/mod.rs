@@ -1,6 +1,7 @@
 //! Goal: a replica follows the protocol in the cases that are easy to get wrong.
 //! Method: one worker. The test acts as its peers, its metaserver and its store.
 
+mod backups;
 mod clock;
 mod confirmed_reads;
 mod follower_reads;

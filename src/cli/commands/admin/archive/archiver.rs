@@ -257,7 +257,8 @@ impl Archiver<'_, '_> {
             }
             // A watch of format 1 is not told of changes of system rows, so it may never reach a mark.
             let is_format_1 = self.format == FormatVersion::V1;
-            let reached = awaited.take_if(|it| it.is_reached(&watch) || is_format_1 && it.has_format_2);
+            let reached =
+                awaited.take_if(|it| it.is_reached(&watch) || is_format_1 && it.has_format_2);
             let Some(TimedWatchPosition { time, has_format_2, .. }) = reached else { continue };
             if is_format_1 {
                 let finalized = match has_format_2 {

@@ -14,6 +14,7 @@ use tandem_protocol::message::{BatchRole, Command, Outcome, Refusal, Rejection, 
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::RowChange;
 use tandem_protocol::space::SpaceLevel;
+use tandem_protocol::system::ResidentRow;
 use tandem_protocol::types::{
     EntryChange, Key, Position, Record, Revision, RowsChange, ServerId, Written,
 };
@@ -187,10 +188,14 @@ impl Primary {
                 (self.evaluator(state, ctx).settle_leases(&mut rows), None)
             }
             Job::Index(entries, purpose) => {
-                let page = index::clean(&entries, &purpose, &mut rows);
+                let mut page = index::clean(&entries, &purpose, &mut rows);
                 match purpose {
                     IndexPurpose::Revoke { queued, resume_after } => {
                         let outcome = Outcome::LeaseKeysDeleted { resume_after };
+                        // No cut may have the lease without these keys (rule 42).
+                        if let Command::DeleteLeaseKeys { cause, .. } = queued.request.command {
+                            page.changes.push(ResidentRow::Dependencies(vec![cause]).put());
+                        }
                         (
                             Some(Mutation::of_rows(page.changes, Some(outcome))),
                             Some(WriteRequester::of(&queued)),

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use tandem_protocol::message::{Command, Refusal};
+use tandem_protocol::message::{Command, Refusal, SetRevision};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, LeaseId, Row};
 use tandem_protocol::system::{IndexEntry, ResidentKey};
@@ -88,11 +88,12 @@ impl Primary {
         if !self.calls.is_in_flight(purpose) {
             deletions.rotate_left(1);
             let KeyDeletion { lease, after } = deletions[0].clone();
+            let cause = SetRevision { set: state.set, revision: state.position().revision() };
             self.calls.start(
                 ctx,
                 state.set,
                 purpose,
-                Command::DeleteLeaseKeys { set, lease, after },
+                Command::DeleteLeaseKeys { set, lease, cause, after },
             );
         }
     }

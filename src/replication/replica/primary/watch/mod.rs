@@ -104,13 +104,10 @@ impl Primary {
         }
         let watches = &mut self.requests.watches;
         if watches.count() > 0 {
-            for change in entry.changes() {
-                if is_system(change.key) {
-                    watches.on_system_change(entry.op);
-                } else {
-                    watches.on_change(change.key, entry.op);
-                }
+            for change in entry.changes().filter(|it| !is_system(it.key)) {
+                watches.on_change(change.key, entry.op);
             }
+            watches.on_entry(entry.op);
         }
         if watches.has_due() {
             state.mark_dirty(ctx);

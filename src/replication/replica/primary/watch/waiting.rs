@@ -124,8 +124,9 @@ impl WaitingWatches {
         }
     }
 
-    /// Makes the requests due that include system rows, one of which the write `op` changed.
-    pub fn on_system_change(&mut self, op: Op) {
+    /// Makes the requests due that include system rows. A backup waits for positions, so it also
+    /// needs the entries that change no row.
+    pub fn on_entry(&mut self, op: Op) {
         let prefix = Key::new();
         let Some(requests) = self.waiting.get_mut(&prefix) else { return };
         let before = requests.len();
