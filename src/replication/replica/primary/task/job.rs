@@ -1,12 +1,12 @@
 //! The kinds of tasks, and the keys that each needs.
 
 use tandem_protocol::message::{
-    Action, Batch, BatchRole, Command, LeaseAction, Only, Requirement, StepAction, Ttl,
+    Action, Batch, BatchRole, Command, LeaseAction, Only, Requirement, StepAction, Ttl, Update,
 };
 use tandem_protocol::system::IndexEntry;
 use tandem_protocol::types::Key;
 
-use super::rows::{KeyAccess, TaskRows};
+use super::rows::{KeyAccess, RowNeed, TaskRows};
 use crate::replica::primary::requests::QueuedRequest;
 
 /// What a task does with its rows.
@@ -85,7 +85,7 @@ fn command_rows(command: &Command) -> TaskRows {
         Command::Transaction { updates } => {
             return TaskRows::of(updates.iter().map(|it| {
                 let is_exclusive = !it.update.action.is_read_only();
-                (&it.key, KeyAccess { is_exclusive, needs_value: true })
+                (&it.key, KeyAccess { is_exclusive, needs: RowNeed::Value })
             }));
         }
         Command::Lease(it) if it.action == LeaseAction::Renew => KeyAccess::INSPECT,
@@ -99,25 +99,67 @@ fn command_rows(command: &Command) -> TaskRows {
 fn batch_rows(batch: &Batch) -> TaskRows {
     let conditions = batch.conditions.iter().map(|it| {
         let needs_value = matches!(it.requires, Requirement::Key(Only::Value(_)));
-        (&it.key, KeyAccess { is_exclusive: false, needs_value })
+        (&it.key, if needs_value { KeyAccess::READ } else { KeyAccess::INSPECT })
     });
     let steps = batch.steps.iter().map(|it| {
-        let needs_value = match &it.action {
-            StepAction::Get => true,
-            StepAction::Stat | StepAction::PutWithLease { .. } => false,
-            StepAction::Update { update, .. } => {
-                let ignores_value = matches!(
-                    update.action,
-                    Action::Put(_)
-                        | Action::Delete
-                        | Action::Check
-                        | Action::Get
-                        | Action::Expire(Ttl::EXPIRED, _)
-                );
-                !ignores_value || matches!(update.only, Only::Value(_))
-            }
+        let needs = match &it.action {
+            StepAction::Get => RowNeed::Value,
+            StepAction::Stat | StepAction::PutWithLease { .. } => RowNeed::Metadata,
+            StepAction::Update { update, .. } => update_need(update),
         };
-        (&it.key, KeyAccess { is_exclusive: it.is_write(), needs_value })
+        (&it.key, KeyAccess { is_exclusive: it.is_write(), needs })
     });
     TaskRows::of(conditions.chain(steps))
+}
+
+fn update_need(update: &Update) -> RowNeed {
+    match (&update.only, &update.action) {
+        (Only::Always, Action::Put(Ttl::Endless)) => RowNeed::Nothing,
+        (Only::Value(_), _) => RowNeed::Value,
+        (
+            _,
+            Action::Put(_)
+            | Action::Delete
+            | Action::Check
+            | Action::Get
+            | Action::Expire(Ttl::EXPIRED, _),
+        ) => RowNeed::Metadata,
+        _ => RowNeed::Value,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a batch reads a key unless it only overwrites it with plain puts.
+    //! Method: batches on one key.
+
+    use tandem_protocol::message::{Condition, Step};
+    use tandem_protocol::types::Value;
+
+    use super::*;
+
+    #[test]
+    fn only_plain_puts_need_no_read() {
+        let key = Key::from_static(b"k");
+        let put = |only, ttl| {
+            Step::update(key.clone(), Update { only, action: Action::Put(ttl) }, Value::new())
+        };
+        let plain = put(Only::Always, Ttl::Endless);
+        let rows =
+            |conditions, step| batch_rows(&Batch { conditions, steps: vec![plain.clone(), step] });
+        let needs_read = |rows: &TaskRows| rows.as_slice()[0].needs_read();
+        for step in [
+            Step::stat(key.clone()),
+            put(Only::Absent, Ttl::Endless),
+            put(Only::Always, Ttl::Unchanged),
+            put(Only::Always, Ttl::Milliseconds(1)),
+        ] {
+            assert!(needs_read(&rows(Vec::new(), step.clone())), "{step:?}");
+        }
+        assert!(needs_read(&rows(vec![Condition::new(key.clone(), Only::Present)], plain.clone())));
+        let mut blind = rows(Vec::new(), plain.clone());
+        assert!(!needs_read(&blind));
+        blind.require_metadata();
+        assert!(needs_read(&blind));
+    }
 }

@@ -244,12 +244,16 @@ impl Primary {
         }
     }
 
-    /// Evaluates a task now if the window has all of its keys, and otherwise reads them first.
+    /// Evaluates a task now if the window has all keys that it needs, and otherwise reads them first.
     fn load(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, mut task: Task) {
+        // A full server accepts a put only if it adds no data.
+        if self.full_server(ctx).is_some() {
+            task.rows.require_metadata();
+        }
         if !(planted(Mutant::UncommittedIgnored) && task.job.role().is_some()) {
             task.rows.load_uncommitted(state);
         }
-        if task.rows.as_slice().iter().all(|row| row.uncommitted.is_some()) {
+        if task.rows.as_slice().iter().all(|row| !row.needs_read()) {
             return self.on_loaded(state, ctx, task);
         }
         let Tasks { loading, latches, .. } = &mut self.requests.tasks;
@@ -280,7 +284,7 @@ impl Primary {
         {
             let (row, key) = (loading.next_row, &rows[loading.next_row].key);
             loading.next_row += 1;
-            if rows[row].uncommitted.is_none() {
+            if rows[row].needs_read() {
                 loading.reads_in_flight += 1;
                 let token =
                     self.requests.reads.start(ctx, PendingStoreRead::TaskRow { ticket, row });

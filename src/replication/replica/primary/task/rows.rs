@@ -12,16 +12,24 @@ use crate::replica::state::{ReplicaState, ValueIfPresent};
 pub struct KeyAccess {
     /// The task may change the key.
     pub is_exclusive: bool,
-    /// Otherwise the value is dropped once it is read, so that deleting many large values takes no
-    /// memory.
-    pub needs_value: bool,
+    pub needs: RowNeed,
+}
+
+/// How much of a key's current state a task needs, in ascending order.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+pub enum RowNeed {
+    /// Plain puts need no read, and can leave a stale index row (rule 43).
+    Nothing,
+    /// The value is dropped once it is read, so that deleting many large values takes no memory.
+    Metadata,
+    Value,
 }
 
 impl KeyAccess {
-    pub const READ: KeyAccess = KeyAccess { is_exclusive: false, needs_value: true };
-    pub const UPDATE: KeyAccess = KeyAccess { is_exclusive: true, needs_value: true };
-    pub const INSPECT: KeyAccess = KeyAccess { is_exclusive: false, needs_value: false };
-    pub const REPLACE: KeyAccess = KeyAccess { is_exclusive: true, needs_value: false };
+    pub const READ: KeyAccess = KeyAccess { is_exclusive: false, needs: RowNeed::Value };
+    pub const UPDATE: KeyAccess = KeyAccess { is_exclusive: true, needs: RowNeed::Value };
+    pub const INSPECT: KeyAccess = KeyAccess { is_exclusive: false, needs: RowNeed::Metadata };
+    pub const REPLACE: KeyAccess = KeyAccess { is_exclusive: true, needs: RowNeed::Metadata };
 }
 
 /// The state of a key that exists.
@@ -69,12 +77,17 @@ impl TaskRow {
         TaskRow { key, access, state: None, uncommitted: None, indexed, is_changed: false }
     }
 
+    /// Whether the store must be read for this row.
+    pub fn needs_read(&self) -> bool {
+        self.uncommitted.is_none() && self.access.needs != RowNeed::Nothing
+    }
+
     /// Sets the newest state of the key. `deadline` is its entry in the TTL table of format 1.
     pub fn load(&mut self, found: ValueIfPresent, deadline: Option<Expiry>) {
         self.indexed = found.as_ref().map_or(Expiration::Never, |it| it.expiration);
         self.state = found.map(|StoredValue { value, revision, expiration }| KeyState {
             length: value.len(),
-            value: if self.access.needs_value { value } else { Value::new() },
+            value: if self.access.needs == RowNeed::Value { value } else { Value::new() },
             revision: Some(revision),
             expiration: deadline.map_or(expiration, Expiration::At),
         });
@@ -151,7 +164,9 @@ impl TaskRows {
         rows.dedup_by(|later, first| {
             let is_same = later.key == first.key;
             first.access.is_exclusive |= is_same && later.access.is_exclusive;
-            first.access.needs_value |= is_same && later.access.needs_value;
+            if is_same {
+                first.access.needs = first.access.needs.max(later.access.needs);
+            }
             is_same
         });
         TaskRows(rows)
@@ -174,6 +189,13 @@ impl TaskRows {
 
     fn index_of(&self, key: &Key) -> Option<usize> {
         self.0.binary_search_by(|row| row.key.cmp(key)).ok()
+    }
+
+    /// Makes the task read the keys that it only overwrites too.
+    pub fn require_metadata(&mut self) {
+        for row in &mut self.0 {
+            row.access.needs = row.access.needs.max(RowNeed::Metadata);
+        }
     }
 
     /// Loads the keys that the window changes, in one pass over it.
