@@ -11,6 +11,16 @@
 //!                                   +--> sequential execution: a1, then a2 a3 (one key set)
 //!                                                              b1, then b2, then b3
 //! ```
+//!
+//! Groups save log entries: alone, 16 commands on 64 key sets take about 30. Throughput relative to
+//! unordered pipelines, for 50 connections with 16 commands each, in one run of redis-benchmark
+//! on a busy machine with the durable engine:
+//!
+//! | Execution | `SET` | `GET` |
+//! |---|---|---|
+//! | sequential | 0.14 | 0.24 |
+//! | one transaction for each pipeline | 0.13 | 0.35 |
+//! | group commit | 0.62 | 0.48 |
 
 mod cancellation;
 mod commands;

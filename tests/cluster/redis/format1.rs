@@ -3,12 +3,12 @@
 //! Method: clusters that start at format 1.
 
 use redis_protocol::resp2::types::OwnedFrame::{Array, Integer};
-use tandem_local::{ADMIN, ClusterSpec, key_in};
+use tandem_local::{ClusterSpec, key_in};
 use tandem_protocol::types::KeySet;
 
 use super::transactions::{ask_all, assert_multi_key_commands_are_atomic, with_keys};
 use super::{Sidecar, TIMEOUT, assert_error, ok, text};
-use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{TestCluster, client, finalize_format, until_healthy, wait};
 
 fn format_1_cluster(key_sets: u16) -> TestCluster {
     let plan = ClusterSpec { servers: 1, replicas: 1, key_sets, ..ClusterSpec::default() };
@@ -49,9 +49,7 @@ fn a_sidecar_switches_when_the_format_is_finalized() {
     let mut redis = sidecar.connect();
     assert_error(&redis.pipeline(&transaction)[3], "CROSSSLOT");
     assert_error(&redis.ask(&["RENAME", &a, &b]), "CROSSSLOT");
-    let finalized = cluster.client(ADMIN).args(["admin", "finalize-format"]).output();
-    let finalized = finalized.expect("the binary starts");
-    assert!(finalized.status.success(), "{finalized:?}");
+    finalize_format(&cluster);
     let replies =
         wait::until("format 2", TIMEOUT, || match redis.pipeline(&transaction).remove(3) {
             Array(replies) => Ok(replies),

@@ -35,6 +35,7 @@ EXPIREAT k t ?NX|XX|GT|LT; PEXPIREAT k t; TTL k; PTTL k; EXPIRETIME k; PEXPIRETI
 PING ?v; ECHO v; SELECT b; NOSUCHCOMMAND ?v
 """
 TEMPLATES = [line.encode().split() for line in SYNTAX.split(";")]
+MULTI_KEY = (b"MGET", b"MSET", b"DEL", b"UNLINK", b"EXISTS", b"TOUCH")
 CONNECTION = """
 UNWATCH; CLIENT SETNAME hello|caf\xe9; CLIENT GETNAME; AUTH v; AUTH default v; AUTH other v; DISCARD; EXEC;
 SCRIPT EXISTS v; EVALSHA v b; EVAL v; EVAL return n
