@@ -9,7 +9,7 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, Row};
 use tandem_protocol::system::{IndexEntry, SYSTEM_PREFIX, TTL_INDEX_PREFIX, is_index};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{EntryChange, Expiry, Key, ReplicationLogEntry, Value, Written};
+use tandem_protocol::types::{EntryChange, Expiry, Key, Op, ReplicationLogEntry, Value, Written};
 
 use super::Primary;
 use super::evaluate::Mutation;
@@ -25,6 +25,9 @@ const TURN_INTERVAL: Span = Span::from_millis(4);
 
 /// The size of a page while few keys are due.
 const PAGE_ROWS_MIN: u32 = 4;
+
+/// A page with this many due rows holds back the next turn until it has committed.
+const LARGE_PAGE_ROWS: usize = 32;
 
 /// One page of the indexes is checked for every this many pages that are added, and for every page
 /// of which more than this fraction was stale.
@@ -43,6 +46,8 @@ pub struct ExpiryProgress {
     due_rows: u32,
     is_behind: bool,
     is_reading: bool,
+    /// The entry that deletes the keys of the last large page, until it commits.
+    large_page: Option<Op>,
     garbage_cursor: Option<Key>,
     /// The net number of index rows that were added and are not paid for by a check yet.
     unchecked_rows: usize,
@@ -63,6 +68,13 @@ impl ExpiryProgress {
 
     fn has_garbage(&self, ctx: &ReplicaContext<'_>) -> bool {
         self.unchecked_rows >= GARBAGE_RATIO * ctx.limits.index_page_rows_max as usize
+    }
+
+    /// The entry `op` will delete the keys of `rows` index rows.
+    pub fn on_page_evaluated(&mut self, rows: usize, op: Op) {
+        if rows >= LARGE_PAGE_ROWS {
+            self.large_page = Some(op);
+        }
     }
 
     pub fn on_garbage_collected(&mut self, ctx: &ReplicaContext<'_>, stale: usize, checked: usize) {
@@ -92,6 +104,9 @@ impl Primary {
             return;
         }
         let progress = &mut self.expiry;
+        if progress.large_page.take_if(|op| *op <= entry.op).is_some() {
+            ctx.pending.expiry.on_page_committed(state.set);
+        }
         for change in entry.changes() {
             if let Some(deadline) = change.expiration.deadline() {
                 progress.added = Some(progress.added.map_or(deadline, |it| it.min(deadline)));
@@ -250,6 +265,9 @@ impl Primary {
         // A key that is in use gets its own task, so that it does not delay the others.
         let entries = rows[..due].iter().filter_map(|row| IndexEntry::decode(&row.key, &row.value));
         let (free, used): (Vec<_>, Vec<_>) = entries.partition(|it| self.is_key_free(&it.key));
+        if free.len() >= LARGE_PAGE_ROWS {
+            ctx.pending.expiry.on_large_page_started(state.set, ctx.now);
+        }
         for entries in std::iter::once(free).chain(used.into_iter().map(|it| vec![it])) {
             if !entries.is_empty() {
                 self.requests.tasks.enqueue(Job::Index(entries, IndexPurpose::Expire));

@@ -202,6 +202,7 @@ impl Primary {
                         )
                     }
                     IndexPurpose::Expire => {
+                        self.expiry.on_page_evaluated(entries.len(), self.next_op(state, ctx));
                         ctx.counters.transactions.expired_keys +=
                             (entries.len() - page.stale) as u64;
                         (page.into_mutation(), None)
