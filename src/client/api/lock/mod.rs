@@ -283,3 +283,28 @@ fn token_overflow(Revision { loss_epoch, op }: Revision) -> Error {
     let position = Position { loss_epoch, epoch: Epoch(0), op };
     Error::Rejected { what, position, why: Rejection::Overflow }
 }
+
+#[cfg(test)]
+mod tests {
+    //! Goal: applications can spawn the futures of locks and leases on a multi-threaded runtime.
+    //! Method: this compiles only if all of them are `Send`.
+
+    use super::*;
+
+    async fn use_everything(session: Session, ttl: Duration) -> Result<()> {
+        session.try_lock("a", "me", ttl).await?;
+        let mut lock = session.lock("b", "me", ttl).await?;
+        let _ = (lock.renew().await?, lock.auto_renew().await?);
+        lock.lost().await;
+        lock.fence(&mut session.transaction()).await?;
+        lock.release().await?;
+        let _ = (session.lease("c").await?, session.leases().await?);
+        let Some(mut lease) = session.grant_lease("c", ttl).await? else { return Ok(()) };
+        let _ = (lease.put("d", "1").await?, lease.put_if("d", Only::Absent, "1").await?);
+        let _ = (lease.keep_alive().await?, lease.auto_renew().await?);
+        lease.revoke().await
+    }
+
+    const _: fn(Session) -> Box<dyn Future<Output = Result<()>> + Send> =
+        |session| Box::new(use_everything(session, Duration::ZERO));
+}
