@@ -3,6 +3,7 @@
 //! A run without responses would be linearizable too, so a run must also serve one success per
 //! second on key sets that no fault blocks, and a fifth of the baseline throughput overall. Runs
 //! with power cuts are exempt from both conditions, because they wait for recovery after each cut.
+//! So are runs with `--light`, which share the machine with other work.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,6 +87,9 @@ pub fn analyze(trace: &RunTrace, failure_log: &FailureLog) -> Analysis {
         checks: checks(trace, failure_log),
         outages: outages(trace),
     };
+    if !trace.is_timed {
+        return analysis;
+    }
     overdue(trace, failure_log);
     let Analysis { baseline_per_s, chaos_per_s, served, .. } = &analysis;
     if trace.cuts.is_none() && chaos_per_s * THROUGHPUT_DIVISOR < *baseline_per_s {
@@ -314,6 +318,7 @@ mod tests {
             baseline_end: at(10_000),
             chaos_end: at(20_000),
             end: at(20_000),
+            is_timed: true,
             grace: Span::from_millis(200),
             faults,
             cuts: None,

@@ -43,10 +43,9 @@ use crate::nemesis::FaultKind;
 /// Servers and the metaserver are killed, paused and restarted on a seeded random schedule. Clients
 /// contend for a few keys, and their history is checked for linearizability.
 ///
-/// Every process has a network namespace (no root needed); a relay between them cuts links, and
-/// loses, delays, reorders, duplicates and corrupts packets, for each direction by itself. Servers
-/// are killed, paused and restarted, the metaserver too, all at random from a seed. Clients write
-/// and read few keys, so that they meet; their history is checked for linearizability.
+/// Other clients, which are killed and paused like their sidecars, run transactions across key
+/// sets. Their history is checked for strict serializability, and a bank's total must be right in
+/// every read and every restore.
 ///
 /// A watch of all keys and an `admin archive` process run throughout. The watch must deliver every
 /// write exactly once and in order, and the archive must have no gap, unless all replicas of a key
@@ -70,6 +69,9 @@ pub struct Arguments {
     /// Working directory of the cluster.
     #[arg(long, hide = true)]
     folder: PathBuf,
+    /// Run as the transactional client with this number.
+    #[arg(long, hide = true)]
+    client: Option<u64>,
     /// Only measure the relay's overhead.
     #[arg(long)]
     measure_relay: bool,
@@ -97,9 +99,22 @@ pub struct Arguments {
     /// With `--nemesis power`: the storage for state directories.
     #[arg(long, value_enum, default_value = "auto")]
     disks: DiskKind,
-    /// Number of random points in time to restore from the archive and check after the run.
+    /// Number of random points in time to restore from the archive and check after the run. One
+    /// backup is also taken and restored for every four of them.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(..=1_000))]
     restores: u16,
+    /// For a busy machine: a tenth of the single-key load, and no checks of throughput,
+    /// availability or the lateness of expiry.
+    #[arg(long)]
+    light: bool,
+    /// Clients send some transactions one operation at a time. The run must fail, which shows that
+    /// torn transactions are detected.
+    #[arg(long)]
+    tear_transactions: bool,
+    /// Only repeat the checks of the transactions on the journals, the archive and the backups that
+    /// a failed run has left.
+    #[arg(long)]
+    recheck: bool,
     /// Seed of the schedule and the load [default: random].
     #[arg(long)]
     seed: Option<u64>,
@@ -204,25 +219,36 @@ impl Arguments {
     }
 }
 
+/// Prints an error after `failure`.
+fn exit_code(failure: &str, result: anyhow::Result<()>) -> ExitCode {
+    let Err(error) = result else { return ExitCode::SUCCESS };
+    eprintln!("{failure}: {error:#}");
+    ExitCode::FAILURE
+}
+
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if let Some(process) = arguments.client {
+        return exit_code("The client failed", apps::transactions::run_client(&arguments, process));
+    }
     if !topology::is_inside() {
         let Err(error) = topology::enter(arguments.cuts_power());
         eprintln!("The chaos run could not start: {error:#}");
         return ExitCode::FAILURE;
     }
     if arguments.measure_relay {
-        return match relay::measure() {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => {
-                eprintln!("The relay was not measured: {error:#}");
-                ExitCode::FAILURE
-            }
-        };
+        return exit_code("The relay was not measured", relay::measure());
     }
     let seed = arguments.seed.unwrap_or_else(|| clock::now().0 % 1_000_000_007);
     let json = arguments.output == Output::Json;
     let failure_log = FailureLog::default();
+    if arguments.recheck {
+        let checked = audit::recheck(&arguments, seed, &failure_log).and_then(|()| {
+            anyhow::ensure!(!failure_log.has_failures(), "see the lines marked BROKEN");
+            Ok(())
+        });
+        return exit_code("The checks failed", checked);
+    }
     let result = limited(arguments.time_max(), {
         let (arguments, failure_log) = (arguments.clone(), failure_log.clone());
         move || run::run(&arguments, seed, &failure_log)

@@ -5,9 +5,10 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use tandem_protocol::types::ServerId;
 
-/// The number of Redis sidecars, and of `tandem lock` contenders.
+/// The number of Redis sidecars, of `tandem lock` contenders, and of transactional applications.
 pub const SIDECARS: u8 = 2;
 pub const CONTENDERS: u8 = 3;
+pub const APPLICATIONS: u8 = 2;
 
 /// A node with its own network namespace. Numbers count from 1.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
@@ -19,6 +20,8 @@ pub enum Node {
     Sidecar(u8),
     /// Runs `tandem lock`.
     Contender(u8),
+    /// A client of the transactional workloads, and its sidecar.
+    Application(u8),
     /// Polls the status. No fault ever affects its links.
     Observer,
 }
@@ -34,7 +37,8 @@ impl Node {
         let clients = (1..=clients)
             .map(Node::Client)
             .chain((1..=SIDECARS).map(Node::Sidecar))
-            .chain((1..=CONTENDERS).map(Node::Contender));
+            .chain((1..=CONTENDERS).map(Node::Contender))
+            .chain((1..=APPLICATIONS).map(Node::Application));
         [Node::Meta].into_iter().chain(servers).chain(clients).chain([Node::Observer]).collect()
     }
 
@@ -46,6 +50,7 @@ impl Node {
             Node::Observer => (3, 1),
             Node::Sidecar(number) => (4, number),
             Node::Contender(number) => (5, number),
+            Node::Application(number) => (6, number),
         };
         IpAddr::V4(Ipv4Addr::new(10, 77, kind, number))
     }
@@ -60,6 +65,7 @@ impl Node {
             [10, 77, 3, 1] => Some(Node::Observer),
             [10, 77, 4, number] => Some(Node::Sidecar(number)),
             [10, 77, 5, number] => Some(Node::Contender(number)),
+            [10, 77, 6, number] => Some(Node::Application(number)),
             _ => None,
         }
     }
@@ -72,6 +78,7 @@ impl Node {
             Node::Client(number) => format!("c{number}"),
             Node::Sidecar(number) => format!("sidecar-{number}"),
             Node::Contender(number) => format!("contender-{number}"),
+            Node::Application(number) => format!("app-{number}"),
             Node::Observer => "observer".to_owned(),
         }
     }
@@ -85,6 +92,7 @@ impl fmt::Display for Node {
             Node::Client(number) => write!(f, "client {number}"),
             Node::Sidecar(number) => write!(f, "sidecar {number}"),
             Node::Contender(number) => write!(f, "contender {number}"),
+            Node::Application(number) => write!(f, "application {number}"),
             Node::Observer => f.write_str("observer"),
         }
     }
@@ -118,7 +126,7 @@ mod tests {
     #[test]
     fn addresses_name_nodes() {
         let nodes = Node::all(3, 2);
-        assert_eq!(nodes.len(), 12);
+        assert_eq!(nodes.len(), 14);
         for node in nodes {
             assert_eq!(Node::of(node.address()), Some(node));
         }

@@ -54,6 +54,8 @@ pub struct RunTrace {
     pub chaos_end: Time,
     /// When the load was signalled to stop. Operations in flight complete later.
     pub end: Time,
+    /// Whether throughput, availability and the lateness of expiry are checked.
+    pub is_timed: bool,
     pub grace: Span,
     pub faults: Vec<FaultRecord>,
     /// The results of the power cuts, if there were any.
@@ -148,9 +150,9 @@ fn execute(
         is_healthy(&observer.status()?)
     })?;
     cluster.start_monitor(failure_log.clone(), stop.clone())?;
-    let mut load = Load::new(history, arguments.key_sets, seed, failure_log.clone())?;
+    let mut load = Load::new(history, arguments, seed, failure_log.clone())?;
     let consumers = LogConsumers::start(arguments, seed, &cluster, failure_log)?;
-    let apps = Apps::start(&cluster, &network, failure_log, seed, arguments.lose_state)?;
+    let apps = Apps::start(&cluster, &network, failure_log, seed, arguments)?;
     let begin = clock::now();
     start_clients(arguments, &cluster, &mut load)?;
     let length = Duration::from_secs(u64::from(arguments.seconds));
@@ -205,6 +207,7 @@ fn execute(
         baseline_end,
         chaos_end,
         end,
+        is_timed: !arguments.light,
         grace: cluster.config.timing().grace,
         faults: timeline.records(),
         cuts,

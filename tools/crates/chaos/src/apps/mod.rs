@@ -1,6 +1,7 @@
-//! Applications that use the cluster through `tandem` processes instead of the library: Redis
-//! clients behind two sidecars (`redis`), commands under `tandem lock` (`lock`), and an
-//! administrator who changes the cluster settings (`settings`).
+//! Applications that use the cluster from processes of their own: Redis
+//! clients behind two sidecars (`redis`), commands under `tandem lock` (`lock`), an
+//! administrator who changes the cluster settings (`settings`), and clients that are killed in the
+//! middle of transactions (`transactions`).
 //!
 //! These processes have nodes of their own. The nemesis affects their links like those of any
 //! client, and each application adds faults that hit only its own nodes. Those faults are not in
@@ -9,12 +10,14 @@
 mod lock;
 mod redis;
 mod settings;
+pub mod transactions;
 
 use std::fs::File;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
@@ -22,6 +25,7 @@ use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tandem_sim::rng::Rng;
 
+use crate::Arguments;
 use crate::cluster::ChaosCluster;
 use crate::failures::FailureLog;
 use crate::nodes::{Edge, Node};
@@ -37,13 +41,18 @@ const PROGRESS_TIMEOUT: Span = Span::from_millis(60_000);
 /// The shorter limit for a run that has already failed, whose cluster may never serve again.
 const PROGRESS_TIMEOUT_AFTER_FAILURE: Span = Span::from_millis(8_000);
 
+const POLL: Duration = Duration::from_millis(20);
+
 /// Whether an application writes `key`.
 pub fn owns(key: &[u8]) -> bool {
-    key.starts_with(PREFIX.as_bytes())
+    key.starts_with(PREFIX.as_bytes()) || transactions::is_leased(key)
 }
 
 /// The TTL with which an application stores `key`.
 pub fn ttl_ms(key: &str) -> Option<u64> {
+    if transactions::is_leased(key.as_bytes()) {
+        return Some(transactions::LEASE_TTL.as_millis());
+    }
     (key == lock::key()).then_some(lock::TTL.as_millis())
 }
 
@@ -53,6 +62,7 @@ pub struct Apps {
     redis: redis::RedisApp,
     lock: lock::LockApp,
     settings: settings::SettingsApp,
+    transactions: transactions::TransactionsApp,
 }
 
 /// The counts and the failures of the applications.
@@ -60,6 +70,7 @@ pub struct AppsReport {
     redis: redis::RedisReport,
     lock: lock::LockReport,
     settings: settings::SettingsAppReport,
+    transactions: transactions::TransactionsReport,
 }
 
 /// The parts of a run that the applications use.
@@ -86,7 +97,7 @@ impl Apps {
         network: &NetworkFaults,
         failure_log: &FailureLog,
         seed: u64,
-        state_is_lost: bool,
+        arguments: &Arguments,
     ) -> Result<Apps> {
         let context = AppContext {
             cluster: cluster.clone(),
@@ -98,9 +109,10 @@ impl Apps {
             healed: Arc::default(),
         };
         Ok(Apps {
+            transactions: transactions::TransactionsApp::start(&context, arguments)?,
             redis: redis::RedisApp::start(&context)?,
             lock: lock::LockApp::start(&context)?,
-            settings: settings::SettingsApp::start(&context, state_is_lost)?,
+            settings: settings::SettingsApp::start(&context, arguments.lose_state)?,
             context,
         })
     }
@@ -120,6 +132,7 @@ impl Apps {
             redis: self.redis.finish(&self.context)?,
             lock: self.lock.finish()?,
             settings: self.settings.finish()?,
+            transactions: self.transactions.finish(&self.context)?,
         })
     }
 }
@@ -130,23 +143,41 @@ impl AppsReport {
         self.redis.record_failures(failure_log);
         self.lock.record_failures(failure_log);
         self.settings.record_failures(failure_log);
+        self.transactions.record_failures(failure_log);
     }
 
     /// The report as lines of the summary.
     pub fn lines(&self) -> Vec<String> {
-        [self.redis.lines(), vec![self.lock.line(), self.settings.line()]].concat()
+        [
+            self.transactions.lines(),
+            self.redis.lines(),
+            vec![self.lock.line(), self.settings.line()],
+        ]
+        .concat()
     }
 
     /// The report as JSON.
     pub fn value(&self) -> Value {
         let (sidecars, lock) = (self.redis.value(), self.lock.value());
-        json!({ "sidecars": sidecars, "lock": lock, "settings": self.settings.value() })
+        json!({
+            "sidecars": sidecars, "lock": lock, "settings": self.settings.value(),
+            "transactions": self.transactions.value(),
+        })
     }
 }
 
 impl AppContext {
     fn healed(&self) -> Option<Time> {
         self.healed.get().copied()
+    }
+
+    /// Waits for `span`; returns false as soon as the cluster is healed.
+    fn sleep_unless_healed(&self, span: Span) -> bool {
+        let end = clock::now() + span;
+        while self.healed().is_none() && clock::now() < end {
+            std::thread::sleep(POLL);
+        }
+        self.healed().is_none()
     }
 
     /// Whether a workload should stop without having succeeded again.

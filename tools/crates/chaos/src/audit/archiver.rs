@@ -5,8 +5,8 @@
 
 use std::fs::File;
 use std::ops::Range;
-use std::path::PathBuf;
-use std::process::Child;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
 use std::sync::LazyLock;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
@@ -164,22 +164,28 @@ impl ArchiveCommands {
         })?
     }
 
-    /// Runs `admin verify-backup`; returns the restorable time range of each segment.
     fn verify(&self) -> Result<Vec<Range<Time>>> {
-        let mut command = self.cluster.admin_command();
-        command.args(["-o", "json", "admin", "verify-backup"]).arg(&self.options.directory);
-        let output = command.output().context("starting verify-backup")?;
-        let errors = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "verify-backup failed: {}", errors.trim());
-        let mut spans = Vec::new();
-        for line in serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>() {
-            let line = line.context("reading the output of verify-backup")?;
-            if let (Some(from), Some(to)) = (line["from"].as_str(), line["to"].as_str()) {
-                spans.push(parse(from)?..parse(to)?);
-            }
-        }
-        Ok(spans)
+        verify(self.cluster.admin_command(), &self.options.directory)
     }
+}
+
+/// Runs `admin verify-backup`; returns the restorable time range of each segment.
+///
+/// # Errors
+/// The archive is corrupt or incomplete.
+pub fn verify(mut command: Command, directory: &Path) -> Result<Vec<Range<Time>>> {
+    command.args(["-o", "json", "admin", "verify-backup"]).arg(directory);
+    let output = command.output().context("starting verify-backup")?;
+    let errors = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "verify-backup failed: {}", errors.trim());
+    let mut spans = Vec::new();
+    for line in serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>() {
+        let line = line.context("reading the output of verify-backup")?;
+        if let (Some(from), Some(to)) = (line["from"].as_str(), line["to"].as_str()) {
+            spans.push(parse(from)?..parse(to)?);
+        }
+    }
+    Ok(spans)
 }
 
 /// The inverse of `timestamp`.

@@ -142,6 +142,17 @@ impl SetLog {
             self.insert(*revision, commit, vec![Change { key: key.clone(), effect }]);
             return Ok(());
         }
+        // One entry deletes all keys that are due.
+        if commit.is_some_and(|it| it.invoked.is_none()) && value.is_none() {
+            let unknown = self.unresolved.iter().flat_map(|it| &it.changes);
+            let mut skipped = unknown.filter(|it| has_restarted && it.key == *key);
+            if self.version(key, *revision).is_some_and(Effect::may_expire)
+                || skipped.any(|it| it.effect.may_expire())
+            {
+                self.versions.entry(key.clone()).or_default().insert(*revision, Effect::Delete);
+                return Ok(());
+            }
+        }
         if commit.is_some() {
             let effect = self.versions.get(key).and_then(|it| it.get(revision));
             let matches = effect.is_some_and(|it| it.value() == value.as_ref());
@@ -313,6 +324,18 @@ mod tests {
         assert_eq!(failures, [""; 0]);
         assert_eq!(log.sets[0].commits.len(), 8);
         assert!(log.sets[0].unresolved.is_empty());
+    }
+
+    #[test]
+    fn keys_with_a_ttl_may_expire_in_one_entry() {
+        let failures = |second| {
+            let writes = vec![put_for("a", "1", 50, 1), second];
+            let events =
+                [changed("a", "1", 1), changed("b", "1", 2), deleted("a", 3), deleted("b", 3)];
+            CommitLog::build(1, writes, &events, &HistoryLosses::default()).1
+        };
+        assert_eq!(failures(put_for("b", "1", 50, 2)), [""; 0]);
+        assert!(failures(put("b", "1", 2))[0].contains("never written"));
     }
 
     #[test]

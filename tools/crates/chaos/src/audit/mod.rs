@@ -4,6 +4,7 @@
 //!   load ----> acknowledged and unknown writes --+--> CommitLog --> state at any time
 //!   Watcher -> events ---------------------------+                        | compared with
 //!   Archiver -> `admin archive` --> `admin restore --at` into a new cluster
+//!   BackupSchedule -> `admin backup` --> `admin restore`: atomic transactions only
 //! ```
 //!
 //! The watcher and the archiver run on client nodes, so the faults of the run affect their links.
@@ -11,11 +12,13 @@
 //! (`limits`).
 
 mod archiver;
+mod backups;
 mod commit_log;
 mod coverage;
 #[cfg(test)]
 mod fixture;
 mod limits;
+mod recheck;
 mod restore;
 mod state;
 mod watcher;
@@ -23,33 +26,41 @@ mod writes;
 
 use std::ops::Range;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
-use tandem_local::ClusterPaths;
 use tandem_os::clock;
 use tandem_protocol::time::Time;
 use tandem_sim::rng::Rng;
 
 use crate::Arguments;
 use crate::apps;
+use crate::apps::transactions::{self, TransactionHistory};
 use crate::cluster::ChaosCluster;
 use crate::failures::FailureLog;
 use crate::nemesis::FaultKind;
 use crate::nodes::Node;
 use crate::run::RunTrace;
 use archiver::{Archive, Archiver};
+use backups::BackupSchedule;
 use commit_log::CommitLog;
 use coverage::Coverage;
 use limits::HistoryLosses;
+use state::Snapshot;
 use watcher::{WatchRecord, Watcher};
 
+pub use recheck::recheck;
 pub use writes::{Acknowledgement, Change, Effect, Write};
 
-/// The running watcher and archiver.
+/// One backup is taken for this many restores of the archive.
+const RESTORES_PER_BACKUP: u16 = 4;
+
+/// The running watcher, archiver and backups.
 pub struct LogConsumers {
     watcher: Watcher,
     archiver: Archiver,
+    backups: BackupSchedule,
 }
 
 /// The output of the watcher and the archiver.
@@ -58,6 +69,7 @@ pub struct Recording {
     writes: Vec<Write>,
     events: Vec<WatchRecord>,
     archive: Archive,
+    failed_backups: u64,
     /// A time after the last acknowledged write.
     end: Time,
 }
@@ -73,6 +85,11 @@ pub struct AuditReport {
     archive_gaps: usize,
     restores: usize,
     restores_exact: usize,
+    /// The restores of the archive with the right total and no torn transaction.
+    restores_atomic: usize,
+    backups: usize,
+    backups_atomic: usize,
+    failed_backups: u64,
 }
 
 impl LogConsumers {
@@ -95,9 +112,13 @@ impl LogConsumers {
             full_every_s: (arguments.seconds / 3).min(60),
             restart_seed: arguments.kinds().contains(&FaultKind::Kill).then_some(seed),
         };
+        let archiver = Archiver::start(cluster, options, failure_log.clone())?;
+        let count = arguments.restores.div_ceil(RESTORES_PER_BACKUP);
+        let length = Duration::from_secs(arguments.seconds.into());
         Ok(LogConsumers {
             watcher,
-            archiver: Archiver::start(cluster, options, failure_log.clone())?,
+            archiver,
+            backups: BackupSchedule::start(cluster, count, length)?,
         })
     }
 
@@ -107,10 +128,11 @@ impl LogConsumers {
     /// # Errors
     /// The watcher or the archiver failed, or did not catch up.
     pub fn finish(self, cluster: &ChaosCluster, mut writes: Vec<Write>) -> Result<Recording> {
+        let failed_backups = self.backups.finish()?;
         let (events, markers) = self.watcher.finish(&cluster.connect(Node::Observer)?)?;
         writes.extend(markers);
         let end = clock::now() + state::TOLERANCE;
-        Ok(Recording { writes, events, archive: self.archiver.finish(end)?, end })
+        Ok(Recording { writes, events, archive: self.archiver.finish(end)?, failed_backups, end })
     }
 }
 
@@ -124,10 +146,11 @@ pub fn audit(
     recording: Recording,
     failure_log: &FailureLog,
 ) -> Result<AuditReport> {
-    let Recording { mut writes, mut events, archive, end } = recording;
+    let Recording { mut writes, mut events, archive, failed_backups, end } = recording;
     let mut report = AuditReport {
         transactions: writes.iter().filter(|it| it.is_committed_transaction()).count(),
         archiver_restarts: archive.restarts,
+        failed_backups,
         ..AuditReport::default()
     };
     writes.extend(writes::of_history(&trace.history, trace.key_sets));
@@ -142,40 +165,78 @@ pub fn audit(
     });
 
     let (log, mut failures) = CommitLog::build(trace.key_sets, writes, &events, &losses);
-    failures.extend(state::check(&log, &watcher::final_state(&events), end));
+    failures.extend(state::check(&log, &watcher::final_state(&events), end, state::TOLERANCE));
     failure_log.record_all("watch", &failures);
 
     let coverage = Coverage::new(archive.spans, trace.begin..end);
     report.archive_gaps = coverage.gaps().len();
     failure_log.record_all("archive", &coverage.check(&losses));
 
-    let paths =
-        ClusterPaths { binary: arguments.binary.clone(), folder: arguments.folder.join("restore") };
+    let history = TransactionHistory::read(&transactions::journals(&arguments.folder))?;
+    let tolerance = if arguments.light { state::LIGHT_TOLERANCE } else { state::TOLERANCE };
     let mut rng = Rng::new(!trace.seed);
     for _ in 0..arguments.restores {
         let Some(time) = coverage.draw(&mut rng) else { break };
-        let failures = match restore::restore(&paths, &archive.directory, time)? {
+        let at = crate::summary::seconds(time.since(trace.begin));
+        let subject = format!("restore of {} ({at} s)", archiver::timestamp(time));
+        let restored = restore::restore(arguments, &archive.directory, Some(time))?;
+        report.restores_atomic +=
+            usize::from(check_transactions(&history, &restored, &subject, failure_log));
+        let failures = match restored {
             Ok(mut restored) => {
                 restored.retain(|key, _| is_audited(key));
-                state::check(&log, &restored, time)
+                state::check(&log, &restored, time, tolerance)
             }
             Err(refusal) => vec![refusal],
         };
         report.restores += 1;
         report.restores_exact += usize::from(failures.is_empty());
-        let at = crate::summary::seconds(time.since(trace.begin));
         let result = if failures.is_empty() { "exact" } else { "WRONG" };
         println!("  {at:7.1} s  restored: {result}");
-        failure_log
-            .record_all(&format!("restore of {} ({at} s)", archiver::timestamp(time)), &failures);
+        failure_log.record_all(&subject, &failures);
     }
+    (report.backups_atomic, report.backups) = check_backups(arguments, &history, failure_log)?;
     if !failure_log.has_failures() {
         remove(&archive.directory)?;
+        remove(&backups::directory(&arguments.folder))?;
     }
     Ok(report)
 }
 
-/// Removes the archive, which grows by about a megabyte a second.
+/// Restores every backup; returns how many are atomic, and how many there are.
+fn check_backups(
+    arguments: &Arguments,
+    history: &TransactionHistory,
+    failure_log: &FailureLog,
+) -> Result<(usize, usize)> {
+    let (backups, mut atomic) = (backups::list(&arguments.folder)?, 0);
+    for backup in &backups {
+        let restored = restore::restore(arguments, backup, None)?;
+        let subject = format!("restore of {}", backup.display());
+        atomic += usize::from(check_transactions(history, &restored, &subject, failure_log));
+    }
+    Ok((atomic, backups.len()))
+}
+
+/// Whether a restore has succeeded, has the bank's total, and contains no torn transaction.
+fn check_transactions(
+    history: &TransactionHistory,
+    restored: &Result<Snapshot, String>,
+    subject: &str,
+    failure_log: &FailureLog,
+) -> bool {
+    let checked = restored.as_ref().map_err(String::clone).and_then(|state| {
+        let read = |key: &str| state.get(key).map_or("", |it| &*it.value);
+        history.check_restored(read).map_err(|error| format!("{error:#}"))
+    });
+    match &checked {
+        Ok(()) => println!("  {subject}: the right total, and no torn transaction"),
+        Err(failure) => failure_log.record(format!("{subject}: {failure}")),
+    }
+    checked.is_ok()
+}
+
+/// Removes the archive, which grows by about a megabyte a second, or the backups.
 fn remove(directory: &Path) -> Result<()> {
     std::fs::remove_dir_all(directory).with_context(|| format!("removing {}", directory.display()))
 }
@@ -199,7 +260,7 @@ impl AuditReport {
     }
 
     /// The report as lines of the summary.
-    pub fn lines(&self) -> [String; 2] {
+    pub fn lines(&self) -> [String; 3] {
         [
             format!(
                 "watch: {} events, {} transactions, values up to {} bytes, {} restarts",
@@ -209,6 +270,15 @@ impl AuditReport {
                 "archive: {} gaps, {} restarts of the archiver; {} of {} points in time restored \
                  exactly",
                 self.archive_gaps, self.archiver_restarts, self.restores_exact, self.restores
+            ),
+            format!(
+                "the right total and no torn transaction: {} of {} points in time, {} of {} \
+                 backups ({} attempts failed under faults)",
+                self.restores_atomic,
+                self.restores,
+                self.backups_atomic,
+                self.backups,
+                self.failed_backups
             ),
         ]
     }
@@ -224,6 +294,10 @@ impl AuditReport {
             "archive_gaps": self.archive_gaps,
             "restores": self.restores,
             "restores_exact": self.restores_exact,
+            "restores_atomic": self.restores_atomic,
+            "backups": self.backups,
+            "backups_atomic": self.backups_atomic,
+            "failed_backups": self.failed_backups,
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Restores the archive to a point in time in a new cluster, and reads all of its keys.
+//! Restores a backup, or the archive at a point in time, into a new cluster, and reads all of its keys.
 
 use std::path::Path;
 
@@ -10,6 +10,7 @@ use tandem_protocol::time::Time;
 
 use super::archiver::timestamp;
 use super::state::{Snapshot, StoredValue};
+use crate::Arguments;
 use crate::load::{may_have_ttl, value_name};
 
 /// The restored keys, or the error message of `admin restore`.
@@ -17,10 +18,12 @@ use crate::load::{may_have_ttl, value_name};
 /// # Errors
 /// The new cluster does not start or cannot be read.
 pub fn restore(
-    paths: &ClusterPaths,
-    archive: &Path,
-    time: Time,
+    arguments: &Arguments,
+    source: &Path,
+    time: Option<Time>,
 ) -> Result<Result<Snapshot, String>> {
+    let paths =
+        ClusterPaths { binary: arguments.binary.clone(), folder: arguments.folder.join("restore") };
     let plan = ClusterSpec {
         servers: 1,
         replicas: 1,
@@ -28,10 +31,10 @@ pub fn restore(
         spawn: false,
         ..ClusterSpec::in_memory()
     };
-    let testbed = Testbed::start(paths, &plan).context("starting a cluster for a restore")?;
+    let testbed = Testbed::start(&paths, &plan).context("starting a cluster for a restore")?;
     let mut command = testbed.cluster.client(ADMIN);
-    command.args(["--timeout", "1m", "admin", "restore"]).arg(archive);
-    let output = command.args(["--at", &timestamp(time)]).output();
+    command.args(["--timeout", "1m", "admin", "restore"]).arg(source);
+    let output = command.args(time.map(|it| format!("--at={}", timestamp(it)))).output();
     let output = output.context("starting the restore")?;
     let restored = if output.status.success() {
         Ok(block_on(read_all(&testbed.client.session())).context("reading the restored keys")?)

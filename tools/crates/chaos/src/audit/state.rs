@@ -3,8 +3,13 @@
 //! For each key set there must be a revision such that the snapshot is exactly the result of all
 //! commits up to that revision, which implies that transactions are atomic. That prefix of the log
 //! must contain every write acknowledged before the point in time, and no write invoked after it.
+//!
+//! A restore also applies the write intents of committed transactions (rule 42), which the watch
+//! delivers later. Only applications use several key sets, so their keys may have the next version.
+//! `apps::transactions` checks that those transactions are atomic.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use tandem_history::Text;
 use tandem_protocol::placement;
@@ -13,9 +18,13 @@ use tandem_protocol::types::Revision;
 
 use super::Effect;
 use super::commit_log::{CommitLog, LogEntry, SetLog};
+use crate::apps;
 
 /// The allowed error of a commit timestamp, in either direction.
 pub const TOLERANCE: Span = Span::from_millis(50);
+
+/// The allowed error with `--light`, where the archiver can be slow to compare the clocks.
+pub const LIGHT_TOLERANCE: Span = Span::from_millis(1_000);
 
 /// Earlier revisions that are tried to describe a failure.
 const EARLIER_MAX: usize = 500;
@@ -30,7 +39,7 @@ pub struct StoredValue {
 }
 
 /// The differences between `state` and the state at `time`; at most one per key set.
-pub fn check(log: &CommitLog, state: &Snapshot, time: Time) -> Vec<String> {
+pub fn check(log: &CommitLog, state: &Snapshot, time: Time, tolerance: Span) -> Vec<String> {
     let key_sets = log.sets.len() as u16;
     let mut keys: Vec<Vec<&Text>> =
         log.sets.iter().map(|it| it.versions.keys().collect()).collect();
@@ -41,7 +50,7 @@ pub fn check(log: &CommitLog, state: &Snapshot, time: Time) -> Vec<String> {
         }
     }
     let failure = |(set, (log, keys)): (usize, (&SetLog, Vec<&Text>))| {
-        let difference = Comparison { log, state, time }.difference(&keys)?;
+        let difference = Comparison { log, state, time, tolerance }.difference(&keys)?;
         Some(format!("key set {set} matches no revision at that point in time: {difference}"))
     };
     log.sets.iter().zip(keys).enumerate().filter_map(failure).collect()
@@ -51,6 +60,7 @@ struct Comparison<'a> {
     log: &'a SetLog,
     state: &'a Snapshot,
     time: Time,
+    tolerance: Span,
 }
 
 impl Comparison<'_> {
@@ -95,7 +105,8 @@ impl Comparison<'_> {
 
     /// The revisions that the key set may have had at `time`; at least one.
     fn revisions(&self) -> Vec<Revision> {
-        let is_due = |it: &LogEntry| it.acknowledged.is_some_and(|at| at + TOLERANCE < self.time);
+        let is_due =
+            |it: &LogEntry| it.acknowledged.is_some_and(|at| at + self.tolerance < self.time);
         let due = self.log.commits.iter().rfind(|it| is_due(it.1));
         let first = due.map(|it| *it.0).unwrap_or_default();
         let later = self.log.commits.range(first..).filter(|it| *it.0 != first);
@@ -104,7 +115,7 @@ impl Comparison<'_> {
     }
 
     fn may_precede(&self, invoked: Time) -> bool {
-        invoked <= self.time + TOLERANCE
+        invoked <= self.time + self.tolerance
     }
 
     /// Whether the key has its version of `revision`, or that of a write whose revision is unknown.
@@ -114,6 +125,13 @@ impl Comparison<'_> {
         let mut unresolved = unresolved.flat_map(|it| &it.changes).filter(|it| it.key == *key);
         results_in(self.log.version(key, revision).unwrap_or(&Effect::Delete), found)
             || unresolved.any(|it| results_in(&it.effect, found))
+            || self.intent(key, revision).is_some_and(|it| results_in(it, found))
+    }
+
+    /// The change of `key` that may have been a write intent at `revision`.
+    fn intent(&self, key: &Text, revision: Revision) -> Option<&Effect> {
+        let versions = self.log.versions.get(key).filter(|_| apps::owns(key.as_bytes()))?;
+        Some(versions.range((Bound::Excluded(revision), Bound::Unbounded)).next()?.1)
     }
 }
 
@@ -153,7 +171,7 @@ mod tests {
             )
         };
         let state = keys.split(' ').filter_map(|it| it.split_once('=')).map(stored).collect();
-        check(&log, &state, at(ms)).is_empty()
+        check(&log, &state, at(ms), TOLERANCE).is_empty()
     }
 
     #[test]
@@ -168,7 +186,7 @@ mod tests {
         assert!(!passes(&writes, &[], "a=1 foreign=1", 300));
         let (log, _) = CommitLog::build(1, writes.to_vec(), &[], &HistoryLosses::default());
         let old = Snapshot::from([("a".into(), StoredValue { value: "1".into(), has_ttl: None })]);
-        assert!(check(&log, &old, at(710))[0].ends_with("in the last 200 ms"));
+        assert!(check(&log, &old, at(710), TOLERANCE)[0].ends_with("in the last 200 ms"));
     }
 
     #[test]
@@ -185,12 +203,20 @@ mod tests {
     }
 
     #[test]
-    fn application_transactions_are_atomic() {
-        let writes = [put("a", "1", 2)];
-        let events = [changed("~app/x", "t", 1), changed("~app/y", "t", 1), changed("a", "1", 2)];
-        assert!(passes(&writes, &events, "~app/x=t ~app/y=t a=1", 500));
-        assert!(!passes(&writes, &events, "~app/x=t", 105));
-        assert!(!passes(&writes, &events, "a=1", 500));
+    fn an_application_s_key_may_be_one_version_ahead() {
+        let writes = [put("a", "1", 2), put("b", "1", 3)];
+        let events = [
+            changed("~app/x", "t", 1),
+            changed("~app/y", "t", 1),
+            changed("a", "1", 2),
+            changed("~app/x", "u", 4),
+            changed("~app/x", "v", 5),
+        ];
+        assert!(passes(&writes, &events, "~app/x=t ~app/y=t a=1 b=1", 500));
+        assert!(passes(&writes, &events, "~app/x=u ~app/y=t a=1", 200));
+        assert!(!passes(&writes, &events, "~app/x=v ~app/y=t a=1", 200));
+        assert!(!passes(&writes, &events, "~app/x=t a=1", 200));
+        assert!(!passes(&writes, &events, "a=1 b=1", 500));
     }
 
     #[test]

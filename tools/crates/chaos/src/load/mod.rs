@@ -30,6 +30,7 @@ use tandem_os::clock;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::KeySet;
 
+use crate::Arguments;
 use crate::audit::Write;
 use crate::cluster::ChaosCluster;
 use crate::failures::FailureLog;
@@ -41,6 +42,9 @@ use session::operate;
 pub use generator::LONG_TTL_MS;
 pub use keys::may_have_ttl;
 pub use request::{value_bytes, value_name};
+
+/// How much longer the think times are with `--light`.
+const LIGHT_THINK_FACTOR: u32 = 10;
 
 /// One operation, for throughput and latency.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -82,6 +86,8 @@ pub struct LoadState {
     /// Number of acknowledged writes so far, by key set.
     acknowledged: Vec<AtomicU64>,
     pub seed: u64,
+    /// Multiplies all think times.
+    pub think_factor: u32,
     /// Receives the failures that the workload detects itself.
     pub failure_log: FailureLog,
 }
@@ -107,7 +113,13 @@ impl Load {
     ///
     /// # Errors
     /// The history cannot be written.
-    pub fn new(history: &Path, key_sets: u16, seed: u64, failure_log: FailureLog) -> Result<Load> {
+    pub fn new(
+        history: &Path,
+        arguments: &Arguments,
+        seed: u64,
+        failure_log: FailureLog,
+    ) -> Result<Load> {
+        let key_sets = arguments.key_sets;
         let recorder = Recorder::create(history, clock::now)
             .with_context(|| format!("writing {}", history.display()))?;
         let shared = LoadState {
@@ -120,6 +132,7 @@ impl Load {
             done: AtomicU64::new(0),
             acknowledged: (0..key_sets).map(|_| AtomicU64::new(0)).collect(),
             seed,
+            think_factor: if arguments.light { LIGHT_THINK_FACTOR } else { 1 },
             failure_log,
         };
         Ok(Load { shared: Arc::new(shared), workers: Vec::new() })

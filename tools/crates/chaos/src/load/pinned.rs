@@ -108,7 +108,7 @@ async fn read_on(
         if !shared.is_running() || task.is_finished() {
             break;
         }
-        tokio::time::sleep(THINK_TIME).await;
+        tokio::time::sleep(THINK_TIME * shared.think_factor).await;
         let set = KeySet(rng.below(u64::from(key_sets)) as u16);
         let slot = rng.below(SLOTS as u64) as usize;
         let Some(key) = shared.keys.peek(set, slot) else { continue };

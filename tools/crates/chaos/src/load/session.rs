@@ -76,7 +76,9 @@ pub fn run(node: Node, client: &Client, set: KeySet, shared: &LoadState) -> Resu
                 3..8 => worker.several(&session, process, &mut number)?,
                 _ => worker.one(&session, process, &mut number)?,
             };
-            std::thread::sleep(Duration::from(worker.rng.span(THINK_MIN, THINK_MAX)));
+            std::thread::sleep(
+                Duration::from(worker.rng.span(THINK_MIN, THINK_MAX)) * shared.think_factor,
+            );
             if status == OpStatus::Unknown {
                 break;
             }

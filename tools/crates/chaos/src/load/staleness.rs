@@ -82,7 +82,7 @@ pub fn run(client: &Client, shared: &LoadState) {
                 shared.failure_log.record(text);
             }
         }
-        std::thread::sleep(THINK_TIME);
+        std::thread::sleep(THINK_TIME * shared.think_factor);
     }
 }
 

@@ -43,7 +43,7 @@ struct Prepared {
 pub fn run(client: &Client, shared: &LoadState) {
     let mut rng = Rng::new(shared.seed ^ shared.new_process());
     while shared.is_running() {
-        std::thread::sleep(THINK_TIME);
+        std::thread::sleep(THINK_TIME * shared.think_factor);
         let session = client.session().with_timeout(TIMEOUTS[rng.weighted(&[1, 4])]);
         let set = KeySet(rng.below(shared.keys.key_sets.into()) as u16);
         // A failed read has no effect.

@@ -310,7 +310,11 @@ fn role(node: Node) -> Result<Role> {
     match node {
         Node::Meta => Ok(Role::Meta),
         Node::Server(number) => Ok(Role::Server(ServerId(u16::from(number)))),
-        Node::Client(_) | Node::Sidecar(_) | Node::Contender(_) | Node::Observer => {
+        Node::Client(_)
+        | Node::Sidecar(_)
+        | Node::Contender(_)
+        | Node::Application(_)
+        | Node::Observer => {
             bail!("{node} is not a process of the cluster")
         }
     }

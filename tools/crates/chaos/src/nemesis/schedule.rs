@@ -448,7 +448,10 @@ mod tests {
                     Node::Meta => 0,
                     Node::Server(_) => 1,
                     Node::Client(_) => 2,
-                    Node::Sidecar(_) | Node::Contender(_) | Node::Observer => 3,
+                    Node::Sidecar(_)
+                    | Node::Contender(_)
+                    | Node::Application(_)
+                    | Node::Observer => 3,
                 };
                 seen.insert((rank(edges[0].from), rank(edges[0].to), edges.len()));
             }

@@ -5,7 +5,7 @@
 //! afterwards against final values that are read without a sidecar.
 
 mod batches;
-mod connection;
+pub mod connection;
 mod counters;
 mod order;
 mod sequence;

@@ -9,7 +9,6 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use rustix::process::{Pid, Signal, kill_process};
 use tandem_local::wait;
-use tandem_os::clock;
 use tandem_protocol::time::Span;
 use tandem_sim::rng::Rng;
 
@@ -34,8 +33,6 @@ const DELAY: Span = Span::from_millis(150);
 const PORT: u16 = 6379;
 
 const STARTUP: Duration = Duration::from_secs(30);
-
-const POLL: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug)]
 enum Stall {
@@ -79,7 +76,7 @@ impl Sidecars {
     /// A process cannot be signalled.
     pub fn inject_stalls(&self, context: &AppContext) -> Result<u64> {
         let (mut rng, mut bag, mut stalls) = (context.rng("stalls"), ShuffleBag::new(STALLS), 0);
-        while sleep_unless_healed(context, rng.span(STALL_INTERVAL.start, STALL_INTERVAL.end)) {
+        while context.sleep_unless_healed(rng.span(STALL_INTERVAL.start, STALL_INTERVAL.end)) {
             self.stall(context, bag.draw(&mut rng), &mut rng)?;
             stalls += 1;
         }
@@ -102,12 +99,12 @@ impl Sidecars {
             Stall::Paused => {
                 let process = Pid::from_child(&self.0[usize::from(number) - 1]);
                 kill_process(process, Signal::STOP).context("pausing a sidecar")?;
-                sleep_unless_healed(context, length);
+                context.sleep_unless_healed(length);
                 return kill_process(process, Signal::CONT).context("resuming a sidecar");
             }
         };
         let fault = context.network.impose(&edges, impairment);
-        sleep_unless_healed(context, length);
+        context.sleep_unless_healed(length);
         context.network.lift(fault);
         Ok(())
     }
@@ -139,13 +136,4 @@ pub fn connect(context: &AppContext, number: u8) -> Result<RedisConnection> {
     RedisConnection::new(
         context.cluster.topology.on(node, || wait::until(&what, STARTUP, connect))??,
     )
-}
-
-/// Waits for `span`; returns false as soon as the cluster is healed.
-fn sleep_unless_healed(context: &AppContext, span: Span) -> bool {
-    let end = clock::now() + span;
-    while context.healed().is_none() && clock::now() < end {
-        std::thread::sleep(POLL);
-    }
-    context.healed().is_none()
 }
