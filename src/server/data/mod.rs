@@ -95,7 +95,11 @@ pub(super) enum WorkerReport {
         reason: RegistrationRefusal,
     },
     /// Worker 0 has accepted these cluster settings.
-    Settings(Box<VersionedSettings>),
+    Settings {
+        current: Box<VersionedSettings>,
+        /// The metaserver knows only of a lower format on this server.
+        needs_confirmation: bool,
+    },
     /// A signal requests a shutdown.
     StopRequested,
     /// The metaserver requests a restart. `version` is that of the installed binary, or the reason
@@ -292,7 +296,12 @@ impl MainThread {
                 "shutdown delayed: no other replica can take over these key sets; a second signal \
                  forces an immediate exit and may lose their data"
             ),
-            WorkerReport::Settings(current) => self.store_settings(&current),
+            WorkerReport::Settings { current, needs_confirmation } => {
+                self.store_settings(&current);
+                if needs_confirmation {
+                    self.workers.send(WorkerId(0), thread::WorkerCommand::FormatStored);
+                }
+            }
             WorkerReport::Deposed { reason } => bail!(refusal_message(reason)),
             // The handover is already in progress, and the restart is cancelled.
             WorkerReport::StopRequested if self.is_restarting => {
@@ -336,7 +345,6 @@ impl MainThread {
     /// Stores the cluster settings. A higher format also goes into the `cluster` file, which makes
     /// older versions refuse the directory (rule 35).
     fn store_settings(&mut self, current: &VersionedSettings) {
-        let is_raised = self.format < current.format;
         self.format = self.format.max(current.format);
         // A directory without that file gets it at the registration.
         let marked = self.state.cluster().and_then(|known| match known {
@@ -351,9 +359,6 @@ impl MainThread {
             );
         }
         settings::store(&self.state, current);
-        if is_raised {
-            self.workers.send(WorkerId(0), thread::WorkerCommand::FormatStored);
-        }
     }
 
     /// Gives worker 0 its final generation if all other workers have exited.

@@ -64,13 +64,15 @@ pub fn receive(driver: &WorkerDriver, offered: Box<VersionedSettings>) {
     let format = driver.with(|_, runtime| {
         let context = runtime.context();
         let registered = Some(runtime.view.cluster).filter(|it| *it != ClusterId::default());
+        let reported = cache(context).get().map(|it| it.format).unwrap_or_default();
         if !cache(context).accept(registered.or(context.registration.cluster), &offered) {
             return None;
         }
         enforce(context, &offered);
         let format = context.format.get();
         if offered.version > 0 {
-            runtime.report(WorkerReport::Settings(offered));
+            let needs_confirmation = reported < offered.format;
+            runtime.report(WorkerReport::Settings { current: offered, needs_confirmation });
         }
         Some(format)
     });

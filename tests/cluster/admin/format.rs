@@ -174,6 +174,14 @@ fn format_2_survives_a_restored_state_and_a_rebuild() {
     cluster.kill_all().expect("the processes run");
     cluster.start_meta().expect("the process starts");
     until_format(&cluster, 2, &[]);
+
+    // A crash can leave a directory at format 2 with older settings. Its server must still confirm.
+    let servers: Vec<_> = cluster.config().servers().iter().map(|it| it.id).collect();
+    let settings = cluster.config().servers()[0].state.join("settings");
+    fs::remove_file(settings).expect("the file exists");
+    servers.into_iter().for_each(|it| cluster.start_server(it).expect("the process starts"));
+    until_healthy(&client(&cluster));
+    finalize_format(&cluster);
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod cli;
 mod cross_shard;
 mod holders;
 mod refusals;
+mod reserved;
 mod stored;
 mod transactional_load;
 
@@ -69,12 +70,18 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     let first = ClusterPaths { binary: old.clone(), folder: paths.folder.clone() };
     let testbed = Testbed::start(&first, &plan)?;
     let stored = StoredKeys::store(&testbed.client.session())?;
+    if is_older {
+        reserved::store(&testbed.client.session())?;
+    }
     let mut drill = UpgradeDrill::start(testbed, options, &old, &new)?;
 
     drill.rolling_restart("upgrade", &new)?;
     if old != new {
         drill.rolling_restart("rollback", &old)?;
         drill.rolling_restart("upgrade", &new)?;
+    }
+    if is_older {
+        reserved::check_and_delete(&drill.session, &cli(&drill.testbed, &new, ADMIN))?;
     }
     let mut report = DrillReport::default();
     drill.finalize(&new, &mut report)?;
