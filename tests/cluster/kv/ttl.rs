@@ -5,7 +5,7 @@
 //! released when its holder stops renewing it.
 //! Method: use TTLs that elapse before and after the failures.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, TryRecvError};
 use std::time::Duration;
 
 use tandem::client::{CasAnswer, Client, Error, Expect, block_on};
@@ -69,7 +69,16 @@ fn until_gone(client: &Client) {
 
 #[test]
 fn keys_expire_despite_server_failures() {
-    let plan = ClusterSpec { spawn: false, ..ClusterSpec::default() };
+    expire_despite_server_failures(ClusterSpec::default());
+}
+
+#[test]
+fn keys_expire_despite_server_failures_at_format_1() {
+    expire_despite_server_failures(ClusterSpec::default().at_format_1());
+}
+
+fn expire_despite_server_failures(plan: ClusterSpec) {
+    let plan = ClusterSpec { spawn: false, ..plan };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);
@@ -134,14 +143,15 @@ fn a_restored_lock_expires() {
     };
     let directory = cluster.directory().join("backup");
     let directory = directory.to_str().expect("test directories have plain names");
-    let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        scope.spawn(|| {
-            // Keep writing, so that writes race with the backup's listing of TTLs.
-            let session = client.session();
-            while !stop.load(Ordering::Relaxed) {
-                let renewed = block_on(session.put_for("renewed", "me", SHORT));
-                let counted = block_on(session.incr("count", 1));
+        // The writer stops when the sender is dropped, which also happens if the backup fails.
+        let (_sender, stop) = mpsc::channel::<()>();
+        let writer = client.session();
+        scope.spawn(move || {
+            // Keep writing, so that writes race with the backup.
+            while stop.try_recv() == Err(TryRecvError::Empty) {
+                let renewed = block_on(writer.put_for("renewed", "me", SHORT));
+                let counted = block_on(writer.incr("count", 1));
                 renewed.and(counted.map(drop)).unwrap_or_else(|error| panic!("{error}"));
             }
         });
@@ -153,7 +163,6 @@ fn a_restored_lock_expires() {
         })
         .unwrap_or_else(|error| panic!("{error}"));
         admin(&["backup", directory]);
-        stop.store(true, Ordering::Relaxed);
     });
     let until_expired = || {
         wait::until("the expiry of the locks", RECOVERY_TIMEOUT, || {

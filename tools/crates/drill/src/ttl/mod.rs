@@ -33,6 +33,7 @@ const P99_MS_MAX: f64 = 50.0;
 /// The other requests: this many gets and as many puts per second, on keys without a TTL.
 const PROBE_RATE: f64 = 500.0;
 const PROBE_KEYS: u64 = 100;
+const PROBE_VALUE: &[u8] = b"probe";
 const PROBE_WINDOW: Duration = Duration::from_secs(1);
 
 /// The number of probe windows before the deadline.
@@ -81,6 +82,9 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     let mut report = DrillReport::default();
     report.metric("keys", options.keys);
     on_this_thread(async {
+        for number in 0..PROBE_KEYS {
+            client.session().put(throughput::key(number), PROBE_VALUE).await?;
+        }
         let deadline = fill::fill(&client, options, &mut report).await?;
         let stored = f64::from(options.keys) * f64::from(plan.replicas);
         let grown = memory(&testbed)?.saturating_sub(memory_before);
@@ -143,7 +147,7 @@ async fn expire(
 /// Runs gets and puts in an open loop for one window.
 async fn probe(client: &Client) -> Result<RunStats> {
     let run = async |work| {
-        let value = Bytes::from_static(b"probe");
+        let value = Bytes::from_static(PROBE_VALUE);
         let pipelines = vec![throughput::pipeline(client.session(), value.len())];
         let all = OpGenerator::new(work, KeyDistribution::Sequential, PROBE_KEYS, value);
         let rate = Some(PROBE_RATE);
