@@ -108,9 +108,10 @@ impl PendingRead {
             _ => true,
         };
         for (key, nonce) in self.preceding.iter().filter(|(key, _)| is_covered(key)) {
-            let intent = &truth.commits.attempts[nonce].intents[&self.set];
+            let attempt = &truth.commits.attempts[nonce];
+            let intent = &attempt.intents[&self.set];
             if intent.resolved.is_none_or(|it| it.op > position.op)
-                && !truth.has_lost_since(self.set, intent.revision.loss_epoch)
+                && !truth.is_affected_by_loss(attempt)
             {
                 return Err(format!(
                     "{:?} got {answer:?}, which misses the change of {key:?} by {nonce:?}: {intent:?}",
