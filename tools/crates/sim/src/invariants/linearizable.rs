@@ -10,8 +10,8 @@
 //! The primary's `get` of its key may return it.
 //!
 //! A slow store read returns the state at its completion, and so does a page that first skips the
-//! system rows. Such a reply may match any state from its position up to the server's commit point
-//! when it replied.
+//! system rows. A page or an absent key has no revision to show that, so its reply may match any
+//! state from its position up to the server's commit point when it replied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -159,15 +159,16 @@ impl Invariant for Linearizable {
                 self.has_slow_reads = true;
                 Ok(())
             }
-            Fact::Answered { process, set, request, answer }
-                if self.has_slow_reads
-                    || matches!(answer, Reply::Page { .. } | Reply::Rows { .. }) =>
-            {
+            Fact::Answered { process, set, request, answer } => {
+                let may_be_later = match answer {
+                    Reply::Page { .. } | Reply::Rows { .. } => true,
+                    Reply::Absent { .. } => self.has_slow_reads && !request.command.is_write(),
+                    _ => false,
+                };
                 let applied = truth.replicas.get(&(process, set)).map(|it| it.applied);
                 if let Some((position, applied)) = answer.position().zip(applied)
                     && applied > position.op
-                    && !request.command.is_write()
-                    && !matches!(request.command, Command::Batch(_))
+                    && may_be_later
                 {
                     let latest = self.slow_reads.entry((set, position)).or_default();
                     *latest = applied.max(*latest);
@@ -336,7 +337,10 @@ impl Linearizable {
         truth: &GroundTruth,
     ) -> bool {
         let CompletedOperation { set, command, answer, .. } = completed;
-        let Some(position) = answer.position().filter(|_| !command.is_write()) else {
+        let (Reply::Page { position, .. }
+        | Reply::Rows { position, .. }
+        | Reply::Absent { position }) = *answer
+        else {
             return false;
         };
         let Some(&latest) = self.slow_reads.get(&(*set, position)) else { return false };
