@@ -3,6 +3,7 @@
 
 mod format_2;
 mod idle;
+mod orphans;
 mod pauses;
 mod scenarios;
 mod simulation;

@@ -100,7 +100,7 @@ impl Primary {
                 self.on_lease_keys_deleted(state, ctx, set, resume_after);
             }
             (CallPurpose::FindLease, Outcome::Lease(lease)) => {
-                self.on_lease_found(state, lease.is_some())
+                self.on_lease_found(state, lease.as_deref())
             }
             (
                 CallPurpose::Resolve(_) | CallPurpose::DeleteLeaseKeys(_) | CallPurpose::FindLease,

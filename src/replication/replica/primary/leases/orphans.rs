@@ -1,9 +1,10 @@
 //! Finds keys whose lease no longer exists, after a key set was lost and reopened (rule 45).
 //!
 //! In a cluster that has had a loss, each primary visits every lease in its index once, and again
-//! after each further loss. It takes one step per housekeeping pass.
+//! after each further loss. It takes one step per housekeeping pass, and searches again while a
+//! lease exists that may end without deleting its keys here.
 
-use tandem_protocol::message::Command;
+use tandem_protocol::message::{Command, LeaseInfo, LeaseState};
 use tandem_protocol::row::{Expiration, LeaseId, Row};
 use tandem_protocol::system::{IndexEntry, LEASE_INDEX_PREFIX};
 use tandem_protocol::types::{Key, KeySet};
@@ -20,6 +21,8 @@ use crate::replica::state::ReplicaState;
 pub struct OrphanSearch {
     /// The value of `WorkerCounters::loss_epochs` when the latest search began.
     loss_epochs: u64,
+    /// Another search must follow, even without a further loss.
+    is_repeated: bool,
     step: OrphanSearchStep,
 }
 
@@ -35,7 +38,7 @@ enum OrphanSearchStep {
 
 impl OrphanSearch {
     pub fn is_idle(&self) -> bool {
-        self.step == OrphanSearchStep::Idle
+        self.step == OrphanSearchStep::Idle && !self.is_repeated
     }
 }
 
@@ -48,9 +51,10 @@ impl Primary {
         let search = &mut self.orphans;
         match &search.step {
             OrphanSearchStep::Idle
-                if self.has_format_row && search.loss_epochs != ctx.counters.loss_epochs =>
+                if search.is_repeated
+                    || self.has_format_row && search.loss_epochs != ctx.counters.loss_epochs =>
             {
-                search.loss_epochs = ctx.counters.loss_epochs;
+                (search.loss_epochs, search.is_repeated) = (ctx.counters.loss_epochs, false);
                 search.step = OrphanSearchStep::Next(Key::from_static(LEASE_INDEX_PREFIX));
             }
             OrphanSearchStep::Next(after) => {
@@ -90,10 +94,15 @@ impl Primary {
     pub(in crate::replica::primary) fn on_lease_found(
         &mut self,
         state: &ReplicaState,
-        exists: bool,
+        found: Option<&LeaseInfo>,
     ) {
         let OrphanSearchStep::LookingUp(lease) = self.orphans.step else { return };
-        if !exists {
+        // A recovered record may have forgotten this key set. A revocation may have been confirmed
+        // here before this key set was recovered with the keys.
+        self.orphans.is_repeated |= lease.set != state.set
+            && found
+                .is_some_and(|it| it.state == LeaseState::Revoked || !it.sets.contains(&state.set));
+        if found.is_none() {
             self.revocations.add(lease, state.set);
         }
         let next = match lease.nonce.checked_add(1) {

@@ -1,0 +1,54 @@
+//! Goal: a key does not outlive a lease whose record has forgotten the key's key set, as a record
+//! that is recovered from an old replica can (rule 45).
+//! Method: a key is attached without telling the lease, and a new loss epoch starts the search for
+//! orphaned keys while the lease is still held.
+
+use tandem_protocol::message::{
+    Batch, BatchCommand, BatchRole, Command, LeaseAction, LeaseCommand, LeaseKind, Step, StepAction,
+};
+use tandem_protocol::row::LeaseId;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{KeySet, LossEpoch};
+use tandem_sim::clients::workload::key_in;
+use tandem_sim::faults::Fault;
+use tandem_sim::invariants::healed;
+use tandem_sim::trace::Trace;
+use tandem_sim::{World, WorldSettings};
+
+const TIMEOUT: Span = Span::from_millis(20_000);
+
+#[test]
+fn a_key_is_deleted_although_its_lease_does_not_list_it() {
+    let mut world = World::new(WorldSettings::quiet(3, 2, 2), 1, Trace::default());
+    // The invariants reject this state, unless data was lost.
+    world.is_checked = false;
+    world.start_all();
+    assert!(world.run_until(TIMEOUT, |it| healed::obstacle(it).is_none()));
+    let client = world.add_client(None, None);
+    let (set, lease) = (KeySet(0), LeaseId { set: KeySet(1), nonce: 7 });
+    let (kind, value) = (LeaseKind::Named, "holder".into());
+    let action = LeaseAction::Acquire { kind, value, ttl_ms: 5_000, waits: false };
+    let acquire = LeaseCommand { key: key_in(lease.set, 2, "lease"), nonce: lease.nonce, action };
+    let action = StepAction::PutWithLease { value: "x".into(), lease };
+    let steps = vec![Step { key: key_in(set, 2, "a"), action }];
+    let attach = BatchCommand {
+        batch: Batch { conditions: Vec::new(), steps },
+        role: BatchRole::Standalone,
+    };
+    world.submit(client, Command::Lease(Box::new(acquire)), TIMEOUT);
+    world.submit(client, Command::Batch(Box::new(attach)), TIMEOUT);
+    assert!(world.run_until(TIMEOUT, |it| it.clients[&client].running.outcomes.len() == 2));
+
+    // The operator repeats the request until it has taken effect.
+    let is_raised = (0..20).any(|_| {
+        world.inject(Fault::Raise(LossEpoch(1)));
+        world.run_until(Span::from_millis(50), |it| it.truth.loss_epoch(set) == LossEpoch(1))
+    });
+    assert!(is_raised);
+    world.run(Span::from_millis(2_000));
+    assert!(world.truth.state(lease.set).holds(lease.nonce));
+    assert_eq!(world.truth.state(set).keys.len(), 1, "the key lives as long as its lease");
+
+    let is_deleted = world.run_until(TIMEOUT, |it| it.truth.state(set).keys.is_empty());
+    assert!(is_deleted, "the key has outlived its lease");
+}
