@@ -19,8 +19,10 @@ pub(super) struct Finalization {
 }
 
 /// Draws the first format of a run with this many `failovers`, and the plan for its finalization.
-/// A run stays at format 1 only if none of its features needs format 2.
+/// A run stays at format 1 only if none of its features needs format 2. Of the others, every third
+/// seed starts at format 1, so that even a few consecutive seeds include a finalization.
 pub(super) fn draw(
+    seed: u64,
     rng: &mut Rng,
     features: Features,
     failovers: u64,
@@ -28,7 +30,7 @@ pub(super) fn draw(
     let plan = |after_failovers| Some(Finalization { after_failovers, next_request: Time(0) });
     if features.of_format_2() == Features::NONE && rng.chance(500_000) {
         (FormatVersion::V1, None)
-    } else if rng.chance(300_000) {
+    } else if seed.is_multiple_of(3) {
         (FormatVersion::V1, plan(rng.below(failovers / 3)))
     } else {
         (FormatVersion::V2, plan(0))

@@ -139,7 +139,7 @@ pub fn simulate_with(
     let mut settings = draw_settings(&mut rng, features);
     settings.durable |= options.power_cuts > 0;
     let finalization;
-    (settings.format, finalization) = format::draw(&mut rng, features, options.failovers);
+    (settings.format, finalization) = format::draw(seed, &mut rng, features, options.failovers);
     let mut world = World::new(settings, rng.next_u64(), Trace::new(options.hash, options.text));
     world.fault_state = Some(FaultState::default());
     if has(Feature::Settings) || has(Feature::Moves) {
