@@ -15,7 +15,7 @@ use tandem_protocol::types::{Epoch, Expiry, Key, Op, Position, RequestHandle, Re
 
 use super::Primary;
 use super::leases::LeaseTable;
-use super::requests::{PendingStoreRead, PointRead, QueuedRequest, RequestQueueKind};
+use super::requests::{PendingStoreRead, PointRead, QueuedRequest, RequestQueueKind, ScanProgress};
 use super::task::Job;
 use crate::effect::{ReadToken, StoreRead};
 use crate::replica::ReplicaContext;
@@ -199,7 +199,7 @@ impl PointRead {
             PointRead::GetWithTtl => Command::GetWithTtl { key },
             PointRead::Stat => Command::Stat { key },
         };
-        QueuedRequest { handle, request: Request::new(command), deadline, scan_started_at: None }
+        QueuedRequest { handle, request: Request::new(command), deadline, scan: ScanProgress::New }
     }
 
     #[inline]

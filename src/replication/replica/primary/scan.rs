@@ -13,7 +13,7 @@ use tandem_protocol::types::{
 };
 
 use super::Primary;
-use super::requests::{PendingStoreRead, QueuedRequest, RequestQueueKind};
+use super::requests::{PendingStoreRead, QueuedRequest, RequestQueueKind, ScanProgress};
 use super::watch::reply_with_position;
 use crate::effect::{PageLimits, ReadToken, StoreRead};
 use crate::replica::ReplicaContext;
@@ -48,7 +48,7 @@ impl Primary {
         };
         let (prefix, after, size) = match queued.request.command {
             Command::Scan { .. } | Command::LeaseKeys { .. }
-                if queued.scan_started_at.is_none() && is_blocked(state, &queued, committed) =>
+                if queued.scan == ScanProgress::New && is_blocked(state, &queued, committed) =>
             {
                 ctx.counters.transactions.lock_waits += 1;
                 return self.requests.blocked_scans.push(ctx, committed, queued);
@@ -101,7 +101,7 @@ impl Primary {
         for (_, mut queued) in
             self.requests.blocked_scans.extract(|&arrival, it| !is_blocked(state, it, arrival))
         {
-            queued.scan_started_at = Some(state.log.committed());
+            queued.scan = ScanProgress::Unblocked;
             self.requests.queue.push(ctx, queued);
         }
     }
@@ -113,7 +113,10 @@ impl Primary {
         committed: Op,
     ) -> ReadToken {
         ctx.pending.scans.on_page_started(ctx.now);
-        let started_at = queued.scan_started_at.unwrap_or(committed);
+        let started_at = match queued.scan {
+            ScanProgress::New | ScanProgress::Unblocked => committed,
+            ScanProgress::Continued(started_at) => started_at,
+        };
         self.requests
             .reads
             .start(ctx, PendingStoreRead::Scan { queued: Box::new(queued), started_at })
@@ -228,7 +231,7 @@ impl Primary {
         scanned_through: Option<Key>,
     ) {
         let mut next = QueuedRequest::new(ctx, scan.handle, scan.request);
-        next.scan_started_at = Some(started_at);
+        next.scan = ScanProgress::Continued(started_at);
         if let Command::Scan { after, .. }
         | Command::ScanRows { after, .. }
         | Command::LeaseKeys { after, .. } = &mut next.request.command

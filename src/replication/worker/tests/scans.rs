@@ -2,11 +2,17 @@
 //! client can request keys without values.
 //! Method: the test acts as the store.
 
-use tandem_protocol::message::Request;
-use tandem_protocol::types::{Key, Record, Revision, Value};
+use tandem_protocol::message::{
+    Action, Batch, BatchCommand, BatchRole, Decision, Only, Request, Resolution, ResolveCommand,
+    Step, TransactionId, TransactionNonce, Update,
+};
+use tandem_protocol::placement;
+use tandem_protocol::row::FormatVersion;
+use tandem_protocol::types::{Key, KeySet, Record, Revision, Value};
 
 use super::*;
 use crate::effect::{ReadToken, StoreRead, WorkerEffect};
+use crate::worker::harness::settings;
 
 fn scan(bytes_max: u32) -> Command {
     Command::Scan {
@@ -55,6 +61,47 @@ fn a_scan_over_tombstones_continues_at_the_next_tick() {
     let Reply::Page { position, records, more } = answer else { panic!("{answer:?}") };
     assert_eq!((records, more), (&vec![record], &true));
     assert_eq!(position.op, Op(0), "the first read saw none of the later writes");
+}
+
+#[test]
+fn a_page_that_waited_for_an_intent_has_the_position_of_its_read() {
+    let mut harness = WorkerHarness::of(settings(ServerLimits::default(), 2));
+    harness.input(WorkerInput::MetaUp);
+    harness.input(WorkerInput::Format(FormatVersion::V2));
+    harness.learn(configuration(1, 1, &[2]), &[]);
+    harness.up(2, 10);
+    let acknowledge = |harness: &mut WorkerHarness, op| harness.peer(10, harness.ack(1, op));
+    acknowledge(&mut harness, 0);
+    let mut keys = (0..).map(|it| Key::from(format!("k{it}")));
+    let mut new_key =
+        || keys.find(|it| placement::key_set(it, 2) == SET).expect("keys are endless");
+
+    let nonce = TransactionNonce(1);
+    let id = TransactionId { nonce, record_set: KeySet(1), start: Revision::default() };
+    let append = Update { only: Only::Always, action: Action::Append };
+    let steps = vec![Step::update(new_key(), append, "v".into())];
+    let role = BatchRole::Prepare { id, may_wait: true, timeout_ms: 500 };
+    let batch = Batch { conditions: Vec::new(), steps };
+    harness.request(Command::Batch(Box::new(BatchCommand { batch, role })));
+    acknowledge(&mut harness, 1);
+    harness.effects.clear();
+    let request = harness.request(scan(1_000));
+    assert_eq!(range_reads(&harness).1, None, "the page waits");
+
+    // A write commits after the resolution, and before the page has its turn.
+    let resolutions = vec![Resolution { nonce, decision: Decision::Abort }];
+    harness.request(Command::Resolve(Box::new(ResolveCommand { set: SET, resolutions })));
+    harness.request(Command::Put { key: new_key(), value: "v".into() });
+    acknowledge(&mut harness, 2);
+    acknowledge(&mut harness, 3);
+    harness.settle();
+    let token = range_reads(&harness).1.expect("the scan began");
+    harness.input(WorkerInput::RangeDone { set: SET, token, records: Vec::new(), through: None });
+    let answer = harness.answer(request);
+    assert!(
+        matches!(answer, Some(Reply::Page { position, .. }) if position.op == Op(3)),
+        "{answer:?}"
+    );
 }
 
 #[test]

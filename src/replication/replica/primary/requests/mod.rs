@@ -15,7 +15,7 @@ mod queue;
 mod reads;
 mod uncommitted;
 
-pub use queue::{CommitWaiter, QueuedRequest, RequestQueueKind};
+pub use queue::{CommitWaiter, QueuedRequest, RequestQueueKind, ScanProgress};
 pub use reads::{PendingStoreRead, PointRead};
 
 use std::collections::BTreeMap;

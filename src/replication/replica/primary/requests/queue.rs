@@ -20,8 +20,17 @@ pub struct QueuedRequest {
     pub request: Request,
     /// The request is refused if it is still queued at this time.
     pub deadline: Time,
-    /// For the continuation of a scan page: the commit point when the page started.
-    pub scan_started_at: Option<Op>,
+    pub scan: ScanProgress,
+}
+
+/// How far the page of a scan has come.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+pub enum ScanProgress {
+    New,
+    /// It has waited for write intents, and does not wait for later ones.
+    Unblocked,
+    /// A part has been read. The op is the commit point when the first read started.
+    Continued(Op),
 }
 
 /// The queues, by the condition that their requests wait for.
@@ -69,7 +78,7 @@ impl QueuedRequest {
             handle,
             request,
             deadline: ctx.now + ctx.timing.queue,
-            scan_started_at: None,
+            scan: ScanProgress::New,
         }
     }
 
