@@ -47,7 +47,11 @@ pub fn scan(shared: &LoadState, session: &Session, set: KeySet, rng: &mut Rng) -
     let begin = rng.below(known.len() as u64 + 1) as usize;
     let after = begin.checked_sub(1).map(|last| known[last].clone());
     let recorded = known.into_iter().skip(begin).take(RECORDED_MAX);
-    let items_max = if rng.below(2) == 0 { 1_000 } else { rng.between(1, 8) as u32 };
+    // A short page that starts with the system rows takes several reads, so its position is only a
+    // lower bound (rule 47).
+    let skips_system_rows = prefix.is_empty() && after.is_none();
+    let items_max =
+        if skips_system_rows || rng.below(2) == 0 { 1_000 } else { rng.between(1, 8) as u32 };
     read(shared, session, &ScanRange { set, prefix, after }, recorded, items_max)
 }
 
