@@ -22,7 +22,8 @@ fn start(settings: &[&str]) -> (TestCluster, Session) {
 }
 
 fn start_from(plan: ClusterSpec, settings: &[&str]) -> (TestCluster, Session) {
-    let settings = settings.iter().map(|&it| it.to_owned()).collect();
+    let added = settings.iter().map(|&it| it.to_owned());
+    let settings = plan.settings.iter().cloned().chain(added).collect();
     let cluster = TestCluster::start(&ClusterSpec { key_sets: 2, servers: 2, settings, ..plan });
     let client = client(&cluster);
     until_healthy(&client);
