@@ -1,8 +1,8 @@
 //! The dependencies between the entries of different key sets, and the cuts that respect them.
 //!
-//! An entry commits after its dependencies. But a coordinator supplies their revisions, and a faulty
-//! one can name a revision that does not exist. `discard_invalid` removes such a dependency, so that
-//! it neither blocks `advance` nor makes `retreat` return the same cut forever.
+//! An entry commits after its dependencies. But a coordinator supplies their revisions, and a
+//! faulty one can name a revision that does not exist. `discard_invalid` removes such a dependency,
+//! so that it neither blocks `advance` nor makes `retreat` return the same cut forever.
 
 use std::collections::BTreeMap;
 
@@ -36,8 +36,9 @@ impl DependencyGraph {
         }
     }
 
-    /// Removes the dependencies that cannot be genuine. All entries of `earlier` must have committed
-    /// before the first revision of `later` was read, so `later` contains their dependencies.
+    /// Removes the dependencies that cannot be genuine. All entries of `earlier` must have
+    /// committed before the first revision of `later` was read, so `later` contains their
+    /// dependencies.
     pub fn discard_invalid(&mut self, earlier: &Cut, later: &Cut) {
         for (_, dependencies) in self.entries.iter_mut().filter(|it| earlier.contains(*it.0)) {
             dependencies.retain(|it| later.contains(*it));

@@ -1,5 +1,5 @@
-//! Goal: an adjusted cut contains each transaction entirely or not at all, and an invalid dependency
-//! cannot stall a cut.
+//! Goal: an adjusted cut contains each transaction entirely or not at all, and an invalid
+//! dependency cannot stall a cut.
 //! Method: every cut of the logs of two transactions over three key sets, and handwritten graphs.
 
 use std::collections::BTreeSet;

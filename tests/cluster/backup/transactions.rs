@@ -1,7 +1,7 @@
 //! Backups and archives of a cluster that runs transactions over several key sets (rule 42).
 //!
-//! Goal: every backup and every restorable time has each transaction entirely or not at all, even if
-//! coordinators die or send invalid revisions, and while the cluster is finalized.
+//! Goal: every backup and every restorable time has each transaction entirely or not at all, even
+//! if coordinators die or send invalid revisions, and while the cluster is finalized.
 //! Method: concurrent transfers between the accounts of a bank, whose total must never change. One
 //! coordinator never resolves its intents, so most instants have a half-applied transaction.
 
@@ -115,8 +115,8 @@ fn transfer(session: &Session, first: u64) {
     }
 }
 
-/// Acts as a coordinator that is killed after its commit. In some rounds it also claims an intent at
-/// a revision that will never exist. Returns whether the transfer has committed.
+/// Acts as a coordinator that is killed after its commit. In some rounds it also claims an intent
+/// at a revision that will never exist. Returns whether the transfer has committed.
 fn transfer_and_die(session: &Session, round: u64) -> bool {
     let mut keys = [account(round), account(round + ACCOUNTS / 2)];
     keys.sort_by_key(key_set);

@@ -42,7 +42,8 @@ pub(super) struct KeySetReplay {
 }
 
 impl KeySetReplay {
-    /// During a rolling upgrade, an earlier archiver may have logged the no-op entries of any key set.
+    /// During a rolling upgrade, an earlier archiver may have logged the no-op entries of any key
+    /// set.
     pub(super) fn contains(&self, change: &ArchivedChange) -> bool {
         change.revision > self.base
             && self.last.is_none_or(|last| change.revision <= last)
@@ -69,8 +70,8 @@ impl ReplayPlan {
         self.at().saturating_sub(self.window.from)
     }
 
-    /// Makes the plan from the log, whose last checkpoint ends at the offset `end`. Returns the leases
-    /// at the restored time.
+    /// Makes the plan from the log, whose last checkpoint ends at the offset `end`. Returns the
+    /// leases at the restored time.
     pub fn read_log(
         &mut self,
         manifest: &BackupManifest,

@@ -1,5 +1,5 @@
-//! Goal: no time of an archive restores a part of a transaction, however wrong its commit times are,
-//! and an invalid dependency does not hold back later times.
+//! Goal: no time of an archive restores a part of a transaction, however wrong its commit times
+//! are, and an invalid dependency does not hold back later times.
 //! Method: archives of two key sets with handwritten entries, restored at every time.
 
 use std::collections::BTreeMap;

@@ -255,7 +255,8 @@ impl Archiver<'_, '_> {
                 stop = Some(PendingShutdown { requested: clock::now(), checkpoints: 0 });
                 marking.set(mark(&session, Duration::ZERO));
             }
-            // A watch of format 1 is not told of changes of system rows, so it may never reach a mark.
+            // A watch of format 1 is not told of changes of system rows, so it may never reach a
+            // mark.
             let is_format_1 = self.format == FormatVersion::V1;
             let reached =
                 awaited.take_if(|it| it.is_reached(&watch) || is_format_1 && it.has_format_2);

@@ -6,11 +6,11 @@
 //!      +--has a TTL--> Compare <--mismatch after an unknown outcome
 //! ```
 //!
-//! At format 1, a lock or lease is a key with a TTL, and nothing else identifies it. So no key with a
-//! TTL or a lease is overwritten without `--over-ttl`, and a lock of format 2 never is. Setting a TTL
-//! or a lease changes the key's revision, so the write's condition makes the check atomic. A write
-//! with an unknown outcome is repeated only with the same condition, so it cannot overwrite a value
-//! that was written after it.
+//! At format 1, a lock or lease is a key with a TTL, and nothing else identifies it. So no key with
+//! a TTL or a lease is overwritten without `--over-ttl`, and a lock of format 2 never is. Setting a
+//! TTL or a lease changes the key's revision, so the write's condition makes the check atomic. A
+//! write with an unknown outcome is repeated only with the same condition, so it cannot overwrite a
+//! value that was written after it.
 
 use std::ops::ControlFlow;
 
