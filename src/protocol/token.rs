@@ -48,8 +48,8 @@ pub fn fencing_token(revision: Revision) -> Option<u64> {
     fits.then_some(EXTENDED_FROM << OP_BITS | excess << EXTENDED_OP_BITS | op)
 }
 
-/// The lowest floor for `RaiseRevisions` (rule 31) after which key sets with these loss epochs issue
-/// only tokens above `token`. None if such tokens do not fit.
+/// The lowest floor for `RaiseRevisions` (rule 31) after which key sets with these loss epochs
+/// issue only tokens above `token`. None if such tokens do not fit.
 ///
 /// A higher loss epoch can have a lower rank, so the floor must also outrank every loss epoch that
 /// it replaces.

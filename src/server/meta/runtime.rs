@@ -85,7 +85,7 @@ impl MetaRuntime {
         self.key_rules = current.settings.key_rules();
         self.quotas.evaluate(clock::now(), &self.access);
         self.servers.keys().for_each(|link| self.send_rules(*link));
-        // An outdated metaserver learns the format from a server, and may have older ones connected.
+        // An outdated metaserver may have admitted older servers before it learned the format.
         for connection in self.servers.values() {
             if let Err(refusal) = self.older_servers.check(current.format, connection.hello()) {
                 connection.close(CloseReason::Refused(refusal));

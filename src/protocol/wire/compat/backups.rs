@@ -1,9 +1,9 @@
 //! Stops the backups of older clients at format 2 (rule 35).
 //!
 //! Such a backup reads each key set with `Scan` and `Changes`, and its TTLs with
-//! `ClusterRequest::Lifetimes`. At format 2 it would omit TTLs and leases, and could contain part of
-//! a transaction. Every backup sends both `Changes` and `Lifetimes`, and no other operation sends
-//! either, except the snapshots that backups are built on.
+//! `ClusterRequest::Lifetimes`. At format 2 it would omit TTLs and leases, and could contain part
+//! of a transaction. Every backup sends `Changes`, and nothing else does, except the snapshots that
+//! backups are built on.
 
 use crate::message::{ClusterRefusal, Command, FEATURE_FORMAT_2, Refusal};
 use crate::mutants::{Mutant, planted};
@@ -27,8 +27,8 @@ pub fn check_backup_command(
     Ok(())
 }
 
-/// Checks a `ClusterRequest::Lifetimes`. A current client sends it only if its backup started before
-/// the finalization.
+/// Checks a `ClusterRequest::Lifetimes`. A current client sends it only if its backup started
+/// before the finalization.
 ///
 /// # Errors
 /// The list would be incomplete.
