@@ -28,13 +28,13 @@ use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, Value};
 use tokio::sync::Mutex;
 
+use self::auto_renewal::{AutoRenewal, Renewable};
+use self::requests::HeldLease;
+use self::validity::{Renewal, Validity};
 use super::error::{Error, Result, describe};
 use super::handle::Session;
 use crate::compat::format1::Format1Lease;
 use crate::compat::{NotDone, Unknown};
-use auto_renewal::{AutoRenewal, Renewable};
-use requests::HeldLease;
-use validity::{Renewal, Validity};
 
 /// A handle to a lease: a group of keys that expire unless the lease is renewed. See
 /// [`Session::grant_lease`].

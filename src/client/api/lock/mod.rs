@@ -15,6 +15,7 @@ use tandem_protocol::token::fencing_token;
 use tandem_protocol::types::{Epoch, Key, Position, Revision, Value};
 use tokio::sync::Mutex;
 
+use self::contender::LockContender;
 use super::error::{Error, Result};
 use super::handle::Session;
 use super::lease::auto_renewal::{AutoRenewal, Renewable};
@@ -22,7 +23,6 @@ use super::lease::requests::{HeldLease, UnownedLease, is_transient};
 use super::lease::validity::{Renewal, Validity};
 use super::transaction::Transaction;
 use crate::compat::format1::Format1Lock;
-use contender::LockContender;
 
 /// A distributed lock held by this process. See [`Session::lock`].
 ///

@@ -1,4 +1,4 @@
-//! Locks and leases at format 1, which the client builds from conditional writes on keys with a TTL.
+//! Locks and leases at format 1, which the client builds from keys with a TTL.
 //!
 //! They also work at format 2, so a lock or a lease keeps this algorithm when the format is
 //! finalized. Both formats use the same keys, and therefore exclude each other (rule 46).

@@ -1,8 +1,8 @@
 //! The cost of renewing, revoking and expiring many small leases, and one large lease.
 //!
 //! Writes are counted from the positions of all key sets, so no write can escape the count. A
-//! watcher of all keys must receive nothing but one delete for each key: events are ordered per key,
-//! so an event from a renewal would precede that delete.
+//! watcher of all keys must receive nothing but one delete for each key: events are ordered per
+//! key, so an event from a renewal would precede that delete.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ const ATTACH_KEYS_MAX: usize = 2_000;
 const HOUR: Duration = Duration::from_secs(3_600);
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Transaction records are deleted twice a second, so a log that is quiet for this long has settled.
+/// Transaction records are deleted twice a second, so a log that is quiet this long has settled.
 const QUIET: Duration = Duration::from_millis(1_500);
 
 #[derive(Args, Debug)]
