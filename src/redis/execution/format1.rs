@@ -1,5 +1,5 @@
-//! `MGET`, `MSET`, `DEL`, `EXISTS` and their synonyms without cross-shard transactions: at format 1,
-//! and with `--resp-split` if a command is too large for one transaction.
+//! `MGET`, `MSET`, `DEL`, `EXISTS` and their synonyms without cross-shard transactions: at format
+//! 1, and with `--resp-split` if a command is too large for one transaction.
 //!
 //! The keys are grouped by key set. Each group is atomic (rule 22), and groups run concurrently. A
 //! group beyond the limits of a transaction is split. A write that was applied to only some groups

@@ -244,7 +244,8 @@ impl Primary {
         }
     }
 
-    /// Evaluates a task now if the window has all keys that it needs, and otherwise reads them first.
+    /// Evaluates a task now if the window has all keys that it needs, and otherwise reads them
+    /// first.
     fn load(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, mut task: Task) {
         // A full server accepts a put only if it adds no data.
         if self.full_server(ctx).is_some() {
@@ -324,8 +325,8 @@ impl Primary {
         self.read_rows(state, ctx, ticket);
     }
 
-    /// The values of a batch do not fit in memory. A read starts again with about `steps` steps, and
-    /// its coordinator asks for the others afterwards (rule 41).
+    /// The values of a batch do not fit in memory. A read starts again with about `steps` steps,
+    /// and its coordinator asks for the others afterwards (rule 41).
     fn shorten_read(
         &mut self,
         state: &mut ReplicaState,

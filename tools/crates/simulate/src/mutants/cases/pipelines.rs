@@ -1,8 +1,8 @@
 //! Random runs of the pipeline scheduler (rule 44), against a model of the cluster.
 //!
 //! Every step has a unique key, which names its command. The model completes batches in any order
-//! and after any delay. It refuses forbidden keys, and fails batches on an unavailable key set, with
-//! or without effect. Groups also fail at random, as they do after a conflict.
+//! and after any delay. It refuses forbidden keys, and fails batches on an unavailable key set,
+//! with or without effect. Groups also fail at random, as they do after a conflict.
 
 use std::collections::BTreeMap;
 
