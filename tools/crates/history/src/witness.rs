@@ -4,7 +4,6 @@
 //! history is accepted if a replay in this order explains every response, and if the order respects
 //! real time. Acceptance is therefore sound even if positions are wrong. A rejection means a
 //! non-linearizable history or a wrong position; a correct store produces neither.
-//! neither.
 //!
 //! ```text
 //!   op       4         5            6..8           9

@@ -1,4 +1,4 @@
-//! Restores a backup, or the archive at a point in time, into a new cluster, and reads all of its keys.
+//! Restores a backup, or the archive at a point in time, into a new cluster, and reads its keys.
 
 use std::path::Path;
 

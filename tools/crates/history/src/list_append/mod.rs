@@ -67,8 +67,8 @@ impl ListTransaction {
     }
 }
 
-/// Checks that a history is strictly serializable. To detect lost appends, it should end with a read
-/// of every key.
+/// Checks that a history is strictly serializable. To detect lost appends, it should end with a
+/// read of every key.
 ///
 /// # Errors
 /// The first anomaly that was found.

@@ -68,7 +68,7 @@ impl TransactionsReport {
     pub fn lines(&self) -> Vec<String> {
         let TransactionsReport { lists, totals_read, .. } = self;
         let mut lines = vec![format!(
-            "transactions: {} anomalies in {lists} lists and {totals_read} reads of the bank's total",
+            "transactions: {} anomalies in {lists} lists and {totals_read} reads of all accounts",
             self.failures.len()
         )];
         for (method, counts) in &self.methods {

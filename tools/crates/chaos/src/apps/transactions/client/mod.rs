@@ -1,7 +1,7 @@
 //! A client process of the transactional workloads: this executable, started with `--client`.
 //!
-//! One thread uses the library, one uses the sidecar on its node, and one uses leases. When standard
-//! input is closed, each thread stops as soon as it has succeeded again.
+//! One thread uses the library, one uses the sidecar on its node, and one uses leases. When
+//! standard input is closed, each thread stops as soon as it has succeeded again.
 
 mod generator;
 mod leases;
