@@ -16,6 +16,7 @@ mod process;
 mod random;
 mod reconnect_storm;
 mod traces;
+mod transactions;
 mod wait;
 mod world;
 

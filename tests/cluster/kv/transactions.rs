@@ -10,8 +10,8 @@ use std::thread;
 
 use futures_util::future::join_all;
 use tandem::client::{
-    Client, Commit, Error, ErrorKind, Key, KeySet, Only, Session, Ttl, Value, WatchEvent,
-    WatchFrom, WriteBatch, WriteBatchAnswer, block_on,
+    Client, Commit, CommitError, Error, ErrorKind, Key, KeySet, Only, Session, Ttl, Value,
+    WatchEvent, WatchFrom, WriteBatch, WriteBatchAnswer, block_on,
 };
 use tandem_local::{CLIENT, ClusterSpec, Role};
 use tandem_protocol::message::{BATCH_STEPS_MAX, Command, SetRevision};
@@ -19,7 +19,7 @@ use tandem_protocol::row::LeaseId;
 use tandem_protocol::types::Revision;
 
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, busiest, client, until_healthy, wait,
+    RECOVERY_TIMEOUT, TestCluster, busiest, client, finalize_format, until_healthy, wait,
 };
 
 fn start() -> (TestCluster, Client, Session) {
@@ -314,4 +314,31 @@ fn the_cli_commits_one_branch_on_any_keys() {
     assert_eq!(code, Some(1));
     assert_ne!(txn(&format!("incr {b}, incr {a}")).0, Some(0), "x is not a number");
     assert_eq!(values(&session, &keys), ["x", "5", "2"].map(|it| Some(Value::from(it))));
+}
+
+#[test]
+fn format_1_has_transactions_on_one_key_set_until_it_is_finalized() {
+    let plan = ClusterSpec { durable: false, ..ClusterSpec::default() };
+    let cluster = TestCluster::start(&plan.at_format_1());
+    let client = client(&cluster);
+    until_healthy(&client);
+    let session = client.session().with_timeout(RECOVERY_TIMEOUT);
+    let together: Vec<Key> = keys_in(&session, "together/", KeySet(0)).take(2).collect();
+    let transfers = (0..8).map(|_| transfer(&session, &together[0], &together[1]));
+    block_on(join_all(transfers)).into_iter().for_each(|it| it.expect("it commits"));
+    block_on(audit(&session, &together)).expect("the total is zero");
+
+    let [a, b] = keys(&session, "apart/");
+    let error = block_on(transfer(&session, &a, &b)).expect_err("the keys are apart");
+    assert!(error.kind() == ErrorKind::FormatNotFinalized && error.is_surely_not_done(), "{error}");
+    let mut transaction = session.transaction();
+    [&a, &b].into_iter().for_each(|key| transaction.put_blind(key.clone(), "0", Ttl::Endless));
+    let apart =
+        CommitError::Apart { one: a.clone().min(b.clone()), other: a.clone().max(b.clone()) };
+    assert_eq!(block_on(transaction.clone().commit()), Err(apart));
+
+    finalize_format(&cluster);
+    assert!(matches!(block_on(transaction.commit()), Ok(Commit::Done { .. })));
+    assert_eq!(block_on(session.supports_format_2()), Ok(true));
+    assert_eq!(values(&session, &together), ["-8", "8"].map(|it| Some(Value::from(it))));
 }
