@@ -1,13 +1,16 @@
-//! Transactions whose client does not finish them.
+//! Transactions that their client does not finish, and transactions on a hot key.
 //!
 //! Goal: a dropped future and a closed client release their locks without recovery. Recovery
 //! releases those of a client that is cut off, over connections that are reused and closed when
-//! idle.
-//! Method: with a fixed network delay, the test ends a transaction while its prepares are in flight.
+//! idle. Contenders for a hot key take turns.
+//! Method: with a fixed network delay, end a transaction while its prepares are in flight; count
+//! the attempts of 100 sessions.
 
+use std::cell::Cell;
 use std::time::Duration;
 
-use tandem::client::{Action, Client, Only, Session, Update, Value};
+use futures_util::future::join_all;
+use tandem::client::{Action, Client, Error, Only, Session, Ttl, Update, Value};
 use tandem_os::clock;
 use tandem_protocol::limits::INTENT_TIMEOUT_MIN;
 use tandem_protocol::message::{Batch, Step};
@@ -87,5 +90,43 @@ fn unfinished_transactions_release_their_locks() {
         assert!(!abandon(3).await, "they reuse their connections");
         wait::pause(Span::from_millis(10_000)).await;
         assert!(abandon(4).await, "they have closed the idle connections");
+    });
+}
+
+/// Increments both keys, and returns the number of attempts.
+async fn increment(session: &Session, keys: &[Key; 2]) -> u32 {
+    let attempts = Cell::new(0);
+    let increment = session.transact(async |transaction| {
+        attempts.set(attempts.get() + 1);
+        for key in keys {
+            let count = transaction.get(key.clone()).await?.map_or(0, |it| it.len());
+            transaction.put(key.clone(), vec![b'+'; count + 1], Ttl::Endless).await?;
+        }
+        Ok::<_, Error>(())
+    });
+    increment.await.expect("no contender starves");
+    attempts.get()
+}
+
+#[test]
+fn a_hundred_clients_take_turns_at_a_hot_key() {
+    const CLIENTS: u32 = 100;
+    const ROUNDS: u32 = 3;
+    run(Settings::new(47), async |world| {
+        let (client, session) = connected(&world, 0).await;
+        let contend = async |number| {
+            let (session, keys) =
+                (client.session(), ["hot".into(), format!("own-{number}").into()]);
+            let mut attempts = Vec::new();
+            for _ in 0..ROUNDS {
+                attempts.push(increment(&session, &keys).await);
+            }
+            attempts
+        };
+        let attempts = join_all((0..CLIENTS).map(contend)).await.concat();
+        // The second attempt is queued, and new transactions rarely overtake it.
+        assert!(attempts.iter().all(|it| *it <= 3), "{attempts:?}");
+        let hot = session.get("hot").await.expect("the cluster is healthy").item;
+        assert_eq!(hot.map(|it| it.value.len()), Some(attempts.len()));
     });
 }

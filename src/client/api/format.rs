@@ -19,8 +19,8 @@ use super::handle::Session;
 /// How long a client assumes that a cluster is still at format 1.
 const FORMAT_1_TTL: Span = Span::from_millis(1_000);
 
-/// The probe is hedged: after each delay it also goes to another server, so that one unavailable key
-/// set does not delay operations on the others.
+/// The probe is hedged: after each delay it also goes to another server, so that one unavailable
+/// key set does not delay operations on the others.
 const PROBES_MAX: usize = 3;
 const HEDGE_DELAY: Duration = Duration::from_millis(50);
 

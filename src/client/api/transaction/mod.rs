@@ -38,7 +38,7 @@ pub struct Transaction {
     keys: BTreeMap<Key, BufferedKey>,
     /// Conditions from reads before the transaction began.
     guards: BTreeMap<Key, Only>,
-    /// Keys that a retry has read in advance. They become part of the transaction when it uses them.
+    /// Keys that a retry has read in advance. They join the transaction when it uses them.
     read_ahead: BTreeMap<Key, KeyRead>,
     /// The key of a lock that `Lock::fence` found lost. A commit with writes conflicts on it.
     pub(super) lost_lock: Option<Key>,

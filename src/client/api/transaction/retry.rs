@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::try_join;
 use tandem_os::clock;
 use tandem_protocol::message::{Command, Refusal};
 use tandem_protocol::session::{NotDoneReason, Waiting};
@@ -137,7 +138,13 @@ impl TransactionAttempts {
         if let Some(key) = contended {
             let command = Command::GetForUpdate { key: key.clone() };
             read.retain(|it| *it != key);
-            transaction.read_ahead.insert(key, reads::read_one(&self.session, command).await?);
+            // With the other keys read in advance, the head of the queue commits one round trip
+            // before a new transaction, which does not queue. This stops if they are contended too.
+            let early = read.extract_if(.., |_| self.conflicts_by_key.len() == 1).collect();
+            let turn = reads::read_one(&self.session, command);
+            let (turn, early) =
+                try_join(turn, reads::read_in_parallel(&self.session, early)).await?;
+            transaction.read_ahead.extend(early.into_iter().chain([(key, turn)]));
         } else {
             let step = self.conflicts - 1;
             let backoff = time::backoff(&mut self.jitter, BACKOFF_MIN, BACKOFF_MAX, step);
