@@ -13,6 +13,7 @@ use crate::commands::parsed::{AtomicCommand, ParsedCommand, ReplyAggregation};
 use crate::execution::errors::error_reply;
 use crate::execution::format1;
 use crate::execution::key_command::{KeyCommand, KeyOp};
+use crate::execution::lease_ttls::LeaseTtlResolver;
 use crate::execution::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 
@@ -92,7 +93,11 @@ impl RespConnection {
             Batch { conditions, steps: commands.iter().flat_map(|it| it.steps()).collect() };
         let limits = self.server.options.transaction_limits();
         Ok(match self.session.execute_batch_within(batch, limits).await? {
-            BatchOutcome::Committed { results, .. } => Some(results),
+            BatchOutcome::Committed { mut results, .. } => {
+                let operations = commands.iter().flat_map(ParsedCommand::operations);
+                LeaseTtlResolver::default().resolve(&self.session, operations, &mut results).await;
+                Some(results)
+            }
             BatchOutcome::ConditionFailed { .. } => None,
         })
     }

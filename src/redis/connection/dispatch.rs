@@ -171,7 +171,7 @@ impl RespConnection {
         if self.coalesced.is_empty() {
             return;
         }
-        self.coalesced.run(&mut self.requests).await;
+        self.coalesced.run(&self.session, &mut self.requests).await;
         if let Some((key, is_write)) = self.coalesced.unavailable() {
             Box::pin(self.note_failure(Some(&key).filter(|_| !is_write))).await;
         }
@@ -216,7 +216,7 @@ impl RespConnection {
 
     async fn run_single_key(&mut self, key_command: KeyCommand) -> Result<RespReply, RespReply> {
         self.coalesced.add(key_command);
-        self.coalesced.run(&mut self.requests).await;
+        self.coalesced.run(&self.session, &mut self.requests).await;
         match self.coalesced.next_reply().expect("there was one command") {
             error @ RespReply::Error(_) => Err(error),
             reply => Ok(reply),

@@ -144,7 +144,7 @@ impl RespConnection {
             if bytes > READ_BYTES_MAX {
                 return Err(oversized(&format!("{READ_BYTES_MAX} bytes of reads")));
             }
-            transaction.prefetch(keys).await.map_err(|error| error_reply(&error))?;
+            transaction.prefetch_with_ttls(keys).await.map_err(|error| error_reply(&error))?;
             for key in keys {
                 let value = transaction.get(key.clone()).await.map_err(|it| error_reply(&it))?;
                 bytes += value.map_or(0, |it| it.len());

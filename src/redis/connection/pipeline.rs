@@ -7,6 +7,7 @@ use super::RespConnection;
 use super::backlog::cancelled;
 use crate::commands::parsed::ParsedCommand;
 use crate::execution::errors::{error_reply, is_unavailable};
+use crate::execution::lease_ttls::LeaseTtlResolver;
 use crate::execution::pipelines::RespPipeline;
 use crate::resp::reply::{RespReply, value_bytes};
 
@@ -121,6 +122,7 @@ impl RespConnection {
         if std::mem::take(&mut self.was_refused) {
             pipeline.isolate();
         }
+        let mut lease_ttls = LeaseTtlResolver::default();
         for command in commands.drain(..) {
             let mut outcome = match command.operations().next() {
                 Some(_) => pipeline.next_outcome(),
@@ -138,7 +140,14 @@ impl RespConnection {
             let is_write = command.has_write_step();
             let reply = match outcome.expect("a pipeline is returned with an outcome") {
                 CommandOutcome::Done => {
-                    let reply = command.reply(&mut std::iter::from_fn(|| pipeline.next_result()));
+                    let mut results = std::iter::from_fn(|| pipeline.next_result());
+                    let reply = if command.operations().any(|it| it.format.reports_ttl()) {
+                        let mut own = Vec::from_iter(results.take(command.operations().count()));
+                        lease_ttls.resolve(&self.session, command.operations(), &mut own).await;
+                        command.reply(&mut own.into_iter())
+                    } else {
+                        command.reply(&mut results)
+                    };
                     if is_write { reply } else { self.server.limit_reply(reply) }
                 }
                 CommandOutcome::Failed(error) => self.failure_reply(&error, is_write),

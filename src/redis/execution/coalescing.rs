@@ -11,13 +11,14 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use hashbrown::HashTable;
-use tandem_client::{CommandPipeline, Completion, Error};
+use tandem_client::{CommandPipeline, Completion, Error, Session};
 use tandem_protocol::message::Rejection;
 use tandem_protocol::message::Reply as ServerReply;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::errors::{error_reply, is_unavailable};
 use super::key_command::{KeyCommand, KeyOp, KeyOutcome};
+use super::lease_ttls::lease_ttl_ms;
 use super::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 
@@ -128,7 +129,7 @@ impl CoalescedCommands {
     }
 
     /// Runs all commands. `next_reply` returns their replies.
-    pub async fn run(&mut self, pipeline: &mut CommandPipeline) {
+    pub async fn run(&mut self, session: &Session, pipeline: &mut CommandPipeline) {
         self.run_from(0, pipeline).await;
         // Only an overflow proves that nothing was applied and that some commands can succeed.
         // After any other error, and above all an unknown outcome, nothing may be sent again.
@@ -138,6 +139,30 @@ impl CoalescedCommands {
                 matches!(answer, Some(Err(Error::Rejected { why: Rejection::Overflow, .. })));
             if overflows && *key_commands > 1 {
                 Box::pin(self.run_separately(index, pipeline)).await;
+            }
+        }
+        if self.key_commands.iter().any(|it| it.format.reports_ttl()) {
+            Box::pin(self.resolve_lease_ttls(session)).await;
+        }
+    }
+
+    /// Completes the responses that name a lease in place of a TTL. Nothing is read after a
+    /// failure, so that the batch waits for at most one timeout.
+    async fn resolve_lease_ttls(&mut self, session: &Session) {
+        let mut failure = None;
+        for command in self.key_commands.iter().filter(|it| it.format.reports_ttl()) {
+            let answer = &mut self.operations[command.operation].answer;
+            if let Some(Ok(ServerReply::Stat { ttl_ms, lease: Some(lease), .. })) = answer
+                && ttl_ms.is_none()
+            {
+                let result = match failure.take() {
+                    Some(error) => Err(error),
+                    None => lease_ttl_ms(session, *lease).await,
+                };
+                match result {
+                    Ok(remaining) => *ttl_ms = remaining,
+                    Err(error) => (*answer, failure) = (Some(Err(error.clone())), Some(error)),
+                }
             }
         }
     }

@@ -16,6 +16,7 @@ pub mod format1;
 pub mod key_command;
 pub mod key_locks;
 pub mod keyspace;
+pub mod lease_ttls;
 pub mod pipelines;
 pub mod reads;
 pub mod reply_format;

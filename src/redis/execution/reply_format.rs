@@ -49,6 +49,12 @@ pub struct BitRange {
 }
 
 impl ReplyFormat {
+    /// Whether the reply depends on the key's TTL.
+    #[must_use]
+    pub fn reports_ttl(self) -> bool {
+        matches!(self, ReplyFormat::Ttl { .. } | ReplyFormat::ExpireTime { .. })
+    }
+
     /// Converts an outcome to a reply.
     #[must_use]
     pub fn reply(self, outcome: KeyOutcome) -> RespReply {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tandem_protocol::message::{Step, StepResult};
+use tandem_protocol::message::{KeyMetadata, Step, StepResult};
 use tandem_protocol::types::Written;
 
 use super::errors::rejected;
@@ -87,6 +87,11 @@ impl KeyCommand {
             StepResult::Written(_) | StepResult::Unchanged => KeyOutcome::Done(1),
             StepResult::Unmet => KeyOutcome::Unmet,
             StepResult::Found(value, _) => KeyOutcome::Value(Some(value)),
+            StepResult::Stat(KeyMetadata { ttl_ms: None, lease: Some(_), .. })
+                if self.format.reports_ttl() =>
+            {
+                return RespReply::error("TRYAGAIN the TTL of the key's lease could not be read");
+            }
             StepResult::Stat(key) => {
                 KeyOutcome::Stat(Some(key.length.into()), key.ttl_ms.map(Duration::from_millis))
             }

@@ -58,7 +58,7 @@ pub async fn run(
     transaction: &mut Transaction,
 ) -> Result<RespReply, Error> {
     let declared: Vec<Bytes> = script.keys.iter().filter(|it| !it.is_empty()).cloned().collect();
-    transaction.prefetch(&declared).await?;
+    transaction.prefetch_with_ttls(&declared).await?;
     let inputs = ScriptInitialState::new(script.is_read_only);
     let mut run = ScriptRunner { script, inputs, time_left: TIME_MAX };
     let mut extended = transaction.clone();
@@ -159,7 +159,7 @@ impl UndeclaredKeyReads {
             return Err(ScriptAbortReason::Exceeded(ScriptLimit::UndeclaredKeys));
         }
         for batch in keys.chunks(KEYS_PER_READ) {
-            into.prefetch(batch).await.map_err(ScriptAbortReason::Read)?;
+            into.prefetch_with_ttls(batch).await.map_err(ScriptAbortReason::Read)?;
             for key in batch {
                 let value = into.get(key.clone()).await.map_err(ScriptAbortReason::Read)?;
                 self.bytes += key.len() + value.map_or(0, |it| it.len());

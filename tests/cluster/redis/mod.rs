@@ -6,6 +6,7 @@
 
 mod format1;
 mod groups;
+mod leases;
 mod pipelines;
 mod revocation;
 mod scan;

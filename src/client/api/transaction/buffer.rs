@@ -2,6 +2,7 @@
 
 use tandem_os::clock;
 use tandem_protocol::message::{Action, CurrentValue, Only, Ttl, Update, UpdateOutcome};
+use tandem_protocol::row::LeaseId;
 use tandem_protocol::types::{Change, Expiry, Position, Revision, Value};
 
 use crate::api::answers::Item;
@@ -11,6 +12,7 @@ use crate::api::answers::Item;
 pub(super) struct KeyRead {
     pub(super) item: Option<Item>,
     expiry: Option<Expiry>,
+    lease: Option<LeaseId>,
     pub(super) source: ReadSource,
 }
 
@@ -24,8 +26,23 @@ pub(super) enum ReadSource {
 }
 
 impl KeyRead {
-    pub(super) fn new(item: Option<Item>, ttl_ms: Option<u64>, source: ReadSource) -> KeyRead {
-        KeyRead { item, expiry: ttl_ms.map(|it| Expiry(now().0.saturating_add(it))), source }
+    pub(super) fn new(item: Option<Item>, source: ReadSource) -> KeyRead {
+        KeyRead { item, expiry: None, lease: None, source }
+    }
+
+    /// Adds the TTL and the lease that the primary returned.
+    pub(super) fn expiring(mut self, ttl_ms: Option<u64>, lease: Option<LeaseId>) -> KeyRead {
+        self.set_ttl(ttl_ms);
+        KeyRead { lease, ..self }
+    }
+
+    pub(super) fn set_ttl(&mut self, ttl_ms: Option<u64>) {
+        self.expiry = ttl_ms.map(|it| Expiry(now().0.saturating_add(it)));
+    }
+
+    /// The key's lease, if its TTL is unknown because it is in another key set.
+    pub(super) fn unresolved_lease(&self) -> Option<LeaseId> {
+        self.lease.filter(|_| self.expiry.is_none())
     }
 
     pub(super) fn revision(&self) -> Option<Revision> {
@@ -152,7 +169,7 @@ mod tests {
 
     fn read(value: Option<&'static str>) -> BufferedKey {
         let item = value.map(|it| Item { value: it.into(), revision: Revision::default() });
-        KeyRead::new(item, None, ReadSource::Position(Position::default())).into()
+        KeyRead::new(item, ReadSource::Position(Position::default())).into()
     }
 
     fn committed(mut key: BufferedKey, actions: &[Action]) -> Option<Action> {

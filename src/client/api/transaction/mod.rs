@@ -19,6 +19,7 @@ use std::fmt;
 use tandem_protocol::message::{
     Action, Batch, Command, Condition, Only, Step, TRANSACTION_KEYS_MAX, Ttl, Update, UpdateOutcome,
 };
+use tandem_protocol::row::LeaseId;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Position, Value};
 
@@ -220,6 +221,23 @@ impl Transaction {
         let unread: BTreeSet<Key> = keys.iter().filter(|it| !self.adopt(it)).cloned().collect();
         let reads = reads::read_in_parallel(&self.session, Vec::from_iter(unread)).await?;
         self.keys.extend(reads.into_iter().map(|(key, read)| (key, read.into())));
+        Ok(())
+    }
+
+    /// `prefetch`, after which `get_with_ttl` also knows the TTL of a key that is attached to a
+    /// lease in another key set. Each such lease costs a request.
+    #[doc(hidden)]
+    pub async fn prefetch_with_ttls(&mut self, keys: &[Key]) -> Result<()> {
+        self.prefetch(keys).await?;
+        let lease_of = |key| self.keys.get(key)?.read.as_ref()?.unresolved_lease();
+        let leases: BTreeSet<LeaseId> = keys.iter().filter_map(lease_of).collect();
+        for lease in leases {
+            let ttl = self.session.remaining_ttl(None, Some(lease)).await?;
+            let reads = self.keys.values_mut().filter_map(|it| it.read.as_mut());
+            for read in reads.filter(|it| it.unresolved_lease() == Some(lease)) {
+                read.set_ttl(ttl.map(|it| it.as_millis() as u64));
+            }
+        }
         Ok(())
     }
 

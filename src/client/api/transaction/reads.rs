@@ -25,10 +25,11 @@ pub(super) type KeyReads = Vec<(Key, KeyRead)>;
 pub(super) async fn read_one(session: &Session, command: Command) -> Result<KeyRead> {
     let subject = ErrorContext::of(&command);
     match subject.answer(session.submit(command).await)? {
-        Reply::FoundWithTtl { position, revision, value, ttl_ms, .. } => {
-            Ok(KeyRead::new(Some(Item { value, revision }), ttl_ms, ReadSource::Position(position)))
+        Reply::FoundWithTtl { position, revision, value, ttl_ms, lease } => {
+            let read = KeyRead::new(Some(Item { value, revision }), ReadSource::Position(position));
+            Ok(read.expiring(ttl_ms, lease))
         }
-        Reply::Absent { position } => Ok(KeyRead::new(None, None, ReadSource::Position(position))),
+        Reply::Absent { position } => Ok(KeyRead::new(None, ReadSource::Position(position))),
         _ => subject.unexpected_reply(),
     }
 }
@@ -92,8 +93,12 @@ fn key_reads(
     source: ReadSource,
 ) -> Result<KeyReads> {
     let read = |(key, result): (&Key, StepResult)| {
-        let ttl_ms = if let StepResult::Found(_, it) = &result { it.ttl_ms } else { None };
-        Ok((key.clone(), KeyRead::new(found_item(subject, result)?, ttl_ms, source)))
+        let (ttl_ms, lease) = match &result {
+            StepResult::Found(_, metadata) => (metadata.ttl_ms, metadata.lease),
+            _ => (None, None),
+        };
+        let read = KeyRead::new(found_item(subject, result)?, source);
+        Ok((key.clone(), read.expiring(ttl_ms, lease)))
     };
     keys.iter().zip(results).map(read).collect()
 }
