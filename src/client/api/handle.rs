@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tandem_os::clock;
 use tandem_protocol::limits::KEY_SETS_MAX;
 use tandem_protocol::message::{
-    CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, ClusterRequestTarget, Command,
+    CertificateId, ClusterAnswer, ClusterRefusal, ClusterRefusal, ClusterRequest, ClusterRequestTarget, Command,
     Expect, Refusal, Reply, WriteStatus,
 };
 use tandem_protocol::placement::Partitioner;
@@ -28,6 +28,7 @@ use super::format::FormatCache;
 use super::pipeline::{CommandPipeline, PipelineBatch};
 use super::scan::{Scan, ScanOptions};
 use super::snapshot::Snapshot;
+use crate::compat::ttl_list::list_ttls;
 use crate::compat::{MetaAnswer, MetaRequest, NotDone};
 use crate::connect::pool::SessionSlot;
 use crate::runtime::cluster_requests::AskError;
@@ -134,6 +135,22 @@ impl Client {
         request: ClusterRequest,
         timeout: Duration,
     ) -> std::result::Result<ClusterAnswer, AskError> {
+        let ClusterRequest::Lifetimes { set } = request else {
+            return self.send_request(request, timeout).await;
+        };
+        match self.ttls(set, timeout).await? {
+            ClusterAnswer::Refused(ClusterRefusal::FormatFinalized) => {
+                list_ttls(&self.session().with_timeout(timeout), set).await
+            }
+            answer => Ok(answer),
+        }
+    }
+
+    async fn send_request(
+        &self,
+        request: ClusterRequest,
+        timeout: Duration,
+    ) -> std::result::Result<ClusterAnswer, AskError> {
         let set = if let ClusterRequestTarget::Primary(set) = request.target() {
             Some(set)
         } else {
@@ -150,14 +167,14 @@ impl Client {
         answer.await.unwrap_or_else(|_| closed())
     }
 
-    /// Returns the remaining TTLs of a key set's keys.
+    /// Returns a key set's TTL table of format 1. It is refused at format 2.
     #[doc(hidden)]
     pub async fn ttls(
         &self,
         set: KeySet,
         timeout: Duration,
     ) -> std::result::Result<ClusterAnswer, AskError> {
-        self.request(ClusterRequest::Lifetimes { set }, timeout).await
+        self.send_request(ClusterRequest::Lifetimes { set }, timeout).await
     }
 
     /// Returns the most recent connection error, if any. Use it to diagnose an operation that timed

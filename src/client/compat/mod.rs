@@ -12,6 +12,7 @@
 //! | `transport.rs` | requests and answers of a custom `Transport`, or of an old server |
 //! | `options.rs` | `ClientOptions::from_config` and `Client::connect` |
 //! | `format1/` | locks and leases at format 1 |
+//! | `ttl_list.rs` | `ClusterRequest::Lifetimes` at format 2 |
 //! | `aliases.rs` | renamed methods |
 
 mod aliases;
@@ -20,6 +21,7 @@ pub(crate) mod format1;
 mod operations;
 mod options;
 pub(crate) mod transport;
+pub(crate) mod ttl_list;
 
 pub use errors::{NotDone, Unknown};
 pub use operations::{Ended, Pipeline};

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use tandem::client::{CasAnswer, Client, Error, Expect, block_on};
 use tandem_local::{ADMIN, ClusterSpec, Role};
-use tandem_protocol::types::ServerId;
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
+use tandem_protocol::types::{KeySet, ServerId};
 
 use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
 
@@ -174,4 +175,18 @@ fn a_restored_lock_expires() {
     assert!(admin(&["restore", "--over", directory]).starts_with("5 keys restored"));
     until_expired();
     assert!(["long", "freed", "count"].iter().all(|key| key_exists(&client, key)));
+}
+
+#[test]
+fn the_released_list_of_ttls_works_at_format_2() {
+    let cluster = TestCluster::start(&ClusterSpec { key_sets: 1, ..ClusterSpec::default() });
+    let admin = client(&cluster);
+    let session = admin.session();
+    block_on(session.put_for("expires", "x", LONG)).expect("it is stored");
+    let last = block_on(session.put("stays", "x")).expect("it is stored");
+    let request = ClusterRequest::Lifetimes { set: KeySet(0) };
+    let answer = block_on(admin.request(request, RECOVERY_TIMEOUT));
+    let Ok(ClusterAnswer::Lifetimes(list)) = answer else { panic!("{answer:?}") };
+    assert_eq!(list.as_of, last.revision());
+    assert!(matches!(&list.keys[..], [(key, 3_000_000..=3_600_000)] if key == "expires"));
 }
