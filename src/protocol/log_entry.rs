@@ -18,7 +18,8 @@ pub enum EntryChange {
     Expiring(Value, Expiry),
     /// An atomic change of several keys (rule 22). The entry's own key is the first of them.
     Several(Vec<TransactionChange>),
-    /// An atomic change of whole rows, which needs format 2 (rule 47). The entry's own key is empty.
+    /// An atomic change of whole rows, which needs format 2 (rule 47). The entry's own key is
+    /// empty.
     Rows(Box<RowsChange>),
 }
 

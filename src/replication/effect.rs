@@ -407,8 +407,8 @@ pub enum WorkerEvent {
     DataInvalidated {
         set: KeySet,
     },
-    /// An intent in `set` was aborted because `record_set` is in a later loss epoch and has no record
-    /// of it. If that key set lost data, the transaction may be partially applied (rule 42).
+    /// An intent in `set` was aborted because `record_set` is in a later loss epoch and has no
+    /// record of it. If that key set lost data, the transaction may be partially applied (rule 42).
     IntentOutlivedLossEpoch {
         set: KeySet,
         record_set: KeySet,

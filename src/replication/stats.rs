@@ -32,6 +32,7 @@ pub struct TransactionStats {
     pub leases: u64,
     /// The tasks that wait for a key.
     pub lock_waiters: u64,
-    /// The number of intents that recovery cannot resolve, by the record key set that they wait for.
+    /// The number of intents that recovery cannot resolve, by the record key set that they wait
+    /// for.
     pub blocked: BTreeMap<KeySet, u64>,
 }

@@ -14,9 +14,9 @@ use tandem_protocol::types::{Key, Value};
 pub mod change_log;
 pub mod memory;
 pub mod reference;
-#[cfg(test)]
-mod resync_tests;
 pub mod stored_replica;
+#[cfg(test)]
+mod tests;
 
 pub use memory::MemoryEngine;
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tandem_os::clock;
 use tandem_protocol::limits::KEY_SETS_MAX;
 use tandem_protocol::message::{
-    CertificateId, ClusterAnswer, ClusterRefusal, ClusterRefusal, ClusterRequest, ClusterRequestTarget, Command,
+    CertificateId, ClusterAnswer, ClusterRefusal, ClusterRequest, ClusterRequestTarget, Command,
     Expect, Refusal, Reply, WriteStatus,
 };
 use tandem_protocol::placement::Partitioner;

@@ -78,8 +78,8 @@ pub enum Command {
     /// From a server: asks the record key set for the outcome of a transaction (rule 39).
     QueryTransaction { id: Box<TransactionId>, may_abort: bool },
     /// From a server: deletes one page of the keys that a revoked lease has in `set`, after the
-    /// index row `after` (rule 45). The sender's commit point `cause` includes the revocation, so the
-    /// deletion depends on it (rule 42).
+    /// index row `after` (rule 45). The sender's commit point `cause` includes the revocation, so
+    /// the deletion depends on it (rule 42).
     DeleteLeaseKeys { set: KeySet, lease: LeaseId, cause: SetRevision, after: Option<Key> },
 }
 

@@ -18,8 +18,8 @@ pub struct LeaseCommand {
 /// The operation of a `LeaseCommand`.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum LeaseAction {
-    /// Creates the lease, and its name key with `value`. If the key exists or has waiters, the lease
-    /// joins the queue with `waits`, and is not created otherwise.
+    /// Creates the lease, and its name key with `value`. If the key exists or has waiters, the
+    /// lease joins the queue with `waits`, and is not created otherwise.
     Acquire { kind: LeaseKind, value: Value, ttl_ms: u64, waits: bool },
     /// Restarts the TTL of a lease that is waiting or held.
     Renew,

@@ -60,8 +60,8 @@ pub enum Reply {
     Refused(Refusal),
     /// The retry is older than the deduplication records, so the outcome of the write is unknown.
     Forgotten { position: Position },
-    /// The server accepted the write but is no longer the primary. A retry at the new primary
-    /// determines the outcome.
+    /// The server accepted the write, but is no longer the primary or cannot send the result now. A
+    /// retry determines the outcome.
     Moved { configuration: Option<Configuration> },
 }
 
@@ -212,11 +212,11 @@ impl Reply {
         }
     }
 
-    /// Returns true if the reply carries stored data. Its command wrote nothing, so a server may
-    /// replace the reply with `Refusal::Busy` if the client reads too slowly.
+    /// For a reply that carries stored data: a small reply that makes the client retry. A server
+    /// sends that instead while the client reads too slowly.
     #[must_use]
     #[inline]
-    pub fn has_data(&self) -> bool {
+    pub fn substitute(&self) -> Option<Reply> {
         match self {
             Reply::Found { .. }
             | Reply::FoundWithTtl { .. }
@@ -224,17 +224,41 @@ impl Reply {
             | Reply::Page { .. }
             | Reply::Changes { .. }
             | Reply::Rows { .. }
-            | Reply::Events { .. } => true,
+            | Reply::Events { .. } => Some(Reply::Refused(Refusal::Busy)),
+            // The batch may have been logged, so this must not claim that it had no effect.
+            Reply::Executed { outcome, .. } => {
+                outcome.values().next().map(|_| Reply::Moved { configuration: None })
+            }
             Reply::Stat { .. }
             | Reply::Absent { .. }
             | Reply::Written { .. }
             | Reply::Unchanged { .. }
             | Reply::Mismatch { .. }
             | Reply::Rejected { .. }
-            | Reply::Executed { .. }
             | Reply::Refused(_)
             | Reply::Forgotten { .. }
-            | Reply::Moved { .. } => false,
+            | Reply::Moved { .. } => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: no reply with values can pile up for a slow client, and no logged batch is refused.
+    //! Method: the substitutes of a batch's replies.
+
+    use super::*;
+    use crate::message::{KeyMetadata, StepResult};
+
+    #[test]
+    fn only_results_with_values_have_a_substitute() {
+        let reply = |result| Reply::Executed {
+            position: Position::default(),
+            outcome: Outcome::Results(vec![result]),
+        };
+        let metadata = KeyMetadata { revision: None, length: 1, ttl_ms: None, lease: None };
+        let retry = Reply::Moved { configuration: None };
+        assert_eq!(reply(StepResult::Found("v".into(), metadata)).substitute(), Some(retry));
+        assert_eq!(reply(StepResult::Stat(metadata)).substitute(), None);
     }
 }

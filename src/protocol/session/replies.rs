@@ -282,7 +282,8 @@ fn retry_decision(refusal: &Refusal) -> RetryDecision {
     }
 }
 
-/// Whether the reply to a write has a deduplication record, so that no other attempt can take effect.
+/// Whether the reply to a write has a deduplication record, so that no other attempt can take
+/// effect.
 fn is_logged(command: &Command, reply: &Reply) -> bool {
     match (command, reply) {
         // Only a failed prepare is not logged (rule 49).

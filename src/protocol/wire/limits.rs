@@ -98,8 +98,8 @@ const MIB: usize = 1024 * KIB;
 /// limits by less than this still decodes, so that it gets a typed refusal.
 const HEADER_SLACK_BYTES: usize = 64 * KIB;
 
-/// The allowance in addition to one maximum-size entry or row, in a message between servers or in a reply
-/// such as a page of a scan.
+/// The allowance in addition to one maximum-size entry or row, in a message between servers or in a
+/// reply such as a page of a scan.
 const BATCH_SLACK_BYTES: usize = MIB;
 
 /// A datagram's frame must fit into a packet at QUIC's minimum MTU.

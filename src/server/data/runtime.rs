@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tandem_disk::durable::base::BaseStoreError;
 use tandem_net::{self as net, CloseReason, QuicConnection, QuicEndpoint};
 use tandem_protocol::message::{
-    ClusterAnswer, Command, PeerMessage, Refusal, RegistrationDelayReason, Reply, ToMeta,
+    ClusterAnswer, Command, PeerMessage, RegistrationDelayReason, Reply, ToMeta,
 };
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{Epoch, KeySet, LinkId, Member, WorkerId};
@@ -210,8 +210,9 @@ impl WorkerRuntime {
             }
             return;
         };
-        let is_behind = answer.has_data() && connection.queued_bytes() > ANSWERS_BYTES_MAX;
-        let answer = if is_behind { &Reply::Refused(Refusal::Busy) } else { answer };
+        let substitute =
+            answer.substitute().filter(|_| connection.queued_bytes() > ANSWERS_BYTES_MAX);
+        let answer = substitute.as_ref().unwrap_or(answer);
         let request = handle.request;
         tracing::debug!(
             request = connection.request_name(request),

@@ -108,7 +108,7 @@ fn a_prepare_that_may_not_wait_conflicts_when_a_latch_becomes_a_lock() {
     let mut effects = Vec::new();
     for _ in 0..2 {
         let role = BatchRole::Prepare { id: node.begin(), may_wait: false, timeout_ms: 0 };
-        let request = node.request(in_role(batch([put(&a, "new")]), role));
+        let request = node.request(in_role(batch([update(&a, Action::Append, "x")]), role));
         node.worker.handle(node.now, request, &mut effects);
     }
     let second = Sent(node.requests);

@@ -20,8 +20,8 @@
 //! | `validate` | the checks of a request that depend on the format |
 //! | `read`, `scan`, `write`, `watch` | the execution of each kind of request |
 //! | `task`, `evaluate` | waiting for keys and reading them; the semantics of commands |
-//! | `primary_ack`, `turns` | primary-only writes; the order of contending optimistic transactions |
-//! | `tables`, `transactions`, `leases` | the newest state of transactions and leases, and their recovery |
+//! | `primary_ack`, `turns` | primary-only writes; the order of contending transactions |
+//! | `tables`, `transactions`, `leases` | transactions and leases: their state and recovery |
 //! | `expiry`, `calls` | expiring keys and leases on time; requests to other key sets |
 
 mod admission;

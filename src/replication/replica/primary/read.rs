@@ -97,8 +97,8 @@ impl Primary {
                 let found = with_deadline(found, state.expiries.of(&key));
                 let expiry = found.as_ref().and_then(|it| it.expiration.deadline());
                 if expiry.is_none_or(|it| it > ctx.ttl_time()) {
-                    // A slow store may return a later write. The position must cover it, so that the
-                    // client's next follower read does not go back in time (rule 18).
+                    // A slow store may return a later write. The position must cover it, so that
+                    // the client's next follower read does not go back in time (rule 18).
                     let written_at = found.as_ref().map_or(started_at, |it| it.revision.op);
                     let position = state.position_at(started_at.max(written_at));
                     return ctx.reply(handle, self.point_reply(ctx, kind, position, found));

@@ -276,7 +276,8 @@ impl Primary {
     }
 }
 
-/// Whether a scan could miss a transaction whose intent had committed at the op `arrival` (rule 37).
+/// Whether a scan could miss a transaction whose intent had committed at the op `arrival` (rule
+/// 37).
 fn is_blocked(state: &ReplicaState, scan: &QueuedRequest, arrival: Op) -> bool {
     match &scan.request.command {
         Command::Scan { prefix, after, .. } => {

@@ -28,8 +28,8 @@ pub fn validate(
     }
 }
 
-/// Whether a batch has only keys of this key set, and refers only to key sets that exist. The record
-/// key set is the highest of its transaction, which deadlock avoidance relies on (rule 37).
+/// Whether a batch has only keys of this key set, and refers only to key sets that exist. The
+/// record key set is the highest of its transaction, which deadlock avoidance relies on (rule 37).
 fn is_well_formed(command: &BatchCommand, set: KeySet, ctx: &ReplicaContext<'_>) -> bool {
     let BatchCommand { batch, role } = command;
     let partitioner = ctx.view.spread();

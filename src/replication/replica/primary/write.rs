@@ -101,8 +101,8 @@ impl Primary {
         is_free && self.full_server(ctx).is_none()
     }
 
-    /// Returns true if a write may be executed. Otherwise it is a retry (rule 14) or is refused, and
-    /// its reply is taken care of.
+    /// Returns true if a write may be executed. Otherwise it is a retry (rule 14) or is refused,
+    /// and its reply is taken care of.
     #[inline]
     pub(super) fn check_write(
         &mut self,

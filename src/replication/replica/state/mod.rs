@@ -134,7 +134,8 @@ impl ReplicaState {
         self.configuration.as_ref().map_or(0, Configuration::copies)
     }
 
-    /// Whether the cluster is finalized, as far as this worker knows or this key set shows (rule 35).
+    /// Whether the cluster is finalized, as far as this worker knows or this key set shows (rule
+    /// 35).
     #[inline]
     pub fn is_format_2(&self, ctx: &ReplicaContext<'_>) -> bool {
         ctx.policy.format >= FormatVersion::V2 || self.resident.has_format_row()

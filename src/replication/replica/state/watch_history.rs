@@ -144,8 +144,9 @@ impl WatchHistory {
         self.after = self.after.min(older.after);
     }
 
-    /// The changes after the op `after` of the keys that `is_wanted`. The page ends with the op that fills
-    /// `bytes_max`. It is incomplete if `after` is before `self.after()`: callers check that.
+    /// The changes after the op `after` of the keys that `is_wanted`. The page ends with the op
+    /// that fills `bytes_max`. It is incomplete if `after` is before `self.after()`: callers check
+    /// that.
     pub fn page(
         &self,
         after: Op,

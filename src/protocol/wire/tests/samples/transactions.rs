@@ -67,7 +67,15 @@ fn requests() -> Vec<(&'static str, Request)> {
             "command.query_transaction",
             Command::QueryTransaction { id: Box::new(ID), may_abort: true },
         ),
-        ("command.delete_lease_keys", Command::DeleteLeaseKeys { set, lease, after: None }),
+        (
+            "command.delete_lease_keys",
+            Command::DeleteLeaseKeys {
+                set,
+                lease,
+                cause: SetRevision { set, revision: REVISION },
+                after: None,
+            },
+        ),
     ];
     let request = |command: Command| Request {
         origin: command.is_write().then(origin),

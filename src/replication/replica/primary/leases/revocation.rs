@@ -139,8 +139,8 @@ impl Primary {
 
 /// A key set that has keys of the lease.
 impl Primary {
-    /// Reads the next page of the lease's index rows. Attaches that start from now on cannot commit,
-    /// so the index is complete once those in progress have ended.
+    /// Reads the next page of the lease's index rows. Attaches that start from now on cannot
+    /// commit, so the index is complete once those in progress have ended.
     pub(in crate::replica::primary) fn on_delete_lease_keys(
         &mut self,
         state: &ReplicaState,

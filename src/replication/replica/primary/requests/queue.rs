@@ -250,8 +250,10 @@ impl RequestQueue {
     }
 
     pub(super) fn on_client_disconnected(&mut self, link: LinkId) {
-        self.commit_waiters
-            .retain(|(_, it)| !matches!(it, CommitWaiter::Write(handle) | CommitWaiter::Decided(handle, _) if handle.link == link));
+        self.commit_waiters.retain(|(_, waiter)| match waiter {
+            CommitWaiter::Write(handle) | CommitWaiter::Decided(handle, _) => handle.link != link,
+            CommitWaiter::Unchanged(..) => true,
+        });
     }
 
     /// The requests that wait for admission, and those that wait for a commit.

@@ -1,9 +1,9 @@
 //! The servers' side of two-phase commit (rules 36 to 40). A key set can have both roles:
 //!
-//! | role | state | module |
+//! | module | state | job |
 //! |---|---|---|
-//! | participant | write intents, and their locks | `participant`: resolves intents, and queries their outcome |
-//! | record key set | transaction records, and the abort watermark | `records`: answers queries, and deletes records |
+//! | `participant` | write intents and their locks | resolves intents, and queries their outcome |
+//! | `records` | transaction records, the abort watermark | answers queries, and deletes records |
 //!
 //! Prepares and commits are batches: see `evaluate::batch`.
 

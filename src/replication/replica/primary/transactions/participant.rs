@@ -73,7 +73,8 @@ impl Primary {
         self.append(state, ctx, Mutation::of_rows(changes, None), None);
     }
 
-    /// Asks the record key sets about the intents that their coordinators have not resolved in time.
+    /// Asks the record key sets about the intents that their coordinators have not resolved in
+    /// time.
     pub(in crate::replica::primary) fn query_intents(
         &mut self,
         state: &ReplicaState,

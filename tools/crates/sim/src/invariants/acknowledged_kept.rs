@@ -2,7 +2,8 @@
 //! write gets that position, and no primary of the latest epoch opens without the write.
 //!
 //! This covers every strict acknowledgement, even next to lost primary-only writes, and every
-//! acknowledgement of a transaction. It also covers the outcomes that rule 49 requires to be logged.
+//! acknowledgement of a transaction. It also covers the outcomes that rule 49 requires to be
+//! logged.
 
 use std::collections::BTreeMap;
 

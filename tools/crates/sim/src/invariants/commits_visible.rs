@@ -1,5 +1,5 @@
-//! A transaction takes effect when its record commits. No read that starts later misses it, although
-//! the participants apply it only afterwards (rule 37).
+//! A transaction takes effect when its record commits. No read that starts later misses it,
+//! although the participants apply it only afterwards (rule 37).
 //!
 //! `linearizable` checks that a reply matches the state at its position. So it suffices that this
 //! position includes the resolution of each such transaction that changes a key of the read.
@@ -114,7 +114,8 @@ impl PendingRead {
                 && !truth.is_affected_by_loss(attempt)
             {
                 return Err(format!(
-                    "{:?} got {answer:?}, which misses the change of {key:?} by {nonce:?}: {intent:?}",
+                    "{:?} got {answer:?}, which misses the change of {key:?} by {nonce:?}: \
+                     {intent:?}",
                     self.command
                 ));
             }

@@ -1,5 +1,5 @@
-//! The locks of an intent exclude conflicting intents, and only its resolution changes a key that it
-//! has locked (rules 36 and 37). This covers every writer: clients, expiry and leases.
+//! The locks of an intent exclude conflicting intents, and only its resolution changes a key that
+//! it has locked (rules 36 and 37). This covers every writer: clients, expiry and leases.
 
 use tandem_protocol::time::Time;
 

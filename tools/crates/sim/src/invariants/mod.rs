@@ -146,8 +146,8 @@ impl Invariants {
     }
 }
 
-/// The invariants of transactions, TTLs and leases (rules 36 to 49). They check each commit, and the
-/// facts about clients.
+/// The invariants of transactions, TTLs and leases (rules 36 to 49). They check each commit, and
+/// the facts about clients.
 #[derive(Clone, Debug, Default)]
 pub struct RowInvariants {
     atomic: atomic::Atomic,

@@ -174,8 +174,8 @@ impl GroundTruth {
         self.commits.attempts.get(&nonce).is_some_and(|it| it.record.is_some())
     }
 
-    /// Whether an administrator has accepted a data loss in a key set of `attempt` since the attempt
-    /// used that key set. Rule 42 then allows the transaction to be applied partially.
+    /// Whether an administrator has accepted a data loss in a key set of `attempt` since the
+    /// attempt used that key set. Rule 42 then allows the transaction to be applied partially.
     #[must_use]
     pub fn is_affected_by_loss(&self, attempt: &Attempt) -> bool {
         let mut intents = attempt.intents.iter();

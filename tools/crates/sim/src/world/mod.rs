@@ -214,8 +214,8 @@ pub struct World {
     pub(super) cluster_settings: Option<SettingsWorld>,
     /// The latest epoch that opened, by key set.
     pub(super) opened: BTreeMap<KeySet, Epoch>,
-    /// The latest revision of each key set at which a slow read of a page ran. A chunk of a copy can
-    /// be that new, although it is labelled with the revision at which its read was issued.
+    /// The latest revision of each key set at which a slow read of a page ran. A chunk of a copy
+    /// can be that new, although it is labelled with the revision at which its read was issued.
     pub(super) slow_pages: BTreeMap<KeySet, Revision>,
     /// Set if a random driver causes the faults, which are then counted and limited by a budget.
     pub fault_state: Option<FaultState>,
