@@ -5,5 +5,6 @@ mod format_2;
 mod idle;
 mod orphans;
 mod pauses;
+mod prepares;
 mod scenarios;
 mod simulation;

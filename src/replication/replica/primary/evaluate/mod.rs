@@ -14,6 +14,7 @@ use tandem_protocol::message::{BatchRole, Command, Outcome, Refusal, Rejection, 
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::RowChange;
 use tandem_protocol::space::SpaceLevel;
+use tandem_protocol::system::IndexEntry;
 use tandem_protocol::system::ResidentRow;
 use tandem_protocol::types::{
     EntryChange, Key, Position, Record, Revision, RowsChange, ServerId, Written,
@@ -187,7 +188,13 @@ impl Primary {
             Job::Upkeep(KeyUpkeep::SettleLeases, _) => {
                 (self.evaluator(state, ctx).settle_leases(&mut rows), None)
             }
-            Job::Index(entries, purpose) => {
+            Job::Index(mut entries, purpose) => {
+                // The TTL clock may have moved back while the task waited for a lock (rule 30).
+                let is_due = |it: &IndexEntry| it.expiration.deadline() <= Some(ctx.ttl_time());
+                if purpose == IndexPurpose::Expire && !entries.iter().all(is_due) {
+                    entries.retain(is_due);
+                    self.expiry.rewind();
+                }
                 let mut page = index::clean(&entries, &purpose, &mut rows);
                 match purpose {
                     IndexPurpose::Revoke { queued, resume_after } => {
@@ -237,6 +244,13 @@ impl Primary {
                 self.append(state, ctx, mutation, Some(WriteRequester::of(&queued)));
             }
             Err(NoLogEntryReason::Refused(refusal)) => ctx.refuse(queued.handle, refusal),
+            // These outcomes depend on no key, and need no lease. Their request may need no store
+            // read either, so queuing it again until the leases are back would loop forever.
+            Err(NoLogEntryReason::Unchanged(UnchangedOutcome::Executed(
+                outcome @ (Outcome::LockConflict | Outcome::Aborted),
+            ))) => {
+                ctx.reply(queued.handle, Reply::Executed { position: state.position(), outcome })
+            }
             Err(NoLogEntryReason::Unchanged(outcome)) => {
                 let skips_wait = planted(Mutant::ReadOfUncommitted) && command.needs_format_2();
                 let observed = rows.newest_uncommitted().filter(|_| !skips_wait);

@@ -1,0 +1,86 @@
+//! Goal: a prepare at the limit of intents cannot block its worker, and a key whose expiry has waited
+//! for an intent does not expire early.
+//! Method: one worker without leases, and a quiet world whose TTL clock is moved back.
+
+use tandem_protocol::Machine;
+use tandem_protocol::limits::ServerLimits;
+use tandem_protocol::message::{
+    Action, Batch, BatchCommand, BatchRole, Command, Only, Outcome, Reply, Request, Step,
+    TransactionId, TransactionNonce, Ttl, Update,
+};
+use tandem_protocol::row::FormatVersion;
+use tandem_protocol::time::Span;
+use tandem_protocol::timing::Timing;
+use tandem_protocol::ttl_clock::TtlClock;
+use tandem_protocol::types::{KeySet, Origin, RequestNumber, Revision, SessionId};
+use tandem_replication::effect::WorkerInput;
+use tandem_replication::worker::harness::{WorkerHarness, configuration, settings};
+use tandem_sim::clients::workload::key_in;
+use tandem_sim::invariants::healed;
+use tandem_sim::trace::Trace;
+use tandem_sim::{World, WorldSettings};
+
+const TIMEOUT: Span = Span::from_millis(10_000);
+
+/// A prepare in the first of two key sets.
+fn prepare(step: Step) -> Command {
+    let start = Revision::default();
+    let id = TransactionId { nonce: TransactionNonce(1), record_set: KeySet(1), start };
+    let role = BatchRole::Prepare { id, may_wait: true, timeout_ms: 500 };
+    let batch = Batch { conditions: Vec::new(), steps: vec![step] };
+    Command::Batch(Box::new(BatchCommand { batch, role }))
+}
+
+#[test]
+fn a_prepare_at_the_limit_of_intents_conflicts_without_a_lease() {
+    let limits = ServerLimits { intents_max: 0, ..ServerLimits::default() };
+    let mut harness = WorkerHarness::of(settings(limits, 2));
+    harness.input(WorkerInput::Format(FormatVersion::V2));
+    harness.learn(configuration(1, 1, &[2]), &[]);
+    harness.up(2, 10);
+    harness.settle();
+    harness.peer(10, harness.ack(1, 0));
+    assert!(harness.is_open());
+    harness.now += Timing::default().lease;
+
+    let put = Update { only: Only::Always, action: Action::Put(Ttl::Endless) };
+    let command = prepare(Step::update(key_in(KeySet(0), 2, "a"), put, "x".into()));
+    let (number, base) = (RequestNumber(1), Revision::default());
+    let origin = Origin { session: SessionId(1), number, answered_below: number, base };
+    let request = harness.send(Request { origin: Some(origin), ..Request::new(command) });
+    let reply = harness.answer(request);
+    assert!(
+        matches!(reply, Some(Reply::Executed { outcome: Outcome::LockConflict, .. })),
+        "{reply:?}"
+    );
+}
+
+#[test]
+fn a_locked_key_does_not_expire_early_after_the_clock_has_moved_back() {
+    let mut world = World::new(WorldSettings::quiet(3, 2, 2), 1, Trace::default());
+    world.start_all();
+    assert!(world.run_until(TIMEOUT, |it| healed::obstacle(it).is_none()));
+    let (client, set) = (world.add_client(None, None), KeySet(0));
+    let key = key_in(set, 2, "a");
+    let put = Command::PutWithTtl { key: key.clone(), value: "x".into(), ttl_ms: 100 };
+    for command in [put, prepare(Step::get(key.clone()))] {
+        let id = world.submit(client, command, TIMEOUT);
+        assert!(
+            world.run_until(TIMEOUT, |it| it.clients[&client].running.outcomes.contains_key(&id))
+        );
+    }
+    world.run(Span::from_millis(200));
+    assert_eq!(world.truth.state(set).intents.len(), 1, "the expiry waits for the shared lock");
+
+    let (now, primary) = (world.now(), world.truth.configurations[&set].primary.server);
+    let node = world.servers.get_mut(&primary).expect("the primary has a node");
+    let (now, worker) =
+        (node.host.clock.read(now), &mut node.running.as_mut().expect("it runs").worker);
+    let ahead_ms = worker.ttl_time(now).expect("it has a clock").0 - now.0 / 1_000_000;
+    let earlier = TtlClock::from_wall_clock(ahead_ms - 2_000);
+    worker.handle(now, WorkerInput::InheritClock(earlier), &mut Vec::new());
+
+    let has_expired = world.run_until(TIMEOUT, |it| it.truth.state(set).keys.is_empty());
+    assert_eq!(world.violation, None);
+    assert!(has_expired);
+}
