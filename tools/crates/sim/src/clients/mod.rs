@@ -11,7 +11,7 @@ pub mod transactions;
 pub mod watchers;
 pub mod workload;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::Machine;
 use tandem_protocol::coordinator::TransactionOutcome;
@@ -39,6 +39,8 @@ pub struct ClientProcess {
     pub machine: ClientMachine,
     pub wanted: Wanted,
     pub in_flight: BTreeMap<OperationId, InFlight>,
+    /// The numbers of the writes that it has sent.
+    pub sent: BTreeSet<RequestNumber>,
     /// The generator of its operations; none if a test submits them.
     pub workload: Option<Workload>,
     /// The outcomes of completed operations; only filled without a workload.

@@ -526,11 +526,10 @@ impl World {
         match effect {
             SessionEffect::Connect { peer, .. } => self.want(node, Target::Server(peer)),
             SessionEffect::Send { link, attempt, request } => {
-                if let Some(origin) = request.origin {
-                    let fits = running.in_flight.values_mut().find(|it| {
-                        it.operation == request.command
-                            && it.write.is_none_or(|write| write == write_id(origin))
-                    });
+                // A repeater resends old writes, which may equal one that is in flight.
+                if let Some(origin) = request.origin.filter(|it| running.sent.insert(it.number)) {
+                    let mut unsent = running.in_flight.values_mut().filter(|it| it.write.is_none());
+                    let fits = unsent.find(|it| it.operation == request.command);
                     if let Some(in_flight) = fits {
                         in_flight.write = Some(write_id(origin));
                         if let Some((transaction, _)) = in_flight.coordinator {

@@ -339,6 +339,7 @@ impl World {
             machine,
             wanted: BTreeMap::new(),
             in_flight: BTreeMap::new(),
+            sent: BTreeSet::new(),
             workload,
             outcomes: BTreeMap::new(),
             transaction_outcomes: BTreeMap::new(),

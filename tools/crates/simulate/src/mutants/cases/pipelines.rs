@@ -112,7 +112,7 @@ impl PipelineModel {
                 "a pipeline waits forever",
             )?;
             let delay = if self.rng.below(100) == 0 { 1_000 } else { self.rng.below(20) };
-            self.now = self.now + Span::from_millis(delay);
+            self.now += Span::from_millis(delay);
             let connection = ConnectionId(self.rng.below(CONNECTIONS));
             match self.rng.weighted(&[40, 40, 20, 1]) {
                 0 if pipelines < PIPELINES && !self.connections.contains_key(&connection) => {
@@ -296,8 +296,9 @@ impl PipelineModel {
 
 /// A result that identifies the step.
 fn result_of(key: &Key, command: usize) -> StepResult {
-    let value =
-        Value::from_static(&LARGE_VALUE[..if command % 3 == 0 { LARGE_VALUE.len() } else { 0 }]);
+    let value = Value::from_static(
+        &LARGE_VALUE[..if command.is_multiple_of(3) { LARGE_VALUE.len() } else { 0 }],
+    );
     let ttl_ms = key.iter().fold(0u64, |hash, &it| hash.wrapping_mul(31).wrapping_add(it.into()));
     StepResult::Found(
         value,
