@@ -219,7 +219,11 @@ impl Update {
 #[must_use]
 pub fn canonical_integer(text: &[u8]) -> Option<i64> {
     let is_canonical = matches!(text, b"0" | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
-    std::str::from_utf8(text).ok().filter(|_| is_canonical)?.parse().ok()
+    // A batch can increment one large value thousands of times, so the cost must not grow with it.
+    if !is_canonical || text.len() > "-9223372036854775808".len() {
+        return None;
+    }
+    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 impl Action {
@@ -286,7 +290,8 @@ impl Action {
 
     /// Returns true if the action may store a value. Deletes and TTL changes do not.
     pub(super) fn stores(&self) -> bool {
-        !self.is_read_only() && !matches!(self, Action::Delete | Action::Expire(..))
+        !self.is_read_only()
+            && !matches!(self, Action::Delete | Action::Put(Ttl::EXPIRED) | Action::Expire(..))
     }
 }
 

@@ -89,3 +89,22 @@ fn a_batch_can_edit_a_large_value_many_times() {
     let value = node.stored(&bitmap).expect("it was created");
     assert_eq!((value.len(), value.iter().filter(|it| **it == 1).count()), (1_000_000, 10_000));
 }
+
+/// A client at its quota may send only the commands that store nothing (rule 25).
+#[test]
+fn an_unconditional_delete_stores_nothing() {
+    let command = |action| in_role(batch([update(&key(0, 0), action, "")]), BatchRole::Standalone);
+    assert!(!command(Action::UNCONDITIONAL_DELETE).stores());
+    assert!(command(Action::Put(Ttl::Milliseconds(1))).stores());
+}
+
+#[test]
+fn a_batch_can_fail_to_increment_a_large_value_many_times() {
+    let (mut node, [text, smallest]) = (Node::new(), [0, 1].map(|it| key(0, it)));
+    let value = format!("1{}", "\u{e9}".repeat(500_000));
+    node.commit_transaction(batch([put(&text, value), put(&smallest, i64::MIN.to_string())]));
+    let mut steps = vec![update(&text, Action::Increment(1), ""); BATCH_STEPS_MAX - 1];
+    steps.push(update(&smallest, Action::Increment(1), ""));
+    node.commit_transaction(batch(steps));
+    assert_eq!(node.stored(&smallest), Some((i64::MIN + 1).to_string().into()));
+}
