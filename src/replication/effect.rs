@@ -7,6 +7,7 @@
 use std::net::SocketAddr;
 use std::rc::Rc;
 
+use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::{
     Command, DedupSnapshot, PeerMessage, RegistrationDelayReason, RegistrationRefusal, Reply,
     Request, ToMeta, ToServer,
@@ -17,12 +18,20 @@ use tandem_protocol::time::Span;
 use tandem_protocol::ttl_clock::TtlClock;
 use tandem_protocol::types::{
     ChangedKeys, ClusterId, CopyRunId, DiskGeneration, Expiry, Key, KeySet, LinkId, Member, Op,
-    ReplicationLogEntry, Revision, WorkerId,
+    ReplicationLogEntry, Revision, Value, WorkerId,
 };
 use tandem_protocol::types::{Epoch, RequestHandle};
 use tandem_protocol::view::View;
 
 use super::recovered_replica::PersistentState;
+
+/// Detaches a value from the receive buffer that it is a slice of, and would otherwise keep alive.
+/// A small value is copied. A large value is shared, because it fills most of its buffer and
+/// copying it would stall the worker.
+#[must_use]
+pub fn detach_value(value: &Value) -> Value {
+    if value.len() > LARGE_BYTES { value.clone() } else { Value::copy_from_slice(value) }
+}
 
 /// Identifies a read from the store.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]

@@ -7,9 +7,8 @@
 //!
 //! This crate does no I/O, so the simulator runs on it too. Both engines perform the same effects.
 
-use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::row::Row;
-use tandem_protocol::types::{Key, Value};
+use tandem_protocol::types::Key;
 
 pub mod change_log;
 pub mod memory;
@@ -19,14 +18,7 @@ pub mod stored_replica;
 mod tests;
 
 pub use memory::MemoryEngine;
-
-/// Detaches a value from the receive buffer that it is a slice of, and would otherwise keep alive.
-/// A small value is copied. A large value is shared, because it fills most of its buffer and
-/// copying it would stall the worker.
-#[must_use]
-pub fn detach_value(value: &Value) -> Value {
-    if value.len() > LARGE_BYTES { value.clone() } else { Value::copy_from_slice(value) }
-}
+pub use tandem_replication::effect::detach_value;
 
 /// A page of a range read.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]

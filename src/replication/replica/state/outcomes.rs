@@ -5,11 +5,12 @@
 
 use std::collections::VecDeque;
 
-use tandem_protocol::message::Outcome;
+use tandem_protocol::message::{Outcome, StepResult};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{EntryChange, Op, Origin, ReplicationLogEntry};
 
 use crate::dedup::DedupTable;
+use crate::effect::detach_value;
 
 /// Ordered by op.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
@@ -51,7 +52,14 @@ impl RecordedOutcomes {
         let (EntryChange::Rows(change), Some(origin)) = (&entry.change, entry.origin) else {
             return;
         };
-        let Some(outcome) = change.outcome.clone() else { return };
+        let Some(mut outcome) = change.outcome.clone() else { return };
+        if let Outcome::Results(results) = &mut outcome {
+            for result in results {
+                if let StepResult::Found(value, _) = result {
+                    *value = detach_value(value);
+                }
+            }
+        }
         let (recorded, bytes_max) =
             (RecordedOutcome { op: entry.op, origin, outcome }, bytes_max());
         self.bytes += recorded.bytes();

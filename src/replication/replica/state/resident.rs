@@ -13,7 +13,7 @@ use tandem_protocol::system::{
 };
 use tandem_protocol::types::{EntryChange, Key, KeySet, Op, ReplicationLogEntry, Revision, Value};
 
-use crate::effect::{PageLimits, ReadToken, StoreRead};
+use crate::effect::{PageLimits, ReadToken, StoreRead, detach_value};
 use crate::replica::ReplicaContext;
 
 /// The rows, and the exclusive locks of the intents among them.
@@ -96,7 +96,7 @@ impl ResidentRows {
     fn set(&mut self, key: ResidentKey, value: Option<&Value>, revision: Revision) {
         let old = match value {
             _ if key == ResidentKey::Dependencies => return,
-            Some(value) => self.rows.insert(key, (value.clone(), revision)),
+            Some(value) => self.rows.insert(key, (detach_value(value), revision)),
             None => self.rows.remove(&key),
         };
         match key {
@@ -113,7 +113,7 @@ impl ResidentRows {
                         }
                     }
                 }
-                if let Some(intent) = value.and_then(Intent::decode) {
+                if let Some(intent) = self.rows.get(&key).and_then(|(it, _)| Intent::decode(it)) {
                     self.locked.extend(awaited_keys(&intent).map(|key| (key.clone(), revision.op)));
                 }
             }
@@ -175,4 +175,27 @@ fn read_page(ctx: &mut ReplicaContext<'_>, set: KeySet, after: Option<Key>) -> R
     let size = PageLimits::new(ctx.limits.page_items_max, ctx.limits.page_bytes_max);
     ctx.effect(StoreRead::Range { set, token, prefix, after, size });
     token
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: rows and locks do not keep the receive buffer of their entry in memory.
+    //! Method: an intent that is a slice of a buffer, whose references are counted.
+
+    use tandem_protocol::message::{TransactionId, TransactionNonce};
+    use tandem_protocol::row::RowChange;
+
+    use super::*;
+
+    #[test]
+    fn a_row_does_not_share_its_receive_buffer() {
+        let (nonce, start) = (TransactionNonce(1), Revision::default());
+        let id = TransactionId { nonce, record_set: KeySet(1), start };
+        let rows = vec![RowChange::delete("key".into())];
+        let row = ResidentRow::Intent(Intent { id, timeout_ms: 1, shared: Vec::new(), rows });
+        let buffer = row.put().value.expect("it is a put");
+        let mut resident = ResidentRows::empty();
+        resident.set(row.key(), Some(&buffer), start);
+        assert!(resident.is_locked(b"key") && buffer.is_unique());
+    }
 }
