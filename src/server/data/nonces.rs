@@ -5,7 +5,8 @@
 //! the coordinator knows the preimage. Servers call each other with the stored nonce.
 
 use aws_lc_rs::digest::{SHA256, digest};
-use tandem_protocol::message::{BatchRole, Command, TransactionNonce};
+use tandem_protocol::message::{BatchRole, Command, Decision, Resolution, TransactionNonce};
+use tandem_protocol::types::Revision;
 
 /// Converts the nonces in a coordinator's command to their stored form.
 #[inline]
@@ -17,7 +18,16 @@ pub fn hash_nonces(command: &mut Command) {
             }
             BatchRole::Standalone => {}
         },
-        Command::Resolve(it) => it.resolutions.iter_mut().for_each(|it| it.nonce = hash(it.nonce)),
+        Command::Resolve(it) => {
+            for Resolution { nonce, decision } in &mut it.resolutions {
+                *nonce = hash(*nonce);
+                // Only a record key set needs a confirmation, which can cost an entry (rule 40). A
+                // resolution needs no permission and has no rate limit, so a client gets none.
+                if let Decision::Commit { intent, .. } = decision {
+                    *intent = Revision::default();
+                }
+            }
+        }
         _ => {}
     }
 }
@@ -30,10 +40,26 @@ fn hash(TransactionNonce(nonce): TransactionNonce) -> TransactionNonce {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: the stored form of a nonce never changes.
-    //! Method: the output of `head -c 16 /dev/zero | sha256sum`.
+    //! Goal: the stored form of a nonce never changes, and a client cannot force a log entry.
+    //! Method: the output of `head -c 16 /dev/zero | sha256sum`, and a resolution beyond any log.
+
+    use tandem_protocol::message::ResolveCommand;
+    use tandem_protocol::types::{KeySet, Op};
 
     use super::*;
+
+    #[test]
+    fn a_client_cannot_name_an_intent_beyond_the_log() {
+        let record = Revision { op: Op(u64::MAX), ..Revision::default() };
+        let resolve = |nonce, intent| {
+            let decision = Decision::Commit { record, intent };
+            let resolutions = vec![Resolution { nonce, decision }];
+            Command::Resolve(Box::new(ResolveCommand { set: KeySet(0), resolutions }))
+        };
+        let mut command = resolve(TransactionNonce(1), record);
+        hash_nonces(&mut command);
+        assert_eq!(command, resolve(hash(TransactionNonce(1)), Revision::default()));
+    }
 
     #[test]
     fn the_hash_is_a_truncated_sha_256() {
