@@ -17,6 +17,9 @@ use crate::execution::lease_ttls::LeaseTtlResolver;
 use crate::execution::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 
+/// Two values of this size fit in every batch, with the longest key and its index rows.
+const EXCHANGED_VALUE_BYTES_MAX: usize = 3 << 19;
+
 impl RespConnection {
     /// Runs a compound command, an atomic command or a script. It neither depends on `WATCH` nor
     /// ends it.
@@ -27,7 +30,9 @@ impl RespConnection {
         parsed: ParsedCommand,
     ) -> Result<RespReply, RespReply> {
         match parsed {
-            ParsedCommand::Compound(..) if self.server.fetch_format_2().await? => {
+            ParsedCommand::Compound(..)
+                if !self.may_exceed_batch(&parsed) && self.server.fetch_format_2().await? =>
+            {
                 self.run_compound(parsed).await
             }
             ParsedCommand::Compound(operations, aggregation)
@@ -47,6 +52,13 @@ impl RespConnection {
                 Ok(result.reply(&mut std::iter::empty()))
             }
         }
+    }
+
+    /// Whether a command such as `GETSET` may be too large for a batch, which must hold both the
+    /// old and the new value (rule 48). An optimistic transaction holds only the new one.
+    pub(super) fn may_exceed_batch(&self, parsed: &ParsedCommand) -> bool {
+        matches!(parsed, ParsedCommand::Compound(_, ReplyAggregation::First))
+            && self.server.options.value_bytes_max > EXCHANGED_VALUE_BYTES_MAX
     }
 
     async fn run_compound(&self, parsed: ParsedCommand) -> Result<RespReply, RespReply> {

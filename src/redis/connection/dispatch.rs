@@ -51,7 +51,7 @@ impl RespConnection {
         let mut parsed = self.parse(command, &args);
         if self.server.is_format_2() && !self.server.options.is_unordered {
             parsed = self.pipelined_form(parsed);
-            if PipelineQueue::accepts(&parsed) {
+            if PipelineQueue::accepts(&parsed) && !self.may_exceed_batch(&parsed) {
                 return self.push_to_pipeline(parsed).await;
             }
         }

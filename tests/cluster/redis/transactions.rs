@@ -275,3 +275,17 @@ fn a_script_that_only_reads_or_fails_sees_one_state() {
         }
     });
 }
+
+#[test]
+fn the_largest_value_can_be_read_and_replaced_by_one_command() {
+    let settings = ["[limits]", "value_bytes_max = 2500000"].map(String::from).into();
+    let spec = ClusterSpec { servers: 1, replicas: 1, settings, ..ClusterSpec::default() };
+    let cluster = TestCluster::start(&spec);
+    until_healthy(&client(&cluster));
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let (mut redis, [old, new]) = (sidecar.connect(), ["a", "b"].map(|it| it.repeat(2_500_000)));
+    assert_eq!(redis.ask(&["SET", "k", &old]), ok());
+    // `assert_eq` would print the values.
+    assert!(redis.ask(&["GETSET", "k", &new]) == text(&old));
+    assert!(redis.ask(&["GETEX", "k", "EX", "100"]) == text(&new));
+}
