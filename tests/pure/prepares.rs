@@ -1,5 +1,5 @@
-//! Goal: a prepare at the limit of intents cannot block its worker, and a key whose expiry has waited
-//! for an intent does not expire early.
+//! Goal: a prepare at the limit of intents cannot block its worker, and a key
+//! whose expiry has waited for an intent does not expire early.
 //! Method: one worker without leases, and a quiet world whose TTL clock is moved back.
 
 use tandem_protocol::Machine;
