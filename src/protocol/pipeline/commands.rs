@@ -8,7 +8,7 @@ use crate::placement::Partitioner;
 use crate::types::KeySet;
 
 /// The size limits of a group. Even in one key set, such a group is within the limits of a batch.
-const GROUP_STEPS_MAX: usize = 4_096;
+pub(super) const GROUP_STEPS_MAX: usize = 4_096;
 const GROUP_BYTES_MAX: usize = 1 << 20;
 
 /// A pipeline is returned to its connection when it has this many bytes of results, so that a
@@ -153,9 +153,14 @@ impl<E: Clone> OrderedPipeline<E> {
         !self.commands.is_empty() && self.result_bytes < RESULT_BYTES_MAX
     }
 
-    /// The number of commands without an outcome.
-    pub(super) fn remaining(&self) -> usize {
-        self.commands.len()
+    /// How many of the next commands have at most `steps_max` steps together. At least one.
+    pub(super) fn commands_within(&self, steps_max: usize) -> usize {
+        let mut steps = 0;
+        let fitting = self.commands.iter().take_while(|command| {
+            steps += command.steps;
+            steps <= steps_max
+        });
+        fitting.count().max(1)
     }
 
     /// The extent of the next `commands` commands.

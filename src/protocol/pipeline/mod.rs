@@ -24,8 +24,11 @@
 
 mod cancellation;
 mod commands;
+mod group_size;
 mod health;
 mod scheduler;
+#[cfg(test)]
+mod tests;
 
 pub use cancellation::Cancellation;
 pub use commands::{BatchFailure, CommandOutcome, OrderedPipeline, fits_in_group};

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::commands::{BatchFailure, Extent, OrderedPipeline, fits_in_group};
+use super::group_size::GroupSizeLimit;
 use super::health::SuspectSets;
 use crate::Machine;
 use crate::message::{Batch, StepResult};
@@ -91,6 +92,7 @@ pub struct PipelineScheduler<E> {
     first_on_time: BatchId,
     /// The group that the next one waits for. With one at a time, groups do not conflict.
     group: Option<BatchId>,
+    group_size: GroupSizeLimit,
     suspects: SuspectSets,
     suspended_until: Time,
     /// The number of recent failures of groups. Each success takes one away.
@@ -136,6 +138,7 @@ impl<E: Clone> PipelineScheduler<E> {
             next_id: BatchId::default(),
             first_on_time: BatchId::default(),
             group: None,
+            group_size: GroupSizeLimit::new(),
             suspects: SuspectSets::default(),
             suspended_until: Time(0),
             failures: 0,
@@ -156,7 +159,7 @@ impl<E: Clone> PipelineScheduler<E> {
             return effects.push(SchedulerEffect::Return { connection, pipeline });
         }
         if now >= self.suspended_until && pipeline.wants_group() {
-            let commands = pipeline.remaining();
+            let commands = pipeline.commands_within(self.group_size.steps());
             let extent = pipeline.extent(commands);
             if fits_in_group(extent.steps, extent.bytes)
                 && !self.suspects.contains_any(pipeline.sets(), extent.is_write)
@@ -201,7 +204,9 @@ impl<E: Clone> PipelineScheduler<E> {
                 continue;
             }
             (steps, bytes) = (steps + next.extent.steps, bytes + next.extent.bytes);
-            if !fits_in_group(steps, bytes) {
+            if !fits_in_group(steps, bytes)
+                || steps > self.group_size.steps() && !members.is_empty()
+            {
                 self.waiting.push_front(next);
                 break;
             }
@@ -247,8 +252,12 @@ impl<E: Clone> PipelineScheduler<E> {
             Ok(results) => {
                 assert_eq!(results.len(), batch.extent.steps, "every step has a result");
                 self.suspects.clear(batch.extent);
+                let latency = now.since(batch.started_at);
+                if is_current_group && 2 * latency.0 <= self.patience().0 {
+                    self.group_size.on_fast_group();
+                }
                 if batch.extent.is_write {
-                    self.note_write_latency(now.since(batch.started_at));
+                    self.note_write_latency(latency);
                 }
                 self.failures = self.failures.saturating_sub(u32::from(is_current_group));
                 let mut results = results.into_iter();
@@ -261,6 +270,7 @@ impl<E: Clone> PipelineScheduler<E> {
                 if !matches!(failure, BatchFailure::Refused(_)) {
                     self.suspects.suspect(batch.extent);
                     if is_current_group {
+                        self.group_size.on_slow_group(batch.extent.steps);
                         self.suspend(now);
                     }
                 }
@@ -304,6 +314,7 @@ impl<E: Clone> PipelineScheduler<E> {
             self.first_on_time = BatchId(id.0 + 1);
             self.suspects.suspect(batch.extent);
             if self.group.take_if(|it| *it == id).is_some() {
+                self.group_size.on_slow_group(batch.extent.steps);
                 self.suspend(now);
             }
         }
