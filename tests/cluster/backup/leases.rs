@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use tandem::client::{Session, block_on};
-use tandem_local::ClusterSpec;
+use tandem_local::{ADMIN, CLIENT, ClusterSpec};
 
 use super::archive::{archiving_until, small_cluster, stop};
 use super::full_backups::{done, text};
@@ -107,4 +107,23 @@ fn a_lease_outlives_a_restore_that_takes_longer_than_its_ttl() {
     // Three keys per second.
     let counts = done(&target, &["admin", "restore", text(&backup), "--rate", "3KiB"]);
     assert_eq!((&counts["keys"], &counts["skipped_keys"]), (&json!(KEYS + 1), &json!([])));
+}
+
+#[test]
+fn a_restricted_client_restores_the_keys_of_a_lease_that_it_cannot_use() {
+    let access = format!("\n[access]\n{CLIENT} = {{ write = [\"shop/\"], read = [\"lease/\"] }}");
+    let plan =
+        ClusterSpec { servers: 1, replicas: 1, settings: vec![access], ..ClusterSpec::default() };
+    let cluster = TestCluster::start(&plan);
+    let (restricted, backup) = (session(&cluster), cluster.directory().join("backup"));
+    let run_as = |name, arguments: &[&str]| done(&cluster, &[arguments, &["--as", name]].concat());
+    run_as(ADMIN, &["lease", "grant", "web", "--ttl", "1h"]);
+    run_as(ADMIN, &["put", "shop/a", "value", "--lease", "web"]);
+    run_as(ADMIN, &["admin", "backup", text(&backup)]);
+    run_as(ADMIN, &["delete", "shop/a"]);
+
+    let report = run_as(CLIENT, &["admin", "restore", text(&backup), "--prefix", "shop/"]);
+    assert_eq!((&report["keys"], &report["revisions_above_backup"]), (&json!(1), &json!(true)));
+    let found = block_on(restricted.stat("shop/a")).expect("the cluster serves");
+    assert!(found.expires_in.is_some_and(|it| it > HOUR / 2), "{found:?}");
 }

@@ -4,20 +4,21 @@
 //! key set of the name key, which differs if the target has another number of key sets.
 //!
 //! The target may not get a lease: its name is taken or not selected, or the cluster has format 1.
-//! The keys of such a lease get its TTL instead, so that they still expire.
+//! The keys of such a lease get its TTL instead, so that they still expire. So do the keys of an
+//! existing lease that the client may not use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::PoisonError;
 use std::thread;
 
-use tandem_client::{ErrorKind, Session, block_on};
+use tandem_client::{Error, ErrorKind, Expect, Session, Unknown, block_on};
 use tandem_os::clock;
 use tandem_protocol::message::{
     Command, LeaseAction, LeaseCommand, LeaseKind, LeaseState, Outcome, Reply,
 };
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::row::LeaseId;
-use tandem_protocol::types::{Key, Value};
+use tandem_protocol::types::{Key, Revision, Value};
 
 use super::keep_alive::LeaseKeepAlive;
 use super::key::{RestoreOutcome, SkipReason, TargetExpiration};
@@ -38,7 +39,7 @@ struct RestoredLease {
     ttl_ms: u64,
     /// The ID in the target cluster.
     id: LeaseId,
-    /// Whether the target has the lease.
+    /// Whether the target has the lease, and keys can be attached to it.
     exists: bool,
 }
 
@@ -142,7 +143,7 @@ impl LeaseGranter<'_> {
             let outcome = match stat {
                 Ok(Reply::Absent { .. }) => RestoreOutcome::Created,
                 Ok(Reply::Stat { lease: Some(id), .. }) if id == lease.id => {
-                    lease.exists = true;
+                    lease.exists = lease.value.is_some() || self.may_attach(lease)?;
                     RestoreOutcome::Unchanged
                 }
                 Ok(Reply::Stat { .. }) => RestoreOutcome::Skipped(SkipReason::NameTaken),
@@ -170,6 +171,17 @@ impl LeaseGranter<'_> {
             }
         }
         self.send(pending)
+    }
+
+    /// Attaching a key needs write permission for the name key. The probe is a compare-and-swap
+    /// that cannot succeed, because no key has revision 0.0.
+    fn may_attach(&self, lease: &RestoredLease) -> tandem_client::Result<bool> {
+        let impossible = Expect::Revision(Revision::default());
+        match block_on(self.session.cas(lease.name_key.clone(), impossible, None)) {
+            Ok(_) | Err(Error::Unknown { why: Unknown::Earlier(_), .. }) => Ok(true),
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     fn send(

@@ -156,7 +156,7 @@ impl ClientTask for RestoreTask {
         let total = validation::check(context, &session, &selection)?;
 
         // All checks have passed: from here on the cluster is changed, unless this is a dry run.
-        let raised = (!self.dry_run).then(|| revisions::raise_above(context, &point));
+        let raised = (!self.dry_run).then(|| revisions::raise_above(context, &selection));
         let (summary, outcome) = write_all(context, self, &selection, &target);
         if let Err(failure) = outcome {
             return Err(summary.incomplete(failure, total, self, point.at()));

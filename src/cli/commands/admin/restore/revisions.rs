@@ -4,11 +4,11 @@
 
 use tandem_client::block_on;
 use tandem_protocol::message::Command;
-use tandem_protocol::types::{Key, KeySet, LossEpoch, Revision};
+use tandem_protocol::types::{KeySet, LossEpoch};
 use tandem_server::Exit;
 use tandem_server::logs::print_stderr;
 
-use crate::backup::recovery_point::RecoveryPoint;
+use super::selection::RestoreSelection;
 use crate::commands::admin::raise;
 use crate::context::CommandContext;
 use crate::failure::CommandError;
@@ -19,8 +19,8 @@ const MARGIN: u32 = 16;
 
 /// Returns whether all new revisions will be above those of the backup. If not, it has printed a
 /// warning: a restore must also work with older versions, and without the metaserver.
-pub(super) fn raise_above(context: &CommandContext, backup: &RecoveryPoint) -> bool {
-    let outcome = raise(context, backup);
+pub(super) fn raise_above(context: &CommandContext, selection: &RestoreSelection<'_>) -> bool {
+    let outcome = raise(context, selection);
     if let Err(CommandError { message, .. }) = &outcome {
         print_stderr(format_args!(
             "tandem: warning: revisions were not raised above those of the backup: {message}. The \
@@ -33,10 +33,16 @@ pub(super) fn raise_above(context: &CommandContext, backup: &RecoveryPoint) -> b
 
 /// Whether every key set has reached its revision in the backup. Revisions only grow within a
 /// cluster, unless all of its disks were rolled back.
-fn has_reached(context: &CommandContext, revisions: &[Revision]) -> Result<bool, CommandError> {
+fn has_reached(
+    context: &CommandContext,
+    selection: &RestoreSelection<'_>,
+) -> Result<bool, CommandError> {
+    let revisions = &selection.point.newest;
+    // A client may be restricted to the prefixes that it restores.
+    let prefix = selection.prefixes.first().cloned().unwrap_or_default();
     let first_key = |set| Command::Scan {
         set: KeySet(set as u16),
-        prefix: Key::new(),
+        prefix: prefix.clone(),
         after: None,
         items_max: 1,
         bytes_max: 1,
@@ -52,11 +58,11 @@ fn has_reached(context: &CommandContext, revisions: &[Revision]) -> Result<bool,
     Ok(true)
 }
 
-fn raise(context: &CommandContext, backup: &RecoveryPoint) -> Result<(), CommandError> {
+fn raise(context: &CommandContext, selection: &RestoreSelection<'_>) -> Result<(), CommandError> {
+    let backup = selection.point;
     let unavailable = |message| CommandError { exit: Exit::Unavailable, message };
     let view = block_on(context.client.view(context.timeout)).map_err(unavailable)?;
-    if view.cluster.to_string() == backup.manifest.cluster && has_reached(context, &backup.newest)?
-    {
+    if view.cluster.to_string() == backup.manifest.cluster && has_reached(context, selection)? {
         return Ok(());
     }
     let floor = LossEpoch(backup.loss_epoch_max.saturating_add(MARGIN));
