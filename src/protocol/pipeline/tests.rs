@@ -31,7 +31,7 @@ fn count_batches(scheduler: &mut PipelineScheduler<()>, now: &mut Time, step_ms:
             }
             _ => (latency, Ok(vec![StepResult::Absent; batch.steps.len()])),
         };
-        *now = *now + elapsed;
+        *now += elapsed;
         input = SchedulerInput::Executed { id, result };
     }
 }
