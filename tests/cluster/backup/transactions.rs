@@ -142,7 +142,7 @@ fn transfer_and_die(session: &Session, round: u64) -> bool {
     let prepare = BatchRole::Prepare { id, may_wait: true, timeout_ms: 500 };
     let Some(revision) = execute(add(&keys[0], -7), prepare) else { return false };
     let mut intents = vec![SetRevision { set: participant, revision }];
-    if round % 5 == 0 && participant.0 + 1 < record_set.0 {
+    if round.is_multiple_of(5) && participant.0 + 1 < record_set.0 {
         let revision = Revision { op: Op(1 << 40), ..revision };
         intents.push(SetRevision { set: KeySet(participant.0 + 1), revision });
     }
