@@ -96,14 +96,15 @@ impl Primary {
             Some(PendingStoreRead::Point { handle, kind, deadline, started_at }) => {
                 let found = with_deadline(found, state.expiries.of(&key));
                 let expiry = found.as_ref().and_then(|it| it.expiration.deadline());
-                if expiry.is_none_or(|it| it > ctx.ttl_time()) {
-                    // A slow store may return a later write. The position must cover it, so that
-                    // the client's next follower read does not go back in time (rule 18).
+                // A slow store may return a later state. The position must cover it, so that the
+                // client's next follower read does not go back in time (rule 18).
+                let has_position = found.is_some() || state.log.committed() == started_at;
+                if has_position && expiry.is_none_or(|it| it > ctx.ttl_time()) {
                     let written_at = found.as_ref().map_or(started_at, |it| it.revision.op);
                     let position = state.position_at(started_at.max(written_at));
                     return ctx.reply(handle, self.point_reply(ctx, kind, position, found));
                 }
-                // The task has the key deleted first (rule 43).
+                // A task blocks writes while it reads, and deletes an expired key first (rule 43).
                 self.submit(state, ctx, Job::Request(kind.request(handle, key, deadline)));
             }
             Some(PendingStoreRead::TaskRow { ticket, row }) => {

@@ -10,8 +10,8 @@
 //! The primary's `get` of its key may return it.
 //!
 //! A slow store read returns the state at its completion, and so does a page that first skips the
-//! system rows. A page or an absent key has no revision to show that, so its reply may match any
-//! state from its position up to the server's commit point when it replied.
+//! system rows. A page has no revision to show that, so it may match any state from its position
+//! up to the server's commit point when it replied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
@@ -102,7 +102,6 @@ pub struct Linearizable {
     /// For each key set, the successive maxima of the order keys of completed operations. Each has
     /// the time when it became the maximum, and its operation's index.
     highest: BTreeMap<KeySet, Vec<(Time, OrderKey, usize)>>,
-    has_slow_reads: bool,
     /// For the position of a slow read, the latest op that its result may reflect.
     slow_reads: BTreeMap<(KeySet, Position), Op>,
 }
@@ -155,21 +154,14 @@ impl Invariant for Linearizable {
                 };
                 self.end(completed, after)
             }
-            Fact::SlowReads => {
-                self.has_slow_reads = true;
-                Ok(())
-            }
-            Fact::Answered { process, set, request, answer } => {
-                let may_be_later = match answer {
-                    Reply::Page { .. } | Reply::Rows { .. } => true,
-                    Reply::Absent { .. } => self.has_slow_reads && !request.command.is_write(),
-                    _ => false,
-                };
+            Fact::Answered {
+                process,
+                set,
+                answer: &Reply::Page { position, .. } | &Reply::Rows { position, .. },
+                ..
+            } => {
                 let applied = truth.replicas.get(&(process, set)).map(|it| it.applied);
-                if let Some((position, applied)) = answer.position().zip(applied)
-                    && applied > position.op
-                    && may_be_later
-                {
+                if let Some(applied) = applied.filter(|&it| it > position.op) {
                     let latest = self.slow_reads.entry((set, position)).or_default();
                     *latest = applied.max(*latest);
                 }
@@ -337,10 +329,7 @@ impl Linearizable {
         truth: &GroundTruth,
     ) -> bool {
         let CompletedOperation { set, command, answer, .. } = completed;
-        let (Reply::Page { position, .. }
-        | Reply::Rows { position, .. }
-        | Reply::Absent { position }) = *answer
-        else {
+        let (Reply::Page { position, .. } | Reply::Rows { position, .. }) = *answer else {
             return false;
         };
         let Some(&latest) = self.slow_reads.get(&(*set, position)) else { return false };

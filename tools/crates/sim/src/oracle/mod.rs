@@ -115,8 +115,6 @@ pub enum Fact<'a> {
     },
     /// From now on nothing is lost or delayed: the only faults are crashes.
     OnlyCrashes,
-    /// From now on a store read may return a later state than the one in which it was issued.
-    SlowReads,
     /// A primary assigned the op of an entry when its TTL clock showed `clock`.
     Logged {
         set: KeySet,
@@ -460,7 +458,6 @@ impl GroundTruth {
             | Fact::Finished { .. }
             | Fact::Reported { .. }
             | Fact::OnlyCrashes
-            | Fact::SlowReads
             | Fact::Received { .. }
             | Fact::Returned { .. }
             | Fact::Transacted { .. }

@@ -249,8 +249,7 @@ impl World {
             running: None,
             answers: BTreeMap::new(),
         };
-        let has_slow_reads = settings.slow_reads_ppm > 0;
-        let mut world = World {
+        World {
             network: Network::new(settings.network),
             meta,
             deposed: None,
@@ -284,11 +283,7 @@ impl World {
             operation_last: 0,
             asked_last: 0,
             settings,
-        };
-        if has_slow_reads {
-            world.record(Fact::SlowReads);
         }
-        world
     }
 
     fn draw_clock(settings: &WorldSettings, rng: &mut Rng) -> NodeClock {
