@@ -2,14 +2,15 @@
 //! although the participants apply it only afterwards (rule 37).
 //!
 //! `linearizable` checks that a reply matches the state at its position. So it suffices that this
-//! position includes the resolution of each such transaction that changes a key of the read.
+//! position includes the resolution of each such transaction that changes a key of the read. A read
+//! of a primary-only write is newer than its position: that write follows every committed intent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::message::{Command, Outcome, Reply, TransactionNonce};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::DRIFT_PPM;
-use tandem_protocol::types::{Key, KeySet};
+use tandem_protocol::types::{Key, KeySet, Position};
 
 use super::Invariant;
 use crate::oracle::commits::Commit;
@@ -20,6 +21,8 @@ pub struct CommitsVisible {
     /// The transactions that changed each key in a participant, by the time of their commit.
     commits: BTreeMap<KeySet, BTreeMap<Key, Vec<(Time, TransactionNonce)>>>,
     pending: BTreeMap<OperationId, PendingRead>,
+    /// The reads that returned a primary-only write before it was committed.
+    uncommitted_reads: BTreeSet<(Key, Position)>,
 }
 
 /// An operation in flight, with the last transaction on each of its keys when it began.
@@ -45,9 +48,15 @@ impl Invariant for CommitsVisible {
             }
             Fact::Ended { operation, ending, .. } => {
                 match (self.pending.remove(&operation), ending) {
-                    (Some(read), OperationEnd::Done(answer)) => read.check(answer, truth),
+                    (Some(read), OperationEnd::Done(answer)) => {
+                        read.check(answer, &self.uncommitted_reads, truth)
+                    }
                     _ => Ok(()),
                 }
+            }
+            Fact::ReadUncommitted { key, answer } => {
+                self.uncommitted_reads.extend(answer.position().map(|it| (key.clone(), it)));
+                Ok(())
             }
             _ => Ok(()),
         }
@@ -98,7 +107,12 @@ impl CommitsVisible {
 }
 
 impl PendingRead {
-    fn check(&self, answer: &Reply, truth: &GroundTruth) -> Result<(), String> {
+    fn check(
+        &self,
+        answer: &Reply,
+        uncommitted_reads: &BTreeSet<(Key, Position)>,
+        truth: &GroundTruth,
+    ) -> Result<(), String> {
         let Some(position) = answer.position() else { return Ok(()) };
         let is_covered = |key: &Key| match answer {
             Reply::Page { records, more: true, .. } => {
@@ -111,6 +125,7 @@ impl PendingRead {
             let attempt = &truth.commits.attempts[nonce];
             let intent = &attempt.intents[&self.set];
             if intent.resolved.is_none_or(|it| it.op > position.op)
+                && !uncommitted_reads.contains(&(key.clone(), position))
                 && !truth.is_affected_by_loss(attempt)
             {
                 return Err(format!(
