@@ -24,7 +24,7 @@ use tandem_os::persist;
 use tandem_protocol::records::MetaRecord;
 
 use self::backend::PreallocatedFile;
-pub use self::backend::release_reserve;
+pub use self::backend::{missing_reserve_bytes, release_reserve};
 use crate::durable::log::is_full;
 use crate::rows::{FORMAT, MetaStore, RowDecodeError, decode, encode, is_extension, row};
 

@@ -115,13 +115,19 @@ impl StorageBackend for PreallocatedFile {
     }
 }
 
+/// The space that is needed to create the reserve file in `dir`: zero if the file exists.
+#[must_use]
+pub fn missing_reserve_bytes(dir: &Path) -> u64 {
+    let exists = fs::metadata(dir.join(RESERVE)).is_ok_and(|it| it.len() == RESERVE_BYTES);
+    if exists { 0 } else { RESERVE_BYTES }
+}
+
 /// Creates the reserve file in `dir`, unless it exists.
 pub(super) fn reserve(dir: &Path) -> io::Result<()> {
-    let path = dir.join(RESERVE);
-    let kept = fs::metadata(&path).is_ok_and(|it| it.len() == RESERVE_BYTES);
-    if kept {
+    if missing_reserve_bytes(dir) == 0 {
         return Ok(());
     }
+    let path = dir.join(RESERVE);
     let file = File::options().write(true).create(true).truncate(true).open(&path)?;
     let taken = allocate(&file, 0, RESERVE_BYTES);
     if taken.is_err() {

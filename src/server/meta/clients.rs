@@ -10,6 +10,7 @@ use std::sync::mpsc as std_mpsc;
 
 use anyhow::Result;
 use tandem_disk::durable::files::{self, DiskSpaceUsage};
+use tandem_disk::journal::missing_reserve_bytes;
 use tandem_net::{
     self as net, CloseReason, ConnectionHandler, EndpointOptions, FrameHandler, LiveCredentials,
     QuicConnection, QuicEndpoint, StreamLane,
@@ -110,8 +111,10 @@ impl MetaDiskMonitor {
             DiskSpaceUsage { used: 0, capacity: u64::MAX }
         });
         let waits = self.is_full();
-        let level = self.thresholds.level(usage.used, usage.capacity, SpaceLevel::Ok);
         let DiskSpaceUsage { used, capacity } = usage;
+        // Spending the reserve frees space, but the disk still needs an operator.
+        let spent = if self.is_in_etcd { 0 } else { missing_reserve_bytes(&self.directory) };
+        let level = self.thresholds.level(used.saturating_add(spent), capacity, SpaceLevel::Ok);
         let level = if waits && !self.is_in_etcd { SpaceLevel::Hard } else { level };
         let directory = self.directory.display().to_string();
         MetaserverSpace {
