@@ -235,7 +235,9 @@ impl WatchProgress {
             return Ok(());
         }
         Err(format!(
-            "it restarted after {} events, at most {} ms behind, although no limit was exceeded",
+            "it restarted at {} ms, after {} events and at most {} ms behind, although no limit was \
+             exceeded",
+            received.since(Time::default()).as_millis(),
             self.delivered.len(),
             received.since(since).as_millis()
         ))

@@ -1,8 +1,8 @@
 //! The periods in which the cluster was allowed to lose watch history.
 //!
 //! The history is in memory and is limited to `watch_history` bytes per worker. So it may be lost
-//! when all remaining replicas of a key set restart, when a primary is killed while it sends the
-//! history to a new replica, or when more than the limit is written during one fault.
+//! when every replica of a key set restarts or is unreachable, when a primary fails while it sends
+//! the history to a new replica, or when more than the limit is written during one fault.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use tandem_protocol::time::{Span, Time};
 
 use super::{Write, overlap};
 use crate::nemesis::FaultKind;
-use crate::nodes::Node;
+use crate::nodes::{Edge, Node};
 use crate::observer::{SetSample, StatusSample};
 use crate::timeline::FaultRecord;
 
@@ -58,26 +58,47 @@ fn period(fault: &FaultRecord) -> Range<Time> {
     fault.begin..fault.end.unwrap_or(fault.begin) + RECOVERY
 }
 
-/// Whether `fault` is a kill after which a key set had only recently restarted replicas.
+/// Whether `fault` stops `server`, or partitions it from the metaserver or another server.
+fn disables(fault: &FaultRecord, server: Node) -> bool {
+    let is_member = |node: Node| matches!(node, Node::Meta | Node::Server(_));
+    let isolates = |it: &Edge| {
+        is_member(it.from) && is_member(it.to) && (it.from == server || it.to == server)
+    };
+    match fault.kind {
+        FaultKind::Kill | FaultKind::Power | FaultKind::Pause => fault.nodes.contains(&server),
+        FaultKind::Cut | FaultKind::Flap | FaultKind::Isolate => fault.edges.iter().any(isolates),
+        _ => false,
+    }
+}
+
+/// Whether `fault` is a kill after which a restarted replica may have to become primary, because
+/// all others have also restarted recently, or are unreachable.
 fn restarts_all_replicas(
     fault: &FaultRecord,
     faults: &[FaultRecord],
     samples: &[StatusSample],
 ) -> bool {
-    let kills = |it: &&FaultRecord| matches!(it.kind, FaultKind::Kill | FaultKind::Power);
-    if !kills(&fault) {
+    let kills = |it: &FaultRecord| matches!(it.kind, FaultKind::Kill | FaultKind::Power);
+    if !kills(fault) {
         return false;
     }
-    let recent = faults.iter().filter(kills).filter(|it| period(it).contains(&fault.begin));
-    let restarted: Vec<Node> = recent.flat_map(|it| it.nodes.iter().copied()).collect();
+    let is_concurrent = |it: &&FaultRecord| {
+        if kills(it) {
+            period(it).contains(&fault.begin)
+        } else {
+            it.storm && it.overlaps(fault.begin, period(fault).end)
+        }
+    };
+    let concurrent: Vec<&FaultRecord> = faults.iter().filter(is_concurrent).collect();
+    let is_lost = |server: &Node| concurrent.iter().any(|it| disables(it, *server));
     let first = samples.partition_point(|it| it.at < fault.begin).saturating_sub(1);
     let during = samples[first..].iter().take_while(|it| it.at <= period(fault).end);
-    during
-        .flat_map(|it| it.sets.iter())
-        .any(|set| !set.members.is_empty() && set.members.iter().all(|it| restarted.contains(it)))
+    during.flat_map(|it| it.sets.iter()).any(|set| {
+        set.members.iter().any(|it| fault.nodes.contains(it)) && set.members.iter().all(is_lost)
+    })
 }
 
-/// Whether `fault` kills a primary whose secondaries have all joined within `TRANSFER`.
+/// Whether `fault` disables a primary whose secondaries have all joined within `TRANSFER`.
 fn interrupts_transfer(fault: &FaultRecord, samples: &[StatusSample]) -> bool {
     let at = |time: Time| samples[..samples.partition_point(|it| it.at <= time)].last();
     let (Some(now), Some(before)) = (at(fault.begin), at(fault.begin - TRANSFER)) else {
@@ -85,11 +106,10 @@ fn interrupts_transfer(fault: &FaultRecord, samples: &[StatusSample]) -> bool {
     };
     let is_interrupted = |(now, before): (&SetSample, &SetSample)| {
         now.members.split_first().is_some_and(|(primary, secondaries)| {
-            fault.nodes.contains(primary)
-                && !secondaries.iter().any(|it| before.members.contains(it))
+            disables(fault, *primary) && !secondaries.iter().any(|it| before.members.contains(it))
         })
     };
-    fault.kind == FaultKind::Kill && now.sets.iter().zip(before.sets.iter()).any(is_interrupted)
+    now.sets.iter().zip(before.sets.iter()).any(is_interrupted)
 }
 
 #[cfg(test)]
@@ -132,6 +152,11 @@ mod tests {
         assert!(!is_excused(&[kill(1, 50)], &[1, 2], &[]));
         assert!(!is_excused(&[kill(1, 50), kill(2, 5_000)], &[1, 2], &[]));
         assert!(!is_excused(&[fault(FaultKind::Pause, &[1, 2], 50)], &[1, 2], &[]));
+        let pause =
+            |server, ms| FaultRecord { storm: true, ..fault(FaultKind::Pause, &[server], ms) };
+        assert!(is_excused(&[kill(1, 50), pause(2, 100)], &[1, 2], &[]));
+        assert!(!is_excused(&[kill(1, 50), pause(3, 100)], &[1, 2], &[]));
+        assert!(!is_excused(&[kill(1, 50), pause(2, 5_000)], &[1, 2], &[]));
     }
 
     #[test]
