@@ -28,7 +28,12 @@ fn until_size(cluster: &TestCluster, keys: u64, bytes: u64) {
     });
 }
 
-/// Leaves 30 keys of 100 bytes each.
+/// The row that records a key set's storage format. The first write with a TTL creates it.
+const FORMAT_ROW_BYTES: u64 = 12;
+
+/// The size of the data that `write_delete_and_expire` leaves: 30 keys of 100 bytes each.
+const BYTES: u64 = 3_000 + FORMAT_ROW_BYTES;
+
 fn write_delete_and_expire(cluster: &TestCluster) {
     let client = client(cluster);
     until_healthy(&client);
@@ -44,7 +49,7 @@ fn write_delete_and_expire(cluster: &TestCluster) {
     }
     let put = cluster.client(CLIENT).args(["put", "key 39", "v", "--ttl", "100ms"]).output();
     assert!(put.expect("the binary runs").status.success());
-    until_size(cluster, 30, 3_000);
+    until_size(cluster, 30, BYTES);
 }
 
 #[test]
@@ -54,9 +59,9 @@ fn the_memory_engine_reports_sizes_to_a_restarted_metaserver() {
     write_delete_and_expire(&cluster);
     cluster.kill(Role::Meta).expect("the process runs");
     cluster.start_meta().expect("the binary starts");
-    until_size(&cluster, 30, 3_000);
-    for (name, value) in [("keys", 30.0), ("data_bytes", 3_000.0), ("key_sets_size_unknown", 0.0)] {
-        assert_eq!(metrics::metric(port, &format!("tandem_{name}")), Ok(value));
+    until_size(&cluster, 30, BYTES);
+    for (name, value) in [("keys", 30), ("data_bytes", BYTES), ("key_sets_size_unknown", 0)] {
+        assert_eq!(metrics::metric(port, &format!("tandem_{name}")), Ok(value as f64));
     }
 }
 
@@ -74,7 +79,7 @@ fn the_durable_engine_recounts_its_store_after_a_restart() {
     }
     cluster.kill_all().expect("the processes run");
     cluster.start_all().expect("the binary starts");
-    until_size(&cluster, 31, 103_000);
+    until_size(&cluster, 31, BYTES + 100_000);
 }
 
 #[test]

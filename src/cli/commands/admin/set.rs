@@ -16,7 +16,7 @@ use crate::metaserver;
 use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::GlobalOptions;
 
-/// Change the replication factor (replicas=N) or raise the fencing tokens (min-token=N).
+/// Change the replication factor, or raise the fencing tokens.
 ///
 /// replicas=N waits until every key set has the new number of replicas. Client requests do not fail
 /// during the change. Update cluster.toml to match. The default timeout is 1h.

@@ -79,6 +79,7 @@ fn replies_survive_the_old_encoding() {
             if let Reply::Events { events, .. } = &mut reply {
                 // A deleted key has no TTL.
                 events.iter_mut().filter(|it| it.value.is_none()).for_each(|it| it.ttl_ms = None);
+                events.iter_mut().for_each(|it| it.lease = None);
             }
             if let Reply::FoundWithTtl { lease, .. } | Reply::Stat { lease, .. } = &mut reply {
                 // Older clients do not know leases.
@@ -110,6 +111,9 @@ fn merged(refusal: Refusal) -> Refusal {
         Refusal::TransactionTooLarge { bytes_max } => merged(Refusal::ValueTooLarge { bytes_max }),
         Refusal::ValueTooLarge { bytes_max: 0 } => Refusal::QuotaExceeded,
         Refusal::TooManyTtls { bytes_max: 0 } => Refusal::PreviousWriteUnreplicated,
+        Refusal::FormatNotFinalized | Refusal::ReservedKey => Refusal::Unsupported,
+        Refusal::TooManySteps { .. } => Refusal::Malformed,
+        Refusal::TooManyLeases { bytes_max } => merged(Refusal::TooManyTtls { bytes_max }),
         refusal => refusal,
     }
 }

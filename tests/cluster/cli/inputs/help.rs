@@ -31,8 +31,9 @@ fn the_examples_in_the_help_succeed() {
         if !text.contains(".SH \"EXAMPLES\"\n.nf\n") {
             continue;
         }
-        // No command with examples has a dash in its name.
-        let command = page.file_stem().expect("a name").to_string_lossy().replace('-', " ");
+        // A page's name does not show which dashes belong to a command's name, but its synopsis does.
+        let synopsis = text.split_once(".SH SYNOPSIS\n\\fB").and_then(|it| it.1.split_once("\\fR"));
+        let command = synopsis.expect(&text).0.replace("\\-", "-");
         let help = run(&format!("{command} --help"));
         let (_, examples) = help.split_once("\nExamples:\n").expect(&help);
         let examples = examples.lines().take_while(|it| !it.is_empty());
