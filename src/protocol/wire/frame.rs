@@ -434,22 +434,18 @@ impl postcard::ser_flavors::Flavor for SliceWriter<'_> {
 }
 
 /// Copies `data` into a slice of the same length. Most data are numbers of a few bytes, for which a
-/// call of `memcpy` takes longer than the copy itself.
+/// call of `memcpy` takes longer than the copy itself. postcard has just stored those bytes one at a
+/// time, so a wider load would stall on store forwarding.
 #[inline]
 fn fill(target: &mut [u8], data: &[u8]) {
-    fn short<const N: usize>(target: &mut [u8], data: &[u8]) {
-        if let (Some(target), Some(data)) = (target.first_chunk_mut::<N>(), data.first_chunk::<N>())
-        {
-            *target = *data;
-        }
+    const SHORT_BYTES: usize = 5;
+    if data.len() > SHORT_BYTES {
+        return target.copy_from_slice(data);
     }
-    match data.len() {
-        1 => short::<1>(target, data),
-        2 => short::<2>(target, data),
-        3 => short::<3>(target, data),
-        4 => short::<4>(target, data),
-        5 => short::<5>(target, data),
-        _ => target.copy_from_slice(data),
+    // The constant bound has the loop unrolled instead of replaced by `memcpy`.
+    for index in 0..SHORT_BYTES {
+        let (Some(target), Some(&byte)) = (target.get_mut(index), data.get(index)) else { return };
+        *target = byte;
     }
 }
 

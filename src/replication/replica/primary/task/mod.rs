@@ -222,6 +222,12 @@ impl Primary {
     /// ends with this.
     #[inline]
     pub(super) fn run_tasks(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        if self.requests.tasks.waiting.has_woken() {
+            self.run_woken_tasks(state, ctx);
+        }
+    }
+
+    fn run_woken_tasks(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
         while self.requests.tasks.waiting.has_woken() {
             let can_append = self.can_append(state, ctx);
             let Some(ticket) = self.requests.tasks.waiting.pop_woken(can_append) else { break };
