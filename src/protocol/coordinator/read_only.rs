@@ -151,7 +151,9 @@ impl TransactionPart {
                 Requirement::Key(Only::Absent) => {
                     Condition::new(it.key.clone(), Only::AbsentSince(read_at))
                 }
-                Requirement::Key(_) | Requirement::Lease { .. } => it.clone(),
+                Requirement::Key(_) | Requirement::Lease { .. } | Requirement::Uncontended(_) => {
+                    it.clone()
+                }
             }));
         }
         self.validation.extend(steps.iter().zip(&results).map(|(step, result)| {

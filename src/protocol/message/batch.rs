@@ -46,6 +46,8 @@ pub enum Requirement {
         nonce: u64,
         attaches: KeySet,
     },
+    /// As `Key`, and no reader has the turn on the key (rule 37).
+    Uncontended(Only),
 }
 
 /// One operation of a batch. If it fails, the other steps still run.
@@ -133,10 +135,7 @@ impl Batch {
 
     /// The values that the batch stores or compares with.
     pub fn values(&self) -> impl Iterator<Item = &Value> {
-        let expected = self.conditions.iter().filter_map(|it| match &it.requires {
-            Requirement::Key(only) => only.value(),
-            Requirement::Lease { .. } => None,
-        });
+        let expected = self.conditions.iter().filter_map(Condition::value);
         expected.chain(self.steps.iter().flat_map(Step::values))
     }
 
@@ -152,6 +151,15 @@ impl Condition {
     #[must_use]
     pub fn new(key: Key, only: Only) -> Condition {
         Condition { key, requires: Requirement::Key(only) }
+    }
+
+    /// The value that the key is compared with, if any.
+    #[must_use]
+    pub fn value(&self) -> Option<&Value> {
+        match &self.requires {
+            Requirement::Key(only) | Requirement::Uncontended(only) => only.value(),
+            Requirement::Lease { .. } => None,
+        }
     }
 
     #[must_use]

@@ -1,7 +1,7 @@
 //! Goal: locks exclude what rule 37 says, are granted in order, and never outlive their client.
 //! Method: the steps of two-phase commit are sent by hand, and stop where a coordinator could die.
 
-use tandem_protocol::message::{Condition, StepResult};
+use tandem_protocol::message::{Condition, Requirement, StepResult};
 use tandem_protocol::system::RESIDENT_PREFIX;
 use tandem_protocol::types::Written;
 
@@ -130,4 +130,19 @@ fn reads_for_update_take_turns() {
     assert!(node.replies.is_empty());
     // The second reader never writes, so its turn times out.
     assert!(node.run_until(|it| !it.replies.is_empty()) < Span::from_millis(150));
+}
+
+#[test]
+fn a_first_attempt_yields_to_the_reader_that_has_the_turn() {
+    let (mut node, a, b) = (Node::new(), key(0, 0), key(1, 0));
+    let attempt = |requires| Batch {
+        conditions: vec![Condition { key: a.clone(), requires }],
+        ..batch([put(&a, "1"), put(&b, "1")])
+    };
+    node.call(Command::GetForUpdate { key: a.clone() });
+    let first = node.transact(attempt(Requirement::Uncontended(Only::Absent)));
+    assert_eq!(first, TransactionOutcome::ConditionFailed { index: 0 });
+    node.commit_transaction(attempt(Requirement::Key(Only::Absent)));
+    // That write has ended the turn, and nobody else is waiting.
+    node.commit_transaction(attempt(Requirement::Uncontended(Only::Present)));
 }

@@ -17,7 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use tandem_protocol::message::{
-    Action, Batch, Command, Condition, Only, Step, TRANSACTION_KEYS_MAX, Ttl, Update, UpdateOutcome,
+    Action, Batch, Command, Condition, Only, Requirement, Step, TRANSACTION_KEYS_MAX, Ttl, Update,
+    UpdateOutcome,
 };
 use tandem_protocol::row::LeaseId;
 use tandem_protocol::text;
@@ -104,13 +105,17 @@ impl From<Commit> for CommitOutcome {
     }
 }
 
-/// The command for a commit that is small and has one key set.
+/// Which attempt of a transaction commits.
 #[derive(Clone, Copy, Eq, PartialEq)]
-enum SmallCommit {
-    /// `Command::Transaction`, which honours the session's acknowledgement mode.
-    Updates,
-    /// A batch if the cluster supports it, because its reply names the key that conflicts.
-    Batch,
+enum Attempt {
+    /// The application retries. A small commit in one key set is a `Command::Transaction`, which
+    /// honours the session's acknowledgement mode.
+    Manual,
+    /// The first of `TransactionAttempts`. It yields to the transactions that queue for its keys.
+    /// Its commit is a batch if the cluster supports it, whose reply names the key that conflicts.
+    First,
+    /// A later one, whose commit is a batch too.
+    Retry,
 }
 
 impl Session {
@@ -316,7 +321,7 @@ impl Transaction {
     /// # Errors
     /// See [`CommitError`]. A conflict returns [`Commit::Conflict`], not an error.
     pub async fn commit(self) -> std::result::Result<Commit, CommitError> {
-        Ok(match self.try_commit(SmallCommit::Updates).await? {
+        Ok(match self.try_commit(Attempt::Manual).await? {
             CommitOutcome::Done { position } => Commit::Done { position },
             CommitOutcome::Conflict { .. } => Commit::Conflict,
         })
@@ -324,7 +329,7 @@ impl Transaction {
 
     async fn try_commit(
         &self,
-        small: SmallCommit,
+        attempt: Attempt,
     ) -> std::result::Result<CommitOutcome, CommitError> {
         let session = &self.session;
         let apart = self.keys_apart().await?;
@@ -338,8 +343,10 @@ impl Transaction {
         let is_small = apart.is_none()
             && self.keys.len() + self.guards.len() <= TRANSACTION_KEYS_MAX
             && batch.bytes() <= session.value_bytes_max();
-        if !is_small || small == SmallCommit::Batch && !session.format().is_format_1() {
-            match session.execute_batch(batch.clone()).await {
+        if !is_small || attempt != Attempt::Manual && !session.format().is_format_1() {
+            let sent =
+                if attempt == Attempt::First { self.yielding(&batch) } else { batch.clone() };
+            match session.execute_batch(sent).await {
                 Ok(BatchOutcome::Committed { position, .. }) => {
                     let position = position.filter(|_| !batch.steps.is_empty());
                     return Ok(CommitOutcome::Done { position });
@@ -356,6 +363,20 @@ impl Transaction {
             Some((one, other)) => Err(CommitError::Apart { one, other }),
             None => session.commit_updates(format1::updates_of(&batch)).await.map(Into::into),
         }
+    }
+
+    /// Returns a copy of `batch` that also conflicts if other transactions queue for a key that it
+    /// has read and writes.
+    fn yielding(&self, batch: &Batch) -> Batch {
+        let mut batch = batch.clone();
+        for Condition { key, requires } in &mut batch.conditions {
+            if let Requirement::Key(only) = requires
+                && self.keys.get(key).is_some_and(BufferedKey::is_written)
+            {
+                *requires = Requirement::Uncontended(only.clone());
+            }
+        }
+        batch
     }
 
     /// Returns two keys of different key sets, if there are any.

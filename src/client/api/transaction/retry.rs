@@ -15,7 +15,7 @@ use tandem_protocol::session::{NotDoneReason, Waiting};
 use tandem_protocol::time::{self, Span, Time};
 use tandem_protocol::types::Key;
 
-use super::{Commit, CommitError, CommitOutcome, SmallCommit, Transaction, reads};
+use super::{Attempt, Commit, CommitError, CommitOutcome, Transaction, reads};
 use crate::api::error::{Error, ErrorKind, Result, describe};
 use crate::api::handle::Session;
 
@@ -138,8 +138,7 @@ impl TransactionAttempts {
         if let Some(key) = contended {
             let command = Command::GetForUpdate { key: key.clone() };
             read.retain(|it| *it != key);
-            // With the other keys read in advance, the head of the queue commits one round trip
-            // before a new transaction, which does not queue. This stops if they are contended too.
+            // Reading the other keys in advance shortens the turn, unless they are contended too.
             let early = read.extract_if(.., |_| self.conflicts_by_key.len() == 1).collect();
             let turn = reads::read_one(&self.session, command);
             let (turn, early) =
@@ -163,7 +162,8 @@ impl TransactionAttempts {
         &mut self,
         transaction: Transaction,
     ) -> std::result::Result<Commit, CommitError> {
-        let key = match transaction.try_commit(SmallCommit::Batch).await? {
+        let attempt = if self.conflicts == 0 { Attempt::First } else { Attempt::Retry };
+        let key = match transaction.try_commit(attempt).await? {
             CommitOutcome::Done { position } => return Ok(Commit::Done { position }),
             CommitOutcome::Conflict { key } => key,
         };

@@ -2,7 +2,8 @@
 //!
 //! Of the transactions that read the same revision of a key, only one can commit, and the client
 //! that has just committed has a head start. Serving one read per write makes retries succeed in
-//! FIFO order. This is only scheduling: a turn locks nothing, and a failover forgets it.
+//! FIFO order, and first attempts yield to them with `Requirement::Uncontended`. This is only
+//! scheduling: a turn locks nothing, and a failover forgets it.
 
 use tandem_protocol::message::Command;
 use tandem_protocol::time::Span;

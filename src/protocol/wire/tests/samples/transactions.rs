@@ -23,6 +23,7 @@ fn requests() -> Vec<(&'static str, Request)> {
         conditions: vec![
             Condition::new(key(), Only::Present),
             Condition { key: key(), requires: Requirement::Lease { nonce: 77, attaches: SET } },
+            Condition { key: key(), requires: Requirement::Uncontended(Only::Absent) },
         ],
         steps: vec![
             Step::get(key()),

@@ -141,6 +141,9 @@ impl Evaluator<'_> {
             let row = rows.get(&condition.key);
             match condition.requires {
                 Requirement::Key(ref only) => !self.holds(only, row),
+                Requirement::Uncontended(ref only) => {
+                    self.turns.contains_key(&condition.key) || !self.holds(only, row)
+                }
                 Requirement::Lease { nonce, .. } => !self.is_held(nonce, row),
             }
         })?;

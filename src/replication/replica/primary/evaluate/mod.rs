@@ -10,12 +10,15 @@ mod single_key;
 
 pub use single_key::check_ttl_allowed;
 
+use std::collections::BTreeMap;
+
 use tandem_protocol::message::{BatchRole, Command, Outcome, Refusal, Rejection, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::RowChange;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::system::IndexEntry;
 use tandem_protocol::system::ResidentRow;
+use tandem_protocol::time::Time;
 use tandem_protocol::types::{
     EntryChange, Key, Position, Record, Revision, RowsChange, ServerId, Written,
 };
@@ -65,6 +68,8 @@ struct Evaluator<'a> {
     ctx: &'a ReplicaContext<'a>,
     transactions: &'a TransactionTable,
     leases: &'a LeaseTable,
+    /// The keys on which a reader has the turn.
+    turns: &'a BTreeMap<Key, Time>,
     /// The revision that the entry will get.
     revision: Revision,
     /// While a server is full, writes that add data are refused.
@@ -165,6 +170,7 @@ impl Primary {
             ctx,
             transactions: &self.transactions,
             leases: &self.leases,
+            turns: &self.requests.turns,
             revision: state.revision_at(self.next_op(state, ctx)),
             full_server: self.full_server(ctx),
         }

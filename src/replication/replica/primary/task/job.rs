@@ -1,7 +1,7 @@
 //! The kinds of tasks, and the keys that each needs.
 
 use tandem_protocol::message::{
-    Action, Batch, BatchRole, Command, LeaseAction, Only, Requirement, StepAction, Ttl, Update,
+    Action, Batch, BatchRole, Command, LeaseAction, Only, StepAction, Ttl, Update,
 };
 use tandem_protocol::system::IndexEntry;
 use tandem_protocol::types::Key;
@@ -98,8 +98,7 @@ fn command_rows(command: &Command) -> TaskRows {
 
 fn batch_rows(batch: &Batch) -> TaskRows {
     let conditions = batch.conditions.iter().map(|it| {
-        let needs_value = matches!(it.requires, Requirement::Key(Only::Value(_)));
-        (&it.key, if needs_value { KeyAccess::READ } else { KeyAccess::INSPECT })
+        (&it.key, if it.value().is_some() { KeyAccess::READ } else { KeyAccess::INSPECT })
     });
     let steps = batch.steps.iter().map(|it| {
         let needs = match &it.action {

@@ -126,7 +126,9 @@ impl Workload {
                 (3, _) => Only::Absent,
                 _ => Only::Present,
             };
-            batch.conditions.push(Condition::new(key, only));
+            let yields = matches!(only, Only::Revision(_)) && !is_read_only && rng.chance(250_000);
+            let requires = if yields { Requirement::Uncontended } else { Requirement::Key };
+            batch.conditions.push(Condition { key, requires: requires(only) });
         }
         batch
     }

@@ -31,6 +31,8 @@ pub fn condition_may(condition: &Condition, holds: bool, state: &State) -> bool 
         // The primary may lack the history. `absent-since` checks the successes.
         Requirement::Key(Only::AbsentSince(_)) => !holds || found.is_none(),
         Requirement::Key(only) => only.holds(found.map(current_value)) == holds,
+        // A turn is not part of the state.
+        Requirement::Uncontended(only) => !holds || only.holds(found.map(current_value)),
         // The lease may have reached its deadline. `leases` checks the revocation.
         Requirement::Lease { nonce, .. } => {
             !holds || state.holds(*nonce) && state.leases[nonce].key == condition.key
