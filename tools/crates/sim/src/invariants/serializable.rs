@@ -119,7 +119,12 @@ impl Transaction {
         for &set in self.sets.keys() {
             let own = commit.filter(|it| it.set == set);
             let state = own.map_or_else(|| truth.state(set), |it| it.before.clone());
-            let committed = state.intents.values().filter(|it| truth.has_committed(it.id.nonce));
+            // After an accepted loss, a committed intent may be discarded instead (rule 42).
+            let must_apply = |nonce| {
+                let attempt = truth.commits.attempts.get(&nonce);
+                attempt.is_some_and(|it| it.record.is_some() && !truth.is_affected_by_loss(it))
+            };
+            let committed = state.intents.values().filter(|it| must_apply(it.id.nonce));
             let changes = committed.flat_map(user_changes).filter(|row| {
                 (row.value.is_some() || state.keys.contains_key(&row.key))
                     && self.batch.keys().any(|key| *key == row.key)
