@@ -31,7 +31,7 @@ fn the_examples_in_the_help_succeed() {
         if !text.contains(".SH \"EXAMPLES\"\n.nf\n") {
             continue;
         }
-        // A page's name does not show which dashes belong to a command's name, but its synopsis does.
+        // Unlike the page's name, the synopsis shows which dashes belong to a command's name.
         let synopsis = text.split_once(".SH SYNOPSIS\n\\fB").and_then(|it| it.1.split_once("\\fR"));
         let command = synopsis.expect(&text).0.replace("\\-", "-");
         let help = run(&format!("{command} --help"));

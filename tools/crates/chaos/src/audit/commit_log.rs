@@ -235,8 +235,8 @@ impl WatchProgress {
             return Ok(());
         }
         Err(format!(
-            "it restarted at {} ms, after {} events and at most {} ms behind, although no limit was \
-             exceeded",
+            "it restarted at {} ms, after {} events and at most {} ms behind, although no limit \
+             was exceeded",
             received.since(Time::default()).as_millis(),
             self.delivered.len(),
             received.since(since).as_millis()
