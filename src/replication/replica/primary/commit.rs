@@ -43,7 +43,7 @@ impl Primary {
         follower.on_accepted(ctx.now, accepted);
         // A member that acknowledges this epoch no longer serves in an earlier one.
         state.promises.resign(sender.member, Epoch(epoch.0.saturating_sub(1)));
-        self.start_sending_chunks(state, ctx, sender.member);
+        self.start_sending_chunks(state, ctx, sender.member, sent);
         self.continue_backfill(state, ctx, sender.member, sent);
         self.advance_commit_point(state, ctx);
     }

@@ -17,7 +17,7 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use tandem_protocol::message::{DedupSnapshot, PeerMessage};
+use tandem_protocol::message::{DedupSnapshot, LeaseRequest, PeerMessage};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Row;
 use tandem_protocol::system::is_system;
@@ -29,7 +29,7 @@ use tandem_protocol::types::{
 
 use super::Primary;
 use super::progress::FollowerProgress;
-use super::replicate::send_new_entries;
+use super::replicate::{send_new_entries, send_prepare};
 use super::requests::PendingStoreRead;
 use crate::effect::{PageLimits, PeerChannel, ResyncStats, StoreRead, WorkerEffect, WorkerEvent};
 use crate::links::PeerMessageSource;
@@ -65,7 +65,10 @@ enum ResyncStage {
         not_before: Time,
     },
     /// `RunStart` was sent.
-    Starting,
+    Starting {
+        /// The TTL table follows `RunStart`, so only the reply to a later message counts.
+        has_ttl_table: bool,
+    },
     Sending(ChunkFlowControl),
     Complete {
         since: Time,
@@ -257,8 +260,12 @@ impl Primary {
         let committed =
             if planted(Mutant::FeedFromPrepared) { log.prepared() } else { log.committed() };
         resync.id = run;
-        resync.stage = ResyncStage::Starting;
-        resync.started_at = ctx.now;
+        let has_ttl_table = state.expiries.next().is_some();
+        // An acknowledgement names its message by the time of sending, so `RunStart` must be older
+        // than the message after the TTL table. A lease from an earlier time is always safe.
+        let sent = Time(ctx.now.0.saturating_sub(has_ttl_table.into()));
+        resync.stage = ResyncStage::Starting { has_ttl_table };
+        resync.started_at = sent;
         resync.stream_start = committed;
         follower.restart_stream(ctx.now, committed);
 
@@ -267,7 +274,7 @@ impl Primary {
         } else {
             state.dedup.snapshot()
         };
-        let ask = ctx.lease_request();
+        let ask = LeaseRequest { sent, ..ctx.lease_request() };
         ctx.send(
             link,
             set,
@@ -275,6 +282,9 @@ impl Primary {
         );
         for keys in split_expiries(state.expiries.snapshot(), ctx.limits.chunk_bytes_max as usize) {
             ctx.send(link, set, PeerMessage::RunExpiries { set, run, keys });
+        }
+        if has_ttl_table {
+            send_prepare(state, ctx, link, Vec::new(), committed);
         }
         self.share_watch_history(state, ctx, learner);
         ctx.note(WorkerEvent::ResyncStarted { set, learner });
@@ -393,22 +403,26 @@ impl Primary {
         }
         if let Some(resync) = self.followers.sender_mut(sender).and_then(|it| it.resync.as_mut())
             && resync.id == id
-            && resync.stage == ResyncStage::Starting
+            && matches!(resync.stage, ResyncStage::Starting { .. })
             && base <= resync.stream_start
         {
             resync.base = Some(base);
         }
     }
 
-    /// Starts the chunks when a learner's first acknowledgement arrives.
+    /// Starts the chunks when a learner has acknowledged the start of the resync, with its reply to
+    /// a message that was `sent` at this time. Chunks can overtake the replication stream.
     pub(super) fn start_sending_chunks(
         &mut self,
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         learner: Member,
+        sent: Time,
     ) {
         let Some(resync) = self.resync_mut(learner) else { return };
-        if resync.stage == ResyncStage::Starting {
+        if let ResyncStage::Starting { has_ttl_table } = resync.stage
+            && (!has_ttl_table || sent > resync.started_at)
+        {
             let cursor = resync.base.map_or(ResyncCursor::Records(None), ResyncCursor::Changes);
             let chunks =
                 ChunkFlowControl { cursor, is_reading: false, is_exhausted: false, in_flight: 0 };

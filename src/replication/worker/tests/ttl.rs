@@ -75,7 +75,7 @@ fn the_ttl_table_is_bounded_and_a_zero_ttl_is_refused() {
 }
 
 #[test]
-fn a_learner_receives_the_ttl_table() {
+fn a_learner_receives_the_ttl_table_before_any_chunk() {
     let mut harness = open_primary(ServerLimits::default());
     wall_clock(&mut harness, 0);
     put_for(&mut harness, "a", 10_000);
@@ -91,6 +91,19 @@ fn a_learner_receives_the_ttl_table() {
     });
     let keys: Vec<Bytes> = told.unwrap_or_default().into_iter().map(|(key, _)| key).collect();
     assert_eq!(keys, ["a"]);
+
+    // Otherwise the learner could become a member, which ignores the table.
+    let start = harness.sent().find_map(|message| match message {
+        PeerMessage::RunStart { lease_request, .. } => Some(lease_request.sent),
+        _ => None,
+    });
+    let mut copies_after = |sent| {
+        harness.peer(30, PeerMessage::Ack { set: SET, epoch: Epoch(1), accepted: Op(1), sent });
+        harness.effects.iter().any(|it| matches!(it, WorkerEffect::Read(StoreRead::Range { .. })))
+    };
+    let start = start.expect("the copy begins");
+    assert!(!copies_after(start));
+    assert!(copies_after(start + Span(1)));
 }
 
 #[test]
