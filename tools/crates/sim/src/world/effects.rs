@@ -84,6 +84,7 @@ impl World {
             None
         };
         self.apply_key_rules(server, input);
+        self.forget_reads_below_write_floor(server);
         let clock = sent.as_ref().and_then(|_| self.ttl_clock(server));
         if let Some(Request { command, .. }) = &sent {
             self.record(Fact::Received { set: command.key_set(self.settings.key_sets), command });
@@ -244,6 +245,24 @@ impl World {
     }
 
     /// Such a primary cannot delete an expired key, and keeps serving it (rule 43).
+    /// A key set that cannot delete serves its expired keys (rule 43). Such a reply may then wait
+    /// for a commit, until the key set has enough replicas again.
+    fn forget_reads_below_write_floor(&mut self, server: ServerId) {
+        let Some(running) = self.running(server).filter(|_| self.settings.min_write_copies > 1)
+        else {
+            return;
+        };
+        let is_exempt = |handle: &RequestHandle| {
+            running.unanswered.get(handle).is_some_and(|it| {
+                self.is_below_write_floor(server, it.command.key_set(self.settings.key_sets))
+            })
+        };
+        let exempt = Vec::from_iter(running.read_arrivals.keys().copied().filter(is_exempt));
+        if let Some(running) = self.running_mut(server) {
+            running.read_arrivals.retain(|handle, _| !exempt.contains(handle));
+        }
+    }
+
     fn is_below_write_floor(&self, server: ServerId, set: KeySet) -> bool {
         let replica = self.running(server).and_then(|it| it.worker.replica(set));
         let copies = replica.and_then(Replica::configuration).map(|it| it.copies());
