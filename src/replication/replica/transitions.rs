@@ -106,7 +106,10 @@ impl Replica {
             return ctx
                 .protocol_violation(sender, "epoch started by a server that is not its primary");
         }
-        if configuration.epoch < self.state.epoch() {
+        // A replica that is kept for a recovery has a new loss epoch in its old epoch (rule 12).
+        if (configuration.epoch, configuration.loss_epoch)
+            < (self.state.epoch(), self.state.loss_epoch())
+        {
             if let ReplicaRole::Learner(learner) = &mut self.role {
                 learner.on_stale_epoch(sender);
             }

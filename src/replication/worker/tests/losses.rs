@@ -103,3 +103,14 @@ fn the_configuration_of_a_lost_key_set_gives_no_role() {
     let replica = harness.worker.replica(SET).expect("the only key set");
     assert!(!replica.is_primary() && replica.stale_log_end().is_some());
 }
+
+#[test]
+fn a_kept_replica_fences_a_late_message_of_the_lost_primary() {
+    let mut harness = lost(Some(Op(0)));
+    harness.input(WorkerInput::FromMeta(TAKE_BACK));
+    harness.up(2, 20);
+    let late = harness.new_epoch(configuration(2, 2, &[]), 0, 0);
+    harness.peer(20, late);
+    assert!(harness.sent().any(|it| matches!(it, PeerMessage::Fenced { .. })));
+    assert!(!harness.effects.iter().any(|it| matches!(it, WorkerEffect::CloseLink { .. })));
+}
