@@ -118,8 +118,8 @@ impl Repair {
         })
     }
 
-    /// Cancels a copy to a learner other than `wanted`. A learner that is only suspected keeps its
-    /// copy, because its primary decides about that.
+    /// Cancels a copy to a learner other than `wanted`. A learner that is still needed and only
+    /// suspected keeps its copy, because its primary decides about that.
     fn cancel_obsolete_copy(
         &mut self,
         state: ClusterStateRef,
@@ -131,7 +131,11 @@ impl Repair {
         let Some(learner) = copy.map(|it| it.subject).filter(|&it| Some(it) != wanted) else {
             return;
         };
-        let may_resume = state.ledger.is_live(learner) && !state.ledger.is_leaving(learner.server);
+        let ledger = state.ledger;
+        let may_substitute =
+            ledger.configuration(set).is_some_and(|it| ledger.is_leaving(it.primary.server));
+        let is_needed = may_substitute || ledger.target(set).contains(&learner.server);
+        let may_resume = is_needed && ledger.is_live(learner) && !ledger.is_leaving(learner.server);
         if wanted.is_some() || !may_resume {
             *copy = None;
             batch.add_for_primary(state, set, |link| BatchHeader::CancelCopy { link, learner });

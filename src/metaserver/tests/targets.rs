@@ -3,6 +3,7 @@
 //! Method: fake servers die permanently, join, or leave the settings, and the test reads their
 //! replicas from the status.
 
+use tandem_protocol::message::ToServer;
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, ShortageAction, ToMeta,
 };
@@ -182,6 +183,23 @@ fn a_drained_server_is_emptied_and_gets_its_share_again() {
     assert_eq!(drain(&mut cluster, 1, true), ClusterAnswer::Moving { left: 0 });
     assert_eq!(drain(&mut cluster, 1, false), ClusterAnswer::Moving { left: 0 });
     cluster.until("it has its share", |cluster| share(cluster, 1).1 == 12 && is_settled(cluster));
+}
+
+#[test]
+fn a_copy_is_cancelled_when_its_learner_leaves_the_target() {
+    let mut cluster = MetaHarness::initialized(settings(3, 1, 2));
+    cluster.fake(1).obeys = false;
+    let drain = |server, drained| ClusterRequest::Drain { server: ServerId(server), drained };
+    cluster.ask(drain(2, true));
+    cluster.until("the copy starts", |it| {
+        it.sent.iter().any(|(_, message)| matches!(message, ToServer::Copy { .. }))
+    });
+    cluster.ask(drain(2, false));
+    cluster.ask(drain(3, true));
+    cluster.until("the recovery ends", |it| {
+        it.notes.iter().any(|note| matches!(note, MetaEvent::RecoveryDone { .. }))
+    });
+    assert!(cluster.sent.iter().any(|(_, it)| matches!(it, ToServer::CancelCopy { .. })));
 }
 
 #[test]
