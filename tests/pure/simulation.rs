@@ -62,7 +62,7 @@ fn worlds_with_all_features_exercise_each_of_them() {
 
 #[test]
 fn watches_with_ample_history_rarely_restart() {
-    let reports = run(6, only([Feature::Watches]));
+    let reports = run(12, only([Feature::Watches]));
     let failovers = sum(&reports, |it| it.failovers);
     let restarts = sum(&reports, |it| it.counts.of(Count::WatchRestartsWithAmpleHistory));
     assert!(restarts * 20 <= failovers, "{restarts} restarts in {failovers} failovers");

@@ -434,8 +434,8 @@ impl postcard::ser_flavors::Flavor for SliceWriter<'_> {
 }
 
 /// Copies `data` into a slice of the same length. Most data are numbers of a few bytes, for which a
-/// call of `memcpy` takes longer than the copy itself. postcard has just stored those bytes one at a
-/// time, so a wider load would stall on store forwarding.
+/// call of `memcpy` takes longer than the copy itself. postcard has just stored those bytes one at
+/// a time, so a wider load would stall on store forwarding.
 #[inline]
 fn fill(target: &mut [u8], data: &[u8]) {
     const SHORT_BYTES: usize = 5;
