@@ -50,6 +50,8 @@ pub struct FakeServer {
     pub misses: BTreeSet<ServerId>,
     /// Its last prepared op, in every key set.
     pub last_op: Op,
+    /// Whether its probe reports show a complete copy.
+    pub has_copy: bool,
     /// As a primary, it reports its key sets as open.
     pub serves: bool,
     /// It executes copy and handover commands.
@@ -273,6 +275,7 @@ impl MetaHarness {
             serves: true,
             obeys: true,
             departs: true,
+            has_copy: true,
             reports_state: false,
             process,
             sequence: 0,
@@ -456,7 +459,7 @@ impl FakeServer {
             ToServer::Probe { nonce, suspect, sets } => {
                 let report = |&(set, epoch): &(KeySet, Epoch)| ProbeReport {
                     set,
-                    epoch,
+                    epoch: if self.has_copy { epoch } else { Epoch(0) },
                     lease_may_be_held: self.receives_heartbeats.contains(&suspect.server),
                     last_epoch: Epoch(1),
                     last_op: self.last_op,

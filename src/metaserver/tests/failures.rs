@@ -287,6 +287,14 @@ fn a_set_is_lost_if_its_ex_member_stays_behind() {
 }
 
 #[test]
+fn a_set_is_lost_if_its_ex_member_has_no_complete_copy() {
+    let (mut cluster, _) = with_a_lagging_ex_member();
+    (cluster.fake(2).last_op, cluster.fake(2).has_copy) = (Op(9), false);
+    cluster.run(Span::from_millis(6_000));
+    assert_eq!(cluster.status().sets[0].state, SetState::Lost);
+}
+
+#[test]
 fn an_ex_member_with_all_writes_saves_the_key_set() {
     let (mut cluster, member) = with_a_lagging_ex_member();
     cluster.fake(2).last_op = Op(9);

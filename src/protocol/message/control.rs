@@ -55,7 +55,8 @@ impl ReplicaHeartbeat {
     }
 }
 
-/// A member's response to a probe, for one key set.
+/// A member's response to a probe, for one key set. Without a complete copy of the key set, the
+/// epochs and the op are zero.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct ProbeReport {
     pub set: KeySet,

@@ -244,7 +244,7 @@ impl Replica {
         let hears = self.state.promises.hears(suspect, now);
         ProbeReport {
             set: self.set(),
-            epoch: self.epoch(),
+            epoch: if self.state.is_complete() { self.epoch() } else { Epoch(0) },
             lease_may_be_held: hears,
             last_epoch,
             last_op,

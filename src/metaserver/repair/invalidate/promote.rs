@@ -189,7 +189,8 @@ impl Repair {
             return self.mark_lost(cx, set);
         };
         let Some(report) = self.probe(cx.state(), failover, member, batch) else { return };
-        if report.last_op >= required {
+        // Even an empty key set needs a complete copy, which a later resync may have replaced.
+        if report.epoch > Epoch(0) && report.last_op >= required {
             recovery::record(cx, configuration.primary, set, FailedMemberRole::Primary);
             let epoch = self.install(cx, set, member, Vec::new()).epoch;
             cx.outbox.log(MetaEvent::Promoted { set, epoch, primary: member });
