@@ -201,7 +201,7 @@ impl FollowerReads {
             // Only the primary can delete an expired key (rule 43).
             _ if deadline.is_some_and(|it| it <= ctx.ttl_time()) => state.redirect(ctx, handle),
             Some(StoredValue { value, revision, .. }) => {
-                let position = state.position_at(started_at.max(revision.op));
+                let position = state.position_of_read(started_at, revision);
                 ctx.reply(handle, Reply::Found { position, revision, value });
             }
             // The key may have been deleted in the meantime, at an unknown op.

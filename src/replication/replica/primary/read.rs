@@ -100,8 +100,8 @@ impl Primary {
                 // client's next follower read does not go back in time (rule 18).
                 let has_position = found.is_some() || state.log.committed() == started_at;
                 if has_position && expiry.is_none_or(|it| it > ctx.ttl_time()) {
-                    let written_at = found.as_ref().map_or(started_at, |it| it.revision.op);
-                    let position = state.position_at(started_at.max(written_at));
+                    let revision = found.as_ref().map(|it| it.revision).unwrap_or_default();
+                    let position = state.position_of_read(started_at, revision);
                     return ctx.reply(handle, self.point_reply(ctx, kind, position, found));
                 }
                 // A task blocks writes while it reads, and deletes an expired key first (rule 43).

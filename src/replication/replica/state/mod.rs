@@ -113,6 +113,14 @@ impl ReplicaState {
         Position { loss_epoch: self.loss_epoch(), epoch: self.epoch(), op }
     }
 
+    /// The position of a read that started at the commit point `started_at`, and found a value with
+    /// `revision`. A slow store may return a later write. The ops of earlier loss epochs are not
+    /// comparable, because a recovered replica may have a shorter log.
+    #[inline]
+    pub fn position_of_read(&self, started_at: Op, revision: Revision) -> Position {
+        self.position_at(self.revision_at(started_at).max(revision).op)
+    }
+
     pub fn revision_at(&self, op: Op) -> Revision {
         Revision { loss_epoch: self.loss_epoch(), op }
     }
@@ -251,4 +259,25 @@ impl ReplicaState {
 /// The remaining TTL of a key. It is at least 1 ms until the delete of the key commits.
 pub fn remaining_ttl_ms(expiry: Expiry, now: Expiry) -> u64 {
     expiry.0.saturating_sub(now.0).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: the position of a read covers a later write, but never passes the log.
+    //! Method: values from the current loss epoch and from an earlier one.
+
+    use super::*;
+    use crate::worker::harness::{SET, configuration};
+
+    #[test]
+    fn only_the_current_loss_epoch_advances_the_position_of_a_read() {
+        let mut state = ReplicaState::new(SET);
+        state.configuration =
+            Some(Configuration { loss_epoch: LossEpoch(1), ..configuration(2, 1, &[]) });
+        let read = |loss_epoch, op| {
+            let revision = Revision { loss_epoch: LossEpoch(loss_epoch), op: Op(op) };
+            state.position_of_read(Op(5), revision).op
+        };
+        assert_eq!([read(1, 4), read(1, 7), read(0, 7)], [5, 7, 5].map(Op));
+    }
 }
