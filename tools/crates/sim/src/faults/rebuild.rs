@@ -10,6 +10,7 @@ use tandem_metaserver::rebuild::{
     RebuildBlocker, RebuildRound, RebuildSettings, RebuiltState, RestartedServer,
 };
 use tandem_protocol::message::{ToMeta, ToServer};
+use tandem_protocol::records::{LossRow, MetaRecord};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Incarnation, LinkId, Member, ServerId, WorkerId};
 
@@ -140,16 +141,31 @@ impl World {
         self.events.schedule(now + POLL, tick);
     }
 
-    fn install(&mut self, rebuilt: RebuiltState) {
+    fn install(&mut self, mut rebuilt: RebuiltState) {
         self.lost_state = None;
         self.counts.add(Count::Rebuilds, 1);
         if !rebuilt.given_up.is_empty() {
             self.counts.add(Count::RebuildsWithLoss, 1);
             self.milestones.push(Milestone::at("lost", &[]));
         }
+        self.skip_forgotten_loss_epochs(&mut rebuilt);
         self.settings_rebuilt(&rebuilt);
         self.overwrite(rebuilt.records);
         self.forget_unused_loss_epochs();
+    }
+
+    /// The lost servers may have served loss epochs beyond the margin of a rebuild, as after a
+    /// raise that no survivor has seen. No state records those, so rule 17 assumes that there are
+    /// none, and the world makes that assumption true.
+    fn skip_forgotten_loss_epochs(&self, rebuilt: &mut RebuiltState) {
+        for record in &mut rebuilt.records {
+            if let MetaRecord::Loss(LossRow { set, offered: Some(offered), .. }) = record
+                && let Some(&epoch) = self.opened.get(set)
+                && let Some(served) = self.truth.history.get(&(*set, epoch))
+            {
+                offered.loss_epoch = offered.loss_epoch.max(served.loss_epoch);
+            }
+        }
     }
 
     fn apply_remedy(&mut self, gap: &RebuildBlocker) {
