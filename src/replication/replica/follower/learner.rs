@@ -196,7 +196,7 @@ impl Learner {
         if let Some(key) = &through {
             self.received = ResyncCoverage::KeysThrough(key.clone());
         }
-        state.on_chunk(read_at);
+        state.on_chunk(read_at, &records);
         let read_at = if planted(Mutant::CopyOverwrites) { Op(u64::MAX) } else { read_at };
         let (set, read_at) = (state.set, state.revision_at(read_at));
         ctx.effect(StoreEffect::StoreChunk { set, run, after, through, read_at, records });
@@ -219,7 +219,7 @@ impl Learner {
             return reject_resync(ctx, state.set, sender.link, run);
         }
         self.received = ResyncCoverage::ChangesThrough(changes.through);
-        state.on_chunk(read_at);
+        state.on_chunk(read_at, &changes.records);
         let (set, read_at) = (state.set, state.revision_at(read_at));
         let ChangedKeys { records, deleted, .. } = changes;
         ctx.effect(StoreEffect::StoreChanges { set, run, through, read_at, records, deleted });

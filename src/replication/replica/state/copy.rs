@@ -7,6 +7,7 @@
 
 use tandem_protocol::message::DedupSnapshot;
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::Row;
 use tandem_protocol::types::{LogEntryId, Op};
 
 use super::ReplicaState;
@@ -128,9 +129,12 @@ impl ReplicaState {
         }
     }
 
-    /// Records that a chunk contains the key set as of the op `read_at`.
-    pub fn on_chunk(&mut self, read_at: Op) {
-        self.tombstones_until = self.tombstones_until.max(Some(read_at));
+    /// Records that a chunk contains the key set as of the op `read_at`, or later if the primary's
+    /// store was slow. The log must reach all of its `records`.
+    pub fn on_chunk(&mut self, read_at: Op, records: &[Row]) {
+        let revisions = records.iter().map(|it| it.revision);
+        let newest = revisions.fold(self.revision_at(read_at), Ord::max);
+        self.tombstones_until = self.tombstones_until.max(Some(newest.op));
     }
 
     /// The last chunk is stored. The copy is complete once the log reaches the newest chunk.

@@ -3,7 +3,7 @@
 //! Method: one worker becomes a learner. Its messages are passed to a primary that has the same
 //! writes, or different writes at the same ops.
 
-use tandem_protocol::types::{LogEntryId, RecoveryId};
+use tandem_protocol::types::{LogEntryId, Record, RecoveryId, Revision};
 
 use super::*;
 
@@ -118,4 +118,23 @@ fn the_base_includes_the_writes_of_an_unfinished_resync() {
             .iter()
             .any(|it| matches!(it, WorkerEffect::Store(StoreEffect::Clear { .. })))
     );
+}
+
+#[test]
+fn a_copy_is_complete_only_when_its_log_reaches_its_newest_record() {
+    let mut harness = former_member(1);
+    start_run(&mut harness, RUN, 2);
+    let revision = Revision { loss_epoch: LossEpoch(0), op: Op(3) };
+    let records = vec![Record { key: "k".into(), value: "v".into(), revision }.into()];
+    let (set, run, read_at) = (SET, RUN, Op(2));
+    harness.peer(
+        20,
+        PeerMessage::CopyChunk { set, run, after: None, through: None, read_at, records },
+    );
+    harness.input(WorkerInput::ChunkStored { set, run, through: None });
+    let log_end = |it: &WorkerHarness| it.worker.replica(SET)?.stale_log_end().map(|end| end.op);
+    assert_eq!(log_end(&harness), None);
+    let feed = harness.prepare(5, vec![entry(5, 3)], 3);
+    harness.peer(20, feed);
+    assert_eq!(log_end(&harness), Some(Op(3)));
 }
