@@ -7,6 +7,7 @@ use tandem_local::{ADMIN, CLIENT, Load, status};
 use tandem_protocol::status::Status;
 use tandem_protocol::types::ServerId;
 
+use super::test_cluster::was_killed;
 use super::{TestCluster, wait};
 
 /// The timeout for a cluster to become healthy after a start or a failure.
@@ -22,10 +23,16 @@ pub fn client(cluster: &TestCluster) -> Client {
 }
 
 /// Waits until every key set is available with all its replicas, and no recovery is in progress.
+/// A status from before the metaserver has noticed that a server was killed does not count.
 pub fn until_healthy(client: &Client) -> Status {
     wait::until("all replicas of all key sets", RECOVERY_TIMEOUT, || {
         let status = block_on(status::fetch(client)).map_err(|error| format!("{error:#}"))?;
-        if status::is_healthy(&status) { Ok(status) } else { Err(format!("{:?}", status.sets)) }
+        let mut members = status.servers.iter().filter(|it| it.primary_of + it.secondary_of > 0);
+        match members.find(|it| was_killed(it.process)) {
+            Some(server) => Err(format!("the process of a member was killed: {server:?}")),
+            None if status::is_healthy(&status) => Ok(status),
+            None => Err(format!("{:?}", status.sets)),
+        }
     })
 }
 

@@ -2,9 +2,10 @@
 
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use tandem_local::{Cluster, ClusterSpec};
+use tandem_local::{Cluster, ClusterSpec, Role};
 
 /// The binary under test, which cargo built for this run.
 pub const BINARY: &str = env!("CARGO_BIN_EXE_tandem");
@@ -40,6 +41,23 @@ impl TestCluster {
             .unwrap_or_else(|error| panic!("the cluster was not started: {error:#}"));
         cluster
     }
+
+    /// `Cluster::kill`, after which `until_healthy` waits for the process to be replaced.
+    pub fn kill(&mut self, role: Role) -> anyhow::Result<()> {
+        let pid = self.cluster.process(role)?.pid;
+        KILLED.lock().expect("no thread panics with the lock").push(pid.unsigned_abs());
+        self.cluster.kill(role)
+    }
+}
+
+/// The processes that `TestCluster::kill` has killed, in all tests.
+static KILLED: Mutex<Vec<u32>> = Mutex::new(Vec::new());
+
+/// Whether `TestCluster::kill` has killed this process, and no other process has reused its PID.
+pub(super) fn was_killed(pid: u32) -> bool {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    stat.rsplit_once(") ").is_none_or(|(_, state)| state.starts_with(['Z', 'X']))
+        && KILLED.lock().expect("no thread panics with the lock").contains(&pid)
 }
 
 impl Deref for TestCluster {

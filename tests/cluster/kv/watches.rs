@@ -5,8 +5,8 @@
 //! Method: each writer stores increasing numbers in its own key, and a watch must see each number.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, spawn};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use tandem::client::{Client, Session, WatchEvent, WatchFrom, block_on};
 use tandem_local::{ADMIN, CLIENT, ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
-use crate::cluster::harness::{TestCluster, busiest, client, until_healthy};
+use crate::cluster::harness::{TestCluster, busiest, client, until_healthy, wait};
 
 const WRITERS: usize = 8;
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,12 +34,14 @@ fn count(session: Session, key: String, stop: Arc<AtomicBool>) -> JoinHandle<(Ve
     })
 }
 
-/// Collects the numbers of all writers, until it has seen each writer's final key `end/N`.
-fn follow(client: &Client) -> JoinHandle<BTreeMap<String, Vec<u64>>> {
+/// The numbers that a watch has delivered for each key.
+type DeliveredNumbers = Mutex<BTreeMap<String, Vec<u64>>>;
+
+/// Collects the numbers of all writers, until it has seen each writer's final value `end`.
+fn follow(client: &Client, seen: Arc<DeliveredNumbers>) -> JoinHandle<()> {
     let mut watch = client.session().watch("count/", WatchFrom::Now);
     block_on(watch.ready()).expect("the cluster serves");
     spawn(move || {
-        let mut seen: BTreeMap<String, Vec<u64>> = BTreeMap::new();
         let mut ended = 0;
         while ended < WRITERS {
             let event = block_on(watch.next()).expect("the watch continues");
@@ -51,12 +53,24 @@ fn follow(client: &Client) -> JoinHandle<BTreeMap<String, Vec<u64>>> {
                 "end" => ended += 1,
                 number => {
                     let number = number.parse().expect("a number");
-                    seen.entry(text(&key)).or_default().push(number);
+                    seen.lock().expect("no panic").entry(text(&key)).or_default().push(number);
                 }
             }
         }
-        seen
     })
+}
+
+/// Waits until the watch has delivered ten numbers of `key` that were written after this call. A
+/// new replica gets the older watch history only in the background, so a watch that lags behind at
+/// a second failure may be restarted (rule 24).
+fn until_caught_up(session: &Session, seen: &DeliveredNumbers, key: &str) {
+    let item = block_on(session.get(key.to_owned())).expect("the cluster serves").item;
+    let stored = item.map_or(0, |it| String::from_utf8_lossy(&it.value).parse().expect("a number"));
+    wait::until("the watch to catch up", TIMEOUT, || {
+        let seen = seen.lock().expect("no panic");
+        let later = seen.get(key).into_iter().flatten().filter(|it| **it > stored).count();
+        if later >= 10 { Ok(()) } else { Err(format!("{later} numbers of {key} after {stored}")) }
+    });
 }
 
 #[test]
@@ -65,17 +79,22 @@ fn a_watch_delivers_every_change_once_and_in_order() {
     let client = client(&cluster);
     until_healthy(&client);
     let session = client.session().with_timeout(TIMEOUT);
-    let following = follow(&client);
+    let seen = Arc::new(DeliveredNumbers::default());
+    let following = follow(&client, seen.clone());
     let stop = Arc::new(AtomicBool::new(false));
     let key = |writer: usize| format!("count/{writer}");
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| count(client.session().with_timeout(TIMEOUT), key(writer), stop.clone()))
         .collect();
+    let until_steady = || {
+        let status = until_healthy(&client);
+        (0..WRITERS).for_each(|writer| until_caught_up(&session, &seen, &key(writer)));
+        status
+    };
     for _ in 0..2 {
-        let victim = busiest(&until_healthy(&client));
-        cluster.kill(Role::Server(victim)).expect("a running server");
+        cluster.kill(Role::Server(busiest(&until_steady()))).expect("a running server");
     }
-    until_healthy(&client);
+    until_steady();
     let move_away = |arguments: [&str; 2]| {
         let mut command = cluster.client(ADMIN);
         let output = command.arg("admin").args(arguments).output().expect("the process runs");
@@ -88,7 +107,8 @@ fn a_watch_delivers_every_change_once_and_in_order() {
     for writer in 0..WRITERS {
         block_on(session.put(key(writer), "end")).expect("the cluster serves");
     }
-    let seen = following.join().expect("it follows");
+    following.join().expect("it follows");
+    let seen = seen.lock().expect("no panic");
     for (writer, (stored, last)) in written.iter().enumerate() {
         let seen = seen.get(&key(writer)).cloned().unwrap_or_default();
         assert!(seen.is_sorted_by(|a, b| a < b), "writer {writer}: a change arrived twice or late");
