@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::collections::ValueKind;
 use crate::types::{Expiry, Key, KeySet, Record, Revision, Value};
 
 /// The version of the data that a cluster may write (rule 35).
