@@ -67,7 +67,8 @@ impl Tree<'_, '_> {
             return Ok(());
         }
         self.pages.mark_changed();
-        remove_from(self.pages, self.root, ranks)?;
+        let is_single = ranks.end - ranks.start == 1;
+        remove_from(self.pages, self.root, ranks, is_single)?;
         self.shrink_root()
     }
 
@@ -154,6 +155,7 @@ fn remove_from(
     pages: &mut WorkingPages<'_>,
     node: &mut TreeNode,
     ranks: Range<u64>,
+    is_single: bool,
 ) -> Result<(), Stop> {
     match node {
         TreeNode::Leaf(entries) => drop(entries.drain(ranks.start as usize..ranks.end as usize)),
@@ -161,13 +163,13 @@ fn remove_from(
             for (index, ranks) in overlaps(children, ranks).into_iter().rev() {
                 let ChildPage { page, separator, len, .. } = children[index].clone();
                 // The path to a single entry is deleted right away, so a pop leaves no garbage.
-                if ranks == (0..len) && len > 1 {
+                if ranks == (0..len) && !is_single {
                     pages.detach(Subtree { page, height: *child_height });
                     children.remove(index);
                     continue;
                 }
                 let mut node = pages.take(&children[index], *child_height)?;
-                remove_from(pages, &mut node, ranks)?;
+                remove_from(pages, &mut node, ranks, is_single)?;
                 if node.width() == 0 {
                     children.remove(index);
                 } else {
