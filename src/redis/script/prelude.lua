@@ -188,6 +188,9 @@ end
 
 ---- The environment
 
+for _, name in ipairs({ "bit", "cjson", "cmsgpack", "struct" }) do
+    globals[name] = read_only(host[name])
+end
 globals.coroutine = read_only(coroutine)
 globals.math = read_only(math)
 globals.os = read_only({ clock = host.clock })
