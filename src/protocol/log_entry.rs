@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::message::Outcome;
-use crate::row::{Expiration, RowChange};
+use crate::row::{Expiration, RowChange, ValueKind};
 use crate::types::{
     Change, Epoch, Expiry, Key, LogEntryId, Op, Origin, TransactionChange, Value, Written,
 };
@@ -51,6 +51,7 @@ pub struct KeyChange<'a> {
     pub expiry: Option<Expiry>,
     /// The expiration that the row stores. It is `Never` unless the entry is `EntryChange::Rows`.
     pub expiration: Expiration,
+    pub kind: ValueKind,
 }
 
 impl From<Change> for EntryChange {
@@ -138,12 +139,12 @@ impl ReplicationLogEntry {
                 (key, value.as_ref(), *expiry)
             }
             EntryChange::Rows(change) => {
-                let RowChange { ref key, ref value, expiration } = change.rows[index];
+                let RowChange { ref key, ref value, expiration, kind } = change.rows[index];
                 let expiry = expiration.deadline();
-                return KeyChange { key, value: value.as_ref(), expiry, expiration };
+                return KeyChange { key, value: value.as_ref(), expiry, expiration, kind };
             }
         };
-        KeyChange { key, value, expiry, expiration: Expiration::Never }
+        KeyChange { key, value, expiry, expiration: Expiration::Never, kind: ValueKind::String }
     }
 
     /// Returns all values in the entry, including those of its outcome.

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::collections::CollectionSummary;
 pub use crate::collections::ValueKind;
 use crate::types::{Expiry, Key, KeySet, Record, Revision, Value};
 
@@ -87,12 +88,24 @@ impl Expiration {
     }
 }
 
+/// The length that users see: the bytes of a string, or the elements of a collection.
+#[must_use]
+pub fn length_of(kind: ValueKind, value: &Value) -> u64 {
+    if kind.is_collection() {
+        CollectionSummary::of(value).map_or(0, |it| it.len)
+    } else {
+        value.len() as u64
+    }
+}
+
 /// A row without its key, as a point read returns it.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct StoredValue {
     pub value: Value,
     pub revision: Revision,
     pub expiration: Expiration,
+    /// For a collection, `value` is its header (rule 53).
+    pub kind: ValueKind,
 }
 
 /// A stored row: a user's key, or a system row.
@@ -102,18 +115,27 @@ pub struct Row {
     pub value: Value,
     pub revision: Revision,
     pub expiration: Expiration,
+    /// For a collection, `value` is its header (rule 53).
+    pub kind: ValueKind,
 }
 
 impl Row {
     #[must_use]
-    pub fn new(key: Key, StoredValue { value, revision, expiration }: StoredValue) -> Row {
-        Row { key, value, revision, expiration }
+    pub fn new(key: Key, StoredValue { value, revision, expiration, kind }: StoredValue) -> Row {
+        Row { key, value, revision, expiration, kind }
     }
 
-    /// Converts rows to the records of format 1. Returns `None` if that would drop an expiration.
+    /// Whether a record of format 1 cannot represent the row.
+    #[must_use]
+    pub fn needs_format_2(&self) -> bool {
+        self.expiration != Expiration::Never || self.kind.is_collection()
+    }
+
+    /// Converts rows to the records of format 1. Returns `None` if that would drop an expiration or
+    /// a kind.
     #[must_use]
     pub fn to_records(rows: &[Row]) -> Option<Vec<Record>> {
-        let is_lossless = rows.iter().all(|row| row.expiration == Expiration::Never);
+        let is_lossless = !rows.iter().any(Row::needs_format_2);
         is_lossless.then(|| rows.iter().cloned().map(Record::from).collect())
     }
 
@@ -125,14 +147,14 @@ impl Row {
 }
 
 impl From<Row> for StoredValue {
-    fn from(Row { value, revision, expiration, .. }: Row) -> StoredValue {
-        StoredValue { value, revision, expiration }
+    fn from(Row { value, revision, expiration, kind, .. }: Row) -> StoredValue {
+        StoredValue { value, revision, expiration, kind }
     }
 }
 
 impl From<Record> for Row {
     fn from(Record { key, value, revision }: Record) -> Row {
-        Row { key, value, revision, expiration: Expiration::Never }
+        Row { key, value, revision, expiration: Expiration::Never, kind: ValueKind::String }
     }
 }
 
@@ -149,21 +171,28 @@ pub struct RowChange {
     /// `None` for a delete.
     pub value: Option<Value>,
     pub expiration: Expiration,
+    /// For a collection, `value` is its header (rule 53).
+    pub kind: ValueKind,
 }
 
 impl RowChange {
     /// An upper bound on the encoded size of a change, apart from its key and value.
     pub const OVERHEAD_BYTES: usize = 32;
 
-    /// Stores a row that does not expire.
+    /// Stores a string that does not expire.
     #[must_use]
     pub fn put(key: Key, value: Value) -> RowChange {
-        RowChange { key, value: Some(value), expiration: Expiration::Never }
+        RowChange {
+            key,
+            value: Some(value),
+            expiration: Expiration::Never,
+            kind: ValueKind::String,
+        }
     }
 
     #[must_use]
     pub fn delete(key: Key) -> RowChange {
-        RowChange { key, value: None, expiration: Expiration::Never }
+        RowChange { key, value: None, expiration: Expiration::Never, kind: ValueKind::String }
     }
 
     /// An upper bound on the encoded size.

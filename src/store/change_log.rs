@@ -217,7 +217,7 @@ mod tests {
     use std::convert::Infallible;
     use std::iter::once;
 
-    use tandem_protocol::row::Expiration;
+    use tandem_protocol::row::{Expiration, ValueKind};
     use tandem_protocol::types::{Revision, Value};
 
     use super::*;
@@ -279,7 +279,12 @@ mod tests {
         change_log.push(Op(3), once(&b"later"[..]));
         let read = |after, value_bytes| {
             let (value, revision) = (Value::from(vec![0; value_bytes]), Revision::default());
-            let found = StoredValue { value, revision, expiration: Expiration::Never };
+            let found = StoredValue {
+                value,
+                revision,
+                expiration: Expiration::Never,
+                kind: ValueKind::String,
+            };
             let read = |_: &[u8]| Ok::<_, Infallible>(Some(found.clone()));
             let Ok(changes) = change_log.changes(Op(after), Op(3), 64, 256 << 10, read);
             changes.map(|it| (it.through, it.records.len()))

@@ -51,7 +51,7 @@ impl SavedRow {
     /// The changes that an intent applies, when the TTL clock reads `now`.
     pub fn of_intent(intent: &Intent, now: Expiry) -> impl Iterator<Item = SavedRow> {
         let rows = intent.rows.iter().filter(|row| !is_system(&row.key)).cloned();
-        rows.map(move |RowChange { key, value, expiration }| {
+        rows.map(move |RowChange { key, value, expiration, .. }| {
             let ttl_ms = expiration.deadline().map(|it| it.0.saturating_sub(now.0));
             SavedRow::new(key, value, ttl_ms, expiration.lease())
         })

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{AckLevel, Outcome};
-use crate::row::LeaseId;
+use crate::row::{LeaseId, ValueKind};
 use crate::types::{
     Configuration, Expiry, Key, Op, Position, Record, Revision, ServerId, Value, Written,
 };
@@ -23,13 +23,15 @@ pub enum Reply {
         ttl_ms: Option<u64>,
         lease: Option<LeaseId>,
     },
-    /// Like `FoundWithTtl`, with the value's length instead of the value.
+    /// Like `FoundWithTtl`, with the value's length instead of the value. The length of a
+    /// collection is its number of elements.
     Stat {
         position: Position,
         revision: Revision,
         length: u64,
         ttl_ms: Option<u64>,
         lease: Option<LeaseId>,
+        kind: ValueKind,
     },
     /// The key to read or delete does not exist.
     Absent { position: Position },
@@ -78,6 +80,8 @@ pub struct ChangeEvent {
     pub ttl_ms: Option<u64>,
     /// The lease that the key is attached to, if any.
     pub lease: Option<LeaseId>,
+    /// For a collection, `value` is empty, except that `ScanRows` and `WatchRows` return its header.
+    pub kind: ValueKind,
 }
 
 /// The reason that a request was refused. The refused attempt had no effect. Append-only.
@@ -132,6 +136,8 @@ pub enum Refusal {
     ReservedKey,
     /// The leases and lock waiters of the key set have reached `bytes_max` of memory.
     TooManyLeases { bytes_max: u32 },
+    /// The key holds a value of this kind, which the command does not apply to (rule 53).
+    WrongKind { kind: ValueKind },
 }
 
 /// The reason that the stored data does not allow an operation. The operation had no effect.

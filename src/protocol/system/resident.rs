@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::is_system;
 use crate::message::{LeaseKind, LeaseState, SetRevision, TransactionId, TransactionNonce};
-use crate::row::{Expiration, FormatVersion, RowChange};
+use crate::row::{Expiration, FormatVersion, RowChange, ValueKind};
 use crate::types::{Expiry, Key, KeySet, Revision, Value};
 
 pub const RESIDENT_PREFIX: &[u8] = b"\0tandem{\0\0";
@@ -71,6 +71,7 @@ struct EncodedRowChange<'a> {
     #[serde(borrow)]
     value: Option<&'a [u8]>,
     expiration: Expiration,
+    kind: ValueKind,
 }
 
 /// The stored state of a lease (rule 45).
@@ -165,10 +166,11 @@ impl Intent {
     pub fn decode(encoded: &Value) -> Option<Intent> {
         let EncodedIntent { id, timeout_ms, shared, rows } = postcard::from_bytes(encoded).ok()?;
         let share = |bytes: &[u8]| encoded.slice_ref(bytes);
-        let row = |EncodedRowChange { key, value, expiration }| RowChange {
+        let row = |EncodedRowChange { key, value, expiration, kind }| RowChange {
             key: share(key),
             value: value.map(share),
             expiration,
+            kind,
         };
         let (shared, rows) = (shared.into_iter().map(share), rows.into_iter().map(row));
         Some(Intent { id, timeout_ms, shared: shared.collect(), rows: rows.collect() })
@@ -220,7 +222,7 @@ mod tests {
             (
                 ResidentRow::Intent(intent),
                 b"\x03\x09",
-                b"\x09\x03\x01\x02\x07\x01\x01a\x02\x01b\x01\0\x02\x03\x05\x01c\0\0",
+                b"\x09\x03\x01\x02\x07\x01\x01a\x02\x01b\x01\0\x02\x03\x05\0\x01c\0\0\0",
             ),
             (ResidentRow::Record { nonce, intents }, b"\x04\x09", b"\x01\x03\x01\x02"),
             (

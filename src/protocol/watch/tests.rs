@@ -4,6 +4,7 @@
 
 use super::*;
 use crate::message::Rejection;
+use crate::row::ValueKind;
 use crate::types::{Key, Op, Revision, Value};
 
 const CLUSTER: ClusterId = ClusterId([1; 16]);
@@ -31,7 +32,15 @@ impl Cluster {
             let value = Some(Value::from("v"));
             self.log.push((
                 set,
-                ChangeEvent { key, value, revision, age_ms: 0, ttl_ms: None, lease: None },
+                ChangeEvent {
+                    key,
+                    value,
+                    revision,
+                    age_ms: 0,
+                    ttl_ms: None,
+                    lease: None,
+                    kind: ValueKind::String,
+                },
             ));
         }
     }

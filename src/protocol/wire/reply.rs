@@ -16,7 +16,7 @@ use super::pieces::{VectoredBuffer, find};
 use super::raw::BorrowedBytes;
 use crate::limits::LARGE_BYTES;
 use crate::message::{AckLevel, ChangeEvent, Outcome, Refusal, Rejection, Reply};
-use crate::row::LeaseId;
+use crate::row::{LeaseId, ValueKind};
 use crate::types::{Configuration, Expiry, Op, Position, Record, Revision, Value, Written};
 
 #[derive(Serialize, Deserialize)]
@@ -38,6 +38,7 @@ enum ReplyHeader<'a> {
         length: u64,
         ttl_ms: Option<u64>,
         lease: Option<LeaseId>,
+        kind: ValueKind,
     },
     Absent {
         position: Position,
@@ -164,8 +165,8 @@ fn header(reply: &Reply) -> ReplyHeader<'_> {
         Reply::FoundWithTtl { position, revision, ttl_ms, lease, .. } => {
             Header::FoundWithTtl { position, revision, ttl_ms, lease }
         }
-        Reply::Stat { position, revision, length, ttl_ms, lease } => {
-            Header::Stat { position, revision, length, ttl_ms, lease }
+        Reply::Stat { position, revision, length, ttl_ms, lease, kind } => {
+            Header::Stat { position, revision, length, ttl_ms, lease, kind }
         }
         Reply::Absent { position } => Header::Absent { position },
         Reply::Written { position, written, ack_level } => {
@@ -218,8 +219,8 @@ pub fn decode_reply<'a>(frame: impl Into<Frame<'a>>) -> Result<Reply, WireError>
         Header::FoundWithTtl { position, revision, ttl_ms, lease } => {
             Reply::FoundWithTtl { position, revision, value: value(), ttl_ms, lease }
         }
-        Header::Stat { position, revision, length, ttl_ms, lease } => {
-            Reply::Stat { position, revision, length, ttl_ms, lease }
+        Header::Stat { position, revision, length, ttl_ms, lease, kind } => {
+            Reply::Stat { position, revision, length, ttl_ms, lease, kind }
         }
         Header::Absent { position } => Reply::Absent { position },
         Header::Written { position, written, ack_level } => {
@@ -294,11 +295,12 @@ struct ChangeEventHeader<'a> {
     age_ms: u32,
     ttl_ms: Option<u64>,
     lease: Option<LeaseId>,
+    kind: ValueKind,
 }
 
 impl ChangeEventHeader<'_> {
     fn of(event: &ChangeEvent) -> ChangeEventHeader<'_> {
-        let ChangeEvent { ref key, ref value, revision, age_ms, ttl_ms, lease } = *event;
+        let ChangeEvent { ref key, ref value, revision, age_ms, ttl_ms, lease, kind } = *event;
         ChangeEventHeader {
             key: BorrowedBytes(key),
             value: value.as_deref().map(BorrowedBytes),
@@ -306,12 +308,13 @@ impl ChangeEventHeader<'_> {
             age_ms,
             ttl_ms,
             lease,
+            kind,
         }
     }
 
     fn share(self, frame: Frame<'_>) -> ChangeEvent {
-        let ChangeEventHeader { key, value, revision, age_ms, ttl_ms, lease } = self;
+        let ChangeEventHeader { key, value, revision, age_ms, ttl_ms, lease, kind } = self;
         let value = value.map(|it| it.share(frame));
-        ChangeEvent { key: key.share(frame), value, revision, age_ms, ttl_ms, lease }
+        ChangeEvent { key: key.share(frame), value, revision, age_ms, ttl_ms, lease, kind }
     }
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use tandem_protocol::message::{ChangeEvent, Rejection, Reply};
+use tandem_protocol::row::ValueKind;
 use tandem_protocol::types::{Key, Op, Position, Record, Revision, Value};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -153,6 +154,7 @@ impl Primary {
                     age_ms: 0,
                     ttl_ms: None,
                     lease: None,
+                    kind: ValueKind::String,
                 });
             }
         }

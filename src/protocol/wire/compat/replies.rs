@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::released::{self, Answer};
 use crate::message::{AckLevel, ChangeEvent, Command, FEATURE_KEY_RULES, Refusal, Reply};
+use crate::row::ValueKind;
 use crate::types::{Position, Record, Revision, Value};
 
 /// In the ID of an answer: only the primary has acknowledged the write. Clients with
@@ -113,7 +114,14 @@ fn upgrade_page(command: &Command, position: Position, records: &[Record]) -> Op
         }
         (Command::Stat { .. }, [record]) => {
             let (revision, length) = (record.revision, number_of(&record.value)?);
-            Reply::Stat { position, revision, length, ttl_ms: ttl_of(record)?, lease: None }
+            Reply::Stat {
+                position,
+                revision,
+                length,
+                ttl_ms: ttl_of(record)?,
+                lease: None,
+                kind: ValueKind::String,
+            }
         }
         (Command::Transaction { .. }, _) => Reply::Records { position, records: records.to_vec() },
         (Command::Watch { .. }, _) => Reply::Events { position, events: upgrade_events(records)? },
@@ -136,7 +144,7 @@ fn number_of(bytes: &[u8]) -> Option<u64> {
 
 /// The record's key is the event's key, its TTL if it has one, its age, and its type.
 pub(super) fn downgrade_event(event: ChangeEvent) -> Record {
-    let ChangeEvent { key, value, revision, age_ms, ttl_ms, lease: _ } = event;
+    let ChangeEvent { key, value, revision, age_ms, ttl_ms, .. } = event;
     let mut bytes = Vec::with_capacity(key.len() + 13);
     bytes.extend_from_slice(&key);
     let kind = match (&value, ttl_ms) {
@@ -175,6 +183,7 @@ fn upgrade_event(record: &Record) -> Option<ChangeEvent> {
         age_ms: u32::from_le_bytes(*age_ms),
         ttl_ms,
         lease: None,
+        kind: ValueKind::String,
     })
 }
 
@@ -195,9 +204,10 @@ pub fn downgrade_refusal(refusal: Refusal) -> released::Refusal {
         Refusal::Lost => Old::Lost,
         Refusal::Uninitialized => Old::Unborn,
         Refusal::UnknownSet => Old::UnknownSet,
-        Refusal::Unsupported | Refusal::FormatNotFinalized | Refusal::ReservedKey => {
-            Old::Unsupported
-        }
+        Refusal::Unsupported
+        | Refusal::WrongKind { .. }
+        | Refusal::FormatNotFinalized
+        | Refusal::ReservedKey => Old::Unsupported,
         Refusal::Malformed | Refusal::TooManySteps { .. } => Old::Malformed,
         Refusal::TooManyTtls { bytes_max } | Refusal::TooManyLeases { bytes_max } => {
             Old::TooManyExpire { bytes_max }

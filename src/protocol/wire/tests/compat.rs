@@ -10,6 +10,7 @@ use crate::message::{
     FEATURE_STRICT_UPDATES, KeyUpdate, Membership, Only, ReadConsistency, Refusal, SizeLimits,
     TRANSACTION_KEYS_MAX, Update,
 };
+use crate::row::ValueKind;
 use crate::time::Span;
 use crate::types::{Epoch, KeySet, Op, Record};
 use crate::wire::compat::released::{Answer, Operation};
@@ -152,7 +153,8 @@ fn the_old_encoding_is_that_of_the_second_release() {
             revision,
             length: 5,
             ttl_ms: Some(7),
-            lease: None
+            lease: None,
+            kind: ValueKind::String
         }),
         page
     );

@@ -7,9 +7,9 @@
 //! acknowledged a message that was sent after the read arrived. None of them knew a later primary
 //! at that time, and any later primary would be one of them.
 
-use tandem_protocol::message::{Command, ReadConsistency, Reply, Request};
+use tandem_protocol::message::{Command, ReadConsistency, Refusal, Reply, Request};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::{Expiration, LeaseId, StoredValue};
+use tandem_protocol::row::{Expiration, LeaseId, StoredValue, ValueKind, length_of};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Epoch, Expiry, Key, Op, Position, RequestHandle, Revision, Value};
 
@@ -28,17 +28,19 @@ pub struct FoundKey {
     revision: Revision,
     ttl_ms: Option<u64>,
     lease: Option<LeaseId>,
+    kind: ValueKind,
 }
 
 impl FoundKey {
     #[inline]
     pub fn new(stored: StoredValue, leases: &LeaseTable, now: Expiry) -> FoundKey {
-        let StoredValue { value, revision, expiration } = stored;
+        let StoredValue { value, revision, expiration, kind } = stored;
         FoundKey {
             value,
             revision,
             ttl_ms: leases.remaining_ttl_ms(expiration, now),
             lease: expiration.lease(),
+            kind,
         }
     }
 }
@@ -205,15 +207,23 @@ impl PointRead {
 
     #[inline]
     pub fn reply(self, position: Position, found: FoundKey) -> Reply {
-        let FoundKey { value, revision, ttl_ms, lease } = found;
+        let FoundKey { value, revision, ttl_ms, lease, kind } = found;
         match self {
+            PointRead::Get | PointRead::GetWithTtl if kind.is_collection() => {
+                Reply::Refused(Refusal::WrongKind { kind })
+            }
             PointRead::Get => Reply::Found { position, revision, value },
             PointRead::GetWithTtl => {
                 Reply::FoundWithTtl { position, revision, value, ttl_ms, lease }
             }
-            PointRead::Stat => {
-                Reply::Stat { position, revision, length: value.len() as u64, ttl_ms, lease }
-            }
+            PointRead::Stat => Reply::Stat {
+                position,
+                revision,
+                length: length_of(kind, &value),
+                ttl_ms,
+                lease,
+                kind,
+            },
         }
     }
 }

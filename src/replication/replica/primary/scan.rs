@@ -190,11 +190,19 @@ impl Primary {
             (state.position_at(started_at), through.is_some(), ctx.ttl_time());
         let reply = match command {
             Command::ScanRows { .. } => {
-                let event = |Row { key, value, revision, expiration }| {
+                let event = |Row { key, value, revision, expiration, kind }| {
                     let deadline = expiration.deadline().or(state.expiries.of(&key));
                     let (ttl_ms, lease) =
                         (deadline.map(|it| remaining_ttl_ms(it, now)), expiration.lease());
-                    ChangeEvent { key, value: Some(value), revision, age_ms: 0, ttl_ms, lease }
+                    ChangeEvent {
+                        key,
+                        value: Some(value),
+                        revision,
+                        age_ms: 0,
+                        ttl_ms,
+                        lease,
+                        kind,
+                    }
                 };
                 Reply::Rows {
                     position,

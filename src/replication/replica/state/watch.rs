@@ -100,7 +100,8 @@ impl ReplicaState {
         }
         let page = history.page(after, bytes_max, is_wanted);
         let event =
-            |WatchHistoryEntry { op, committed_at, key, value, expiry, lease }| ChangeEvent {
+            |WatchHistoryEntry { op, committed_at, key, value, expiry, lease, kind }| ChangeEvent {
+                kind,
                 key,
                 value,
                 revision: self.revision_at(op),
@@ -167,7 +168,7 @@ impl WatchState {
             return;
         }
         let mut older = older.unwrap_or_else(|| empty_history(after, ctx));
-        for ChangeEvent { key, value, revision, age_ms, ttl_ms, lease } in events {
+        for ChangeEvent { key, value, revision, age_ms, ttl_ms, lease, kind } in events {
             // A malformed page is dropped, because the history must have no gap.
             if !(older.last().max(after.next())..=through).contains(&revision.op) {
                 return;
@@ -180,7 +181,7 @@ impl WatchState {
                 older.push(
                     revision.op,
                     committed_at,
-                    KeyChange { key: &key, value: value.as_ref(), expiry, expiration },
+                    KeyChange { key: &key, value: value.as_ref(), expiry, expiration, kind },
                 );
             }
         }

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use tandem_protocol::limits::LARGE_BYTES;
-use tandem_protocol::row::{Expiration, LeaseId};
+use tandem_protocol::row::{Expiration, LeaseId, ValueKind};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Expiry, Key, KeyChange, Op, Value};
 
@@ -29,6 +29,7 @@ pub struct WatchHistoryEntry {
     pub value: Option<Value>,
     pub expiry: Option<Expiry>,
     pub lease: Option<LeaseId>,
+    pub kind: ValueKind,
 }
 
 /// Consecutive changes under one prefix.
@@ -67,6 +68,7 @@ struct PackedHistoryEntry {
     value: PackedValue,
     /// Includes the deadlines of format 1.
     expiration: Expiration,
+    kind: ValueKind,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -195,7 +197,8 @@ impl WatchHistoryBlock {
             }
         };
         let expiration = change.expiry.map_or(change.expiration, Expiration::At);
-        let packed = PackedHistoryEntry { op, committed_at, key, value, expiration };
+        let packed =
+            PackedHistoryEntry { op, committed_at, key, value, expiration, kind: change.kind };
         let bytes = packed.bytes();
         self.bytes += bytes;
         self.changes.push(packed);
@@ -223,7 +226,7 @@ impl WatchHistoryBlock {
                 Some(Value::copy_from_slice(&self.buffer[start..][..*length as usize]))
             }
         };
-        let PackedHistoryEntry { op, committed_at, expiration, .. } = *packed;
+        let PackedHistoryEntry { op, committed_at, expiration, kind, .. } = *packed;
         WatchHistoryEntry {
             op,
             committed_at,
@@ -231,6 +234,7 @@ impl WatchHistoryBlock {
             value,
             expiry: expiration.deadline(),
             lease: expiration.lease(),
+            kind,
         }
     }
 }
@@ -265,6 +269,7 @@ mod tests {
                 .then(|| Value::from("v".repeat((op * 13 % 37) as usize))),
             expiry: op.is_multiple_of(7).then_some(Expiry(op)),
             lease: (op % 7 == 1).then_some(LeaseId { set: KeySet(1), nonce: op }),
+            kind: ValueKind::ALL[op as usize % ValueKind::ALL.len()],
         })
     }
 
@@ -272,8 +277,13 @@ mod tests {
         let mut history = WatchHistory::new(Op(after), 300);
         for it in (after + 1..=last).flat_map(changes_of) {
             let expiration = it.lease.map_or(Expiration::Never, Expiration::WithLease);
-            let change =
-                KeyChange { key: &it.key, value: it.value.as_ref(), expiry: it.expiry, expiration };
+            let change = KeyChange {
+                key: &it.key,
+                value: it.value.as_ref(),
+                expiry: it.expiry,
+                expiration,
+                kind: it.kind,
+            };
             history.push(it.op, it.committed_at, change);
         }
         history

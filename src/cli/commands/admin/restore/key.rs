@@ -298,6 +298,7 @@ mod tests {
     //! Goal: no race and no unknown outcome makes a restore overwrite a lock or a newer write.
     //! Method: hand-built replies for such races.
 
+    use tandem_protocol::row::ValueKind;
     use tandem_protocol::types::{Op, Position, Revision};
 
     use super::*;
@@ -316,6 +317,7 @@ mod tests {
             length: 3,
             ttl_ms,
             lease: None,
+            kind: ValueKind::String,
         })
     }
 
@@ -371,8 +373,14 @@ mod tests {
     #[test]
     fn a_key_with_a_lease_in_another_key_set_is_kept() {
         let (position, lease) = (Position::default(), Some(LeaseId { set: KeySet(1), nonce: 2 }));
-        let attached =
-            Reply::Stat { position, revision: revision(4), length: 3, ttl_ms: None, lease };
+        let attached = Reply::Stat {
+            position,
+            revision: revision(4),
+            length: 3,
+            ttl_ms: None,
+            lease,
+            kind: ValueKind::String,
+        };
         let skipped = RestoreOutcome::Skipped(SkipReason::HasTtl);
         assert_eq!(after(OVER, [Ok(attached)]), RestoreStep::Done(skipped));
     }

@@ -33,6 +33,7 @@ impl<'a> ReplicaRows<'a> {
         for entry in &replica.window {
             let changes = entry.changes().map(|it| RowChange {
                 key: it.key.clone(),
+                kind: it.kind,
                 value: it.value.cloned(),
                 expiration: it.expiry.map_or(it.expiration, Expiration::At),
             });
@@ -43,8 +44,9 @@ impl<'a> ReplicaRows<'a> {
 
     /// Applies changes on top of the stored rows.
     pub fn apply(&mut self, changes: impl IntoIterator<Item = RowChange>, revision: Revision) {
-        for RowChange { key, value, expiration } in changes {
-            self.newer.insert(key, value.map(|value| StoredValue { value, revision, expiration }));
+        for RowChange { key, value, expiration, kind } in changes {
+            self.newer
+                .insert(key, value.map(|value| StoredValue { value, revision, expiration, kind }));
         }
     }
 

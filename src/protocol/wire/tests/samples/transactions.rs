@@ -6,7 +6,7 @@ use crate::message::{
     LeaseInfo, LeaseKind, LeaseState, Outcome, Requirement, Resolution, ResolveCommand,
     SetRevision, Step, StepAction, StepResult, TransactionId, TransactionNonce, Update,
 };
-use crate::row::LeaseId;
+use crate::row::{LeaseId, ValueKind};
 
 const LEASE: LeaseId = LeaseId { set: SET, nonce: 77 };
 const ID: TransactionId =
@@ -116,6 +116,7 @@ fn replies() -> Vec<(&'static str, Reply)> {
         age_ms: 0,
         ttl_ms: None,
         lease: Some(LEASE),
+        kind: ValueKind::String,
     };
     vec![
         ("reply.results", executed(Outcome::Results(results))),

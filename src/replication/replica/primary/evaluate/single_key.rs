@@ -66,7 +66,7 @@ impl Evaluator<'_> {
         if row.is_indexed() && self.state.is_format_2(self.ctx) {
             return Mutation { written, ..Mutation::of_rows(rows.changes(), None) };
         }
-        let RowChange { key, value, expiration } = row.change();
+        let RowChange { key, value, expiration, .. } = row.change();
         let change = match (value, expiration.deadline()) {
             (Some(value), Some(deadline)) => EntryChange::Expiring(value, deadline),
             (Some(value), None) => EntryChange::Put(value),
@@ -215,7 +215,7 @@ impl Evaluator<'_> {
                 return Err(Refusal::TransactionTooLarge { bytes_max }.into());
             }
             is_indexed |= row.is_indexed();
-            let RowChange { key, value, expiration } = row.change();
+            let RowChange { key, value, expiration, .. } = row.change();
             parts.push(TransactionChange { key, value, expiry: expiration.deadline() });
         }
         if is_indexed && self.state.is_format_2(self.ctx) {

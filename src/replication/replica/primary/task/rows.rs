@@ -1,7 +1,7 @@
 //! The rows that a task reads and changes: its working copy of a part of the key set.
 
 use tandem_protocol::message::CurrentValue;
-use tandem_protocol::row::{Expiration, RowChange, StoredValue};
+use tandem_protocol::row::{Expiration, RowChange, StoredValue, ValueKind};
 use tandem_protocol::system::IndexEntry;
 use tandem_protocol::types::{Expiry, Key, Op, Revision, Value};
 
@@ -85,7 +85,7 @@ impl TaskRow {
     /// Sets the newest state of the key. `deadline` is its entry in the TTL table of format 1.
     pub fn load(&mut self, found: ValueIfPresent, deadline: Option<Expiry>) {
         self.indexed = found.as_ref().map_or(Expiration::Never, |it| it.expiration);
-        self.state = found.map(|StoredValue { value, revision, expiration }| KeyState {
+        self.state = found.map(|StoredValue { value, revision, expiration, .. }| KeyState {
             length: value.len(),
             value: if self.access.needs == RowNeed::Value { value } else { Value::new() },
             revision: Some(revision),
@@ -100,7 +100,7 @@ impl TaskRow {
     /// Takes the state of a key that exists and is unchanged.
     pub fn take_stored(&mut self) -> ValueIfPresent {
         let KeyState { value, revision, expiration, .. } = self.state.take()?;
-        Some(StoredValue { value, revision: revision?, expiration })
+        Some(StoredValue { value, revision: revision?, expiration, kind: ValueKind::String })
     }
 
     pub fn length(&self) -> Option<usize> {
@@ -140,7 +140,12 @@ impl TaskRow {
     /// The change of the key's own row.
     pub fn change(&self) -> RowChange {
         let value = self.state.as_ref().map(|it| it.value.clone());
-        RowChange { key: self.key.clone(), value, expiration: self.expiration() }
+        RowChange {
+            key: self.key.clone(),
+            value,
+            expiration: self.expiration(),
+            kind: ValueKind::String,
+        }
     }
 
     /// The changes that keep the indexes in step with the key's expiration (rules 43 and 45).

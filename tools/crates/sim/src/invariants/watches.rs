@@ -193,12 +193,21 @@ mod tests {
     use super::super::tests::*;
     use super::*;
     use crate::Process;
+    use tandem_protocol::row::ValueKind;
 
     const SET: KeySet = KeySet(0);
 
     fn change(op: u64, key: &'static str, value: &'static str) -> ChangeEvent {
         let (key, value) = (Key::from(key), Some(Value::from(value)));
-        ChangeEvent { key, value, revision: revision(op), age_ms: 0, ttl_ms: None, lease: None }
+        ChangeEvent {
+            key,
+            value,
+            revision: revision(op),
+            age_ms: 0,
+            ttl_ms: None,
+            lease: None,
+            kind: ValueKind::String,
+        }
     }
 
     /// The watch starts with a listing at op `start`.

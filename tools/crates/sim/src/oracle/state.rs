@@ -47,8 +47,12 @@ impl Committed {
         let (mut changes, mut index, mut resident) = (Vec::new(), Vec::new(), Vec::new());
         for change in entry.changes().filter(|_| !entry.is_no_op()) {
             let expiration = change.expiry.map_or(change.expiration, Expiration::At);
-            let row =
-                RowChange { key: change.key.clone(), value: change.value.cloned(), expiration };
+            let row = RowChange {
+                key: change.key.clone(),
+                value: change.value.cloned(),
+                expiration,
+                kind: change.kind,
+            };
             if let Some(key) = ResidentKey::decode(&row.key) {
                 let decode = |value| ResidentRow::decode(key, value).expect("a valid resident row");
                 resident.push((key, change.value.map(decode)));
@@ -154,9 +158,11 @@ pub struct State {
 
 impl State {
     pub fn apply(&mut self, revision: Revision, entry: &Committed) {
-        for RowChange { key, value, expiration } in entry.changes.iter().cloned() {
+        for RowChange { key, value, expiration, kind } in entry.changes.iter().cloned() {
             match value {
-                Some(value) => self.keys.insert(key, StoredValue { value, revision, expiration }),
+                Some(value) => {
+                    self.keys.insert(key, StoredValue { value, revision, expiration, kind })
+                }
                 None => self.keys.remove(&key),
             };
         }

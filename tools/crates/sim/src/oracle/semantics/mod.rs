@@ -9,7 +9,7 @@ use tandem_protocol::message::{
     Action, ChangeEvent, Command, CurrentValue, Expect, KeyUpdate, Only, Outcome, Rejection, Reply,
     Requirement, Update, UpdateOutcome,
 };
-use tandem_protocol::row::{Expiration, RowChange, StoredValue};
+use tandem_protocol::row::{Expiration, RowChange, StoredValue, ValueKind};
 use tandem_protocol::system::{ResidentKey, ResidentRow, is_system};
 use tandem_protocol::types::{Change, Expiry, Key, Record, Revision, Value, Written};
 
@@ -155,7 +155,12 @@ fn evaluate(operation: &Command, state: &State, now: Expiry) -> Option<Evaluatio
     let found = state.keys.get(key);
     let mismatch = Evaluation::Mismatch(found.map(|it| it.revision));
     let write = |value: Option<&Value>, expiration, written| {
-        let row = RowChange { key: key.clone(), value: value.cloned(), expiration };
+        let row = RowChange {
+            key: key.clone(),
+            value: value.cloned(),
+            expiration,
+            kind: ValueKind::String,
+        };
         Evaluation::Write(vec![row], written)
     };
     Some(match operation {
@@ -261,7 +266,12 @@ fn new_row(key: &Key, change: &Change, action: &Action, old: Option<Expiration>)
         Change::Put(_) if action.keeps_expiration() => old.unwrap_or_default(),
         _ => change.expiry().map_or(Expiration::Never, Expiration::At),
     };
-    RowChange { key: key.clone(), value: change.value().cloned(), expiration }
+    RowChange {
+        key: key.clone(),
+        value: change.value().cloned(),
+        expiration,
+        kind: ValueKind::String,
+    }
 }
 
 fn holds(expect: &Expect, found: Option<&StoredValue>) -> bool {
