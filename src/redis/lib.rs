@@ -14,14 +14,18 @@
 //! | `commands/` | the command table (`table.rs`) and the argument parsers |
 //! | `execution/` | runs parsed commands against the cluster |
 //! | `script/` | Lua scripts |
+//! | `introspection/` | `INFO`, `CONFIG`, the list of clients, and statistics |
 
 mod commands;
 mod connection;
 mod execution;
 mod glob;
+mod introspection;
 mod resp;
 mod script;
 mod server;
 
-pub use server::listener::{ListenAddress, ListeningSocket};
+pub use introspection::monitor::SidecarClientCounts;
+pub use introspection::stats::{RespCommandCounters, SidecarCounters};
+pub use server::listener::{ClientStreamHalves, ListenAddress, ListeningSocket, RespTlsHandshake};
 pub use server::{RespServer, SidecarOptions};

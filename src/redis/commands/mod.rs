@@ -4,6 +4,7 @@
 //! data type.
 
 mod bits;
+mod diagnostics;
 mod expiry;
 mod keys;
 pub mod parsed;
@@ -117,7 +118,7 @@ pub fn unknown(args: &[Bytes]) -> RespReply {
 }
 
 /// An argument as Redis quotes it in an error: up to its first NUL, and at most 128 bytes.
-fn quoted(arg: &[u8]) -> String {
+pub fn quoted(arg: &[u8]) -> String {
     let end = arg.iter().take(128).take_while(|it| **it != 0).count();
     String::from_utf8_lossy(&arg[..end]).into_owned()
 }
@@ -125,6 +126,18 @@ fn quoted(arg: &[u8]) -> String {
 #[must_use]
 pub fn wrong_arity(name: &str) -> RespReply {
     RespReply::Error(format!("ERR wrong number of arguments for '{name}' command"))
+}
+
+/// The error for a subcommand that is not among `known`, or has the wrong number of arguments.
+#[must_use]
+pub fn unknown_subcommand(command: &str, given: &[u8], known: &[&str]) -> RespReply {
+    match known.iter().find(|it| is_keyword(given, it)) {
+        Some(name) => wrong_arity(&format!("{command}|{name}")),
+        None => {
+            let (given, known) = (quoted(given), known.join(", ").to_uppercase());
+            RespReply::Error(format!("ERR unknown subcommand '{given}'. Try one of {known}."))
+        }
+    }
 }
 
 #[must_use]

@@ -99,6 +99,7 @@ pub enum LocalCommand {
     Multi,
     Quit,
     Reset,
+    Slowlog,
     Subscribe(SubscriptionKind),
     Unsubscribe(SubscriptionKind),
     Unwatch,

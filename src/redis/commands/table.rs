@@ -4,6 +4,7 @@ use bytes::Bytes;
 use tandem_client::{Action, Lifetime, Only, Update, When};
 
 use super::bits::{bitcount, bitpos, getbit, setbit};
+use super::diagnostics::{cluster, latency, module, role};
 use super::expiry::{expire, expiretime, getex, set, setex};
 use super::keys::{copy, delete, delete_if, delex, flush, object, rename, scan};
 use super::parsed::{
@@ -61,6 +62,7 @@ pub const COMMANDS: &[CommandSpec] = &[
     read("bitcount", -2, ONE, bitcount),
     read("bitpos", -3, ONE, bitpos),
     read("client", -2, NO_KEYS, local!(Client)),
+    read("cluster", -2, NO_KEYS, cluster),
     read("command", -1, NO_KEYS, local!(Command)),
     read("config", -2, NO_KEYS, local!(Config)),
     write("copy", -3, TWO, copy),
@@ -102,9 +104,11 @@ pub const COMMANDS: &[CommandSpec] = &[
     read("keys", 2, NO_KEYS, |args| {
         Ok(ParsedCommand::Keyspace(KeyspaceCommand::Matching(args[1].clone())))
     }),
+    read("latency", -2, NO_KEYS, latency),
     read("mget", -2, ALL, |args| {
         multi_key(args, KeyOp::Get, ReplyFormat::Value, ReplyAggregation::List)
     }),
+    read("module", -2, NO_KEYS, module),
     write("mset", -3, PAIRS, mset),
     write("msetnx", -3, PAIRS, |args| {
         Ok(ParsedCommand::Atomic(AtomicCommand::PutNew(pairs(args)?)))
@@ -128,9 +132,12 @@ pub const COMMANDS: &[CommandSpec] = &[
     read("punsubscribe", -1, NO_KEYS, local!(Unsubscribe, Pattern)),
     read("quit", -1, NO_KEYS, local!(Quit)),
     read("randomkey", 1, NO_KEYS, |_| Ok(ParsedCommand::Keyspace(KeyspaceCommand::Random))),
+    read("readonly", 1, NO_KEYS, cluster),
+    read("readwrite", 1, NO_KEYS, cluster),
     write("rename", 3, TWO, |args| rename(args, false)),
     write("renamenx", 3, TWO, |args| rename(args, true)),
     read("reset", 1, NO_KEYS, local!(Reset)),
+    read("role", 1, NO_KEYS, role),
     read("scan", -2, NO_KEYS, scan),
     read("script", -2, NO_KEYS, script::manage),
     read("select", 2, NO_KEYS, select),
@@ -146,6 +153,7 @@ pub const COMMANDS: &[CommandSpec] = &[
         )))
     }),
     write("setrange", 4, ONE, setrange),
+    read("slowlog", -2, NO_KEYS, local!(Slowlog)),
     read("strlen", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Length)),
     read("subscribe", -2, NO_KEYS, local!(Subscribe, Channel)),
     read("substr", 4, ONE, getrange),

@@ -24,7 +24,7 @@ use crate::resp::reply::{RespReply, RespVersion};
 
 impl RespConnection {
     pub(super) async fn dispatch(&mut self, received: RespRequest) {
-        self.server.count_command();
+        self.note_received();
         let args = match received {
             RespRequest::Command(args) => args,
             RespRequest::TooLong => {
@@ -40,8 +40,12 @@ impl RespConnection {
         }
         let command = match self.admit(&args) {
             Ok(command) => command,
-            Err(error) => return self.reject(error).await,
+            Err(error) => {
+                self.note_rejected(&args[0]);
+                return self.reject(error).await;
+            }
         };
+        self.note_admitted(command, &args);
         if self.multi.is_some() && !matches!(command.name, "discard" | "exec" | "quit" | "reset") {
             return match self.enqueue(command, args) {
                 Ok(()) => self.reply_in_order(RespReply::Simple("QUEUED")).await,

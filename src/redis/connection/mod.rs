@@ -2,25 +2,27 @@
 
 mod atomic;
 mod backlog;
+mod client_commands;
 mod dispatch;
 mod input;
 mod local_commands;
 mod multi;
 mod optimistic;
 mod output;
+mod pending;
 mod pipeline;
 pub mod subscriptions;
 
 use std::io;
 use std::rc::Rc;
 
-use bytes::Bytes;
 use tandem_client::{CommandPipeline, Session};
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::execution::coalescing::CoalescedCommands;
+use crate::introspection::clients::ClientRecord;
 use crate::resp::parser::{ProtocolError, RequestParser};
 use crate::resp::reply::{RespReply, RespVersion};
 use crate::server::{BufferReservation, RespServer, SpareBuffers};
@@ -28,6 +30,7 @@ use backlog::BacklogAfterFailure;
 use input::ConnectionReader;
 use multi::{MultiState, WatchedKeys};
 use output::ConnectionWriter;
+use pending::{ClientReplyMode, UnansweredCommands};
 pub use pipeline::PipelineQueue;
 use subscriptions::Subscriptions;
 
@@ -44,7 +47,9 @@ pub struct RespConnection {
     /// Sends the requests of `coalesced`.
     pub requests: CommandPipeline,
     pub version: RespVersion,
-    pub name: Bytes,
+    /// What `CLIENT LIST` shows.
+    record: Rc<ClientRecord>,
+    unanswered: UnansweredCommands,
     /// The client has not authenticated.
     pub needs_auth: bool,
     /// The commands since `MULTI`.
@@ -69,18 +74,19 @@ impl RespConnection {
     #[must_use]
     pub fn new(
         server: Rc<RespServer>,
-        id: u64,
+        record: Rc<ClientRecord>,
         session: Session,
         reader: Box<dyn AsyncRead + Unpin>,
         writer: Box<dyn AsyncWrite + Unpin>,
     ) -> RespConnection {
         let needs_auth = server.options.password.is_some();
         RespConnection {
-            id,
+            id: record.id,
             requests: session.command_pipeline(),
             session,
             version: RespVersion::Resp2,
-            name: Bytes::new(),
+            record,
+            unanswered: UnansweredCommands::default(),
             needs_auth,
             multi: None,
             watched: WatchedKeys::default(),
@@ -105,6 +111,7 @@ impl RespConnection {
     pub async fn serve(&mut self) -> io::Result<()> {
         while !self.is_closing {
             self.run_received().await;
+            self.unanswered.release();
             if self.is_closing || self.input.has_ended() {
                 break;
             }
@@ -121,6 +128,7 @@ impl RespConnection {
         self.polled_at = clock::now();
         while !self.is_closing {
             match self.input.next(self.needs_auth) {
+                _ if self.record.is_killed() => self.abort(),
                 Ok(Some(received)) => self.dispatch(received).await,
                 Ok(None) if !self.has_buffered_commands() => break,
                 // More commands may be read ahead meanwhile.
@@ -141,6 +149,7 @@ impl RespConnection {
             return self.close_with(RespReply::error(message));
         }
         self.update_reservation();
+        self.publish_activity();
         let is_sent = self.output.buffer.is_empty();
         if is_sent {
             self.server.keep_spare(SpareBuffers {
@@ -162,6 +171,7 @@ impl RespConnection {
                 replies: self.output.buffer,
             } = self.server.take_spare();
         }
+        self.is_closing |= self.record.is_killed();
         match messages {
             Ok(messages) => messages.iter().for_each(|it| self.output.push(it, self.version)),
             Err(error) => self.close_with(error),
@@ -172,7 +182,10 @@ impl RespConnection {
     pub(super) async fn reply(&mut self, reply: RespReply) {
         // A client without the password must not be able to take much memory.
         let limit = if self.needs_auth { WRITE_BYTES } else { self.server.options.reply_bytes_max };
-        self.output.push(&self.explain_denial(reply), self.version);
+        let now = clock::now();
+        if self.note_reply(&reply, now) {
+            self.output.push(&self.explain_denial(reply), self.version);
+        }
         if self.output.buffer.len() >= WRITE_BYTES.min(limit) {
             self.output.try_write();
             while !self.update_reservation() && self.output.buffer.len() >= WRITE_BYTES
@@ -181,7 +194,7 @@ impl RespConnection {
                 self.write_or_close().await;
             }
         }
-        if clock::now().since(self.polled_at) >= POLL_INTERVAL && self.input.buffered_bytes() > 0 {
+        if now.since(self.polled_at) >= POLL_INTERVAL && self.input.buffered_bytes() > 0 {
             self.output.try_write();
             self.input.read_ahead(&self.server);
             self.update_reservation();
@@ -238,7 +251,10 @@ impl RespConnection {
         self.subscriptions = Subscriptions::default();
         self.multi = None;
         self.watched = WatchedKeys::default();
-        self.name = Bytes::new();
+        let mut labels = self.record.labels.borrow_mut();
+        labels.name.clear();
+        (labels.no_evict, labels.no_touch) = (false, false);
+        self.unanswered.set_mode(ClientReplyMode::On);
         self.version = RespVersion::Resp2;
         self.needs_auth = self.server.options.password.is_some();
     }

@@ -39,6 +39,10 @@ pub struct MultiState {
 }
 
 impl MultiState {
+    pub fn command_count(&self) -> usize {
+        self.commands.len()
+    }
+
     /// Makes `EXEC` fail.
     pub fn abort(&mut self) {
         self.is_aborted = true;
@@ -52,6 +56,12 @@ pub struct WatchedKeys {
     guards: BTreeMap<Bytes, Only>,
     /// A `WATCH` failed. Its client may have pipelined the `EXEC`, which must not run unguarded.
     is_incomplete: bool,
+}
+
+impl WatchedKeys {
+    pub fn count(&self) -> usize {
+        self.guards.len()
+    }
 }
 
 impl RespConnection {
