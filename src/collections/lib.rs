@@ -15,20 +15,27 @@
 
 mod collection;
 pub mod hash;
+mod hashed;
 mod header;
 pub mod list;
 mod memory;
+pub mod number;
 mod operation;
+mod random;
 pub mod raw;
 pub mod set;
 pub mod sorted_set;
 pub mod stream;
+#[cfg(test)]
+mod test_elements;
 mod tree;
 
 pub use collection::{
     CollectionChange, CollectionLimits, Executed, ExecutionContext, PageSource, Stop, execute,
 };
+pub use hashed::ElementScan;
 pub use header::{CollectionId, CollectionSummary, ValueKind};
 pub use memory::MemoryCollection;
 pub use operation::{EncodedOperation, EncodedReply, Operation, OperationAccess, OperationReply};
+pub use random::{REPEATED_ELEMENTS_MAX, RandomPick};
 pub use tree::node::{PageNumber, Subtree, TreeEntry};

@@ -7,6 +7,7 @@
 mod edit;
 pub mod node;
 pub mod pages;
+mod size;
 #[cfg(test)]
 mod tests;
 
