@@ -80,6 +80,8 @@ pub use api::scan::{Scan, ScanOptions};
 pub use api::snapshot::{Piece, Snapshot};
 #[doc(hidden)]
 pub use api::transaction::retry::TransactionAttempts;
+#[doc(hidden)]
+pub use api::transaction::steps::{KeyCheckpoint, MissingData};
 pub use api::transaction::{Commit, CommitError, Transaction};
 #[doc(hidden)]
 pub use api::update::update_answer;

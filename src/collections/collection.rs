@@ -69,6 +69,8 @@ pub enum Stop {
 pub struct Executed {
     pub reply: OperationReply,
     pub change: Option<CollectionChange>,
+    /// What counts against `CollectionLimits::read_entries_max`.
+    pub read_entries: u64,
 }
 
 /// The rows that an operation changes.
@@ -179,10 +181,11 @@ pub fn execute(
     let (kind, pages) = (stored.map(|it| it.0), WorkingPages::new(context, id, next_page));
     let mut collection = Collection { kind, metadata, roots, pages, replay: None };
     let reply = operation.run(&mut collection)?;
+    let read_entries = collection.pages.read_entries();
     let change = operation.kind().filter(|_| collection.pages.is_changed());
     debug_assert!(change.is_none() || operation.access() != OperationAccess::Read);
     let change = change.map(|kind| collection.into_change(kind));
     let is_effective =
         |it: &CollectionChange| stored.is_some() || it.header.is_some() || !it.detached.is_empty();
-    Ok(Executed { reply, change: change.filter(is_effective) })
+    Ok(Executed { reply, change: change.filter(is_effective), read_entries })
 }

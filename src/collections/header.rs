@@ -68,6 +68,14 @@ pub struct CollectionId {
     pub sequence: u32,
 }
 
+impl CollectionId {
+    /// The ID in a header, if the collection has had a page.
+    #[must_use]
+    pub fn of(header: &[u8]) -> Option<CollectionId> {
+        postcard::take_from_bytes::<Option<CollectionId>>(header).ok()?.0
+    }
+}
+
 /// A decoded header.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CollectionHeader {

@@ -135,6 +135,12 @@ impl EncodedReply {
         self.0.len()
     }
 
+    /// A copy that keeps no larger buffer alive.
+    #[must_use]
+    pub fn detached(&self) -> EncodedReply {
+        EncodedReply(Bytes::copy_from_slice(&self.0))
+    }
+
     #[must_use]
     pub fn decode(&self) -> Option<OperationReply> {
         postcard::from_bytes(&self.0).ok()

@@ -184,6 +184,14 @@ impl Error {
         what.strip_prefix(OVERSIZED_TRANSACTION).map(str::trim_start)
     }
 
+    pub(crate) fn wrong_kind(what: String, kind: ValueKind) -> Error {
+        Error::NotDone {
+            what,
+            why: tandem_protocol::session::NotDoneReason::Refused(Refusal::WrongKind { kind })
+                .into(),
+        }
+    }
+
     /// Whether a retry found its condition unmet, while an earlier attempt is unanswered.
     pub(crate) fn is_retry_unmet(&self) -> bool {
         matches!(self, Error::Unknown { why: Unknown::Earlier(_), .. })

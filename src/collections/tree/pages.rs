@@ -64,6 +64,10 @@ impl<'a> WorkingPages<'a> {
         self.is_changed
     }
 
+    pub fn read_entries(&self) -> u64 {
+        self.read_entries
+    }
+
     pub fn charge(&mut self, entries: u64, bytes: u64) -> Result<(), Stop> {
         self.read_entries = self.read_entries.saturating_add(entries);
         self.read_bytes = self.read_bytes.saturating_add(bytes);

@@ -262,7 +262,14 @@ mod tests {
             position: Position::default(),
             outcome: Outcome::Results(vec![result]),
         };
-        let metadata = KeyMetadata { revision: None, length: 1, ttl_ms: None, lease: None };
+        let metadata = KeyMetadata {
+            revision: None,
+            kind: Default::default(),
+            length: 1,
+            bytes: 1,
+            ttl_ms: None,
+            lease: None,
+        };
         let retry = Reply::Moved { configuration: None };
         assert_eq!(reply(StepResult::Found("v".into(), metadata)).substitute(), Some(retry));
         assert_eq!(reply(StepResult::Stat(metadata)).substitute(), None);

@@ -4,14 +4,17 @@
 //!   \0tandem{ \0  \0 ...               resident rows, which every member also keeps in memory
 //!   \0tandem{ \0  \1 deadline key      the TTL index
 //!   \0tandem{ \0  \2 lease key         the lease index
+//!   \0tandem{ \0  \3 collection page   the pages of collections
 //! ```
 //!
 //! These encodings are part of storage format 2, and of backups. All enums are append-only.
 
 mod index;
+mod pages;
 mod resident;
 
 pub use index::{IndexEntry, LEASE_INDEX_PREFIX, TTL_INDEX_PREFIX};
+pub use pages::{GarbagePages, PAGE_PREFIX, PageKey};
 pub use resident::{Intent, LeaseRecord, RESIDENT_PREFIX, ResidentKey, ResidentRow};
 
 /// Clients cannot create keys with this prefix (rule 35).
@@ -39,5 +42,5 @@ pub fn is_system(key: &[u8]) -> bool {
 #[must_use]
 #[inline]
 pub fn is_index(key: &[u8]) -> bool {
-    is_system(key) && !key.starts_with(RESIDENT_PREFIX)
+    is_system(key) && (key.starts_with(TTL_INDEX_PREFIX) || key.starts_with(LEASE_INDEX_PREFIX))
 }

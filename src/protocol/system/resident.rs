@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::is_system;
+use super::{GarbagePages, PageKey, is_system};
 use crate::message::{LeaseKind, LeaseState, SetRevision, TransactionId, TransactionNonce};
 use crate::row::{Expiration, FormatVersion, RowChange, ValueKind};
 use crate::types::{Expiry, Key, KeySet, Revision, Value};
@@ -19,6 +19,8 @@ pub enum ResidentKey {
     Record(TransactionNonce),
     /// By the random part of the `LeaseId`.
     Lease(u64),
+    HasPages,
+    Garbage(PageKey),
 }
 
 /// A decoded resident row.
@@ -40,6 +42,9 @@ pub enum ResidentRow {
         nonce: u64,
         record: LeaseRecord,
     },
+    /// The key set has had a page, so every put must read the row that it replaces (rule 54).
+    HasPages,
+    Garbage(GarbagePages),
 }
 
 /// A prepared transaction's locks and changes in one key set (rule 36).
@@ -124,6 +129,8 @@ impl ResidentRow {
             ResidentRow::Intent(intent) => ResidentKey::Intent(intent.id.nonce),
             ResidentRow::Record { nonce, .. } => ResidentKey::Record(*nonce),
             ResidentRow::Lease { nonce, .. } => ResidentKey::Lease(*nonce),
+            ResidentRow::HasPages => ResidentKey::HasPages,
+            ResidentRow::Garbage(garbage) => ResidentKey::Garbage(garbage.name),
         }
     }
 
@@ -137,6 +144,8 @@ impl ResidentRow {
             | ResidentRow::Record { intents: revisions, .. } => postcard::to_stdvec(revisions),
             ResidentRow::Intent(intent) => postcard::to_stdvec(intent),
             ResidentRow::Lease { record, .. } => postcard::to_stdvec(record),
+            ResidentRow::HasPages => Ok(Vec::new()),
+            ResidentRow::Garbage(garbage) => postcard::to_stdvec(&garbage.subtrees),
         };
         RowChange::put(self.key().encode(), value.expect("encoding into memory cannot fail").into())
     }
@@ -155,6 +164,10 @@ impl ResidentRow {
             }
             ResidentKey::Lease(nonce) => {
                 ResidentRow::Lease { nonce, record: from_bytes(value).ok()? }
+            }
+            ResidentKey::HasPages => ResidentRow::HasPages,
+            ResidentKey::Garbage(name) => {
+                ResidentRow::Garbage(GarbagePages { name, subtrees: from_bytes(value).ok()? })
             }
         })
     }

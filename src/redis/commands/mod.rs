@@ -4,14 +4,22 @@
 //! data type.
 
 mod bits;
+pub mod collections;
 mod diagnostics;
 mod expiry;
+pub mod hashes;
 mod keys;
+pub mod lists;
 pub mod parsed;
+mod procedures;
 mod server;
+pub mod sets;
+pub mod sorted_sets;
+pub mod streams;
 mod strings;
 mod table;
 
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
@@ -31,6 +39,9 @@ pub use table::COMMANDS;
 /// A parsed command, or the error reply.
 type ParseResult = Result<ParsedCommand, RespReply>;
 
+/// Returns positions among a command's arguments. They may exceed the arguments.
+type KeyFinder = fn(&[Bytes]) -> Range<usize>;
+
 /// The positions of a command's keys, as `COMMAND INFO` reports them. All zero without keys.
 #[derive(Clone, Copy)]
 pub struct KeySpec {
@@ -41,12 +52,15 @@ pub struct KeySpec {
 }
 
 /// A row of the command table.
+#[derive(Clone, Copy)]
 pub struct CommandSpec {
     pub name: &'static str,
     /// The number of arguments, including the name. As in Redis, -N means at least N.
     pub arity: i32,
     /// The positions of the keys among the arguments.
     pub keys: KeySpec,
+    /// The positions of further keys, which depend on the arguments.
+    movable_keys: Option<KeyFinder>,
     pub is_write: bool,
     parser: fn(&[Bytes]) -> ParseResult,
 }
@@ -57,7 +71,7 @@ pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     static BY_NAME: LazyLock<HashTable<&CommandSpec>> = LazyLock::new(|| {
         let hash = |it: &&CommandSpec| xxh3_64(it.name.as_bytes());
         let mut table = HashTable::new();
-        for command in COMMANDS {
+        for command in COMMANDS.iter() {
             table.insert_unique(hash(&command), command, hash);
         }
         table
@@ -89,17 +103,23 @@ impl CommandSpec {
 
     /// The arguments that are keys.
     pub fn keys_of<'a>(&self, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
-        let KeySpec { first, last, stride } = match self.name.starts_with("eval") {
-            true => {
-                let count = args.get(2).and_then(|it| integer(it)).unwrap_or(0);
-                KeySpec { first: 3, last: 2 + count.clamp(0, args.len() as i64) as i32, stride: 1 }
-            }
-            false => self.keys,
-        };
+        let KeySpec { first, last, stride } = self.keys;
         let last = if last < 0 { args.len() as i32 + last } else { last };
         let positions = (first..=last).step_by(stride.max(1) as usize).filter(move |_| first > 0);
-        positions.filter_map(|position| args.get(position as usize))
+        let movable = self.movable_keys.map_or(0..0, |find| find(args));
+        let movable = args.iter().take(movable.end).skip(movable.start);
+        positions.filter_map(|position| args.get(position as usize)).chain(movable)
     }
+
+    const fn with_movable_keys(self, find: KeyFinder) -> CommandSpec {
+        CommandSpec { movable_keys: Some(find), ..self }
+    }
+}
+
+/// The keys that follow their number, which is the argument `AT`.
+fn counted_keys<const AT: usize>(args: &[Bytes]) -> Range<usize> {
+    let count = args.get(AT).and_then(|it| integer(it)).unwrap_or(0);
+    AT + 1..AT + 1 + count.clamp(0, args.len() as i64) as usize
 }
 
 /// The error for an unknown or unsupported command.
@@ -192,8 +212,9 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_sorted() {
-        assert!(COMMANDS.is_sorted_by_key(|it| it.name));
+    fn every_command_is_found_by_its_unique_name() {
+        assert!(COMMANDS.is_sorted_by(|one, next| one.name < next.name));
+        assert!(COMMANDS.iter().all(|it| find(it.name.as_bytes()).is_some()));
     }
 
     #[test]
@@ -228,7 +249,6 @@ mod tests {
             ("MSET a 1 b", "ERR wrong number of arguments for 'mset' command"),
             ("INCRBY k 1.5", "ERR value is not an integer or out of range"),
             ("SELECT 1", "ERR DB index is out of range"),
-            ("LPUSH k v", "ERR LPUSH is not supported: Tandem supports only strings, not lists"),
             (
                 "PUBLISH c m",
                 "ERR PUBLISH is not supported: Tandem supports only strings, not \

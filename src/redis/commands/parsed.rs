@@ -2,6 +2,10 @@
 
 use bytes::Bytes;
 
+use super::lists::ListProcedure;
+use super::sets::SetProcedure;
+use super::sorted_sets::SortedSetProcedure;
+use super::streams::StreamProcedure;
 use crate::connection::subscriptions::SubscriptionKind;
 use crate::execution::key_command::KeyCommand;
 use crate::resp::reply::RespReply;
@@ -52,7 +56,7 @@ impl ReplyAggregation {
     }
 }
 
-/// A command whose writes depend on its reads, so that it runs as an optimistic transaction.
+/// A procedure: a command whose writes depend on its reads (`execution/procedure.rs`).
 #[derive(Clone, Debug, PartialEq)]
 pub enum AtomicCommand {
     /// `INCRBYFLOAT`.
@@ -73,6 +77,10 @@ pub enum AtomicCommand {
         to: Bytes,
         replace: bool,
     },
+    List(ListProcedure),
+    Set(SetProcedure),
+    SortedSet(SortedSetProcedure),
+    Stream(StreamProcedure),
 }
 
 /// A command on all keys.

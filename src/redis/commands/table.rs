@@ -1,5 +1,7 @@
 //! The command table: the name, arity, key positions and parser of every command.
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 use tandem_client::{Action, Lifetime, Only, Update, When};
 
@@ -14,36 +16,39 @@ use super::server::{function, ping, select, time};
 use super::strings::{
     add, append, decrby, get_and_update, getrange, getset, incrbyfloat, mset, pairs, setrange,
 };
-use super::{CommandSpec, KeySpec, ParseResult, multi_key, number, single_key};
+use super::{
+    CommandSpec, KeySpec, ParseResult, counted_keys, hashes, lists, multi_key, number, sets,
+    single_key, sorted_sets, streams,
+};
 use crate::connection::subscriptions::SubscriptionKind;
 use crate::execution::key_command::{KeyCommand, KeyOp};
 use crate::execution::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 use crate::script::{self, eval};
 
-const NO_KEYS: KeySpec = KeySpec { first: 0, last: 0, stride: 0 };
-const ONE: KeySpec = KeySpec { first: 1, last: 1, stride: 1 };
-const TWO: KeySpec = KeySpec { first: 1, last: 2, stride: 1 };
-const SECOND: KeySpec = KeySpec { first: 2, last: 2, stride: 1 };
-const ALL: KeySpec = KeySpec { first: 1, last: -1, stride: 1 };
-const PAIRS: KeySpec = KeySpec { first: 1, last: -1, stride: 2 };
+pub(super) const NO_KEYS: KeySpec = KeySpec { first: 0, last: 0, stride: 0 };
+pub(super) const ONE: KeySpec = KeySpec { first: 1, last: 1, stride: 1 };
+pub(super) const TWO: KeySpec = KeySpec { first: 1, last: 2, stride: 1 };
+pub(super) const SECOND: KeySpec = KeySpec { first: 2, last: 2, stride: 1 };
+pub(super) const ALL: KeySpec = KeySpec { first: 1, last: -1, stride: 1 };
+pub(super) const PAIRS: KeySpec = KeySpec { first: 1, last: -1, stride: 2 };
 
-const fn read(
+pub(super) const fn read(
     name: &'static str,
     arity: i32,
     keys: KeySpec,
     parser: fn(&[Bytes]) -> ParseResult,
 ) -> CommandSpec {
-    CommandSpec { name, arity, keys, is_write: false, parser }
+    CommandSpec { name, arity, keys, movable_keys: None, is_write: false, parser }
 }
 
-const fn write(
+pub(super) const fn write(
     name: &'static str,
     arity: i32,
     keys: KeySpec,
     parser: fn(&[Bytes]) -> ParseResult,
 ) -> CommandSpec {
-    CommandSpec { name, arity, keys, is_write: true, parser }
+    CommandSpec { name, arity, keys, movable_keys: None, is_write: true, parser }
 }
 
 macro_rules! local {
@@ -56,7 +61,22 @@ macro_rules! local {
 }
 
 /// All supported commands, sorted by name.
-pub const COMMANDS: &[CommandSpec] = &[
+pub static COMMANDS: LazyLock<Vec<CommandSpec>> = LazyLock::new(|| {
+    let mut commands = [
+        GENERAL_COMMANDS,
+        hashes::COMMANDS,
+        lists::COMMANDS,
+        sets::COMMANDS,
+        sorted_sets::COMMANDS,
+        streams::COMMANDS,
+    ]
+    .concat();
+    commands.sort_unstable_by_key(|it| it.name);
+    commands
+});
+
+/// The commands on strings, keys and connections. Each type of collection has its own table.
+const GENERAL_COMMANDS: &[CommandSpec] = &[
     write("append", 3, ONE, append),
     read("auth", -2, NO_KEYS, local!(Auth)),
     read("bitcount", -2, ONE, bitcount),
@@ -74,10 +94,10 @@ pub const COMMANDS: &[CommandSpec] = &[
     write("delifeq", 3, ONE, |args| delete_if(&args[1], Only::Value(args[2].clone()))),
     read("discard", 1, NO_KEYS, local!(Discard)),
     read("echo", 2, NO_KEYS, |args| Ok(ParsedCommand::Reply(RespReply::Bulk(args[1].clone())))),
-    write("eval", -3, NO_KEYS, eval),
-    read("eval_ro", -3, NO_KEYS, eval),
-    write("evalsha", -3, NO_KEYS, eval),
-    read("evalsha_ro", -3, NO_KEYS, eval),
+    write("eval", -3, NO_KEYS, eval).with_movable_keys(counted_keys::<2>),
+    read("eval_ro", -3, NO_KEYS, eval).with_movable_keys(counted_keys::<2>),
+    write("evalsha", -3, NO_KEYS, eval).with_movable_keys(counted_keys::<2>),
+    read("evalsha_ro", -3, NO_KEYS, eval).with_movable_keys(counted_keys::<2>),
     read("exec", 1, NO_KEYS, local!(Exec)),
     read("exists", -2, ALL, |args| {
         multi_key(args, KeyOp::Stat, ReplyFormat::Exists, ReplyAggregation::Sum)
@@ -106,7 +126,7 @@ pub const COMMANDS: &[CommandSpec] = &[
     }),
     read("latency", -2, NO_KEYS, latency),
     read("mget", -2, ALL, |args| {
-        multi_key(args, KeyOp::Get, ReplyFormat::Value, ReplyAggregation::List)
+        multi_key(args, KeyOp::Get, ReplyFormat::ValueOrNull, ReplyAggregation::List)
     }),
     read("module", -2, NO_KEYS, module),
     write("mset", -3, PAIRS, mset),

@@ -69,7 +69,10 @@ impl RespConnection {
                 true => attempts.begin().await.map_err(|error| error_reply(&error))?,
                 false => self.session.transaction(),
             });
-            let results = self.apply_all(commands, &mut transaction).await?;
+            let results = match self.apply_all(commands, &mut transaction).await {
+                Err(_) if transaction.is_stale() => Vec::new(),
+                results => results?,
+            };
             keys.extend(transaction.keys().cloned());
             if is_committed(attempts.commit(transaction).await)? {
                 return Ok(Some(results));
@@ -145,10 +148,7 @@ impl RespConnection {
                 return Err(oversized(&format!("{READ_BYTES_MAX} bytes of reads")));
             }
             transaction.prefetch_with_ttls(keys).await.map_err(|error| error_reply(&error))?;
-            for key in keys {
-                let value = transaction.get(key.clone()).await.map_err(|it| error_reply(&it))?;
-                bytes += value.map_or(0, |it| it.len());
-            }
+            bytes += keys.iter().map(|key| transaction.read_bytes(key)).sum::<usize>();
         }
         Ok(())
     }

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | alone, on one key | one request | `key_command.rs`, `coalescing.rs` |
 //! | pipelined, compound or in `MULTI` | steps of a transaction | `steps.rs`, `pipelines.rs` |
-//! | whose writes depend on their reads | an optimistic transaction | `transactional.rs` |
+//! | whose writes depend on their reads | an optimistic transaction | `procedure.rs`, `transactional.rs` |
 //! | on all keys | scans | `keyspace.rs`, `cursors.rs` |
 //!
 //! A new command should consist of steps, which the primaries evaluate without retries.
@@ -18,6 +18,7 @@ pub mod key_locks;
 pub mod keyspace;
 pub mod lease_ttls;
 pub mod pipelines;
+pub mod procedure;
 pub mod reads;
 pub mod reply_format;
 pub mod steps;

@@ -2,13 +2,18 @@
 
 use bytes::Bytes;
 
+use super::errors::wrong_type;
 use super::key_command::KeyOutcome;
+use crate::commands::collections::CollectionFormat;
 use crate::resp::reply::RespReply;
 
 /// How a `KeyOutcome` is converted to a reply.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum ReplyFormat {
     Value,
+    /// The value, or null if the key is not a string.
+    ValueOrNull,
+    Collection(CollectionFormat),
     /// A substring, with the offsets of `GETRANGE`.
     Substring(i64, i64),
     Bit(u64),
@@ -59,7 +64,15 @@ impl ReplyFormat {
     #[must_use]
     pub fn reply(self, outcome: KeyOutcome) -> RespReply {
         match (self, outcome) {
-            (ReplyFormat::Value, KeyOutcome::Value(value)) => RespReply::value(value),
+            (ReplyFormat::Value | ReplyFormat::ValueOrNull, KeyOutcome::Value(value)) => {
+                RespReply::value(value)
+            }
+            (ReplyFormat::ValueOrNull, KeyOutcome::WrongKind(_)) => RespReply::Null,
+            (_, KeyOutcome::WrongKind(_)) => wrong_type(),
+            (ReplyFormat::Collection(format), KeyOutcome::Collection(reply)) => format.reply(reply),
+            (ReplyFormat::Length, KeyOutcome::Stat(Some((kind, _)), _)) if kind.is_collection() => {
+                wrong_type()
+            }
             (ReplyFormat::Substring(first, last), _) if is_reversed(first, last) => {
                 RespReply::bulk("")
             }
@@ -90,13 +103,15 @@ impl ReplyFormat {
                 KeyOutcome::Value(None) | KeyOutcome::Stat(None, _),
             ) => RespReply::Null,
             (ReplyFormat::Length, KeyOutcome::Stat(length, _)) => {
-                RespReply::Integer(length.unwrap_or(0) as i64)
+                RespReply::Integer(length.map_or(0, |it| it.1) as i64)
             }
             (ReplyFormat::Exists, KeyOutcome::Stat(length, _)) => {
                 RespReply::Integer(i64::from(length.is_some()))
             }
             (ReplyFormat::Idle, KeyOutcome::Stat(Some(_), _)) => RespReply::Integer(0),
-            (ReplyFormat::Type, KeyOutcome::Stat(Some(_), _)) => RespReply::Simple("string"),
+            (ReplyFormat::Type, KeyOutcome::Stat(Some((kind, _)), _)) => {
+                RespReply::Simple(kind.name())
+            }
             (ReplyFormat::Type, KeyOutcome::Stat(None, _)) => RespReply::Simple("none"),
             (
                 ReplyFormat::Ttl { .. } | ReplyFormat::ExpireTime { .. },

@@ -48,7 +48,12 @@ pub fn value(call: &NativeLuaCall, reply: &RespReply, version: RespVersion) -> m
         (RespReply::Null | RespReply::NullArray, RespVersion::Resp2) => Ok(Value::Boolean(false)),
         (RespReply::Null | RespReply::NullArray, RespVersion::Resp3) => Ok(Value::Nil),
         (RespReply::Array(items) | RespReply::Push(items), _) => list(&mut items.iter()),
-        (RespReply::Map(pairs), RespVersion::Resp2) => {
+        (RespReply::Pairs(pairs), RespVersion::Resp3) => {
+            let pair =
+                |(a, b): &(RespReply, RespReply)| RespReply::Array(vec![a.clone(), b.clone()]);
+            list(&mut Vec::from_iter(pairs.iter().map(pair)).iter())
+        }
+        (RespReply::Map(pairs) | RespReply::Pairs(pairs), RespVersion::Resp2) => {
             list(&mut pairs.iter().flat_map(|(a, b)| [a, b]))
         }
         (RespReply::Map(pairs), RespVersion::Resp3) => {

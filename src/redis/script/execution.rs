@@ -1,18 +1,17 @@
 //! The state of one attempt of a script, and the commands that it runs on its transaction.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
-use futures_util::FutureExt;
-use tandem_client::Transaction;
+use tandem_client::{MissingData, Transaction};
 use tandem_os::clock;
 
 use super::budget::{BYTES_MAX, ScriptLimit, ScriptStopReason};
 use super::math::Lrand48Generator;
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::{find, unknown};
-use crate::execution::transactional::apply_to_transaction;
+use crate::execution::transactional::{find_missing, try_apply};
 use crate::resp::reply::{RespReply, RespVersion};
 
 /// Commands that are refused by name, because planning them can have side effects.
@@ -40,8 +39,8 @@ impl ScriptInitialState {
 
 pub struct ScriptAttemptState {
     pub transaction: Transaction,
-    /// The keys that the last command needs and the transaction has not read.
-    pub missing: Vec<Bytes>,
+    /// What the last command needs and the transaction has not read.
+    pub missing: Vec<MissingData>,
     /// The protocol in which the script sees replies (`redis.setresp`).
     pub version: RespVersion,
     pub random: Lrand48Generator,
@@ -70,23 +69,25 @@ impl ScriptAttemptState {
             Ok(parsed) => parsed,
             Err(reply) => return Ok(reply),
         };
-        if self.find_missing(args) {
+        if self.lacks_keys(args) {
             return Err(ScriptStopReason::MissingKeys);
         }
-        let reply =
-            match Box::pin(apply_to_transaction(parsed, &mut self.transaction)).now_or_never() {
-                Some(Ok(reply)) => reply,
-                Some(Err(error)) => RespReply::Error(format!("ERR {error}")),
-                // The transaction has all keys of the command, so a command on keys does not wait.
-                None => not_allowed(),
-            };
+        let reply = try_apply(&parsed, &mut self.transaction).map_err(|missing| {
+            self.missing = vec![missing];
+            ScriptStopReason::MissingKeys
+        })?;
         self.count_writes(args)?;
         Ok(reply)
     }
 
-    /// Whether a valid command needs keys that were not read. They are noted in `missing`.
+    /// Whether a valid command needs data that was not read. It is noted in `missing`.
     pub fn must_wait(&mut self, args: &[Bytes]) -> bool {
-        self.parse(args).is_ok() && self.find_missing(args)
+        if let Ok(parsed) = self.parse(args)
+            && !self.lacks_keys(args)
+        {
+            self.missing.extend(find_missing(&parsed, &mut self.transaction));
+        }
+        !self.missing.is_empty()
     }
 
     fn parse(&self, args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
@@ -126,11 +127,11 @@ impl ScriptAttemptState {
         }
     }
 
-    fn find_missing(&mut self, args: &[Bytes]) -> bool {
+    /// Finds all unread keys of a command at once.
+    fn lacks_keys(&mut self, args: &[Bytes]) -> bool {
         let keys = find(&args[0]).into_iter().flat_map(|command| command.keys_of(args));
-        self.missing = keys.filter(|it| !self.transaction.has(it)).cloned().collect();
-        self.missing.sort_unstable();
-        self.missing.dedup();
+        let unread: BTreeSet<&Bytes> = keys.filter(|it| !self.transaction.has(it)).collect();
+        self.missing = unread.into_iter().cloned().map(MissingData::Key).collect();
         !self.missing.is_empty()
     }
 
@@ -138,10 +139,7 @@ impl ScriptAttemptState {
     fn count_writes(&mut self, args: &[Bytes]) -> Result<(), ScriptStopReason> {
         let writer = find(&args[0]).filter(|command| command.is_write);
         for key in writer.into_iter().flat_map(|command| command.keys_of(args)) {
-            let length = match self.transaction.get(key.clone()).now_or_never() {
-                Some(Ok(Some(value))) => value.len(),
-                _ => 0,
-            };
+            let length = self.transaction.written_bytes(key);
             self.written_bytes += length;
             self.written_bytes -= self.written.insert(key.clone(), length).unwrap_or(0);
         }

@@ -227,7 +227,7 @@ function prelude.dry_run(script, keys, arguments)
     for _, name in ipairs({ "call", "pcall" }) do
         local command = redis[name]
         redis[name] = function(...)
-            if host.must_wait(...) then yield() end
+            while host.must_wait(...) do yield() end
             return command(...)
         end
     end

@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_client::{Error, Transaction};
+use tandem_client::{Error, MissingData, Transaction};
 use tandem_os::clock;
 
 use super::ScriptInvocation;
@@ -46,10 +46,10 @@ struct ScriptRunner<'a> {
     time_left: Duration,
 }
 
-/// The undeclared keys that were read into one transaction.
+/// The undeclared keys and the pages that were read into one transaction.
 #[derive(Default)]
 struct UndeclaredKeyReads {
-    keys: Vec<Bytes>,
+    keys: usize,
     bytes: usize,
 }
 
@@ -113,30 +113,38 @@ impl ScriptRunner<'_> {
                     if restarts == RESTARTS_BEFORE_DRY_RUN
                         && let Some(_permit) = DryRunPermit::take()
                     {
-                        let keys = self.dry_run(base.clone()).await?;
-                        undeclared.read(&keys, base).await?;
+                        let mut execution =
+                            ScriptAttemptState::new(base.clone(), self.inputs.clone());
+                        let result;
+                        (result, execution) = self.dry_run(execution, &mut undeclared).await;
+                        base.adopt_reads(execution.transaction);
+                        result?;
                     }
                 }
             }
         }
     }
 
-    /// The keys that the script reads, as far as it can be suspended.
-    async fn dry_run(&mut self, transaction: Transaction) -> Result<Vec<Bytes>, ScriptAbortReason> {
+    /// Reads what the script needs into `execution`, as far as the script can be suspended.
+    async fn dry_run(
+        &mut self,
+        mut execution: ScriptAttemptState,
+        undeclared: &mut UndeclaredKeyReads,
+    ) -> (Result<(), ScriptAbortReason>, ScriptAttemptState) {
         let script = self.script;
-        let mut execution = ScriptAttemptState::new(transaction, self.inputs.clone());
         let dry_run = self.timed(|deadline| LuaSandbox::dry_run(script, deadline));
         // The next attempt handles a script that is too large for a dry run.
-        let Ok(dry_run) = dry_run else { return Ok(Vec::new()) };
-        let mut undeclared = UndeclaredKeyReads::default();
+        let Ok(dry_run) = dry_run else { return (Ok(()), execution) };
         loop {
             let is_suspended;
             (is_suspended, execution) = self.timed(|deadline| dry_run.resume(execution, deadline));
             let missing = std::mem::take(&mut execution.missing);
             if !is_suspended || missing.is_empty() {
-                return Ok(undeclared.keys);
+                return (Ok(()), execution);
             }
-            undeclared.read(&missing, &mut execution.transaction).await?;
+            if let Err(reason) = undeclared.read(&missing, &mut execution.transaction).await {
+                return (Err(reason), execution);
+            }
         }
     }
 
@@ -152,23 +160,33 @@ impl ScriptRunner<'_> {
 impl UndeclaredKeyReads {
     async fn read(
         &mut self,
-        keys: &[Bytes],
+        missing: &[MissingData],
         into: &mut Transaction,
     ) -> Result<(), ScriptAbortReason> {
-        if self.keys.len() + keys.len() > UNDECLARED_KEYS_MAX {
-            return Err(ScriptAbortReason::Exceeded(ScriptLimit::UndeclaredKeys));
+        let mut keys = Vec::new();
+        for data in missing {
+            match data {
+                MissingData::Key(key) => keys.push(key.clone()),
+                MissingData::Pages(key, _) => {
+                    let before = into.read_bytes(key);
+                    into.fetch(data).await.map_err(ScriptAbortReason::Read)?;
+                    self.count(0, into.read_bytes(key) - before)?;
+                }
+            }
         }
+        self.count(keys.len(), 0)?;
         for batch in keys.chunks(KEYS_PER_READ) {
             into.prefetch_with_ttls(batch).await.map_err(ScriptAbortReason::Read)?;
-            for key in batch {
-                let value = into.get(key.clone()).await.map_err(ScriptAbortReason::Read)?;
-                self.bytes += key.len() + value.map_or(0, |it| it.len());
-            }
-            if self.bytes > BYTES_MAX {
-                return Err(ScriptAbortReason::Exceeded(ScriptLimit::UndeclaredKeys));
-            }
+            self.count(0, batch.iter().map(|key| key.len() + into.read_bytes(key)).sum())?;
         }
-        self.keys.extend_from_slice(keys);
+        Ok(())
+    }
+
+    fn count(&mut self, keys: usize, bytes: usize) -> Result<(), ScriptAbortReason> {
+        (self.keys, self.bytes) = (self.keys + keys, self.bytes + bytes);
+        if self.keys > UNDECLARED_KEYS_MAX || self.bytes > BYTES_MAX {
+            return Err(ScriptAbortReason::Exceeded(ScriptLimit::UndeclaredKeys));
+        }
         Ok(())
     }
 }

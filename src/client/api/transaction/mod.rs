@@ -12,6 +12,7 @@ mod buffer;
 mod format1;
 mod reads;
 pub(crate) mod retry;
+pub(crate) mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,13 +21,13 @@ use tandem_protocol::message::{
     Action, Batch, Command, Condition, Only, Requirement, Step, TRANSACTION_KEYS_MAX, Ttl, Update,
     UpdateOutcome,
 };
-use tandem_protocol::row::LeaseId;
+use tandem_protocol::row::{LeaseId, ValueKind};
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Position, Value};
 
 use self::buffer::{BufferedKey, KeyRead, ReadSource};
 use super::atomic::BatchOutcome;
-use super::error::{Error, Result};
+use super::error::{Error, Result, describe};
 use super::handle::Session;
 
 /// An optimistic, strictly serializable transaction. See [`Session::transact`].
@@ -44,6 +45,8 @@ pub struct Transaction {
     read_ahead: BTreeMap<Key, KeyRead>,
     /// The key of a lock that `Lock::fence` found lost. A commit with writes conflicts on it.
     pub(super) lost_lock: Option<Key>,
+    /// A collection that changed between the reads of its header and of its pages.
+    stale: Option<Key>,
 }
 
 /// The result of [`Transaction::commit`].
@@ -146,6 +149,7 @@ impl Session {
             guards: BTreeMap::new(),
             read_ahead: BTreeMap::new(),
             lost_lock: None,
+            stale: None,
         }
     }
 
@@ -168,7 +172,12 @@ impl Transaction {
     /// # Errors
     /// See [`Error`]. A failed read has no effect and is safe to retry.
     pub async fn get(&mut self, key: impl Into<Key>) -> Result<Option<Value>> {
-        Ok(self.read(&key.into()).await?.value().map(|(value, _)| value))
+        let key = key.into();
+        let buffered = self.read(&key).await?;
+        match buffered.kind() {
+            ValueKind::String => Ok(buffered.value().map(|(value, _)| value)),
+            kind => Err(Error::wrong_kind(describe("get", &key), kind)),
+        }
     }
 
     /// Buffers a write. The key is read first, so a concurrent write to it causes a conflict.
@@ -229,7 +238,7 @@ impl Transaction {
         Ok(())
     }
 
-    /// `prefetch`, after which `get_with_ttl` also knows the TTL of a key that is attached to a
+    /// `prefetch`, after which a step also knows the TTL of a key that is attached to a
     /// lease in another key set. Each such lease costs a request.
     #[doc(hidden)]
     pub async fn prefetch_with_ttls(&mut self, keys: &[Key]) -> Result<()> {
@@ -244,13 +253,6 @@ impl Transaction {
             }
         }
         Ok(())
-    }
-
-    /// `put_blind`, with the TTL in milliseconds.
-    #[doc(hidden)]
-    pub fn overwrite(&mut self, key: &Key, value: Value, ttl_ms: Option<u64>) {
-        let ttl = ttl_ms.map_or(Ttl::Endless, |it| Ttl::Milliseconds(it.max(1)));
-        self.put_blind(key.clone(), value, ttl);
     }
 
     /// Makes the commit depend on an earlier read: `Only::Revision`, or a condition of absence.
@@ -270,13 +272,6 @@ impl Transaction {
     ) -> Result<UpdateOutcome> {
         let bytes_max = self.session.value_bytes_max();
         Ok(self.read(key).await?.update(update, operand, bytes_max))
-    }
-
-    /// Returns a key's value and remaining TTL in milliseconds, including the transaction's own
-    /// writes.
-    #[doc(hidden)]
-    pub async fn get_with_ttl(&mut self, key: &Key) -> Result<Option<(Value, Option<u64>)>> {
-        Ok(self.read(key).await?.value())
     }
 
     /// Whether the cluster is known to have format 2.
@@ -331,6 +326,9 @@ impl Transaction {
         &self,
         attempt: Attempt,
     ) -> std::result::Result<CommitOutcome, CommitError> {
+        if self.stale.is_some() {
+            return Ok(CommitOutcome::Conflict { key: self.stale.clone() });
+        }
         let session = &self.session;
         let apart = self.keys_apart().await?;
         if self.is_snapshot(apart.is_none()) {
@@ -340,7 +338,9 @@ impl Transaction {
             Ok(batch) => batch,
             Err(key) => return Ok(CommitOutcome::Conflict { key: Some(key) }),
         };
+        let has_replay = self.keys.values().any(BufferedKey::has_replay);
         let is_small = apart.is_none()
+            && !has_replay
             && self.keys.len() + self.guards.len() <= TRANSACTION_KEYS_MAX
             && batch.bytes() <= session.value_bytes_max();
         if !is_small || attempt != Attempt::Manual && !session.format().is_format_1() {
@@ -355,7 +355,9 @@ impl Transaction {
                     let key = batch.conditions.get(index).map(|it| it.key.clone());
                     return Ok(CommitOutcome::Conflict { key });
                 }
-                Err(error) if error.needs_format_2() => session.format().on_format_1(),
+                Err(error) if error.needs_format_2() && !has_replay => {
+                    session.format().on_format_1()
+                }
                 Err(error) => return Err(error.into()),
             }
         }
@@ -415,10 +417,8 @@ impl Transaction {
     fn batch(&self, has_one_key_set: bool) -> std::result::Result<Batch, Key> {
         let mut batch = Batch::default();
         for (key, buffered) in &self.keys {
-            if let Some((action, operand)) = buffered.action() {
-                let update = Update { only: Only::Always, action };
-                batch.steps.push(Step::update(key.clone(), update, operand));
-            }
+            let steps = buffered.steps().into_iter();
+            batch.steps.extend(steps.map(|action| Step { key: key.clone(), action }));
         }
         if let Some(key) = self.lost_lock.as_ref().filter(|_| !batch.steps.is_empty()) {
             return Err(key.clone());

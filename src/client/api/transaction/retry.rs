@@ -172,13 +172,17 @@ impl TransactionAttempts {
             *self.conflicts_by_key.entry(key).or_default() += 1;
         }
         let keys = &transaction.keys;
-        let is_written = |key: &&Key| keys.get(*key).is_some_and(|it| it.is_written());
+        // Reading the pages of a collection takes several requests, so a reader needs a turn too.
+        let needs_turn = |key: &&Key| {
+            keys.get(*key).is_some_and(|it| it.is_written())
+                || transaction.stale.as_ref() == Some(*key)
+        };
         let read = keys.iter().filter(|(_, it)| it.read.is_some());
         let is_format_2 = self.session.format().is_format_2();
         self.last = Some(ConflictedAttempt {
             read: read.map(|(key, _)| key.clone()).collect(),
-            is_read_only: keys.values().all(|it| !it.is_written()),
-            contended: self.most_contended().filter(is_written).filter(|_| is_format_2).cloned(),
+            is_read_only: keys.values().all(|it| !it.is_written()) && !transaction.is_stale(),
+            contended: self.most_contended().filter(needs_turn).filter(|_| is_format_2).cloned(),
         });
         Ok(Commit::Conflict)
     }

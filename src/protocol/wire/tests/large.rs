@@ -89,7 +89,14 @@ fn large_values_are_not_copied() {
         };
         assert!(frame.body.as_ptr_range().contains(&received.as_ptr()), "read as a copy");
     }
-    let metadata = KeyMetadata { revision: None, length: 0, ttl_ms: None, lease: None };
+    let metadata = KeyMetadata {
+        revision: None,
+        kind: Default::default(),
+        length: 0,
+        bytes: 0,
+        ttl_ms: None,
+        lease: None,
+    };
     let outcome = Some(Outcome::Results(vec![StepResult::Found(value.clone(), metadata)]));
     send_without_copying(&prepare(RowsChange { rows: Vec::new(), outcome }), &value);
 }

@@ -112,6 +112,7 @@ impl Primary {
         while state.log.committed() < through
             && let Some(entry) = state.commit_next(ctx)
         {
+            self.pages.on_committed(&entry);
             self.notify_watches(state, ctx, &entry);
             self.reply_to_waiters(state, ctx, &entry);
             self.note_deadlines(state, ctx, &entry);
@@ -122,6 +123,7 @@ impl Primary {
             state.drop_tombstones_if_due(ctx);
             self.resume_scans(state, ctx);
             self.admit_queued(state, ctx);
+            self.delete_garbage(state, ctx);
         }
         self.try_propose_learner(state, ctx);
         self.try_hand_over(state, ctx);

@@ -22,6 +22,7 @@
 //! | `task`, `evaluate` | waiting for keys and reading them; the semantics of commands |
 //! | `primary_ack`, `turns` | primary-only writes; the order of contending transactions |
 //! | `tables`, `transactions`, `leases` | transactions and leases: their state and recovery |
+//! | `pages` | the uncommitted pages of collections, and the deletion of detached pages |
 //! | `expiry`, `calls` | expiring keys and leases on time; requests to other key sets |
 
 mod admission;
@@ -32,6 +33,7 @@ mod evaluate;
 mod expiry;
 mod leases;
 mod liveness;
+mod pages;
 mod primary_ack;
 mod progress;
 mod read;
@@ -61,6 +63,7 @@ use self::calls::OutgoingCalls;
 use self::expiry::ExpiryProgress;
 use self::leases::{LeaseTable, OrphanSearch, Revocations};
 use self::liveness::FailureDetectionTimers;
+use self::pages::PageTables;
 use self::progress::{FollowerProgress, Followers};
 use self::reconfigure::MembershipChange;
 use self::replicate::LocalLogProgress;
@@ -93,11 +96,12 @@ pub struct Primary {
     liveness: FailureDetectionTimers,
     membership: MembershipChange,
     requests: UnansweredRequests,
-    /// `transactions`, `leases` and `has_format_row` are built.
+    /// `transactions`, `leases`, `pages` and `has_format_row` are built.
     has_tables: bool,
     has_format_row: bool,
     transactions: TransactionTable,
     leases: LeaseTable,
+    pages: PageTables,
     revocations: Revocations,
     orphans: OrphanSearch,
     expiry: ExpiryProgress,
@@ -119,6 +123,7 @@ impl Primary {
             has_format_row: false,
             transactions: TransactionTable::default(),
             leases: LeaseTable::new(set),
+            pages: PageTables::default(),
             revocations: Revocations::default(),
             orphans: OrphanSearch::default(),
             expiry: ExpiryProgress::default(),
@@ -155,6 +160,7 @@ impl Primary {
             self.collect_records(state, ctx);
             self.search_orphans(state, ctx);
             self.continue_revocations(state, ctx);
+            self.delete_garbage(state, ctx);
         }
         self.admit_queued(state, ctx);
     }
@@ -242,6 +248,7 @@ impl Primary {
             && self.next_expiry(state).is_none_or(|deadline| deadline > until)
             && self.transactions.is_empty()
             && !self.leases.has_revoked()
+            && !self.pages.has_garbage()
             && self.revocations.is_idle()
             && self.orphans.is_idle()
     }

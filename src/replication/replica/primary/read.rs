@@ -112,6 +112,12 @@ impl Primary {
             Some(PendingStoreRead::TaskRow { ticket, row }) => {
                 self.on_row_read(state, ctx, ticket, row, found)
             }
+            Some(PendingStoreRead::TaskPage { ticket }) => {
+                self.on_page_read(state, ctx, ticket, &key, found)
+            }
+            Some(PendingStoreRead::GarbagePage(name)) => {
+                self.on_garbage_page_read(state, ctx, *name, found)
+            }
             Some(_) | None => {}
         }
         self.run_tasks(state, ctx);

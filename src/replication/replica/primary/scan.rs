@@ -152,6 +152,8 @@ impl Primary {
             Some(
                 PendingStoreRead::Point { .. }
                 | PendingStoreRead::TaskRow { .. }
+                | PendingStoreRead::TaskPage { .. }
+                | PendingStoreRead::GarbagePage(_)
                 | PendingStoreRead::DeltaChunk { .. },
             )
             | None => {}

@@ -93,12 +93,18 @@ impl Primary {
         );
     }
 
-    /// A put needs the current value only if a server is full, to see whether it adds data.
     #[inline]
     fn can_put_blindly(&self, ctx: &ReplicaContext<'_>, key: &Key) -> bool {
         let is_free = self.is_key_free(key)
             || planted(Mutant::WritePassesLock) && !self.requests.tasks.is_using(key);
-        is_free && self.full_server(ctx).is_none()
+        is_free && !self.puts_must_read(ctx)
+    }
+
+    /// A put needs the old row to see whether it adds data to a full server (rule 16), or replaces
+    /// a collection that has pages (rule 54).
+    #[inline]
+    pub(super) fn puts_must_read(&self, ctx: &ReplicaContext<'_>) -> bool {
+        self.pages.has_pages || self.full_server(ctx).is_some()
     }
 
     /// Returns true if a write may be executed. Otherwise it is a retry (rule 14) or is refused,

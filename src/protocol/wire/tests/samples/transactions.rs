@@ -88,8 +88,14 @@ fn requests() -> Vec<(&'static str, Request)> {
 fn replies() -> Vec<(&'static str, Reply)> {
     let (position, revision) = (POSITION, REVISION);
     let executed = |outcome| Reply::Executed { position, outcome };
-    let metadata =
-        KeyMetadata { revision: Some(revision), length: 1, ttl_ms: Some(9), lease: Some(LEASE) };
+    let metadata = KeyMetadata {
+        revision: Some(revision),
+        kind: Default::default(),
+        length: 1,
+        bytes: 1,
+        ttl_ms: Some(9),
+        lease: Some(LEASE),
+    };
     let results = vec![
         StepResult::Written(Written::Counter(-9)),
         StepResult::Unchanged,

@@ -45,13 +45,19 @@ impl Evaluator<'_> {
             }
             Command::Delete { .. } => delete(row),
             Command::Cas { expect, .. } | Command::CasWithTtl { expect, .. } => {
+                if expect.value().is_some() {
+                    require_string(row)?;
+                }
                 compare(expect, row)?;
                 match command.value() {
                     Some(value) => self.put(row, value, command.ttl_ms())?,
                     None => delete(row),
                 }
             }
-            Command::Incr { by, .. } => self.increment(row, *by)?,
+            Command::Incr { by, .. } => {
+                require_string(row)?;
+                self.increment(row, *by)?
+            }
             Command::Update(it) => {
                 self.update_or_fail(row, it)?.ok_or(UnchangedOutcome::NothingToWrite)?
             }
@@ -63,7 +69,7 @@ impl Evaluator<'_> {
     /// The entry for a change of one key. It has the compact form of format 1 where that suffices.
     pub(super) fn single_key_mutation(&self, rows: &TaskRows, written: Written) -> Mutation {
         let row = &rows.as_slice()[0];
-        if row.is_indexed() && self.state.is_format_2(self.ctx) {
+        if row.needs_rows_entry() && self.state.is_format_2(self.ctx) {
             return Mutation { written, ..Mutation::of_rows(rows.changes(), None) };
         }
         let RowChange { key, value, expiration, .. } = row.change();
@@ -110,7 +116,9 @@ impl Evaluator<'_> {
                 && self.state.is_undeleted_since(&row.key, since)
                 || planted(Mutant::AbsentKeyUnchanged)
         };
+        let compares_header = matches!(only, Only::Value(_)) && row.collection_kind().is_some();
         only.holds(row.current())
+            && !compares_header
             && !matches!(*only, Only::AbsentSince(since) if !has_stayed_absent(since))
     }
 
@@ -150,6 +158,9 @@ impl Evaluator<'_> {
                         None => Expiration::Never,
                     };
                     match change.value() {
+                        Some(_) if matches!(update.action, Action::Expire(..)) => {
+                            row.set_expiration(expiration)
+                        }
                         Some(value) => row.put(value.clone(), expiration),
                         None => row.delete(),
                     }
@@ -177,6 +188,9 @@ impl Evaluator<'_> {
         update: &KeyUpdate,
     ) -> Result<Option<Written>, NoLogEntryReason> {
         let bytes_max = self.ctx.policy.sizes.value_bytes_max;
+        if update.update.needs_string() {
+            require_string(row)?;
+        }
         match self.update(row, &update.update, &update.operand)? {
             StepResult::Written(written) => Ok(Some(written)),
             StepResult::Unmet => Err(mismatch(row).into()),
@@ -185,7 +199,11 @@ impl Evaluator<'_> {
             StepResult::Unchanged
             | StepResult::Absent
             | StepResult::Found(..)
-            | StepResult::Stat(_) => Ok(None),
+            | StepResult::Stat(_)
+            | StepResult::WrongKind(_)
+            | StepResult::Collection(..)
+            | StepResult::Pages(_)
+            | StepResult::Corrupt => Ok(None),
         }
     }
 
@@ -196,7 +214,7 @@ impl Evaluator<'_> {
         rows: &mut TaskRows,
     ) -> Result<Mutation, NoLogEntryReason> {
         let bytes_max = self.ctx.policy.sizes.value_bytes_max;
-        let (mut parts, mut bytes, mut is_indexed) = (Vec::new(), 0, false);
+        let (mut parts, mut bytes, mut needs_rows) = (Vec::new(), 0, false);
         for update in updates {
             let row = rows.get(&update.key);
             match self.update_or_fail(row, update) {
@@ -214,11 +232,11 @@ impl Evaluator<'_> {
             if bytes > bytes_max as usize {
                 return Err(Refusal::TransactionTooLarge { bytes_max }.into());
             }
-            is_indexed |= row.is_indexed();
+            needs_rows |= row.needs_rows_entry();
             let RowChange { key, value, expiration, .. } = row.change();
             parts.push(TransactionChange { key, value, expiry: expiration.deadline() });
         }
-        if is_indexed && self.state.is_format_2(self.ctx) {
+        if needs_rows && self.state.is_format_2(self.ctx) {
             let changes = rows.changes();
             self.check_size(&changes, 0)?;
             return Ok(Mutation::of_rows(changes, None));
@@ -237,6 +255,10 @@ impl Evaluator<'_> {
         }
         Err(outcome.into())
     }
+}
+
+fn require_string(row: &TaskRow) -> Result<(), UnchangedOutcome> {
+    row.collection_kind().map_or(Ok(()), |kind| Err(UnchangedOutcome::WrongKind(kind)))
 }
 
 fn delete(row: &mut TaskRow) -> Written {

@@ -102,8 +102,12 @@ fn batch_rows(batch: &Batch) -> TaskRows {
     });
     let steps = batch.steps.iter().map(|it| {
         let needs = match &it.action {
-            StepAction::Get => RowNeed::Value,
-            StepAction::Stat | StepAction::PutWithLease { .. } => RowNeed::Metadata,
+            StepAction::Get | StepAction::Fetch => RowNeed::Value,
+            StepAction::Stat
+            | StepAction::PutWithLease { .. }
+            | StepAction::Collection(_)
+            | StepAction::Pages(_) => RowNeed::Metadata,
+            StepAction::UpdateString { update, .. } => update_need(update).max(RowNeed::Metadata),
             StepAction::Update { update, .. } => update_need(update),
         };
         (&it.key, KeyAccess { is_exclusive: it.is_write(), needs })

@@ -225,7 +225,14 @@ mod tests {
         let read = |results| check(vec![Step::stat("a".into()), Step::stat("b".into())], results);
         let found = |op| {
             let revision = Some(revision(op));
-            StepResult::Stat(KeyMetadata { revision, length: 1, ttl_ms: None, lease: None })
+            StepResult::Stat(KeyMetadata {
+                revision,
+                kind: Default::default(),
+                length: 1,
+                bytes: 1,
+                ttl_ms: None,
+                lease: None,
+            })
         };
         assert_eq!(read(vec![StepResult::Absent, StepResult::Absent]), Ok(()));
         assert_eq!(read(vec![found(1), StepResult::Absent]), Ok(()));

@@ -188,6 +188,7 @@ impl State {
             ResidentRow::Intent(intent) => drop(self.intents.insert(intent.id.nonce, intent)),
             ResidentRow::Record { nonce, intents } => drop(self.records.insert(nonce, intents)),
             ResidentRow::Lease { nonce, record } => drop(self.leases.insert(nonce, record)),
+            ResidentRow::HasPages | ResidentRow::Garbage(_) => {}
         }
     }
 
@@ -199,6 +200,7 @@ impl State {
             ResidentKey::Intent(nonce) => drop(self.intents.remove(&nonce)),
             ResidentKey::Record(nonce) => drop(self.records.remove(&nonce)),
             ResidentKey::Lease(nonce) => drop(self.leases.remove(&nonce)),
+            ResidentKey::HasPages | ResidentKey::Garbage(_) => {}
         }
     }
 

@@ -54,6 +54,8 @@ pub fn execute(batch: &Batch, state: &State, now: Expiry) -> Execution {
             }
         };
         let metadata = |value: &Value, expiration: Expiration| KeyMetadata {
+            kind: Default::default(),
+            bytes: value.len() as u64,
             revision,
             length: value.len() as u32,
             ttl_ms: expiration.deadline().map(|it| it.0.saturating_sub(now.0).max(1)),
