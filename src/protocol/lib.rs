@@ -14,6 +14,7 @@ pub use tandem_collections as collections;
 
 pub mod coordinator;
 pub mod cut;
+pub mod database;
 pub mod identity;
 pub mod lateness;
 pub mod limits;

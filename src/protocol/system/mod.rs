@@ -17,7 +17,9 @@ pub use index::{IndexEntry, LEASE_INDEX_PREFIX, TTL_INDEX_PREFIX};
 pub use pages::{GarbagePages, PAGE_PREFIX, PageKey};
 pub use resident::{Intent, LeaseRecord, RESIDENT_PREFIX, ResidentKey, ResidentRow};
 
-/// Clients cannot create keys with this prefix (rule 35).
+use crate::database::Database;
+
+/// Clients cannot create keys with this prefix (rule 35), except in a numbered database (rule 57).
 pub const RESERVED_PREFIX: &[u8] = b"\0tandem{";
 
 /// The prefix of all system rows.
@@ -29,7 +31,7 @@ pub const SYSTEM_END: &[u8] = b"\0tandem{\0\xff";
 #[must_use]
 #[inline]
 pub fn is_reserved(key: &[u8]) -> bool {
-    key.first() == Some(&0) && key.starts_with(RESERVED_PREFIX)
+    key.first() == Some(&0) && key.starts_with(RESERVED_PREFIX) && !Database::is_numbered(key)
 }
 
 #[must_use]
