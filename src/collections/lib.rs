@@ -14,6 +14,7 @@
 //! pages. No stored or received bytes can cause a panic.
 
 mod collection;
+mod event;
 pub mod hash;
 mod hashed;
 mod header;
@@ -33,6 +34,7 @@ mod tree;
 pub use collection::{
     CollectionChange, CollectionLimits, Executed, ExecutionContext, PageSource, Stop, execute,
 };
+pub use event::{KeyEvent, KeyEventClass};
 pub use hashed::ElementScan;
 pub use header::{CollectionId, CollectionSummary, ValueKind};
 pub use memory::MemoryCollection;

@@ -13,6 +13,7 @@
 //! | `connection/` | one client: buffers, command order, `MULTI`, `WATCH` and subscriptions |
 //! | `commands/` | the command table (`table.rs`) and the argument parsers |
 //! | `execution/` | runs parsed commands against the cluster |
+//! | `pubsub/` | delivers published messages and keyspace notifications |
 //! | `script/` | Lua scripts |
 //! | `introspection/` | `INFO`, `CONFIG`, the list of clients, and statistics |
 
@@ -21,6 +22,7 @@ mod connection;
 mod execution;
 mod glob;
 mod introspection;
+mod pubsub;
 mod resp;
 mod script;
 mod server;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Command, KeyFootprint, KeyUpdate};
 use crate::database::Database;
+use crate::system::NotificationKind;
 use crate::types::Key;
 
 /// The name of the entry for all clients that have no entry of their own.
@@ -83,7 +84,10 @@ impl Grant {
             KeyFootprint::Read(key) => self.reads(key),
             KeyFootprint::Write { key, .. } => self.writes(key),
             KeyFootprint::Updates(updates) => updates.iter().all(allows_update),
-            KeyFootprint::Range { prefix, .. } => self.reads(prefix),
+            KeyFootprint::Range { prefix, .. } => {
+                // A channel has the permissions of the key with its name (rule 56).
+                self.reads(NotificationKind::split(prefix).map_or(prefix, |(_, name)| name))
+            }
             KeyFootprint::Batch(batch) => {
                 let allows =
                     |key, is_write| if is_write { self.writes(key) } else { self.reads(key) };

@@ -6,8 +6,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Action, Only, Rejection, SizeLimits, Update, bounded};
-use crate::collections::{EncodedOperation, EncodedReply, Operation, OperationAccess, PageNumber};
-use crate::row::{LeaseId, ValueKind};
+use crate::collections::{
+    EncodedOperation, EncodedReply, KeyEvent, Operation, OperationAccess, PageNumber,
+};
+use crate::row::{LeaseId, RowChange, ValueKind};
+use crate::system::NotificationKind;
 use crate::types::{Key, KeySet, Revision, Value, Written};
 
 /// The maximum number of steps, and of conditions, that a transaction has in one key set.
@@ -89,6 +92,13 @@ pub enum StepAction {
     Fetch,
     /// Reads pages of the key's collection.
     Pages(#[serde(deserialize_with = "bounded::list::<_, _, STEP_PAGES_MAX>")] Vec<PageNumber>),
+    /// Publishes a message on the channel with the key's name, and leaves the key alone (rule 56).
+    Publish {
+        is_sharded: bool,
+        message: Value,
+    },
+    /// Replaces the events of the key's earlier changes in this batch, if there are any (rule 56).
+    Describe(KeyEvent),
 }
 
 /// The result of a `Step`.
@@ -218,7 +228,20 @@ impl Step {
         Step { key, action: StepAction::Collection(operation.encode()) }
     }
 
-    /// Whether the step may change its key.
+    #[must_use]
+    pub fn publish(channel: Key, message: Value) -> Step {
+        Step { key: channel, action: StepAction::Publish { is_sharded: false, message } }
+    }
+
+    /// The notification row of a step that publishes a message.
+    #[must_use]
+    pub fn message_row(&self) -> Option<RowChange> {
+        let StepAction::Publish { is_sharded, message } = &self.action else { return None };
+        let key = NotificationKind::of_message(*is_sharded).row_key(&self.key);
+        Some(RowChange::put(key, message.clone()))
+    }
+
+    /// Whether the step may change its key, or publishes a message.
     #[must_use]
     pub fn is_write(&self) -> bool {
         match &self.action {
@@ -226,7 +249,9 @@ impl Step {
             StepAction::Update { update, .. } | StepAction::UpdateString { update, .. } => {
                 !update.action.is_read_only()
             }
-            StepAction::PutWithLease { .. } => true,
+            StepAction::PutWithLease { .. }
+            | StepAction::Publish { .. }
+            | StepAction::Describe(_) => true,
             StepAction::Collection(operation) => operation.access() != OperationAccess::Read,
         }
     }
@@ -241,6 +266,7 @@ impl Step {
             }
             StepAction::PutWithLease { .. } => true,
             StepAction::Collection(operation) => operation.access() == OperationAccess::Store,
+            StepAction::Publish { .. } | StepAction::Describe(_) => false,
         }
     }
 
@@ -261,10 +287,13 @@ impl Step {
             | StepAction::Stat
             | StepAction::Collection(_)
             | StepAction::Fetch
+            | StepAction::Describe(_)
             | StepAction::Pages(_) => (None, None),
             StepAction::Update { update, operand }
             | StepAction::UpdateString { update, operand } => (Some(operand), update.only.value()),
-            StepAction::PutWithLease { value, .. } => (Some(value), None),
+            StepAction::PutWithLease { value, .. } | StepAction::Publish { message: value, .. } => {
+                (Some(value), None)
+            }
         };
         stored.into_iter().chain(expected)
     }
@@ -281,6 +310,8 @@ impl StepAction {
             | StepAction::PutWithLease { .. }
             | StepAction::Collection(_)
             | StepAction::Fetch
+            | StepAction::Publish { .. }
+            | StepAction::Describe(_)
             | StepAction::Pages(_) => false,
         }
     }

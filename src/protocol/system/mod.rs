@@ -5,15 +5,21 @@
 //!   \0tandem{ \0  \1 deadline key      the TTL index
 //!   \0tandem{ \0  \2 lease key         the lease index
 //!   \0tandem{ \0  \3 collection page   the pages of collections
+//!   \0tandem{ \0  \xf0 kind name       notifications, which are logged but not stored
 //! ```
 //!
 //! These encodings are part of storage format 2, and of backups. All enums are append-only.
 
 mod index;
+mod notifications;
 mod pages;
 mod resident;
 
 pub use index::{IndexEntry, LEASE_INDEX_PREFIX, TTL_INDEX_PREFIX};
+pub use notifications::{
+    NOTIFICATION_PREFIX, NotificationKind, decode_key_events, is_notification, key_events_row,
+    remove_notifications,
+};
 pub use pages::{GarbagePages, PAGE_PREFIX, PageKey};
 pub use resident::{Intent, LeaseRecord, RESIDENT_PREFIX, ResidentKey, ResidentRow};
 

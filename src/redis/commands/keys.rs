@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use tandem_client::{Action, Only, Update};
 
+use super::databases::{DatabaseProcedure, database};
 use super::parsed::{AtomicCommand, KeyspaceCommand, ParsedCommand, ReplyAggregation};
-use super::server::check_database;
 use super::{ParseResult, is_keyword, multi_key, number, quoted, single_key, syntax_error};
 use crate::execution::key_command::{KeyCommand, KeyOp};
 use crate::execution::reply_format::ReplyFormat;
@@ -43,22 +43,19 @@ pub(super) fn rename(args: &[Bytes], only_new: bool) -> ParseResult {
 
 pub(super) fn copy(args: &[Bytes]) -> ParseResult {
     let (from, to) = (args[1].clone(), args[2].clone());
-    let mut replace = false;
+    let (mut replace, mut target) = (false, None);
     let mut rest = args[3..].iter();
     while let Some(arg) = rest.next() {
         match rest.as_slice().first() {
             _ if is_keyword(arg, "replace") => replace = true,
-            Some(database) if is_keyword(arg, "db") => {
-                check_database(database)?;
+            Some(index) if is_keyword(arg, "db") => {
+                target = Some(database(index)?);
                 rest.next();
             }
             _ => return Err(syntax_error()),
         }
     }
-    if from == to {
-        return Err(RespReply::error("ERR source and destination objects are the same"));
-    }
-    Ok(ParsedCommand::Atomic(AtomicCommand::Copy { from, to, replace }))
+    Ok(DatabaseProcedure::CopyTo { from, to, target, replace }.into())
 }
 
 pub(super) fn object(args: &[Bytes]) -> ParseResult {
@@ -78,11 +75,11 @@ pub(super) fn object(args: &[Bytes]) -> ParseResult {
     }
 }
 
-pub(super) fn flush(args: &[Bytes]) -> ParseResult {
+pub(super) fn flush(args: &[Bytes], command: KeyspaceCommand) -> ParseResult {
     match &args[1..] {
-        [] => Ok(ParsedCommand::Keyspace(KeyspaceCommand::DeleteAll)),
+        [] => Ok(ParsedCommand::Keyspace(command)),
         [how] if is_keyword(how, "async") || is_keyword(how, "sync") => {
-            Ok(ParsedCommand::Keyspace(KeyspaceCommand::DeleteAll))
+            Ok(ParsedCommand::Keyspace(command))
         }
         _ => Err(syntax_error()),
     }

@@ -4,7 +4,9 @@
 //! data type.
 
 mod bits;
+mod channels;
 pub mod collections;
+pub mod databases;
 mod diagnostics;
 mod expiry;
 pub mod hashes;
@@ -248,12 +250,7 @@ mod tests {
             ("GET", "ERR wrong number of arguments for 'get' command"),
             ("MSET a 1 b", "ERR wrong number of arguments for 'mset' command"),
             ("INCRBY k 1.5", "ERR value is not an integer or out of range"),
-            ("SELECT 1", "ERR DB index is out of range"),
-            (
-                "PUBLISH c m",
-                "ERR PUBLISH is not supported: Tandem supports only strings, not \
-                             channels",
-            ),
+            ("SELECT 16", "ERR DB index is out of range"),
             ("FROB a b", "ERR unknown command 'FROB', with args beginning with: 'a' 'b' "),
             (
                 "EXPIRE k 1 NX GT",

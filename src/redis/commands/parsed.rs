@@ -1,13 +1,15 @@
 //! A parsed command, classified by how it must be executed.
 
 use bytes::Bytes;
+use tandem_protocol::database::Database;
 
+use super::databases::DatabaseProcedure;
 use super::lists::ListProcedure;
 use super::sets::SetProcedure;
 use super::sorted_sets::SortedSetProcedure;
 use super::streams::StreamProcedure;
-use crate::connection::subscriptions::SubscriptionKind;
 use crate::execution::key_command::KeyCommand;
+use crate::pubsub::SubscriptionKind;
 use crate::resp::reply::RespReply;
 use crate::script::ScriptInvocation;
 
@@ -77,6 +79,7 @@ pub enum AtomicCommand {
         to: Bytes,
         replace: bool,
     },
+    Database(DatabaseProcedure),
     List(ListProcedure),
     Set(SetProcedure),
     SortedSet(SortedSetProcedure),
@@ -87,9 +90,16 @@ pub enum AtomicCommand {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum KeyspaceCommand {
     Matching(Bytes),
-    Scan { cursor: u64, pattern: Bytes, count: u32, is_other_type: bool },
+    Scan {
+        cursor: u64,
+        pattern: Bytes,
+        count: u32,
+        is_other_type: bool,
+    },
     Count,
     Random,
+    DeleteDatabase,
+    /// Deletes the keys of all databases.
     DeleteAll,
 }
 
@@ -105,8 +115,10 @@ pub enum LocalCommand {
     Hello,
     Info,
     Multi,
+    PubSub,
     Quit,
     Reset,
+    Select(Database),
     Slowlog,
     Subscribe(SubscriptionKind),
     Unsubscribe(SubscriptionKind),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tandem_client::{Action, Lifetime, When};
 use tandem_protocol::collections::raw::{RawCursor, RawOperation, RawReply};
-use tandem_protocol::collections::{Operation, OperationReply};
+use tandem_protocol::collections::{KeyEvent, Operation, OperationReply};
 use tandem_protocol::message::KeyMetadata;
 
 use super::parsed::AtomicCommand;
@@ -39,15 +39,20 @@ impl AtomicCommand {
                         return Ok(error);
                     }
                     keys.delete(from)?;
+                    keys.describe(from, KeyEvent::RenameFrom)?;
+                    keys.describe(to, KeyEvent::RenameTo)?;
                 }
                 if *only_new { RespReply::Integer(1) } else { RespReply::OK }
             }
             AtomicCommand::Copy { from, to, replace } => match keys.stat(from)? {
                 Some(source) if *replace || keys.stat(to)?.is_none() => {
-                    copy_key(keys, from, source, to)?.err().unwrap_or(RespReply::Integer(1))
+                    let copied = copy_key(keys, from, source, to)?;
+                    keys.describe(to, KeyEvent::CopyTo)?;
+                    copied.err().unwrap_or(RespReply::Integer(1))
                 }
                 Some(_) | None => RespReply::Integer(0),
             },
+            AtomicCommand::Database(procedure) => procedure.run(keys)?,
             AtomicCommand::List(procedure) => procedure.run(keys)?,
             AtomicCommand::Set(procedure) => procedure.run(keys)?,
             AtomicCommand::SortedSet(procedure) => procedure.run(keys)?,
@@ -72,6 +77,7 @@ fn add_float(
         return Ok(RespReply::error("ERR increment would produce NaN or Infinity"));
     };
     keys.put(key, sum.clone().into(), Lifetime::Unchanged)?;
+    keys.describe(key, KeyEvent::IncrementFloat)?;
     Ok(RespReply::bulk(sum))
 }
 

@@ -12,15 +12,14 @@ use super::keys::{copy, delete, delete_if, delex, flush, object, rename, scan};
 use super::parsed::{
     AtomicCommand, KeyspaceCommand, LocalCommand, ParsedCommand, ReplyAggregation,
 };
-use super::server::{function, ping, select, time};
+use super::server::{function, ping, time};
 use super::strings::{
     add, append, decrby, get_and_update, getrange, getset, incrbyfloat, mset, pairs, setrange,
 };
 use super::{
-    CommandSpec, KeySpec, ParseResult, counted_keys, hashes, lists, multi_key, number, sets,
-    single_key, sorted_sets, streams,
+    CommandSpec, KeySpec, ParseResult, channels, counted_keys, databases, hashes, lists, multi_key,
+    number, sets, single_key, sorted_sets, streams,
 };
-use crate::connection::subscriptions::SubscriptionKind;
 use crate::execution::key_command::{KeyCommand, KeyOp};
 use crate::execution::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
@@ -52,11 +51,8 @@ pub(super) const fn write(
 }
 
 macro_rules! local {
-    ($local:ident $(, $topic:ident)?) => {
-        |args| {
-            let command = LocalCommand::$local$((SubscriptionKind::$topic))?;
-            Ok(ParsedCommand::Local(command, args.to_vec()))
-        }
+    ($local:ident) => {
+        |args| Ok(ParsedCommand::Local(LocalCommand::$local, args.to_vec()))
     };
 }
 
@@ -64,6 +60,8 @@ macro_rules! local {
 pub static COMMANDS: LazyLock<Vec<CommandSpec>> = LazyLock::new(|| {
     let mut commands = [
         GENERAL_COMMANDS,
+        channels::COMMANDS,
+        databases::COMMANDS,
         hashes::COMMANDS,
         lists::COMMANDS,
         sets::COMMANDS,
@@ -105,8 +103,8 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     write("expire", -3, ONE, |args| expire(args, 1_000, false)),
     write("expireat", -3, ONE, |args| expire(args, 1_000, true)),
     read("expiretime", 2, ONE, |args| expiretime(args, true)),
-    write("flushall", -1, NO_KEYS, flush),
-    write("flushdb", -1, NO_KEYS, flush),
+    write("flushall", -1, NO_KEYS, |args| flush(args, KeyspaceCommand::DeleteAll)),
+    write("flushdb", -1, NO_KEYS, |args| flush(args, KeyspaceCommand::DeleteDatabase)),
     write("function", -2, NO_KEYS, function),
     read("get", 2, ONE, |args| single_key(args, KeyOp::Get, ReplyFormat::Value)),
     read("getbit", 3, ONE, getbit),
@@ -147,9 +145,7 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     read("pexpiretime", 2, ONE, |args| expiretime(args, false)),
     read("ping", -1, NO_KEYS, ping),
     write("psetex", 4, ONE, |args| setex(args, 1)),
-    read("psubscribe", -2, NO_KEYS, local!(Subscribe, Pattern)),
     read("pttl", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Ttl { seconds: false })),
-    read("punsubscribe", -1, NO_KEYS, local!(Unsubscribe, Pattern)),
     read("quit", -1, NO_KEYS, local!(Quit)),
     read("randomkey", 1, NO_KEYS, |_| Ok(ParsedCommand::Keyspace(KeyspaceCommand::Random))),
     read("readonly", 1, NO_KEYS, cluster),
@@ -160,7 +156,6 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     read("role", 1, NO_KEYS, role),
     read("scan", -2, NO_KEYS, scan),
     read("script", -2, NO_KEYS, script::manage),
-    read("select", 2, NO_KEYS, select),
     write("set", -3, ONE, set),
     write("setbit", 4, ONE, setbit),
     write("setex", 4, ONE, |args| setex(args, 1_000)),
@@ -175,7 +170,6 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     write("setrange", 4, ONE, setrange),
     read("slowlog", -2, NO_KEYS, local!(Slowlog)),
     read("strlen", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Length)),
-    read("subscribe", -2, NO_KEYS, local!(Subscribe, Channel)),
     read("substr", 4, ONE, getrange),
     read("time", 1, NO_KEYS, time),
     read("touch", -2, ALL, |args| {
@@ -184,7 +178,6 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     read("ttl", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Ttl { seconds: true })),
     read("type", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Type)),
     write("unlink", -2, ALL, delete),
-    read("unsubscribe", -1, NO_KEYS, local!(Unsubscribe, Channel)),
     read("unwatch", 1, NO_KEYS, local!(Unwatch)),
     read("wait", 3, NO_KEYS, local!(Wait)),
     read("watch", -2, ALL, local!(Watch)),
@@ -219,6 +212,5 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
         "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup \
          xrevrange xtrim",
     ),
-    ("channels", "publish pubsub spublish ssubscribe"),
     ("HyperLogLogs", "pfadd pfcount pfmerge"),
 ];

@@ -46,7 +46,8 @@ impl RespConnection {
                 self.put_new(pairs).await.map_err(|error| error_reply(&error))
             }
             _ => {
-                let commands = [QueuedCommand { command, args: args.to_vec() }];
+                let commands =
+                    [QueuedCommand { command, args: args.to_vec(), database: self.database }];
                 let results = self.run_optimistically(&commands, BTreeMap::new()).await?;
                 let result = results.and_then(|mut it| it.pop()).expect("no key is watched");
                 Ok(result.reply(&mut std::iter::empty()))

@@ -9,6 +9,7 @@ use super::pending::ClientReplyMode;
 use crate::commands::{is_keyword, quoted, syntax_error, unknown_subcommand};
 use crate::introspection::client_filter::ClientFilter;
 use crate::introspection::clients::{ClientActivity, ClientRecord};
+use crate::pubsub::SubscriptionKind;
 use crate::resp::reply::RespReply;
 
 /// The longest name of a client or a library.
@@ -23,10 +24,10 @@ impl RespConnection {
     /// Makes the connection's state visible to `CLIENT LIST`.
     pub(super) fn publish_activity(&self) {
         self.record.activity.set(ClientActivity {
-            database: 0,
-            channels: usize::from(!self.subscriptions.is_empty()),
-            patterns: 0,
-            shard_channels: 0,
+            database: self.database.index(),
+            channels: self.subscriptions.count(SubscriptionKind::Channel),
+            patterns: self.subscriptions.count(SubscriptionKind::Pattern),
+            shard_channels: self.subscriptions.count(SubscriptionKind::ShardChannel),
             queued: self.multi.as_ref().map(|it| it.command_count()),
             watched_keys: self.watched.count(),
             input_bytes: self.input.buffered_bytes(),

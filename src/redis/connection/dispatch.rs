@@ -9,11 +9,12 @@
 //! At most one of the two buffers has commands.
 
 use bytes::Bytes;
+use tandem_protocol::database::Database;
 
 use super::RespConnection;
 use super::backlog::cancelled;
 use super::pipeline::PipelineQueue;
-use super::subscriptions::SubscriptionKind;
+use crate::commands::databases::CommandScope;
 use crate::commands::parsed::{KeyspaceCommand, LocalCommand, ParsedCommand};
 use crate::commands::{CommandSpec, find, is_keyword, unknown};
 use crate::execution::errors::is_unavailable;
@@ -76,12 +77,10 @@ impl RespConnection {
             _ if self.is_closing => {}
             ParsedCommand::SingleKey(key_command) => self.coalesced.add(key_command),
             ParsedCommand::Local(LocalCommand::Subscribe(topic), _) => {
-                self.subscribe(topic, &args[1..]).await;
+                Box::pin(self.subscribe(topic, &args[1..])).await;
             }
             ParsedCommand::Local(LocalCommand::Unsubscribe(topic), _) => {
-                for reply in self.subscriptions.remove(topic, &args[1..]) {
-                    self.reply(reply).await;
-                }
+                Box::pin(self.unsubscribe(topic, &args[1..])).await;
             }
             parsed => {
                 // Boxed, so that idle connections do not hold the memory of this large future.
@@ -102,8 +101,8 @@ impl RespConnection {
         let is_allowed = name.ends_with("subscribe") || matches!(name, "ping" | "quit" | "reset");
         if self.is_subscriber() && !is_allowed {
             return Err(RespReply::Error(format!(
-                "ERR Can't execute '{name}': only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT / \
-                 RESET are allowed in this context"
+                "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / \
+                 QUIT / RESET are allowed in this context"
             )));
         }
         Ok(command)
@@ -125,6 +124,15 @@ impl RespConnection {
 
     /// Parses a command at the current time. An invalid argument becomes an error reply.
     pub(super) fn parse(&self, command: &CommandSpec, args: &[Bytes]) -> ParsedCommand {
+        self.parse_in(self.database, command, args)
+    }
+
+    pub(super) fn parse_in(
+        &self,
+        database: Database,
+        command: &CommandSpec,
+        args: &[Bytes],
+    ) -> ParsedCommand {
         if command.name == "ping" && self.is_subscriber() {
             let text = RespReply::Bulk(args.get(1).cloned().unwrap_or_default());
             return ParsedCommand::Reply(RespReply::Array(vec![RespReply::bulk("pong"), text]));
@@ -136,9 +144,10 @@ impl RespConnection {
                     | ParsedCommand::Compound(..)
                     | ParsedCommand::Atomic(_)
             ) {
-                command.keys_of(args).try_for_each(|key| self.server.check_key(key))?;
+                command.keys_of(args).try_for_each(|key| self.server.check_key(database, key))?;
             }
-            Ok(parsed)
+            let subscribers = self.server.pubsub.counts.clone();
+            CommandScope { database, subscribers }.bind(command, parsed, args)
         });
         checked.unwrap_or_else(ParsedCommand::Reply)
     }
@@ -198,16 +207,15 @@ impl RespConnection {
             ParsedCommand::Local(local, _) => return self.run_local(local, args).await,
             _ if self.is_cancelled(Some(&parsed)) => return cancelled(),
             ParsedCommand::SingleKey(key_command) => self.run_single_key(key_command).await,
-            ParsedCommand::Keyspace(KeyspaceCommand::DeleteAll)
-                if !self.server.options.may_flush =>
-            {
-                Err(RespReply::error(
-                    "ERR this command deletes all keys and is disabled; enable it with \
+            ParsedCommand::Keyspace(
+                KeyspaceCommand::DeleteAll | KeyspaceCommand::DeleteDatabase,
+            ) if !self.server.options.may_flush => Err(RespReply::error(
+                "ERR this command deletes all keys and is disabled; enable it with \
                      --resp-flush",
-                ))
-            }
+            )),
             ParsedCommand::Keyspace(keys) => {
-                let reply = keyspace::run(&self.session, &self.server.cursors, &keys).await;
+                let reply =
+                    keyspace::run(&self.session, &self.server.cursors, self.database, &keys).await;
                 reply.map(|it| self.server.limit_reply(it))
             }
             parsed => self.run_atomically(command, args, parsed).await,
@@ -224,15 +232,6 @@ impl RespConnection {
         match self.coalesced.next_reply().expect("there was one command") {
             error @ RespReply::Error(_) => Err(error),
             reply => Ok(reply),
-        }
-    }
-
-    async fn subscribe(&mut self, topic: SubscriptionKind, names: &[Bytes]) {
-        for name in names {
-            match Box::pin(self.subscriptions.add(&self.server, &self.session, topic, name)).await {
-                Ok(confirmation) => self.reply(confirmation).await,
-                Err(error) => return self.reply(error).await,
-            }
         }
     }
 }

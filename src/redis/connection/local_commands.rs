@@ -2,6 +2,7 @@
 //! others.
 
 use bytes::Bytes;
+use tandem_protocol::database::Database;
 
 use super::RespConnection;
 use super::client_commands::checked_name;
@@ -33,6 +34,8 @@ impl RespConnection {
                 self.multi = Some(MultiState::default());
                 Ok(RespReply::OK)
             }
+            LocalCommand::PubSub => self.server.pubsub.counts.describe(&args[1], &args[2..]),
+            LocalCommand::Select(database) => self.select(database).await,
             LocalCommand::Quit => {
                 self.is_closing = true;
                 Ok(RespReply::OK)
@@ -53,6 +56,16 @@ impl RespConnection {
             | LocalCommand::Unsubscribe(_) => Err(syntax_error()),
         };
         result.unwrap_or_else(|error| error)
+    }
+
+    async fn select(&mut self, database: Database) -> Result<RespReply, RespReply> {
+        if database != Database::DEFAULT && !self.server.fetch_format_2().await? {
+            return Err(RespReply::error(
+                "ERR the databases 1 to 15 need format 2; run `tandem admin finalize-format`",
+            ));
+        }
+        self.database = database;
+        Ok(RespReply::OK)
     }
 
     fn auth(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {

@@ -11,13 +11,14 @@ mod optimistic;
 mod output;
 mod pending;
 mod pipeline;
-pub mod subscriptions;
+mod subscriptions;
 
 use std::io;
 use std::rc::Rc;
 
 use tandem_client::{CommandPipeline, Session};
 use tandem_os::clock;
+use tandem_protocol::database::Database;
 use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -50,6 +51,7 @@ pub struct RespConnection {
     /// What `CLIENT LIST` shows.
     record: Rc<ClientRecord>,
     unanswered: UnansweredCommands,
+    pub database: Database,
     /// The client has not authenticated.
     pub needs_auth: bool,
     /// The commands since `MULTI`.
@@ -87,6 +89,7 @@ impl RespConnection {
             version: RespVersion::Resp2,
             record,
             unanswered: UnansweredCommands::default(),
+            database: Database::DEFAULT,
             needs_auth,
             multi: None,
             watched: WatchedKeys::default(),
@@ -160,9 +163,9 @@ impl RespConnection {
         }
         let messages = tokio::select! {
             biased;
-            () = self.output.write_some(), if !is_sent => Ok(Vec::new()),
-            () = self.input.read(&self.server) => Ok(Vec::new()),
-            messages = self.subscriptions.next(), if is_sent => messages,
+            () = self.output.write_some(), if !is_sent => Ok(()),
+            () = self.input.read(&self.server) => Ok(()),
+            messages = self.subscriptions.ready(is_sent) => messages,
         };
         if is_sent {
             SpareBuffers {
@@ -173,8 +176,9 @@ impl RespConnection {
         }
         self.is_closing |= self.record.is_killed();
         match messages {
-            Ok(messages) => messages.iter().for_each(|it| self.output.push(it, self.version)),
-            Err(error) => self.close_with(error),
+            Ok(()) => self.buffer_messages(),
+            Err(error) if is_sent => self.close_with(error),
+            Err(_) => self.abort(),
         }
     }
 
@@ -255,6 +259,7 @@ impl RespConnection {
         labels.name.clear();
         (labels.no_evict, labels.no_touch) = (false, false);
         self.unanswered.set_mode(ClientReplyMode::On);
+        self.database = Database::DEFAULT;
         self.version = RespVersion::Resp2;
         self.needs_auth = self.server.options.password.is_some();
     }

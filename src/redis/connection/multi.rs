@@ -10,11 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tandem_client::Only;
+use tandem_protocol::database::Database;
 use tandem_protocol::message::{Condition, TRANSACTION_KEYS_MAX};
 
 use super::backlog::cancelled;
 use super::{PipelineQueue, RespConnection};
 use crate::commands::CommandSpec;
+use crate::commands::databases::database;
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::execution::errors::error_reply;
 use crate::execution::key_command::KeyOp;
@@ -28,6 +30,7 @@ const COMMANDS_MAX: usize = 1 << 16;
 pub(super) struct QueuedCommand {
     pub command: &'static CommandSpec,
     pub args: Vec<Bytes>,
+    pub database: Database,
 }
 
 /// The commands since `MULTI`.
@@ -36,6 +39,8 @@ pub struct MultiState {
     commands: Vec<QueuedCommand>,
     bytes: usize,
     is_aborted: bool,
+    /// The database of the latest valid `SELECT` in the queue.
+    selected: Option<Database>,
 }
 
 impl MultiState {
@@ -83,7 +88,11 @@ impl RespConnection {
                 "ERR a transaction can queue at most {COMMANDS_MAX} commands and {bytes_max} bytes"
             )));
         }
-        multi.commands.push(QueuedCommand { command, args });
+        if name == "select" {
+            multi.selected = database(&args[1]).ok().or(multi.selected);
+        }
+        let database = multi.selected.unwrap_or(self.database);
+        multi.commands.push(QueuedCommand { command, args, database });
         Ok(())
     }
 
@@ -97,6 +106,8 @@ impl RespConnection {
         if self.is_cancelled(None) {
             return Err(cancelled());
         }
+        keys.iter().try_for_each(|key| self.server.check_key(self.database, key))?;
+        let keys = Vec::from_iter(keys.iter().map(|key| self.database.key(key)));
         let guards = &mut self.watched.guards;
         let new: BTreeSet<&Bytes> = keys.iter().filter(|it| !guards.contains_key(*it)).collect();
         if guards.len() + new.len() > TRANSACTION_KEYS_MAX {
@@ -185,16 +196,21 @@ impl RespConnection {
         if commands.iter().any(is_scripting) {
             return None;
         }
-        let parsed = commands.iter().map(|it| self.parse(it.command, &it.args));
+        let parsed = commands.iter().map(|it| self.parse_in(it.database, it.command, &it.args));
         parsed.map(|it| (!matches!(it, ParsedCommand::Atomic(_))).then_some(it)).collect()
     }
 
-    /// Performs `MULTI` or `EXEC` without waiting for earlier commands, if possible, and returns
-    /// the command for the pipeline. Any other command is returned unchanged.
+    /// Performs `MULTI`, `EXEC` or `SELECT` without waiting for earlier commands, if possible, and
+    /// returns the command for the pipeline. Any other command is returned unchanged.
     pub(super) fn pipelined_form(&mut self, parsed: ParsedCommand) -> ParsedCommand {
         match (&parsed, &self.multi) {
             (ParsedCommand::Local(LocalCommand::Multi, _), None) => {
                 self.multi = Some(MultiState::default());
+                ParsedCommand::Reply(RespReply::OK)
+            }
+            // The keys of earlier commands already have their prefix.
+            (&ParsedCommand::Local(LocalCommand::Select(database), _), None) => {
+                self.database = database;
                 ParsedCommand::Reply(RespReply::OK)
             }
             (ParsedCommand::Local(LocalCommand::Exec, _), Some(multi))
@@ -217,7 +233,7 @@ impl RespConnection {
     /// Runs the commands of a transaction like a pipeline.
     async fn run_separately(&mut self, commands: Vec<QueuedCommand>) -> RespReply {
         let mut replies = Vec::with_capacity(commands.len());
-        for QueuedCommand { command, args } in commands {
+        for QueuedCommand { command, args, .. } in commands {
             let parsed = self.parse(command, &args);
             replies.push(Box::pin(self.run(command, &args, parsed)).await);
         }

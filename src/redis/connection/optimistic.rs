@@ -31,13 +31,17 @@ const READ_BYTES_MAX: usize = 1 << 30;
 const KEYS_PER_READ: usize = 256;
 
 impl RespConnection {
-    /// The valid keys that commands name.
+    /// The valid keys that commands name, as they are stored.
     pub(super) fn keys_of<'a>(
         &self,
         commands: impl IntoIterator<Item = &'a QueuedCommand>,
     ) -> BTreeSet<Bytes> {
-        let keys = commands.into_iter().flat_map(|it| it.command.keys_of(&it.args));
-        keys.filter(|it| self.server.check_key(it).is_ok()).cloned().collect()
+        let stored = |&QueuedCommand { command, ref args, database }: &'a QueuedCommand| {
+            let valid =
+                command.keys_of(args).filter(move |it| self.server.check_key(database, it).is_ok());
+            valid.map(move |it| database.key(it))
+        };
+        commands.into_iter().flat_map(stored).collect()
     }
 
     /// Runs commands atomically, and retries conflicts until the timeout. Each result is a reply,
@@ -106,8 +110,8 @@ impl RespConnection {
         self.prefetch(commands, transaction).await?;
         let mut results = Vec::with_capacity(commands.len());
         let (mut reply_bytes, mut yielded_at) = (0, clock::now());
-        for QueuedCommand { command, args } in commands {
-            let result = match self.parse(command, args) {
+        for QueuedCommand { command, args, database } in commands {
+            let result = match self.parse_in(*database, command, args) {
                 local @ ParsedCommand::Local(..) => local,
                 parsed => {
                     let reply = apply_to_transaction(parsed, transaction)

@@ -73,12 +73,15 @@ impl RespConnection {
         }
     }
 
-    fn start_subscription(&mut self, prepared: PreparedSubscription) -> Result<RespReply, RespReply> {
+    fn start_subscription(
+        &mut self,
+        prepared: PreparedSubscription,
+    ) -> Result<RespReply, RespReply> {
         let Topic { kind, name } = prepared.topic().clone();
         let Subscriptions { by_name, inbox } = &mut self.subscriptions;
         if !by_name[kind as usize].contains_key(&name) {
-            let inbox =
-                inbox.get_or_insert_with(|| Rc::new(Inbox::new(self.id, self.server.reserve_buffer())));
+            let inbox = inbox
+                .get_or_insert_with(|| Rc::new(Inbox::new(self.id, self.server.reserve_buffer())));
             by_name[kind as usize].insert(name.clone(), prepared.start(&self.server, inbox)?);
         }
         Ok(self.subscriptions.confirmation(kind, "subscribe", Some(name)))

@@ -31,6 +31,11 @@ pub enum KeyOp {
     /// An update that does not replace or delete a collection.
     UpdateString(Update, Bytes),
     Collection(EncodedOperation),
+    /// The key is the name of a channel.
+    Publish {
+        is_sharded: bool,
+        message: Bytes,
+    },
 }
 
 /// The result of a `KeyOp`.
@@ -79,6 +84,7 @@ impl KeyCommand {
                 value.len()
             }
             KeyOp::Collection(operation) => operation.bytes(),
+            KeyOp::Publish { message, .. } => message.len(),
             KeyOp::Get | KeyOp::Stat | KeyOp::Delete | KeyOp::Add(_) => 0,
         };
         self.key.len() + values
@@ -108,7 +114,7 @@ impl KeyOp {
                 Command::update(key, update, Bytes::new())
             }
             KeyOp::Update(update, operand) => Command::update(key, update.clone(), operand.clone()),
-            KeyOp::UpdateString(..) | KeyOp::Collection(_) => {
+            KeyOp::UpdateString(..) | KeyOp::Collection(_) | KeyOp::Publish { .. } => {
                 let batch = Batch { conditions: Vec::new(), steps: vec![self.step(key)] };
                 Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone }))
             }
@@ -120,7 +126,7 @@ impl KeyOp {
     #[must_use]
     pub fn update(&self) -> Option<(Update, Bytes)> {
         let (action, operand) = match self {
-            KeyOp::Get | KeyOp::Stat | KeyOp::Collection(_) => return None,
+            KeyOp::Get | KeyOp::Stat | KeyOp::Collection(_) | KeyOp::Publish { .. } => return None,
             KeyOp::Update(update, operand) | KeyOp::UpdateString(update, operand) => {
                 return Some((update.clone(), operand.clone()));
             }
@@ -162,12 +168,14 @@ impl KeyOp {
                 UpdateAnswer::Done { result, .. } => KeyOutcome::Done(result),
                 UpdateAnswer::Unmet { .. } => KeyOutcome::Unmet,
             }),
-            KeyOp::UpdateString(..) | KeyOp::Collection(_) => match answer {
-                ServerReply::Executed { outcome: Outcome::Results(mut results), .. } => {
-                    results.pop().map(|it| self.step_outcome(it)).transpose()?
+            KeyOp::UpdateString(..) | KeyOp::Collection(_) | KeyOp::Publish { .. } => {
+                match answer {
+                    ServerReply::Executed { outcome: Outcome::Results(mut results), .. } => {
+                        results.pop().map(|it| self.step_outcome(it)).transpose()?
+                    }
+                    _ => None,
                 }
-                _ => None,
-            },
+            }
         };
         outcome.ok_or_else(unexpected_result)
     }

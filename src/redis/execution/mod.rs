@@ -5,12 +5,13 @@
 //! | alone, on one key | one request | `key_command.rs`, `coalescing.rs` |
 //! | pipelined, compound or in `MULTI` | steps of a transaction | `steps.rs`, `pipelines.rs` |
 //! | whose writes depend on their reads | an optimistic transaction | `procedure.rs`, `transactional.rs` |
-//! | on all keys | scans | `keyspace.rs`, `cursors.rs` |
+//! | on all keys | scans | `keyspace.rs`, `database_range.rs`, `cursors.rs` |
 //!
 //! A new command should consist of steps, which the primaries evaluate without retries.
 
 pub mod coalescing;
 pub mod cursors;
+pub mod database_range;
 pub mod errors;
 pub mod format1;
 pub mod key_command;

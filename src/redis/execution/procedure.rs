@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use tandem_client::{Action, Lifetime, Only, Update};
-use tandem_protocol::collections::{Operation, OperationReply};
-use tandem_protocol::message::{KeyMetadata, Step, StepResult};
+use tandem_protocol::collections::{KeyEvent, Operation, OperationReply};
+use tandem_protocol::message::{KeyMetadata, Step, StepAction, StepResult};
 
 use super::errors::{unexpected_result, wrong_type};
 use super::key_command::{KeyOp, KeyOutcome};
@@ -59,6 +59,11 @@ impl dyn StepExecutor + '_ {
     /// Deletes a key of any type, if it exists.
     pub fn delete(&mut self, key: &Bytes) -> Result<(), Interrupted> {
         self.update(key, Action::UNCONDITIONAL_DELETE, Bytes::new())
+    }
+
+    /// Reports the changes of a key as one event in keyspace notifications.
+    pub fn describe(&mut self, key: &Bytes, event: KeyEvent) -> Result<(), Interrupted> {
+        self.step(Step { key: key.clone(), action: StepAction::Describe(event) }).map(drop)
     }
 
     pub fn update(

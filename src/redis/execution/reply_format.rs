@@ -41,6 +41,8 @@ pub enum ReplyFormat {
     Encoding,
     /// 0 if the key exists, because accesses are not tracked.
     Idle,
+    /// The number of subscribers to a published message.
+    Receivers(u64),
 }
 
 /// An inclusive range of bytes or bits. Negative offsets count from the end.
@@ -126,6 +128,9 @@ impl ReplyFormat {
             }
             (ReplyFormat::ExpireTime { seconds, now }, KeyOutcome::Stat(Some(_), Some(ttl))) => {
                 time(now + ttl.as_millis() as u64, seconds)
+            }
+            (ReplyFormat::Receivers(count), KeyOutcome::Done(_)) => {
+                RespReply::Integer(count as i64)
             }
             (ReplyFormat::Ok, KeyOutcome::Done(_)) => RespReply::OK,
             (ReplyFormat::Ok, KeyOutcome::Unmet) => RespReply::Null,

@@ -96,6 +96,9 @@ impl KeyOp {
             }
             (_, Some((update, operand))) => StepAction::Update { update, operand },
             (KeyOp::Collection(operation), None) => StepAction::Collection(operation.clone()),
+            (KeyOp::Publish { is_sharded, message }, None) => {
+                StepAction::Publish { is_sharded: *is_sharded, message: message.clone() }
+            }
             (KeyOp::Get, None) => StepAction::Get,
             (_, None) => StepAction::Stat,
         };

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::stats::SidecarCounters;
 use crate::commands::{is_keyword, quoted, syntax_error, unknown_subcommand};
 use crate::glob;
+use crate::pubsub::NotificationClasses;
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
 use crate::server::RespServer;
@@ -58,6 +59,7 @@ pub type TuningParameters = BTreeMap<&'static str, String>;
 /// A valid assignment of `CONFIG SET`.
 enum ConfigChange {
     None,
+    Notifications(NotificationClasses),
     Tuning(&'static str, String),
     SlowlogThreshold(i64),
     SlowlogLength(usize),
@@ -100,7 +102,7 @@ fn parameters(server: &RespServer) -> BTreeMap<String, String> {
     }
     add("maxclients", &server.options.clients_max);
     add("proto-max-bulk-len", &server.options.value_bytes_max);
-    add(NOTIFICATIONS, &"KEg$");
+    add(NOTIFICATIONS, &server.pubsub.notification_classes.get());
     add(SLOWLOG_THRESHOLD, &slowlog.threshold);
     add(SLOWLOG_LENGTH, &slowlog.length_max());
     all
@@ -114,6 +116,7 @@ fn set(server: &RespServer, pairs: &[Bytes]) -> Result<RespReply, RespReply> {
     for change in changes.collect::<Result<Vec<_>, _>>()? {
         match change {
             ConfigChange::None => {}
+            ConfigChange::Notifications(it) => server.pubsub.notification_classes.set(it),
             ConfigChange::Tuning(name, value) => {
                 server.tuning.borrow_mut().insert(name, value);
             }
@@ -159,8 +162,9 @@ fn validate(
         SLOWLOG_LENGTH => {
             number(0, SLOWLOG_LENGTH_MAX).map(|it| ConfigChange::SlowlogLength(it as usize))
         }
-        // Applications enable notifications before they subscribe. They are always enabled.
-        NOTIFICATIONS => Ok(ConfigChange::None),
+        NOTIFICATIONS => NotificationClasses::parse(value)
+            .map(ConfigChange::Notifications)
+            .ok_or_else(|| refuse("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")),
         _ if is_keyword(value, current) => Ok(ConfigChange::None),
         _ => Err(refuse(&format!("Tandem supports only the value '{current}'"))),
     }

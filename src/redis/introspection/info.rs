@@ -9,6 +9,7 @@ use tandem_os::clock;
 use super::REDIS_VERSION;
 use super::cluster_usage::{self, ClusterTotals, ClusterUsage};
 use crate::commands::is_keyword;
+use crate::pubsub::SubscriptionKind;
 use crate::resp::reply::RespReply;
 use crate::server::RespServer;
 
@@ -149,6 +150,10 @@ fn stats(info: &mut InfoWriter) {
     info.field("rejected_connections", counters.rejected_connections);
     info.field("expired_keys", info.usage.totals.expired_keys);
     info.zeros(&["evicted_keys"]);
+    let subscribers = &info.server.pubsub.counts;
+    info.field("pubsub_channels", subscribers.names(SubscriptionKind::Channel));
+    info.field("pubsub_patterns", subscribers.names(SubscriptionKind::Pattern));
+    info.field("pubsubshard_channels", subscribers.names(SubscriptionKind::ShardChannel));
     info.field("keyspace_hits", counters.hits);
     info.field("keyspace_misses", counters.misses);
     info.field("total_error_replies", counters.error_replies);

@@ -9,7 +9,8 @@ use tandem_os::clock;
 
 use super::budget::{BYTES_MAX, ScriptLimit, ScriptStopReason};
 use super::math::Lrand48Generator;
-use crate::commands::parsed::ParsedCommand;
+use crate::commands::databases::{CommandScope, check_name};
+use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::commands::{find, unknown};
 use crate::execution::transactional::{find_missing, try_apply};
 use crate::resp::reply::{RespReply, RespVersion};
@@ -21,16 +22,19 @@ const SCRIPTING: &[&str] = &["eval", "eval_ro", "evalsha", "evalsha_ro", "functi
 #[derive(Clone)]
 pub struct ScriptInitialState {
     is_read_only: bool,
+    /// `SELECT` changes it for the rest of the attempt.
+    scope: CommandScope,
     /// The result of `TIME`, which stands still during a script, as in Redis.
     unix_microseconds: i128,
     seed: u64,
 }
 
 impl ScriptInitialState {
-    pub fn new(is_read_only: bool) -> ScriptInitialState {
+    pub fn new(is_read_only: bool, scope: CommandScope) -> ScriptInitialState {
         let unix_microseconds = clock::wall_clock().unix_timestamp_nanos() / 1_000;
         ScriptInitialState {
             is_read_only,
+            scope,
             unix_microseconds,
             seed: RandomState::new().hash_one(()),
         }
@@ -66,6 +70,10 @@ impl ScriptAttemptState {
     /// Runs a command on the transaction. `args` is not empty.
     pub fn call(&mut self, args: &[Bytes]) -> Result<RespReply, ScriptStopReason> {
         let parsed = match self.parse(args) {
+            Ok(ParsedCommand::Local(LocalCommand::Select(database), _)) => {
+                self.inputs.scope.database = database;
+                return Ok(RespReply::OK);
+            }
             Ok(parsed) => parsed,
             Err(reply) => return Ok(reply),
         };
@@ -118,20 +126,32 @@ impl ScriptAttemptState {
             return Ok(ParsedCommand::Reply(RespReply::Array(parts.into())));
         }
         match command.parse(args)? {
+            select @ ParsedCommand::Local(LocalCommand::Select(_), _) => Ok(select),
+            ParsedCommand::Local(LocalCommand::PubSub, _) => self
+                .inputs
+                .scope
+                .subscribers
+                .describe(&args[1], &args[2..])
+                .map(ParsedCommand::Reply),
             ParsedCommand::Local(..) | ParsedCommand::Eval(_) => Err(not_allowed()),
             ParsedCommand::Keyspace(_) => Err(RespReply::Error(format!(
                 "ERR {} operates on the whole keyspace and is not allowed from script",
                 command.name.to_uppercase()
             ))),
-            parsed => Ok(parsed),
+            parsed => {
+                let scope = &self.inputs.scope;
+                command.keys_of(args).try_for_each(|key| check_name(scope.database, key))?;
+                scope.bind(command, parsed, args)
+            }
         }
     }
 
     /// Finds all unread keys of a command at once.
     fn lacks_keys(&mut self, args: &[Bytes]) -> bool {
         let keys = find(&args[0]).into_iter().flat_map(|command| command.keys_of(args));
-        let unread: BTreeSet<&Bytes> = keys.filter(|it| !self.transaction.has(it)).collect();
-        self.missing = unread.into_iter().cloned().map(MissingData::Key).collect();
+        let keys = keys.map(|key| self.inputs.scope.database.key(key));
+        let unread: BTreeSet<Bytes> = keys.filter(|it| !self.transaction.has(it)).collect();
+        self.missing = unread.into_iter().map(MissingData::Key).collect();
         !self.missing.is_empty()
     }
 
@@ -139,11 +159,12 @@ impl ScriptAttemptState {
     fn count_writes(&mut self, args: &[Bytes]) -> Result<(), ScriptStopReason> {
         let writer = find(&args[0]).filter(|command| command.is_write);
         for key in writer.into_iter().flat_map(|command| command.keys_of(args)) {
-            let length = self.transaction.written_bytes(key);
+            let key = self.inputs.scope.database.key(key);
+            let length = self.transaction.written_bytes(&key);
             self.written_bytes += length;
-            self.written_bytes -= self.written.insert(key.clone(), length).unwrap_or(0);
+            self.written_bytes -= self.written.insert(key, length).unwrap_or(0);
         }
-        if self.written_bytes > BYTES_MAX {
+        if self.written_bytes + self.transaction.message_bytes() > BYTES_MAX {
             return Err(ScriptStopReason::Exceeded(ScriptLimit::WrittenBytes));
         }
         Ok(())

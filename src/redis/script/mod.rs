@@ -40,6 +40,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tandem_client::{Error, Transaction};
 
+use crate::commands::databases::CommandScope;
 use crate::resp::reply::RespReply;
 use compile::CompiledScript;
 
@@ -52,6 +53,7 @@ pub struct ScriptInvocation {
     keys: Vec<Bytes>,
     arguments: Vec<Bytes>,
     is_read_only: bool,
+    pub scope: CommandScope,
 }
 
 impl ScriptInvocation {

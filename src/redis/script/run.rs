@@ -57,9 +57,10 @@ pub async fn run(
     script: &ScriptInvocation,
     transaction: &mut Transaction,
 ) -> Result<RespReply, Error> {
-    let declared: Vec<Bytes> = script.keys.iter().filter(|it| !it.is_empty()).cloned().collect();
+    let declared = script.keys.iter().filter(|it| !it.is_empty());
+    let declared: Vec<Bytes> = declared.map(|it| script.scope.database.key(it)).collect();
     transaction.prefetch_with_ttls(&declared).await?;
-    let inputs = ScriptInitialState::new(script.is_read_only);
+    let inputs = ScriptInitialState::new(script.is_read_only, script.scope.clone());
     let mut run = ScriptRunner { script, inputs, time_left: TIME_MAX };
     let mut extended = transaction.clone();
     let result = run.attempts(&mut extended).await;

@@ -16,10 +16,12 @@ use bytes::BytesMut;
 use tandem_client::{Client, Session};
 use tandem_os::clock;
 use tandem_protocol::coordinator::TransactionLimits;
+use tandem_protocol::database::Database;
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, ReadBuf};
 
+use crate::commands::databases::check_name;
 use crate::connection::PipelineQueue;
 use crate::execution::coalescing::CoalescedCommands;
 use crate::execution::cursors::ScanCursorTable;
@@ -31,6 +33,7 @@ use crate::introspection::cluster_usage::ClusterUsageCache;
 use crate::introspection::config::TuningParameters;
 use crate::introspection::slowlog::Slowlog;
 use crate::introspection::stats::SidecarStats;
+use crate::pubsub::PubSub;
 use crate::resp::parser::RequestLimits;
 use crate::resp::reply::{RespReply, value_bytes};
 use format::KnownFormat;
@@ -119,7 +122,7 @@ pub struct RespServer {
     pub(crate) usage: ClusterUsageCache,
     /// For requests that belong to no connection.
     pub(crate) session: Session,
-    pub subscriptions: Cell<usize>,
+    pub(crate) pubsub: PubSub,
     /// Sessions of closed connections, reused because a cluster client can open only a limited
     /// number.
     sessions: RefCell<Vec<Session>>,
@@ -154,7 +157,7 @@ impl RespServer {
             usage: ClusterUsageCache::default(),
             session,
             sessions: RefCell::default(),
-            subscriptions: Cell::new(0),
+            pubsub: PubSub::default(),
             buffered_bytes: Cell::new(0),
             spares: RefCell::default(),
             buffer: RefCell::new(vec![0; READ_BYTES].into()),
@@ -228,9 +231,10 @@ impl RespServer {
     }
 
     /// # Errors
-    /// The cluster cannot store this key.
-    pub fn check_key(&self, key: &[u8]) -> Result<(), RespReply> {
-        let bytes_max = self.options.key_bytes_max;
+    /// The cluster cannot store this key in the database.
+    pub fn check_key(&self, database: Database, key: &[u8]) -> Result<(), RespReply> {
+        check_name(database, key)?;
+        let bytes_max = self.options.key_bytes_max.saturating_sub(database.prefix().len());
         if (1..=bytes_max).contains(&key.len()) {
             return Ok(());
         }

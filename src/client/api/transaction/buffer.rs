@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tandem_os::clock;
 use tandem_protocol::collections::{
     self, CollectionChange, CollectionId, CollectionLimits, EncodedOperation, ExecutionContext,
-    PageNumber, PageSource, Stop,
+    KeyEvent, PageNumber, PageSource, Stop,
 };
 use tandem_protocol::message::{
     Action, CurrentValue, KeyMetadata, Only, StepAction, StepResult, Ttl, Update, UpdateOutcome,
@@ -115,6 +115,8 @@ struct BufferedWrite {
     /// No write has replaced the stored TTL or lease. `expiry` cannot show this, because a key with
     /// a lease in another key set is read without a TTL.
     keeps_expiration: bool,
+    /// The event that reports the write, if it is not the default.
+    cause: Option<KeyEvent>,
 }
 
 /// The local monotonic time, on which a transaction computes expiry times.
@@ -189,7 +191,18 @@ impl BufferedKey {
                 UpdateOutcome::Rejected(reason) => StepResult::Rejected(reason),
             },
             (StepAction::Collection(operation), _) => return self.collection(operation, bytes_max),
-            (StepAction::PutWithLease { .. } | StepAction::Pages(_), _) => {
+            (&StepAction::Describe(event), _) => {
+                match (&mut self.replay, &mut self.write) {
+                    (Some(replay), _) => replay.steps.push(action.clone()),
+                    (None, Some(write)) => write.cause = Some(event),
+                    (None, None) => {}
+                }
+                StepResult::Unchanged
+            }
+            (
+                StepAction::PutWithLease { .. } | StepAction::Pages(_) | StepAction::Publish { .. },
+                _,
+            ) => {
                 unreachable!("a transaction does not evaluate {action:?}")
             }
         })
@@ -236,6 +249,7 @@ impl BufferedKey {
                 expiry: current.and_then(|it| it.expiry).filter(|_| keeps_key),
                 keeps_expiration: keeps_key
                     && self.write.as_ref().is_none_or(|it| it.keeps_expiration),
+                cause: None,
             };
             let operation = cheaper.map_or_else(|| encoded.clone(), |it| it.encode());
             let replay = self.start_replay();
@@ -260,9 +274,11 @@ impl BufferedKey {
             update: Update { only: Only::Always, action },
             operand,
         };
-        self.replay
-            .as_ref()
-            .map_or_else(|| Vec::from_iter(self.action().map(update)), |it| it.steps.clone())
+        if let Some(replay) = &self.replay {
+            return replay.steps.clone();
+        }
+        let cause = self.write.as_ref().and_then(|it| it.cause).map(StepAction::Describe);
+        self.action().map_or(Vec::new(), |it| [update(it)].into_iter().chain(cause).collect())
     }
 
     fn current(&self) -> Option<CurrentValue<'_>> {
@@ -310,7 +326,7 @@ impl BufferedKey {
                     ValueKind::String
                 }
             };
-            self.write = Some(BufferedWrite { value, kind, expiry, keeps_expiration });
+            self.write = Some(BufferedWrite { value, kind, expiry, keeps_expiration, cause: None });
         }
         outcome
     }

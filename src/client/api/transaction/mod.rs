@@ -47,6 +47,9 @@ pub struct Transaction {
     pub(super) lost_lock: Option<Key>,
     /// A collection that changed between the reads of its header and of its pages.
     stale: Option<Key>,
+    /// The steps that publish messages, in order, and their size.
+    messages: Vec<Step>,
+    message_bytes: usize,
 }
 
 /// The result of [`Transaction::commit`].
@@ -150,6 +153,8 @@ impl Session {
             read_ahead: BTreeMap::new(),
             lost_lock: None,
             stale: None,
+            messages: Vec::new(),
+            message_bytes: 0,
         }
     }
 
@@ -220,6 +225,7 @@ impl Transaction {
 
     /// Discards the buffered writes. The commit still validates all reads.
     pub fn discard_writes(&mut self) {
+        (self.messages, self.message_bytes) = (Vec::new(), 0);
         self.keys.retain(|_, buffered| {
             buffered.discard_write();
             buffered.read.is_some()
@@ -338,7 +344,8 @@ impl Transaction {
             Ok(batch) => batch,
             Err(key) => return Ok(CommitOutcome::Conflict { key: Some(key) }),
         };
-        let has_replay = self.keys.values().any(BufferedKey::has_replay);
+        let has_replay =
+            self.keys.values().any(BufferedKey::has_replay) || !self.messages.is_empty();
         let is_small = apart.is_none()
             && !has_replay
             && self.keys.len() + self.guards.len() <= TRANSACTION_KEYS_MAX
@@ -407,6 +414,7 @@ impl Transaction {
             }
         };
         self.guards.is_empty()
+            && self.messages.is_empty()
             && self
                 .keys
                 .values()
@@ -420,6 +428,7 @@ impl Transaction {
             let steps = buffered.steps().into_iter();
             batch.steps.extend(steps.map(|action| Step { key: key.clone(), action }));
         }
+        batch.steps.extend_from_slice(&self.messages);
         if let Some(key) = self.lost_lock.as_ref().filter(|_| !batch.steps.is_empty()) {
             return Err(key.clone());
         }

@@ -30,18 +30,25 @@ pub enum MissingData {
 
 /// The state of a key in a transaction, to which `Transaction::restore` returns.
 #[derive(Clone, Debug)]
-pub struct KeyCheckpoint(Option<BufferedKey>);
+pub struct KeyCheckpoint {
+    buffered: Option<BufferedKey>,
+    /// The number of messages that were published until then.
+    messages: usize,
+}
 
 impl Transaction {
     #[doc(hidden)]
     pub fn checkpoint(&mut self, key: &Key) -> KeyCheckpoint {
         self.adopt(key);
-        KeyCheckpoint(self.keys.get(key).cloned())
+        KeyCheckpoint { buffered: self.keys.get(key).cloned(), messages: self.messages.len() }
     }
 
     #[doc(hidden)]
     pub fn restore(&mut self, key: Key, checkpoint: KeyCheckpoint) {
-        match checkpoint.0 {
+        for undone in self.messages.drain(checkpoint.messages.min(self.messages.len())..) {
+            self.message_bytes -= message_bytes(&undone);
+        }
+        match checkpoint.buffered {
             Some(buffered) => self.keys.insert(key, buffered),
             None => self.keys.remove(&key),
         };
@@ -71,8 +78,13 @@ impl Transaction {
     #[doc(hidden)]
     pub fn try_step(
         &mut self,
-        Step { key, action }: &Step,
+        step @ Step { key, action }: &Step,
     ) -> std::result::Result<StepResult, MissingData> {
+        if let StepAction::Publish { .. } = action {
+            self.message_bytes += message_bytes(step);
+            self.messages.push(step.clone());
+            return Ok(StepResult::Unchanged);
+        }
         let is_blind = matches!(action, StepAction::Update { update, .. }
             if update.only == Only::Always
                 && matches!(update.action, Action::Put(ttl) if ttl != Ttl::Unchanged));
@@ -128,12 +140,23 @@ impl Transaction {
         self.keys.get(key).and_then(|it| it.read.as_ref()).map_or(0, |it| it.bytes())
     }
 
+    /// The memory of the messages that the commit will publish.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn message_bytes(&self) -> usize {
+        self.message_bytes
+    }
+
     /// The bytes that the commit will send for a key.
     #[doc(hidden)]
     #[must_use]
     pub fn written_bytes(&self, key: &Key) -> usize {
         self.keys.get(key).map_or(0, |it| it.written_bytes())
     }
+}
+
+fn message_bytes(step: &Step) -> usize {
+    size_of::<Step>() + step.data_bytes()
 }
 
 /// Reads pages of a collection, or returns `None` if its header no longer has `revision`.

@@ -7,7 +7,7 @@
 use tandem_protocol::message::{ChangeEvent, Command, Rejection, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, Row};
-use tandem_protocol::system::{IndexEntry, SYSTEM_END, is_index, is_system};
+use tandem_protocol::system::{IndexEntry, SYSTEM_END, is_index, is_system, remove_notifications};
 use tandem_protocol::types::{
     ChangedKeys, Key, Op, Position, Record, ReplicationLogEntry, Revision, Value,
 };
@@ -192,7 +192,8 @@ impl Primary {
             (state.position_at(started_at), through.is_some(), ctx.ttl_time());
         let reply = match command {
             Command::ScanRows { .. } => {
-                let event = |Row { key, value, revision, expiration, kind }| {
+                let event = |Row { key, mut value, revision, expiration, kind }| {
+                    remove_notifications(&key, &mut value);
                     let deadline = expiration.deadline().or(state.expiries.of(&key));
                     let (ttl_ms, lease) =
                         (deadline.map(|it| remaining_ttl_ms(it, now)), expiration.lease());

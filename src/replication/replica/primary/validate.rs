@@ -23,7 +23,10 @@ pub fn validate(
     if command.any_key(|key| is_reserved(key)) && (state.is_format_2(ctx) || command.stores()) {
         return Err(Refusal::ReservedKey);
     }
-    if !state.is_format_2(ctx) && command.any_key(|it| Database::is_numbered(it)) && command.stores() {
+    if !state.is_format_2(ctx)
+        && command.any_key(|it| Database::is_numbered(it))
+        && command.stores()
+    {
         return Err(Refusal::FormatNotFinalized);
     }
     match command {

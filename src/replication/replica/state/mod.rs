@@ -12,7 +12,7 @@ mod resident;
 mod watch;
 mod watch_history;
 
-pub use watch::{RETENTION, WatchPage, WatchState};
+pub use watch::{RETENTION, WatchHistoryPart, WatchPage, WatchState};
 
 use std::rc::Rc;
 

@@ -37,7 +37,16 @@ pub struct WatchState {
     arrivals: VecDeque<(Op, Time)>,
     /// When this state is dropped, unless the retention is renewed.
     expires_at: Time,
+    /// Whether entries get rows of key events while this replica is primary (rule 56).
+    records_key_events: bool,
     pub timers: WatchTimers,
+}
+
+/// What an eviction removes.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum WatchHistoryPart {
+    Everything,
+    Notifications,
 }
 
 /// When the primary last ran each of its periodic watch tasks.
@@ -71,6 +80,7 @@ impl ReplicaState {
                 backfill: None,
                 arrivals: VecDeque::new(),
                 expires_at,
+                records_key_events: false,
                 timers: WatchTimers {
                     last_renewal: ctx.now,
                     last_sweep: ctx.now,
@@ -79,6 +89,16 @@ impl ReplicaState {
             })
         });
         watch.expires_at = expires_at;
+    }
+
+    /// Records the causes of changes for as long as the key set is watched.
+    pub fn record_key_events(&mut self) {
+        self.watch.iter_mut().for_each(|watch| watch.records_key_events = true);
+    }
+
+    #[inline]
+    pub fn records_key_events(&self) -> bool {
+        self.watch.as_ref().is_some_and(|watch| watch.records_key_events)
     }
 
     /// Drops the watch history if its retention has expired. Returns whether it did.
@@ -123,6 +143,10 @@ impl WatchState {
         self.history.bytes() + self.backfill.as_ref().map_or(0, WatchHistory::bytes)
     }
 
+    pub fn notification_bytes(&self) -> usize {
+        self.history.notification_bytes()
+    }
+
     pub fn expires_at(&self) -> Time {
         self.expires_at
     }
@@ -151,6 +175,7 @@ impl WatchState {
         for change in entry.changes().filter(|it| !entry.is_no_op() && !is_index(it.key)) {
             self.history.push(entry.op, committed_at, change);
         }
+        entry.notifications().for_each(|it| self.history.push(entry.op, committed_at, it));
         self.history.advance(entry.op);
         ctx.counters.watch_bytes += (CHANGE_BYTES + entry_bytes(entry)) as u64;
     }
@@ -194,12 +219,18 @@ impl WatchState {
     }
 
     /// The commit time of the changes that `evict` would remove.
-    pub fn oldest(&self) -> Option<Time> {
+    pub fn oldest(&self, part: WatchHistoryPart) -> Option<Time> {
+        if part == WatchHistoryPart::Notifications {
+            return self.history.oldest_notifications();
+        }
         self.backfill.as_ref().and_then(WatchHistory::oldest).or(self.history.oldest())
     }
 
-    /// Evicts the oldest block.
-    pub fn evict(&mut self) {
+    /// Evicts the oldest block, or the oldest notifications.
+    pub fn evict(&mut self, part: WatchHistoryPart) {
+        if part == WatchHistoryPart::Notifications {
+            return self.history.evict_notifications();
+        }
         let backfill = self.backfill.as_mut().filter(|it| it.oldest().is_some());
         backfill.unwrap_or(&mut self.history).evict();
     }

@@ -9,7 +9,7 @@ use tandem_protocol::message::{
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, RowChange};
-use tandem_protocol::system::{Intent, LeaseRecord, ResidentRow};
+use tandem_protocol::system::{Intent, LeaseRecord, ResidentRow, is_notification};
 use tandem_protocol::types::Written;
 
 use super::{Evaluator, Mutation, NoLogEntryReason, UnchangedOutcome};
@@ -74,7 +74,7 @@ impl Evaluator<'_> {
             return Ok((Vec::new(), Outcome::ConditionFailed { index }));
         }
         let outcome = Outcome::Results(self.run_steps(batch, rows)?);
-        let mut changes = rows.changes();
+        let mut changes = changes_and_messages(batch, rows);
         changes.extend(self.note_attached_sets(batch));
         changes.extend(self.note_first_page(rows));
         self.check_size(&changes, outcome.bytes())?;
@@ -96,14 +96,15 @@ impl Evaluator<'_> {
             return Err(UnchangedOutcome::Executed(Outcome::ConditionFailed { index }).into());
         }
         let outcome = Outcome::Results(self.run_steps(batch, rows)?);
-        let unchanged = rows.as_slice().iter().filter(|row| !row.is_changed());
+        let unchanged =
+            rows.as_slice().iter().filter(|row| !row.is_changed() && !is_notification(&row.key));
         let (timeout_min, timeout_max) =
             (INTENT_TIMEOUT_MIN.as_millis(), INTENT_TIMEOUT_MAX.as_millis());
         let intent = Intent {
             id,
             timeout_ms: timeout_ms.clamp(timeout_min as u32, timeout_max as u32),
             shared: unchanged.map(|row| row.key.clone()).collect(),
-            rows: rows.changes(),
+            rows: changes_and_messages(batch, rows),
         };
         // Renewals ignore shared locks, so a lease's record must not wait in the intent. Listing a
         // key set too many is harmless.
@@ -174,6 +175,10 @@ impl Evaluator<'_> {
         rows: &mut TaskRows,
         progress: &mut BatchProgress,
     ) -> Result<StepResult, NoLogEntryReason> {
+        if let StepAction::Publish { .. } = step.action {
+            progress.next_step += 1;
+            return Ok(StepResult::Unchanged);
+        }
         let row = rows.get(&step.key);
         let old_length = row.length().unwrap_or(0);
         let result = self.step(step, row, progress)?;
@@ -211,6 +216,11 @@ impl Evaluator<'_> {
                 StepResult::Written(Written::Stored)
             }
             (StepAction::Collection(operation), _) => self.collection(operation, row, progress)?,
+            (&StepAction::Describe(event), _) => {
+                row.describe(event);
+                StepResult::Unchanged
+            }
+            (StepAction::Publish { .. }, _) => unreachable!("a message has no key"),
             (StepAction::Pages(numbers), _) => self.pages(numbers, row, *progress)?,
         })
     }
@@ -261,4 +271,10 @@ impl Evaluator<'_> {
     pub(super) fn too_large(&self) -> Refusal {
         Refusal::TransactionTooLarge { bytes_max: self.ctx.policy.sizes.batch_bytes_max() }
     }
+}
+
+fn changes_and_messages(batch: &Batch, rows: &TaskRows) -> Vec<RowChange> {
+    let mut changes = rows.changes();
+    changes.extend(batch.steps.iter().filter_map(Step::message_row));
+    changes
 }

@@ -70,6 +70,8 @@ impl Evaluator<'_> {
                 self.check_space(None, Some(0))?;
             }
             row.change_collection(change);
+            let deleted = row.state.is_none().then_some(collections::KeyEvent::Delete);
+            row.note(operation.events().chain(deleted));
         }
         let revision = row.state.as_ref().and_then(|it| it.revision);
         Ok(StepResult::Collection(executed.reply.encode(), revision))

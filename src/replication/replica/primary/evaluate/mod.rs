@@ -200,6 +200,9 @@ impl Primary {
         task: Task,
     ) {
         let Task { job, mut rows, pages } = task;
+        if state.records_key_events() && state.is_format_2(ctx) {
+            rows.record_events();
+        }
         let (mutation, requester) = match job {
             Job::Request(queued) => return self.evaluate_request(state, ctx, queued, rows, pages),
             Job::Upkeep(KeyUpkeep::Expire, _) => {

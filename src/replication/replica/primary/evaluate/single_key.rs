@@ -1,7 +1,9 @@
 //! The writes that also exist at format 1: those of one key (rule 21), and transactions (rule 22).
 
+use tandem_protocol::collections::KeyEvent;
 use tandem_protocol::message::{
-    Action, Command, Expect, KeyUpdate, Only, Refusal, Rejection, StepResult, Update, UpdateOutcome,
+    Action, Command, Expect, KeyUpdate, Only, Refusal, Rejection, StepResult, Ttl, Update,
+    UpdateOutcome,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, RowChange};
@@ -90,6 +92,7 @@ impl Evaluator<'_> {
         self.check_space(row.length(), Some(value.len()))?;
         let deadline = ttl_ms.map(|ttl| Expiry(self.ctx.ttl_time().0.saturating_add(ttl)));
         row.put(value.clone(), deadline.map_or(Expiration::Never, Expiration::At));
+        row.note([KeyEvent::Set].into_iter().chain(deadline.map(|_| KeyEvent::Expire)));
         Ok(Written::Stored)
     }
 
@@ -105,6 +108,7 @@ impl Evaluator<'_> {
             self.check_space(None, Some(value.len()))?;
         }
         row.put(value, row.expiration());
+        row.note([KeyEvent::Increment]);
         Ok(Written::Counter(new))
     }
 
@@ -178,6 +182,7 @@ impl Evaluator<'_> {
         if !(matches!(update.action, Action::Increment(_)) && old_length.is_some()) {
             self.check_space(old_length, row.length())?;
         }
+        row.note(events_of(&update.action).iter().copied());
         Ok(StepResult::Written(written))
     }
 
@@ -254,6 +259,23 @@ impl Evaluator<'_> {
             return Err(Refusal::TransactionTooLarge { bytes_max }.into());
         }
         Err(outcome.into())
+    }
+}
+
+/// The events of an action that has changed its key (rule 56).
+fn events_of(action: &Action) -> &'static [KeyEvent] {
+    match action {
+        Action::Delete | Action::Put(Ttl::EXPIRED) | Action::Expire(Ttl::EXPIRED, _) => {
+            &[KeyEvent::Delete]
+        }
+        Action::Put(Ttl::Milliseconds(_)) => &[KeyEvent::Set, KeyEvent::Expire],
+        Action::Expire(Ttl::Endless, _) => &[KeyEvent::Persist],
+        Action::Expire(..) => &[KeyEvent::Expire],
+        Action::Append => &[KeyEvent::Append],
+        Action::Overwrite(_) => &[KeyEvent::SetRange],
+        Action::SetBit(..) => &[KeyEvent::SetBit],
+        Action::Increment(_) => &[KeyEvent::Increment],
+        _ => &[KeyEvent::Set],
     }
 }
 

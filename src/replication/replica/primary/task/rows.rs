@@ -1,9 +1,9 @@
 //! The rows that a task reads and changes: its working copy of a part of the key set.
 
-use tandem_protocol::collections::{CollectionChange, CollectionId, CollectionSummary};
+use tandem_protocol::collections::{CollectionChange, CollectionId, CollectionSummary, KeyEvent};
 use tandem_protocol::message::CurrentValue;
 use tandem_protocol::row::{Expiration, RowChange, StoredValue, ValueKind};
-use tandem_protocol::system::{IndexEntry, PageKey};
+use tandem_protocol::system::{IndexEntry, PageKey, is_notification, key_events_row};
 use tandem_protocol::types::{Expiry, Key, Op, Revision, Value};
 
 use super::pages::PageChanges;
@@ -31,6 +31,7 @@ impl KeyAccess {
     pub const READ: KeyAccess = KeyAccess { is_exclusive: false, needs: RowNeed::Value };
     pub const UPDATE: KeyAccess = KeyAccess { is_exclusive: true, needs: RowNeed::Value };
     pub const INSPECT: KeyAccess = KeyAccess { is_exclusive: false, needs: RowNeed::Metadata };
+    pub const PUBLISH: KeyAccess = KeyAccess { is_exclusive: true, needs: RowNeed::Nothing };
     pub const REPLACE: KeyAccess = KeyAccess { is_exclusive: true, needs: RowNeed::Metadata };
 }
 
@@ -60,6 +61,8 @@ pub struct TaskRow {
     indexed: Expiration,
     is_changed: bool,
     pages: Option<Box<PageChanges>>,
+    /// The causes of the task's changes, if anybody may be watching them (rule 56).
+    events: Option<Vec<KeyEvent>>,
 }
 
 /// The rows of a task, with distinct keys in ascending order.
@@ -86,6 +89,7 @@ impl TaskRow {
             indexed,
             is_changed: false,
             pages: None,
+            events: None,
         }
     }
 
@@ -202,6 +206,28 @@ impl TaskRow {
             || self.expiration() != Expiration::Never
             || self.collection_kind().is_some()
             || self.pages.is_some()
+            || self.notable_events().is_some()
+    }
+
+    /// Notes the causes of a change.
+    pub fn note(&mut self, events: impl IntoIterator<Item = KeyEvent>) {
+        if let Some(noted) = &mut self.events {
+            noted.extend(events);
+        }
+    }
+
+    /// Replaces the causes of the changes so far.
+    pub fn describe(&mut self, event: KeyEvent) {
+        if let Some(noted) = self.events.as_mut().filter(|_| self.is_changed) {
+            *noted = vec![event];
+        }
+    }
+
+    /// The events, unless the change implies them: a string was set, or the key was deleted.
+    fn notable_events(&self) -> Option<&[KeyEvent]> {
+        let events = self.events.as_deref()?;
+        let is_plain = matches!(events, [] | [KeyEvent::Set | KeyEvent::Delete]);
+        (!is_plain || self.collection_kind().is_some()).then_some(events)
     }
 
     /// The change of the key's own row.
@@ -261,9 +287,14 @@ impl TaskRows {
 
     /// Makes the task read the keys that it only overwrites too.
     pub fn require_metadata(&mut self) {
-        for row in &mut self.0 {
+        for row in self.0.iter_mut().filter(|row| !is_notification(&row.key)) {
             row.access.needs = row.access.needs.max(RowNeed::Metadata);
         }
+    }
+
+    /// Makes the changes include their causes.
+    pub fn record_events(&mut self) {
+        self.0.iter_mut().for_each(|row| row.events = Some(Vec::new()));
     }
 
     /// Loads the keys that the window changes, in one pass over it.
@@ -308,6 +339,7 @@ impl TaskRows {
         let changed = || self.0.iter().filter(|row| row.is_changed);
         let pages = changed().flat_map(|row| row.pages.iter().flat_map(|it| it.changes()));
         let indexes = changed().flat_map(TaskRow::index_changes);
-        changed().map(TaskRow::change).chain(indexes).chain(pages).collect()
+        let events = changed().filter_map(|it| Some(key_events_row(&it.key, it.notable_events()?)));
+        changed().map(TaskRow::change).chain(indexes).chain(pages).chain(events).collect()
     }
 }

@@ -80,7 +80,7 @@ impl TransactionTable {
     /// `bytes` is the size of the intent's row.
     pub fn add_intent(&mut self, intent: Intent, bytes: usize, now: Time) {
         intent.shared.iter().for_each(|key| self.locks.acquire(key, false));
-        intent.exclusive().for_each(|key| self.locks.acquire(key, true));
+        intent.exclusive().chain(intent.channels()).for_each(|key| self.locks.acquire(key, true));
         self.intents_bytes += bytes;
         let times_out = now + Span::from_millis(intent.timeout_ms.into());
         let prepared =
@@ -93,7 +93,7 @@ impl TransactionTable {
             return;
         };
         self.intents_bytes -= bytes;
-        for key in intent.shared.iter().chain(intent.exclusive()) {
+        for key in intent.shared.iter().chain(intent.exclusive()).chain(intent.channels()) {
             self.locks.release(key);
             on_unlocked(key);
         }
