@@ -152,7 +152,7 @@ impl Primary {
         self.check_liveness(state, ctx);
         self.broadcast_commit_point(state, ctx);
         self.expire_lease_polls(state, ctx);
-        self.expire_turns(ctx);
+        self.requests.turns.expire(ctx.now);
         self.schedule_expiry(state, ctx);
         if self.is_open() && self.has_format_row {
             self.calls.expire(ctx);

@@ -65,6 +65,10 @@ impl Primary {
         if !self.check_write(state, ctx, &mut queued) {
             return;
         }
+        if !self.requests.turns.is_empty() {
+            let Some(unblocked) = self.yield_to_turns(state, ctx, queued) else { return };
+            queued = unblocked;
+        }
         if let Command::Batch(command) = &mut queued.request.command
             && planted(Mutant::WatermarkCheckedEarly)
             && let BatchRole::Commit { id, .. } = &mut command.role

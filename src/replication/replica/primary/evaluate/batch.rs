@@ -150,7 +150,7 @@ impl Evaluator<'_> {
             match condition.requires {
                 Requirement::Key(ref only) => !self.holds(only, row),
                 Requirement::Uncontended(ref only) => {
-                    self.turns.contains_key(&condition.key) || !self.holds(only, row)
+                    self.turns.is_taken(&condition.key) || !self.holds(only, row)
                 }
                 Requirement::Lease { nonce, .. } => !self.is_held(nonce, row),
             }

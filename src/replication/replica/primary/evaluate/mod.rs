@@ -18,7 +18,6 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{RowChange, ValueKind};
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::system::{IndexEntry, PageKey, ResidentRow};
-use tandem_protocol::time::Time;
 use tandem_protocol::types::{
     EntryChange, Key, Position, Record, Revision, RowsChange, ServerId, Value, Written,
 };
@@ -32,6 +31,7 @@ use super::task::{
     BatchProgress, BatchRehearsal, IndexPurpose, Job, KeyUpkeep, Task, TaskPages, TaskRows,
 };
 use super::transactions::TransactionTable;
+use super::turns::KeyTurns;
 use super::write::WriteRequester;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
@@ -80,8 +80,7 @@ struct Evaluator<'a> {
     leases: &'a LeaseTable,
     page_tables: &'a PageTables,
     loaded_pages: &'a BTreeMap<PageKey, Value>,
-    /// The keys on which a reader has the turn.
-    turns: &'a BTreeMap<Key, Time>,
+    turns: &'a KeyTurns,
     /// The revision that the entry will get.
     revision: Revision,
     /// While a server is full, writes that add data are refused.

@@ -64,7 +64,7 @@ impl Job {
 
     /// Whether the job may wait for a lock without the risk of a deadlock.
     pub fn may_wait(&self) -> bool {
-        !matches!(self.role(), Some(BatchRole::Prepare { may_wait: false, .. }))
+        self.request().is_none_or(QueuedRequest::may_wait)
     }
 
     /// The job's keys, which are not loaded yet.

@@ -23,7 +23,7 @@ pub use rows::{KeyState, TaskRow, TaskRows};
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tandem_protocol::message::{BatchRole, Outcome, Refusal, Reply, TransactionNonce};
+use tandem_protocol::message::{BatchRole, Command, Outcome, Refusal, Reply, TransactionNonce};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{Key, RequestHandle};
 
@@ -151,6 +151,9 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         job: Job,
     ) {
+        if let Some(Command::Batch(command)) = job.request().map(|it| &it.request.command) {
+            self.requests.turns.on_batch(ctx.now, &command.batch);
+        }
         let task = Task::new(job);
         match self.obstacle(&task, self.requests.tasks.waiting.next_ticket()) {
             None => self.load(state, ctx, task),
@@ -213,6 +216,7 @@ impl Primary {
     /// ends with this.
     #[inline]
     pub(super) fn run_tasks(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        self.pass_turns(state, ctx);
         if self.requests.tasks.waiting.has_woken() {
             self.run_woken_tasks(state, ctx);
         }
