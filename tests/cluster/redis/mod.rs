@@ -13,6 +13,7 @@ mod pipelines;
 mod revocation;
 mod scan;
 mod scripts;
+mod tools;
 mod transactions;
 
 use redis_protocol::resp2::types::OwnedFrame;
