@@ -66,7 +66,9 @@ pub(super) fn object(args: &[Bytes]) -> ParseResult {
     };
     let key_command = |op, format| Ok(ParsedCommand::SingleKey(KeyCommand::new(key, op, format)));
     match &args[1] {
-        arg if is_keyword(arg, "encoding") => key_command(KeyOp::Get, ReplyFormat::Encoding),
+        arg if is_keyword(arg, "encoding") => {
+            Ok(ParsedCommand::Atomic(AtomicCommand::Encoding(key.clone())))
+        }
         arg if is_keyword(arg, "refcount") => key_command(KeyOp::Stat, ReplyFormat::Exists),
         arg if is_keyword(arg, "idletime") || is_keyword(arg, "freq") => {
             key_command(KeyOp::Stat, ReplyFormat::Idle)

@@ -3,6 +3,7 @@
 //! Parsing does no I/O. To add a command, add a row to the table and a parser to the file of its
 //! data type.
 
+mod bitfield;
 mod bits;
 mod channels;
 pub mod collections;
@@ -10,7 +11,9 @@ pub mod databases;
 mod diagnostics;
 mod expiry;
 pub mod hashes;
+mod key_details;
 mod keys;
+mod lcs;
 pub mod lists;
 pub mod parsed;
 mod procedures;
@@ -18,6 +21,7 @@ mod server;
 pub mod sets;
 pub mod sorted_sets;
 pub mod streams;
+mod string_procedures;
 mod strings;
 mod table;
 
@@ -130,8 +134,7 @@ pub fn unknown(args: &[Bytes]) -> RespReply {
     let is_it = |(_, names): &&(&str, &str)| names.split(' ').any(|it| is_keyword(&args[0], it));
     if let Some((what, _)) = UNSUPPORTED.iter().find(is_it) {
         let name = String::from_utf8_lossy(&args[0]).to_uppercase();
-        let message =
-            format!("ERR {name} is not supported: Tandem supports only strings, not {what}");
+        let message = format!("ERR {name} is not supported: Tandem does not have {what}");
         return RespReply::Error(message);
     }
     let rest: String = args[1..].iter().take(8).map(|it| format!("'{}' ", quoted(it))).collect();
@@ -251,6 +254,7 @@ mod tests {
             ("MSET a 1 b", "ERR wrong number of arguments for 'mset' command"),
             ("INCRBY k 1.5", "ERR value is not an integer or out of range"),
             ("SELECT 16", "ERR DB index is out of range"),
+            ("PFADD k", "ERR PFADD is not supported: Tandem does not have HyperLogLogs"),
             ("FROB a b", "ERR unknown command 'FROB', with args beginning with: 'a' 'b' "),
             (
                 "EXPIRE k 1 NX GT",

@@ -8,6 +8,7 @@ use super::lists::ListProcedure;
 use super::sets::SetProcedure;
 use super::sorted_sets::SortedSetProcedure;
 use super::streams::StreamProcedure;
+use super::string_procedures::StringProcedure;
 use crate::execution::key_command::KeyCommand;
 use crate::pubsub::SubscriptionKind;
 use crate::resp::reply::RespReply;
@@ -66,6 +67,10 @@ pub enum AtomicCommand {
         key: Bytes,
         by: Bytes,
     },
+    String(StringProcedure),
+    MemoryUsage(Bytes),
+    /// `OBJECT ENCODING`.
+    Encoding(Bytes),
     /// `MSETNX`.
     PutNew(Vec<(Bytes, Bytes)>),
     /// Moves a value with its TTL. With `only_new`, an existing destination is kept.

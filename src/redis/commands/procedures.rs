@@ -6,6 +6,7 @@ use tandem_protocol::collections::raw::{RawCursor, RawOperation, RawReply};
 use tandem_protocol::collections::{KeyEvent, Operation, OperationReply};
 use tandem_protocol::message::KeyMetadata;
 
+use super::key_details;
 use super::parsed::AtomicCommand;
 use crate::execution::errors::unexpected_result;
 use crate::execution::procedure::{Interrupted, StepExecutor};
@@ -16,6 +17,9 @@ impl AtomicCommand {
     pub fn run(&self, keys: &mut dyn StepExecutor) -> Result<RespReply, Interrupted> {
         Ok(match self {
             AtomicCommand::AddFloat { key, by } => add_float(keys, key, by)?,
+            AtomicCommand::String(procedure) => procedure.run(keys)?,
+            AtomicCommand::MemoryUsage(key) => key_details::usage(keys, key)?,
+            AtomicCommand::Encoding(key) => key_details::encoding(keys, key)?,
             AtomicCommand::PutNew(pairs) => {
                 for (key, _) in pairs {
                     if keys.stat(key)?.is_some() {

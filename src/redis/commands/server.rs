@@ -30,5 +30,5 @@ pub(super) fn function(args: &[Bytes]) -> ParseResult {
     if is_keyword(&args[1], "list") {
         return Ok(ParsedCommand::Reply(RespReply::Array(Vec::new())));
     }
-    Err(RespReply::error("ERR functions are not supported"))
+    Err(RespReply::error("ERR FUNCTION is not supported: Tandem does not have functions; use EVAL"))
 }

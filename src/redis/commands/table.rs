@@ -8,11 +8,13 @@ use tandem_client::{Action, Lifetime, Only, Update, When};
 use super::bits::{bitcount, bitpos, getbit, setbit};
 use super::diagnostics::{cluster, latency, module, role};
 use super::expiry::{expire, expiretime, getex, set, setex};
+use super::key_details::memory;
 use super::keys::{copy, delete, delete_if, delex, flush, object, rename, scan};
 use super::parsed::{
     AtomicCommand, KeyspaceCommand, LocalCommand, ParsedCommand, ReplyAggregation,
 };
 use super::server::{function, ping, time};
+use super::string_procedures::{bitfield, bitop, lcs};
 use super::strings::{
     add, append, decrby, get_and_update, getrange, getset, incrbyfloat, mset, pairs, setrange,
 };
@@ -78,6 +80,9 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     write("append", 3, ONE, append),
     read("auth", -2, NO_KEYS, local!(Auth)),
     read("bitcount", -2, ONE, bitcount),
+    write("bitfield", -2, ONE, |args| bitfield(args, false)),
+    read("bitfield_ro", -2, ONE, |args| bitfield(args, true)),
+    write("bitop", -4, KeySpec { first: 2, ..ALL }, bitop),
     read("bitpos", -3, ONE, bitpos),
     read("client", -2, NO_KEYS, local!(Client)),
     read("cluster", -2, NO_KEYS, cluster),
@@ -123,6 +128,8 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
         Ok(ParsedCommand::Keyspace(KeyspaceCommand::Matching(args[1].clone())))
     }),
     read("latency", -2, NO_KEYS, latency),
+    read("lcs", -3, TWO, lcs),
+    read("memory", -2, SECOND, memory),
     read("mget", -2, ALL, |args| {
         multi_key(args, KeyOp::Get, ReplyFormat::ValueOrNull, ReplyAggregation::List)
     }),
@@ -212,5 +219,13 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
         "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup \
          xrevrange xtrim",
     ),
-    ("HyperLogLogs", "pfadd pfcount pfmerge"),
+    ("HyperLogLogs", "pfadd pfcount pfdebug pfmerge pfselftest"),
+    (
+        "geospatial indexes",
+        "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember \
+         georadiusbymember_ro geosearch geosearchstore",
+    ),
+    ("this command; use a sorted set", "sort sort_ro"),
+    ("functions; use EVAL", "fcall fcall_ro"),
+    ("serialized values; use `tandem export` or `tandem import`", "dump migrate restore"),
 ];

@@ -38,7 +38,6 @@ pub enum ReplyFormat {
         now: u64,
     },
     Type,
-    Encoding,
     /// 0 if the key exists, because accesses are not tracked.
     Idle,
     /// The number of subscribers to a published message.
@@ -97,13 +96,7 @@ impl ReplyFormat {
             (ReplyFormat::BitPos(on, range), KeyOutcome::Value(value)) => {
                 RespReply::Integer(first_bit(value.as_deref(), on, range))
             }
-            (ReplyFormat::Encoding, KeyOutcome::Value(Some(value))) => {
-                RespReply::bulk(encoding(&value))
-            }
-            (
-                ReplyFormat::Encoding | ReplyFormat::Idle,
-                KeyOutcome::Value(None) | KeyOutcome::Stat(None, _),
-            ) => RespReply::Null,
+            (ReplyFormat::Idle, KeyOutcome::Stat(None, _)) => RespReply::Null,
             (ReplyFormat::Length, KeyOutcome::Stat(length, _)) => {
                 RespReply::Integer(length.map_or(0, |it| it.1) as i64)
             }
@@ -202,17 +195,6 @@ fn first_bit(value: Option<&[u8]>, on: bool, range: Option<BitRange>) -> i64 {
     }
     // Without an explicit end, the value counts as padded with zeros.
     if !on && range.is_none_or(|it| !it.has_end) && end > 0 { end as i64 } else { -1 }
-}
-
-fn encoding(value: &[u8]) -> &'static str {
-    let number = std::str::from_utf8(value).ok().and_then(|it| it.parse::<i64>().ok());
-    if number.is_some_and(|it| it.to_string().as_bytes() == value) {
-        "int"
-    } else if value.len() <= 44 {
-        "embstr"
-    } else {
-        "raw"
-    }
 }
 
 #[cfg(test)]

@@ -68,9 +68,8 @@ fn tools_see_keys_clients_and_statistics() {
 #[test]
 fn a_tls_sidecar_checks_clients_and_reports_its_health() {
     let cluster = small_cluster(1);
-    let issue = |name: &str| {
-        rcgen::generate_simple_self_signed([name.to_owned()]).expect("a certificate")
-    };
+    let issue =
+        |name: &str| rcgen::generate_simple_self_signed([name.to_owned()]).expect("a certificate");
     let [server, trusted, stranger] = ["localhost", "app", "app"].map(issue);
     let port = ports::consecutive(2).expect("free ports");
     let mut command = cluster.client("app");
