@@ -9,17 +9,19 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use tandem_client::{Error, ScanOptions, Session};
+use futures_util::future::join_all;
+use tandem_client::{Error, ErrorKind, Session};
 use tandem_os::clock;
+use tandem_protocol::database::Database;
 use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_protocol::time::{Span, Time};
 use tokio::sync::Mutex;
 use tokio::task::spawn_local;
 
+use crate::execution::database_range::DatabaseRange;
 use crate::server::RespServer;
 
-const DATABASES: usize = 16;
+const DATABASES: usize = Database::COUNT as usize;
 
 /// The most keys that are counted in one database.
 const COUNTED_KEYS_MAX: u64 = 10_000;
@@ -47,6 +49,8 @@ pub struct ClusterUsage {
 #[derive(Clone, Copy, Default)]
 pub struct ClusterTotals {
     keys: u64,
+    /// The keys in the key set of each numbered database. Database 0 is in all key sets.
+    keys_in_set: [u64; DATABASES],
     /// The approximate size of one replica of all data.
     pub bytes: u64,
     /// The highest size that this sidecar has seen.
@@ -101,14 +105,22 @@ async fn measure(server: &RespServer) {
     let cache = &server.usage;
     cache.measuring_since.set(Some(clock::now()));
     let writes = server.stats.borrow().writes;
-    let (counts, ()) = tokio::join!(count_keys(&server.session), refresh_totals(server));
-    let is_exact = counts.as_ref().is_ok_and(|it| it.iter().all(|it| *it <= COUNTED_KEYS_MAX));
-    match counts {
-        Ok(counts) => {
-            cache.usage.update(|it| ClusterUsage { keys: estimate(counts, it.totals.keys), ..it })
+    let counts = join_all(Database::ALL.map(|it| count_keys(&server.session, it)));
+    let (results, ()) = tokio::join!(counts, refresh_totals(server));
+    let ClusterUsage { keys: mut counts, totals } = cache.usage.get();
+    let mut is_exact = true;
+    for (count, result) in counts.iter_mut().zip(results) {
+        match result {
+            Ok(counted) => *count = counted,
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => *count = 0,
+            Err(error) => {
+                tracing::debug!("cannot count the keys for INFO: {error}");
+                is_exact = false;
+            }
         }
-        Err(error) => tracing::debug!("cannot count the keys for INFO: {error}"),
+        is_exact &= *count <= COUNTED_KEYS_MAX;
     }
+    cache.usage.set(ClusterUsage { keys: estimate(counts, &totals), totals });
     let lifetime = if is_exact { EXACT_LIFETIME } else { ESTIMATE_LIFETIME };
     cache.counts_valid_until.set(Some(clock::now() + lifetime));
     cache.counted_after_writes.set(is_exact.then_some(writes));
@@ -124,7 +136,12 @@ async fn refresh_totals(server: &RespServer) {
     if let Ok(ClusterAnswer::Overview(overview)) = answer {
         let sizes = || overview.sizes.iter().map(|it| it.1);
         let bytes = sizes().map(|it| it.footprint()).fold(0, u64::saturating_add);
+        let keys_in_set = Database::ALL.map(|database| {
+            let set = server.known_spread().map(|it| it.key_set(database.prefix()));
+            overview.sizes.iter().find(|it| Some(it.0) == set).map_or(0, |it| it.1.keys)
+        });
         let totals = ClusterTotals {
+            keys_in_set,
             keys: sizes().map(|it| it.keys).fold(0, u64::saturating_add),
             bytes,
             peak_bytes: bytes.max(cache.usage.get().totals.peak_bytes),
@@ -135,36 +152,48 @@ async fn refresh_totals(server: &RespServer) {
     cache.totals_valid_until.set(Some(clock::now() + ESTIMATE_LIFETIME));
 }
 
-/// The keys of each database. A count stops just above `COUNTED_KEYS_MAX`.
-async fn count_keys(session: &Session) -> Result<[u64; DATABASES], Error> {
-    let mut counts = [0; DATABASES];
-    let options = ScanOptions { page_items_max: 256, ..ScanOptions::default() };
-    let mut scan = session.scan_keys(Bytes::new(), options);
-    while counts[0] <= COUNTED_KEYS_MAX && scan.next().await?.is_some() {
-        counts[0] += 1;
+/// The count stops once it exceeds `COUNTED_KEYS_MAX`.
+async fn count_keys(session: &Session, database: Database) -> Result<u64, Error> {
+    let mut scan = DatabaseRange::new(session, database, b"").await?.scan();
+    let mut count = 0;
+    while count <= COUNTED_KEYS_MAX
+        && let Some(keys) = scan.next(session).await?
+    {
+        count += keys.len() as u64;
     }
-    Ok(counts)
+    Ok(count)
 }
 
-/// Divides the keys that were not counted equally among the databases above the limit.
-fn estimate(counts: [u64; DATABASES], total: u64) -> [u64; DATABASES] {
-    let uncounted = total.saturating_sub(counts.iter().sum());
-    let large = counts.iter().filter(|it| **it > COUNTED_KEYS_MAX).count() as u64;
-    counts.map(|count| if count > COUNTED_KEYS_MAX { count + uncounted / large } else { count })
+/// Divides the remaining keys among the databases above the limit, in proportion to the keys in
+/// their key sets.
+fn estimate(counts: [u64; DATABASES], totals: &ClusterTotals) -> [u64; DATABASES] {
+    let is_large = |database: &usize| counts[*database] > COUNTED_KEYS_MAX;
+    let small: u64 = counts.iter().filter(|it| **it <= COUNTED_KEYS_MAX).sum();
+    let remaining = totals.keys.saturating_sub(small) as f64;
+    let mut weights = totals.keys_in_set.map(|it| it.max(1) as f64);
+    let numbered: f64 = (1..DATABASES).filter(is_large).map(|it| weights[it]).sum();
+    weights[0] = (remaining - numbered).max(1.0);
+    let all: f64 = (0..DATABASES).filter(is_large).map(|it| weights[it]).sum();
+    std::array::from_fn(|it| match is_large(&it) {
+        true => counts[it].max((remaining * weights[it] / all).round() as u64),
+        false => counts[it],
+    })
 }
 
 #[cfg(test)]
 mod tests {
     //! Goal: an estimate keeps exact counts, and never falls below the keys that were seen.
-    //! Method: one small and one large database, with a current and an outdated total.
+    //! Method: one small and two large databases, with current and with missing totals.
 
     use super::*;
 
     #[test]
     fn only_large_databases_are_estimated() {
         let mut counts = [0; DATABASES];
-        (counts[0], counts[3]) = (7, COUNTED_KEYS_MAX + 1);
-        assert_eq!(estimate(counts, 1_000_007)[..4], [7, 0, 0, 1_000_000]);
-        assert_eq!(estimate(counts, 0), counts);
+        (counts[0], counts[1], counts[3]) = (COUNTED_KEYS_MAX + 1, 7, COUNTED_KEYS_MAX + 1);
+        let mut totals = ClusterTotals::default();
+        assert_eq!(estimate(counts, &totals), counts);
+        (totals.keys, totals.keys_in_set[3]) = (1_000_007, 200_000);
+        assert_eq!(estimate(counts, &totals)[..4], [800_000, 7, 0, 200_000]);
     }
 }

@@ -28,9 +28,14 @@ fn tools_see_keys_clients_and_statistics() {
     let sidecar = Sidecar::start(&cluster, &[]);
     let (mut admin, mut worker) = (sidecar.connect(), sidecar.connect());
     worker.pipeline(&["CLIENT SETNAME worker", "MSET a 1 b x", "MGET a c d", "INCR b", "GET"]);
+    assert_eq!(worker.pipeline(&["SELECT 3", "SET a 1"]), [ok(), ok()]);
     wait::until("the key count", TIMEOUT, || {
         let info = ask_text(&mut admin, &["INFO"]);
-        if info.contains("db0:keys=2,") { Ok(()) } else { Err(info) }
+        if info.contains("db0:keys=2,") && info.contains("db3:keys=1,") {
+            Ok(())
+        } else {
+            Err(info)
+        }
     });
     let info = ask_text(&mut admin, &["INFO", "all"]);
     for line in [
