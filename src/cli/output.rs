@@ -9,6 +9,7 @@ use std::io::{self, Write as _};
 use bytes::Bytes;
 use clap::ValueEnum;
 use serde_json::{Map, Value};
+use tandem_protocol::row::ScannedKey;
 use tandem_protocol::text;
 use tandem_protocol::types::{Position, Revision};
 
@@ -61,6 +62,24 @@ pub fn record(
             let key = if is_ambiguous(key, value) { text::quoted(key) } else { text::escaped(key) };
             writeln!(out, "{key}\t{}", text::escaped(value))
         }
+    }
+}
+
+/// Writes a key that holds a collection. In a table, the column of the value stays empty and the
+/// type follows, so that no reader takes the type for a value.
+pub fn collection(
+    out: &mut impl io::Write,
+    format: OutputFormat,
+    found: &ScannedKey,
+) -> io::Result<()> {
+    let ScannedKey { key, kind, revision, .. } = found;
+    match format {
+        OutputFormat::Json => {
+            let mut object = record_object(key, None, *revision);
+            object.insert("type".to_owned(), kind.name().into());
+            writeln!(out, "{}", Value::from(object))
+        }
+        OutputFormat::Table => writeln!(out, "{}\t\t({kind})", text::escaped(key)),
     }
 }
 

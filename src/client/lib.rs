@@ -85,9 +85,9 @@ pub use api::transaction::steps::{KeyCheckpoint, MissingData};
 pub use api::transaction::{Commit, CommitError, Transaction};
 #[doc(hidden)]
 pub use api::update::update_answer;
+pub use api::update::{KeyDescription, ReadWithTtl, Stat, UpdateAnswer};
 #[doc(hidden)]
 pub use api::update::{ReadWithTtl as Look, Stat as Measure};
-pub use api::update::{ReadWithTtl, Stat, UpdateAnswer};
 #[doc(hidden)]
 pub use api::watch::RowEvent;
 pub use api::watch::{Watch, WatchEvent, WatchFrom};
@@ -108,6 +108,8 @@ pub use tandem_protocol::message::{
 };
 #[doc(hidden)]
 pub use tandem_protocol::message::{Fate, Lifetime};
+#[doc(inline)]
+pub use tandem_protocol::row::{ScannedKey, ValueKind};
 #[doc(inline)]
 pub use tandem_protocol::session::Waiting;
 #[doc(inline)]

@@ -98,6 +98,13 @@ pub fn length_of(kind: ValueKind, value: &Value) -> u64 {
     }
 }
 
+/// The bytes of a value that count towards a quota. They include a collection's pages.
+#[must_use]
+pub fn stored_bytes(kind: ValueKind, value: &Value) -> u64 {
+    let summary = kind.is_collection().then(|| CollectionSummary::of(value)).flatten();
+    summary.map_or(0, |it| it.bytes).max(value.len() as u64)
+}
+
 /// A row without its key, as a point read returns it.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct StoredValue {
@@ -161,6 +168,38 @@ impl From<Record> for Row {
 impl From<Row> for Record {
     fn from(Row { key, value, revision, .. }: Row) -> Record {
         Record { key, value, revision }
+    }
+}
+
+/// A key of any type, as a scan returns it.
+#[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+pub struct ScannedKey {
+    pub key: Key,
+    /// Empty for a collection, and in a scan without values.
+    pub value: Value,
+    /// The revision of the last change. For a collection, that is the last change of any element.
+    pub revision: Revision,
+    pub kind: ValueKind,
+}
+
+impl From<Row> for ScannedKey {
+    fn from(Row { key, value, revision, kind, .. }: Row) -> ScannedKey {
+        let value = if kind.is_collection() { Value::new() } else { value };
+        ScannedKey { key, value, revision, kind }
+    }
+}
+
+impl From<Record> for ScannedKey {
+    fn from(Record { key, value, revision }: Record) -> ScannedKey {
+        ScannedKey { key, value, revision, kind: ValueKind::String }
+    }
+}
+
+impl ScannedKey {
+    /// Drops the kind, so that a collection looks like an empty string.
+    #[must_use]
+    pub fn into_record(self) -> Record {
+        Record { key: self.key, value: self.value, revision: self.revision }
     }
 }
 

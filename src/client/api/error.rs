@@ -4,7 +4,7 @@ use std::fmt;
 
 use tandem_protocol::message::{Refusal, Rejection};
 use tandem_protocol::row::ValueKind;
-use tandem_protocol::session::Waiting;
+use tandem_protocol::session::{NotDoneReason, Waiting};
 use tandem_protocol::text;
 use tandem_protocol::types::Position;
 
@@ -185,11 +185,7 @@ impl Error {
     }
 
     pub(crate) fn wrong_kind(what: String, kind: ValueKind) -> Error {
-        Error::NotDone {
-            what,
-            why: tandem_protocol::session::NotDoneReason::Refused(Refusal::WrongKind { kind })
-                .into(),
-        }
+        Error::NotDone { what, why: NotDoneReason::Refused(Refusal::WrongKind { kind }).into() }
     }
 
     /// Whether a retry found its condition unmet, while an earlier attempt is unanswered.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{AckLevel, Outcome};
-use crate::row::{LeaseId, ValueKind};
+use crate::row::{LeaseId, ScannedKey, ValueKind};
 use crate::types::{
     Configuration, Expiry, Key, Op, Position, Record, Revision, ServerId, Value, Written,
 };
@@ -46,8 +46,9 @@ pub enum Reply {
     Mismatch { position: Position, found: Option<Revision> },
     /// The stored data does not allow the command.
     Rejected { position: Position, reason: Rejection },
-    /// One page of a scan. `more` is true if further records follow.
-    Page { position: Position, records: Vec<Record>, more: bool },
+    /// One page of a scan. `more` is true if further records follow. With `keys_only`, the values
+    /// are omitted.
+    Page { position: Position, records: Vec<ScannedKey>, more: bool, keys_only: bool },
     /// The keys that were written or deleted up to op `ends`. More changes follow if `ends` is
     /// below the position's op.
     Changes { position: Position, ends: Op, records: Vec<Record>, deleted: Vec<Key> },
@@ -191,6 +192,23 @@ impl Reply {
             Reply::Refused(_) => 3,
             Reply::Moved { .. } => 4,
             Reply::Forgotten { .. } => 5,
+        }
+    }
+
+    /// Returns the kind of the first collection that the reply reports in place of a string's value
+    /// or length. A reader that knows only strings must treat that as an error (rule 53).
+    #[must_use]
+    pub fn collection_kind(&self) -> Option<ValueKind> {
+        let is_collection = |kind: &ValueKind| kind.is_collection();
+        match self {
+            Reply::Stat { kind, .. } => Some(*kind).filter(is_collection),
+            Reply::Page { records, keys_only: false, .. } => {
+                records.iter().map(|it| it.kind).find(is_collection)
+            }
+            Reply::Events { events, .. } => {
+                events.iter().filter(|it| it.value.is_some()).map(|it| it.kind).find(is_collection)
+            }
+            _ => None,
         }
     }
 

@@ -16,7 +16,7 @@ use super::pieces::{VectoredBuffer, find};
 use super::raw::BorrowedBytes;
 use crate::limits::LARGE_BYTES;
 use crate::message::{AckLevel, ChangeEvent, Outcome, Refusal, Rejection, Reply};
-use crate::row::{LeaseId, ValueKind};
+use crate::row::{LeaseId, ScannedKey, ValueKind};
 use crate::types::{Configuration, Expiry, Op, Position, Record, Revision, Value, Written};
 
 #[derive(Serialize, Deserialize)]
@@ -65,8 +65,9 @@ enum ReplyHeader<'a> {
     },
     Page {
         position: Position,
-        records: Vec<RecordHeader<'a>>,
+        records: Vec<ScannedKeyHeader<'a>>,
         more: bool,
+        keys_only: bool,
     },
     Changes {
         position: Position,
@@ -142,17 +143,17 @@ fn tail(reply: &Reply) -> Option<&Value> {
 #[inline]
 fn listed_values(reply: &Reply) -> impl Iterator<Item = &Value> {
     let (records, events): (&[Record], &[ChangeEvent]) = match reply {
-        Reply::Records { records, .. }
-        | Reply::Page { records, .. }
-        | Reply::Changes { records, .. } => (records, &[]),
+        Reply::Records { records, .. } | Reply::Changes { records, .. } => (records, &[]),
         Reply::Events { events, .. } | Reply::Rows { rows: events, .. } => (&[], events),
         _ => (&[], &[]),
     };
     let outcome = if let Reply::Executed { outcome, .. } = reply { Some(outcome) } else { None };
+    let scanned = if let Reply::Page { records, .. } = reply { &records[..] } else { &[] };
     let changed = events.iter().filter_map(|it| it.value.as_ref());
     records
         .iter()
         .map(|it| &it.value)
+        .chain(scanned.iter().map(|it| &it.value))
         .chain(changed)
         .chain(outcome.into_iter().flat_map(Outcome::values))
 }
@@ -178,8 +179,9 @@ fn header(reply: &Reply) -> ReplyHeader<'_> {
         }
         Reply::Mismatch { position, found } => Header::Mismatch { position, found },
         Reply::Rejected { position, reason } => Header::Rejected { position, reason },
-        Reply::Page { position, ref records, more } => {
-            Header::Page { position, records: record_headers(records), more }
+        Reply::Page { position, ref records, more, keys_only } => {
+            let records = records.iter().map(ScannedKeyHeader::of).collect();
+            Header::Page { position, records, more, keys_only }
         }
         Reply::Changes { position, ends, ref records, ref deleted } => {
             let deleted = deleted.iter().map(|key| BorrowedBytes(key)).collect();
@@ -232,8 +234,9 @@ pub fn decode_reply<'a>(frame: impl Into<Frame<'a>>) -> Result<Reply, WireError>
         }
         Header::Mismatch { position, found } => Reply::Mismatch { position, found },
         Header::Rejected { position, reason } => Reply::Rejected { position, reason },
-        Header::Page { position, records, more } => {
-            Reply::Page { position, records: records_of(records, frame), more }
+        Header::Page { position, records, more, keys_only } => {
+            let records = records.into_iter().map(|it| it.share(frame)).collect();
+            Reply::Page { position, records, more, keys_only }
         }
         Header::Changes { position, ends, records, deleted } => {
             let deleted = deleted.into_iter().map(|key| key.share(frame)).collect();
@@ -284,6 +287,27 @@ pub(super) fn records_of(headers: Vec<RecordHeader<'_>>, frame: Frame<'_>) -> Ve
         revision: header.revision,
     };
     headers.into_iter().map(record).collect()
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(bound(deserialize = "'de: 'a"))]
+struct ScannedKeyHeader<'a> {
+    key: BorrowedBytes<'a>,
+    value: BorrowedBytes<'a>,
+    revision: Revision,
+    kind: ValueKind,
+}
+
+impl ScannedKeyHeader<'_> {
+    fn of(scanned: &ScannedKey) -> ScannedKeyHeader<'_> {
+        let ScannedKey { ref key, ref value, revision, kind } = *scanned;
+        ScannedKeyHeader { key: BorrowedBytes(key), value: BorrowedBytes(value), revision, kind }
+    }
+
+    fn share(self, frame: Frame<'_>) -> ScannedKey {
+        let ScannedKeyHeader { key, value, revision, kind } = self;
+        ScannedKey { key: key.share(frame), value: value.share(frame), revision, kind }
+    }
 }
 
 #[derive(Serialize, Deserialize)]

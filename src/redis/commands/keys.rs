@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use tandem_client::{Action, Only, Update};
+use tandem_protocol::row::ValueKind;
 
 use super::databases::{DatabaseProcedure, database};
 use super::parsed::{AtomicCommand, KeyspaceCommand, ParsedCommand, ReplyAggregation};
@@ -90,7 +91,7 @@ pub(super) fn flush(args: &[Bytes], command: KeyspaceCommand) -> ParseResult {
 pub(super) fn scan(args: &[Bytes]) -> ParseResult {
     let cursor = std::str::from_utf8(&args[1]).ok().and_then(|it| it.parse().ok());
     let cursor = cursor.ok_or_else(|| RespReply::error("ERR invalid cursor"))?;
-    let (mut pattern, mut count, mut is_other_type) = (Bytes::from_static(b"*"), 10, false);
+    let (mut pattern, mut count, mut kind) = (Bytes::from_static(b"*"), 10, None);
     for pair in args[2..].chunks(2) {
         let [name, value] = pair else { return Err(syntax_error()) };
         if is_keyword(name, "match") {
@@ -102,14 +103,13 @@ pub(super) fn scan(args: &[Bytes]) -> ParseResult {
             }
             count = u32::try_from(asked).unwrap_or(u32::MAX);
         } else if is_keyword(name, "type") {
-            is_other_type = !is_keyword(value, "string");
-            let others = ["hash", "list", "set", "stream", "zset"];
-            if is_other_type && !others.iter().any(|it| is_keyword(value, it)) {
+            kind = ValueKind::ALL.into_iter().find(|it| is_keyword(value, it.name()));
+            if kind.is_none() {
                 return Err(RespReply::Error(format!("ERR unknown type name '{}'", quoted(value))));
             }
         } else {
             return Err(syntax_error());
         }
     }
-    Ok(ParsedCommand::Keyspace(KeyspaceCommand::Scan { cursor, pattern, count, is_other_type }))
+    Ok(ParsedCommand::Keyspace(KeyspaceCommand::Scan { cursor, pattern, count, kind }))
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use tandem_protocol::database::Database;
+use tandem_protocol::row::ValueKind;
 
 use super::databases::DatabaseProcedure;
 use super::lists::ListProcedure;
@@ -99,7 +100,7 @@ pub enum KeyspaceCommand {
         cursor: u64,
         pattern: Bytes,
         count: u32,
-        is_other_type: bool,
+        kind: Option<ValueKind>,
     },
     Count,
     Random,

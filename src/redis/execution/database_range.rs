@@ -9,7 +9,8 @@ use std::ops::Range;
 use tandem_client::{Error, Session};
 use tandem_protocol::database::Database;
 use tandem_protocol::message::{Command, Reply};
-use tandem_protocol::types::{Key, KeySet, Record};
+use tandem_protocol::row::ScannedKey;
+use tandem_protocol::types::{Key, KeySet};
 
 use super::cursors::ScanPosition;
 
@@ -20,7 +21,7 @@ const CONCURRENT_SETS: usize = 32;
 const LARGE_PAGE_KEYS: u32 = 1_024;
 
 /// Stored keys, and where the next page starts; none at the end.
-pub type RangePage = (Vec<Record>, Option<ScanPosition>);
+pub type RangePage = (Vec<ScannedKey>, Option<ScanPosition>);
 
 /// The keys of a database whose names have a prefix.
 pub struct DatabaseRange {

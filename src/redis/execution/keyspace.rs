@@ -28,11 +28,12 @@ pub async fn run(
 ) -> Result<RespReply, RespReply> {
     let result = match keys {
         KeyspaceCommand::Matching(pattern) => matching(session, database, pattern).await,
-        KeyspaceCommand::Scan { cursor, pattern, count, is_other_type } => {
+        KeyspaceCommand::Scan { cursor, pattern, count, kind } => {
             let start = cursors.borrow().find(*cursor);
             page(session, database, pattern, start, *count).await.map(|(found, next)| {
-                let names = found.iter().map(|it| name_of(&it.key));
-                let found = names.filter(|it| !is_other_type && glob::matches(pattern, it));
+                let found = found.iter().filter(|it| kind.is_none_or(|kind| kind == it.kind));
+                let names = found.map(|it| name_of(&it.key));
+                let found = names.filter(|it| glob::matches(pattern, it));
                 let found = found.map(RespReply::Bulk).collect();
                 let next = next.map_or(0, |position| cursors.borrow_mut().issue(position));
                 RespReply::Array(vec![RespReply::bulk(next.to_string()), RespReply::Array(found)])

@@ -77,7 +77,17 @@ fn replies_survive_the_old_encoding() {
     for (name, sample) in commands::replies() {
         for message in mutations(Message::Reply(sample)) {
             let Message::Reply(mut reply) = message else { unreachable!("the kind is unchanged") };
+            if reply.collection_kind().is_some() {
+                let refused = downgrade_reply(Reply::Refused(Refusal::Unsupported));
+                assert_eq!(downgrade_reply(reply), refused, "{name}");
+                continue;
+            }
+            if let Reply::Page { records, keys_only, .. } = &mut reply {
+                *keys_only = false;
+                records.iter_mut().for_each(|it| it.kind = ValueKind::String);
+            }
             if let Reply::Events { events, .. } = &mut reply {
+                events.iter_mut().for_each(|it| it.kind = ValueKind::String);
                 // A deleted key has no TTL.
                 events.iter_mut().filter(|it| it.value.is_none()).for_each(|it| it.ttl_ms = None);
                 events.iter_mut().for_each(|it| it.lease = None);
@@ -114,6 +124,7 @@ fn merged(refusal: Refusal) -> Refusal {
         Refusal::TooManyTtls { bytes_max: 0 } => Refusal::PreviousWriteUnreplicated,
         Refusal::FormatNotFinalized | Refusal::ReservedKey => Refusal::Unsupported,
         Refusal::TooManySteps { .. } => Refusal::Malformed,
+        Refusal::WrongKind { .. } => Refusal::Unsupported,
         Refusal::TooManyLeases { bytes_max } => merged(Refusal::TooManyTtls { bytes_max }),
         refusal => refusal,
     }

@@ -4,9 +4,9 @@
 //! (rule 2). The worker's `ScanScheduler` decides when the next page may start. At format 2,
 //! a page omits the system rows, which are one contiguous range of keys (rule 47).
 
-use tandem_protocol::message::{ChangeEvent, Command, Rejection, Reply};
+use tandem_protocol::message::{ChangeEvent, Command, Refusal, Rejection, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::{Expiration, Row};
+use tandem_protocol::row::{Expiration, Row, ScannedKey, ValueKind};
 use tandem_protocol::system::{IndexEntry, SYSTEM_END, is_index, is_system, remove_notifications};
 use tandem_protocol::types::{
     ChangedKeys, Key, Op, Position, Record, ReplicationLogEntry, Revision, Value,
@@ -217,16 +217,23 @@ impl Primary {
             Command::LeaseKeys { .. } => {
                 let entries =
                     rows.iter().filter_map(|row| IndexEntry::decode(&row.key, &row.value));
-                let record = |it: IndexEntry| Record {
+                let record = |it: IndexEntry| ScannedKey {
                     key: it.key,
                     value: Value::new(),
                     revision: Revision::default(),
+                    kind: ValueKind::String,
                 };
-                Reply::Page { position, records: entries.map(record).collect(), more }
+                Reply::Page {
+                    position,
+                    records: entries.map(record).collect(),
+                    more,
+                    keys_only: true,
+                }
             }
             _ => Reply::Page {
                 position,
-                records: rows.into_iter().map(Record::from).collect(),
+                records: rows.into_iter().map(ScannedKey::from).collect(),
+                keys_only: matches!(command, Command::Scan { keys_only: true, .. }),
                 more,
             },
         };
@@ -270,6 +277,9 @@ impl Primary {
                 let Some(ChangedKeys { records, mut deleted, through: ends }) = changes else {
                     return ctx.reply(queued.handle, changes_forgotten(position));
                 };
+                if let Some(&Row { kind, .. }) = records.iter().find(|it| it.kind.is_collection()) {
+                    return ctx.refuse(queued.handle, Refusal::WrongKind { kind });
+                }
                 let is_hidden = |key: &Key| is_system(key) && state.is_format_2(ctx);
                 deleted.retain(|key| !ReplicationLogEntry::is_no_op_key(key) && !is_hidden(key));
                 let records = records

@@ -126,7 +126,15 @@ pub(in crate::wire::tests) fn replies() -> Vec<(&'static str, Reply)> {
         ("reply.records", Reply::Records { position, records: records() }),
         ("reply.mismatch", Reply::Mismatch { position, found: Some(revision) }),
         ("reply.rejected", Reply::Rejected { position, reason: Rejection::Overflow }),
-        ("reply.page", Reply::Page { position, records: records(), more: true }),
+        (
+            "reply.page",
+            Reply::Page {
+                position,
+                records: records().into_iter().map(Into::into).collect(),
+                more: true,
+                keys_only: false,
+            },
+        ),
         (
             "reply.changes",
             Reply::Changes {

@@ -141,6 +141,7 @@ fn replies() -> Vec<(&'static str, Reply)> {
         ("reply.too_many_steps", Reply::Refused(Refusal::TooManySteps { steps_max: 9 })),
         ("reply.format_not_finalized", Reply::Refused(Refusal::FormatNotFinalized)),
         ("reply.reserved_key", Reply::Refused(Refusal::ReservedKey)),
+        ("reply.wrong_kind", Reply::Refused(Refusal::WrongKind { kind: ValueKind::Stream })),
         ("reply.too_many_leases", Reply::Refused(Refusal::TooManyLeases { bytes_max: 9 })),
     ]
 }

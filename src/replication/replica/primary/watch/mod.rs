@@ -18,7 +18,9 @@ use tandem_protocol::system::{
     NOTIFICATION_PREFIX, NotificationKind, is_notification, is_system, remove_notifications,
 };
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{Key, LinkId, Op, Position, ReplicationLogEntry, RequestHandle};
+use tandem_protocol::types::{
+    Key, LinkId, Op, Position, ReplicationLogEntry, RequestHandle, Value,
+};
 
 use self::waiting::WatchRequest;
 use super::Primary;
@@ -81,7 +83,7 @@ impl Primary {
             page.events.is_empty() && (!prefix.is_empty() || page.through <= from.op)
         };
         let Some(&WatchPage { through, .. }) = page.as_ref().filter(is_empty) else {
-            return reply_with_page(state, ctx, handle, page);
+            return reply_with_page(state, ctx, handle, page, has_system_rows);
         };
         if self.requests.watches.count() >= WAITING_MAX {
             return ctx.refuse(handle, Refusal::Busy);
@@ -130,7 +132,7 @@ impl Primary {
         for (prefix, request) in self.requests.watches.take_due() {
             let WatchRequest { handle, after, bytes_max, has_system_rows, .. } = request;
             let page = watched_page(state, ctx, after, bytes_max, &prefix, has_system_rows);
-            reply_with_page(state, ctx, handle, page);
+            reply_with_page(state, ctx, handle, page, has_system_rows);
         }
     }
 
@@ -244,9 +246,15 @@ fn reply_with_page(
     ctx: &mut ReplicaContext<'_>,
     handle: RequestHandle,
     page: Option<WatchPage>,
+    has_system_rows: bool,
 ) {
     let reply = match page {
-        Some(WatchPage { events, through }) => {
+        Some(WatchPage { mut events, through }) => {
+            // A collection's header is meaningless without its pages.
+            for event in events.iter_mut().filter(|it| it.kind.is_collection() && !has_system_rows)
+            {
+                event.value = event.value.take().map(|_| Value::new());
+            }
             Reply::Events { position: state.position_at(through), events }
         }
         None => changes_forgotten(state.position()),

@@ -74,7 +74,8 @@ pub fn fits(operation: &Command, answer: &Reply, entry: Option<&Committed>, stat
             Reply::Absent { .. },
         ) => !state.keys.contains_key(key),
         (Command::Scan { prefix, after, .. }, Reply::Page { records, more, .. }) => {
-            is_page(state, prefix, after.as_ref(), records, *more)
+            let records: Vec<Record> = records.iter().map(|it| it.clone().into_record()).collect();
+            is_page(state, prefix, after.as_ref(), &records, *more)
         }
         (Command::ScanRows { after: None, .. }, Reply::Rows { rows, more, .. }) => {
             are_first_rows(state, rows, *more)
