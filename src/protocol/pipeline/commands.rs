@@ -127,6 +127,11 @@ impl<E: Clone> OrderedPipeline<E> {
         self.may_join_groups = false;
     }
 
+    /// Cancels all commands without an outcome, because a refused one has timed out elsewhere.
+    pub fn cancel_rest(&mut self) {
+        self.cancellation.record(None, true);
+    }
+
     /// Removes the outcome of the next command. Without one, submit the pipeline again.
     pub fn next_outcome(&mut self) -> Option<CommandOutcome<E>> {
         let outcome = self.outcomes.pop_front();

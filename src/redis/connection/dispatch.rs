@@ -3,10 +3,11 @@
 //! ```text
 //!   consists of steps --> queue --> ordered pipeline (`pipeline.rs`)
 //!   one key, at format 1 or with --resp-unordered --> coalesced --> concurrent requests
+//!   scripts and procedures --> scripts --> one transaction for several (`scripts.rs`)
 //!   any other --> runs alone, after all earlier commands have their replies
 //! ```
 //!
-//! At most one of the two buffers has commands.
+//! At most one of the three buffers has commands.
 
 use bytes::Bytes;
 use tandem_protocol::database::Database;
@@ -60,6 +61,9 @@ impl RespConnection {
                 return self.push_to_pipeline(parsed).await;
             }
         }
+        if self.is_groupable(&parsed, &args) {
+            return Box::pin(self.push_script(command, args, parsed)).await;
+        }
         let is_coalesced = self.can_coalesce(&parsed);
         if !is_coalesced && self.has_buffered_commands() {
             self.server.refresh_format();
@@ -75,7 +79,9 @@ impl RespConnection {
         }
         match parsed {
             _ if self.is_closing => {}
-            ParsedCommand::SingleKey(key_command) => self.coalesced.add(key_command),
+            ParsedCommand::SingleKey(key_command) if !key_command.op.is_collection() => {
+                self.coalesced.add(key_command)
+            }
             ParsedCommand::Local(LocalCommand::Subscribe(topic), _) => {
                 Box::pin(self.subscribe(topic, &args[1..])).await;
             }
@@ -157,6 +163,7 @@ impl RespConnection {
         let ParsedCommand::SingleKey(key_command) = parsed else { return false };
         let options = &self.server.options;
         !self.coalesced.is_empty()
+            && !key_command.op.is_collection()
             && self.coalesced.accepts(key_command, options.is_unordered, options.value_bytes_max)
             && !self.server.key_locks.blocks(parsed)
     }
@@ -173,11 +180,14 @@ impl RespConnection {
     }
 
     pub(super) fn has_buffered_commands(&self) -> bool {
-        !self.queue.is_empty() || !self.coalesced.is_empty()
+        !self.queue.is_empty() || !self.coalesced.is_empty() || !self.scripts.commands.is_empty()
     }
 
     /// Runs the buffered commands, and buffers their replies.
     pub(super) async fn flush(&mut self) {
+        if !self.scripts.commands.is_empty() {
+            Box::pin(self.flush_scripts()).await;
+        }
         if !self.queue.is_empty() {
             self.flush_pipeline().await;
         }
@@ -206,6 +216,9 @@ impl RespConnection {
             ParsedCommand::Local(LocalCommand::Watch, _) => self.watch(&args[1..]).await,
             ParsedCommand::Local(local, _) => return self.run_local(local, args).await,
             _ if self.is_cancelled(Some(&parsed)) => return cancelled(),
+            ParsedCommand::SingleKey(key_command) if key_command.op.is_collection() => {
+                self.run_compound(ParsedCommand::SingleKey(key_command)).await
+            }
             ParsedCommand::SingleKey(key_command) => self.run_single_key(key_command).await,
             ParsedCommand::Keyspace(
                 KeyspaceCommand::DeleteAll | KeyspaceCommand::DeleteDatabase,

@@ -11,6 +11,7 @@ mod optimistic;
 mod output;
 mod pending;
 mod pipeline;
+mod scripts;
 mod subscriptions;
 
 use std::io;
@@ -23,6 +24,7 @@ use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::execution::coalescing::CoalescedCommands;
+use crate::execution::script_groups::OptimisticCommands;
 use crate::introspection::clients::ClientRecord;
 use crate::resp::parser::{ProtocolError, RequestParser};
 use crate::resp::reply::{RespReply, RespVersion};
@@ -62,6 +64,7 @@ pub struct RespConnection {
     /// Commands that were parsed and have not run yet; see `dispatch.rs`.
     pub queue: PipelineQueue,
     pub coalesced: CoalescedCommands,
+    pub scripts: OptimisticCommands,
     /// The cluster refused a command of the latest pipeline.
     pub was_refused: bool,
     pub backlog: BacklogAfterFailure,
@@ -97,6 +100,7 @@ impl RespConnection {
             subscriptions: Subscriptions::default(),
             queue: PipelineQueue::default(),
             coalesced: CoalescedCommands::default(),
+            scripts: OptimisticCommands::default(),
             was_refused: false,
             backlog: BacklogAfterFailure::default(),
             input: ConnectionReader::new(reader, RequestParser::new(server.limits(), needs_auth)),
@@ -242,6 +246,7 @@ impl RespConnection {
         self.output.discard();
         self.queue = PipelineQueue::default();
         self.coalesced = CoalescedCommands::default();
+        self.scripts = OptimisticCommands::default();
         self.is_closing = true;
     }
 

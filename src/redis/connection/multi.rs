@@ -149,10 +149,16 @@ impl RespConnection {
         }
         let results = match is_format_2.then(|| self.parse_steps(&commands)).flatten() {
             Some(parsed) => {
-                let conditions = guards.into_iter().map(|(key, only)| Condition::new(key, only));
+                let conditions =
+                    guards.iter().map(|(key, only)| Condition::new(key.clone(), only.clone()));
+                let has_collections =
+                    parsed.iter().flat_map(|it| it.operations()).any(|it| it.op.is_collection());
                 match self.exec_steps(parsed, conditions.collect()).await {
                     Err(error) if may_split && error.transaction_limit().is_some() => {
                         return Ok(self.run_separately(commands).await);
+                    }
+                    Err(error) if has_collections && error.transaction_limit().is_some() => {
+                        self.run_optimistically(&commands, guards).await?
                     }
                     result => result.map_err(|error| error_reply(&error))?,
                 }

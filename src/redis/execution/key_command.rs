@@ -181,6 +181,11 @@ impl KeyOp {
     }
 
     #[must_use]
+    pub fn is_collection(&self) -> bool {
+        matches!(self, KeyOp::Collection(_))
+    }
+
+    #[must_use]
     pub fn is_write(&self) -> bool {
         match self {
             KeyOp::Get | KeyOp::Stat => false,

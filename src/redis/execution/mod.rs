@@ -22,5 +22,6 @@ pub mod pipelines;
 pub mod procedure;
 pub mod reads;
 pub mod reply_format;
+pub mod script_groups;
 pub mod steps;
 pub mod transactional;

@@ -47,6 +47,13 @@ impl ParsedCommand {
         self.operations().any(|it| it.op.is_write())
     }
 
+    /// Whether `error` says that the command is too large for a batch, and it may still fit in an
+    /// optimistic transaction.
+    #[must_use]
+    pub fn is_oversized(&self, error: &tandem_client::Error) -> bool {
+        error.transaction_limit().is_some() && self.operations().any(|it| it.op.is_collection())
+    }
+
     /// Takes one result for each of the command's steps, and returns its reply. As in Redis, an
     /// error of one command does not affect the others.
     pub fn reply(self, results: &mut impl Iterator<Item = StepResult>) -> RespReply {

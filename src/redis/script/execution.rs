@@ -1,14 +1,13 @@
 //! The state of one attempt of a script, and the commands that it runs on its transaction.
 
 use std::collections::{BTreeSet, HashMap};
-use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
 use tandem_client::{MissingData, Transaction};
 use tandem_os::clock;
 
 use super::budget::{BYTES_MAX, ScriptLimit, ScriptStopReason};
-use super::math::Lrand48Generator;
+use super::math::{Lrand48Generator, SHARED_RANDOM};
 use crate::commands::databases::{CommandScope, check_name};
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::commands::{find, unknown};
@@ -26,18 +25,34 @@ pub struct ScriptInitialState {
     scope: CommandScope,
     /// The result of `TIME`, which stands still during a script, as in Redis.
     unix_microseconds: i128,
-    seed: u64,
+    /// Set once an interrupted attempt has drawn random numbers, which later attempts repeat.
+    random: Option<Lrand48Generator>,
 }
 
 impl ScriptInitialState {
     pub fn new(is_read_only: bool, scope: CommandScope) -> ScriptInitialState {
         let unix_microseconds = clock::wall_clock().unix_timestamp_nanos() / 1_000;
-        ScriptInitialState {
-            is_read_only,
-            scope,
-            unix_microseconds,
-            seed: RandomState::new().hash_one(()),
+        ScriptInitialState { is_read_only, scope, unix_microseconds, random: None }
+    }
+
+    /// Accounts for the random numbers of an attempt that has just ended. No other script may
+    /// draw the same numbers while this one waits for a read.
+    pub fn on_attempt(&mut self, attempt: &ScriptAttemptState, is_complete: bool) {
+        let start = SHARED_RANDOM.get();
+        if self.random.is_none() && attempt.random != start {
+            self.random = Some(start);
+            SHARED_RANDOM.set(if is_complete {
+                attempt.random
+            } else {
+                Lrand48Generator::unpredictable()
+            });
         }
+    }
+
+    /// The state for a dry run, which cannot use the shared sequence because it is suspended.
+    pub fn for_dry_run(&mut self) -> ScriptInitialState {
+        self.random.get_or_insert_with(Lrand48Generator::unpredictable);
+        self.clone()
     }
 }
 
@@ -60,7 +75,7 @@ impl ScriptAttemptState {
             transaction,
             missing: Vec::new(),
             version: RespVersion::Resp2,
-            random: Lrand48Generator::new(inputs.seed),
+            random: inputs.random.unwrap_or_else(|| SHARED_RANDOM.get()),
             inputs,
             written: HashMap::new(),
             written_bytes: 0,
@@ -150,7 +165,7 @@ impl ScriptAttemptState {
     fn lacks_keys(&mut self, args: &[Bytes]) -> bool {
         let keys = find(&args[0]).into_iter().flat_map(|command| command.keys_of(args));
         let keys = keys.map(|key| self.inputs.scope.database.key(key));
-        let unread: BTreeSet<Bytes> = keys.filter(|it| !self.transaction.has(it)).collect();
+        let unread: BTreeSet<Bytes> = keys.filter(|it| !self.transaction.has_read(it)).collect();
         self.missing = unread.into_iter().map(MissingData::Key).collect();
         !self.missing.is_empty()
     }

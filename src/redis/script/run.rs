@@ -59,7 +59,7 @@ pub async fn run(
 ) -> Result<RespReply, Error> {
     let declared = script.keys.iter().filter(|it| !it.is_empty());
     let declared: Vec<Bytes> = declared.map(|it| script.scope.database.key(it)).collect();
-    transaction.prefetch_with_ttls(&declared).await?;
+    transaction.read_in_advance(&declared).await?;
     let inputs = ScriptInitialState::new(script.is_read_only, script.scope.clone());
     let mut run = ScriptRunner { script, inputs, time_left: TIME_MAX };
     let mut extended = transaction.clone();
@@ -95,6 +95,7 @@ impl ScriptRunner<'_> {
                 LuaSandbox::attempt(tier, script, execution, deadline)
             });
             let (outcome, execution) = attempt.map_err(ScriptAbortReason::Interpreter)?;
+            self.inputs.on_attempt(&execution, outcome.is_ok());
             match outcome {
                 Ok(reply) => {
                     *base = execution.transaction;
@@ -115,7 +116,7 @@ impl ScriptRunner<'_> {
                         && let Some(_permit) = DryRunPermit::take()
                     {
                         let mut execution =
-                            ScriptAttemptState::new(base.clone(), self.inputs.clone());
+                            ScriptAttemptState::new(base.clone(), self.inputs.for_dry_run());
                         let result;
                         (result, execution) = self.dry_run(execution, &mut undeclared).await;
                         base.adopt_reads(execution.transaction);
@@ -177,7 +178,7 @@ impl UndeclaredKeyReads {
         }
         self.count(keys.len(), 0)?;
         for batch in keys.chunks(KEYS_PER_READ) {
-            into.prefetch_with_ttls(batch).await.map_err(ScriptAbortReason::Read)?;
+            into.read_in_advance(batch).await.map_err(ScriptAbortReason::Read)?;
             self.count(0, batch.iter().map(|key| key.len() + into.read_bytes(key)).sum())?;
         }
         Ok(())

@@ -28,6 +28,7 @@ use crate::execution::cursors::ScanCursorTable;
 use crate::execution::key_locks::KeyLocks;
 use crate::execution::keyspace::random_number;
 use crate::execution::pipelines::PipelineRunner;
+use crate::execution::script_groups::WaitingScripts;
 use crate::introspection::clients::ClientRegistry;
 use crate::introspection::cluster_usage::ClusterUsageCache;
 use crate::introspection::config::TuningParameters;
@@ -101,6 +102,7 @@ pub struct RespServer {
     pub options: SidecarOptions,
     pub cursors: RefCell<ScanCursorTable>,
     pub key_locks: KeyLocks,
+    pub waiting_scripts: WaitingScripts,
     pub pipelines: PipelineRunner,
     format: KnownFormat,
     /// The cluster's mapping of keys to key sets, which never changes.
@@ -143,6 +145,7 @@ impl RespServer {
             options,
             cursors: RefCell::new(ScanCursorTable::new(random_number())),
             key_locks: KeyLocks::default(),
+            waiting_scripts: WaitingScripts::default(),
             partitioner: Cell::new(None),
             http_reported_at: Cell::new(None),
             since: clock::now(),

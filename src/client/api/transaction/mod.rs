@@ -41,7 +41,7 @@ pub struct Transaction {
     keys: BTreeMap<Key, BufferedKey>,
     /// Conditions from reads before the transaction began.
     guards: BTreeMap<Key, Only>,
-    /// Keys that a retry has read in advance. They join the transaction when it uses them.
+    /// Keys that were read in advance. They join the transaction when it uses them.
     read_ahead: BTreeMap<Key, KeyRead>,
     /// The key of a lock that `Lock::fence` found lost. A commit with writes conflicts on it.
     pub(super) lost_lock: Option<Key>,
@@ -244,17 +244,22 @@ impl Transaction {
         Ok(())
     }
 
-    /// `prefetch`, after which a step also knows the TTL of a key that is attached to a
-    /// lease in another key set. Each such lease costs a request.
+    /// Reads keys in parallel. Each joins the transaction only when it is used. The TTL of a key
+    /// that is attached to a lease in another key set costs a request for that lease.
     #[doc(hidden)]
-    pub async fn prefetch_with_ttls(&mut self, keys: &[Key]) -> Result<()> {
-        self.prefetch(keys).await?;
-        let lease_of = |key| self.keys.get(key)?.read.as_ref()?.unresolved_lease();
+    pub async fn read_in_advance(&mut self, keys: &[Key]) -> Result<()> {
+        let unread: BTreeSet<Key> = keys.iter().filter(|it| !self.has_read(it)).cloned().collect();
+        if !unread.is_empty() {
+            let reads = reads::read_in_parallel(&self.session, Vec::from_iter(unread)).await?;
+            self.read_ahead.extend(reads);
+        }
+        let lease_of = |key| self.read_ahead.get(key)?.unresolved_lease();
         let leases: BTreeSet<LeaseId> = keys.iter().filter_map(lease_of).collect();
         for lease in leases {
             let ttl = self.session.remaining_ttl(None, Some(lease)).await?;
-            let reads = self.keys.values_mut().filter_map(|it| it.read.as_mut());
-            for read in reads.filter(|it| it.unresolved_lease() == Some(lease)) {
+            for read in
+                self.read_ahead.values_mut().filter(|it| it.unresolved_lease() == Some(lease))
+            {
                 read.set_ttl(ttl.map(|it| it.as_millis() as u64));
             }
         }
@@ -296,6 +301,12 @@ impl Transaction {
     #[doc(hidden)]
     pub fn has(&self, key: &Key) -> bool {
         self.keys.contains_key(key)
+    }
+
+    /// Whether the transaction can use a key without a request.
+    #[doc(hidden)]
+    pub fn has_read(&self, key: &Key) -> bool {
+        self.has(key) || self.read_ahead.contains_key(key)
     }
 
     /// Makes a key that was read ahead part of the transaction. Returns false if the key must be

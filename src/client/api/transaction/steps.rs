@@ -58,6 +58,7 @@ impl Transaction {
     #[doc(hidden)]
     pub fn adopt_reads(&mut self, clone: Transaction) {
         self.stale = clone.stale;
+        self.read_ahead = clone.read_ahead;
         for (key, buffered) in clone.keys.into_iter().filter(|(_, it)| it.read.is_some()) {
             self.keys.entry(key).or_default().read = buffered.read;
         }
@@ -105,7 +106,7 @@ impl Transaction {
     pub async fn fetch(&mut self, missing: &MissingData) -> Result<()> {
         let (key, numbers) = match missing {
             MissingData::Key(key) => {
-                return self.prefetch_with_ttls(std::slice::from_ref(key)).await;
+                return self.read_in_advance(std::slice::from_ref(key)).await;
             }
             MissingData::Pages(key, numbers) => (key, numbers),
         };
@@ -137,7 +138,8 @@ impl Transaction {
     #[doc(hidden)]
     #[must_use]
     pub fn read_bytes(&self, key: &Key) -> usize {
-        self.keys.get(key).and_then(|it| it.read.as_ref()).map_or(0, |it| it.bytes())
+        let read = self.keys.get(key).and_then(|it| it.read.as_ref());
+        read.or_else(|| self.read_ahead.get(key)).map_or(0, |it| it.bytes())
     }
 
     /// The memory of the messages that the commit will publish.
