@@ -13,7 +13,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::collection::Stop;
+use crate::collection::{Collection, Stop};
+use crate::glob;
 use crate::tree::Tree;
 use crate::tree::node::TreeEntry;
 
@@ -26,6 +27,9 @@ pub(crate) const SMALL_LEN_MAX: u64 = 512;
 /// The limits of one page of a scan, well below those of an operation.
 const SCAN_ENTRIES_MAX: u64 = 16_384;
 const SCAN_BYTES_MAX: u64 = 1 << 20;
+
+/// This many steps of matching a pattern are charged like reading one byte.
+const COMPARISONS_PER_READ_BYTE: u64 = 4;
 
 /// One call of a scan. A scan returns each element that exists throughout it exactly once.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize, Deserialize)]
@@ -56,6 +60,20 @@ impl ElementScan {
         let end = rank_of_hash(tree, cursor)?;
         Ok((if end < tree.len() { cursor } else { 0 }, tree.range(start..end)?))
     }
+}
+
+/// Keeps the items whose element matches a glob pattern. The worst case of matching is the product
+/// of both sizes, which counts against the limits.
+pub(crate) fn retain_matching<T>(
+    collection: &mut Collection<'_>,
+    items: &mut Vec<T>,
+    pattern: &[u8],
+    element: impl Fn(&T) -> &Bytes,
+) -> Result<(), Stop> {
+    let bytes: u64 = items.iter().map(|it| element(it).len() as u64 + 1).sum();
+    collection.charge(0, bytes.saturating_mul(pattern.len() as u64) / COMPARISONS_PER_READ_BYTE)?;
+    items.retain(|it| glob::matches(pattern, element(it)));
+    Ok(())
 }
 
 /// The number of entries with a lower hash.

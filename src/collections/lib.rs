@@ -15,6 +15,7 @@
 
 mod collection;
 mod event;
+pub mod glob;
 pub mod hash;
 mod hashed;
 mod header;

@@ -20,7 +20,6 @@
 mod commands;
 mod connection;
 mod execution;
-mod glob;
 mod introspection;
 mod pubsub;
 mod resp;
@@ -31,3 +30,5 @@ pub use introspection::monitor::SidecarClientCounts;
 pub use introspection::stats::{RespCommandCounters, SidecarCounters};
 pub use server::listener::{ClientStreamHalves, ListenAddress, ListeningSocket, RespTlsHandshake};
 pub use server::{RespServer, SidecarOptions};
+
+use tandem_protocol::collections::glob;

@@ -52,6 +52,8 @@ pub enum HashOperation {
     Increment { field: Bytes, by: i64 },
     /// `by` is a decimal number. `Float`, `NotANumber` or `Overflow`.
     IncrementFloat { field: Bytes, by: Bytes },
+    /// Like `Scan`, but omits the elements that do not match a glob pattern.
+    ScanMatching { scan: ElementScan, pattern: Bytes },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -87,7 +89,8 @@ impl HashOperation {
             | HashOperation::Entries
             | HashOperation::Fields
             | HashOperation::Random(_)
-            | HashOperation::Scan(_) => OperationAccess::Read,
+            | HashOperation::Scan(_)
+            | HashOperation::ScanMatching { .. } => OperationAccess::Read,
             HashOperation::Remove(_) | HashOperation::Take(_) => OperationAccess::Consume,
             HashOperation::Set(_)
             | HashOperation::SetNew { .. }
@@ -117,6 +120,13 @@ pub(crate) fn run(
             HashReply::Entries(read_all(collection)?)
         }
         HashOperation::Random(pick) => HashReply::Entries(pairs(&pick.read(collection)?)?),
+        HashOperation::ScanMatching { scan, pattern } => {
+            let mut reply = run(&HashOperation::Scan(*scan), collection)?;
+            if let HashReply::Page { entries, .. } = &mut reply {
+                hashed::retain_matching(collection, entries, pattern, |it| &it.0)?;
+            }
+            reply
+        }
         HashOperation::Scan(scan) if scan.is_whole(&collection.tree(0)) => {
             HashReply::Page { cursor: 0, entries: read_all(collection)? }
         }

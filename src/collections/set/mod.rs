@@ -43,6 +43,8 @@ pub enum SetOperation {
     Pop { count: u64, seed: u64 },
     /// Removes the same members as `Pop`, without reading them. `Count`.
     Discard { count: u64, seed: u64 },
+    /// Like `Scan`, but omits the elements that do not match a glob pattern.
+    ScanMatching { scan: ElementScan, pattern: Bytes },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -70,7 +72,8 @@ impl SetOperation {
             | SetOperation::Contains(_)
             | SetOperation::Members
             | SetOperation::Random(_)
-            | SetOperation::Scan(_) => OperationAccess::Read,
+            | SetOperation::Scan(_)
+            | SetOperation::ScanMatching { .. } => OperationAccess::Read,
             SetOperation::Remove(_) | SetOperation::Pop { .. } | SetOperation::Discard { .. } => {
                 OperationAccess::Consume
             }
@@ -95,6 +98,13 @@ pub(crate) fn run(
             SetReply::Members(read_all(collection)?)
         }
         SetOperation::Random(pick) => SetReply::Members(members(&pick.read(collection)?)?),
+        SetOperation::ScanMatching { scan, pattern } => {
+            let mut reply = run(&SetOperation::Scan(*scan), collection)?;
+            if let SetReply::Page { members, .. } = &mut reply {
+                hashed::retain_matching(collection, members, pattern, |it| it)?;
+            }
+            reply
+        }
         SetOperation::Scan(scan) if scan.is_whole(&collection.tree(0)) => {
             SetReply::Page { cursor: 0, members: read_all(collection)? }
         }

@@ -19,7 +19,7 @@ use self::entries::{ORDER_TREE, order_key, scored_members};
 pub use self::ranges::{LexBound, MemberRange, ScoreBound};
 pub use self::write::ScoreCondition;
 use crate::collection::{Collection, Stop};
-use crate::hashed::ElementScan;
+use crate::hashed::{self, ElementScan};
 use crate::operation::{Operation, OperationAccess};
 use crate::random::RandomPick;
 
@@ -58,6 +58,8 @@ pub enum SortedSetOperation {
     RemoveRange(MemberRange),
     /// Removes the first members. `Members`.
     Pop { count: u64, is_reversed: bool },
+    /// Like `Scan`, but omits the elements that do not match a glob pattern.
+    ScanMatching { scan: ElementScan, pattern: Bytes },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -99,7 +101,8 @@ impl SortedSetOperation {
             | SortedSetOperation::Count(_)
             | SortedSetOperation::Range { .. }
             | SortedSetOperation::Random(_)
-            | SortedSetOperation::Scan(_) => OperationAccess::Read,
+            | SortedSetOperation::Scan(_)
+            | SortedSetOperation::ScanMatching { .. } => OperationAccess::Read,
             SortedSetOperation::Remove(_)
             | SortedSetOperation::RemoveRange(_)
             | SortedSetOperation::Pop { .. } => OperationAccess::Consume,
@@ -151,6 +154,13 @@ pub(crate) fn run(
         }
         SortedSetOperation::Random(pick) => {
             SortedSetReply::Members(scored_members(&pick.read(collection)?)?)
+        }
+        SortedSetOperation::ScanMatching { scan, pattern } => {
+            let mut reply = run(&SortedSetOperation::Scan(*scan), collection)?;
+            if let SortedSetReply::Page { members, .. } = &mut reply {
+                hashed::retain_matching(collection, members, pattern, |it| &it.member)?;
+            }
+            reply
         }
         SortedSetOperation::Scan(scan) if scan.is_whole(&collection.tree(ORDER_TREE)) => {
             SortedSetReply::Page { cursor: 0, members: read(collection, 0..len, false)? }
@@ -207,10 +217,12 @@ fn pop(
     is_reversed: bool,
 ) -> Result<Vec<ScoredMember>, Stop> {
     let members = read(collection, ranks.clone(), is_reversed)?;
-    if !members.is_empty() {
+    // A small pop is replayed as itself, so that keyspace notifications name it.
+    let bytes = members.iter().map(|it| it.member.len() as u64).sum();
+    if !write::is_few(members.len() as u64, bytes) {
         let range = MemberRange::Rank { start: ranks.start as i64, stop: (ranks.end - 1) as i64 };
         collection.replay_as(Operation::SortedSet(SortedSetOperation::RemoveRange(range)));
-        write::remove_ranks(collection, ranks)?;
     }
+    write::remove_ranks(collection, ranks)?;
     Ok(members)
 }

@@ -126,7 +126,7 @@ impl ModelSortedSet {
                 self.remove(&members);
                 Reply::Members(members)
             }
-            Op::Len | Op::Random(_) | Op::Scan(_) => unreachable!("not generated"),
+            _ => unreachable!("not generated"),
         }
     }
 }

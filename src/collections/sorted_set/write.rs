@@ -125,13 +125,17 @@ fn apply(
     index::sweep(collection)
 }
 
+/// Whether one operation can update the index for this many members of this total size.
+pub(super) fn is_few(count: u64, bytes: u64) -> bool {
+    count <= INDEX_UPDATES_MAX && bytes <= INDEX_UPDATE_BYTES_MAX
+}
+
 /// Removes existing ranks, and rewrites a bounded number of pages. If few members are removed, so
 /// are their index entries. If few remain, the index is rebuilt. Otherwise it keeps stale entries.
 pub(super) fn remove_ranks(collection: &mut Collection<'_>, ranks: Range<u64>) -> Result<(), Stop> {
     if ranks.is_empty() {
         return Ok(());
     }
-    let is_few = |count, bytes| count <= INDEX_UPDATES_MAX && bytes <= INDEX_UPDATE_BYTES_MAX;
     let mut order = collection.tree(ORDER_TREE);
     if is_few(ranks.end - ranks.start, order.range_bytes(ranks.clone())?) {
         let removed = scored_members(&order.range(ranks.clone())?)?;

@@ -198,21 +198,14 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
          lpushx lrange lrem lset ltrim rpop rpoplpush rpush rpushx",
     ),
     (
-        "hashes",
-        "hdel hexists hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan \
-         hset hsetnx hstrlen hvals",
+        "TTLs of hash fields",
+        "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl \
+         hsetex httl",
     ),
     (
-        "sets",
-        "sadd scard sdiff sdiffstore sinter sintercard sinterstore sismember smembers smismember \
-         smove spop srandmember srem sscan sunion sunionstore",
-    ),
-    (
-        "sorted sets",
-        "bzmpop bzpopmax bzpopmin geoadd geodist geohash geopos georadius geosearch \
-         geosearchstore zadd zcard zcount zdiff zincrby zinter zmscore zpopmax zpopmin zrange \
-         zrangebylex zrangebyscore zrank zrem zremrangebyrank zremrangebyscore zrevrange zrevrank \
-         zscan zscore zunion",
+        "geospatial indexes",
+        "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember \
+         georadiusbymember_ro geosearch geosearchstore",
     ),
     (
         "streams",
