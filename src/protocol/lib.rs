@@ -12,6 +12,7 @@
 
 pub use tandem_collections as collections;
 
+pub mod blocking;
 pub mod coordinator;
 pub mod cut;
 pub mod database;

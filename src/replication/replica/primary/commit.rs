@@ -116,6 +116,7 @@ impl Primary {
             self.notify_watches(state, ctx, &entry);
             self.reply_to_waiters(state, ctx, &entry);
             self.note_deadlines(state, ctx, &entry);
+            self.wake_key_polls(ctx, &entry);
         }
         self.try_open(state, ctx);
         if state.log.committed() > before {

@@ -19,6 +19,7 @@
 //! | `admission` | whether a request starts, waits or is refused |
 //! | `validate` | the checks of a request that depend on the format |
 //! | `read`, `scan`, `write`, `watch` | the execution of each kind of request |
+//! | `key_polls` | the long polls of blocked clients |
 //! | `task`, `evaluate` | waiting for keys and reading them; the semantics of commands |
 //! | `primary_ack`, `turns` | primary-only writes; the order of contending transactions |
 //! | `tables`, `transactions`, `leases` | transactions and leases: their state and recovery |
@@ -31,6 +32,7 @@ mod commit;
 mod epoch;
 mod evaluate;
 mod expiry;
+mod key_polls;
 mod leases;
 mod liveness;
 mod pages;
@@ -152,6 +154,7 @@ impl Primary {
         self.check_liveness(state, ctx);
         self.broadcast_commit_point(state, ctx);
         self.expire_lease_polls(state, ctx);
+        self.expire_key_polls(ctx);
         self.requests.turns.expire(ctx.now);
         self.schedule_expiry(state, ctx);
         if self.is_open() && self.has_format_row {

@@ -57,6 +57,7 @@ impl Primary {
             Command::Get { key } => (PointRead::Get, key),
             Command::GetWithTtl { key } => (PointRead::GetWithTtl, key),
             Command::Stat { key } => (PointRead::Stat, key),
+            Command::AwaitChange { .. } => return self.on_await_change(state, ctx, queued),
             Command::GetForUpdate { .. } => return self.on_get_for_update(state, ctx, queued),
             Command::Batch(_) => return self.submit(state, ctx, Job::Request(queued)),
             _ => return self.on_lease_read(state, ctx, queued),
@@ -117,6 +118,12 @@ impl Primary {
             }
             Some(PendingStoreRead::GarbagePage(name)) => {
                 self.on_garbage_page_read(state, ctx, *name, found)
+            }
+            Some(PendingStoreRead::PolledKey { seen })
+                if found.as_ref().map(|it| it.revision) != seen =>
+            {
+                self.end_key_polls(ctx, &key);
+                self.admit_queued(state, ctx);
             }
             Some(_) | None => {}
         }

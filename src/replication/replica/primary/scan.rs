@@ -154,6 +154,7 @@ impl Primary {
                 | PendingStoreRead::TaskRow { .. }
                 | PendingStoreRead::TaskPage { .. }
                 | PendingStoreRead::GarbagePage(_)
+                | PendingStoreRead::PolledKey { .. }
                 | PendingStoreRead::DeltaChunk { .. },
             )
             | None => {}

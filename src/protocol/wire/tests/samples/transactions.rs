@@ -46,6 +46,10 @@ fn requests() -> Vec<(&'static str, Request)> {
     };
     let commands = [
         ("command.get_for_update", Command::GetForUpdate { key: key() }),
+        (
+            "command.await_change",
+            Command::AwaitChange { key: key(), seen: Some(REVISION), timeout_ms: 500 },
+        ),
         ("command.batch", in_role(BatchRole::Standalone)),
         (
             "command.prepare",

@@ -9,6 +9,7 @@
 //!
 //! Every request is in exactly one of these structures, so that it gets exactly one reply.
 
+mod key_polls;
 mod parked;
 mod primary_acks;
 mod queue;
@@ -22,6 +23,7 @@ pub use reads::{PendingStoreRead, PointRead};
 use tandem_protocol::message::Reply;
 use tandem_protocol::types::{LinkId, Op, RequestHandle};
 
+use self::key_polls::KeyPolls;
 use self::primary_acks::PendingPrimaryOnlyWrites;
 use self::queue::RequestQueue;
 use self::reads::PendingStoreReads;
@@ -42,6 +44,7 @@ pub struct UnansweredRequests {
     pub blocked_scans: ParkedRequests<Op>,
     /// The long polls for a lease, by its nonce.
     pub lease_polls: ParkedRequests<u64>,
+    pub key_polls: KeyPolls,
     pub turns: KeyTurns,
     pub uncommitted: UncommittedWrites,
     pub primary_acks: PendingPrimaryOnlyWrites,
@@ -56,6 +59,7 @@ impl UnansweredRequests {
             && self.tasks.is_drained()
             && self.blocked_scans.is_empty()
             && self.lease_polls.is_empty()
+            && self.key_polls.is_empty()
             && self.turns.waiters.is_empty()
             && !self.reads.has_client_reads()
     }
@@ -73,6 +77,7 @@ impl UnansweredRequests {
     pub fn on_client_disconnected(&mut self, link: LinkId) {
         self.extract(|queued| queued.handle.link == link);
         self.lease_polls.extract(|_, queued| queued.handle.link == link);
+        self.key_polls.extract(|handle| handle.link == link);
         self.queue.on_client_disconnected(link);
         self.primary_acks.on_client_disconnected(link);
         self.watches.on_client_disconnected(link);
@@ -86,6 +91,7 @@ impl UnansweredRequests {
         handles.extend(self.tasks.into_handles());
         handles.extend(self.blocked_scans.extract_handles(|_| true));
         handles.extend(self.lease_polls.extract_handles(|_| true));
+        handles.extend(self.key_polls.extract(|_| true));
         handles.extend(self.turns.waiters.extract_handles(|_| true));
         let (queued, waiters) = self.queue.into_parts();
         for handle in handles.into_iter().chain(queued.map(|it| it.handle)) {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use tandem_protocol::system::PageKey;
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{Key, Op, RequestHandle};
+use tandem_protocol::types::{Key, Op, RequestHandle, Revision};
 
 use super::queue::QueuedRequest;
 use crate::effect::ReadToken;
@@ -29,6 +29,8 @@ pub enum PendingStoreRead {
     GarbagePage(Box<PageKey>),
     /// A page of a revoked lease's index rows.
     RevokedKeys { queued: Box<QueuedRequest> },
+    /// The key of a new long poll, which waits only if the key still has this revision.
+    PolledKey { seen: Option<Revision> },
     /// The next rows of the TTL index.
     DueRows,
     /// Index rows that may be stale.
@@ -104,6 +106,7 @@ impl PendingStoreRead {
             PendingStoreRead::TaskRow { .. }
             | PendingStoreRead::TaskPage { .. }
             | PendingStoreRead::GarbagePage(_)
+            | PendingStoreRead::PolledKey { .. }
             | PendingStoreRead::DueRows
             | PendingStoreRead::GarbageCandidates
             | PendingStoreRead::OrphanSearch

@@ -60,16 +60,18 @@ pub fn fits(operation: &Command, answer: &Reply, entry: Option<&Committed>, stat
         ) => state.keys.get(key).is_some_and(|it| {
             (&it.value, it.revision, it.expiration.lease()) == (value, *revision, *lease)
         }),
-        (Command::Stat { key }, Reply::Stat { length, revision, lease, .. }) => {
-            state.keys.get(key).is_some_and(|it| {
-                let found = (it.value.len() as u64, it.revision, it.expiration.lease());
-                found == (*length, *revision, *lease)
-            })
-        }
+        (
+            Command::Stat { key } | Command::AwaitChange { key, .. },
+            Reply::Stat { length, revision, lease, .. },
+        ) => state.keys.get(key).is_some_and(|it| {
+            let found = (it.value.len() as u64, it.revision, it.expiration.lease());
+            found == (*length, *revision, *lease)
+        }),
         (
             Command::Get { key }
             | Command::GetWithTtl { key }
             | Command::GetForUpdate { key }
+            | Command::AwaitChange { key, .. }
             | Command::Stat { key },
             Reply::Absent { .. },
         ) => !state.keys.contains_key(key),
@@ -206,6 +208,7 @@ fn evaluate(operation: &Command, state: &State, now: Expiry) -> Option<Evaluatio
         | Command::Changes { .. }
         | Command::Watch { .. }
         | Command::GetForUpdate { .. }
+        | Command::AwaitChange { .. }
         | Command::Batch(_)
         | Command::Resolve(_)
         | Command::Lease(_)
