@@ -5,6 +5,7 @@
 
 mod bitfield;
 mod bits;
+pub mod blocking;
 mod channels;
 pub mod collections;
 pub mod databases;
@@ -172,7 +173,7 @@ pub fn syntax_error() -> RespReply {
     RespReply::error("ERR syntax error")
 }
 
-fn number(arg: &[u8]) -> Result<i64, RespReply> {
+pub fn number(arg: &[u8]) -> Result<i64, RespReply> {
     integer(arg).ok_or_else(not_an_integer)
 }
 

@@ -193,11 +193,6 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
 /// Redis commands for unsupported features, by feature.
 pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     (
-        "lists",
-        "blmove blmpop blpop brpop brpoplpush lindex linsert llen lmove lmpop lpop lpos lpush \
-         lpushx lrange lrem lset ltrim rpop rpoplpush rpush rpushx",
-    ),
-    (
         "TTLs of hash fields",
         "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl \
          hsetex httl",

@@ -62,6 +62,9 @@ impl RespConnection {
             ("kill", filters @ [_, ..]) => {
                 return self.kill_clients(filters, true).map(RespReply::Integer);
             }
+            ("unblock", [id, reason @ ..]) if reason.len() <= 1 => {
+                return self.unblock(id, reason.first());
+            }
             ("setname", [name]) => labels.borrow_mut().name = checked_name(name)?,
             ("setinfo", [field, value]) if is_keyword(field, "lib-name") => {
                 labels.borrow_mut().library = checked_label("lib-name", value)?;

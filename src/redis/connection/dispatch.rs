@@ -4,6 +4,7 @@
 //!   consists of steps --> queue --> ordered pipeline (`pipeline.rs`)
 //!   one key, at format 1 or with --resp-unordered --> coalesced --> concurrent requests
 //!   scripts and procedures --> scripts --> one transaction for several (`scripts.rs`)
+//!   blocking --> waits for its keys (`blocking.rs`)
 //!   any other --> runs alone, after all earlier commands have their replies
 //! ```
 //!
@@ -17,7 +18,7 @@ use super::backlog::cancelled;
 use super::pipeline::PipelineQueue;
 use crate::commands::databases::CommandScope;
 use crate::commands::parsed::{KeyspaceCommand, LocalCommand, ParsedCommand};
-use crate::commands::{CommandSpec, find, is_keyword, unknown};
+use crate::commands::{CommandSpec, blocking, find, is_keyword, unknown};
 use crate::execution::errors::is_unavailable;
 use crate::execution::key_command::KeyCommand;
 use crate::execution::keyspace;
@@ -48,6 +49,9 @@ impl RespConnection {
             }
         };
         self.note_admitted(command, &args);
+        if self.must_yield_to_blocked(command, &args) {
+            Box::pin(self.yield_to_blocked()).await;
+        }
         if self.multi.is_some() && !matches!(command.name, "discard" | "exec" | "quit" | "reset") {
             return match self.enqueue(command, args) {
                 Ok(()) => self.reply_in_order(RespReply::Simple("QUEUED")).await,
@@ -55,6 +59,11 @@ impl RespConnection {
             };
         }
         let mut parsed = self.parse(command, &args);
+        if !matches!(parsed, ParsedCommand::Reply(_))
+            && let Some(plan) = blocking::plan(command.name, &args)
+        {
+            return Box::pin(self.block(plan)).await;
+        }
         if self.server.is_format_2() && !self.server.options.is_unordered {
             parsed = self.pipelined_form(parsed);
             if PipelineQueue::accepts(&parsed) && !self.may_exceed_batch(&parsed) {

@@ -2,6 +2,7 @@
 
 mod atomic;
 mod backlog;
+mod blocking;
 mod client_commands;
 mod dispatch;
 mod input;
@@ -68,6 +69,8 @@ pub struct RespConnection {
     /// The cluster refused a command of the latest pipeline.
     pub was_refused: bool,
     pub backlog: BacklogAfterFailure,
+    /// Keys that this connection has written while clients were blocked on them.
+    awaited_keys: Vec<bytes::Bytes>,
     pub input: ConnectionReader,
     output: ConnectionWriter,
     /// The connection's share of the memory for buffers.
@@ -103,6 +106,7 @@ impl RespConnection {
             scripts: OptimisticCommands::default(),
             was_refused: false,
             backlog: BacklogAfterFailure::default(),
+            awaited_keys: Vec::new(),
             input: ConnectionReader::new(reader, RequestParser::new(server.limits(), needs_auth)),
             output: ConnectionWriter::new(writer),
             reservation: server.reserve_buffer(),

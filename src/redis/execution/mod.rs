@@ -5,10 +5,12 @@
 //! | alone, on one key | one request | `key_command.rs`, `coalescing.rs` |
 //! | pipelined, compound or in `MULTI` | steps of a transaction | `steps.rs`, `pipelines.rs` |
 //! | whose writes depend on their reads | an optimistic transaction | `procedure.rs`, `transactional.rs` |
+//! | that wait for elements | attempts and long polls | `blocked_clients.rs` |
 //! | on all keys | scans | `keyspace.rs`, `database_range.rs`, `cursors.rs` |
 //!
 //! A new command should consist of steps, which the primaries evaluate without retries.
 
+pub mod blocked_clients;
 pub mod coalescing;
 pub mod cursors;
 pub mod database_range;

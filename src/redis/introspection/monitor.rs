@@ -42,8 +42,8 @@ impl RespServer {
     }
 
     /// Whether a connection waits in a blocking command.
-    pub(crate) fn is_blocked(&self, _id: u64) -> bool {
-        false
+    pub(crate) fn is_blocked(&self, id: u64) -> bool {
+        self.blocked.is_blocked(id)
     }
 
     pub fn observe_latencies(&self, observer: CommandLatencyObserver) {

@@ -23,6 +23,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::commands::databases::check_name;
 use crate::connection::PipelineQueue;
+use crate::execution::blocked_clients::BlockedClients;
 use crate::execution::coalescing::CoalescedCommands;
 use crate::execution::cursors::ScanCursorTable;
 use crate::execution::key_locks::KeyLocks;
@@ -103,6 +104,7 @@ pub struct RespServer {
     pub cursors: RefCell<ScanCursorTable>,
     pub key_locks: KeyLocks,
     pub waiting_scripts: WaitingScripts,
+    pub blocked: Rc<BlockedClients>,
     pub pipelines: PipelineRunner,
     format: KnownFormat,
     /// The cluster's mapping of keys to key sets, which never changes.
@@ -139,6 +141,7 @@ impl RespServer {
     pub fn new(client: Client, options: SidecarOptions) -> Rc<RespServer> {
         let session = client.session().with_timeout(options.timeout);
         Rc::new(RespServer {
+            blocked: BlockedClients::new(&session),
             pipelines: PipelineRunner::spawn(session.clone(), options.transaction_limits()),
             format: KnownFormat::new(session.clone()),
             client,

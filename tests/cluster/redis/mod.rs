@@ -4,6 +4,7 @@
 //! non-loopback listener requires a password.
 //! Method: send commands as client libraries do, over a Unix socket in the cluster's directory.
 
+mod blocking;
 mod channels;
 mod databases;
 mod format1;

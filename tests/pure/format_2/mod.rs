@@ -1,6 +1,7 @@
 //! Directed tests of transactions, TTLs and leases, for the limits and orders that random worlds
 //! rarely reach. One worker is the only member of all key sets, and has an in-memory store.
 
+mod key_polls;
 mod leases;
 mod limits;
 mod locking;
