@@ -89,6 +89,6 @@ def servers(build: Path) -> Iterator[tuple[Path, Path]]:
         sidecar = [tandem, "--resp", "unix:sidecar.sock", "--resp-flush", "--timeout", "30s"]
         valkey = ["valkey-server", "--port", "0", "--unixsocket", "valkey.sock", "--save", ""]
         yield (
-            stack.enter_context(running([*valkey, "--databases", "1"], folder, "valkey")),
+            stack.enter_context(running([*valkey, "--databases", "16"], folder, "valkey")),
             stack.enter_context(running(sidecar, folder, "sidecar")),
         )
