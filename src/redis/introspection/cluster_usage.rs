@@ -85,8 +85,11 @@ fn is_future(time: Option<Time>) -> bool {
 pub async fn current(server: &Rc<RespServer>) -> ClusterUsage {
     let cache = &server.usage;
     let writes = server.stats.borrow().writes;
+    // The first measurement has no previous one to fall back on, and may have to connect first.
+    let is_first = cache.counts_valid_until.get().is_none();
+    let patience = if is_first { PATIENCE.max(server.options.timeout) } else { PATIENCE };
     let is_stalled =
-        cache.measuring_since.get().is_some_and(|it| clock::now().since(it) >= PATIENCE.into());
+        cache.measuring_since.get().is_some_and(|it| clock::now().since(it) >= patience.into());
     if !cache.is_current(writes) && !is_stalled {
         let server = server.clone();
         let task = spawn_local(async move {
@@ -96,7 +99,7 @@ pub async fn current(server: &Rc<RespServer>) -> ClusterUsage {
             }
         });
         // After a timeout, the task continues.
-        drop(tokio::time::timeout(PATIENCE, task).await);
+        drop(tokio::time::timeout(patience, task).await);
     }
     cache.usage.get()
 }
