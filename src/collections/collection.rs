@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use crate::event::KeyEvent;
 use crate::header::{CollectionHeader, CollectionId, TREES_MAX, ValueKind};
 use crate::operation::{Operation, OperationAccess, OperationReply};
 use crate::tree::Tree;
@@ -86,6 +87,8 @@ pub struct CollectionChange {
     pub detached: Vec<Subtree>,
     /// A cheaper operation that makes the same change to the same state, if there is one.
     pub replay: Option<Operation>,
+    /// An event that follows `Operation::events`, and depends on the state of the collection.
+    pub further_event: Option<KeyEvent>,
 }
 
 /// The working copy on which the types implement their operations. An absent key is an empty
@@ -96,6 +99,7 @@ pub(crate) struct Collection<'a> {
     roots: Vec<TreeNode>,
     pages: WorkingPages<'a>,
     replay: Option<Operation>,
+    further_event: Option<KeyEvent>,
 }
 
 impl<'a> Collection<'a> {
@@ -137,8 +141,12 @@ impl<'a> Collection<'a> {
         self.replay = Some(operation);
     }
 
+    pub fn report(&mut self, event: KeyEvent) {
+        self.further_event = Some(event);
+    }
+
     fn into_change(self, kind: ValueKind) -> CollectionChange {
-        let Collection { metadata, mut roots, pages, replay, .. } = self;
+        let Collection { metadata, mut roots, pages, replay, further_event, .. } = self;
         let mut changed = pages.finish();
         while roots.last().is_some_and(|root| root.len() == 0) {
             roots.pop();
@@ -156,6 +164,7 @@ impl<'a> Collection<'a> {
             pages: changed.pages,
             detached: changed.detached,
             replay,
+            further_event,
         }
     }
 }
@@ -179,7 +188,8 @@ pub fn execute(
         None => CollectionHeader::default(),
     };
     let (kind, pages) = (stored.map(|it| it.0), WorkingPages::new(context, id, next_page));
-    let mut collection = Collection { kind, metadata, roots, pages, replay: None };
+    let mut collection =
+        Collection { kind, metadata, roots, pages, replay: None, further_event: None };
     let reply = operation.run(&mut collection)?;
     let read_entries = collection.pages.read_entries();
     let change = operation.kind().filter(|_| collection.pages.is_changed());

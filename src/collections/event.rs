@@ -110,7 +110,7 @@ key_events! {
 
 impl Operation {
     /// The events of the operation, provided that it has changed its collection. Redis reports no
-    /// events for the bookkeeping of consumer groups.
+    /// events for deliveries and acknowledgements.
     pub fn events(&self) -> impl Iterator<Item = KeyEvent> {
         let events = match self {
             Operation::Raw(_) => [Some(KeyEvent::Restore), None],

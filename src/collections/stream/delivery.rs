@@ -18,6 +18,7 @@ use super::pending::{self, PendingChanges, in_growing_batches};
 use super::reply::{PendingEntry, StreamEntry, StreamReply};
 use super::state::{OpenStream, StreamResult, field_bytes, first_ranks, id_ranks, rank_count};
 use crate::collection::Stop;
+use crate::event::KeyEvent;
 
 /// The most new entries that one read delivers.
 const NEW_ENTRIES_MAX: u64 = 10_000;
@@ -71,8 +72,14 @@ impl<'o> EntryDelivery<'o> {
         now: u64,
         is_active: bool,
     ) -> Result<Vec<StreamEntry>, Stop> {
-        let old = group.consumer(stream, self.consumer)?.and_then(|it| it.active);
-        let times = ConsumerTimes { seen: now, active: is_active.then_some(now).or(old) };
+        let old = group.consumer(stream, self.consumer)?;
+        if old.is_none() {
+            stream.report(KeyEvent::ConsumerCreate);
+        }
+        let times = ConsumerTimes {
+            seen: now,
+            active: if is_active { Some(now) } else { old.and_then(|it| it.active) },
+        };
         group.save_consumer(stream, self.consumer, times)?;
         pending::update(stream, group, &self.changes)?;
         Ok(self.entries)

@@ -12,6 +12,7 @@ use super::reply::{StreamEntry, StreamFailure, StreamReply};
 use super::state::{OpenStream, StreamResult, first_ranks, id_ranks};
 use super::trim;
 use crate::collection::Stop;
+use crate::event::KeyEvent;
 use crate::tree::node::TreeEntry;
 
 pub(super) fn add(
@@ -38,6 +39,9 @@ pub(super) fn add(
     append(stream, id, fields)?;
     stream.save_metadata();
     let trimmed = trim.map_or(Ok(0), |trim| trim::apply(stream, trim))?;
+    if trimmed > 0 {
+        stream.report(KeyEvent::StreamTrim);
+    }
     Ok(StreamReply::Added { id, trimmed })
 }
 

@@ -35,7 +35,13 @@ pub enum StreamOperation {
     /// `XSETID`: `Done`. `None` keeps the current value.
     SetId { last_id: StreamId, entries_added: Option<u64>, max_deleted_id: Option<StreamId> },
     /// `XGROUP CREATE`: `Done`.
-    CreateGroup { group: Bytes, start: GroupStart, entries_read: Option<u64>, creates_stream: bool },
+    CreateGroup {
+        group: Bytes,
+        start: GroupStart,
+        entries_read: Option<u64>,
+        /// `MKSTREAM`
+        creates_stream: bool,
+    },
     /// `XGROUP SETID`: `Done`.
     SetGroupId { group: Bytes, start: GroupStart, entries_read: Option<u64> },
     /// `XGROUP DESTROY`: a `Count` of 1 if the group existed, and otherwise of 0.
@@ -184,6 +190,30 @@ pub struct StreamPendingQuery {
 }
 
 impl StreamOperation {
+    /// The consumer group that the operation names.
+    #[must_use]
+    pub fn group(&self) -> Option<&Bytes> {
+        use StreamOperation as Op;
+        match self {
+            Op::CreateGroup { group, .. }
+            | Op::SetGroupId { group, .. }
+            | Op::DestroyGroup { group }
+            | Op::Undelivered { group }
+            | Op::CreateConsumer { group, .. }
+            | Op::DeleteConsumer { group, .. }
+            | Op::ReadGroup(StreamGroupRead { group, .. })
+            | Op::Acknowledge { group, .. }
+            | Op::Claim(StreamClaim { group, .. })
+            | Op::AutoClaim(StreamAutoClaim { group, .. })
+            | Op::PendingSummary { group }
+            | Op::Pending(StreamPendingQuery { group, .. })
+            | Op::Consumers { group, .. }
+            | Op::RestoreConsumers { group, .. }
+            | Op::RestorePending { group, .. } => Some(group),
+            _ => None,
+        }
+    }
+
     pub(crate) fn access(&self) -> OperationAccess {
         use StreamOperation as Op;
         match self {

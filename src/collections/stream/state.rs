@@ -12,6 +12,7 @@ use super::operation::StreamOperation;
 use super::reply::{StreamEntry, StreamFailure, StreamReply};
 use super::trim::LastBlock;
 use crate::collection::{Collection, Stop};
+use crate::event::KeyEvent;
 use crate::operation::{Operation, encode};
 use crate::tree::Tree;
 
@@ -94,6 +95,10 @@ impl<'c, 'a> OpenStream<'c, 'a> {
 
     pub fn charge(&mut self, entries: u64, bytes: u64) -> Result<(), Stop> {
         self.collection.charge(entries, bytes)
+    }
+
+    pub fn report(&mut self, event: KeyEvent) {
+        self.collection.report(event);
     }
 
     pub fn replay_as(&mut self, operation: StreamOperation) {

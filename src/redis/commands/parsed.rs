@@ -8,7 +8,7 @@ use super::databases::DatabaseProcedure;
 use super::lists::ListProcedure;
 use super::sets::SetProcedure;
 use super::sorted_sets::SortedSetProcedure;
-use super::streams::StreamProcedure;
+use super::streams::{StreamProcedure, merge_reads};
 use super::string_procedures::StringProcedure;
 use crate::execution::key_command::KeyCommand;
 use crate::pubsub::SubscriptionKind;
@@ -42,6 +42,8 @@ pub enum ReplyAggregation {
     Ok,
     /// The first reply unless one failed.
     First,
+    /// The streams that have entries, as `XREAD` lists them.
+    Streams,
 }
 
 impl ReplyAggregation {
@@ -56,6 +58,7 @@ impl ReplyAggregation {
             ReplyAggregation::Sum => RespReply::Integer(replies.iter().map(number).sum()),
             ReplyAggregation::Ok => RespReply::OK,
             ReplyAggregation::First => replies.swap_remove(0),
+            ReplyAggregation::Streams => merge_reads(replies),
         }
     }
 }

@@ -197,16 +197,6 @@ pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
         "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl \
          hsetex httl",
     ),
-    (
-        "geospatial indexes",
-        "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember \
-         georadiusbymember_ro geosearch geosearchstore",
-    ),
-    (
-        "streams",
-        "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup \
-         xrevrange xtrim",
-    ),
     ("HyperLogLogs", "pfadd pfcount pfdebug pfmerge pfselftest"),
     (
         "geospatial indexes",

@@ -1,9 +1,11 @@
 //! Converts the outcome of a single-key operation to the reply that its command expects.
 
 use bytes::Bytes;
+use tandem_protocol::collections::OperationReply;
+use tandem_protocol::database::Database;
 
 use super::errors::wrong_type;
-use super::key_command::KeyOutcome;
+use super::key_command::{KeyOp, KeyOutcome};
 use crate::commands::collections::CollectionFormat;
 use crate::resp::reply::RespReply;
 
@@ -59,6 +61,19 @@ impl ReplyFormat {
     #[must_use]
     pub fn reports_ttl(self) -> bool {
         matches!(self, ReplyFormat::Ttl { .. } | ReplyFormat::ExpireTime { .. })
+    }
+
+    /// Like `reply`, but also builds the replies that repeat a part of the command.
+    #[must_use]
+    pub fn reply_to(self, stored_key: &[u8], op: &KeyOp, outcome: KeyOutcome) -> RespReply {
+        match (self, op, outcome) {
+            (
+                ReplyFormat::Collection(CollectionFormat::Stream(format)),
+                KeyOp::Collection(operation),
+                KeyOutcome::Collection(OperationReply::Stream(reply)),
+            ) => format.named_reply(Database::split(stored_key).1, || operation.decode(), reply),
+            (_, _, outcome) => self.reply(outcome),
+        }
     }
 
     /// Converts an outcome to a reply.

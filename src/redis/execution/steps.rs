@@ -90,7 +90,8 @@ impl KeyCommand {
         if has_unknown_ttl && self.format.reports_ttl() {
             return RespReply::error("TRYAGAIN the TTL of the key's lease could not be read");
         }
-        self.op.step_outcome(result).map_or_else(|error| error, |it| self.format.reply(it))
+        let format = |outcome| self.format.reply_to(&self.key, &self.op, outcome);
+        self.op.step_outcome(result).map_or_else(|error| error, format)
     }
 }
 

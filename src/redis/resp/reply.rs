@@ -40,6 +40,8 @@ pub enum RespReply {
     Set(Vec<RespReply>),
     /// An array of pairs, which RESP2 flattens.
     Pairs(Vec<(RespReply, RespReply)>),
+    /// A map, which is an array of pairs in RESP2.
+    NestedMap(Vec<(RespReply, RespReply)>),
 }
 
 impl RespReply {
@@ -105,7 +107,8 @@ impl RespReply {
                 header(out, b'*', replies.len() as i64);
                 replies.iter().for_each(|it| it.write(version, out));
             }
-            (RespReply::Pairs(pairs), RespVersion::Resp3) => {
+            (RespReply::Pairs(pairs), RespVersion::Resp3)
+            | (RespReply::NestedMap(pairs), RespVersion::Resp2) => {
                 header(out, b'*', pairs.len() as i64);
                 for (first, second) in pairs {
                     header(out, b'*', 2);
@@ -113,7 +116,7 @@ impl RespReply {
                     second.write(version, out);
                 }
             }
-            (RespReply::Map(pairs) | RespReply::Pairs(pairs), _) => {
+            (RespReply::Map(pairs) | RespReply::Pairs(pairs) | RespReply::NestedMap(pairs), _) => {
                 match version {
                     RespVersion::Resp2 => header(out, b'*', 2 * pairs.len() as i64),
                     RespVersion::Resp3 => header(out, b'%', pairs.len() as i64),
@@ -136,7 +139,7 @@ pub fn value_bytes(reply: &RespReply) -> usize {
         RespReply::Array(replies) | RespReply::Set(replies) => {
             replies.iter().map(value_bytes).sum()
         }
-        RespReply::Map(pairs) | RespReply::Pairs(pairs) => {
+        RespReply::Map(pairs) | RespReply::Pairs(pairs) | RespReply::NestedMap(pairs) => {
             pairs.iter().map(|it| value_bytes(&it.0) + value_bytes(&it.1)).sum()
         }
         _ => 0,

@@ -48,7 +48,8 @@ pub fn value(call: &NativeLuaCall, reply: &RespReply, version: RespVersion) -> m
         (RespReply::Null | RespReply::NullArray, RespVersion::Resp2) => Ok(Value::Boolean(false)),
         (RespReply::Null | RespReply::NullArray, RespVersion::Resp3) => Ok(Value::Nil),
         (RespReply::Array(items) | RespReply::Push(items), _) => list(&mut items.iter()),
-        (RespReply::Pairs(pairs), RespVersion::Resp3) => {
+        (RespReply::Pairs(pairs), RespVersion::Resp3)
+        | (RespReply::NestedMap(pairs), RespVersion::Resp2) => {
             let pair =
                 |(a, b): &(RespReply, RespReply)| RespReply::Array(vec![a.clone(), b.clone()]);
             list(&mut Vec::from_iter(pairs.iter().map(pair)).iter())
@@ -56,7 +57,7 @@ pub fn value(call: &NativeLuaCall, reply: &RespReply, version: RespVersion) -> m
         (RespReply::Map(pairs) | RespReply::Pairs(pairs), RespVersion::Resp2) => {
             list(&mut pairs.iter().flat_map(|(a, b)| [a, b]))
         }
-        (RespReply::Map(pairs), RespVersion::Resp3) => {
+        (RespReply::Map(pairs) | RespReply::NestedMap(pairs), RespVersion::Resp3) => {
             let map = lua.create_table()?;
             for (key, item) in pairs {
                 map.raw_set(value(call, key, version)?, value(call, item, version)?)?;

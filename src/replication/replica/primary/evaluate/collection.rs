@@ -69,9 +69,10 @@ impl Evaluator<'_> {
             if operation.access() == collections::OperationAccess::Store {
                 self.check_space(None, Some(0))?;
             }
+            let events = operation.events().chain(change.further_event);
             row.change_collection(change);
             let deleted = row.state.is_none().then_some(collections::KeyEvent::Delete);
-            row.note(operation.events().chain(deleted));
+            row.note(events.chain(deleted));
         }
         let revision = row.state.as_ref().and_then(|it| it.revision);
         Ok(StepResult::Collection(executed.reply.encode(), revision))
