@@ -32,6 +32,9 @@ pub struct CollectionLimits {
 }
 
 impl CollectionLimits {
+    /// The bytes that a type may put in front of an element, such as its score.
+    pub const ELEMENT_PREFIX_BYTES_MAX: usize = 64;
+
     /// The usual page size, and no limit on an operation.
     pub const UNLIMITED: CollectionLimits = CollectionLimits {
         page_entries_max: 32,

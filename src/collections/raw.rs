@@ -1,7 +1,5 @@
 //! Copies a collection of any type in chunks, without interpreting its entries.
 
-use std::ops::ControlFlow;
-
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -80,19 +78,23 @@ fn read(
 ) -> Result<RawReply, Stop> {
     let Some(kind) = collection.kind() else { return Ok(RawReply::Absent) };
     let (mut entries, mut bytes, mut next) = (Vec::new(), 0, None);
-    for tree in from.tree..TREES_MAX as u8 {
-        let start = if tree == from.tree { from.rank } else { 0 };
-        collection.tree(tree.into()).visit(start..u64::MAX, false, |rank, entry| {
-            if bytes >= bytes_max.max(1) || entries.len() == CHUNK_ENTRIES_MAX {
-                next = Some(RawCursor { tree, rank });
-                return ControlFlow::Break(());
+    let bytes_max = bytes_max.max(1);
+    'trees: for index in from.tree..TREES_MAX as u8 {
+        let mut tree = collection.tree(index.into());
+        let mut rank = if index == from.tree { from.rank } else { 0 };
+        while rank < tree.len() {
+            if bytes >= bytes_max || entries.len() == CHUNK_ENTRIES_MAX {
+                next = Some(RawCursor { tree: index, rank });
+                break 'trees;
             }
-            bytes += entry.bytes();
-            entries.push((tree, entry));
-            ControlFlow::Continue(())
-        })?;
-        if next.is_some() {
-            break;
+            // Reading ahead among large entries would exceed the limits of a primary.
+            let end = rank.saturating_add((CHUNK_ENTRIES_MAX - entries.len()) as u64);
+            let ranks = tree.shorten(rank..end, bytes_max - bytes)?;
+            rank = ranks.end;
+            for entry in tree.range(ranks)? {
+                bytes += entry.bytes();
+                entries.push((index, entry));
+            }
         }
     }
     let metadata = collection.metadata().clone();

@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 
 use bytes::Bytes;
-use indicatif::ProgressBar;
 use tandem_client::{ScanOptions, block_on};
 use tandem_server::Exit;
 
@@ -64,17 +63,6 @@ impl ClientTask for ScanTask {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        self.print(context, &ProgressBar::hidden())
-    }
-}
-
-impl ScanTask {
-    /// Prints a line for each key, and counts the keys in `progress`.
-    pub(super) fn print(
-        &self,
-        context: &CommandContext,
-        progress: &ProgressBar,
-    ) -> Result<Exit, CommandError> {
         let ScanTask { ref prefix, limit, keys_only } = *self;
         let mut left = limit.unwrap_or(u64::MAX);
         let page_items_max = ScanOptions::default().page_items_max;
@@ -98,7 +86,6 @@ impl ScanTask {
                 let value = (!keys_only).then_some(&record.value);
                 output::record(&mut out, context.format, &record.key, value, record.revision)?;
             }
-            progress.inc(1);
         }
         out.flush()?;
         Ok(Exit::Success)

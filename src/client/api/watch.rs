@@ -97,16 +97,17 @@ pub struct RowEvent {
     /// The TTL as of `at`.
     pub ttl: Option<Duration>,
     pub lease: Option<LeaseId>,
+    pub kind: ValueKind,
 }
 
 impl RowEvent {
     fn new(set: KeySet, change: ChangeEvent, served_at: Time) -> RowEvent {
-        let ChangeEvent { key, value, revision, age_ms, ttl_ms, lease, .. } = change;
+        let ChangeEvent { key, value, revision, age_ms, ttl_ms, lease, kind, .. } = change;
         let age = Duration::from_millis(age_ms.into());
         let since_served = Duration::from(clock::now().since(served_at));
         let at = SystemTime::from(clock::wall_clock()) - since_served - age;
         let ttl = ttl_ms.map(|left| Duration::from_millis(left) + age);
-        RowEvent { set, key, value, revision, at, ttl, lease }
+        RowEvent { set, key, value, revision, at, ttl, lease, kind }
     }
 }
 

@@ -9,9 +9,6 @@ use super::pages::WorkingPages;
 use super::{Target, Tree, overlaps};
 use crate::collection::{CollectionLimits, Stop};
 
-/// The bytes that a type may put in front of an element, such as its score.
-const ELEMENT_PREFIX_BYTES_MAX: usize = 64;
-
 /// Where an edit is. A full node at an end of the tree stays full when it splits, so that lists and
 /// streams fill their pages.
 #[derive(Clone, Copy, Eq, PartialEq)]
@@ -73,8 +70,11 @@ impl Tree<'_, '_> {
     }
 
     fn checked(&self, entry: TreeEntry) -> Result<TreeEntry, Stop> {
-        let bytes_max =
-            self.pages.limits().element_bytes_max.saturating_add(ELEMENT_PREFIX_BYTES_MAX);
+        let bytes_max = self
+            .pages
+            .limits()
+            .element_bytes_max
+            .saturating_add(CollectionLimits::ELEMENT_PREFIX_BYTES_MAX);
         let fits = entry.key.len().max(entry.value.len()) <= bytes_max;
         if fits { Ok(entry) } else { Err(Stop::ElementTooLarge) }
     }

@@ -7,7 +7,9 @@
 use tandem_protocol::message::{ChangeEvent, Command, Refusal, Rejection, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, Row, ScannedKey, ValueKind};
-use tandem_protocol::system::{IndexEntry, SYSTEM_END, is_index, is_system, remove_notifications};
+use tandem_protocol::system::{
+    IndexEntry, PAGE_PREFIX, SYSTEM_END, is_index, is_system, remove_notifications,
+};
 use tandem_protocol::types::{
     ChangedKeys, Key, Op, Position, Record, ReplicationLogEntry, Revision, Value,
 };
@@ -182,7 +184,10 @@ impl Primary {
         // the last.
         if let Some(through) = through.as_ref().filter(|_| rows.is_empty()) {
             let through = if is_hidden(through) {
-                Key::from_static(SYSTEM_END).max(through.clone())
+                // The pages of collections follow the index rows, and a backup needs them.
+                let has_pages = matches!(command, Command::ScanRows { .. });
+                Key::from_static(if has_pages { PAGE_PREFIX } else { SYSTEM_END })
+                    .max(through.clone())
             } else {
                 through.clone()
             };
