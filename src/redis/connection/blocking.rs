@@ -30,6 +30,9 @@ use crate::resp::reply::RespReply;
 /// How long an attempt is retried, whatever the timeouts of its command and of the sidecar.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3_600);
 
+/// The limit on the keys of one command, each of which needs a poll.
+const KEYS_MAX: usize = 16_384;
+
 /// The limit on the commands that are pipelined behind a blocked one.
 const PIPELINED_BYTES_MAX: usize = 64 << 20;
 
@@ -80,6 +83,11 @@ impl RespConnection {
 
     /// Returns `None` if the client has gone.
     async fn run_blocking(&mut self, mut plan: BlockingPlan) -> Option<RespReply> {
+        if plan.keys.len() > KEYS_MAX {
+            return Some(RespReply::Error(format!(
+                "ERR cannot block on more than {KEYS_MAX} keys"
+            )));
+        }
         let deadline = plan.timeout.map(|it| clock::now() + Span::from(it));
         let id = self.server.blocked.next_id();
         plan.bind(self.database);
