@@ -102,7 +102,7 @@ pub struct RowEvent {
 
 impl RowEvent {
     fn new(set: KeySet, change: ChangeEvent, served_at: Time) -> RowEvent {
-        let ChangeEvent { key, value, revision, age_ms, ttl_ms, lease, kind, .. } = change;
+        let ChangeEvent { key, value, revision, age_ms, ttl_ms, lease, kind } = change;
         let age = Duration::from_millis(age_ms.into());
         let since_served = Duration::from(clock::now().since(served_at));
         let at = SystemTime::from(clock::wall_clock()) - since_served - age;

@@ -46,7 +46,7 @@ fn export(cluster: &TestCluster) -> String {
 fn content(cluster: &TestCluster) -> Vec<Value> {
     let parse = |line| {
         let mut line: Value = serde_json::from_str(line).expect("a line is JSON");
-        line["revision"].take();
+        line["revision"] = Value::Null;
         line
     };
     export(cluster).lines().map(parse).collect()
@@ -103,7 +103,10 @@ fn collections_are_restored_into_other_key_sets() {
     assert!(content(&target) == content(&source));
 
     // Database 1 is one key set. Its index rows, which precede its pages, fill a page of the scan.
-    let line = |key: String, field: &str, value: Value| json!({ "key": format!("\0tandem{{db1}}/{key}"), "type": "list", field: value, "ttl": 3_600 });
+    let line = |key: String, field: &str, value: Value| {
+        let key = format!("\0tandem{{db1}}/{key}");
+        json!({ "key": key, "type": "list", field: value, "ttl": 3_600 })
+    };
     let expiring = (0..700).map(|number| line(format!("{number:0900}"), "value", json!("")));
     let lines = expiring.chain([line("paged".to_owned(), "elements", (0..100).collect())]);
     let (path, last) = (source.directory().join("more.jsonl"), source.directory().join("last"));

@@ -47,7 +47,8 @@ fn the_encodings_of_valkey_are_read() {
             "tandem{db3}/other",
             "binary=$'\\xff\\x00'",
             "byte=-5",
-            "empty={'elements':[{'entries_added':0,'last_id':'0-0','max_deleted_id':'0-0'},{'entries_read':null,",
+            "empty={'elements':[{'entries_added':0,'last_id':'0-0','max_deleted_id':'0-0'},\
+             {'entries_read':null,",
             "expiring=v for 1s",
             "hash-listpack={'elements':[['f','v']],'type':'hash'}",
             "hash={'elements':[['f','v']]",
