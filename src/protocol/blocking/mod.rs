@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::Machine;
 use crate::collections::ValueKind;
 use crate::message::{Command, Reply};
+use crate::mutants::{Mutant, planted};
 use crate::time::Time;
 use crate::types::{Key, Revision};
 
@@ -197,7 +198,9 @@ impl WaitQueues {
         effects: &mut Vec<WaitEffect>,
     ) {
         let Some(client) = self.clients.get_mut(&id) else { return };
-        if let Some(claim) = client.attempt.take() {
+        let keeps_claim =
+            planted(Mutant::PopAbandoned) && leaves && outcome == AttemptOutcome::Failed;
+        if let Some(claim) = client.attempt.take().filter(|_| !keeps_claim) {
             if let Some(waited) = self.keys.get_mut(&claim.key) {
                 waited.release(&claim, outcome);
             }

@@ -10,6 +10,7 @@
 //! The reply is always that of a new linearizable read. An unnecessary wake-up is harmless.
 
 use tandem_protocol::message::{Command, Request};
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Key, ReplicationLogEntry, RequestHandle};
 
@@ -47,7 +48,7 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         entry: &ReplicationLogEntry,
     ) {
-        if !self.requests.key_polls.is_empty() {
+        if !self.requests.key_polls.is_empty() && !planted(Mutant::WakeUpLost) {
             entry.changes().for_each(|change| self.end_key_polls(ctx, change.key));
         }
     }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::collections::Subtree;
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::RowChange;
 use tandem_protocol::system::{GarbagePages, PageKey};
 use tandem_protocol::types::{EntryChange, Op, ReplicationLogEntry, Value};
@@ -33,7 +34,10 @@ pub struct PageTables {
 impl PageTables {
     /// A page that the window changes. A deleted page is empty.
     pub fn uncommitted(&self, key: &PageKey) -> Option<Value> {
-        self.uncommitted.get(key).map(|(_, value)| value.clone().unwrap_or_default())
+        self.uncommitted
+            .get(key)
+            .filter(|_| !planted(Mutant::UncommittedPagesIgnored))
+            .map(|(_, value)| value.clone().unwrap_or_default())
     }
 
     pub fn has_garbage(&self) -> bool {
@@ -86,7 +90,10 @@ impl Primary {
     fn delete_leaves(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
         let (mut changes, rows_max) = (Vec::new(), ctx.limits.index_page_rows_max as usize);
         // Until a garbage row has committed, the store may lack the newest version of its pages.
-        let committed = self.pages.garbage.iter().filter(|(_, it)| it.0 <= state.log.committed());
+        let committed =
+            self.pages.garbage.iter().filter(|(_, it)| {
+                it.0 <= state.log.committed() || planted(Mutant::GarbageUncommitted)
+            });
         for (&name, (_, subtrees)) in committed {
             match subtrees.last() {
                 _ if changes.len() >= rows_max => break,

@@ -120,7 +120,8 @@ impl Primary {
                 self.on_garbage_page_read(state, ctx, *name, found)
             }
             Some(PendingStoreRead::PolledKey { seen })
-                if found.as_ref().map(|it| it.revision) != seen =>
+                if found.as_ref().map(|it| it.revision) != seen
+                    && !planted(Mutant::PollMissesChange) =>
             {
                 self.end_key_polls(ctx, &key);
                 self.admit_queued(state, ctx);

@@ -19,7 +19,9 @@ impl Primary {
             return;
         }
         for (key, value, revision) in state.resident.rows() {
-            self.set_resident_row(ctx, key, Some(value), revision);
+            if !(planted(Mutant::GarbageNotResumed) && matches!(key, ResidentKey::Garbage(_))) {
+                self.set_resident_row(ctx, key, Some(value), revision);
+            }
         }
         if planted(Mutant::SharedLockInMemory) {
             self.transactions.forget_shared_locks();

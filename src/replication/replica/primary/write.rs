@@ -7,7 +7,9 @@
 
 use std::rc::Rc;
 
-use tandem_protocol::message::{AckLevel, BatchRole, Command, KeyUpdate, Refusal, Reply, Request};
+use tandem_protocol::message::{
+    AckLevel, BatchRole, Command, KeyUpdate, Refusal, Reply, Request, Step, StepAction,
+};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::system::{ResidentKey, ResidentRow};
@@ -108,7 +110,8 @@ impl Primary {
     /// a collection that has pages (rule 54).
     #[inline]
     pub(super) fn puts_must_read(&self, ctx: &ReplicaContext<'_>) -> bool {
-        self.pages.has_pages || self.full_server(ctx).is_some()
+        self.pages.has_pages && !planted(Mutant::OverwrittenNotCollected)
+            || self.full_server(ctx).is_some()
     }
 
     /// Returns true if a write may be executed. Otherwise it is a retry (rule 14) or is refused,
@@ -133,6 +136,11 @@ impl Primary {
         }
         let forgotten = || Reply::Forgotten { position: state.position() };
         let reply = match state.dedup.look_up(&origin, state.loss_epoch()) {
+            DedupLookup::Done(..)
+                if planted(Mutant::PopNotDeduplicated) && only_consumes(&request.command) =>
+            {
+                return true;
+            }
             DedupLookup::New => match self.check_new_write(state, ctx, request) {
                 Ok(()) => return true,
                 Err(refusal) => Reply::Refused(refusal),
@@ -270,6 +278,12 @@ fn below_write_floor(state: &ReplicaState, ctx: &ReplicaContext<'_>) -> Refusal 
         copies: state.member_count() as u16,
         floor: ctx.limits.min_write_copies,
     }
+}
+
+fn only_consumes(command: &Command) -> bool {
+    let is_operation = |step: &Step| matches!(step.action, StepAction::Collection(_));
+    !command.stores()
+        && matches!(command, Command::Batch(it) if it.batch.steps.iter().any(is_operation))
 }
 
 fn has_intent(entry: &ReplicationLogEntry) -> bool {

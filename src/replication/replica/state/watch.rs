@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use tandem_protocol::message::ChangeEvent;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Expiration;
-use tandem_protocol::system::is_index;
+use tandem_protocol::system::{is_index, is_notification};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Expiry, KeyChange, Op, ReplicationLogEntry};
 
@@ -202,7 +202,8 @@ impl WatchState {
             let expiry =
                 ttl_ms.zip(ctx.clock).map(|(ttl, clock)| Expiry(clock.time.0.saturating_add(ttl)));
             let expiration = lease.map_or(Expiration::Never, Expiration::WithLease);
-            if !ReplicationLogEntry::is_no_op_key(&key) {
+            let is_omitted = planted(Mutant::MessagesNotBackfilled) && is_notification(&key);
+            if !ReplicationLogEntry::is_no_op_key(&key) && !is_omitted {
                 older.push(
                     revision.op,
                     committed_at,

@@ -148,6 +148,13 @@ impl Evaluator<'_> {
         let index = batch.conditions.iter().position(|condition| {
             let row = rows.get(&condition.key);
             match condition.requires {
+                Requirement::Key(_)
+                    if planted(Mutant::HeaderNotValidated)
+                        && row.collection_kind().is_some()
+                        && !batch.is_read_only() =>
+                {
+                    false
+                }
                 Requirement::Key(ref only) => !self.holds(only, row),
                 Requirement::Uncontended(ref only) => {
                     self.turns.is_taken(&condition.key) || !self.holds(only, row)

@@ -5,6 +5,7 @@ use tandem_protocol::collections::{
     PageNumber, PageSource, Stop,
 };
 use tandem_protocol::message::{Refusal, StepResult};
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::Value;
 
@@ -41,7 +42,7 @@ impl Evaluator<'_> {
             pages: &NewestPages { evaluator: self, row },
             unused_id: CollectionId {
                 loss_epoch: self.revision.loss_epoch.0.into(),
-                op: self.revision.op.0,
+                op: if planted(Mutant::CollectionIdReused) { 0 } else { self.revision.op.0 },
                 sequence: progress.next_step as u32,
             },
             limits: CollectionLimits {
@@ -66,7 +67,9 @@ impl Evaluator<'_> {
         };
         progress.read_entries += executed.read_entries;
         if let Some(change) = executed.change {
-            if operation.access() == collections::OperationAccess::Store {
+            if operation.access() == collections::OperationAccess::Store
+                || planted(Mutant::PopRefusedWhenFull)
+            {
                 self.check_space(None, Some(0))?;
             }
             let events = operation.events().chain(change.further_event);

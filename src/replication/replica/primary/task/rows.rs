@@ -2,6 +2,7 @@
 
 use tandem_protocol::collections::{CollectionChange, CollectionId, CollectionSummary, KeyEvent};
 use tandem_protocol::message::CurrentValue;
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, RowChange, StoredValue, ValueKind};
 use tandem_protocol::system::{IndexEntry, PageKey, is_notification, key_events_row};
 use tandem_protocol::types::{Expiry, Key, Op, Revision, Value};
@@ -152,6 +153,9 @@ impl TaskRow {
 
     /// Changes only the expiration of an existing key.
     pub fn set_expiration(&mut self, expiration: Expiration) {
+        if planted(Mutant::LivePagesDetached) {
+            self.detach_pages();
+        }
         let stored = self.state.take().map(|it| (it.kind, it.value));
         self.store(stored, expiration);
     }

@@ -14,6 +14,7 @@ pub use backfill::WatchBackfillProgress;
 pub use waiting::WaitingWatches;
 
 use tandem_protocol::message::{Command, PeerMessage, Refusal, Reply};
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::system::{
     NOTIFICATION_PREFIX, NotificationKind, is_notification, is_system, remove_notifications,
 };
@@ -207,8 +208,11 @@ fn watched_page(
     let is_change = |key: &[u8]| {
         kind == NotificationKind::KeyEvents && key.starts_with(name) && !is_system(key)
     };
-    let is_wanted =
-        |key: &[u8]| key.starts_with(prefix) || key == NOTIFICATION_PREFIX || is_change(key);
+    let is_wanted = |key: &[u8]| {
+        key.starts_with(prefix)
+            || key == NOTIFICATION_PREFIX && !planted(Mutant::MessageEvictedSilently)
+            || is_change(key)
+    };
     let page = state.watch_page(ctx, after, bytes_max, is_wanted)?;
     page.events.iter().all(|it| it.key != NOTIFICATION_PREFIX).then_some(page)
 }

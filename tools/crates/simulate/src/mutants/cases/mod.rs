@@ -3,6 +3,7 @@
 //! Each case takes the production state machines through one history. It passes for the correct
 //! protocol and fails with its mutant.
 
+mod blocking;
 mod causes;
 mod clock;
 mod consistency;
@@ -375,6 +376,18 @@ pub const ALL: &[Case] = &[
         against: Mutant::RenewByValue,
         check: "linearizable",
         run: transactions::renewal_follows_an_overwrite,
+    },
+    Case {
+        name: "change-between-two-polls",
+        against: Mutant::PollMissesChange,
+        check: "wakes-up",
+        run: blocking::change_between_two_polls,
+    },
+    Case {
+        name: "client-leaves-during-its-attempt",
+        against: Mutant::PopAbandoned,
+        check: "wakes-up",
+        run: blocking::client_leaves_during_its_attempt,
     },
 ];
 

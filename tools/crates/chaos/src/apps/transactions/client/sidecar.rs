@@ -9,7 +9,9 @@ use tandem_sim::rng::Rng;
 
 use super::{Recorder, generator};
 use crate::apps::lists;
-use crate::apps::redis::connection::{CommandOutcome, RedisConnection, RedisRequest, integer, ok, request};
+use crate::apps::redis::connection::{
+    CommandOutcome, RedisConnection, RedisRequest, integer, ok, request,
+};
 use crate::apps::transactions::SIDECAR_PORT;
 use crate::apps::transactions::journal::{Method, Outcome};
 use crate::apps::transactions::operation::{Operation, list_suffix, text};
@@ -118,7 +120,9 @@ impl SidecarClient {
         let is_written = |it: &OwnedFrame| ok(it).is_some() || integer(it).is_some();
         match self.send(&requests).as_deref() {
             Some([.., OwnedFrame::Null]) => Ok(Outcome::Aborted),
-            Some([.., reply]) => outcome(reply, |it| array(it)?.iter().all(is_written).then_some(reads)),
+            Some([.., reply]) => {
+                outcome(reply, |it| array(it)?.iter().all(is_written).then_some(reads))
+            }
             _ => Ok(Outcome::Unknown),
         }
     }
@@ -160,7 +164,9 @@ fn command(operation: Operation) -> RedisRequest {
     let key = operation.key();
     request(&match operation {
         Operation::ReadList(_) | Operation::ReadAccount(_) => return read_command(operation),
-        Operation::Append { element, .. } if lists::is_list(&key) => format!("RPUSH {key} {element}"),
+        Operation::Append { element, .. } if lists::is_list(&key) => {
+            format!("RPUSH {key} {element}")
+        }
         Operation::Append { element, .. } => format!("APPEND {key} {}", list_suffix(element)),
         Operation::Deposit { amount, .. } => format!("INCRBY {key} {amount}"),
     })
