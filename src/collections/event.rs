@@ -75,7 +75,7 @@ key_events! {
     ListSet: "lset", List;
     ListRemove: "lrem", List;
     ListTrim: "ltrim", List;
-    HashSet: "hset", Hash;
+    HashPut: "hset", Hash;
     HashDelete: "hdel", Hash;
     HashIncrement: "hincrby", Hash;
     HashIncrementFloat: "hincrbyfloat", Hash;
@@ -155,7 +155,7 @@ fn list_event(operation: &ListOperation) -> Option<KeyEvent> {
 
 fn hash_event(operation: &HashOperation) -> Option<KeyEvent> {
     Some(match operation {
-        HashOperation::Set(_) | HashOperation::SetNew { .. } => KeyEvent::HashSet,
+        HashOperation::Set(_) | HashOperation::SetNew { .. } => KeyEvent::HashPut,
         HashOperation::Remove(_) | HashOperation::Take(_) => KeyEvent::HashDelete,
         HashOperation::Increment { .. } => KeyEvent::HashIncrement,
         HashOperation::IncrementFloat { .. } => KeyEvent::HashIncrementFloat,

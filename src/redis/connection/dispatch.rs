@@ -91,11 +91,11 @@ impl RespConnection {
             ParsedCommand::SingleKey(key_command) if !key_command.op.is_collection() => {
                 self.coalesced.add(key_command)
             }
-            ParsedCommand::Local(LocalCommand::Subscribe(topic), _) => {
-                Box::pin(self.subscribe(topic, &args[1..])).await;
-            }
-            ParsedCommand::Local(LocalCommand::Unsubscribe(topic), _) => {
-                Box::pin(self.unsubscribe(topic, &args[1..])).await;
+            ParsedCommand::Local(
+                local @ (LocalCommand::Subscribe(_) | LocalCommand::Unsubscribe(_)),
+                _,
+            ) => {
+                Box::pin(self.change_subscriptions(local, &args[1..])).await;
             }
             parsed => {
                 // Boxed, so that idle connections do not hold the memory of this large future.

@@ -50,10 +50,10 @@ impl RespConnection {
                 Ok(RespReply::OK)
             }
             LocalCommand::Wait => self.wait_replicas(&args[1..]).await,
-            LocalCommand::Exec
-            | LocalCommand::Watch
-            | LocalCommand::Subscribe(_)
-            | LocalCommand::Unsubscribe(_) => Err(syntax_error()),
+            LocalCommand::Subscribe(_) | LocalCommand::Unsubscribe(_) => {
+                Ok(Box::pin(self.subscription_reply(command, &args[1..])).await)
+            }
+            LocalCommand::Exec | LocalCommand::Watch => Err(syntax_error()),
         };
         result.unwrap_or_else(|error| error)
     }

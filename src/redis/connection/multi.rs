@@ -77,7 +77,7 @@ impl RespConnection {
     ) -> Result<(), RespReply> {
         let (name, bytes_max) = (command.name, self.server.limits().command_bytes_max);
         let multi = self.multi.as_mut().expect("the client is in MULTI");
-        if matches!(name, "multi" | "watch") || name.ends_with("subscribe") {
+        if matches!(name, "multi" | "watch") {
             let message = format!("ERR Command '{name}' not allowed inside a transaction");
             return Err(RespReply::Error(message));
         }

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::RespConnection;
-use crate::pubsub::{Inbox, PreparedSubscription, Subscription, SubscriptionKind, Topic};
+use crate::commands::parsed::LocalCommand;
+use crate::pubsub::{PreparedSubscription, SubscriberInbox, Subscription, SubscriptionKind, Topic};
 use crate::resp::reply::RespReply;
 
 /// The names of one command whose positions are read concurrently.
@@ -21,7 +22,7 @@ pub struct Subscriptions {
     /// Indexed by `SubscriptionKind`.
     by_name: [BTreeMap<Bytes, Subscription>; 3],
     /// None without subscriptions.
-    inbox: Option<Rc<Inbox>>,
+    inbox: Option<Rc<SubscriberInbox>>,
 }
 
 impl Subscriptions {
@@ -35,7 +36,7 @@ impl Subscriptions {
         self.by_name[kind as usize].len()
     }
 
-    /// See `Inbox::ready`.
+    /// See `SubscriberInbox::ready`.
     pub(super) async fn ready(&self, can_send: bool) -> Result<(), RespReply> {
         match &self.inbox {
             Some(inbox) => inbox.ready(can_send).await,
@@ -59,18 +60,55 @@ impl Subscriptions {
 }
 
 impl RespConnection {
-    /// Confirms each name once every later message is certain to be delivered.
-    pub(super) async fn subscribe(&mut self, kind: SubscriptionKind, names: &[Bytes]) {
+    /// Runs a command that subscribes or unsubscribes, and buffers its replies.
+    pub(super) async fn change_subscriptions(&mut self, command: LocalCommand, names: &[Bytes]) {
+        for reply in self.subscription_replies(command, names).await {
+            self.reply(reply).await;
+        }
+    }
+
+    /// As `change_subscriptions`, within `EXEC`, where a command has exactly one reply.
+    pub(super) async fn subscription_reply(
+        &mut self,
+        command: LocalCommand,
+        names: &[Bytes],
+    ) -> RespReply {
+        match <[RespReply; 1]>::try_from(self.subscription_replies(command, names).await) {
+            Ok([only]) => only,
+            Err(several) => RespReply::Array(several),
+        }
+    }
+
+    async fn subscription_replies(
+        &mut self,
+        command: LocalCommand,
+        names: &[Bytes],
+    ) -> Vec<RespReply> {
+        match command {
+            LocalCommand::Subscribe(kind) => self.subscribe(kind, names).await,
+            LocalCommand::Unsubscribe(kind) => self.unsubscribe(kind, names),
+            _ => unreachable!("{command:?} changes no subscription"),
+        }
+    }
+
+    /// Confirms each name once every later message is certain to be delivered. It stops at the
+    /// first error.
+    async fn subscribe(&mut self, kind: SubscriptionKind, names: &[Bytes]) -> Vec<RespReply> {
+        let mut replies = Vec::new();
         for names in names.chunks(CONCURRENT_NAMES) {
             let topics = names.iter().map(|it| Topic { kind, name: Bytes::copy_from_slice(it) });
             let prepare = |topic| PreparedSubscription::new(&self.server, &self.session, topic);
             for prepared in join_all(topics.map(prepare)).await {
                 match prepared.and_then(|it| self.start_subscription(it)) {
-                    Ok(confirmation) => self.reply(confirmation).await,
-                    Err(error) => return self.reply(error).await,
+                    Ok(confirmation) => replies.push(confirmation),
+                    Err(error) => {
+                        replies.push(error);
+                        return replies;
+                    }
                 }
             }
         }
+        replies
     }
 
     fn start_subscription(
@@ -80,15 +118,16 @@ impl RespConnection {
         let Topic { kind, name } = prepared.topic().clone();
         let Subscriptions { by_name, inbox } = &mut self.subscriptions;
         if !by_name[kind as usize].contains_key(&name) {
-            let inbox = inbox
-                .get_or_insert_with(|| Rc::new(Inbox::new(self.id, self.server.reserve_buffer())));
+            let inbox = inbox.get_or_insert_with(|| {
+                Rc::new(SubscriberInbox::new(self.id, self.server.reserve_buffer()))
+            });
             by_name[kind as usize].insert(name.clone(), prepared.start(&self.server, inbox)?);
         }
         Ok(self.subscriptions.confirmation(kind, "subscribe", Some(name)))
     }
 
     /// Ends the named subscriptions, or all of that kind if there is no name.
-    pub(super) async fn unsubscribe(&mut self, kind: SubscriptionKind, names: &[Bytes]) {
+    fn unsubscribe(&mut self, kind: SubscriptionKind, names: &[Bytes]) -> Vec<RespReply> {
         let all = self.subscriptions.by_name[kind as usize].keys();
         let names = if names.is_empty() { all.cloned().collect() } else { names.to_vec() };
         let mut confirmations = Vec::with_capacity(names.len());
@@ -100,15 +139,13 @@ impl RespConnection {
             confirmations.push(self.subscriptions.confirmation(kind, "unsubscribe", Some(name)));
         }
         // No message of a subscription may follow its last confirmation.
-        for reply in Vec::from_iter(std::iter::from_fn(|| self.subscriptions.next_message()))
-            .into_iter()
-            .chain(confirmations)
-        {
-            self.reply(reply).await;
+        while let Some(message) = self.subscriptions.next_message() {
+            self.output.push(&message, self.version);
         }
         if self.subscriptions.is_empty() {
             self.subscriptions.inbox = None;
         }
+        confirmations
     }
 
     /// Moves waiting messages to the output buffer.

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | alone, on one key | one request | `key_command.rs`, `coalescing.rs` |
 //! | pipelined, compound or in `MULTI` | steps of a transaction | `steps.rs`, `pipelines.rs` |
-//! | whose writes depend on their reads | an optimistic transaction | `procedure.rs`, `transactional.rs` |
+//! | whose writes depend on reads | a client transaction | `procedure.rs`, `transactional.rs` |
 //! | that wait for elements | attempts and long polls | `blocked_clients.rs` |
 //! | on all keys | scans | `keyspace.rs`, `database_range.rs`, `cursors.rs` |
 //!

@@ -16,7 +16,7 @@ use tandem_protocol::types::{KeySet, Position, Revision};
 use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 
-use super::inbox::Inbox;
+use super::inbox::SubscriberInbox;
 use super::key_events::notifications;
 use super::topic::{FeedScope, SubscriptionKind, Topic};
 use crate::execution::errors::error_reply;
@@ -41,7 +41,7 @@ pub struct Feed {
 /// One subscription of one connection.
 pub struct FeedListener {
     topic: Topic,
-    inbox: Rc<Inbox>,
+    inbox: Rc<SubscriberInbox>,
     /// The listener gets the messages after these positions. Sorted by key set.
     start: Vec<(KeySet, Position)>,
 }
@@ -91,7 +91,7 @@ impl Feed {
     pub fn listen(
         &self,
         topic: Topic,
-        inbox: Rc<Inbox>,
+        inbox: Rc<SubscriberInbox>,
         start: Vec<(KeySet, Position)>,
     ) -> Rc<FeedListener> {
         let mut listeners = self.listeners.borrow_mut();

@@ -19,7 +19,7 @@ const BYTES_MAX: usize = 32 << 20;
 /// The memory of a queued message, apart from its channel and its payload.
 const MESSAGE_BYTES: usize = size_of::<InboxMessage>();
 
-pub struct Inbox {
+pub struct SubscriberInbox {
     /// The ID of the connection.
     pub connection: u64,
     state: RefCell<InboxState>,
@@ -46,11 +46,11 @@ impl InboxMessage {
     }
 }
 
-impl Inbox {
+impl SubscriberInbox {
     #[must_use]
-    pub fn new(connection: u64, reservation: BufferReservation) -> Inbox {
+    pub fn new(connection: u64, reservation: BufferReservation) -> SubscriberInbox {
         let state = InboxState { messages: VecDeque::new(), bytes: 0, reservation, failure: None };
-        Inbox { connection, state: RefCell::new(state), changed: Notify::new() }
+        SubscriberInbox { connection, state: RefCell::new(state), changed: Notify::new() }
     }
 
     pub(super) fn push(&self, topic: &Topic, channel: &Bytes, payload: &Bytes) {

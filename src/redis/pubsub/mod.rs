@@ -26,6 +26,7 @@ use tandem_client::{Error, ErrorKind, Session};
 use tandem_protocol::message::Command;
 use tandem_protocol::types::{KeySet, Position};
 
+use crate::commands::quoted;
 use crate::execution::errors::error_reply;
 use crate::resp::reply::RespReply;
 use crate::server::RespServer;
@@ -33,7 +34,7 @@ use feed::{Feed, FeedListener};
 use topic::{FeedScope, TopicSource};
 
 pub use counts::SubscriberCounts;
-pub use inbox::Inbox;
+pub use inbox::SubscriberInbox;
 pub use key_events::NotificationClasses;
 pub use topic::{SubscriptionKind, Topic};
 
@@ -93,6 +94,12 @@ impl PreparedSubscription {
             match start_of(server, session, &source).await {
                 Ok(start) => starts.push(start),
                 Err(error) if source.is_optional && is_denied(&error) => {}
+                Err(error) if is_denied(&error) => {
+                    return Err(RespReply::Error(format!(
+                        "NOPERM [access] does not allow this client to read the channel '{}'",
+                        quoted(&topic.name)
+                    )));
+                }
                 Err(error) => return Err(error_reply(&error)),
             }
         }
@@ -112,7 +119,7 @@ impl PreparedSubscription {
     pub fn start(
         self,
         server: &Rc<RespServer>,
-        inbox: &Rc<Inbox>,
+        inbox: &Rc<SubscriberInbox>,
     ) -> Result<Subscription, RespReply> {
         let (PreparedSubscription { topic, starts }, pubsub) = (self, &server.pubsub);
         let positions: usize = starts.iter().map(|it| size_of_val(&it.1[..])).sum();
