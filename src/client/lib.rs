@@ -34,6 +34,7 @@
 //! | Conditional writes | [`Session::cas`], [`Session::update`] |
 //! | TTLs | [`Session::put_with_ttl`], [`Session::get_with_ttl`], [`Session::stat`] |
 //! | List keys | [`Session::scan`], [`Session::scan_keys`] |
+//! | Lists, hashes, sets, sorted sets, streams | [`collections`] |
 //! | Transactions | [`Session::transact`], [`Session::get_many`], [`Session::write_many`] |
 //! | Watches | [`Session::watch`], [`Session::watch_key`] |
 //! | Locks and leases | [`Session::lock`], [`Session::grant_lease`] |
@@ -65,6 +66,7 @@ pub use api::answers::{CasAnswer, Count, Deleted, Item, Read, Write};
 pub use api::atomic::BatchOutcome;
 pub use api::atomic::{WriteBatch, WriteBatchAnswer};
 pub use api::builder::ClientBuilder;
+pub use api::collections;
 pub use api::error::{Error, ErrorKind, Result};
 pub use api::handle::{Client, ReadFrom, Session, WriteTo, block_on};
 pub use api::lease::{AttachAnswer, Lease};

@@ -37,7 +37,7 @@ use super::handle::Session;
 /// with each other.
 #[derive(Clone)]
 pub struct Transaction {
-    session: Session,
+    pub(super) session: Session,
     keys: BTreeMap<Key, BufferedKey>,
     /// Conditions from reads before the transaction began.
     guards: BTreeMap<Key, Only>,
