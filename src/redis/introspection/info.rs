@@ -114,7 +114,7 @@ fn clients(info: &mut InfoWriter) {
 }
 
 /// A field of `/proc/self/status`, in bytes.
-fn process_bytes(status: &str, name: &str) -> Option<u64> {
+fn status_bytes(status: &str, name: &str) -> Option<u64> {
     let line = status.lines().find_map(|it| it.strip_prefix(name))?;
     line.split_whitespace().next()?.parse::<u64>().ok().map(|it| it << 10)
 }
@@ -123,7 +123,7 @@ fn memory(info: &mut InfoWriter) {
     let ClusterTotals { bytes, peak_bytes, .. } = info.usage.totals;
     info.bytes("used_memory", bytes);
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    info.bytes("used_memory_rss", process_bytes(&status, "VmRSS:").unwrap_or(0));
+    info.bytes("used_memory_rss", status_bytes(&status, "VmRSS:").unwrap_or(0));
     info.bytes("used_memory_peak", peak_bytes);
     info.field("used_memory_dataset", bytes);
     info.bytes("maxmemory", 0);
