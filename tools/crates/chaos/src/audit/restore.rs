@@ -49,7 +49,7 @@ pub fn restore(
 async fn read_all(session: &Session) -> Result<Snapshot> {
     let mut state = Snapshot::new();
     let mut scan = session.scan("", ScanOptions::default());
-    while let Some(record) = scan.next().await? {
+    while let Some(record) = scan.next_key().await? {
         let key = Text::from(String::from_utf8_lossy(&record.key));
         let mut has_ttl = None;
         if may_have_ttl(&key) {
