@@ -73,6 +73,21 @@ fn a_small_set_of_integers_is_sorted() {
 }
 
 #[test]
+fn a_pattern_filters_a_scan_and_counts_against_the_limits() {
+    let mut set = filled(100);
+    set.limits.read_bytes_max = 10_000;
+    let scan = |pattern: Bytes| SetOperation::ScanMatching {
+        scan: ElementScan { cursor: 0, count: 1 },
+        pattern,
+    };
+    assert_eq!(
+        run_on(&mut set, scan("*42".into())),
+        SetReply::Page { cursor: 0, members: vec![element(42)] }
+    );
+    assert_eq!(set.execute(&Operation::Set(scan("*e".repeat(100).into()))), Err(Stop::TooLarge));
+}
+
+#[test]
 fn random_members_are_uniform_and_bounded() {
     let mut set = filled(10);
     for allows_repeats in [false, true] {

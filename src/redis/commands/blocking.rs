@@ -10,7 +10,7 @@ use tandem_protocol::collections::ValueKind;
 use tandem_protocol::database::Database;
 use tandem_protocol::message::{Step, StepResult};
 
-use super::{lists, streams};
+use super::{lists, sorted_sets, streams};
 use crate::resp::number::{float, integer};
 use crate::resp::reply::RespReply;
 
@@ -85,6 +85,7 @@ impl BlockingPop {
 pub fn plan(name: &str, args: &[Bytes]) -> Option<BlockingPlan> {
     match name {
         "blmove" | "blmpop" | "blpop" | "brpop" | "brpoplpush" => lists::plan(name, args),
+        "bzmpop" | "bzpopmax" | "bzpopmin" => sorted_sets::plan(name, args),
         "xread" | "xreadgroup" => streams::plan(args),
         _ => None,
     }

@@ -260,3 +260,58 @@ impl CombinedInput<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    //! Goal: an intersection or a difference does not read an input that is larger than its result
+    //! can be.
+    //! Method: sets in memory, which refuse to return more than ten members.
+
+    use tandem_protocol::collections::MemoryCollection;
+    use tandem_protocol::message::{KeyMetadata, Step, StepAction, StepResult};
+
+    use super::*;
+
+    struct LimitedSets(BTreeMap<Bytes, MemoryCollection>);
+
+    impl StepExecutor for LimitedSets {
+        fn step(&mut self, Step { key, action }: Step) -> Result<StepResult, Interrupted> {
+            let set = self.0.get_mut(&key).expect("the key exists");
+            let StepAction::Collection(operation) = action else {
+                let (kind, header) = set.header.as_ref().expect("the set has members");
+                return Ok(StepResult::Stat(KeyMetadata::of(*kind, header, header.len())));
+            };
+            let reply = set.execute(&operation.decode().expect("it is valid"));
+            Ok(StepResult::Collection(reply.expect("the read is small").encode(), None))
+        }
+    }
+
+    #[test]
+    fn a_large_input_is_only_searched() {
+        let set = |numbers: std::ops::Range<u32>| {
+            let (mut set, members) =
+                (MemoryCollection::default(), numbers.map(|it| it.to_string().into()));
+            set.execute(&Operation::Set(SetOperation::Add(members.collect())))
+                .expect("it is a set");
+            set.limits.read_entries_max = 10;
+            set
+        };
+        let mut sets =
+            LimitedSets([("large".into(), set(0..100)), ("small".into(), set(98..102))].into());
+        for (operator, keys, wanted) in [
+            (SetOperator::Intersection, ["large", "small"], ["98", "99"]),
+            (SetOperator::Difference, ["small", "large"], ["100", "101"]),
+        ] {
+            let combination = SetCombination::new(
+                ValueKind::Set,
+                &keys.map(Bytes::from),
+                operator,
+                CombinedOutput::Members,
+            );
+            assert_eq!(
+                combination.run(&mut sets).ok(),
+                Some(RespReply::Set(bulks(wanted.map(Bytes::from))))
+            );
+        }
+    }
+}

@@ -10,7 +10,8 @@ use tandem_protocol::collections::Operation;
 use tandem_protocol::collections::sorted_set::{ScoreCondition, ScoredMember, SortedSetOperation};
 
 pub use self::format::SortedSetFormat;
-use self::pops::{zmpop, zpop};
+pub use self::pops::plan;
+use self::pops::{bzmpop, bzpop, zmpop, zpop};
 pub use self::procedures::SortedSetProcedure;
 use self::procedures::{combine, store, zintercard};
 use self::ranges::{RangeUnit, count, legacy_range, remove_range, zrange, zrangestore};
@@ -18,11 +19,18 @@ use super::collections::{CollectionFormat, collection};
 use super::elements::{ElementScanArguments, one_random_element, random_elements};
 use super::set_algebra::SetOperator::{Difference, Intersection, Union};
 use super::table::{NO_KEYS, ONE, TWO, read, write};
-use super::{CommandSpec, ParseResult, counted_keys, is_keyword, syntax_error, wrong_arity};
+use super::{
+    CommandSpec, KeySpec, ParseResult, counted_keys, is_keyword, syntax_error, wrong_arity,
+};
 use crate::resp::number::float;
 use crate::resp::reply::RespReply;
 
+const BEFORE_TIMEOUT: KeySpec = KeySpec { first: 1, last: -2, stride: 1 };
+
 pub const COMMANDS: &[CommandSpec] = &[
+    write("bzmpop", -5, NO_KEYS, bzmpop).with_movable_keys(counted_keys::<2>),
+    write("bzpopmax", -3, BEFORE_TIMEOUT, |args| bzpop(args, true)),
+    write("bzpopmin", -3, BEFORE_TIMEOUT, |args| bzpop(args, false)),
     write("zadd", -4, ONE, |args| zadd(args, false)),
     read("zcard", 2, ONE, |args| plain(args, SortedSetOperation::Len)),
     read("zcount", 4, ONE, |args| count(args, RangeUnit::Score)),
