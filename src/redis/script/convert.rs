@@ -5,7 +5,7 @@ use mlua::{IntoLua, Lua, LuaString, Table, Value};
 
 use super::budget::{BYTES_MAX, REPLY_DEPTH_MAX, ScriptLimit};
 use super::native::{LuaHostState, NativeLuaCall, as_number, truncate, until_nul};
-use crate::resp::reply::{RespReply, RespVersion};
+use crate::resp::reply::{RespReply, RespVersion, double_text};
 
 /// The overhead of one reply element in addition to its text, including spare capacity of its list.
 const ELEMENT_BYTES: usize = 64;
@@ -64,8 +64,22 @@ pub fn value(call: &NativeLuaCall, reply: &RespReply, version: RespVersion) -> m
             }
             tagged(lua, "map", map)
         }
-        // Only scripts return the other types, and a script cannot call a script.
-        _ => Err(call.error("the reply of this command cannot be converted")),
+        (RespReply::Set(members), RespVersion::Resp2) => list(&mut members.iter()),
+        (RespReply::Set(members), RespVersion::Resp3) => {
+            let set = lua.create_table()?;
+            for member in members {
+                set.raw_set(value(call, member, version)?, true)?;
+            }
+            tagged(lua, "set", set)
+        }
+        (RespReply::Double(number), RespVersion::Resp2) => {
+            lua.create_string(double_text(*number)).map(Value::String)
+        }
+        (RespReply::Double(number), RespVersion::Resp3) => tagged(lua, "double", *number),
+        // Only scripts return these types, and a script cannot call a script.
+        (RespReply::Boolean(_) | RespReply::BigNumber(_) | RespReply::Verbatim { .. }, _) => {
+            Err(call.error("the reply of this command cannot be converted"))
+        }
     }
 }
 

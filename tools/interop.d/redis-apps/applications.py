@@ -37,7 +37,7 @@ APPLICATIONS = {
     ),
     "arq": Application("pip", "arq", "python with_arq.py", "arq with_arq.WorkerSettings"),
     "sidekiq": Application(
-        "gem", "sidekiq:~>7.3", "ruby with_sidekiq.rb", "sidekiq -r ./with_sidekiq.rb"
+        "system", "sidekiq", "ruby with_sidekiq.rb", "sidekiq -r ./with_sidekiq.rb"
     ),
     "bullmq": Application(
         "npm", "bullmq ioredis", "node with_bullmq.mjs", "node with_bullmq.mjs worker"
@@ -49,7 +49,7 @@ APPLICATIONS = {
         "npm", "socket.io socket.io-client @socket.io/redis-adapter ioredis", "node with_socket_io.mjs"
     ),
     "redis-benchmark": Application(
-        "", "", "redis-benchmark -p {port} --dbnum {database} -q -n {jobs}"
+        "system", "redis-benchmark", "redis-benchmark -p {port} --dbnum {database} -q -n {jobs}"
     ),
 }
 
@@ -64,14 +64,14 @@ def install(name: str, directory: Path) -> tuple[Path, dict[str, str]]:
             ["bin/pip", "--quiet", "--disable-pip-version-check", "install", *packages],
         ],
         "npm": [["npm", "install", "--silent", "--no-fund", "--no-audit", "--prefix", ".", *packages]],
-        "gem": [["gem", "install", "--silent", "--no-document", "--install-dir", ".", *packages]],
+        "system": [["which", *packages]],
     }
     home.mkdir(parents=True, exist_ok=True)
     if not (home / "installed").exists():
-        for command in commands.get(application.registry, []):
-            subprocess.run(command, cwd=home, check=True)
+        for command in commands[application.registry]:
+            subprocess.run(command, cwd=home, check=True, stdout=subprocess.DEVNULL)
         (home / "installed").touch()
     for source in SOURCES.iterdir():
         (home / source.name).write_bytes(source.read_bytes())
     path = f"{home / 'bin'}:{os.environ['PATH']}"
-    return home, {**os.environ, "PATH": path, "GEM_HOME": str(home), "PYTHONPATH": str(home)}
+    return home, {**os.environ, "PATH": path, "PYTHONPATH": str(home)}
