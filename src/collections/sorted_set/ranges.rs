@@ -47,7 +47,8 @@ pub enum LexBound {
 
 impl MemberRange {
     pub(super) fn has_nan(&self) -> bool {
-        matches!(self, MemberRange::Score { min, max } if min.score().is_nan() || max.score().is_nan())
+        let MemberRange::Score { min, max } = self else { return false };
+        min.score().is_nan() || max.score().is_nan()
     }
 
     /// The ranks in ascending order. The start is never above the end.
