@@ -81,7 +81,7 @@ pub struct ChangeEvent {
     pub ttl_ms: Option<u64>,
     /// The lease that the key is attached to, if any.
     pub lease: Option<LeaseId>,
-    /// For a collection, `value` is empty, except that `ScanRows` and `WatchRows` return its header.
+    /// For a collection, `value` is empty. Only `ScanRows` and `WatchRows` return its header.
     pub kind: ValueKind,
 }
 

@@ -1,6 +1,9 @@
 //! The operations on a list.
 
+use std::time::Duration;
+
 use bytes::Bytes;
+use tandem_os::clock;
 use tandem_protocol::collections::list::{ListEnd, ListOperation, ListReply};
 use tandem_protocol::collections::{Operation, OperationReply};
 
@@ -43,6 +46,23 @@ impl ListHandle<'_> {
     /// Removes and returns the first element.
     pub async fn pop_front(&self) -> Result<Option<Bytes>> {
         Ok(self.elements(ListOperation::Pop { end: ListEnd::Left, count: 1 }).await?.pop())
+    }
+
+    /// Like [`pop_front`](Self::pop_front), but waits up to `timeout` for an element, also through
+    /// a failover. Waiting clients are served in no particular order. In a transaction, this does
+    /// not wait.
+    ///
+    /// This is not cancel safe: dropping the future while its pop is in flight loses the element.
+    pub async fn pop_front_within(&self, timeout: Duration) -> Result<Option<Bytes>> {
+        let started = clock::now();
+        loop {
+            let popped = self.pop_front().await?;
+            let left = timeout.saturating_sub(Duration::from(clock::now().since(started)));
+            if popped.is_some() || left.is_zero() || self.0.transaction.is_some() {
+                return Ok(popped);
+            }
+            self.0.await_key(left).await?;
+        }
     }
 
     /// Removes and returns the last element.

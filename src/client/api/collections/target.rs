@@ -1,8 +1,11 @@
 //! Runs an operation on a collection, in a session or in a transaction.
 
+use std::time::Duration;
+
 use bytes::Bytes;
+use tandem_protocol::blocking::POLL_TIMEOUT_MS;
 use tandem_protocol::collections::{Operation, OperationAccess, OperationReply};
-use tandem_protocol::message::{Batch, Refusal, Rejection, Step, StepResult};
+use tandem_protocol::message::{Batch, Command, Refusal, Rejection, Step, StepResult};
 use tandem_protocol::session::NotDoneReason;
 use tandem_protocol::types::{Key, Position};
 use tokio::sync::Mutex;
@@ -63,6 +66,15 @@ impl CollectionTarget<'_> {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Waits until the key exists, for at most `timeout`. It may return earlier (rule 55).
+    pub async fn await_key(&self, timeout: Duration) -> Result<()> {
+        let timeout_ms = timeout.as_millis().clamp(1, POLL_TIMEOUT_MS.into()) as u32;
+        let poll = Duration::from_millis(timeout_ms.into());
+        let session = self.session.with_timeout(self.session.timeout().saturating_add(poll));
+        let command = Command::AwaitChange { key: self.key.clone(), seen: None, timeout_ms };
+        session.execute(command).await.map(drop)
     }
 
     pub fn refused(&self, refusal: Refusal) -> Error {
