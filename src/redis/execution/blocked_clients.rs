@@ -39,6 +39,9 @@ const YIELDED_KEYS_MAX: usize = 8;
 /// How often a connection checks whether the blocked clients have been served.
 const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 
+/// The longest delay of a key's first elements in favour of keys with a higher priority.
+const PRIORITY_TIMEOUT: Duration = Duration::from_millis(250);
+
 /// The clients of this sidecar that wait in a blocking command.
 pub struct BlockedClients {
     session: Session,
@@ -53,6 +56,8 @@ pub struct BlockedClients {
 
 struct WaiterMailbox {
     connection: u64,
+    /// The first keys of the command, in the order of their priority.
+    keys: Vec<Bytes>,
     destination: Option<Bytes>,
     attempt: Cell<Option<Bytes>>,
     ending: Cell<Option<RespReply>>,
@@ -147,7 +152,9 @@ impl BlockedClients {
             BlockingMode::Read(_) => (WaitInterest::Changes, None),
         };
         let (attempt, ending, notify) = Default::default();
-        let mailbox = Rc::new(WaiterMailbox { connection, destination, attempt, ending, notify });
+        let keys: Vec<Bytes> = plan.keys.iter().take(YIELDED_KEYS_MAX).cloned().collect();
+        let mailbox =
+            Rc::new(WaiterMailbox { connection, keys, destination, attempt, ending, notify });
         self.mailboxes.borrow_mut().insert(id, mailbox.clone());
         self.connections.borrow_mut().insert(connection, mailbox.clone());
         let keys = plan.keys.iter().map(detached).collect();
@@ -213,6 +220,11 @@ impl BlockedClients {
                     let elapsed = clock::now().since(started).into();
                     tokio::time::sleep(RETRY_DELAY.saturating_sub(elapsed)).await;
                 }
+                if unchanged == Some(None) && observation.is_some() {
+                    // One transaction may have filled several keys, whose polls race.
+                    let served = self.until_served(self.preferred_keys(&key));
+                    let _ = tokio::time::timeout(PRIORITY_TIMEOUT, served).await;
+                }
                 WaitInput::Observed { key, observation }
             }
             Err(error) => {
@@ -224,6 +236,14 @@ impl BlockedClients {
             }
         };
         self.feed(input);
+    }
+
+    /// The keys that the oldest client that waits for `key` names before it.
+    fn preferred_keys(&self, key: &Bytes) -> Vec<Bytes> {
+        let oldest = self.queues.borrow().waiters(key).next();
+        let mailbox = oldest.and_then(|id| self.mailboxes.borrow().get(&id).cloned());
+        let keys = mailbox.iter().flat_map(|it| &it.keys);
+        keys.take_while(|it| *it != key).cloned().collect()
     }
 
     fn end_waits(&self, key: &Bytes, reply: &RespReply) {
