@@ -149,8 +149,8 @@ impl Invariants {
     }
 }
 
-/// The invariants of transactions, TTLs, leases and collections (rules 36 to 56). They check each commit, and
-/// the facts about clients.
+/// The invariants of transactions, TTLs, leases and collections (rules 36 to 56). They check each
+/// commit, and the facts about clients.
 #[derive(Clone, Debug, Default)]
 pub struct RowInvariants {
     atomic: atomic::Atomic,

@@ -1,7 +1,7 @@
 //! Liveness: once the cluster has healed and the clients have stopped, nothing is left half done.
 //!
-//! There is no intent, transaction record, revoked lease or garbage. No key or lease is past its deadline,
-//! no key belongs to a lease that does not exist, and nobody waits for a lock that is free.
+//! There is no intent, transaction record, revoked lease or garbage. No key or lease is past its
+//! deadline, no key belongs to a lease that does not exist, and nobody waits for a free lock.
 
 use tandem_protocol::message::LeaseState;
 use tandem_protocol::row::Expiration;

@@ -165,8 +165,12 @@ fn increments(running: &ServerProcess, entry: &ReplicationLogEntry, key: &Key) -
     let mut requests = running.unanswered.values().chain(running.abandoned.values());
     match requests.find(|it| it.origin == entry.origin).map(|it| &it.command) {
         Some(Command::Batch(command)) => command.batch.steps.iter().any(|step| {
-            matches!(&step.action, StepAction::Update { update, .. } | StepAction::UpdateString { update, .. } if is_increment(update))
-                && step.key == key
+            let (StepAction::Update { update, .. } | StepAction::UpdateString { update, .. }) =
+                &step.action
+            else {
+                return false;
+            };
+            is_increment(update) && step.key == key
         }),
         Some(command) => {
             command.updates().iter().any(|it| it.key == key && is_increment(&it.update))
