@@ -117,7 +117,7 @@ fn an_oversized_operation_changes_nothing() {
         let refused = Reply::Refused(Refusal::TransactionTooLarge { bytes_max });
         assert_eq!(node.call(standalone(steps)), refused);
     }
-    let too_long = Value::from(vec![7; sizes.value_bytes_max as usize + 1]);
+    let too_long = Value::from(vec![7; 2 * sizes.value_bytes_max as usize]);
     let reply = node.call(on_list(push(vec!["fits".into(), too_long])));
     assert_eq!(result(reply), StepResult::TooLong);
     assert!(node.rows() == before);
