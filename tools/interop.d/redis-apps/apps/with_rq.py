@@ -2,8 +2,9 @@ import time
 from datetime import timedelta
 
 import jobs
-from redis import Redis
 from rq import Queue, Retry
+
+from redis import Redis
 
 queue = Queue(connection=Redis.from_url(jobs.URL))
 queue.enqueue(jobs.work, "retried", retry=Retry(max=1))
