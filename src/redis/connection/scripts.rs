@@ -42,7 +42,7 @@ impl RespConnection {
         args: Vec<Bytes>,
         parsed: ParsedCommand,
     ) {
-        if self.scripts.commands.len() % GROUP_COMMANDS_MAX == 0 {
+        if self.scripts.commands.len().is_multiple_of(GROUP_COMMANDS_MAX) {
             self.flush().await;
         }
         if self.is_cancelled(Some(&parsed)) {

@@ -1,6 +1,9 @@
 //! The commands and replies of `FEATURE_FORMAT_2`. They have no old encoding.
 
 use super::*;
+use crate::collections::list::ListOperation;
+use crate::collections::raw::RawReply;
+use crate::collections::{KeyEvent, Operation, OperationReply};
 use crate::message::{
     Batch, BatchCommand, BatchRole, Condition, Decision, KeyMetadata, LeaseAction, LeaseCommand,
     LeaseInfo, LeaseKind, LeaseState, Outcome, Requirement, Resolution, ResolveCommand,
@@ -51,6 +54,7 @@ fn requests() -> Vec<(&'static str, Request)> {
             Command::AwaitChange { key: key(), seen: Some(REVISION), timeout_ms: 500 },
         ),
         ("command.batch", in_role(BatchRole::Standalone)),
+        ("command.batch.collections", collection_steps()),
         (
             "command.prepare",
             in_role(BatchRole::Prepare { id: ID, may_wait: true, timeout_ms: 500 }),
@@ -89,6 +93,21 @@ fn requests() -> Vec<(&'static str, Request)> {
     commands.map(|(name, command)| (name, request(command))).into()
 }
 
+fn collection_steps() -> Command {
+    let update = Update { only: Only::Present, action: Action::Delete };
+    let actions = [
+        StepAction::UpdateString { update, operand: bytes("x") },
+        StepAction::Collection(Operation::List(ListOperation::Len).encode()),
+        StepAction::Fetch,
+        StepAction::Pages(vec![1, 300]),
+        StepAction::Publish { is_sharded: true, message: bytes("m") },
+        StepAction::Describe(KeyEvent::RenameTo),
+    ];
+    let steps = actions.map(|action| Step { key: bytes("key"), action }).into();
+    let batch = Batch { conditions: Vec::new(), steps };
+    Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone }))
+}
+
 fn replies() -> Vec<(&'static str, Reply)> {
     let (position, revision) = (POSITION, REVISION);
     let executed = |outcome| Reply::Executed { position, outcome };
@@ -109,6 +128,10 @@ fn replies() -> Vec<(&'static str, Reply)> {
         StepResult::Absent,
         StepResult::Found(bytes("v"), metadata),
         StepResult::Stat(metadata),
+        StepResult::WrongKind(metadata),
+        StepResult::Collection(OperationReply::Raw(RawReply::Appended).encode(), Some(revision)),
+        StepResult::Pages(vec![bytes("p")]),
+        StepResult::Corrupt,
     ];
     let lease = LeaseInfo {
         id: LEASE,
