@@ -150,8 +150,8 @@ impl RespConnection {
         self.is_closing || self.input.has_ended()
     }
 
-    /// Pops from the first key that has more elements than blocked clients. It reads the keys first,
-    /// because a pop is logged even if it finds nothing (rule 49).
+    /// Pops from the first key that has more elements than blocked clients. It reads the keys
+    /// first, because a pop is logged even if it finds nothing (rule 49).
     async fn pop_first(&mut self, pop: &BlockingPop, keys: &[Bytes]) -> BlockingProgress {
         let blocked = self.server.blocked.clone();
         let is_ready =

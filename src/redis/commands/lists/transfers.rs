@@ -1,4 +1,5 @@
-//! The list commands that pop from one of several keys or move an element, and their blocking forms.
+//! The list commands that pop from one of several keys or move an element, and their blocking
+//! forms.
 
 use bytes::Bytes;
 use tandem_protocol::collections::list::ListEnd::{self, Left, Right};
