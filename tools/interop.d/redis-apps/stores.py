@@ -52,7 +52,7 @@ def tandem(build: Path, folder: Path) -> Iterator[Callable[[int], None]]:
     binary = str(build / "tandem")
 
     def run(*command: str) -> str:
-        return subprocess.check_output(command, cwd=folder, text=True)
+        return subprocess.check_output(command, cwd=folder, text=True, stderr=subprocess.PIPE)
 
     def kill(turn: int) -> None:
         run(binary, "--timeout", "60s", "wait", "--ready")

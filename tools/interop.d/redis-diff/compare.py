@@ -78,6 +78,7 @@ def is_pending_entry(command: Command, reply: list[Reply]) -> bool:
 
 def normalize_error(text: bytes) -> bytes:
     """Removes the parts of an error message whose wording is documented to differ."""
+    text = text.decode(errors="replace").encode()
     text = re.sub(rb"^(ERR unknown command '[^']*').*", rb"\1", text, flags=re.DOTALL)
     return re.sub(rb"^(ERR string exceeds maximum allowed size).*", rb"\1", text)
 

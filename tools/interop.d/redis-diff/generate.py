@@ -156,8 +156,9 @@ class Generator:
 
     def collection_command(self, syntax: str) -> list[bytes]:
         words = self.fill(self.random.choice(templates(syntax)), self.keys)
-        # Without its count, a command would return one random member.
-        if self.chance(0.1) and words[0].upper() not in collections.UNORDERED:
+        # Without its count, a command would return one random member. Valkey accepts any word in
+        # place of HGETDEL's FIELDS.
+        if self.chance(0.1) and words[0].upper() not in (*collections.UNORDERED, b"HGETDEL"):
             self.mutate(words)
         return words
 
