@@ -96,22 +96,27 @@ impl ScriptRunner<'_> {
             });
             let (outcome, execution) = attempt.map_err(ScriptAbortReason::Interpreter)?;
             self.inputs.on_attempt(&execution, outcome.is_ok());
-            match outcome {
+            let ScriptAttemptState { transaction, missing, .. } = execution;
+            let stop = match outcome {
                 Ok(reply) => {
-                    *base = execution.transaction;
+                    *base = transaction;
                     return Ok(reply);
                 }
-                Err(ScriptStopReason::Exceeded(ScriptLimit::Memory))
+                Err(stop) => stop,
+            };
+            base.adopt_reads(transaction);
+            match stop {
+                ScriptStopReason::Exceeded(ScriptLimit::Memory)
                     if tier == ScriptHeapTier::SMALL =>
                 {
                     tier = ScriptHeapTier::LARGE
                 }
-                Err(ScriptStopReason::Exceeded(limit)) => {
+                ScriptStopReason::Exceeded(limit) => {
                     return Err(ScriptAbortReason::Exceeded(limit));
                 }
-                Err(ScriptStopReason::MissingKeys) => {
+                ScriptStopReason::MissingKeys => {
                     restarts += 1;
-                    undeclared.read(&execution.missing, base).await?;
+                    undeclared.read(&missing, base).await?;
                     if restarts == RESTARTS_BEFORE_DRY_RUN
                         && let Some(_permit) = DryRunPermit::take()
                     {

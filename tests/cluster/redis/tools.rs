@@ -12,7 +12,7 @@ use std::sync::Arc;
 use redis_protocol::resp2::types::OwnedFrame;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
-use tandem_local::ports;
+use tandem_local::{Role, ports};
 
 use super::{Redis, Sidecar, TIMEOUT, assert_error, ok, small_cluster, text};
 use crate::cluster::harness::metrics::{http, metric};
@@ -72,7 +72,7 @@ fn tools_see_keys_clients_and_statistics() {
 
 #[test]
 fn a_tls_sidecar_checks_clients_and_reports_its_health() {
-    let cluster = small_cluster(1);
+    let mut cluster = small_cluster(1);
     let issue =
         |name: &str| rcgen::generate_simple_self_signed([name.to_owned()]).expect("a certificate");
     let [server, trusted, stranger] = ["localhost", "app", "app"].map(issue);
@@ -130,6 +130,7 @@ fn a_tls_sidecar_checks_clients_and_reports_its_health() {
         let (name, kind) = line.split_once(' ').expect("a name and a type");
         assert!(manual.contains(&format!("| `{name}` | {kind} |")), "{line} is not documented");
     }
-    drop(cluster);
+    let is_serving = |role| matches!(role, Role::Meta | Role::Server(_));
+    cluster.kill_matching(is_serving).expect("the processes run");
     until_probe(503);
 }

@@ -452,7 +452,9 @@ impl Transaction {
             let Some(own) = buffered.condition(is_continuous) else { continue };
             match (conditions.entry(key.clone()).or_insert_with(|| own.clone()), &own) {
                 (Only::AbsentSince(_), Only::Absent | Only::AbsentSince(_)) => {}
-                (guard @ Only::Absent, Only::AbsentSince(_)) => *guard = own,
+                (guard @ Only::Absent, Only::AbsentSince(_)) | (guard @ Only::Always, _) => {
+                    *guard = own
+                }
                 (guard, _) if *guard == own => {}
                 _ => return Err(key.clone()),
             }

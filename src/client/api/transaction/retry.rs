@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::try_join;
 use tandem_os::clock;
-use tandem_protocol::message::{Command, Refusal};
+use tandem_protocol::message::{Command, Only, Refusal};
 use tandem_protocol::session::{NotDoneReason, Waiting};
 use tandem_protocol::time::{self, Span, Time};
 use tandem_protocol::types::Key;
@@ -143,6 +143,8 @@ impl TransactionAttempts {
             let turn = reads::read_one(&self.session, command);
             let (turn, early) =
                 try_join(turn, reads::read_in_parallel(&self.session, early)).await?;
+            // A condition on the key ends the turn, also if this attempt writes nothing.
+            transaction.guard(key.clone(), Only::Always);
             transaction.read_ahead.extend(early.into_iter().chain([(key, turn)]));
         } else {
             let step = self.conflicts - 1;
