@@ -39,19 +39,21 @@ pub struct Args {
     #[arg(long, value_name = "FILE", env = "TANDEM_RESP_PASSWORD_FILE", help_heading = HEADING)]
     resp_password_file: Option<PathBuf>,
 
-    /// Accept only TLS connections, and present the certificate chain in this PEM file.
+    /// Accept only TLS connections, and present the certificate chain in this PEM file
+    /// [default: no TLS]
     #[arg(long, value_name = "FILE", requires = "resp_tls_key", help_heading = HEADING)]
     resp_tls_cert: Option<PathBuf>,
 
-    /// PEM file with the private key of --resp-tls-cert.
+    /// PEM file with the private key of --resp-tls-cert [default: no TLS]
     #[arg(long, value_name = "FILE", requires = "resp_tls_cert", help_heading = HEADING)]
     resp_tls_key: Option<PathBuf>,
 
-    /// Require Redis clients to present a certificate from a CA in this PEM file.
+    /// Require Redis clients to present a certificate from a CA in this PEM file [default: none
+    /// is required]
     #[arg(long, value_name = "FILE", requires = "resp_tls_cert", help_heading = HEADING)]
     resp_tls_client_ca: Option<PathBuf>,
 
-    /// Serve /metrics, /livez and /readyz over HTTP on PORT (loopback) or HOST:PORT.
+    /// Serve /metrics, /livez and /readyz over HTTP on PORT (loopback) or HOST:PORT [default: off]
     #[arg(long, value_name = "ADDRESS", help_heading = HEADING)]
     resp_metrics: Option<String>,
 
