@@ -2,7 +2,6 @@
 //! they build quickly and start no process.
 
 mod format_2;
-mod garbage;
 mod idle;
 mod orphans;
 mod pauses;

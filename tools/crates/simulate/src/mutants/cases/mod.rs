@@ -6,6 +6,7 @@
 mod blocking;
 mod causes;
 mod clock;
+mod collections;
 mod consistency;
 mod disks;
 mod format;
@@ -376,6 +377,24 @@ pub const ALL: &[Case] = &[
         against: Mutant::RenewByValue,
         check: "linearizable",
         run: transactions::renewal_follows_an_overwrite,
+    },
+    Case {
+        name: "failover-during-deletion",
+        against: Mutant::GarbageNotResumed,
+        check: "quiescent",
+        run: collections::failover_during_deletion,
+    },
+    Case {
+        name: "garbage-in-the-window",
+        against: Mutant::GarbageUncommitted,
+        check: "pages-owned",
+        run: collections::garbage_in_the_window,
+    },
+    Case {
+        name: "subscriber-falls-behind",
+        against: Mutant::MessageEvictedSilently,
+        check: "messages-once",
+        run: collections::subscriber_falls_behind,
     },
     Case {
         name: "change-between-two-polls",
