@@ -2,12 +2,15 @@
 
 use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use tandem_client::Client;
 use tandem_config::ClusterConfig;
 use tandem_net as net;
-use tandem_redis::{ListenAddress, ListeningSocket, RespServer, SidecarOptions};
+use tandem_redis::{
+    DEFAULT_SCRIPT_TIME, ListenAddress, ListeningSocket, RespServer, SidecarOptions,
+};
 use tandem_server::process::{inherited, notify, open_files};
 use tandem_server::{Exit, startup};
 use tokio::signal::unix::{SignalKind, signal};
@@ -16,6 +19,7 @@ use tokio::task::spawn_local;
 use crate::command::LocalTask;
 use crate::failure::CommandError;
 use crate::parser::globals::GlobalOptions;
+use crate::parser::values::duration;
 
 const HEADING: &str = "Redis sidecar options";
 
@@ -51,6 +55,11 @@ pub struct Args {
     #[arg(help_heading = HEADING)]
     resp_reply_buffer: usize,
 
+    /// Maximum CPU time of a Lua script. The sidecar serves no other client while a script runs
+    /// [default: 400ms]
+    #[arg(long, value_name = "TIME", value_parser = duration, help_heading = HEADING)]
+    resp_script_time: Option<Duration>,
+
     /// Maximum number of Redis client connections.
     #[arg(long, value_name = "N", default_value_t = 10_000, help_heading = HEADING)]
     resp_clients: usize,
@@ -69,6 +78,7 @@ impl Args {
             may_split: self.resp_split,
             is_unordered: self.resp_unordered,
             reply_bytes_max: self.resp_reply_buffer,
+            script_time_max: self.resp_script_time.unwrap_or(DEFAULT_SCRIPT_TIME),
             clients_max: self.resp_clients,
         }))
     }
@@ -106,6 +116,7 @@ pub struct RunSidecarTask {
     may_split: bool,
     is_unordered: bool,
     reply_bytes_max: usize,
+    script_time_max: Duration,
     clients_max: usize,
 }
 
@@ -135,6 +146,7 @@ impl RunSidecarTask {
             allow_split: self.may_split,
             is_unordered: self.is_unordered,
             reply_bytes_max: self.reply_bytes_max,
+            script_time_max: self.script_time_max,
             key_bytes_max: config.limits().key_bytes_max as usize,
             clients_max: self.clients_max,
             timeout,

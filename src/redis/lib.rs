@@ -23,5 +23,6 @@ mod resp;
 mod script;
 mod server;
 
+pub use script::DEFAULT_SCRIPT_TIME;
 pub use server::listener::{ListenAddress, ListeningSocket};
 pub use server::{RespServer, SidecarOptions};

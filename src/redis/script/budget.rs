@@ -12,9 +12,23 @@ use tandem_protocol::message::TRANSACTION_KEYS_MAX;
 
 use crate::resp::reply::RespReply;
 
-/// Processor time for all attempts of one script. The rest of a second is left for the
-/// instructions between two checks and for freeing the script's memory.
-pub const TIME_MAX: Duration = Duration::from_millis(400);
+/// The default of [`time_max`]. The rest of a second is left for the instructions between two
+/// checks and for freeing the script's memory.
+pub const DEFAULT_SCRIPT_TIME: Duration = Duration::from_millis(400);
+
+thread_local! {
+    static TIME_MAX: Cell<Duration> = const { Cell::new(DEFAULT_SCRIPT_TIME) };
+}
+
+/// Processor time for all attempts of one script.
+pub fn time_max() -> Duration {
+    TIME_MAX.get()
+}
+
+/// Sets [`time_max`] for the scripts that run on this thread.
+pub fn set_time_max(time: Duration) {
+    TIME_MAX.set(time);
+}
 
 /// Applies separately to Lua's heap, the reply, the written values and the undeclared keys.
 pub const BYTES_MAX: usize = 64 << 20;
@@ -63,7 +77,7 @@ pub enum ScriptLimit {
 
 impl ScriptLimit {
     pub fn reply(self) -> RespReply {
-        let (milliseconds, mebibytes) = (TIME_MAX.as_millis(), BYTES_MAX >> 20);
+        let (milliseconds, mebibytes) = (time_max().as_millis(), BYTES_MAX >> 20);
         let cause = match self {
             ScriptLimit::Time => format!("ran for too long (over {milliseconds} ms of CPU time)"),
             ScriptLimit::Memory => format!("needs over {mebibytes} MiB of memory"),

@@ -7,13 +7,12 @@
 use std::cell::Cell;
 use std::sync::mpsc::sync_channel;
 use std::thread::{Builder, JoinHandle};
-use std::time::Duration;
 
 use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Lua, LuaOptions, StdLib};
 
-use super::budget::BYTES_MAX;
+use super::budget::{BYTES_MAX, time_max};
 use crate::resp::parser::split_inline;
 use crate::resp::reply::RespReply;
 
@@ -22,8 +21,6 @@ pub const CHUNK_NAME: &str = "@user_script";
 
 /// Up to this length, even quadratic time is a few milliseconds.
 const INLINE_BYTES_MAX: usize = 16 << 10;
-
-const COMPILE_TIME_MAX: Duration = Duration::from_millis(300);
 
 /// Without this limit, a chain of conditions could occupy the abandoned thread for a minute.
 const JUMPS_MAX: usize = 20_000;
@@ -111,9 +108,10 @@ fn on_thread(body: Bytes) -> Result<Vec<u8>, String> {
         let _ = sender.send(bytecode(&body));
     });
     let thread = thread.map_err(|error| format!("cannot start a thread: {error}"))?;
-    receiver.recv_timeout(COMPILE_TIME_MAX).unwrap_or_else(|_| {
+    let timeout = time_max() / 4 * 3;
+    receiver.recv_timeout(timeout).unwrap_or_else(|_| {
         ABANDONED.set(Some(thread));
-        Err(format!("compiling took too long (over {} ms)", COMPILE_TIME_MAX.as_millis()))
+        Err(format!("compiling took too long (over {} ms)", timeout.as_millis()))
     })
 }
 

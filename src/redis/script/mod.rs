@@ -38,6 +38,7 @@ use tandem_client::{Error, Transaction};
 use crate::resp::reply::RespReply;
 use compile::CompiledScript;
 
+pub use budget::{DEFAULT_SCRIPT_TIME, set_time_max};
 pub use entry::{eval, manage};
 
 /// A compiled script with its keys and arguments.

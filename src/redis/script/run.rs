@@ -12,7 +12,7 @@ use tandem_os::clock;
 
 use super::ScriptInvocation;
 use super::budget::{
-    BYTES_MAX, ScriptHeapTier, ScriptLimit, ScriptStopReason, TIME_MAX, UNDECLARED_KEYS_MAX,
+    BYTES_MAX, ScriptHeapTier, ScriptLimit, ScriptStopReason, UNDECLARED_KEYS_MAX, time_max,
 };
 use super::execution::{ScriptAttemptState, ScriptInitialState};
 use super::sandbox::LuaSandbox;
@@ -60,7 +60,7 @@ pub async fn run(
     let declared: Vec<Bytes> = script.keys.iter().filter(|it| !it.is_empty()).cloned().collect();
     transaction.prefetch_with_ttls(&declared).await?;
     let inputs = ScriptInitialState::new(script.is_read_only);
-    let mut run = ScriptRunner { script, inputs, time_left: TIME_MAX };
+    let mut run = ScriptRunner { script, inputs, time_left: time_max() };
     let mut extended = transaction.clone();
     let result = run.attempts(&mut extended).await;
     // Inconsistent reads can make a script loop, so they are validated even if it exceeds a limit.
@@ -68,7 +68,7 @@ pub async fn run(
     if result.is_ok() || transaction.is_format_2() {
         *transaction = extended;
     }
-    if TIME_MAX - run.time_left > TIME_BEFORE_YIELD {
+    if time_max() - run.time_left > TIME_BEFORE_YIELD {
         tokio::task::yield_now().await;
     }
     match result {

@@ -44,6 +44,8 @@ pub struct SidecarOptions {
     pub is_unordered: bool,
     /// The limit on a connection's reply buffer.
     pub reply_bytes_max: usize,
+    /// The limit on a script's processor time.
+    pub script_time_max: Duration,
     /// The connection limit.
     pub clients_max: usize,
     /// The timeout of an operation.
@@ -119,6 +121,7 @@ impl RespServer {
     /// Must run on a thread of `net::run_on_thread`.
     #[must_use]
     pub fn new(client: Client, options: SidecarOptions) -> Rc<RespServer> {
+        crate::script::set_time_max(options.script_time_max);
         let session = client.session().with_timeout(options.timeout);
         Rc::new(RespServer {
             pipelines: PipelineRunner::spawn(session.clone(), options.transaction_limits()),

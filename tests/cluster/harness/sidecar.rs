@@ -30,7 +30,12 @@ impl Drop for Sidecar {
 
 impl Sidecar {
     pub fn start(cluster: &TestCluster, options: &[&str]) -> Sidecar {
-        let socket = cluster.directory().join("redis.sock");
+        Sidecar::start_named(cluster, "redis", options)
+    }
+
+    /// The sidecars of one cluster need different names.
+    pub fn start_named(cluster: &TestCluster, name: &str, options: &[&str]) -> Sidecar {
+        let socket = cluster.directory().join(format!("{name}.sock"));
         let mut command: Command = cluster.client("app");
         command.arg("--resp").arg(format!("unix:{}", socket.display())).args(options);
         let log = File::create(socket.with_extension("log")).expect("the directory is writable");

@@ -6,8 +6,8 @@
 
 use super::{Redis, Sidecar, small_cluster};
 
-/// Scripts that run into a limit must not hit the sidecar's request timeout first.
-const OPTIONS: &[&str] = &["--timeout", "60s"];
+/// Time limits that no script reaches, even on a slow machine.
+const OPTIONS: &[&str] = &["--timeout", "60s", "--resp-script-time", "40s"];
 
 /// Sends a command, and returns its reply as text, with `¶` for each line ending.
 fn ask(redis: &mut Redis, arguments: &[&str]) -> String {
@@ -64,9 +64,11 @@ fn replaced_library_functions_agree_with_lua() {
 /// `tools/script-fuzz` has many more of these, and measures their time and memory.
 #[test]
 fn a_script_that_exceeds_a_limit_fails_and_writes_nothing() {
-    const TIME: &str = "ran for too long";
+    const TIME: &str = "ran for too long (over 400 ms";
     const MEMORY: &str = "64 MiB of memory";
     let cluster = small_cluster(1);
+    let default_time = Sidecar::start_named(&cluster, "default-time", &["--timeout", "60s"]);
+    let mut timed = default_time.connect();
     let sidecar = Sidecar::start(&cluster, OPTIONS);
     let (mut redis, mut other) = (sidecar.connect(), sidecar.connect());
     let comparisons = format!(
@@ -89,7 +91,8 @@ fn a_script_that_exceeds_a_limit_fails_and_writes_nothing() {
         ("for i = 1, 99 do redis.call('setrange', 'large' .. i, 1e6, 'a') end", "wrote over"),
         ("for i = 1, 1e9 do redis.call('get', 'other' .. i) end", "not in KEYS"),
     ] {
-        let reply = eval(&mut redis, &format!("redis.call('set', KEYS[1], 'written') {script}"));
+        let redis = if cause == TIME { &mut timed } else { &mut redis };
+        let reply = eval(redis, &format!("redis.call('set', KEYS[1], 'written') {script}"));
         assert!(reply.starts_with("-ERR the script") && reply.contains(cause), "{script}: {reply}");
         assert_eq!(eval(&mut other, "return redis.call('get', KEYS[1])"), "$-1¶", "{script}");
     }
@@ -108,9 +111,9 @@ fn a_script_that_exceeds_a_limit_fails_and_writes_nothing() {
     // Lua hashes every second byte of these constants, so compiling takes quadratic time.
     let spread = |number| format!("{number:016}").chars().flat_map(|it| [it, 'x']).collect();
     let constants = (0..28_000).map(spread).collect::<Vec<String>>().join("','");
-    let reply = eval(&mut redis, &format!("local t = {{'{constants}'}}"));
+    let reply = eval(&mut timed, &format!("local t = {{'{constants}'}}"));
     assert!(reply.contains("compiling took too long"), "{reply:.200}");
-    assert_eq!(eval(&mut other, "return 1"), ":1¶");
+    assert_eq!(eval(&mut timed, "return 1"), ":1¶");
 }
 
 #[test]
@@ -126,9 +129,9 @@ fn a_script_may_use_undeclared_keys_and_large_inputs() {
     let random = "return tostring(math.random())";
     assert_ne!(eval(&mut redis, random), eval(&mut redis, random));
 
-    // With a restart for each key, this would exceed the time limit.
-    let many = "local sum = 0 for i = 1, 1000 do sum = sum + redis.call('incr', 'n' .. i) end \
-                return sum";
+    // With a restart for each key, the first loop would exceed the time limit.
+    let many = "for i = 1, 5e6 do end local sum = 0 \
+                for i = 1, 1000 do sum = sum + redis.call('incr', 'n' .. i) end return sum";
     assert_eq!(eval(&mut redis, many), ":1000¶");
     // Inside pcall a script cannot be suspended.
     let caught = "local sum = 0 for i = 1, 20 do \
