@@ -16,8 +16,11 @@ use crate::{runner, status};
 /// The maximum number of keys that tab completion offers.
 const KEYS_MAX: usize = 50;
 
-/// The timeout of the requests for the prompt and for tab completion.
-const INTERACTIVE_TIMEOUT: Duration = Duration::from_millis(300);
+/// The timeout of the status request that precedes every prompt.
+const PROMPT_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Tab completion scans every key set, and may first have to connect to their primaries.
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// One client for each identity that a command has used.
 pub struct ClientsByIdentity<'a> {
@@ -56,7 +59,7 @@ impl<'a> ClientsByIdentity<'a> {
     #[must_use]
     pub fn problem(&self) -> Option<String> {
         let Some(client) = self.reader() else { return Some("no client".to_owned()) };
-        match block_on(client.request(ClusterRequest::Status, INTERACTIVE_TIMEOUT)) {
+        match block_on(client.request(ClusterRequest::Status, PROMPT_TIMEOUT)) {
             Ok(ClusterAnswer::Status(it)) => match status::health(&it) {
                 Exit::Success => None,
                 Exit::UnderReplicated => Some("under-replicated".to_owned()),
@@ -70,7 +73,7 @@ impl<'a> ClientsByIdentity<'a> {
     #[must_use]
     pub fn keys(&self, prefix: &[u8]) -> Vec<Vec<u8>> {
         let Some(client) = self.reader() else { return Vec::new() };
-        let session = client.session().with_timeout(INTERACTIVE_TIMEOUT);
+        let session = client.session().with_timeout(COMPLETION_TIMEOUT);
         let mut scan = session.scan_keys(prefix.to_vec(), ScanOptions::default());
         let mut keys = Vec::new();
         while keys.len() < KEYS_MAX

@@ -63,6 +63,8 @@ fn read_eval_print(config: &ClusterConfig, defaults: &GlobalOptions) -> Exit {
     println!("Type `help` to list commands. Tab completes commands and keys; Ctrl-D exits.");
     let mut is_discarding = false;
     let exit = 'input: loop {
+        // Another thread writes the messages, which must precede the prompt.
+        finish_logs();
         let prompt =
             if is_discarding { DISCARDING.to_owned() } else { prompt(config, &connections) };
         let input = match editor.readline(&prompt) {
@@ -76,8 +78,6 @@ fn read_eval_print(config: &ClusterConfig, defaults: &GlobalOptions) -> Exit {
                 print_stderr(
                     r"tandem: line discarded: not valid UTF-8; enter raw bytes as $'\xe9'",
                 );
-                // The message must precede the prompt.
-                finish_logs();
                 is_discarding = true;
                 continue;
             }
@@ -108,6 +108,8 @@ fn read_eval_print(config: &ClusterConfig, defaults: &GlobalOptions) -> Exit {
                 Ok(arguments) => evaluate(&connections, defaults, arguments),
                 Err(error) => print_stderr(format_args!("tandem: {error}")),
             }
+            // They must also precede the output of the next statement.
+            finish_logs();
         }
     };
     connections.close();
