@@ -15,6 +15,7 @@ use tandem_protocol::row::FormatVersion::{self, V1, V2};
 use tandem_protocol::types::ServerId;
 
 use super::{HOUR, TIMEOUT, attach, revision, start, until_absent};
+use crate::cluster::harness::pause;
 
 const TTL: Duration = Duration::from_secs(3);
 
@@ -65,7 +66,7 @@ fn renews_until_lost(format: FormatVersion) {
 
     let config = cluster.config().path();
     let server = cluster.process(Role::Server(ServerId(1))).expect("the process runs");
-    server.pause(config).expect("the process runs");
+    pause(server, config);
     block_on(cut_off.lost());
     block_on(lease.lost());
     server.resume(config).expect("it is paused");

@@ -11,7 +11,7 @@ use tandem_protocol::row::FormatVersion::{V1, V2};
 use tandem_protocol::types::ServerId;
 
 use super::{HOUR, TIMEOUT, attach, find, grant, keys, revision, start, ttl};
-use crate::cluster::harness::{client, wait};
+use crate::cluster::harness::{client, pause, wait};
 
 #[test]
 fn a_key_that_is_attached_late_expires_with_the_lease() {
@@ -74,7 +74,7 @@ fn a_renewal_with_an_unknown_outcome_does_not_detach_a_key() {
     let before = (revision(&session, far[0]), revision(&session, near[0]));
     let config = cluster.config().path();
     let server = cluster.process(Role::Server(other)).expect("the process runs");
-    server.pause(config).expect("the process runs");
+    pause(server, config);
     wait::until("a renewal of the keys that are served", TIMEOUT, || {
         let error = block_on(lease.keep_alive()).expect_err("a server is paused");
         if revision(&session, near[0]) > before.1 { Ok(()) } else { Err(error.to_string()) }

@@ -14,7 +14,7 @@ use tandem_local::{CLIENT, ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
 use crate::cluster::harness::background::Background;
-use crate::cluster::harness::{BINARY, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{BINARY, TestCluster, client, pause, until_healthy, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -193,7 +193,7 @@ fn a_command_is_stopped_when_the_cluster_does_not_answer() {
     let processes = [ids(&mut polite), ids(&mut deaf)].concat();
     let config = fixture.cluster.config().path();
     let server = fixture.cluster.process(Role::Server(ServerId(1))).expect("the process runs");
-    server.pause(config).expect("the process runs");
+    pause(server, config);
     assert_eq!((polite.exit_code(), deaf.exit_code()), (Some(4), Some(137)));
     polite.stderr.until("could not be renewed");
     wait::until("the exit of all processes", TIMEOUT, || {

@@ -17,7 +17,7 @@ use tandem_protocol::types::ServerId;
 
 use super::{FORMATS, HOUR, TIMEOUT, entries, start};
 use crate::cluster::harness::network::{Network, Node, isolated};
-use crate::cluster::harness::{TestCluster, busiest, client, preload, until_healthy, wait};
+use crate::cluster::harness::{TestCluster, busiest, client, pause, preload, until_healthy, wait};
 
 const CONTENDERS: u64 = 20;
 const TTL: Duration = Duration::from_secs(1);
@@ -93,7 +93,7 @@ fn a_lock_has_one_holder_at_a_time() {
     let config = cluster.config().path().to_owned();
     let paused = cluster.process(Role::Server(busiest(&until_healthy(&client))));
     let paused = paused.expect("the process runs");
-    paused.pause(&config).expect("the process runs");
+    pause(paused, &config);
     contest.until_used();
     paused.resume(&config).expect("it is paused");
     contest.until_used();
@@ -232,7 +232,7 @@ fn survives_an_unanswered_renewal(format: FormatVersion) {
     let server = cluster.process(Role::Server(ServerId(1))).expect("the process runs");
     let renew_unanswered = |lock: &mut Lock| {
         let before = entries(&session, "job");
-        server.pause(config).expect("the process runs");
+        pause(server, config);
         let error = block_on(lock.renew()).expect_err("the server is paused");
         assert!(!error.is_surely_not_done(), "{error}");
         server.resume(config).expect("it is paused");

@@ -18,7 +18,7 @@ use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
 use super::parent_process::install_wrapper;
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, pause, until_healthy};
 
 /// The watchdog timeout.
 const WATCHDOG_TIMEOUT: Duration = Duration::from_millis(600);
@@ -70,7 +70,7 @@ fn check_notifications(role: Role) {
     until_healthy(&client(&cluster));
     until_received(&socket, "WATCHDOG=1");
     let process = cluster.process(role).expect("the process runs");
-    process.pause(cluster.config().path()).expect("it may be stopped");
+    pause(process, cluster.config().path());
     while receive(&socket, 3 * WATCHDOG_TIMEOUT).is_some() {}
     process.resume(cluster.config().path()).expect("the process can be resumed");
     until_received(&socket, "WATCHDOG=1");

@@ -1,9 +1,10 @@
 //! Connecting to a test cluster, and waiting until it is healthy or makes progress.
 
+use std::path::Path;
 use std::time::Duration;
 
 use tandem::client::{Client, ClientOptions, block_on};
-use tandem_local::{ADMIN, CLIENT, Load, status};
+use tandem_local::{ADMIN, CLIENT, Load, Process, status};
 use tandem_protocol::status::Status;
 use tandem_protocol::types::ServerId;
 
@@ -49,6 +50,17 @@ pub fn until_progress(load: &Load, more: u64) {
     wait::until("acknowledged writes", PROGRESS_TIMEOUT, || {
         let count = load.acknowledged() - before;
         if count >= more { Ok(()) } else { Err(format!("{count} of {more}")) }
+    });
+}
+
+/// Sends SIGSTOP, and waits until every thread has stopped. Until then, the process can still reply.
+pub fn pause(process: Process, config: &Path) {
+    process.pause(config).expect("the process runs");
+    wait::until("a paused process", RECOVERY_TIMEOUT, || {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", process.pid));
+        let threads = threads.expect("the process runs").flatten();
+        let mut states = threads.flat_map(|it| std::fs::read_to_string(it.path().join("stat")));
+        states.find(|it| !it.contains(") T ")).map_or(Ok(()), Err)
     });
 }
 

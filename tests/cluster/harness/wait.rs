@@ -9,13 +9,3 @@ use std::time::Duration;
 pub fn until<T>(what: &str, timeout: Duration, condition: impl FnMut() -> Result<T, String>) -> T {
     tandem_local::wait::until(what, timeout, condition).unwrap_or_else(|late| panic!("{late:#}"))
 }
-
-/// Waits until every thread of a process has stopped after SIGSTOP.
-pub fn until_paused(pid: impl std::fmt::Display, timeout: Duration) {
-    until("a paused process", timeout, || {
-        let threads = std::fs::read_dir(format!("/proc/{pid}/task")).expect("the process runs");
-        let mut states =
-            threads.flatten().flat_map(|it| std::fs::read_to_string(it.path().join("stat")));
-        states.find(|it| !it.contains(") T ")).map_or(Ok(()), Err)
-    });
-}

@@ -24,7 +24,7 @@ use tandem_protocol::types::{Epoch, ServerId};
 
 use crate::cluster::harness::disk::Disk;
 use crate::cluster::harness::network::isolated;
-use crate::cluster::harness::{TestCluster, busiest, client, until_progress, wait};
+use crate::cluster::harness::{TestCluster, busiest, client, pause, until_progress, wait};
 
 /// Enough key sets that a failover needs more pages than the journal can reuse.
 const KEY_SETS: u16 = 1024;
@@ -139,8 +139,7 @@ fn has_replicas(status: &Status, server: ServerId) -> bool {
 /// Runs `work` while the metaserver is paused.
 fn while_paused<T>(cluster: &TestCluster, work: impl FnOnce() -> T) -> T {
     let meta = cluster.process(Role::Meta).expect("the process runs");
-    meta.pause(cluster.config().path()).expect("it may be stopped");
-    wait::until_paused(meta.pid, TIMEOUT);
+    pause(meta, cluster.config().path());
     let result = work();
     meta.resume(cluster.config().path()).expect("it may continue");
     result

@@ -13,7 +13,7 @@ use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 
 use super::etcd_faults::Setup;
 use crate::cluster::harness::metrics::{http, metric};
-use crate::cluster::harness::{RECOVERY_TIMEOUT, wait};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, pause, wait};
 
 const ACTIVE: &str = "tandem_metaserver_active";
 
@@ -71,7 +71,7 @@ fn a_standby_leaves_a_shared_metrics_address_to_the_active_metaserver() {
     until_metric(port, ACTIVE, 0.0);
     // The standby holds the port while the other metaserver takes over.
     let standby = cluster.process(Role::Standby(2)).expect("the process runs");
-    standby.pause(cluster.config().path()).expect("the process runs");
+    pause(standby, cluster.config().path());
     active.term().resign();
     cluster.start_metaserver(1, None).expect("the process starts");
     until_states(&setup, &["active", "missing"]);

@@ -15,7 +15,7 @@ use tandem_protocol::types::Member;
 
 use crate::cluster::harness::etcd::{Etcd, PASSWORD, USER};
 use crate::cluster::harness::{
-    RECOVERY_TIMEOUT, TestCluster, busiest, client, until_healthy, until_progress, wait,
+    RECOVERY_TIMEOUT, TestCluster, busiest, client, pause, until_healthy, until_progress, wait,
 };
 
 /// Longer than every lease and timeout, including those of a real etcd.
@@ -145,7 +145,7 @@ fn a_paused_metaserver_changes_nothing_when_it_resumes() {
     until_progress(&load, 100);
     let paused = cluster.process(role(1)).expect("the process runs");
     let config = cluster.config().path().to_owned();
-    paused.pause(&config).expect("the process runs");
+    pause(paused, &config);
     let begun = clock::now();
     print_waits("another metaserver answers after a pause", vec![until_responsive(&client)]);
     let status = until_healthy(&client);

@@ -9,7 +9,7 @@ use tandem_local::{ClusterSpec, Role, keys_led_by};
 use tandem_protocol::types::ServerId;
 
 use super::{Redis, Sidecar, TIMEOUT, assert_error, ok, small_cluster, text};
-use crate::cluster::harness::{TestCluster, busiest, client, until_healthy, wait};
+use crate::cluster::harness::{TestCluster, busiest, client, pause, until_healthy};
 
 #[test]
 fn an_increment_with_an_unknown_outcome_is_not_sent_again() {
@@ -23,8 +23,7 @@ fn an_increment_with_an_unknown_outcome_is_not_sent_again() {
     let stalled = [Role::Meta, Role::Server(secondary)];
     let stalled = stalled.map(|role| cluster.process(role).expect("the process runs"));
     for process in stalled {
-        process.pause(config).expect("it may be paused");
-        wait::until_paused(process.pid, TIMEOUT);
+        pause(process, config);
     }
     // `CLIENT` ends the transaction of the commands before it.
     let replies = redis.pipeline(&["INCR counter", "INCR counter", "CLIENT ID", "SET later 1"]);
