@@ -56,7 +56,7 @@ fn the_status_of_a_primary_only_write_is_known_after_a_failover() {
 fn a_prefix_has_its_own_rule_and_status_counts_lost_writes() {
     let mut cluster = TestCluster::start(&ClusterSpec { key_sets: 1, ..ClusterSpec::default() });
     let client = client(&cluster);
-    let primary = busiest(&until_healthy(&client));
+    until_healthy(&client);
     let text = std::fs::read_to_string(cluster.config().path()).expect("the file is readable");
     let rule = "\n[[keys]]\nprefix = 'cache/'\nack = 'primary'\non_pending = 'refuse'\n";
     cluster.rewrite(&(text + rule)).expect("a valid configuration");
@@ -72,6 +72,7 @@ fn a_prefix_has_its_own_rule_and_status_counts_lost_writes() {
     });
     assert_eq!(refusals("strict"), 0);
 
+    let primary = busiest(&until_healthy(&client));
     // The position of a write that no other replica received.
     let last = block_on(session.put("strict", "v")).expect("all servers run").position;
     let lost = Position { op: Op(last.op.0 + 1), ..last };

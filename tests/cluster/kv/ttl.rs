@@ -84,6 +84,8 @@ fn expire_despite_server_failures(plan: ClusterSpec) {
     let client = client(&cluster);
     until_healthy(&client);
     fill(&client);
+    // After a false suspicion, the victim may have the only replica of a key set.
+    until_healthy(&client);
     cluster.kill(Role::Server(ServerId(1))).expect("a running server");
     until_gone(&client);
     cluster.start_server(ServerId(1)).expect("the binary starts");
@@ -100,6 +102,7 @@ fn expire_despite_server_failures(plan: ClusterSpec) {
 
     // A transferred key keeps its TTL on the new server.
     fill(&client);
+    until_healthy(&client);
     cluster.kill(Role::Server(ServerId(2))).expect("a running server");
     let state = cluster.directory().join("state/server-2/worker-0");
     std::fs::remove_dir_all(state).expect("the state directory exists");
@@ -132,6 +135,8 @@ fn a_lock_that_is_not_renewed_expires() {
 
 #[test]
 fn a_restored_lock_expires() {
+    // The lock must not expire before the backup has read it.
+    const UNTIL_SAVED: Duration = Duration::from_secs(4);
     let cluster = TestCluster::start(&ClusterSpec { key_sets: 1, ..ClusterSpec::default() });
     let client = client(&cluster);
     until_healthy(&client);
@@ -157,7 +162,7 @@ fn a_restored_lock_expires() {
             }
         });
         block_on(async {
-            session.put_for("lock", "me", SHORT).await?;
+            session.put_for("lock", "me", UNTIL_SAVED).await?;
             session.put_for("long", "me", LONG).await?;
             session.put_for("freed", "me", SHORT).await?;
             session.put("freed", "you").await

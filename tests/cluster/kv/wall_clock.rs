@@ -54,7 +54,9 @@ fn a_restart_with_a_fast_wall_clock_expires_nothing() {
     let [first, second] = [1, 2].map(|id| Role::Server(ServerId(id)));
     // First only the metaserver survives, then only server 2.
     for victims in [[first, second], [Role::Meta, first]] {
-        cluster.kill_matching(|role| victims.contains(&role)).expect("the processes run");
+        for victim in victims {
+            cluster.kill(victim).expect("the process runs");
+        }
         for victim in victims {
             match victim {
                 Role::Server(id) => cluster.start_server(id),

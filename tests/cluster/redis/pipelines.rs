@@ -15,10 +15,12 @@ use crate::cluster::harness::{TestCluster, busiest, client, pause, until_healthy
 fn an_increment_with_an_unknown_outcome_is_not_sent_again() {
     let cluster =
         TestCluster::start(&ClusterSpec { servers: 2, key_sets: 1, ..ClusterSpec::default() });
-    let secondary = ServerId(3 - busiest(&until_healthy(&client(&cluster))).0);
+    let client = client(&cluster);
+    until_healthy(&client);
     let sidecar = Sidecar::start(&cluster, &["--timeout", "1s"]);
     let mut redis = sidecar.connect();
     redis.until_ok("SET counter 0");
+    let secondary = ServerId(3 - busiest(&until_healthy(&client)).0);
     let config = cluster.config().path();
     let stalled = [Role::Meta, Role::Server(secondary)];
     let stalled = stalled.map(|role| cluster.process(role).expect("the process runs"));
