@@ -32,7 +32,8 @@ fn check_rolling_restart(plan: &ClusterSpec) {
     load.join(&client, "a", 4);
     until_progress(&load, 200);
     for server in (1..=plan.servers).map(ServerId) {
-        let before = incarnation(&client, server).expect("the cluster is healthy");
+        let before =
+            wait::until("a server that is up", RECOVERY_TIMEOUT, || incarnation(&client, server));
         cluster
             .terminate(Role::Server(server), RECOVERY_TIMEOUT)
             .expect("the process stops gracefully");

@@ -111,6 +111,8 @@ impl Shell {
                 Some("0") => return Ok(lines),
                 Some(code) => return Err(format!("exit code {code}: {lines:#?}")),
                 None if line.trim().is_empty() => {}
+                // On a busy machine, any command may warn that it is still waiting.
+                None if line.starts_with("tandem: no response yet") => {}
                 None => lines.push(line),
             }
         }

@@ -24,7 +24,10 @@ fn until_ready(port: u16) {
 
 #[test]
 fn processes_report_metrics_and_readiness() {
-    let (mut cluster, meta) = start(ClusterSpec { spawn: false, ..ClusterSpec::default() });
+    // A false suspicion would count as a second recovery.
+    let settings = vec!["suspect = \"2s\"".to_owned()];
+    let (mut cluster, meta) =
+        start(ClusterSpec { spawn: false, settings, ..ClusterSpec::default() });
     let client = client(&cluster);
     let leader = busiest(&until_healthy(&client));
     for port in meta..meta + 4 {
