@@ -89,10 +89,7 @@ fn count_changes(cluster: &TestCluster) -> usize {
 }
 
 fn check_stop_and_restart(plan: &ClusterSpec) {
-    let mut plan = ClusterSpec { logs_each_key_set: true, ..plan.clone() };
-    // A false suspicion would change configurations.
-    plan.settings.push("suspect = \"2s\"".to_owned());
-    let mut cluster = TestCluster::start(&plan);
+    let mut cluster = TestCluster::start(&ClusterSpec { logs_each_key_set: true, ..plan.clone() });
     let client = client(&cluster);
     until_healthy(&client);
     fill(&client);

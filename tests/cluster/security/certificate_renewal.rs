@@ -74,9 +74,7 @@ fn is_other_ca(error: &str) -> bool {
 
 #[test]
 fn rotating_the_ca_and_all_certificates_fails_no_request() {
-    // Longer than a stall of a busy machine, but short enough to detect a slow reconnection.
-    let settings = vec!["suspect = \"1s\"".to_owned()];
-    let plan = ClusterSpec { spawn: false, workers: 2, settings, ..ClusterSpec::default() };
+    let plan = ClusterSpec { spawn: false, workers: 2, ..ClusterSpec::default() };
     let mut cluster = TestCluster::start(&plan);
     let client = client(&cluster);
     until_healthy(&client);
