@@ -7,7 +7,6 @@
 //! metaserver spawns the servers; in another the script starts every process.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output};
 use std::time::Duration;
 
@@ -27,8 +26,12 @@ pub fn install_wrapper(cluster: &mut TestCluster, before: &str, launcher: &str, 
     // After `exec`, the binary inherits the shell's child.
     let script =
         format!("#!/bin/sh\nsleep 0 &\n{before}\nexec {launcher} '{BINARY}' \"$@\" {after}\n");
-    fs::write(&path, script).expect("the directory is writable");
-    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("the file is writable");
+    // Another process writes the executable. A child that another test is starting would inherit
+    // this process's descriptor, and executing the script would then fail with ETXTBSY.
+    let source = path.with_extension("source");
+    fs::write(&source, script).expect("the directory is writable");
+    let installed = Command::new("install").args(["-m", "755"]).arg(&source).arg(&path).status();
+    assert!(installed.expect("install runs").success(), "{}", path.display());
     cluster.set_binary(&path);
 }
 

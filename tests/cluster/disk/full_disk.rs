@@ -94,7 +94,10 @@ fn incarnations(client: &Client) -> Vec<(u32, Incarnation)> {
 /// A cluster of two servers, the second on a disk of `size`, with a value under every large key.
 fn filled(size: &str) -> (TestCluster, Disk, Client, Session) {
     run("ip", "link set lo up");
-    let plan = ClusterSpec { spawn: false, servers: 2, ..ClusterSpec::default() };
+    // A false suspicion would change the epochs. `grace` keeps its default, because it sets the
+    // limit for a stalled disk.
+    let settings = vec!["suspect = \"2s\"".to_owned()];
+    let plan = ClusterSpec { spawn: false, servers: 2, settings, ..ClusterSpec::default() };
     let mut cluster = TestCluster::create(&plan);
     let disk = Disk::mount(&cluster.config().servers()[1].state, size);
     cluster.start_all().expect("the binary starts");

@@ -81,6 +81,8 @@ fn miss_writes(
     held: &mut Expected,
     forget: bool,
 ) -> (u32, u32, u64) {
+    // After a false suspicion, the server may still lack earlier writes.
+    until_healthy(client);
     let before = copied(cluster);
     cluster.kill(Role::Server(VICTIM)).expect("a running server");
     let missed = (0..40).map(|it| put(it * 7, "missed"));

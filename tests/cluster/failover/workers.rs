@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use tandem::client::block_on;
+use tandem::client::{Client, block_on};
 use tandem_local::{ClusterSpec, Load, Role, status};
 use tandem_protocol::placement;
 use tandem_protocol::records::RecoveryStep;
@@ -32,6 +32,16 @@ fn working(status: &Status, server: ServerId) -> BTreeSet<u16> {
     status.sets.iter().filter(primary).map(|it| worker_of(it.set)).collect()
 }
 
+/// Waits until every worker of `server` is a primary. Primary roles may return to their preferred
+/// server after the cluster is healthy.
+fn until_working(client: &Client, server: ServerId) -> Status {
+    wait::until("a primary on every worker", RECOVERY_TIMEOUT, || {
+        let status = until_healthy(client);
+        let all = working(&status, server).len() == usize::from(WORKERS);
+        if all { Ok(status) } else { Err(format!("{status:?}")) }
+    })
+}
+
 /// The worker that owns `set`, which is the same on every server.
 fn worker_of(set: KeySet) -> u16 {
     placement::worker(set, WORKERS).0
@@ -46,24 +56,19 @@ fn a_killed_server_loses_no_write_and_every_worker_rejoins() {
     load.join(&client, "a", 4);
     // Kill each server in turn. The third kill hits replicas that the first two recoveries created.
     for server in (1..=3).map(ServerId) {
-        let status = until_healthy(&client);
+        let status = until_working(&client, server);
         let row = status.servers.iter().find(|it| it.id == server).expect("it is listed");
         let victim = Member { server, incarnation: row.incarnation };
-        assert_eq!(working(&status, server).len(), usize::from(WORKERS), "{status:?}");
         until_progress(&load, 100);
         cluster.kill(Role::Server(server)).expect("a running server");
         until_progress(&load, 100);
-        let status = wait::until("the recovery of the killed server", RECOVERY_TIMEOUT, || {
+        wait::until("the recovery of the killed server", RECOVERY_TIMEOUT, || {
             let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
             let recovery = status.recoveries.iter().find(|it| it.failed == victim);
             let over = recovery.is_some_and(|it| it.step == RecoveryStep::Done);
-            if over && status::is_healthy(&status) {
-                Ok(status)
-            } else {
-                Err(format!("{status:?}"))
-            }
+            if over && status::is_healthy(&status) { Ok(()) } else { Err(format!("{status:?}")) }
         });
-        assert_eq!(working(&status, server).len(), usize::from(WORKERS), "{status:?}");
+        until_working(&client, server);
     }
     let tally = load.finish(&client).expect("no guarantee is violated");
     assert_eq!(tally.failed(), 0, "a request failed: {tally:?}");
@@ -98,13 +103,13 @@ fn a_restarted_metaserver_finds_all_workers() {
     cluster.kill(Role::Meta).expect("a running metaserver");
     until_progress(&load, 200);
     cluster.start_meta().expect("the binary starts");
-    let status = wait::until("every worker's heartbeats", RECOVERY_TIMEOUT, || {
+    wait::until("every worker's heartbeats", RECOVERY_TIMEOUT, || {
         let status = block_on(status::fetch(&client)).map_err(|error| format!("{error:#}"))?;
         let up = status.servers.iter().all(|it| it.state == ServerState::Up);
-        if up && status::is_healthy(&status) { Ok(status) } else { Err(format!("{status:?}")) }
+        if up && status::is_healthy(&status) { Ok(()) } else { Err(format!("{status:?}")) }
     });
     for server in (1..=3).map(ServerId) {
-        assert_eq!(working(&status, server).len(), usize::from(WORKERS), "{status:?}");
+        until_working(&client, server);
     }
     let tally = load.finish(&client).expect("no guarantee is violated");
     assert_eq!(tally.failed(), 0, "a request failed: {tally:?}");

@@ -48,12 +48,20 @@ impl TestCluster {
         KILLED.lock().expect("no thread panics with the lock").push(pid.unsigned_abs());
         self.cluster.kill(role)
     }
+
+    /// `Cluster::kill_matching`, with the same effect on `until_healthy` as `kill`.
+    pub fn kill_matching(&mut self, filter: impl Fn(Role) -> bool) -> anyhow::Result<()> {
+        let victims = self.cluster.processes()?.into_iter().filter(|it| filter(it.role));
+        let pids = victims.map(|it| it.pid.unsigned_abs());
+        KILLED.lock().expect("no thread panics with the lock").extend(pids);
+        self.cluster.kill_matching(filter)
+    }
 }
 
-/// The processes that `TestCluster::kill` has killed, in all tests.
+/// The processes that `TestCluster::kill` and `kill_matching` have killed, in all tests.
 static KILLED: Mutex<Vec<u32>> = Mutex::new(Vec::new());
 
-/// Whether `TestCluster::kill` has killed this process, and no other process has reused its PID.
+/// Whether this process is in `KILLED`, and no other process has reused its PID.
 pub(super) fn was_killed(pid: u32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit_once(") ").is_none_or(|(_, state)| state.starts_with(['Z', 'X']))
