@@ -12,10 +12,9 @@ use futures_util::FutureExt;
 use tandem::client::{Lock, LockContender, Session, block_on};
 use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::row::FormatVersion::V2;
-use tandem_protocol::types::ServerId;
 
-use super::{HOUR, TIMEOUT, entries, start};
-use crate::cluster::harness::{TestCluster, client, pause, until_healthy, wait};
+use super::{HOUR, TIMEOUT, entries, start, until_unanswered};
+use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
 
 /// Runs `action`, and waits until the lock's key set has logged an entry.
 fn until_logged<T>(session: &Session, action: impl FnOnce() -> T) -> T {
@@ -100,13 +99,8 @@ fn an_acquisition_with_an_unknown_outcome_does_not_block_the_lock() {
     let (cluster, session) = start(1, V2);
     block_on(take(&session).release()).expect("the cluster serves");
     let hasty = session.with_timeout(Duration::from_millis(100));
-    let config = cluster.config().path();
-    let server = cluster.process(Role::Server(ServerId(1))).expect("the process runs");
     until_logged(&session, || {
-        pause(server, config);
-        let error = block_on(hasty.try_lock("job", "unanswered", HOUR)).err();
-        assert!(error.is_some_and(|it| !it.is_surely_not_done()));
-        server.resume(config).expect("it is paused");
+        until_unanswered(&cluster, || block_on(hasty.try_lock("job", "unanswered", HOUR)).err());
     });
     take(&session);
 }

@@ -15,7 +15,7 @@ use tandem_local::{CLIENT, ClusterSpec, Hosts, Role};
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::ServerId;
 
-use super::{FORMATS, HOUR, TIMEOUT, entries, start};
+use super::{FORMATS, HOUR, TIMEOUT, entries, start, until_unanswered};
 use crate::cluster::harness::network::{Network, Node, isolated};
 use crate::cluster::harness::{TestCluster, busiest, client, pause, preload, until_healthy, wait};
 
@@ -228,14 +228,9 @@ fn survives_an_unanswered_renewal(format: FormatVersion) {
         taken.ok_or_else(|| "an earlier attempt holds it".to_owned())
     });
     let token = lock.token();
-    let config = cluster.config().path();
-    let server = cluster.process(Role::Server(ServerId(1))).expect("the process runs");
     let renew_unanswered = |lock: &mut Lock| {
         let before = entries(&session, "job");
-        pause(server, config);
-        let error = block_on(lock.renew()).expect_err("the server is paused");
-        assert!(!error.is_surely_not_done(), "{error}");
-        server.resume(config).expect("it is paused");
+        until_unanswered(&cluster, || block_on(lock.renew()).err());
         wait::until("the late renewal", TIMEOUT, || {
             if entries(&session, "job") > before { Ok(()) } else { Err("no entry".to_owned()) }
         });

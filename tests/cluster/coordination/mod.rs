@@ -11,12 +11,12 @@ mod locks;
 
 use std::time::Duration;
 
-use tandem::client::{Lease, Session, block_on};
-use tandem_local::ClusterSpec;
+use tandem::client::{Error, Lease, Session, block_on};
+use tandem_local::{ClusterSpec, Role};
 use tandem_protocol::row::FormatVersion;
-use tandem_protocol::types::Revision;
+use tandem_protocol::types::{Revision, ServerId};
 
-use crate::cluster::harness::{TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{TestCluster, client, pause, until_healthy, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -36,6 +36,19 @@ fn start(servers: u16, format: FormatVersion) -> (TestCluster, Session) {
 /// The number of log entries in the key set of `key`.
 fn entries(session: &Session, key: &str) -> u64 {
     block_on(session.get(key.to_owned())).expect("the cluster serves").position.op.0
+}
+
+/// Runs a request while server 1 is paused, until it fails with an unknown outcome. On a busy
+/// machine, a request with a short timeout can expire before it is sent.
+fn until_unanswered(cluster: &TestCluster, mut request: impl FnMut() -> Option<Error>) {
+    let config = cluster.config().path();
+    let server = cluster.process(Role::Server(ServerId(1))).expect("the process runs");
+    wait::until("an unknown outcome", TIMEOUT, || {
+        pause(server, config);
+        let error = request().expect("a paused server does not reply");
+        server.resume(config).expect("it is paused");
+        if error.is_surely_not_done() { Err(error.to_string()) } else { Ok(()) }
+    });
 }
 
 fn until_absent(session: &Session, key: &str) {

@@ -53,7 +53,7 @@ pub fn until_progress(load: &Load, more: u64) {
     });
 }
 
-/// Sends SIGSTOP, and waits until every thread has stopped. Until then, the process can still reply.
+/// Sends SIGSTOP, and waits until every thread has stopped. Until then, the process may reply.
 pub fn pause(process: Process, config: &Path) {
     process.pause(config).expect("the process runs");
     wait::until("a paused process", RECOVERY_TIMEOUT, || {
