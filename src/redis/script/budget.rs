@@ -12,8 +12,8 @@ use tandem_protocol::message::TRANSACTION_KEYS_MAX;
 
 use crate::resp::reply::RespReply;
 
-/// The default of [`time_max`]. The rest of a second is left for the instructions between two
-/// checks and for freeing the script's memory.
+/// The default limit on a script's processor time. The rest of a second is left for the
+/// instructions between two checks and for freeing the script's memory.
 pub const DEFAULT_SCRIPT_TIME: Duration = Duration::from_millis(400);
 
 thread_local! {

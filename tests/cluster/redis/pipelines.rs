@@ -8,7 +8,7 @@ use redis_protocol::resp2::types::OwnedFrame::{Integer, Null};
 use tandem_local::{ClusterSpec, Role, keys_led_by};
 use tandem_protocol::types::ServerId;
 
-use super::{Redis, Sidecar, TIMEOUT, assert_error, ok, small_cluster, text};
+use super::{Redis, Sidecar, assert_error, ok, small_cluster, text};
 use crate::cluster::harness::{TestCluster, busiest, client, pause, until_healthy};
 
 #[test]
