@@ -82,7 +82,7 @@ pub(super) fn get_and_update(
     operand: Bytes,
 ) -> ParseResult {
     let get = KeyCommand::new(key, KeyOp::Get, ReplyFormat::Value);
-    let update = KeyOp::Update(Update { only, action }, operand);
+    let update = KeyOp::UpdateString(Update { only, action }, operand);
     let update = KeyCommand::new(key, update, ReplyFormat::Done);
     Ok(ParsedCommand::Compound(vec![get, update], ReplyAggregation::First))
 }
