@@ -38,7 +38,7 @@ pub enum ScoreAggregate {
 }
 
 /// What a command does with the resulting members.
-#[derive(Clone, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub enum CombinedOutput {
     Members,
     MembersWithScores,
@@ -47,6 +47,8 @@ pub enum CombinedOutput {
     },
     /// Replaces this key.
     Store(Bytes),
+    /// The error for an invalid option. As in Redis, an input of the wrong type takes precedence.
+    InvalidOption(RespReply),
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -156,6 +158,7 @@ impl SetCombination {
         Ok(match &self.output {
             CombinedOutput::Count { limit } => count_reply((members.len() as u64).min(*limit)),
             CombinedOutput::Store(key) => store_members(keys, key, self.kind, members)?,
+            CombinedOutput::InvalidOption(error) => error.clone(),
             CombinedOutput::MembersWithScores => SortedSetFormat::Pairs.members(members),
             CombinedOutput::Members if self.kind == ValueKind::Set => {
                 let mut members: Vec<Bytes> = members.into_iter().map(|it| it.member).collect();
@@ -178,6 +181,9 @@ impl SetCombination {
                 return Err(wrong_type().into());
             }
             inputs.push(CombinedInput { key, weight: *weight, kind, len: len as usize });
+        }
+        if let CombinedOutput::InvalidOption(error) = &self.output {
+            return Err(error.clone().into());
         }
         if self.operator != SetOperator::Difference {
             inputs.sort_by_key(|it| it.len);

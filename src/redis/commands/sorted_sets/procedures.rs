@@ -76,11 +76,23 @@ fn combination(
             "ERR at least 1 input key is needed for '{name}' command"
         )));
     };
-    let (keys, mut rest) = args[1..].split_at_checked(count).ok_or_else(syntax_error)?;
-    let (is_count, is_read) =
-        (matches!(output, CombinedOutput::Count { .. }), output == CombinedOutput::Members);
-    let has_weights = operator != SetOperator::Difference && !is_count;
+    let (keys, options) = args[1..].split_at_checked(count).ok_or_else(syntax_error)?;
     let mut combination = SetCombination::new(ValueKind::SortedSet, keys, operator, output);
+    if let Err(error) = apply_options(&mut combination, operator, options) {
+        combination.output = CombinedOutput::InvalidOption(error);
+    }
+    Ok(SortedSetProcedure::Combine(combination).into())
+}
+
+fn apply_options(
+    combination: &mut SetCombination,
+    operator: SetOperator,
+    mut rest: &[Bytes],
+) -> Result<(), RespReply> {
+    let count = combination.inputs.len();
+    let is_count = matches!(combination.output, CombinedOutput::Count { .. });
+    let is_read = combination.output == CombinedOutput::Members;
+    let has_weights = operator != SetOperator::Difference && !is_count;
     while let [option, values @ ..] = rest {
         let used = match values {
             _ if has_weights && is_keyword(option, "weights") && values.len() >= count => {
@@ -106,7 +118,7 @@ fn combination(
         };
         rest = &values[used..];
     }
-    Ok(SortedSetProcedure::Combine(combination).into())
+    Ok(())
 }
 
 fn aggregate(arg: &[u8]) -> Result<ScoreAggregate, RespReply> {
