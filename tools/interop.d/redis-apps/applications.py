@@ -26,7 +26,7 @@ APPLICATIONS = {
         "pip",
         "rq==2.*",
         "python with_rq.py",
-        "rq worker --with-scheduler -w rq.SimpleWorker --url {url}",
+        "rq worker --with-scheduler -w rq.SimpleWorker -c rq_settings",
         processes=2,
     ),
     "dramatiq": Application(
@@ -52,6 +52,9 @@ APPLICATIONS = {
         "system", "redis-benchmark", "redis-benchmark -p {port} --dbnum {database} -q -n {jobs}"
     ),
 }
+
+# The queues that can also use Sentinel.
+FAILOVER_APPLICATIONS = ["celery", "sidekiq", "rq", "bullmq"]
 
 
 def install(name: str, directory: Path) -> tuple[Path, dict[str, str]]:
