@@ -70,6 +70,8 @@ pub struct CommandSpec {
     pub keys: KeySpec,
     /// The positions of further keys, which depend on the arguments.
     movable_keys: Option<KeyFinder>,
+    /// The names and arities of subcommands, which Redis checks before it queues a command.
+    subcommands: &'static [(&'static str, i32)],
     pub is_write: bool,
     parser: fn(&[Bytes]) -> ParseResult,
 }
@@ -106,8 +108,16 @@ impl CommandSpec {
     /// The number of arguments is wrong.
     pub fn check_arity(&self, args: &[Bytes]) -> Result<(), RespReply> {
         let count = args.len() as i32;
-        let is_right = if self.arity < 0 { count >= -self.arity } else { count == self.arity };
-        if is_right { Ok(()) } else { Err(wrong_arity(self.name)) }
+        let is_right = |arity: i32| if arity < 0 { count >= -arity } else { count == arity };
+        if !is_right(self.arity) {
+            return Err(wrong_arity(self.name));
+        }
+        match self.subcommands.iter().find(|it| is_keyword(&args[1], it.0)) {
+            Some((name, arity)) if !is_right(*arity) => {
+                Err(wrong_arity(&format!("{}|{name}", self.name)))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The arguments that are keys.
@@ -118,6 +128,10 @@ impl CommandSpec {
         let movable = self.movable_keys.map_or(0..0, |find| find(args));
         let movable = args.iter().take(movable.end).skip(movable.start);
         positions.filter_map(|position| args.get(position as usize)).chain(movable)
+    }
+
+    const fn with_subcommands(self, subcommands: &'static [(&'static str, i32)]) -> CommandSpec {
+        CommandSpec { subcommands, ..self }
     }
 
     const fn with_movable_keys(self, find: KeyFinder) -> CommandSpec {
@@ -256,6 +270,7 @@ mod tests {
             ("GET", "ERR wrong number of arguments for 'get' command"),
             ("MSET a 1 b", "ERR wrong number of arguments for 'mset' command"),
             ("INCRBY k 1.5", "ERR value is not an integer or out of range"),
+            ("XINFO groups k x", "ERR wrong number of arguments for 'xinfo|groups' command"),
             ("SELECT 16", "ERR DB index is out of range"),
             ("PFADD k", "ERR PFADD is not supported: Tandem does not have HyperLogLogs"),
             ("FROB a b", "ERR unknown command 'FROB', with args beginning with: 'a' 'b' "),

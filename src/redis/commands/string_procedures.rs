@@ -26,7 +26,7 @@ pub enum BitOperator {
 pub enum StringProcedure {
     BitOp { operator: BitOperator, destination: Bytes, sources: Vec<Bytes> },
     Bitfield { key: Bytes, operations: Vec<BitfieldOperation> },
-    Lcs { keys: [Bytes; 2], options: LcsOptions },
+    Lcs { keys: [Bytes; 2], options: Result<LcsOptions, RespReply> },
 }
 
 fn parsed(procedure: StringProcedure) -> ParseResult {
@@ -57,7 +57,8 @@ pub(super) fn bitfield(args: &[Bytes], is_read_only: bool) -> ParseResult {
 }
 
 pub(super) fn lcs(args: &[Bytes]) -> ParseResult {
-    let options = LcsOptions::parse(&args[3..])?;
+    // Redis checks the types of the keys before the options.
+    let options = LcsOptions::parse(&args[3..]);
     parsed(StringProcedure::Lcs { keys: [args[1].clone(), args[2].clone()], options })
 }
 
@@ -70,9 +71,9 @@ impl StringProcedure {
             StringProcedure::Bitfield { key, operations } => run_bitfield(keys, key, operations),
             StringProcedure::Lcs { keys: [one, other], options } => {
                 Ok(match (keys.get(one)?, keys.get(other)?) {
-                    (Ok(one), Ok(other)) => {
-                        options.reply(&one.unwrap_or_default(), &other.unwrap_or_default())
-                    }
+                    (Ok(one), Ok(other)) => options.as_ref().map_or_else(RespReply::clone, |it| {
+                        it.reply(&one.unwrap_or_default(), &other.unwrap_or_default())
+                    }),
                     _ => RespReply::error("ERR The specified keys must contain string values"),
                 })
             }

@@ -40,8 +40,8 @@ pub(super) fn setrange(args: &[Bytes]) -> ParseResult {
     if args[3].is_empty() {
         return single_key(args, KeyOp::Stat, ReplyFormat::Length);
     }
-    let offset = u32::try_from(offset)
-        .map_err(|_| RespReply::error("ERR string exceeds maximum allowed size"))?;
+    // The primary rejects the size, after it has checked the type.
+    let offset = u32::try_from(offset).unwrap_or(u32::MAX);
     Ok(ParsedCommand::SingleKey(KeyCommand::change(
         &args[1],
         Action::Overwrite(offset),

@@ -40,7 +40,7 @@ pub(super) const fn read(
     keys: KeySpec,
     parser: fn(&[Bytes]) -> ParseResult,
 ) -> CommandSpec {
-    CommandSpec { name, arity, keys, movable_keys: None, is_write: false, parser }
+    CommandSpec { name, arity, keys, movable_keys: None, subcommands: &[], is_write: false, parser }
 }
 
 pub(super) const fn write(
@@ -49,7 +49,7 @@ pub(super) const fn write(
     keys: KeySpec,
     parser: fn(&[Bytes]) -> ParseResult,
 ) -> CommandSpec {
-    CommandSpec { name, arity, keys, movable_keys: None, is_write: true, parser }
+    CommandSpec { name, arity, keys, movable_keys: None, subcommands: &[], is_write: true, parser }
 }
 
 macro_rules! local {
