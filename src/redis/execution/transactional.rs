@@ -76,7 +76,14 @@ pub fn try_apply(
 ) -> Result<RespReply, MissingData> {
     let undo = (!matches!(parsed, ParsedCommand::SingleKey(_))).then(BTreeMap::new);
     let mut executor = TransactionExecutor { transaction, undo, missing: None };
-    executor.run(parsed).inspect_err(|_| executor.undo())
+    let result = executor.run(parsed);
+    // A procedure can fail after its first write, as LMOVE does if its push exceeds a limit.
+    let has_failed =
+        matches!((parsed, &result), (ParsedCommand::Atomic(_), Ok(RespReply::Error(_))));
+    if result.is_err() || has_failed {
+        executor.undo();
+    }
+    result
 }
 
 /// The data that `try_apply` would lack. Changes nothing.
