@@ -71,7 +71,10 @@ impl Grant {
 
     /// The prefixes of the stored keys that the client may write, in all databases.
     pub fn written_prefixes(&self) -> impl Iterator<Item = Key> {
-        self.write.iter().flat_map(|prefix| Database::ALL.map(|it| it.key(prefix)))
+        self.write.iter().flat_map(|prefix| {
+            let count = if Database::is_numbered(prefix) { 1 } else { Database::ALL.len() };
+            Database::ALL.into_iter().take(count).map(move |it| it.key(prefix))
+        })
     }
 
     /// Returns true if the grant covers every key of `command`.
@@ -112,10 +115,13 @@ impl Grant {
     }
 }
 
-/// A rule applies to stored keys, and to the names in every numbered database (rule 57).
+/// A rule applies to stored keys. Unless it names a database, it also applies to the names in every
+/// numbered database (rule 57).
 fn covers(rules: &[Key], prefix: &[u8]) -> bool {
     let (_, name) = Database::split(prefix);
-    rules.iter().any(|it| name.starts_with(it) || prefix.starts_with(it))
+    rules
+        .iter()
+        .any(|it| prefix.starts_with(it) || name.starts_with(it) && !Database::is_numbered(it))
 }
 
 #[cfg(test)]
@@ -135,6 +141,14 @@ mod tests {
 
     fn allows(operation: Command) -> bool {
         grant().permits(&operation)
+    }
+
+    #[test]
+    fn a_rule_for_one_database_applies_to_no_other() {
+        let grant = Grant { write: vec![Key::from("\0tandem{db1}/")], ..Grant::default() };
+        assert!(grant.writes(b"\0tandem{db1}/a"));
+        assert!(!grant.writes(b"\0tandem{db2}/\0tandem{db1}/a"));
+        assert!(grant.written_prefixes().eq(grant.write.iter().cloned()));
     }
 
     #[test]
