@@ -151,7 +151,8 @@ impl ReplyFormat {
 }
 
 fn time(milliseconds: u64, seconds: bool) -> RespReply {
-    RespReply::Integer(if seconds { (milliseconds + 500) / 1_000 } else { milliseconds } as i64)
+    let time = if seconds { milliseconds.saturating_add(500) / 1_000 } else { milliseconds };
+    RespReply::Integer(i64::try_from(time).unwrap_or(i64::MAX))
 }
 
 /// `GETRANGE` and `BITCOUNT` take such a range as empty, even if both ends are before the start.

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use encoding_rs::Encoding;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
+use tandem_protocol::database::Database;
 use tandem_server::Exit;
 
 use self::loader::{ImportCounts, ImportWriter, warn};
@@ -223,15 +224,20 @@ impl ClientTask for ImportTask {
         };
         let session = context.session();
         let mut loader = ImportWriter::new(session, self.outstanding, context.timeout, &progress);
+        // A key stays in its database.
+        let prefixed = |key: &[u8]| {
+            let (database, name) = Database::split(key);
+            bytes::Bytes::from([database.prefix(), prefix, name].concat())
+        };
         let mut stopped = None;
         for item in items {
             match item {
                 Ok(ImportItem::Record(record)) => {
-                    let key = [prefix, &record.key].concat().into();
+                    let key = prefixed(&record.key);
                     loader.put(ImportRecord { key, ..record });
                 }
                 Ok(ImportItem::Collection(mut collection)) => {
-                    collection.key = [prefix, &collection.key].concat().into();
+                    collection.key = prefixed(&collection.key);
                     loader.put_collection(*collection);
                 }
                 Ok(ImportItem::Note(message)) => warn(&progress, &message),

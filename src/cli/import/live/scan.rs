@@ -86,7 +86,9 @@ fn copy_key(
     // -1 is no TTL. After -2 the key was created between the two replies, and its TTL is unknown.
     if ttl_ms != -1 {
         out.write_all(&[OPCODE_EXPIRY_MS])?;
-        out.write_all(&now_ms().saturating_add_signed(ttl_ms).to_le_bytes())?;
+        // The format's times are signed.
+        let deadline = now_ms().saturating_add_signed(ttl_ms).min(i64::MAX.unsigned_abs());
+        out.write_all(&deadline.to_le_bytes())?;
     }
     let (mut number, mut footer) = ([0], [0; FOOTER_BYTES + 2]);
     server.input().read_exact(&mut number)?;

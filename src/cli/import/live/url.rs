@@ -20,11 +20,12 @@ pub struct RedisUrl {
 impl RedisUrl {
     /// Returns `None` if `text` has no Redis scheme. An error does not contain the password.
     pub fn parse(text: &str) -> Result<Option<RedisUrl>, String> {
-        match text.split_once("://") {
-            Some(("redis" | "valkey", rest)) => RedisUrl::of(rest).map(Some).ok_or_else(|| {
+        let Some((scheme, rest)) = text.split_once("://") else { return Ok(None) };
+        match scheme.to_ascii_lowercase().as_str() {
+            "redis" | "valkey" => RedisUrl::of(rest).map(Some).ok_or_else(|| {
                 "invalid URL: expected redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE]".to_owned()
             }),
-            Some(("rediss" | "valkeys", _)) => Err("import does not connect with TLS: save the \
+            "rediss" | "valkeys" => Err("import does not connect with TLS: save the \
                  data with `redis-cli --tls --rdb dump.rdb`, and import that file"
                 .to_owned()),
             _ => Ok(None),
