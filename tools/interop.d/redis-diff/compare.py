@@ -38,6 +38,8 @@ def check_documented(command: Command, expected: Reply, actual: Reply) -> None:
     words = [it.upper() for it in command]
     if actual[0] == "-" and b"exceeds maximum allowed size" in actual[1] and expected[0] != "-":
         raise Undefined("size limit of a value")
+    if actual[0] == "-" and b"the key is empty" in actual[1] and b"" in words:
+        raise Undefined("empty key")
     if (b"INCRBYFLOAT" in words or b"HINCRBYFLOAT" in words) and expected[0] == actual[0] == "$":
         one, other = expected[1], actual[1]
         assert isinstance(one, bytes) and isinstance(other, bytes)
@@ -66,7 +68,8 @@ def is_equivalent(command: Command, expected: Reply, actual: Reply) -> bool:
         if min(int(one), int(other)) > 0 and abs(int(one) - int(other)) <= TTL_TOLERANCE * unit:
             return True
     if kind == other_kind == "-" and isinstance(one, bytes) and isinstance(other, bytes):
-        return normalize_error(one) == normalize_error(other)
+        if normalize_error(one) == normalize_error(other):
+            return True
     check_documented(command, expected, actual)
     return False
 
