@@ -35,7 +35,6 @@ mod signals;
 #[cfg(test)]
 mod size_limits;
 mod status;
-mod transfer;
 mod unreachable;
 
 use std::env;

@@ -4,7 +4,6 @@
 pub(crate) mod answers;
 pub(crate) mod atomic;
 pub(crate) mod builder;
-pub mod collections;
 pub(crate) mod error;
 pub(crate) mod format;
 pub(crate) mod handle;

@@ -43,14 +43,7 @@ impl ResidentState {
             (ResidentKey::Lease(nonce), _) => {
                 self.leases.remove(&LeaseId { set, nonce });
             }
-            (
-                ResidentKey::Format
-                | ResidentKey::AbortWatermark
-                | ResidentKey::Dependencies
-                | ResidentKey::HasPages
-                | ResidentKey::Garbage(_),
-                _,
-            ) => {}
+            (ResidentKey::Format | ResidentKey::AbortWatermark | ResidentKey::Dependencies, _) => {}
         }
     }
 

@@ -277,7 +277,6 @@ fn retry_decision(refusal: &Refusal) -> RetryDecision {
         | Refusal::TooManySteps { .. }
         | Refusal::FormatNotFinalized
         | Refusal::ReservedKey
-        | Refusal::WrongKind { .. }
         | Refusal::TooManyLeases { .. }
         | Refusal::TransactionTooLarge { .. } => RetryDecision::Final,
     }

@@ -24,9 +24,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::message::{ChangeEvent, Command, Reply};
 use super::placement::Partitioner;
-use super::row::ScannedKey;
 use super::time::{Span, Time};
-use super::types::{ClusterId, Key, KeySet, Position, ReplicationLogEntry};
+use super::types::{ClusterId, Key, KeySet, Position, Record, ReplicationLogEntry};
 use position::{PartlyDeliveredTransaction, WatchIdentity};
 pub use position::{RestartReason, WatchPosition, WatchScanCursor, WatchScope};
 
@@ -59,7 +58,7 @@ pub enum WatcherEvent {
     /// Changes were missed. The existing keys follow.
     Restarted(RestartReason),
     /// An existing key. A key that changes during the listing is delivered as a change instead.
-    Present(ScannedKey),
+    Present(Record),
 }
 
 /// Identifies a query of one watcher.
@@ -128,7 +127,7 @@ struct InFlightWatchQuery {
 enum PendingWatchStep {
     Change { set: KeySet, change: ChangeEvent, served_at: Time },
     Advance(KeySet, Position),
-    Present(ScannedKey),
+    Present(Record),
     EndOfListing,
     Restart(RestartReason, WatchPosition),
 }
@@ -283,7 +282,7 @@ impl Watcher {
     }
 
     /// Takes the next record of the host's scan, or `None` at its end.
-    pub fn on_listed(&mut self, record: Option<ScannedKey>) {
+    pub fn on_listed(&mut self, record: Option<Record>) {
         let WatchPhase::Listing(listing) = &mut self.phase else { return };
         // A watched key sorts before all other keys that it is a prefix of.
         let record = record.filter(|it| self.scope.contains(&it.key));

@@ -1,17 +1,9 @@
 //! A parsed command, classified by how it must be executed.
 
 use bytes::Bytes;
-use tandem_protocol::database::Database;
-use tandem_protocol::row::ValueKind;
 
-use super::databases::DatabaseProcedure;
-use super::lists::ListProcedure;
-use super::sets::SetProcedure;
-use super::sorted_sets::SortedSetProcedure;
-use super::streams::{StreamProcedure, merge_reads};
-use super::string_procedures::StringProcedure;
+use crate::connection::subscriptions::SubscriptionKind;
 use crate::execution::key_command::KeyCommand;
-use crate::pubsub::SubscriptionKind;
 use crate::resp::reply::RespReply;
 use crate::script::ScriptInvocation;
 
@@ -42,8 +34,6 @@ pub enum ReplyAggregation {
     Ok,
     /// The first reply unless one failed.
     First,
-    /// The streams that have entries, as `XREAD` lists them.
-    Streams,
 }
 
 impl ReplyAggregation {
@@ -58,12 +48,11 @@ impl ReplyAggregation {
             ReplyAggregation::Sum => RespReply::Integer(replies.iter().map(number).sum()),
             ReplyAggregation::Ok => RespReply::OK,
             ReplyAggregation::First => replies.swap_remove(0),
-            ReplyAggregation::Streams => merge_reads(replies),
         }
     }
 }
 
-/// A procedure: a command whose writes depend on its reads (`execution/procedure.rs`).
+/// A command whose writes depend on its reads, so that it runs as an optimistic transaction.
 #[derive(Clone, Debug, PartialEq)]
 pub enum AtomicCommand {
     /// `INCRBYFLOAT`.
@@ -71,10 +60,6 @@ pub enum AtomicCommand {
         key: Bytes,
         by: Bytes,
     },
-    String(StringProcedure),
-    MemoryUsage(Bytes),
-    /// `OBJECT ENCODING`.
-    Encoding(Bytes),
     /// `MSETNX`.
     PutNew(Vec<(Bytes, Bytes)>),
     /// Moves a value with its TTL. With `only_new`, an existing destination is kept.
@@ -88,27 +73,15 @@ pub enum AtomicCommand {
         to: Bytes,
         replace: bool,
     },
-    Database(DatabaseProcedure),
-    List(ListProcedure),
-    Set(SetProcedure),
-    SortedSet(SortedSetProcedure),
-    Stream(StreamProcedure),
 }
 
 /// A command on all keys.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum KeyspaceCommand {
     Matching(Bytes),
-    Scan {
-        cursor: u64,
-        pattern: Bytes,
-        count: u32,
-        kind: Option<ValueKind>,
-    },
+    Scan { cursor: u64, pattern: Bytes, count: u32, is_other_type: bool },
     Count,
     Random,
-    DeleteDatabase,
-    /// Deletes the keys of all databases.
     DeleteAll,
 }
 
@@ -124,11 +97,8 @@ pub enum LocalCommand {
     Hello,
     Info,
     Multi,
-    PubSub,
     Quit,
     Reset,
-    Select(Database),
-    Slowlog,
     Subscribe(SubscriptionKind),
     Unsubscribe(SubscriptionKind),
     Unwatch,

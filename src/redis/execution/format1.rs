@@ -61,8 +61,7 @@ pub async fn run(
             match result {
                 Ok(outcomes) => {
                     for (key_command, outcome) in group.iter().zip(outcomes) {
-                        let reply =
-                            key_command.format.reply_to(&key_command.key, &key_command.op, outcome);
+                        let reply = key_command.format.reply(outcome);
                         reply_bytes += value_bytes(&reply);
                         replies.insert(&key_command.key, reply);
                     }

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use super::ScriptInvocation;
 use super::cache::{CachedScriptOrigin, ScriptCache};
 use super::compile::{CompiledScript, DeclaredWriteMode, compile};
-use crate::commands::databases::CommandScope;
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::{is_keyword, wrong_arity};
 use crate::resp::number::integer;
@@ -64,8 +63,7 @@ pub fn eval(args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
     }
     let is_read_only = is_read_only || program.writes == DeclaredWriteMode::Forbidden;
     let (keys, arguments) = (keys.to_vec(), arguments.to_vec());
-    let scope = CommandScope::default();
-    Ok(ParsedCommand::Eval(ScriptInvocation { program, keys, arguments, is_read_only, scope }))
+    Ok(ParsedCommand::Eval(ScriptInvocation { program, keys, arguments, is_read_only }))
 }
 
 /// `SCRIPT`, which takes effect immediately.

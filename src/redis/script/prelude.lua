@@ -188,9 +188,6 @@ end
 
 ---- The environment
 
-for _, name in ipairs({ "bit", "cjson", "cmsgpack", "struct" }) do
-    globals[name] = read_only(host[name])
-end
 globals.coroutine = read_only(coroutine)
 globals.math = read_only(math)
 globals.os = read_only({ clock = host.clock })
@@ -227,7 +224,7 @@ function prelude.dry_run(script, keys, arguments)
     for _, name in ipairs({ "call", "pcall" }) do
         local command = redis[name]
         redis[name] = function(...)
-            while host.must_wait(...) do yield() end
+            if host.must_wait(...) then yield() end
             return command(...)
         end
     end

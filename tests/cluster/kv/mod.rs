@@ -1,6 +1,5 @@
 //! Reads, writes, transactions, TTLs and watches.
 
-mod collections;
 mod encodings;
 mod follower_reads;
 mod large_values;

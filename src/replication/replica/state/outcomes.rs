@@ -29,10 +29,7 @@ struct RecordedOutcome {
 impl RecordedOutcome {
     fn bytes(&self) -> usize {
         let results = if let Outcome::Results(results) = &self.outcome {
-            let reply_bytes = |it: &StepResult| {
-                if let StepResult::Collection(reply, _) = it { reply.bytes() } else { 0 }
-            };
-            size_of_val(&results[..]) + results.iter().map(reply_bytes).sum::<usize>()
+            size_of_val(&results[..])
         } else {
             0
         };
@@ -58,10 +55,8 @@ impl RecordedOutcomes {
         let Some(mut outcome) = change.outcome.clone() else { return };
         if let Outcome::Results(results) = &mut outcome {
             for result in results {
-                match result {
-                    StepResult::Found(value, _) => *value = detach_value(value),
-                    StepResult::Collection(reply, _) => *reply = reply.detached(),
-                    _ => {}
+                if let StepResult::Found(value, _) = result {
+                    *value = detach_value(value);
                 }
             }
         }

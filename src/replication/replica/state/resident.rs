@@ -120,9 +120,7 @@ impl ResidentRows {
             ResidentKey::AbortWatermark
             | ResidentKey::Dependencies
             | ResidentKey::Record(_)
-            | ResidentKey::Lease(_)
-            | ResidentKey::HasPages
-            | ResidentKey::Garbage(_) => {}
+            | ResidentKey::Lease(_) => {}
         }
     }
 

@@ -9,7 +9,6 @@ mod halting;
 mod leaving;
 mod losses;
 mod moves;
-mod notifications;
 mod primary_ack;
 mod recovered;
 mod report_state;

@@ -61,7 +61,6 @@ impl RepeatedCall {
             | Command::Watch { .. }
             | Command::Changes { .. }
             | Command::GetForUpdate { .. }
-            | Command::AwaitChange { .. }
             | Command::Resolve(_)
             | Command::FindLease { .. }
             | Command::LeaseKeys { .. }

@@ -5,7 +5,6 @@
 
 pub mod commits;
 mod lineage;
-pub mod model;
 pub mod primary_only;
 mod probes;
 pub mod semantics;
