@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io;
 use std::path::Path;
 
-use tandem_client::{Error, NotDone};
+use tandem_client::{Error, NotDone, ValueKind};
 use tandem_server::{Exit, print_stderr};
 
 /// The exit code of a failed command, and its error message.
@@ -39,7 +39,11 @@ impl CommandError {
 
 impl From<Error> for CommandError {
     fn from(error: Error) -> CommandError {
-        CommandError { exit: exit_of(&error), message: error.to_string() }
+        let reader = error.found_type().map(|it| format!("; read it with `tandem {}`", reader(it)));
+        CommandError {
+            exit: exit_of(&error),
+            message: error.to_string() + &reader.unwrap_or_default(),
+        }
     }
 }
 
@@ -50,6 +54,18 @@ impl From<io::Error> for CommandError {
             return CommandError { exit: Exit::Success, message: String::new() };
         }
         CommandError { exit: Exit::Usage, message: format!("cannot write the result: {error}") }
+    }
+}
+
+/// The command that reads a value of this type.
+fn reader(kind: ValueKind) -> &'static str {
+    match kind {
+        ValueKind::String => "get",
+        ValueKind::List => "lists get",
+        ValueKind::Hash => "hashes get",
+        ValueKind::Set => "sets get",
+        ValueKind::SortedSet => "zsets get",
+        ValueKind::Stream => "streams get",
     }
 }
 

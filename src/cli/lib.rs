@@ -35,6 +35,7 @@ mod signals;
 #[cfg(test)]
 mod size_limits;
 mod status;
+mod transfer;
 mod unreachable;
 
 use std::env;

@@ -9,6 +9,7 @@ use std::io::{self, Write as _};
 use bytes::Bytes;
 use clap::ValueEnum;
 use serde_json::{Map, Value};
+use tandem_protocol::row::ScannedKey;
 use tandem_protocol::text;
 use tandem_protocol::types::{Position, Revision};
 
@@ -64,6 +65,24 @@ pub fn record(
     }
 }
 
+/// Writes a key that holds a collection. In a table, the column of the value stays empty and the
+/// type follows, so that no reader takes the type for a value.
+pub fn collection(
+    out: &mut impl io::Write,
+    format: OutputFormat,
+    found: &ScannedKey,
+) -> io::Result<()> {
+    let ScannedKey { key, kind, revision, .. } = found;
+    match format {
+        OutputFormat::Json => {
+            let mut object = record_object(key, None, *revision);
+            object.insert("type".to_owned(), kind.name().into());
+            writeln!(out, "{}", Value::from(object))
+        }
+        OutputFormat::Table => writeln!(out, "{}\t\t({kind})", text::escaped(key)),
+    }
+}
+
 /// The JSON object that `record` prints.
 pub fn record_object(key: &[u8], value: Option<&Bytes>, of: Revision) -> Map<String, Value> {
     let mut object = bytes_field("key", key);
@@ -77,16 +96,18 @@ pub fn bytes_field(name: &str, bytes: &[u8]) -> Map<String, Value> {
     let mut object = Map::new();
     match std::str::from_utf8(bytes) {
         Ok(text) => object.insert(name.to_owned(), text.into()),
-        Err(_) => {
-            let mut hex = String::with_capacity(2 * bytes.len());
-            for byte in bytes {
-                // Writing to a string does not fail.
-                let _ = write!(hex, "{byte:02x}");
-            }
-            object.insert(format!("{name}_hex"), hex.into())
-        }
+        Err(_) => object.insert(format!("{name}_hex"), hex(bytes).into()),
     };
     object
+}
+
+pub fn hex(bytes: &[u8]) -> String {
+    let mut hex = String::with_capacity(2 * bytes.len());
+    for byte in bytes {
+        // Writing to a string does not fail.
+        let _ = write!(hex, "{byte:02x}");
+    }
+    hex
 }
 
 /// Formats a revision as `cas --revision` accepts it.

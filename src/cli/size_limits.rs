@@ -184,7 +184,9 @@ fn the_largest_messages_are_sent() {
     wire::encode_peer(&mut buffer, &wire, &message).expect("a copy chunk");
     buffer.clear();
 
-    let answer = Reply::Page { position: Position::default(), records, more: true };
+    let records = records.into_iter().map(Into::into).collect();
+    let answer =
+        Reply::Page { position: Position::default(), records, more: true, keys_only: false };
     wire::encode_reply(&mut buffer, &wire, 1, &answer).expect("a page");
 }
 

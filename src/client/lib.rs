@@ -34,6 +34,7 @@
 //! | Conditional writes | [`Session::cas`], [`Session::update`] |
 //! | TTLs | [`Session::put_with_ttl`], [`Session::get_with_ttl`], [`Session::stat`] |
 //! | List keys | [`Session::scan`], [`Session::scan_keys`] |
+//! | Lists, hashes, sets, sorted sets, streams | [`collections`] |
 //! | Transactions | [`Session::transact`], [`Session::get_many`], [`Session::write_many`] |
 //! | Watches | [`Session::watch`], [`Session::watch_key`] |
 //! | Locks and leases | [`Session::lock`], [`Session::grant_lease`] |
@@ -65,6 +66,7 @@ pub use api::answers::{CasAnswer, Count, Deleted, Item, Read, Write};
 pub use api::atomic::BatchOutcome;
 pub use api::atomic::{WriteBatch, WriteBatchAnswer};
 pub use api::builder::ClientBuilder;
+pub use api::collections;
 pub use api::error::{Error, ErrorKind, Result};
 pub use api::handle::{Client, ReadFrom, Session, WriteTo, block_on};
 pub use api::lease::{AttachAnswer, Lease};
@@ -80,12 +82,14 @@ pub use api::scan::{Scan, ScanOptions};
 pub use api::snapshot::{Piece, Snapshot};
 #[doc(hidden)]
 pub use api::transaction::retry::TransactionAttempts;
+#[doc(hidden)]
+pub use api::transaction::steps::{KeyCheckpoint, MissingData};
 pub use api::transaction::{Commit, CommitError, Transaction};
 #[doc(hidden)]
 pub use api::update::update_answer;
+pub use api::update::{KeyDescription, ReadWithTtl, Stat, UpdateAnswer};
 #[doc(hidden)]
 pub use api::update::{ReadWithTtl as Look, Stat as Measure};
-pub use api::update::{ReadWithTtl, Stat, UpdateAnswer};
 #[doc(hidden)]
 pub use api::watch::RowEvent;
 pub use api::watch::{Watch, WatchEvent, WatchFrom};
@@ -106,6 +110,8 @@ pub use tandem_protocol::message::{
 };
 #[doc(hidden)]
 pub use tandem_protocol::message::{Fate, Lifetime};
+#[doc(inline)]
+pub use tandem_protocol::row::{ScannedKey, ValueKind};
 #[doc(inline)]
 pub use tandem_protocol::session::Waiting;
 #[doc(inline)]

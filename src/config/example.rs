@@ -24,7 +24,7 @@ pub fn loopback_example(name: &str, servers: u16, base_port: u16) -> String {
 [cluster]
 name = "{name}"           # included in every certificate
 key_sets = 64           # number of shards; cannot be changed later
-# hash_tags = true      # co-locate keys that share a {{tag}}, for transactions; cannot be changed
+hash_tags = true        # co-locate keys that share a {{tag}}, for transactions; cannot be changed
 replicas = {replicas}            # replicas per key set; N replicas tolerate N-1 server failures
 min_write_copies = 1    # a key set with fewer replicas rejects writes
 engine = "durable"      # syncs each write to disk before acknowledging it; "memory" uses RAM only

@@ -10,8 +10,12 @@
 //! Nothing here reads a clock or a random source, logs, awaits or touches a file. All iterated
 //! state is in ordered collections, so equal inputs produce equal effects.
 
+pub use tandem_collections as collections;
+
+pub mod blocking;
 pub mod coordinator;
 pub mod cut;
+pub mod database;
 pub mod identity;
 pub mod lateness;
 pub mod limits;

@@ -108,6 +108,10 @@ pub struct ServerLimits {
     pub leases_bytes_max: u32,
     /// Maximum number of index rows that the primary reads, and of keys that it deletes, at once.
     pub index_page_rows_max: u32,
+    /// Maximum number of entries in a page of a collection (rule 53).
+    pub collection_page_entries_max: usize,
+    /// Maximum number of entries of collections that one batch reads by rank.
+    pub collection_read_entries_max: u64,
     /// Maximum number of key sets per heartbeat or beacon, so that the datagram fits in a packet.
     pub datagram_sets_max: usize,
     /// The write floor: a key set with fewer members serves reads and refuses writes.
@@ -164,6 +168,9 @@ impl Default for ServerLimits {
             outcomes_bytes_max: 64 << 20,
             leases_bytes_max: 64 << 20,
             index_page_rows_max: 256,
+            collection_page_entries_max: crate::collections::CollectionLimits::UNLIMITED
+                .page_entries_max,
+            collection_read_entries_max: 65_536,
             datagram_sets_max: 64,
             min_write_copies: 1,
         }

@@ -4,7 +4,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::message::Outcome;
-use crate::row::{Expiration, RowChange};
+use crate::row::{Expiration, RowChange, ValueKind};
+use crate::system::is_notification;
 use crate::types::{
     Change, Epoch, Expiry, Key, LogEntryId, Op, Origin, TransactionChange, Value, Written,
 };
@@ -26,7 +27,7 @@ pub enum EntryChange {
 /// The content of an entry of format 2.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
 pub struct RowsChange {
-    /// The keys are distinct. There may be none.
+    /// The keys are distinct, except those of notifications (rule 56). There may be none.
     pub rows: Vec<RowChange>,
     /// The reply to a retry of the request (rule 49).
     pub outcome: Option<Outcome>,
@@ -51,6 +52,7 @@ pub struct KeyChange<'a> {
     pub expiry: Option<Expiry>,
     /// The expiration that the row stores. It is `Never` unless the entry is `EntryChange::Rows`.
     pub expiration: Expiration,
+    pub kind: ValueKind,
 }
 
 impl From<Change> for EntryChange {
@@ -124,7 +126,16 @@ impl ReplicationLogEntry {
             EntryChange::Several(parts) => parts.len(),
             EntryChange::Rows(change) => change.rows.len(),
         };
-        (0..count).map(|index| self.change_at(index))
+        let has_rows = matches!(self.change, EntryChange::Rows(_));
+        let all = (0..count).map(|index| self.change_at(index));
+        all.filter(move |it| !(has_rows && is_notification(it.key)))
+    }
+
+    /// Returns the rows that are only delivered to watches, and never stored (rule 56).
+    #[inline]
+    pub fn notifications(&self) -> impl Iterator<Item = KeyChange<'_>> {
+        let count = if let EntryChange::Rows(it) = &self.change { it.rows.len() } else { 0 };
+        (0..count).map(|index| self.change_at(index)).filter(|it| is_notification(it.key))
     }
 
     #[inline]
@@ -138,19 +149,19 @@ impl ReplicationLogEntry {
                 (key, value.as_ref(), *expiry)
             }
             EntryChange::Rows(change) => {
-                let RowChange { ref key, ref value, expiration } = change.rows[index];
+                let RowChange { ref key, ref value, expiration, kind } = change.rows[index];
                 let expiry = expiration.deadline();
-                return KeyChange { key, value: value.as_ref(), expiry, expiration };
+                return KeyChange { key, value: value.as_ref(), expiry, expiration, kind };
             }
         };
-        KeyChange { key, value, expiry, expiration: Expiration::Never }
+        KeyChange { key, value, expiry, expiration: Expiration::Never, kind: ValueKind::String }
     }
 
     /// Returns all values in the entry, including those of its outcome.
     pub fn values(&self) -> impl Iterator<Item = &Value> {
         let outcome =
             if let EntryChange::Rows(it) = &self.change { it.outcome.as_ref() } else { None };
-        let written = self.changes().filter_map(|it| it.value);
+        let written = self.changes().chain(self.notifications()).filter_map(|it| it.value);
         written.chain(outcome.into_iter().flat_map(Outcome::values))
     }
 

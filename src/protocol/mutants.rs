@@ -280,6 +280,38 @@ mutants! {
         "a holder renews its lock although the key is no longer attached to its lease";
     TokenIgnoresLossEpoch "token-ignores-loss-epoch"
         "a lock's token omits the loss epoch, so it decreases when a key set is reopened";
+    UncommittedPagesIgnored "uncommitted-pages-ignored"
+        "an operation reads pages from the store although the window has changed them";
+    PagesNotResolved "pages-not-resolved"
+        "a resolution applies the header of a collection without its pages";
+    CollectionIdReused "collection-id-reused"
+        "the ID of a collection omits the op, so a later collection gets it too";
+    HeaderNotValidated "header-not-validated"
+        "the commit of a client transaction does not check the revision of a header";
+    PopNotDeduplicated "pop-not-deduplicated"
+        "the retry of a pop that has committed pops again";
+    PopRefusedWhenFull "pop-refused-when-full"
+        "a full server refuses a pop, because the pop writes pages";
+    GarbageUncommitted "garbage-uncommitted"
+        "pages are deleted before the entry that detached them has committed";
+    GarbageNotResumed "garbage-not-resumed"
+        "a new primary does not delete the garbage of its predecessor";
+    LivePagesDetached "live-pages-detached"
+        "a change of a collection's TTL makes garbage of its pages";
+    OverwrittenNotCollected "overwritten-not-collected"
+        "a plain put does not read the collection that it replaces, so its pages leak";
+    WakeUpLost "wakeup-lost"
+        "a commit does not answer the long polls for its keys";
+    PollMissesChange "poll-misses-change"
+        "a long poll waits although its key has changed since the previous poll";
+    PopAbandoned "pop-abandoned"
+        "a blocked client that leaves keeps its claim on an element, so no other client pops it";
+    MessageOvertakes "message-overtakes"
+        "an intent does not lock its channels, so a later message is delivered first";
+    MessageEvictedSilently "message-evicted-silently"
+        "a subscription continues past messages that were evicted from the history";
+    MessagesNotBackfilled "messages-not-backfilled"
+        "a new replica's watch history lacks the messages, so a failover loses them";
 }
 
 #[cfg(feature = "mutants")]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::database::Database;
 use super::types::{KeySet, ServerId, WorkerId};
 
 /// The key set of a key: `xxh3_64(key) mod count`, seed 0. Part of the stored format: it never
@@ -36,13 +37,13 @@ impl From<u16> for Partitioner {
 }
 
 impl Partitioner {
-    /// The key set of a key.
+    /// The key set of a key. A numbered database is always placed by its tag (rule 57).
     ///
     /// # Panics
     /// If there are no key sets.
     #[must_use]
     pub fn key_set(self, key: &[u8]) -> KeySet {
-        let tag = if self.by_tag { tag(key) } else { None };
+        let tag = if self.by_tag || Database::is_numbered(key) { tag(key) } else { None };
         key_set(tag.unwrap_or(key), self.count)
     }
 }

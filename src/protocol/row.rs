@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::collections::CollectionSummary;
+pub use crate::collections::ValueKind;
 use crate::types::{Expiry, Key, KeySet, Record, Revision, Value};
 
 /// The version of the data that a cluster may write (rule 35).
@@ -86,12 +88,31 @@ impl Expiration {
     }
 }
 
+/// The length that users see: the bytes of a string, or the elements of a collection.
+#[must_use]
+pub fn length_of(kind: ValueKind, value: &Value) -> u64 {
+    if kind.is_collection() {
+        CollectionSummary::of(value).map_or(0, |it| it.len)
+    } else {
+        value.len() as u64
+    }
+}
+
+/// The bytes of a value that count towards a quota. They include a collection's pages.
+#[must_use]
+pub fn stored_bytes(kind: ValueKind, value: &Value) -> u64 {
+    let summary = kind.is_collection().then(|| CollectionSummary::of(value)).flatten();
+    summary.map_or(0, |it| it.bytes).max(value.len() as u64)
+}
+
 /// A row without its key, as a point read returns it.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct StoredValue {
     pub value: Value,
     pub revision: Revision,
     pub expiration: Expiration,
+    /// For a collection, `value` is its header (rule 53).
+    pub kind: ValueKind,
 }
 
 /// A stored row: a user's key, or a system row.
@@ -101,18 +122,27 @@ pub struct Row {
     pub value: Value,
     pub revision: Revision,
     pub expiration: Expiration,
+    /// For a collection, `value` is its header (rule 53).
+    pub kind: ValueKind,
 }
 
 impl Row {
     #[must_use]
-    pub fn new(key: Key, StoredValue { value, revision, expiration }: StoredValue) -> Row {
-        Row { key, value, revision, expiration }
+    pub fn new(key: Key, StoredValue { value, revision, expiration, kind }: StoredValue) -> Row {
+        Row { key, value, revision, expiration, kind }
     }
 
-    /// Converts rows to the records of format 1. Returns `None` if that would drop an expiration.
+    /// Whether a record of format 1 cannot represent the row.
+    #[must_use]
+    pub fn needs_format_2(&self) -> bool {
+        self.expiration != Expiration::Never || self.kind.is_collection()
+    }
+
+    /// Converts rows to the records of format 1. Returns `None` if that would drop an expiration or
+    /// a kind.
     #[must_use]
     pub fn to_records(rows: &[Row]) -> Option<Vec<Record>> {
-        let is_lossless = rows.iter().all(|row| row.expiration == Expiration::Never);
+        let is_lossless = !rows.iter().any(Row::needs_format_2);
         is_lossless.then(|| rows.iter().cloned().map(Record::from).collect())
     }
 
@@ -124,20 +154,52 @@ impl Row {
 }
 
 impl From<Row> for StoredValue {
-    fn from(Row { value, revision, expiration, .. }: Row) -> StoredValue {
-        StoredValue { value, revision, expiration }
+    fn from(Row { value, revision, expiration, kind, .. }: Row) -> StoredValue {
+        StoredValue { value, revision, expiration, kind }
     }
 }
 
 impl From<Record> for Row {
     fn from(Record { key, value, revision }: Record) -> Row {
-        Row { key, value, revision, expiration: Expiration::Never }
+        Row { key, value, revision, expiration: Expiration::Never, kind: ValueKind::String }
     }
 }
 
 impl From<Row> for Record {
     fn from(Row { key, value, revision, .. }: Row) -> Record {
         Record { key, value, revision }
+    }
+}
+
+/// A key of any type, as a scan returns it.
+#[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+pub struct ScannedKey {
+    pub key: Key,
+    /// Empty for a collection, and in a scan without values.
+    pub value: Value,
+    /// The revision of the last change. For a collection, that is the last change of any element.
+    pub revision: Revision,
+    pub kind: ValueKind,
+}
+
+impl From<Row> for ScannedKey {
+    fn from(Row { key, value, revision, kind, .. }: Row) -> ScannedKey {
+        let value = if kind.is_collection() { Value::new() } else { value };
+        ScannedKey { key, value, revision, kind }
+    }
+}
+
+impl From<Record> for ScannedKey {
+    fn from(Record { key, value, revision }: Record) -> ScannedKey {
+        ScannedKey { key, value, revision, kind: ValueKind::String }
+    }
+}
+
+impl ScannedKey {
+    /// Drops the kind, so that a collection looks like an empty string.
+    #[must_use]
+    pub fn into_record(self) -> Record {
+        Record { key: self.key, value: self.value, revision: self.revision }
     }
 }
 
@@ -148,21 +210,28 @@ pub struct RowChange {
     /// `None` for a delete.
     pub value: Option<Value>,
     pub expiration: Expiration,
+    /// For a collection, `value` is its header (rule 53).
+    pub kind: ValueKind,
 }
 
 impl RowChange {
     /// An upper bound on the encoded size of a change, apart from its key and value.
     pub const OVERHEAD_BYTES: usize = 32;
 
-    /// Stores a row that does not expire.
+    /// Stores a string that does not expire.
     #[must_use]
     pub fn put(key: Key, value: Value) -> RowChange {
-        RowChange { key, value: Some(value), expiration: Expiration::Never }
+        RowChange {
+            key,
+            value: Some(value),
+            expiration: Expiration::Never,
+            kind: ValueKind::String,
+        }
     }
 
     #[must_use]
     pub fn delete(key: Key) -> RowChange {
-        RowChange { key, value: None, expiration: Expiration::Never }
+        RowChange { key, value: None, expiration: Expiration::Never, kind: ValueKind::String }
     }
 
     /// An upper bound on the encoded size.

@@ -13,16 +13,23 @@
 //! | `connection/` | one client: buffers, command order, `MULTI`, `WATCH` and subscriptions |
 //! | `commands/` | the command table (`table.rs`) and the argument parsers |
 //! | `execution/` | runs parsed commands against the cluster |
+//! | `pubsub/` | delivers published messages and keyspace notifications |
 //! | `script/` | Lua scripts |
+//! | `introspection/` | `INFO`, `CONFIG`, the list of clients, and statistics |
 
 mod commands;
 mod connection;
 mod execution;
-mod glob;
+mod introspection;
+mod pubsub;
 mod resp;
 mod script;
 mod server;
 
+pub use introspection::monitor::SidecarClientCounts;
+pub use introspection::stats::{RespCommandCounters, SidecarCounters};
 pub use script::DEFAULT_SCRIPT_TIME;
-pub use server::listener::{ListenAddress, ListeningSocket};
+pub use server::listener::{ClientStreamHalves, ListenAddress, ListeningSocket, RespTlsHandshake};
 pub use server::{RespServer, SidecarOptions};
+
+use tandem_protocol::collections::glob;

@@ -1,5 +1,5 @@
-//! HTTPS with rustls: a client for calling other services, and an acceptor for the metrics endpoint
-//! that reloads its certificate.
+//! HTTPS with rustls: a client for calling other services, and an acceptor that reloads its
+//! certificate, for the metrics endpoint and the Redis sidecar.
 
 use std::cell::RefCell;
 use std::fs;
@@ -8,10 +8,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
+use rustls::{RootCertStore, ServerConfig};
 use tandem_net::crypto_provider;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
@@ -86,15 +88,18 @@ fn private_key(path: &Path) -> Result<PrivateKey<'static>, String> {
 pub struct TlsIdentity {
     pub certificate: PathBuf,
     pub key: PathBuf,
+    /// If present, clients need a certificate from one of the CAs in this file.
+    pub client_ca: Option<PathBuf>,
 }
 
 impl TlsIdentity {
     fn contents(&self) -> TlsFileContents {
-        [&self.certificate, &self.key].map(|path| fs::read(path).ok())
+        [Some(&self.certificate), Some(&self.key), self.client_ca.as_ref()]
+            .map(|path| fs::read(path?).ok())
     }
 
     fn load(&self) -> Result<TlsAcceptor, String> {
-        let TlsIdentity { certificate, key } = self;
+        let TlsIdentity { certificate, key, client_ca } = self;
         let wrong = |path: &Path, error: &dyn std::fmt::Display| {
             format!("cannot use {}: {error}", path.display())
         };
@@ -102,16 +107,31 @@ impl TlsIdentity {
         let chain = chain.map_err(|error| wrong(certificate, &error))?;
         let private = PrivateKeyDer::from_pem_slice(&read(key)?);
         let private = private.map_err(|error| wrong(key, &error))?;
+        let verifier = match client_ca {
+            Some(ca) => client_verifier(ca)?,
+            None => WebPkiClientVerifier::no_client_auth(),
+        };
         let config = ServerConfig::builder_with_provider(Arc::new(crypto_provider()))
             .with_safe_default_protocol_versions()
-            .and_then(|it| it.with_no_client_auth().with_single_cert(chain, private))
+            .and_then(|it| it.with_client_cert_verifier(verifier).with_single_cert(chain, private))
             .map_err(|error| wrong(certificate, &error))?;
         Ok(TlsAcceptor::from(Arc::new(config)))
     }
 }
 
-/// The bytes of the certificate file and the key file. Modification times would miss `cp -p`.
-type TlsFileContents = [Option<Vec<u8>>; 2];
+fn client_verifier(ca: &Path) -> Result<Arc<dyn ClientCertVerifier>, String> {
+    let wrong = |error: &dyn std::fmt::Display| format!("cannot use {}: {error}", ca.display());
+    let mut roots = RootCertStore::empty();
+    for root in certificates(ca)? {
+        roots.add(CertificateDer::from(root.der())).map_err(|it| wrong(&it))?;
+    }
+    let builder =
+        WebPkiClientVerifier::builder_with_provider(roots.into(), crypto_provider().into());
+    builder.build().map_err(|it| wrong(&it))
+}
+
+/// The bytes of the files of a `TlsIdentity`. Modification times would miss `cp -p`.
+type TlsFileContents = [Option<Vec<u8>>; 3];
 
 /// A TLS acceptor that reloads its files when they change, and keeps the last valid pair.
 pub struct ReloadingTlsAcceptor {
@@ -150,15 +170,16 @@ impl ReloadingTlsAcceptor {
         let mut loaded = self.loaded.borrow_mut();
         let contents = self.identity.contents();
         if contents != loaded.contents {
+            let file = self.identity.certificate.display();
             match self.identity.load() {
                 Ok(acceptor) => {
-                    tracing::info!("reloaded the [metrics] certificate");
+                    tracing::info!("reloaded the certificate {file}");
                     *loaded = LoadedTlsAcceptor { contents, acceptor, warned: None };
                 }
                 // A renewal may have replaced only one file so far. The next connection retries.
                 Err(error) if loaded.warned.as_ref() != Some(&error) => {
                     tracing::warn!(
-                        "cannot reload the [metrics] certificate; keeping the previous \
+                        "cannot reload the certificate {file}; keeping the previous \
                          certificate: {error}"
                     );
                     loaded.warned = Some(error);
@@ -193,7 +214,8 @@ mod tests {
         };
         write(&certificate, old.cert.pem());
         write(&key, old.signing_key.serialize_pem());
-        let identity = TlsIdentity { certificate: certificate.clone(), key: key.clone() };
+        let identity =
+            TlsIdentity { certificate: certificate.clone(), key: key.clone(), client_ca: None };
         let acceptor = ReloadingTlsAcceptor::new(identity).expect("a matching pair");
         let first = acceptor.acceptor();
         let is_first = || Arc::ptr_eq(acceptor.acceptor().config(), first.config());

@@ -86,7 +86,7 @@ pub fn for_server(
 #[must_use]
 pub fn metrics_tls(config: &ClusterConfig) -> Option<TlsIdentity> {
     let CredentialFiles { certificate, key } = config.metrics_credentials()?.clone();
-    Some(TlsIdentity { certificate, key })
+    Some(TlsIdentity { certificate, key, client_ca: None })
 }
 
 /// The process's metrics address: the configured port plus `offset`.

@@ -14,10 +14,15 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use tandem_protocol::row::{Row, StoredValue};
+use tandem_protocol::system::PAGE_PREFIX;
 use tandem_protocol::types::{ChangedKeys, Op};
 
 /// The size limit of one key set's change log, in bytes of keys and length prefixes.
 pub const CHANGE_LOG_BYTES_MAX: usize = 128 << 10;
+
+/// The limit is this much higher once the key set has written a page of a collection. Such a write
+/// changes a page on each level of one or two trees, and a page's key has about 20 bytes.
+const PAGES_FACTOR: usize = 8;
 
 /// The most bytes of one transaction in a response, excluding its largest record. Every message
 /// that carries changes can hold this much.
@@ -41,6 +46,8 @@ pub struct ChangeLog {
     /// Bytes in all blocks.
     bytes: usize,
     bytes_max: usize,
+    /// Whether `bytes_max` includes `PAGES_FACTOR`.
+    has_pages: bool,
 }
 
 /// Keys of consecutive writes.
@@ -74,12 +81,20 @@ impl ChangeLog {
     /// An empty log for a key set without writes.
     #[must_use]
     pub fn new(bytes_max: usize) -> ChangeLog {
-        ChangeLog { known_from: Op(0), newest: Op(0), blocks: VecDeque::new(), bytes: 0, bytes_max }
+        ChangeLog {
+            known_from: Op(0),
+            newest: Op(0),
+            blocks: VecDeque::new(),
+            bytes: 0,
+            bytes_max,
+            has_pages: false,
+        }
     }
 
     /// Empties the log. Changes up to `at` become unknown.
     pub fn restart(&mut self, at: Op) {
-        *self = ChangeLog { known_from: at, newest: at, ..ChangeLog::new(self.bytes_max) };
+        *self =
+            ChangeLog { known_from: at, newest: at, blocks: VecDeque::new(), bytes: 0, ..*self };
     }
 
     /// Adds the keys that the write of `op` changed.
@@ -89,6 +104,9 @@ impl ChangeLog {
         }
         if op > self.newest.next() {
             self.restart(Op(op.0 - 1));
+        }
+        if !self.has_pages && keys.clone().any(|key| key.starts_with(PAGE_PREFIX)) {
+            (self.has_pages, self.bytes_max) = (true, self.bytes_max.saturating_mul(PAGES_FACTOR));
         }
         // Ops are counted by their keys, so a write without keys is logged like a no-op entry.
         let placeholder = keys.clone().next().is_none().then_some(&[][..]);
@@ -217,7 +235,7 @@ mod tests {
     use std::convert::Infallible;
     use std::iter::once;
 
-    use tandem_protocol::row::Expiration;
+    use tandem_protocol::row::{Expiration, ValueKind};
     use tandem_protocol::types::{Revision, Value};
 
     use super::*;
@@ -279,7 +297,12 @@ mod tests {
         change_log.push(Op(3), once(&b"later"[..]));
         let read = |after, value_bytes| {
             let (value, revision) = (Value::from(vec![0; value_bytes]), Revision::default());
-            let found = StoredValue { value, revision, expiration: Expiration::Never };
+            let found = StoredValue {
+                value,
+                revision,
+                expiration: Expiration::Never,
+                kind: ValueKind::String,
+            };
             let read = |_: &[u8]| Ok::<_, Infallible>(Some(found.clone()));
             let Ok(changes) = change_log.changes(Op(after), Op(3), 64, 256 << 10, read);
             changes.map(|it| (it.through, it.records.len()))
@@ -314,5 +337,16 @@ mod tests {
         change_log.restart(Op(12));
         assert!(ask(&change_log, 8, 9, 9).is_none());
         assert_eq!(ask(&change_log, 12, 12, 9).map(|it| it.deleted.len()), Some(0));
+    }
+
+    #[test]
+    fn pages_raise_the_limit() {
+        let retained = |key: &[u8]| {
+            let mut change_log = ChangeLog::new(BLOCKS * 100);
+            (1..=10_000).for_each(|op| change_log.push(Op(op), std::iter::once(key)));
+            10_000 - change_log.known_from.0
+        };
+        let page = [PAGE_PREFIX, b"123456"].concat();
+        assert!(retained(&page) > 7 * retained(&vec![b'k'; page.len()]));
     }
 }

@@ -29,7 +29,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use hashbrown::HashTable;
-use tandem_protocol::row::{Expiration, Row, StoredValue};
+use tandem_protocol::row::{Expiration, Row, StoredValue, ValueKind};
 use tandem_protocol::space::DataSize;
 use tandem_protocol::system::is_system;
 use tandem_protocol::types::{
@@ -208,7 +208,7 @@ impl MemoryEngine {
     pub fn get(&self, set: KeySet, key: &[u8]) -> Option<StoredValue> {
         let stored = self.contents(set).find(key)?;
         let (revision, expiration) = (stored.revision(), stored.expiration());
-        Some(StoredValue { value: stored.value(), revision, expiration })
+        Some(StoredValue { value: stored.value(), revision, expiration, kind: stored.kind() })
     }
 
     /// The records with `after < key` that start with `prefix`, in key order, up to `size`. Every
@@ -242,6 +242,7 @@ impl MemoryEngine {
                 value: if size.keys_only { Value::new() } else { stored.value() },
                 revision: stored.revision(),
                 expiration: stored.expiration(),
+                kind: stored.kind(),
             });
         }
         page
@@ -279,13 +280,13 @@ impl MemoryEngine {
     ) {
         let contents = self.contents_mut(set);
         contents.change_log.push(revision.op, entry.changes().map(|it| &it.key[..]));
-        for KeyChange { key, value, expiration, .. } in entry.changes() {
+        for KeyChange { key, value, expiration, kind, .. } in entry.changes() {
             if keep_tombstone && contents.revision(key).is_some_and(|existing| revision <= existing)
             {
                 continue;
             }
             match value {
-                Some(value) => contents.put(key, value, revision, expiration),
+                Some(value) => contents.put(key, value, revision, expiration, kind),
                 None => {
                     contents.delete(key);
                     if keep_tombstone {
@@ -314,7 +315,13 @@ impl MemoryEngine {
         for record in records.iter().filter(|record| range.contains(&record.key)) {
             // Any record that remains in the range is newer than the chunk.
             if contents.revision(&record.key).is_none() {
-                contents.put(&record.key, &record.value, record.revision, record.expiration);
+                contents.put(
+                    &record.key,
+                    &record.value,
+                    record.revision,
+                    record.expiration,
+                    record.kind,
+                );
             }
         }
     }
@@ -332,7 +339,13 @@ impl MemoryEngine {
         contents.change_log.forget(read_at.op);
         for record in records {
             if contents.is_outdated(&record.key, read_at) {
-                contents.put(&record.key, &record.value, record.revision, record.expiration);
+                contents.put(
+                    &record.key,
+                    &record.value,
+                    record.revision,
+                    record.expiration,
+                    record.kind,
+                );
             }
         }
         for key in deleted {
@@ -390,7 +403,14 @@ impl InMemoryKeySet {
         record.or_else(|| self.tombstones.get(key).copied())
     }
 
-    fn put(&mut self, key: &[u8], value: &Value, revision: Revision, expiration: Expiration) {
+    fn put(
+        &mut self,
+        key: &[u8],
+        value: &Value,
+        revision: Revision,
+        expiration: Expiration,
+        kind: ValueKind,
+    ) {
         if !self.tombstones.is_empty() {
             self.tombstones.remove(key);
         }
@@ -399,10 +419,10 @@ impl InMemoryKeySet {
         if let Some(&slot) = self.table.find(hash(key), |&slot| slots.get(slot).key() == key) {
             let present = &mut slots.slots[slot as usize];
             self.stats.bytes -= present.length();
-            return present.replace(key, value, revision, expiration);
+            return present.replace(key, value, revision, expiration, kind);
         }
         self.stats.keys += u64::from(!is_system(key));
-        let slot = slots.put(StoredRecord::new(key, value, revision, expiration));
+        let slot = slots.put(StoredRecord::new(key, value, revision, expiration, kind));
         self.table.insert_unique(hash(key), slot, |&slot| hash(slots.get(slot).key()));
         self.index.insert(slot, slots);
     }
@@ -445,10 +465,16 @@ impl InMemoryKeySet {
     }
 
     /// The records in key order. `Eq` and `Hash` use these, and not the slot layout.
-    fn stored(&self) -> impl Iterator<Item = (&[u8], &[u8], Revision, Expiration)> {
+    fn stored(&self) -> impl Iterator<Item = (&[u8], &[u8], Revision, Expiration, ValueKind)> {
         let all = self.from(Bound::Unbounded);
         all.map(|stored| {
-            (stored.key(), stored.value_bytes(), stored.revision(), stored.expiration())
+            (
+                stored.key(),
+                stored.value_bytes(),
+                stored.revision(),
+                stored.expiration(),
+                stored.kind(),
+            )
         })
     }
 }

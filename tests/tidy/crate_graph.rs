@@ -8,12 +8,19 @@ use super::source::SourceFile;
 use super::{Finding, Rule};
 
 /// The directories of the crates that do no I/O. `tools/lib.sh` lists those in `src/` too.
-pub const PURE_CRATES: &[&str] =
-    &["src/protocol/", "src/replication/", "src/metaserver/", "src/store/", "tools/crates/sim/"];
+pub const PURE_CRATES: &[&str] = &[
+    "src/collections/",
+    "src/protocol/",
+    "src/replication/",
+    "src/metaserver/",
+    "src/store/",
+    "tools/crates/sim/",
+];
 
 /// Each crate's directory, and the workspace crates that it may depend on.
 const LAYERS: &[(&str, &str)] = &[
-    ("src/protocol/", ""),
+    ("src/collections/", ""),
+    ("src/protocol/", "collections"),
     ("src/replication/", "protocol"),
     ("src/metaserver/", "protocol"),
     ("src/store/", "protocol replication"),

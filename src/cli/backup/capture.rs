@@ -22,7 +22,6 @@ use tandem_os::clock;
 use tandem_protocol::cut::{Cut, DependencyGraph, ResidentState};
 use tandem_protocol::message::{ChangeEvent, Command, Reply, SetRevision};
 use tandem_protocol::row::FormatVersion;
-use tandem_protocol::system::is_system;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Expiry, Key, KeySet, Op, Position};
 use tandem_server::Exit;
@@ -30,7 +29,7 @@ use tandem_server::Exit;
 use super::file::BackupFileWriter;
 use super::manifest::{ManifestKeySet, path_of};
 use super::positions::{commit_points, unexpected_reply};
-use super::row::SavedRow;
+use super::row::{SavedRow, is_saved};
 use super::system::SystemRows;
 use super::take::{BackupJob, read_failure};
 use super::{THREADS_MAX, in_parallel, threads_under_load};
@@ -141,7 +140,7 @@ impl KeySetCapture {
     ) -> Result<(), CommandError> {
         let rows = changes.into_iter().filter_map(|it| {
             resident.on_change(self.set, &it.key, it.value.as_ref());
-            (!is_system(&it.key)).then(|| SavedRow::new(it.key, it.value, it.ttl_ms, it.lease))
+            is_saved(&it.key).then(|| SavedRow::new(it.key, it.value, it.kind, it.ttl_ms, it.lease))
         });
         self.file.write_rows(rows).map_err(|error| self.unwritable(&error))
     }

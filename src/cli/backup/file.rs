@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tandem_os::scheduler::yield_cpu;
-use tandem_protocol::row::FormatVersion;
+use tandem_protocol::row::{FormatVersion, ValueKind};
 use tandem_protocol::types::{Key, KeySet, Record, Revision};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -69,8 +69,9 @@ impl BackupBlock {
             BackupBlock::Changes { records, deleted } => (Vec::new(), records, deleted),
             BackupBlock::Ttls(_) | BackupBlock::End { .. } => Default::default(),
         };
-        let records =
-            records.into_iter().map(|it| SavedRow::new(it.key, Some(it.value), None, None));
+        let records = records
+            .into_iter()
+            .map(|it| SavedRow::new(it.key, Some(it.value), ValueKind::String, None, None));
         rows.into_iter().chain(records).chain(deleted.into_iter().map(SavedRow::delete))
     }
 }

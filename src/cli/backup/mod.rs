@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   DIR/manifest.json     the cluster ID, and the revision of each key set; written last
-//!   DIR/set-00000.tandem  the keys of one key set, in checksummed blocks
+//!   DIR/set-00000.tandem  the keys and pages of one key set, in checksummed blocks
 //!   DIR/system.tandem     at format 2: the leases, and the intents of undecided transactions
 //! ```
 //!
@@ -11,6 +11,7 @@
 
 pub mod archive;
 mod capture;
+pub mod collections;
 pub mod file;
 mod format1;
 pub mod manifest;

@@ -5,15 +5,21 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
 use tandem_protocol::placement::Partitioner;
-use tandem_protocol::types::{Key, KeySet};
+use tandem_protocol::row::ValueKind;
+use tandem_protocol::system::PageKey;
+use tandem_protocol::types::{Key, KeySet, Value};
 use xxhash_rust::xxh3::Xxh3;
 
+use super::collections::{self, paged_id, spool_pages};
 use super::file::{BackupBlock, BackupFileReader};
 use super::manifest::{BackupManifest, ManifestKeySet};
+use super::replay::BlockStream;
 use super::row::{LiveLeases, SavedRow};
 use super::system::SystemRows;
 use super::{damaged, in_parallel, progress_bar};
 use crate::failure::CommandError;
+use crate::transfer::local::CollectionView;
+use crate::transfer::spool::PageSpool;
 
 const BAR: &str = "{bar:40} {bytes}/{total_bytes} read, {bytes_per_sec}, {eta} left";
 
@@ -21,10 +27,18 @@ const BAR: &str = "{bar:40} {bytes}/{total_bytes} read, {bytes_per_sec}, {eta} l
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BackupContentSummary {
     pub keys: u64,
-    /// The total length of all keys and values.
+    /// The total length of all keys and values, and of the entries of collections.
     pub bytes: u64,
     /// The sum of the records' hashes.
     pub digest: u128,
+}
+
+/// The latest version of a key.
+enum VerifiedValue {
+    /// Its size and its hash.
+    Summarized(u64, u128),
+    /// A collection whose pages are still to be read, and its header.
+    Paged(ValueKind, Value),
 }
 
 /// Checks every file of the backup in `directory`.
@@ -49,7 +63,8 @@ pub fn verify_backup(
     result.map(|()| total.into_inner().unwrap_or_else(PoisonError::into_inner))
 }
 
-/// Checks the checksum of every block, and that every key belongs to this key set.
+/// Checks the checksum of every block, that every key belongs to this key set, and that every
+/// collection is complete.
 fn check_set(
     directory: &Path,
     partitioner: Partitioner,
@@ -59,13 +74,15 @@ fn check_set(
     let (path, set) = (file.path(directory), KeySet(file.set));
     let corrupt = |why: &str| damaged(format!("the backup is damaged: {} {why}", path.display()));
     let mut reader = BackupFileReader::open(path.clone(), set)?;
-    let mut keys: BTreeMap<Key, (u64, u128)> = BTreeMap::new();
+    let mut keys: BTreeMap<Key, VerifiedValue> = BTreeMap::new();
+    let no_pages = PageSpool::default();
     loop {
         match reader.next()?.0 {
             block @ (BackupBlock::Records(_)
             | BackupBlock::Changes { .. }
             | BackupBlock::Rows(_)) => {
-                for SavedRow { key, value, .. } in block.into_rows().map(|it| it.restored(leases)) {
+                let rows = block.into_rows().filter(|it| PageKey::decode(&it.key).is_none());
+                for SavedRow { key, value, kind, .. } in rows.map(|it| it.restored(leases)) {
                     let Some(value) = value else {
                         keys.remove(&key);
                         continue;
@@ -73,8 +90,13 @@ fn check_set(
                     if partitioner.key_set(&key) != set {
                         return Err(corrupt("contains a key from another key set"));
                     }
-                    let summary = ((key.len() + value.len()) as u64, hash(&key, &value));
-                    keys.insert(key, summary);
+                    let verified = if kind.is_collection() && paged_id(&value).is_some() {
+                        VerifiedValue::Paged(kind, value)
+                    } else {
+                        let (bytes, hash) = summarize(&key, kind, value, &no_pages)?;
+                        VerifiedValue::Summarized(bytes, hash)
+                    };
+                    keys.insert(key, verified);
                 }
             }
             BackupBlock::Ttls(ttls) => {
@@ -87,18 +109,41 @@ fn check_set(
                     return Err(corrupt("does not have the revision recorded in the manifest"));
                 }
                 reader.end()?;
-                let empty = BackupContentSummary {
-                    keys: keys.len() as u64,
-                    ..BackupContentSummary::default()
-                };
-                return Ok(keys.values().fold(empty, |sum, &(bytes, hash)| BackupContentSummary {
-                    bytes: sum.bytes + bytes,
-                    digest: sum.digest.wrapping_add(hash),
-                    ..sum
-                }));
+                break;
             }
         }
     }
+    let headers = keys.values().filter_map(|it| match it {
+        VerifiedValue::Paged(_, header) => Some(header),
+        VerifiedValue::Summarized(..) => None,
+    });
+    let source = BlockStream::new(BackupFileReader::open(path, set)?, file, None, leases)?;
+    let pages = spool_pages(source, headers)?;
+    let mut total = BackupContentSummary::default();
+    for (key, verified) in keys {
+        let (bytes, hash) = match verified {
+            VerifiedValue::Summarized(bytes, hash) => (bytes, hash),
+            VerifiedValue::Paged(kind, header) => summarize(&key, kind, header, &pages)?,
+        };
+        total.keys += 1;
+        total.bytes += bytes;
+        total.digest = total.digest.wrapping_add(hash);
+    }
+    Ok(total)
+}
+
+/// The size and the hash of a key and its content.
+fn summarize(
+    key: &Key,
+    kind: ValueKind,
+    value: Value,
+    pages: &PageSpool,
+) -> Result<(u64, u128), CommandError> {
+    if !kind.is_collection() {
+        return Ok(((key.len() + value.len()) as u64, hash(key, &value)));
+    }
+    let digest = collections::check(key, &CollectionView { kind, header: value, pages })?;
+    Ok((key.len() as u64 + digest.bytes, hash(key, &digest.hash.to_le_bytes())))
 }
 
 fn hash(key: &[u8], value: &[u8]) -> u128 {

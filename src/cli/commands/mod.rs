@@ -5,6 +5,7 @@
 
 mod admin;
 mod cas;
+mod collections;
 mod completions;
 mod count;
 mod delete;
@@ -20,6 +21,7 @@ mod manual;
 mod put;
 mod rebuild;
 mod scan;
+mod stat;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -32,6 +34,7 @@ mod watch;
 use crate::command::CommandEntry;
 
 const KEYS: &str = "Keys";
+const COLLECTIONS: &str = "Collections";
 const COORDINATION: &str = "Coordination";
 const TRANSFER: &str = "Import and export";
 const CLUSTER: &str = "Cluster";
@@ -45,9 +48,15 @@ pub const COMMANDS: &[CommandEntry] = &[
     CommandEntry::command::<cas::Args>("cas").under(KEYS),
     CommandEntry::command::<incr::Args>("incr").under(KEYS),
     CommandEntry::command::<ttl::Args>("ttl").under(KEYS),
+    CommandEntry::command::<stat::Args>("stat").under(KEYS),
     CommandEntry::command::<txn::Args>("txn").under(KEYS),
     CommandEntry::command::<scan::Args>("scan").under(KEYS),
     CommandEntry::command::<count::Args>("count").under(KEYS),
+    CommandEntry::command::<collections::lists::Args>("lists").under(COLLECTIONS),
+    CommandEntry::command::<collections::hashes::Args>("hashes").under(COLLECTIONS),
+    CommandEntry::command::<collections::sets::Args>("sets").under(COLLECTIONS),
+    CommandEntry::command::<collections::sorted_sets::Args>("zsets").under(COLLECTIONS),
+    CommandEntry::command::<collections::streams::Args>("streams").under(COLLECTIONS),
     CommandEntry::command::<watch::Args>("watch").under(COORDINATION),
     CommandEntry::group::<lease::Args>("lease", lease::COMMANDS).under(COORDINATION),
     CommandEntry::command::<lock::Args>("lock").under(COORDINATION),

@@ -3,7 +3,6 @@
 use std::io::{self, Write};
 
 use bytes::Bytes;
-use indicatif::ProgressBar;
 use tandem_client::{ScanOptions, block_on};
 use tandem_server::Exit;
 
@@ -12,14 +11,14 @@ use crate::command::{
 };
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::output;
+use crate::output::{self, OutputFormat};
 use crate::parser::globals::GlobalOptions;
 use crate::parser::options::KeyPrefixArgs;
 
 /// List keys and values in key order.
 ///
 /// Keys are fetched in pages. Each page is consistent within its key set, but the scan as a
-/// whole is not a snapshot.
+/// whole is not a snapshot. A collection is listed with its type instead of a value.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -64,17 +63,6 @@ impl ClientTask for ScanTask {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        self.print(context, &ProgressBar::hidden())
-    }
-}
-
-impl ScanTask {
-    /// Prints a line for each key, and counts the keys in `progress`.
-    pub(super) fn print(
-        &self,
-        context: &CommandContext,
-        progress: &ProgressBar,
-    ) -> Result<Exit, CommandError> {
         let ScanTask { ref prefix, limit, keys_only } = *self;
         let mut left = limit.unwrap_or(u64::MAX);
         let page_items_max = ScanOptions::default().page_items_max;
@@ -89,11 +77,15 @@ impl ScanTask {
         };
         let mut out = io::BufWriter::new(io::stdout().lock());
         while left > 0 {
-            let Some(record) = block_on(scan.next())? else { break };
+            let Some(record) = block_on(scan.next_key())? else { break };
             left -= 1;
-            let value = (!keys_only).then_some(&record.value);
-            output::record(&mut out, context.format, &record.key, value, record.revision)?;
-            progress.inc(1);
+            let shows_type = !keys_only || context.format == OutputFormat::Json;
+            if record.kind.is_collection() && shows_type {
+                output::collection(&mut out, context.format, &record)?;
+            } else {
+                let value = (!keys_only).then_some(&record.value);
+                output::record(&mut out, context.format, &record.key, value, record.revision)?;
+            }
         }
         out.flush()?;
         Ok(Exit::Success)

@@ -62,6 +62,8 @@ fn import(path: &str, prefix: impl Into<Bytes>) -> String {
         layout: ImportTextFormat::Detect,
         encoding: None,
         leased: LeasedKeyPolicy::Refuse,
+        server: None,
+        skips_unsupported: false,
     })
 }
 

@@ -59,6 +59,7 @@ Examples:
 Output:
   Each line has an event type (put, delete or present), the key and the value,
   separated by tabs. With -o json, each line is a JSON object.
+  For a collection, the value is empty and the type follows.
   A restart event means that changes were missed; the reason is printed on
   standard error. Discard the earlier events: all existing keys follow.";
 
@@ -192,14 +193,33 @@ fn write(format: OutputFormat, event: &WatchEvent) -> io::Result<()> {
         WatchEvent::Present { key, value, revision } => {
             ("present", Some(key), Some(value), Some(*revision))
         }
+        WatchEvent::CollectionChanged { key, revision, .. } => {
+            ("put", Some(key), None, Some(*revision))
+        }
+        WatchEvent::CollectionPresent { key, revision, .. } => {
+            ("present", Some(key), None, Some(*revision))
+        }
         WatchEvent::Restarted => ("restart", None, None, None),
         _ => return Ok(()),
     };
+    let collection = match event {
+        WatchEvent::CollectionChanged { kind, .. } | WatchEvent::CollectionPresent { kind, .. } => {
+            Some(kind.name())
+        }
+        _ => None,
+    };
     match format {
-        OutputFormat::Json => writeln!(out, "{}", object(kind, key, value, revision))?,
+        OutputFormat::Json => {
+            let mut object = object(kind, key, value, revision);
+            if let Some(name) = collection {
+                object["type"] = name.into();
+            }
+            writeln!(out, "{object}")?;
+        }
         OutputFormat::Table => {
             let parts = [key, value].into_iter().flatten();
             let parts = parts.map(|it| format!("\t{}", text::escaped(it)));
+            let parts = parts.chain(collection.map(|name| format!("\t\t({name})")));
             writeln!(out, "{kind}{}", parts.collect::<String>())?;
         }
     }

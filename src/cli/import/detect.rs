@@ -22,12 +22,14 @@ pub struct ImportReadOptions {
     pub leased: LeasedKeyPolicy,
     /// The maximum length of one record in the text.
     pub length_max: usize,
+    /// The maximum length of an element of a collection.
+    pub element_bytes_max: usize,
 }
 
 /// # Errors
 /// The start of the text shows that it cannot be imported with these options.
 pub fn items(text: PeekedInput<'_>, options: ImportReadOptions) -> Result<ImportItems<'_>, String> {
-    let ImportReadOptions { layout, encoding, leased, length_max } = options;
+    let ImportReadOptions { layout, encoding, leased, length_max, element_bytes_max } = options;
     if layout == ImportTextFormat::Verbatim {
         return Ok(item::items(VerbatimLineReader(ImportTextScanner::new(
             text.all,
@@ -40,7 +42,9 @@ pub fn items(text: PeekedInput<'_>, options: ImportReadOptions) -> Result<Import
     let dialect = match layout {
         ImportTextFormat::Csv(Some(separator)) => TableDialect::Csv { separator },
         ImportTextFormat::Csv(None) => TableDialect::Csv { separator: csv::separator_of(&head)? },
-        _ if is_json(&head) => return Ok(item::items(JsonImportReader::new(from, leased))),
+        _ if is_json(&head) => {
+            return Ok(item::items(JsonImportReader::new(from, leased, element_bytes_max)));
+        }
         _ if is_quoted_table(&head) => {
             return Err(format!("it {QUOTED}, or --verbatim to store the quotes"));
         }

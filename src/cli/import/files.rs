@@ -35,8 +35,9 @@ pub fn with_redis_warning(items: ImportItems<'_>) -> ImportItems<'_> {
             {
                 has_warned = true;
                 let key = tandem_protocol::text::in_quotes(key);
-                let message =
-                    format!("{key} is stored as one value; it is a Redis file, {REDIS_ADVICE}");
+                let message = format!(
+                    "{key} is stored as one value; it is a Redis file, so import it separately"
+                );
                 Some(Ok(ImportItem::Note(message)))
             }
             _ => None,
@@ -137,6 +138,7 @@ mod tests {
         let (mut keys, mut missing) = (Vec::new(), Vec::new());
         for item in items(root, 4) {
             match item {
+                Ok(ImportItem::Collection(_)) => unreachable!("a file is a string"),
                 Ok(ImportItem::Record(ImportRecord { key, value, .. })) => {
                     keys.push(format!("{}={}", key.escape_ascii(), value.escape_ascii()));
                 }

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::transfer::local::LocalCollection;
+
 /// Notes beyond this many topics are dropped, because the input chooses some of the topics.
 const TOPICS_MAX: usize = 20;
 
-#[derive(Debug, Eq, PartialEq)]
 pub enum ImportItem {
     Record(ImportRecord),
+    Collection(Box<ImportCollection>),
     /// A warning that does not change the exit code.
     Note(String),
     /// Data that is not imported. The import continues, and fails at the end.
@@ -21,6 +23,13 @@ pub enum ImportItem {
 pub struct ImportRecord {
     pub key: Bytes,
     pub value: Bytes,
+    pub ttl: Option<Duration>,
+}
+
+/// A complete collection, which is not empty.
+pub struct ImportCollection {
+    pub key: Bytes,
+    pub content: LocalCollection,
     pub ttl: Option<Duration>,
 }
 

@@ -5,6 +5,7 @@
 //!                                  +--csv--+           |
 //!   text -------decoding--scanner--+-------+--table----+--> items
 //!                                  +--json-------------+
+//!   server --live--> RDB file --rdb--------------------+
 //! ```
 //!
 //! Every format is streamed: memory use depends on the longest record, not on the file.
@@ -16,6 +17,8 @@ pub mod files;
 mod header;
 pub mod item;
 mod json;
+pub mod live;
+pub mod rdb;
 mod scanner;
 pub mod signature;
 mod table;
@@ -64,13 +67,14 @@ pub fn records(
     layout: ImportTextFormat,
 ) -> impl Iterator<Item = Result<(Bytes, Bytes), String>> {
     let length_max = text.len() + LINE_OVERHEAD_BYTES;
+    let (leased, element_bytes_max) = (LeasedKeyPolicy::Keep, usize::MAX);
     let reading =
-        ImportReadOptions { layout, encoding: None, leased: LeasedKeyPolicy::Keep, length_max };
+        ImportReadOptions { layout, encoding: None, leased, length_max, element_bytes_max };
     let items = detect::items(PeekedInput::raw(text), reading);
     let items = items.unwrap_or_else(|message| Box::new(std::iter::once(Err(message))));
     items.filter_map(|item| match item {
         Ok(ImportItem::Record(ImportRecord { key, value, .. })) => Some(Ok((key, value))),
-        Ok(ImportItem::Note(_) | ImportItem::Missing(_)) => None,
+        Ok(ImportItem::Collection(_) | ImportItem::Note(_) | ImportItem::Missing(_)) => None,
         Err(message) => Some(Err(message)),
     })
 }

@@ -4,11 +4,9 @@
 /// The magic number of bbolt, after the 16-byte header of its first page.
 const BBOLT: &[u8] = &[0xed, 0xda, 0x0c, 0xed];
 
-/// The advice for Redis's persistence files. Replaying an append-only file through a sidecar would
-/// lose data: it may use several databases, transactions across key sets, and a base file in RDB
-/// format.
-pub const REDIS_ADVICE: &str = "which import cannot read: load it into Redis, and export \
-    the keys as JSON lines such as {\"key\": \"a\", \"value\": \"1\", \"ttl\": 60}";
+/// The advice for an append-only file. Its commands would have to be replayed by their own server.
+pub const REDIS_ADVICE: &str = "which import cannot read: load it into Redis, and import from \
+    that server with `tandem import redis://HOST`";
 
 /// Whether `head` is the start of an RDB file or an append-only file.
 pub fn is_redis(head: &[u8]) -> bool {
@@ -16,10 +14,10 @@ pub fn is_redis(head: &[u8]) -> bool {
 }
 
 /// # Errors
-/// `head` is the start of another database's file. No option makes such a file importable.
+/// `head` is the start of another database's file.
 pub fn refuse_database(head: &[u8]) -> Result<(), String> {
     let message = if is_rdb(head) {
-        &format!("it is a Redis RDB file, {REDIS_ADVICE}")
+        "it is a Redis RDB file, not text: import it without --csv, --encoding and --verbatim"
     } else if has_at(head, 16, BBOLT) {
         "it is an etcd snapshot or another bbolt database: import the output of `etcdctl get '' \
          --prefix -w json`"
@@ -61,7 +59,7 @@ fn has_at(head: &[u8], offset: usize, magic: &[u8]) -> bool {
 }
 
 /// `REDIS0011` or `VALKEY080`, and then an opcode, which no UTF-8 text can contain.
-fn is_rdb(head: &[u8]) -> bool {
+pub fn is_rdb(head: &[u8]) -> bool {
     let Some((magic, [0xf5..=0xff, ..])) = head.split_at_checked(9) else { return false };
     let version = magic.strip_prefix(b"REDIS").or_else(|| magic.strip_prefix(b"VALKEY"));
     version.is_some_and(|digits| digits.iter().all(u8::is_ascii_digit))

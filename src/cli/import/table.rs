@@ -1,6 +1,7 @@
 //! Reads records from rows of cells: tab-separated lines, as `export` prints them, or CSV.
 
 use bytes::Bytes;
+use tandem_protocol::row::ValueKind;
 use tandem_protocol::text;
 
 use super::csv;
@@ -153,6 +154,15 @@ impl<'a> CsvOrTsvReader<'a> {
             && columns == ColumnPositions::DEFAULT
             && cells.len() > 2
         {
+            let is_type =
+                |kind: &ValueKind| kind.is_collection() && cells[2] == format!("({kind})");
+            if cells.len() == 3 && cells[1].is_empty() && ValueKind::ALL.iter().any(is_type) {
+                return Err(
+                    "lists a collection without its elements, as `scan` does: use `export \
+                            -o json`"
+                        .to_owned(),
+                );
+            }
             let message = "has more than two columns: everything after the first tab is the value";
             out.note_once("wide", || at(line, message));
             let value = cells.split_off(1).join("\t");

@@ -101,6 +101,7 @@ impl ErrorContext {
                 ("get", key)
             }
             Command::Stat { key } => ("stat", key),
+            Command::AwaitChange { key, .. } => ("wait for", key),
             Command::Put { key, .. } | Command::PutWithTtl { key, .. } => ("put", key),
             Command::Delete { key } => ("delete", key),
             Command::Cas { key, .. } | Command::CasWithTtl { key, .. } => ("cas", key),

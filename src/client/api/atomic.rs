@@ -190,6 +190,7 @@ pub(crate) fn found_item(subject: &ErrorContext, result: StepResult) -> Result<O
         StepResult::Found(value, metadata) if let Some(revision) = metadata.revision => {
             Ok(Some(Item { value, revision }))
         }
+        StepResult::WrongKind(metadata) => Err(Error::wrong_kind(subject.what(), metadata.kind)),
         _ => subject.unexpected_reply(),
     }
 }

@@ -3,7 +3,8 @@
 use std::fmt;
 
 use tandem_protocol::message::{Refusal, Rejection};
-use tandem_protocol::session::Waiting;
+use tandem_protocol::row::ValueKind;
+use tandem_protocol::session::{NotDoneReason, Waiting};
 use tandem_protocol::text;
 use tandem_protocol::types::Position;
 
@@ -85,6 +86,8 @@ pub enum ErrorKind {
     ReservedKey,
     /// The key set has too many leases, locks and lock waiters.
     TooManyLeases,
+    /// The key holds another type of value than the operation needs: for example, `get` of a list.
+    WrongType,
 }
 
 impl ErrorKind {
@@ -106,6 +109,7 @@ impl ErrorKind {
             | Refusal::TooManySteps { .. } => ErrorKind::ValueTooLarge,
             Refusal::TooManyTtls { .. } => ErrorKind::TooManyTtls,
             Refusal::TooManyLeases { .. } => ErrorKind::TooManyLeases,
+            Refusal::WrongKind { .. } => ErrorKind::WrongType,
             Refusal::Lost => ErrorKind::DataLost,
             Refusal::Malformed | Refusal::UnknownSet => ErrorKind::InvalidRequest,
             Refusal::ReservedKey => ErrorKind::ReservedKey,
@@ -157,6 +161,12 @@ impl Error {
         }
     }
 
+    /// Returns the type that the key holds, for [`ErrorKind::WrongType`].
+    #[must_use]
+    pub fn found_type(&self) -> Option<ValueKind> {
+        if let Refusal::WrongKind { kind } = self.refusal()? { Some(kind) } else { None }
+    }
+
     /// Whether the operation was refused because the cluster is at format 1, or a server is too old
     /// for it.
     #[doc(hidden)]
@@ -172,6 +182,10 @@ impl Error {
     pub fn transaction_limit(&self) -> Option<&str> {
         let Error::NotDone { what, .. } = self else { return None };
         what.strip_prefix(OVERSIZED_TRANSACTION).map(str::trim_start)
+    }
+
+    pub(crate) fn wrong_kind(what: String, kind: ValueKind) -> Error {
+        Error::NotDone { what, why: NotDoneReason::Refused(Refusal::WrongKind { kind }).into() }
     }
 
     /// Whether a retry found its condition unmet, while an earlier attempt is unanswered.
@@ -370,6 +384,7 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
             "the cluster is at format 1; an administrator can run `tandem admin finalize-format`",
         ),
         Refusal::ReservedKey => f.write_str(r"keys that start with \0tandem{ are reserved"),
+        Refusal::WrongKind { kind } => write!(f, "wrong type: the key holds a {kind}"),
         Refusal::UnknownSet => f.write_str("the key set does not exist"),
         Refusal::Unsupported => {
             f.write_str("the server does not support this operation; upgrade the servers")

@@ -365,7 +365,9 @@ impl Session {
 
     /// The client's session for renewals and long polls, with the timeout of this handle. Thousands
     /// of leases therefore leave the application's limit of operations in flight untouched.
-    pub(crate) fn for_background(&self) -> Session {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_background(&self) -> Session {
         let client = &self.open.client;
         let open = || client.open_slot(SessionPurpose::Background);
         let slot = *client.shared.background_slot.get_or_init(open);

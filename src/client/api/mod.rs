@@ -4,6 +4,7 @@
 pub(crate) mod answers;
 pub(crate) mod atomic;
 pub(crate) mod builder;
+pub mod collections;
 pub(crate) mod error;
 pub(crate) mod format;
 pub(crate) mod handle;

@@ -13,9 +13,10 @@ use std::collections::{BinaryHeap, VecDeque};
 
 use bytes::Bytes;
 use tandem_protocol::message::{Command, Reply};
+use tandem_protocol::row::ScannedKey;
 use tandem_protocol::types::{Key, KeySet, Record};
 
-use super::error::{Error, Result};
+use super::error::{Error, Result, describe};
 use super::handle::Session;
 use crate::compat::NotDone;
 
@@ -43,7 +44,7 @@ impl Default for ScanOptions {
 /// The scan's progress in one key set.
 #[derive(Debug)]
 struct KeySetScanCursor {
-    records: VecDeque<Record>,
+    records: VecDeque<ScannedKey>,
     /// The first key of a page that was dropped.
     next: Option<Key>,
     after: Option<Key>,
@@ -64,6 +65,8 @@ pub struct Scan {
     unknown: VecDeque<KeySet>,
     /// The total size of the buffered records.
     held: usize,
+    /// The collection at which `next` has stopped.
+    refused: Option<ScannedKey>,
 }
 
 impl Scan {
@@ -74,14 +77,45 @@ impl Scan {
         keys_only: bool,
     ) -> Scan {
         let (cursors, firsts, unknown) = Default::default();
-        Scan { session, prefix, options, keys_only, cursors, firsts, unknown, held: 0 }
+        Scan {
+            session,
+            prefix,
+            options,
+            keys_only,
+            cursors,
+            firsts,
+            unknown,
+            held: 0,
+            refused: None,
+        }
     }
 
     /// Returns the next record in key order, or `None` when the scan is complete.
     ///
     /// # Errors
     /// A page could not be read. Calling `next` again retries that page.
+    ///
+    /// [`ErrorKind::WrongType`](crate::ErrorKind::WrongType): the scan returns values, and the next
+    /// key is a collection. Use [`Scan::next_key`] to read past that key.
     pub async fn next(&mut self) -> Result<Option<Record>> {
+        match self.next_key().await? {
+            Some(found) if found.kind.is_collection() && !self.keys_only => {
+                let error = Error::wrong_kind(describe("scan", &found.key), found.kind);
+                self.refused = Some(found);
+                Err(error)
+            }
+            found => Ok(found.map(ScannedKey::into_record)),
+        }
+    }
+
+    /// Like [`Scan::next`], for keys of every type.
+    ///
+    /// # Errors
+    /// A page could not be read. Calling `next_key` again retries that page.
+    pub async fn next_key(&mut self) -> Result<Option<ScannedKey>> {
+        if let Some(refused) = self.refused.take() {
+            return Ok(Some(refused));
+        }
         if self.cursors.is_empty() {
             let count = self.session.key_sets().await?;
             let (after, more) = (self.options.after.clone(), true);
@@ -154,7 +188,7 @@ impl Scan {
     }
 }
 
-fn bytes(record: &Record) -> usize {
+fn bytes(record: &ScannedKey) -> usize {
     record.key.len() + record.value.len()
 }
 
@@ -174,7 +208,7 @@ impl KeySetScanCursor {
 
     fn take(&mut self, page: Reply, prefix: &[u8]) -> Result<()> {
         let Reply::Page { records, more, .. } = page else {
-            let what = super::error::describe("scan", prefix);
+            let what = describe("scan", prefix);
             return Err(Error::NotDone { what, why: NotDone::Misfit });
         };
         // An empty page that announces more would be requested again indefinitely.

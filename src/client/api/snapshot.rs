@@ -49,6 +49,9 @@ impl Snapshot {
     ///
     /// # Errors
     /// The piece could not be read. Calling `next` again resumes the snapshot.
+    ///
+    /// [`ErrorKind::WrongType`](crate::ErrorKind::WrongType): the key set contains a collection,
+    /// which a snapshot cannot represent.
     pub async fn next(&mut self) -> Result<Piece> {
         loop {
             let read = match self.progress.next() {

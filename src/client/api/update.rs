@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tandem_protocol::message::{Command, Reply, Update};
+use tandem_protocol::row::ValueKind;
 use tandem_protocol::types::{Key, Position, Revision, Value, Written};
 
 use super::answers::{ErrorContext, Item};
@@ -34,9 +35,22 @@ pub struct ReadWithTtl {
 /// The result of [`Session::stat`].
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub struct Stat {
-    /// The size of the value in bytes, or `None` if the key does not exist.
+    /// The bytes of a string or the elements of a collection, or `None` if the key does not exist.
     pub length: Option<u64>,
     /// The remaining TTL, or `None` if the key has no TTL or does not exist.
+    pub expires_in: Option<Duration>,
+}
+
+/// The result of [`Session::describe`].
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct KeyDescription {
+    pub kind: ValueKind,
+    /// The bytes of a string, or the elements of a collection.
+    pub length: u64,
+    /// The revision of the last change.
+    pub revision: Revision,
+    /// The remaining TTL, or `None` if the key has no TTL.
     pub expires_in: Option<Duration>,
 }
 
@@ -98,14 +112,27 @@ impl Session {
     /// # Errors
     /// See [`Error`](crate::Error). A failed read has no effect and is safe to retry.
     pub async fn stat(&self, key: impl Into<Key>) -> Result<Stat> {
+        let found = self.describe(key).await?;
+        Ok(Stat {
+            length: found.map(|it| it.length),
+            expires_in: found.and_then(|it| it.expires_in),
+        })
+    }
+
+    /// Like [`Session::stat`], with the key's type and revision. Returns `None` if the key does not
+    /// exist.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error). A failed read has no effect and is safe to retry.
+    pub async fn describe(&self, key: impl Into<Key>) -> Result<Option<KeyDescription>> {
         let command = Command::Stat { key: key.into() };
         let subject = ErrorContext::of(&command);
         match subject.answer(self.submit(command).await)? {
-            Reply::Stat { length, ttl_ms, lease, .. } => {
+            Reply::Stat { revision, length, ttl_ms, lease, kind, .. } => {
                 let expires_in = self.remaining_ttl(ttl_ms, lease).await?;
-                Ok(Stat { length: Some(length), expires_in })
+                Ok(Some(KeyDescription { kind, length, revision, expires_in }))
             }
-            Reply::Absent { .. } => Ok(Stat { length: None, expires_in: None }),
+            Reply::Absent { .. } => Ok(None),
             _ => subject.unexpected_reply(),
         }
     }

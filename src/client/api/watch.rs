@@ -8,9 +8,9 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use tandem_os::clock;
 use tandem_protocol::message::{ChangeEvent, Command, Reply};
-use tandem_protocol::row::LeaseId;
+use tandem_protocol::row::{LeaseId, ScannedKey, ValueKind};
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{Key, KeySet, Record, Revision, Value};
+use tandem_protocol::types::{Key, KeySet, Revision, Value};
 use tandem_protocol::watch::{
     RestartReason, WatchPosition, WatchQuery, WatchQueryId, WatchScope, WatchStart, Watcher,
     WatcherEvent,
@@ -66,6 +66,21 @@ pub enum WatchEvent {
     /// An existing key. A key that changes during the listing is instead delivered as
     /// [`WatchEvent::Changed`] after the listing.
     Present { key: Key, value: Value, revision: Revision },
+    /// A collection was created or changed, and `key` now holds it. The event does not contain the
+    /// elements. The deletion of a collection is a [`WatchEvent::Changed`] without a value.
+    #[non_exhaustive]
+    CollectionChanged {
+        key: Key,
+        kind: ValueKind,
+        revision: Revision,
+        /// The commit time, as in [`WatchEvent::Changed`].
+        at: SystemTime,
+        /// The key's TTL as of `at`, or `None` if the key has no TTL.
+        ttl: Option<Duration>,
+    },
+    /// Like [`WatchEvent::Present`], for a collection.
+    #[non_exhaustive]
+    CollectionPresent { key: Key, kind: ValueKind, revision: Revision },
 }
 
 /// A change with everything that an archive stores. See `Watch::next_row`.
@@ -82,16 +97,17 @@ pub struct RowEvent {
     /// The TTL as of `at`.
     pub ttl: Option<Duration>,
     pub lease: Option<LeaseId>,
+    pub kind: ValueKind,
 }
 
 impl RowEvent {
     fn new(set: KeySet, change: ChangeEvent, served_at: Time) -> RowEvent {
-        let ChangeEvent { key, value, revision, age_ms, ttl_ms, lease } = change;
+        let ChangeEvent { key, value, revision, age_ms, ttl_ms, lease, kind } = change;
         let age = Duration::from_millis(age_ms.into());
         let since_served = Duration::from(clock::now().since(served_at));
         let at = SystemTime::from(clock::wall_clock()) - since_served - age;
         let ttl = ttl_ms.map(|left| Duration::from_millis(left) + age);
-        RowEvent { set, key, value, revision, at, ttl, lease }
+        RowEvent { set, key, value, revision, at, ttl, lease, kind }
     }
 }
 
@@ -262,15 +278,25 @@ impl Watch {
     fn convert(&mut self, event: WatcherEvent) -> WatchEvent {
         match event {
             WatcherEvent::Changed { set, change, served_at } => {
+                let kind = change.kind;
                 let RowEvent { key, value, revision, at, ttl, .. } =
                     RowEvent::new(set, change, served_at);
-                WatchEvent::Changed { key, value, revision, at, lifetime: ttl }
+                if kind.is_collection() && value.is_some() {
+                    WatchEvent::CollectionChanged { key, kind, revision, at, ttl }
+                } else {
+                    WatchEvent::Changed { key, value, revision, at, lifetime: ttl }
+                }
             }
             WatcherEvent::Restarted(reason) => {
                 self.restart_reason = Some(reason);
                 WatchEvent::Restarted
             }
-            WatcherEvent::Present(Record { key, value, revision }) => {
+            WatcherEvent::Present(ScannedKey { key, kind, revision, .. })
+                if kind.is_collection() =>
+            {
+                WatchEvent::CollectionPresent { key, kind, revision }
+            }
+            WatcherEvent::Present(ScannedKey { key, value, revision, .. }) => {
                 WatchEvent::Present { key, value, revision }
             }
         }
@@ -295,12 +321,12 @@ impl Watch {
     }
 
     /// The next existing key after `after`. Scans return committed values only, unlike `get`.
-    async fn list(&mut self, after: Option<Key>) -> Result<Option<Record>> {
+    async fn list(&mut self, after: Option<Key>) -> Result<Option<ScannedKey>> {
         let prefix = self.watcher.scope().prefix().clone();
         if let WatchScope::Prefix(_) = self.watcher.scope() {
             let options = ScanOptions { after, ..ScanOptions::default() };
             let scan = self.scan.get_or_insert_with(|| self.session.scan(prefix, options));
-            return scan.next().await;
+            return scan.next_key().await;
         }
         let set = self.session.spread().await?.key_set(&prefix);
         let scan =

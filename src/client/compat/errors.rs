@@ -2,6 +2,7 @@
 
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message;
+use tandem_protocol::row::ValueKind;
 use tandem_protocol::session::{NotDoneReason, UnknownOutcomeReason, Waiting};
 use tandem_protocol::wire::compat::{self, downgrade_reply};
 
@@ -44,12 +45,17 @@ const TOO_MANY_LEASES: Refusal = Refusal::TooManyExpire { bytes_max: u32::MAX - 
 const RESERVED_KEY: Refusal = Refusal::KeyTooLarge { bytes_max: u32::MAX };
 const TOO_MANY_STEPS: Refusal = Refusal::ValueTooLarge { bytes_max: u32::MAX };
 
+fn wrong_kind(kind: ValueKind) -> Refusal {
+    Refusal::TooManyExpire { bytes_max: u32::MAX - 256 + kind as u32 }
+}
+
 fn downgrade_refusal(refusal: message::Refusal) -> Refusal {
     match refusal {
         message::Refusal::FormatNotFinalized => FORMAT_NOT_FINALIZED,
         message::Refusal::TooManyLeases { .. } => TOO_MANY_LEASES,
         message::Refusal::ReservedKey => RESERVED_KEY,
         message::Refusal::TooManySteps { .. } => TOO_MANY_STEPS,
+        message::Refusal::WrongKind { kind } => wrong_kind(kind),
         refusal => compat::downgrade_refusal(refusal),
     }
 }
@@ -65,7 +71,10 @@ fn upgrade_refusal(refusal: Refusal) -> message::Refusal {
         TOO_MANY_STEPS => {
             message::Refusal::TooManySteps { steps_max: message::BATCH_STEPS_MAX as u32 }
         }
-        refusal => compat::upgrade_refusal(refusal),
+        refusal => match ValueKind::ALL.into_iter().find(|&it| wrong_kind(it) == refusal) {
+            Some(kind) => message::Refusal::WrongKind { kind },
+            None => compat::upgrade_refusal(refusal),
+        },
     }
 }
 
@@ -130,6 +139,7 @@ mod tests {
             (FormatNotFinalized, ErrorKind::FormatNotFinalized, "finalize-format"),
             (ReservedKey, ErrorKind::ReservedKey, "are reserved"),
             (TooManySteps { steps_max: 1 }, ErrorKind::ValueTooLarge, "operations"),
+            (message::Refusal::WrongKind { kind: ValueKind::List }, ErrorKind::WrongType, "a list"),
             (TooManyLeases { bytes_max: 1 }, ErrorKind::TooManyLeases, "too many leases"),
         ] {
             let why = NotDoneReason::Refused(refusal).into();

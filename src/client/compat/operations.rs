@@ -82,8 +82,16 @@ impl Pipeline {
     /// The polling form of [`Pipeline::next_batch`].
     pub fn poll_done(&mut self, context: &mut Context<'_>, into: &mut Vec<Ended>) -> Poll<()> {
         ready!(self.commands.poll_done(context, &mut self.completions));
-        into.extend(self.completions.drain(..).map(|(tag, it)| (tag, it.map(downgrade_reply))));
+        into.extend(self.completions.drain(..).map(|(tag, it)| (tag, it.and_then(answer_of))));
         Poll::Ready(())
+    }
+}
+
+/// Converts a reply to the released type, which cannot represent a collection.
+fn answer_of(reply: tandem_protocol::message::Reply) -> Result<Answer> {
+    match reply.collection_kind() {
+        Some(kind) => Err(crate::Error::wrong_kind("scan".to_owned(), kind)),
+        None => Ok(downgrade_reply(reply)),
     }
 }
 
@@ -95,7 +103,7 @@ impl Session {
     /// of other batches in the same session.
     pub async fn batch(&self, operations: Vec<Operation>) -> Vec<Result<Answer>> {
         let results = self.execute_all(operations.into_iter().map(upgrade_operation).collect());
-        results.await.into_iter().map(|result| result.map(downgrade_reply)).collect()
+        results.await.into_iter().map(|result| result.and_then(answer_of)).collect()
     }
 
     /// Creates a [`Pipeline`], the most efficient way to keep many operations in flight from one
@@ -109,6 +117,6 @@ impl Session {
     /// lets an application keep many operations in flight without spawning tasks.
     pub fn begin(&self, operation: Operation) -> impl Future<Output = Result<Answer>> + use<> {
         let result = self.execute(upgrade_operation(operation));
-        async { result.await.map(downgrade_reply) }
+        async { result.await.and_then(answer_of) }
     }
 }

@@ -1,4 +1,4 @@
-//! Failover notifications for a client with watches or lock waiters (rule 24).
+//! Failover notifications for a client with watches or other long polls (rule 24).
 //!
 //! A watch request may wait for a long time, so a missing reply does not show that its primary is
 //! gone. The client therefore keeps a long poll (`ClusterRequest::AwaitFailover`) at a few servers,
@@ -24,8 +24,8 @@ const START_DELAY: Span = Span::from_millis(100);
 const RETRY_DELAY: Span = Span::from_millis(2_000);
 
 #[inline]
-fn awaits_lease(command: &Command) -> bool {
-    matches!(command, Command::Lease(_)) && command.is_long_poll()
+fn awaits_lease_or_key(command: &Command) -> bool {
+    matches!(command, Command::Lease(_) | Command::AwaitChange { .. }) && command.is_long_poll()
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -42,7 +42,7 @@ enum FailoverPollState {
 pub(crate) struct FailoverPolls {
     /// Spreads the polls of many clients over the servers.
     offset: usize,
-    /// The number of open sessions that belong to watches, and of long polls for a lease.
+    /// The number of open sessions that belong to watches, and of long polls for a lease or a key.
     watches: usize,
     /// By incarnation, because a link to a killed process looks alive for seconds.
     polls: BTreeMap<Member, FailoverPollState>,
@@ -70,14 +70,14 @@ impl FailoverPolls {
     /// A session has started an operation.
     #[inline]
     pub(crate) fn on_begin(&mut self, now: Time, command: &Command) {
-        if awaits_lease(command) {
+        if awaits_lease_or_key(command) {
             self.on_watch_opened(now);
         }
     }
 
     #[inline]
     pub(crate) fn on_end(&mut self, command: &Command) {
-        if awaits_lease(command) {
+        if awaits_lease_or_key(command) {
             self.on_watch_closed();
         }
     }

@@ -215,7 +215,7 @@ impl LayeredStore {
     ) -> Result<(), BaseStoreError> {
         let keys = entry.changes().map(|it| &it.key[..]);
         self.change_logs[usize::from(set.0)].push(revision.op, keys);
-        for KeyChange { key, value, expiration, .. } in entry.changes() {
+        for KeyChange { key, value, expiration, kind, .. } in entry.changes() {
             if keep_tombstone
                 && self.revision(set, key)?.is_some_and(|existing| revision <= existing)
             {
@@ -229,7 +229,7 @@ impl LayeredStore {
             self.write(
                 set,
                 key,
-                KeyVersion { revision, value: value.map(detach_value), expiration },
+                KeyVersion { revision, value: value.map(detach_value), expiration, kind },
             );
         }
         Ok(())
@@ -368,8 +368,8 @@ impl LayeredStore {
 
 /// The version that a row of a chunk stores.
 fn version_of(row: &Row) -> KeyVersion {
-    let Row { ref value, revision, expiration, .. } = *row;
-    KeyVersion { revision, value: Some(detach_value(value)), expiration }
+    let Row { ref value, revision, expiration, kind, .. } = *row;
+    KeyVersion { revision, value: Some(detach_value(value)), expiration, kind }
 }
 
 /// An item of a scan.

@@ -5,7 +5,7 @@ use std::collections::btree_map;
 use std::ops::Bound;
 
 use bytes::Bytes;
-use tandem_protocol::row::{Expiration, StoredValue};
+use tandem_protocol::row::{Expiration, StoredValue, ValueKind};
 use tandem_protocol::types::{KeySet, Record, Revision, Value};
 
 /// The latest version of a key.
@@ -15,20 +15,21 @@ pub struct KeyVersion {
     /// `None` is a tombstone.
     pub value: Option<Value>,
     pub expiration: Expiration,
+    pub kind: ValueKind,
 }
 
 impl KeyVersion {
-    /// A version without an expiration.
+    /// A string without an expiration.
     #[must_use]
     pub fn plain(value: Option<Value>, revision: Revision) -> KeyVersion {
-        KeyVersion { revision, value, expiration: Expiration::Never }
+        KeyVersion { revision, value, expiration: Expiration::Never, kind: ValueKind::String }
     }
 
     /// The stored value, unless this is a tombstone.
     #[must_use]
     pub fn stored(&self) -> Option<StoredValue> {
-        let KeyVersion { revision, ref value, expiration } = *self;
-        Some(StoredValue { value: value.clone()?, revision, expiration })
+        let KeyVersion { revision, ref value, expiration, kind } = *self;
+        Some(StoredValue { value: value.clone()?, revision, expiration, kind })
     }
 }
 

@@ -73,7 +73,7 @@ pub enum LogRecord {
         set: KeySet,
         keys: Vec<(Key, Expiry)>,
     },
-    /// A `Chunk` in which a row has an expiration. Format 2.
+    /// A `Chunk` in which a row has an expiration or is a collection. Format 2.
     RowChunk {
         set: KeySet,
         after: Option<Key>,
@@ -81,7 +81,7 @@ pub enum LogRecord {
         read_at: Revision,
         rows: Vec<Row>,
     },
-    /// A `Changes` in which a row has an expiration. Format 2.
+    /// A `Changes` in which a row has an expiration or is a collection. Format 2.
     RowChanges {
         set: KeySet,
         read_at: Revision,

@@ -67,7 +67,14 @@ fn patience_ends_with_the_commit() {
 fn a_split_read_stops_at_its_size_limit() {
     let limits = TransactionLimits { patience: None, read_bytes_max: Some(5) };
     let mut coordinator = start(vec![Step::get(key_in(0)); 3], limits);
-    let metadata = KeyMetadata { revision: None, length: 3, ttl_ms: None, lease: None };
+    let metadata = KeyMetadata {
+        revision: None,
+        kind: Default::default(),
+        length: 3,
+        bytes: 3,
+        ttl_ms: None,
+        lease: None,
+    };
     let found = reply(StepResult::Found("abc".into(), metadata));
     assert_eq!(outcome(&mut coordinator, Time(1), found.clone()), None);
     let refused = NotDoneReason::Refused(Refusal::TransactionTooLarge { bytes_max: 5 });

@@ -78,8 +78,11 @@ impl Coordinator {
     fn excess_of_reads(&self, part: usize) -> Option<Refusal> {
         let bytes_max = self.read_bytes_max.filter(|_| !self.parts[part].has_all_results())?;
         let results = self.parts.iter().flat_map(|part| &part.results);
-        let length =
-            |it: &StepResult| if let StepResult::Found(value, _) = it { value.len() } else { 0 };
+        let length = |it: &StepResult| match it {
+            StepResult::Found(value, _) => value.len(),
+            StepResult::Collection(reply, _) => reply.bytes(),
+            _ => 0,
+        };
         (results.map(length).sum::<usize>() > bytes_max).then(|| Refusal::TransactionTooLarge {
             bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX),
         })
@@ -122,7 +125,15 @@ impl TransactionPart {
         };
         conditions.len() + steps.len() <= BATCH_STEPS_MAX
             && conditions.iter().all(is_stable)
-            && steps.iter().all(|it| matches!(it.action, StepAction::Get | StepAction::Stat))
+            && steps.iter().all(|it| {
+                matches!(
+                    it.action,
+                    StepAction::Get
+                        | StepAction::Stat
+                        | StepAction::Fetch
+                        | StepAction::Collection(_)
+                )
+            })
     }
 
     /// Whether the batch only validates reads that the application made before the transaction.
@@ -159,6 +170,8 @@ impl TransactionPart {
         self.validation.extend(steps.iter().zip(&results).map(|(step, result)| {
             let revision = match result {
                 StepResult::Found(_, metadata) | StepResult::Stat(metadata) => metadata.revision,
+                StepResult::WrongKind(metadata) => metadata.revision,
+                StepResult::Collection(_, revision) => *revision,
                 _ => None,
             };
             let unchanged = revision.map_or(Only::AbsentSince(read_at), Only::Revision);

@@ -43,7 +43,14 @@ impl ResidentState {
             (ResidentKey::Lease(nonce), _) => {
                 self.leases.remove(&LeaseId { set, nonce });
             }
-            (ResidentKey::Format | ResidentKey::AbortWatermark | ResidentKey::Dependencies, _) => {}
+            (
+                ResidentKey::Format
+                | ResidentKey::AbortWatermark
+                | ResidentKey::Dependencies
+                | ResidentKey::HasPages
+                | ResidentKey::Garbage(_),
+                _,
+            ) => {}
         }
     }
 

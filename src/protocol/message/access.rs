@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Command, KeyFootprint, KeyUpdate};
+use crate::database::Database;
+use crate::system::NotificationKind;
 use crate::types::Key;
 
 /// The name of the entry for all clients that have no entry of their own.
@@ -58,13 +60,21 @@ impl Grant {
     /// Whether the client may read all keys that start with `prefix`.
     #[must_use]
     pub fn reads(&self, prefix: &[u8]) -> bool {
-        self.writes(prefix) || self.read.iter().any(|it| prefix.starts_with(it))
+        self.writes(prefix) || covers(&self.read, prefix)
     }
 
     /// Whether the client may write all keys that start with `prefix`.
     #[must_use]
     pub fn writes(&self, prefix: &[u8]) -> bool {
-        self.write.iter().any(|it| prefix.starts_with(it))
+        covers(&self.write, prefix)
+    }
+
+    /// The prefixes of the stored keys that the client may write, in all databases.
+    pub fn written_prefixes(&self) -> impl Iterator<Item = Key> {
+        self.write.iter().flat_map(|prefix| {
+            let count = if Database::is_numbered(prefix) { 1 } else { Database::ALL.len() };
+            Database::ALL.into_iter().take(count).map(move |it| it.key(prefix))
+        })
     }
 
     /// Returns true if the grant covers every key of `command`.
@@ -77,7 +87,10 @@ impl Grant {
             KeyFootprint::Read(key) => self.reads(key),
             KeyFootprint::Write { key, .. } => self.writes(key),
             KeyFootprint::Updates(updates) => updates.iter().all(allows_update),
-            KeyFootprint::Range { prefix, .. } => self.reads(prefix),
+            KeyFootprint::Range { prefix, .. } => {
+                // A channel has the permissions of the key with its name (rule 56).
+                self.reads(NotificationKind::split(prefix).map_or(prefix, |(_, name)| name))
+            }
             KeyFootprint::Batch(batch) => {
                 let allows =
                     |key, is_write| if is_write { self.writes(key) } else { self.reads(key) };
@@ -102,6 +115,15 @@ impl Grant {
     }
 }
 
+/// A rule applies to stored keys. Unless it names a database, it also applies to the names in every
+/// numbered database (rule 57).
+fn covers(rules: &[Key], prefix: &[u8]) -> bool {
+    let (_, name) = Database::split(prefix);
+    rules
+        .iter()
+        .any(|it| prefix.starts_with(it) || name.starts_with(it) && !Database::is_numbered(it))
+}
+
 #[cfg(test)]
 mod tests {
     //! Goal: a grant allows exactly the commands within its prefixes.
@@ -119,6 +141,14 @@ mod tests {
 
     fn allows(operation: Command) -> bool {
         grant().permits(&operation)
+    }
+
+    #[test]
+    fn a_rule_for_one_database_applies_to_no_other() {
+        let grant = Grant { write: vec![Key::from("\0tandem{db1}/")], ..Grant::default() };
+        assert!(grant.writes(b"\0tandem{db1}/a"));
+        assert!(!grant.writes(b"\0tandem{db2}/\0tandem{db1}/a"));
+        assert!(grant.written_prefixes().eq(grant.write.iter().cloned()));
     }
 
     #[test]
@@ -153,6 +183,15 @@ mod tests {
         }
         let (after, items_max, bytes_max) = (Revision::default(), 1, 1);
         assert!(!allows(Command::Changes { set: KeySet(0), after, items_max, bytes_max }));
+    }
+
+    #[test]
+    fn a_prefix_applies_in_every_database() {
+        let (one, two) = (Database::ALL[1], Database::ALL[2]);
+        assert!(grant().writes(&one.key(&"app/a".into())) && !grant().reads(one.prefix()));
+        let only_one = Grant { write: vec![one.prefix().into()], ..Grant::default() };
+        let writes = [Database::DEFAULT, one, two].map(|it| only_one.writes(&it.key(&"a".into())));
+        assert_eq!(writes, [false, true, false]);
     }
 
     #[test]

@@ -5,12 +5,19 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Only, Rejection, SizeLimits, Update, bounded};
-use crate::row::LeaseId;
+use super::{Action, Only, Rejection, SizeLimits, Update, bounded};
+use crate::collections::{
+    EncodedOperation, EncodedReply, KeyEvent, Operation, OperationAccess, PageNumber,
+};
+use crate::row::{LeaseId, RowChange, ValueKind};
+use crate::system::NotificationKind;
 use crate::types::{Key, KeySet, Revision, Value, Written};
 
 /// The maximum number of steps, and of conditions, that a transaction has in one key set.
 pub const BATCH_STEPS_MAX: usize = 16_384;
+
+/// The maximum number of pages that one step reads.
+pub const STEP_PAGES_MAX: usize = 1_024;
 
 /// The size limit of a batch, unless the cluster allows larger writes.
 const BATCH_BYTES: u32 = 4 << 20;
@@ -60,7 +67,7 @@ pub struct Step {
 /// The operation of a `Step`.
 #[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
 pub enum StepAction {
-    /// Reads the value and the metadata.
+    /// Reads a string and its metadata.
     Get,
     /// Reads only the metadata.
     Stat,
@@ -74,6 +81,24 @@ pub enum StepAction {
         value: Value,
         lease: LeaseId,
     },
+    /// As `Update`, but it does not replace or delete a collection.
+    UpdateString {
+        update: Update,
+        operand: Value,
+    },
+    /// An operation on a collection (rule 53).
+    Collection(EncodedOperation),
+    /// As `Get`, and returns the header of a collection.
+    Fetch,
+    /// Reads pages of the key's collection.
+    Pages(#[serde(deserialize_with = "bounded::list::<_, _, STEP_PAGES_MAX>")] Vec<PageNumber>),
+    /// Publishes a message on the channel with the key's name, and leaves the key alone (rule 56).
+    Publish {
+        is_sharded: bool,
+        message: Value,
+    },
+    /// Replaces the events of the key's earlier changes in this batch, if there are any (rule 56).
+    Describe(KeyEvent),
 }
 
 /// The result of a `Step`.
@@ -92,6 +117,14 @@ pub enum StepResult {
     Absent,
     Found(Value, KeyMetadata),
     Stat(KeyMetadata),
+    /// The step does not apply to the key's type.
+    WrongKind(KeyMetadata),
+    /// The reply of an operation, and the key's revision if it exists and is unchanged.
+    Collection(EncodedReply, Option<Revision>),
+    /// A page that does not exist is empty.
+    Pages(Vec<Value>),
+    /// The stored collection is invalid.
+    Corrupt,
 }
 
 /// Everything about an existing key except its value.
@@ -99,7 +132,11 @@ pub enum StepResult {
 pub struct KeyMetadata {
     /// `None` if an earlier step has changed the key, because revisions are assigned at the commit.
     pub revision: Option<Revision>,
+    pub kind: ValueKind,
+    /// The bytes of a string, or the elements of a collection.
     pub length: u32,
+    /// The size of a string, or of all entries of a collection.
+    pub bytes: u64,
     /// The remaining TTL, at least 1. For an attached key, that of its lease if the lease is in the
     /// same key set.
     pub ttl_ms: Option<u64>,
@@ -142,8 +179,10 @@ impl Batch {
     /// An upper bound on the encoded size.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let keys: usize = self.keys().map(|key| STEP_OVERHEAD_BYTES + key.len()).sum();
-        keys + self.values().map(Value::len).sum::<usize>()
+        let condition = |it: &Condition| it.key.len() + it.value().map_or(0, Value::len);
+        let data =
+            self.conditions.iter().map(condition).chain(self.steps.iter().map(Step::data_bytes));
+        data.map(|bytes| STEP_OVERHEAD_BYTES + bytes).sum()
     }
 }
 
@@ -184,39 +223,124 @@ impl Step {
         Step { key, action: StepAction::Update { update, operand } }
     }
 
-    /// Whether the step may change its key.
+    #[must_use]
+    pub fn collection(key: Key, operation: &Operation) -> Step {
+        Step { key, action: StepAction::Collection(operation.encode()) }
+    }
+
+    #[must_use]
+    pub fn publish(channel: Key, message: Value) -> Step {
+        Step { key: channel, action: StepAction::Publish { is_sharded: false, message } }
+    }
+
+    /// The notification row of a step that publishes a message.
+    #[must_use]
+    pub fn message_row(&self) -> Option<RowChange> {
+        let StepAction::Publish { is_sharded, message } = &self.action else { return None };
+        let key = NotificationKind::of_message(*is_sharded).row_key(&self.key);
+        Some(RowChange::put(key, message.clone()))
+    }
+
+    /// Whether the step may change its key, or publishes a message.
     #[must_use]
     pub fn is_write(&self) -> bool {
         match &self.action {
-            StepAction::Get | StepAction::Stat => false,
-            StepAction::Update { update, .. } => !update.action.is_read_only(),
-            StepAction::PutWithLease { .. } => true,
+            StepAction::Get | StepAction::Stat | StepAction::Fetch | StepAction::Pages(_) => false,
+            StepAction::Update { update, .. } | StepAction::UpdateString { update, .. } => {
+                !update.action.is_read_only()
+            }
+            StepAction::PutWithLease { .. }
+            | StepAction::Publish { .. }
+            | StepAction::Describe(_) => true,
+            StepAction::Collection(operation) => operation.access() != OperationAccess::Read,
         }
     }
 
-    /// Whether the step may store a value. Reads, deletes and TTL changes do not.
+    /// Whether the step may add data. Reads, deletes, pops and TTL changes do not.
     #[must_use]
     pub fn stores(&self) -> bool {
         match &self.action {
-            StepAction::Get | StepAction::Stat => false,
-            StepAction::Update { update, .. } => update.action.stores(),
+            StepAction::Get | StepAction::Stat | StepAction::Fetch | StepAction::Pages(_) => false,
+            StepAction::Update { update, .. } | StepAction::UpdateString { update, .. } => {
+                update.action.stores()
+            }
             StepAction::PutWithLease { .. } => true,
+            StepAction::Collection(operation) => operation.access() == OperationAccess::Store,
+            StepAction::Publish { .. } | StepAction::Describe(_) => false,
         }
     }
 
-    /// The bytes of the key and the values.
+    /// The bytes of the key, the values and the operation.
     #[must_use]
     pub fn data_bytes(&self) -> usize {
-        self.key.len() + self.values().map(Value::len).sum::<usize>()
+        let operation = match &self.action {
+            StepAction::Collection(operation) => operation.bytes(),
+            StepAction::Pages(numbers) => 10 * numbers.len(),
+            _ => 0,
+        };
+        self.key.len() + operation + self.values().map(Value::len).sum::<usize>()
     }
 
     fn values(&self) -> impl Iterator<Item = &Value> {
         let (stored, expected) = match &self.action {
-            StepAction::Get | StepAction::Stat => (None, None),
-            StepAction::Update { update, operand } => (Some(operand), update.only.value()),
-            StepAction::PutWithLease { value, .. } => (Some(value), None),
+            StepAction::Get
+            | StepAction::Stat
+            | StepAction::Collection(_)
+            | StepAction::Fetch
+            | StepAction::Describe(_)
+            | StepAction::Pages(_) => (None, None),
+            StepAction::Update { update, operand }
+            | StepAction::UpdateString { update, operand } => (Some(operand), update.only.value()),
+            StepAction::PutWithLease { value, .. } | StepAction::Publish { message: value, .. } => {
+                (Some(value), None)
+            }
         };
         stored.into_iter().chain(expected)
+    }
+}
+
+impl StepAction {
+    /// Whether the result for a collection is `StepResult::WrongKind`.
+    #[must_use]
+    pub fn needs_string(&self) -> bool {
+        match self {
+            StepAction::Get | StepAction::UpdateString { .. } => true,
+            StepAction::Update { update, .. } => update.needs_string(),
+            StepAction::Stat
+            | StepAction::PutWithLease { .. }
+            | StepAction::Collection(_)
+            | StepAction::Fetch
+            | StepAction::Publish { .. }
+            | StepAction::Describe(_)
+            | StepAction::Pages(_) => false,
+        }
+    }
+}
+
+impl Update {
+    /// Whether the update depends on the value, and so does not apply to a collection.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_string(&self) -> bool {
+        let ignores_value = matches!(
+            self.action,
+            Action::Put(_) | Action::Delete | Action::Expire(..) | Action::Check
+        );
+        !ignores_value || self.only.value().is_some()
+    }
+}
+
+impl KeyMetadata {
+    /// The metadata of a key that has no revision yet and does not expire. Of a string, only its
+    /// `length` is needed.
+    #[must_use]
+    pub fn of(kind: ValueKind, value: &Value, length: usize) -> KeyMetadata {
+        let summary =
+            kind.is_collection().then(|| crate::collections::CollectionSummary::of(value));
+        let (length, bytes) =
+            summary.flatten().map_or((length as u64, length as u64), |it| (it.len, it.bytes));
+        let length = u32::try_from(length).unwrap_or(u32::MAX);
+        KeyMetadata { revision: None, kind, length, bytes, ttl_ms: None, lease: None }
     }
 }
 
@@ -226,12 +350,15 @@ impl StepResult {
     pub fn bytes(&self) -> usize {
         match self {
             StepResult::Found(value, _) => STEP_OVERHEAD_BYTES + value.len(),
-            StepResult::Stat(_) => STEP_OVERHEAD_BYTES,
+            StepResult::Stat(_) | StepResult::WrongKind(_) => STEP_OVERHEAD_BYTES,
+            StepResult::Collection(reply, _) => STEP_OVERHEAD_BYTES / 2 + reply.bytes(),
+            StepResult::Pages(pages) => 4 + pages.iter().map(|it| 4 + it.len()).sum::<usize>(),
             StepResult::Written(_)
             | StepResult::Unchanged
             | StepResult::Unmet
             | StepResult::TooLong
             | StepResult::Rejected(_)
+            | StepResult::Corrupt
             | StepResult::Absent => 12,
         }
     }

@@ -59,6 +59,9 @@ pub enum Command {
     // The remaining commands need format 2 (rule 35).
     /// Like `GetWithTtl`, but takes turns with other such reads of the key (rule 37).
     GetForUpdate { key: Key },
+    /// Like `Stat`, but waits up to `timeout_ms` until the key's revision differs from `seen`,
+    /// which is `None` for an absent key (rule 55).
+    AwaitChange { key: Key, seen: Option<Revision>, timeout_ms: u32 },
     /// Executes, prepares or commits a batch (rules 36 and 48).
     Batch(Box<BatchCommand>),
     /// Applies or discards write intents (rule 36).
@@ -183,6 +186,7 @@ impl Command {
             Command::Get { .. } => CommandLabel::Get,
             Command::GetWithTtl { .. } | Command::GetForUpdate { .. } => CommandLabel::GetWithTtl,
             Command::Stat { .. } => CommandLabel::Stat,
+            Command::AwaitChange { .. } => CommandLabel::Watch,
             Command::Put { .. } | Command::PutWithTtl { .. } => CommandLabel::Put,
             Command::Delete { .. } => CommandLabel::Delete,
             Command::Cas { .. } | Command::CasWithTtl { .. } => CommandLabel::Cas,
@@ -220,6 +224,7 @@ impl Command {
             Command::Get { key }
             | Command::GetWithTtl { key }
             | Command::Stat { key }
+            | Command::AwaitChange { key, .. }
             | Command::GetForUpdate { key } => KeyFootprint::Read(key),
             Command::Put { key, value } => write(key, Some(value), None, None),
             Command::PutWithTtl { key, value, ttl_ms } => {
@@ -275,7 +280,9 @@ impl Command {
             Command::GetWithTtl { .. } | Command::GetForUpdate { .. } => {
                 matches!(reply, Reply::FoundWithTtl { .. } | Absent { .. })
             }
-            Command::Stat { .. } => matches!(reply, Reply::Stat { .. } | Absent { .. }),
+            Command::Stat { .. } | Command::AwaitChange { .. } => {
+                matches!(reply, Reply::Stat { .. } | Absent { .. })
+            }
             Command::Put { .. } | Command::PutWithTtl { .. } => is_stored,
             Command::Delete { .. } => is_deleted || matches!(reply, Absent { .. }),
             Command::Cas { .. } => is_stored || is_deleted || matches!(reply, Mismatch { .. }),
@@ -323,6 +330,7 @@ impl Command {
         matches!(
             self,
             Command::GetForUpdate { .. }
+                | Command::AwaitChange { .. }
                 | Command::Batch(_)
                 | Command::Resolve(_)
                 | Command::Lease(_)
@@ -355,6 +363,7 @@ impl Command {
     pub fn is_long_poll(&self) -> bool {
         match self {
             Command::Lease(it) => matches!(it.action, LeaseAction::Await { .. }),
+            Command::AwaitChange { .. } => true,
             _ => matches!(self, Command::Watch { .. } | Command::WatchRows { .. }),
         }
     }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{AckLevel, Outcome};
-use crate::row::LeaseId;
+use crate::row::{LeaseId, ScannedKey, ValueKind};
 use crate::types::{
     Configuration, Expiry, Key, Op, Position, Record, Revision, ServerId, Value, Written,
 };
@@ -23,13 +23,15 @@ pub enum Reply {
         ttl_ms: Option<u64>,
         lease: Option<LeaseId>,
     },
-    /// Like `FoundWithTtl`, with the value's length instead of the value.
+    /// Like `FoundWithTtl`, with the value's length instead of the value. The length of a
+    /// collection is its number of elements.
     Stat {
         position: Position,
         revision: Revision,
         length: u64,
         ttl_ms: Option<u64>,
         lease: Option<LeaseId>,
+        kind: ValueKind,
     },
     /// The key to read or delete does not exist.
     Absent { position: Position },
@@ -44,8 +46,9 @@ pub enum Reply {
     Mismatch { position: Position, found: Option<Revision> },
     /// The stored data does not allow the command.
     Rejected { position: Position, reason: Rejection },
-    /// One page of a scan. `more` is true if further records follow.
-    Page { position: Position, records: Vec<Record>, more: bool },
+    /// One page of a scan. `more` is true if further records follow. With `keys_only`, the values
+    /// are omitted.
+    Page { position: Position, records: Vec<ScannedKey>, more: bool, keys_only: bool },
     /// The keys that were written or deleted up to op `ends`. More changes follow if `ends` is
     /// below the position's op.
     Changes { position: Position, ends: Op, records: Vec<Record>, deleted: Vec<Key> },
@@ -78,6 +81,8 @@ pub struct ChangeEvent {
     pub ttl_ms: Option<u64>,
     /// The lease that the key is attached to, if any.
     pub lease: Option<LeaseId>,
+    /// For a collection, `value` is empty. Only `ScanRows` and `WatchRows` return its header.
+    pub kind: ValueKind,
 }
 
 /// The reason that a request was refused. The refused attempt had no effect. Append-only.
@@ -132,6 +137,8 @@ pub enum Refusal {
     ReservedKey,
     /// The leases and lock waiters of the key set have reached `bytes_max` of memory.
     TooManyLeases { bytes_max: u32 },
+    /// The key holds a value of this kind, which the command does not apply to (rule 53).
+    WrongKind { kind: ValueKind },
 }
 
 /// The reason that the stored data does not allow an operation. The operation had no effect.
@@ -185,6 +192,23 @@ impl Reply {
             Reply::Refused(_) => 3,
             Reply::Moved { .. } => 4,
             Reply::Forgotten { .. } => 5,
+        }
+    }
+
+    /// Returns the kind of the first collection that the reply reports in place of a string's value
+    /// or length. A reader that knows only strings must treat that as an error (rule 53).
+    #[must_use]
+    pub fn collection_kind(&self) -> Option<ValueKind> {
+        let is_collection = |kind: &ValueKind| kind.is_collection();
+        match self {
+            Reply::Stat { kind, .. } => Some(*kind).filter(is_collection),
+            Reply::Page { records, keys_only: false, .. } => {
+                records.iter().map(|it| it.kind).find(is_collection)
+            }
+            Reply::Events { events, .. } => {
+                events.iter().filter(|it| it.value.is_some()).map(|it| it.kind).find(is_collection)
+            }
+            _ => None,
         }
     }
 
@@ -256,7 +280,14 @@ mod tests {
             position: Position::default(),
             outcome: Outcome::Results(vec![result]),
         };
-        let metadata = KeyMetadata { revision: None, length: 1, ttl_ms: None, lease: None };
+        let metadata = KeyMetadata {
+            revision: None,
+            kind: Default::default(),
+            length: 1,
+            bytes: 1,
+            ttl_ms: None,
+            lease: None,
+        };
         let retry = Reply::Moved { configuration: None };
         assert_eq!(reply(StepResult::Found("v".into(), metadata)).substitute(), Some(retry));
         assert_eq!(reply(StepResult::Stat(metadata)).substitute(), None);

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+pub use tandem_collections::number::canonical_integer;
 
 use super::Rejection;
 use crate::types::{Change, Expiry, Key, Revision, Value, Written};
@@ -213,17 +214,6 @@ impl Update {
             },
         }
     }
-}
-
-/// Parses a decimal integer without a plus sign, spaces or leading zeros.
-#[must_use]
-pub fn canonical_integer(text: &[u8]) -> Option<i64> {
-    let is_canonical = matches!(text, b"0" | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
-    // A batch can increment one large value thousands of times, so the cost must not grow with it.
-    if !is_canonical || text.len() > "-9223372036854775808".len() {
-        return None;
-    }
-    std::str::from_utf8(text).ok()?.parse().ok()
 }
 
 impl Action {

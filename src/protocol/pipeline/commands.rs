@@ -81,6 +81,8 @@ pub struct OrderedPipeline<E> {
     /// So many of the next commands run one at a time, to find the one that is refused.
     singles: usize,
     may_join_groups: bool,
+    /// The last command was refused. Its connection may run it in another way, before the next.
+    is_paused: bool,
     cancellation: Cancellation,
     outcomes: VecDeque<CommandOutcome<E>>,
     results: VecDeque<StepResult>,
@@ -97,6 +99,7 @@ impl<E: Clone> OrderedPipeline<E> {
             steps: VecDeque::with_capacity(steps),
             singles: 0,
             may_join_groups: true,
+            is_paused: false,
             cancellation: Cancellation::default(),
             outcomes: VecDeque::with_capacity(steps),
             results: VecDeque::with_capacity(steps),
@@ -124,9 +127,16 @@ impl<E: Clone> OrderedPipeline<E> {
         self.may_join_groups = false;
     }
 
+    /// Cancels all commands without an outcome, because a refused one has timed out elsewhere.
+    pub fn cancel_rest(&mut self) {
+        self.cancellation.record(None, true);
+    }
+
     /// Removes the outcome of the next command. Without one, submit the pipeline again.
     pub fn next_outcome(&mut self) -> Option<CommandOutcome<E>> {
-        self.outcomes.pop_front()
+        let outcome = self.outcomes.pop_front();
+        self.is_paused &= !self.outcomes.is_empty();
+        outcome
     }
 
     /// Removes the result of the next step of a command that is done.
@@ -150,7 +160,7 @@ impl<E: Clone> OrderedPipeline<E> {
         {
             self.finish_command(CommandOutcome::Cancelled);
         }
-        !self.commands.is_empty() && self.result_bytes < RESULT_BYTES_MAX
+        !self.commands.is_empty() && self.result_bytes < RESULT_BYTES_MAX && !self.is_paused
     }
 
     /// How many of the next commands have at most `steps_max` steps together. At least one.
@@ -227,6 +237,7 @@ impl<E: Clone> OrderedPipeline<E> {
             }
             BatchFailure::Refused(error) => {
                 self.finish_command(CommandOutcome::Failed(error.clone()));
+                self.is_paused = true;
             }
             // The other commands have the same key set, so they are cancelled.
             BatchFailure::Unavailable(error) => self.give_up(1, error),

@@ -277,6 +277,7 @@ fn retry_decision(refusal: &Refusal) -> RetryDecision {
         | Refusal::TooManySteps { .. }
         | Refusal::FormatNotFinalized
         | Refusal::ReservedKey
+        | Refusal::WrongKind { .. }
         | Refusal::TooManyLeases { .. }
         | Refusal::TransactionTooLarge { .. } => RetryDecision::Final,
     }

@@ -4,17 +4,28 @@
 //!   \0tandem{ \0  \0 ...               resident rows, which every member also keeps in memory
 //!   \0tandem{ \0  \1 deadline key      the TTL index
 //!   \0tandem{ \0  \2 lease key         the lease index
+//!   \0tandem{ \0  \3 collection page   the pages of collections
+//!   \0tandem{ \0  \xf0 kind name       notifications, which are logged but not stored
 //! ```
 //!
 //! These encodings are part of storage format 2, and of backups. All enums are append-only.
 
 mod index;
+mod notifications;
+mod pages;
 mod resident;
 
 pub use index::{IndexEntry, LEASE_INDEX_PREFIX, TTL_INDEX_PREFIX};
+pub use notifications::{
+    NOTIFICATION_PREFIX, NotificationKind, decode_key_events, is_notification, key_events_row,
+    remove_notifications,
+};
+pub use pages::{GarbagePages, PAGE_PREFIX, PageKey};
 pub use resident::{Intent, LeaseRecord, RESIDENT_PREFIX, ResidentKey, ResidentRow};
 
-/// Clients cannot create keys with this prefix (rule 35).
+use crate::database::Database;
+
+/// Clients cannot create keys with this prefix (rule 35), except in a numbered database (rule 57).
 pub const RESERVED_PREFIX: &[u8] = b"\0tandem{";
 
 /// The prefix of all system rows.
@@ -26,7 +37,7 @@ pub const SYSTEM_END: &[u8] = b"\0tandem{\0\xff";
 #[must_use]
 #[inline]
 pub fn is_reserved(key: &[u8]) -> bool {
-    key.first() == Some(&0) && key.starts_with(RESERVED_PREFIX)
+    key.first() == Some(&0) && key.starts_with(RESERVED_PREFIX) && !Database::is_numbered(key)
 }
 
 #[must_use]
@@ -39,5 +50,5 @@ pub fn is_system(key: &[u8]) -> bool {
 #[must_use]
 #[inline]
 pub fn is_index(key: &[u8]) -> bool {
-    is_system(key) && !key.starts_with(RESIDENT_PREFIX)
+    is_system(key) && (key.starts_with(TTL_INDEX_PREFIX) || key.starts_with(LEASE_INDEX_PREFIX))
 }

@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::is_system;
+use super::{GarbagePages, PageKey, is_system};
 use crate::message::{LeaseKind, LeaseState, SetRevision, TransactionId, TransactionNonce};
-use crate::row::{Expiration, FormatVersion, RowChange};
+use crate::row::{Expiration, FormatVersion, RowChange, ValueKind};
 use crate::types::{Expiry, Key, KeySet, Revision, Value};
 
 pub const RESIDENT_PREFIX: &[u8] = b"\0tandem{\0\0";
@@ -19,6 +19,8 @@ pub enum ResidentKey {
     Record(TransactionNonce),
     /// By the random part of the `LeaseId`.
     Lease(u64),
+    HasPages,
+    Garbage(PageKey),
 }
 
 /// A decoded resident row.
@@ -40,6 +42,9 @@ pub enum ResidentRow {
         nonce: u64,
         record: LeaseRecord,
     },
+    /// The key set has had a page, so every put must read the row that it replaces (rule 54).
+    HasPages,
+    Garbage(GarbagePages),
 }
 
 /// A prepared transaction's locks and changes in one key set (rule 36).
@@ -71,6 +76,7 @@ struct EncodedRowChange<'a> {
     #[serde(borrow)]
     value: Option<&'a [u8]>,
     expiration: Expiration,
+    kind: ValueKind,
 }
 
 /// The stored state of a lease (rule 45).
@@ -123,6 +129,8 @@ impl ResidentRow {
             ResidentRow::Intent(intent) => ResidentKey::Intent(intent.id.nonce),
             ResidentRow::Record { nonce, .. } => ResidentKey::Record(*nonce),
             ResidentRow::Lease { nonce, .. } => ResidentKey::Lease(*nonce),
+            ResidentRow::HasPages => ResidentKey::HasPages,
+            ResidentRow::Garbage(garbage) => ResidentKey::Garbage(garbage.name),
         }
     }
 
@@ -136,6 +144,8 @@ impl ResidentRow {
             | ResidentRow::Record { intents: revisions, .. } => postcard::to_stdvec(revisions),
             ResidentRow::Intent(intent) => postcard::to_stdvec(intent),
             ResidentRow::Lease { record, .. } => postcard::to_stdvec(record),
+            ResidentRow::HasPages => Ok(Vec::new()),
+            ResidentRow::Garbage(garbage) => postcard::to_stdvec(&garbage.subtrees),
         };
         RowChange::put(self.key().encode(), value.expect("encoding into memory cannot fail").into())
     }
@@ -155,6 +165,10 @@ impl ResidentRow {
             ResidentKey::Lease(nonce) => {
                 ResidentRow::Lease { nonce, record: from_bytes(value).ok()? }
             }
+            ResidentKey::HasPages => ResidentRow::HasPages,
+            ResidentKey::Garbage(name) => {
+                ResidentRow::Garbage(GarbagePages { name, subtrees: from_bytes(value).ok()? })
+            }
         })
     }
 }
@@ -165,10 +179,11 @@ impl Intent {
     pub fn decode(encoded: &Value) -> Option<Intent> {
         let EncodedIntent { id, timeout_ms, shared, rows } = postcard::from_bytes(encoded).ok()?;
         let share = |bytes: &[u8]| encoded.slice_ref(bytes);
-        let row = |EncodedRowChange { key, value, expiration }| RowChange {
+        let row = |EncodedRowChange { key, value, expiration, kind }| RowChange {
             key: share(key),
             value: value.map(share),
             expiration,
+            kind,
         };
         let (shared, rows) = (shared.into_iter().map(share), rows.into_iter().map(row));
         Some(Intent { id, timeout_ms, shared: shared.collect(), rows: rows.collect() })
@@ -220,7 +235,7 @@ mod tests {
             (
                 ResidentRow::Intent(intent),
                 b"\x03\x09",
-                b"\x09\x03\x01\x02\x07\x01\x01a\x02\x01b\x01\0\x02\x03\x05\x01c\0\0",
+                b"\x09\x03\x01\x02\x07\x01\x01a\x02\x01b\x01\0\x02\x03\x05\0\x01c\0\0\0",
             ),
             (ResidentRow::Record { nonce, intents }, b"\x04\x09", b"\x01\x03\x01\x02"),
             (

@@ -24,8 +24,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::message::{ChangeEvent, Command, Reply};
 use super::placement::Partitioner;
+use super::row::ScannedKey;
 use super::time::{Span, Time};
-use super::types::{ClusterId, Key, KeySet, Position, Record, ReplicationLogEntry};
+use super::types::{ClusterId, Key, KeySet, Position, ReplicationLogEntry};
 use position::{PartlyDeliveredTransaction, WatchIdentity};
 pub use position::{RestartReason, WatchPosition, WatchScanCursor, WatchScope};
 
@@ -58,7 +59,7 @@ pub enum WatcherEvent {
     /// Changes were missed. The existing keys follow.
     Restarted(RestartReason),
     /// An existing key. A key that changes during the listing is delivered as a change instead.
-    Present(Record),
+    Present(ScannedKey),
 }
 
 /// Identifies a query of one watcher.
@@ -127,7 +128,7 @@ struct InFlightWatchQuery {
 enum PendingWatchStep {
     Change { set: KeySet, change: ChangeEvent, served_at: Time },
     Advance(KeySet, Position),
-    Present(Record),
+    Present(ScannedKey),
     EndOfListing,
     Restart(RestartReason, WatchPosition),
 }
@@ -282,7 +283,7 @@ impl Watcher {
     }
 
     /// Takes the next record of the host's scan, or `None` at its end.
-    pub fn on_listed(&mut self, record: Option<Record>) {
+    pub fn on_listed(&mut self, record: Option<ScannedKey>) {
         let WatchPhase::Listing(listing) = &mut self.phase else { return };
         // A watched key sorts before all other keys that it is a prefix of.
         let record = record.filter(|it| self.scope.contains(&it.key));

@@ -4,7 +4,8 @@
 
 use super::*;
 use crate::message::Rejection;
-use crate::types::{Key, Op, Revision, Value};
+use crate::row::ValueKind;
+use crate::types::{Key, Op, Record, Revision, Value};
 
 const CLUSTER: ClusterId = ClusterId([1; 16]);
 const SETS: u16 = 3;
@@ -31,7 +32,15 @@ impl Cluster {
             let value = Some(Value::from("v"));
             self.log.push((
                 set,
-                ChangeEvent { key, value, revision, age_ms: 0, ttl_ms: None, lease: None },
+                ChangeEvent {
+                    key,
+                    value,
+                    revision,
+                    age_ms: 0,
+                    ttl_ms: None,
+                    lease: None,
+                    kind: ValueKind::String,
+                },
             ));
         }
     }
@@ -53,11 +62,14 @@ impl Cluster {
     }
 
     /// The first key after `after`, with its newest revision.
-    fn scan(&self, prefix: &Key, after: Option<&Key>) -> Option<Record> {
+    fn scan(&self, prefix: &Key, after: Option<&Key>) -> Option<ScannedKey> {
         let all = self.log.iter().rev().map(|it| &it.1);
         let later = all.filter(|it| it.key.starts_with(prefix) && Some(&it.key) > after);
         let first = later.min_by_key(|it| &it.key)?;
-        Some(Record { key: first.key.clone(), value: Value::from("v"), revision: first.revision })
+        Some(
+            Record { key: first.key.clone(), value: Value::from("v"), revision: first.revision }
+                .into(),
+        )
     }
 
     /// The watcher's next event, as text; none if it has to wait.
@@ -199,8 +211,9 @@ fn a_malformed_page_is_an_error_and_is_asked_for_again() {
     assert_eq!(cluster.next(&mut watcher), None);
     let query = watcher.next_query(Time(0)).expect("it follows");
     let records =
-        vec![Record { key: Key::new(), value: Value::new(), revision: Revision::default() }];
-    let answer = Reply::Page { position: Position::default(), records, more: false };
+        vec![Record { key: Key::new(), value: Value::new(), revision: Revision::default() }.into()];
+    let answer =
+        Reply::Page { position: Position::default(), records, more: false, keys_only: false };
     assert_eq!(watcher.on_reply(Time(0), query.id, answer), Err(MalformedWatchReply));
     assert_eq!(watcher.next_query(Time(0)).map(|it| it.command), Some(query.command));
 }

@@ -12,7 +12,7 @@ use super::raw::BorrowedBytes;
 use super::reply::records_of;
 use crate::limits::LARGE_BYTES;
 use crate::message::{ChangeEvent, Outcome, PeerMessage};
-use crate::row::{Expiration, Row, RowChange};
+use crate::row::{Expiration, Row, RowChange, ValueKind};
 use crate::types::{
     EntryChange, Epoch, Expiry, Key, Op, Origin, Record, ReplicationLogEntry, Revision, RowsChange,
     TransactionChange, Value, Written,
@@ -37,7 +37,7 @@ const SESSION_BYTES_MAX: usize = 19;
 const RECORD_BYTES_MAX: usize = 3 * LENGTH_BYTES_MAX + NUMBER_BYTES_MAX;
 
 /// The largest size of a row without its key and value. The longest expiration is a lease ID.
-const ROW_BYTES_MAX: usize = RECORD_BYTES_MAX + 1 + LENGTH_BYTES_MAX + NUMBER_BYTES_MAX;
+const ROW_BYTES_MAX: usize = RECORD_BYTES_MAX + 2 + LENGTH_BYTES_MAX + NUMBER_BYTES_MAX;
 
 /// The largest size of an entry without its key and value. It has its numbers; its origin, which is
 /// a session, three numbers and a loss epoch; its expiry and result; and the tags between them.
@@ -160,14 +160,16 @@ struct RowHeader<'a> {
     value: BorrowedBytes<'a>,
     revision: Revision,
     expiration: Expiration,
+    kind: ValueKind,
 }
 
 fn rows_of(headers: Vec<RowHeader<'_>>, frame: Frame<'_>) -> Vec<Row> {
-    let row = |RowHeader { key, value, revision, expiration }| Row {
+    let row = |RowHeader { key, value, revision, expiration, kind }| Row {
         key: key.share(frame),
         value: value.share(frame),
         revision,
         expiration,
+        kind,
     };
     headers.into_iter().map(row).collect()
 }
@@ -210,6 +212,7 @@ struct RowChangeHeader<'a> {
     #[serde(borrow)]
     value: Option<BorrowedBytes<'a>>,
     expiration: Expiration,
+    kind: ValueKind,
 }
 
 #[derive(Deserialize)]
@@ -243,6 +246,7 @@ impl EntryHeader<'_> {
                     key: it.key.share(frame),
                     value: it.value.map(|value| value.share(frame)),
                     expiration: it.expiration,
+                    kind: it.kind,
                 };
                 let rows = rows.into_iter().map(row).collect();
                 EntryChange::Rows(Box::new(RowsChange { rows, outcome }))

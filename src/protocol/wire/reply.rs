@@ -16,7 +16,7 @@ use super::pieces::{VectoredBuffer, find};
 use super::raw::BorrowedBytes;
 use crate::limits::LARGE_BYTES;
 use crate::message::{AckLevel, ChangeEvent, Outcome, Refusal, Rejection, Reply};
-use crate::row::LeaseId;
+use crate::row::{LeaseId, ScannedKey, ValueKind};
 use crate::types::{Configuration, Expiry, Op, Position, Record, Revision, Value, Written};
 
 #[derive(Serialize, Deserialize)]
@@ -38,6 +38,7 @@ enum ReplyHeader<'a> {
         length: u64,
         ttl_ms: Option<u64>,
         lease: Option<LeaseId>,
+        kind: ValueKind,
     },
     Absent {
         position: Position,
@@ -64,8 +65,9 @@ enum ReplyHeader<'a> {
     },
     Page {
         position: Position,
-        records: Vec<RecordHeader<'a>>,
+        records: Vec<ScannedKeyHeader<'a>>,
         more: bool,
+        keys_only: bool,
     },
     Changes {
         position: Position,
@@ -141,17 +143,17 @@ fn tail(reply: &Reply) -> Option<&Value> {
 #[inline]
 fn listed_values(reply: &Reply) -> impl Iterator<Item = &Value> {
     let (records, events): (&[Record], &[ChangeEvent]) = match reply {
-        Reply::Records { records, .. }
-        | Reply::Page { records, .. }
-        | Reply::Changes { records, .. } => (records, &[]),
+        Reply::Records { records, .. } | Reply::Changes { records, .. } => (records, &[]),
         Reply::Events { events, .. } | Reply::Rows { rows: events, .. } => (&[], events),
         _ => (&[], &[]),
     };
     let outcome = if let Reply::Executed { outcome, .. } = reply { Some(outcome) } else { None };
+    let scanned = if let Reply::Page { records, .. } = reply { &records[..] } else { &[] };
     let changed = events.iter().filter_map(|it| it.value.as_ref());
     records
         .iter()
         .map(|it| &it.value)
+        .chain(scanned.iter().map(|it| &it.value))
         .chain(changed)
         .chain(outcome.into_iter().flat_map(Outcome::values))
 }
@@ -164,8 +166,8 @@ fn header(reply: &Reply) -> ReplyHeader<'_> {
         Reply::FoundWithTtl { position, revision, ttl_ms, lease, .. } => {
             Header::FoundWithTtl { position, revision, ttl_ms, lease }
         }
-        Reply::Stat { position, revision, length, ttl_ms, lease } => {
-            Header::Stat { position, revision, length, ttl_ms, lease }
+        Reply::Stat { position, revision, length, ttl_ms, lease, kind } => {
+            Header::Stat { position, revision, length, ttl_ms, lease, kind }
         }
         Reply::Absent { position } => Header::Absent { position },
         Reply::Written { position, written, ack_level } => {
@@ -177,8 +179,9 @@ fn header(reply: &Reply) -> ReplyHeader<'_> {
         }
         Reply::Mismatch { position, found } => Header::Mismatch { position, found },
         Reply::Rejected { position, reason } => Header::Rejected { position, reason },
-        Reply::Page { position, ref records, more } => {
-            Header::Page { position, records: record_headers(records), more }
+        Reply::Page { position, ref records, more, keys_only } => {
+            let records = records.iter().map(ScannedKeyHeader::of).collect();
+            Header::Page { position, records, more, keys_only }
         }
         Reply::Changes { position, ends, ref records, ref deleted } => {
             let deleted = deleted.iter().map(|key| BorrowedBytes(key)).collect();
@@ -218,8 +221,8 @@ pub fn decode_reply<'a>(frame: impl Into<Frame<'a>>) -> Result<Reply, WireError>
         Header::FoundWithTtl { position, revision, ttl_ms, lease } => {
             Reply::FoundWithTtl { position, revision, value: value(), ttl_ms, lease }
         }
-        Header::Stat { position, revision, length, ttl_ms, lease } => {
-            Reply::Stat { position, revision, length, ttl_ms, lease }
+        Header::Stat { position, revision, length, ttl_ms, lease, kind } => {
+            Reply::Stat { position, revision, length, ttl_ms, lease, kind }
         }
         Header::Absent { position } => Reply::Absent { position },
         Header::Written { position, written, ack_level } => {
@@ -231,8 +234,9 @@ pub fn decode_reply<'a>(frame: impl Into<Frame<'a>>) -> Result<Reply, WireError>
         }
         Header::Mismatch { position, found } => Reply::Mismatch { position, found },
         Header::Rejected { position, reason } => Reply::Rejected { position, reason },
-        Header::Page { position, records, more } => {
-            Reply::Page { position, records: records_of(records, frame), more }
+        Header::Page { position, records, more, keys_only } => {
+            let records = records.into_iter().map(|it| it.share(frame)).collect();
+            Reply::Page { position, records, more, keys_only }
         }
         Header::Changes { position, ends, records, deleted } => {
             let deleted = deleted.into_iter().map(|key| key.share(frame)).collect();
@@ -287,6 +291,27 @@ pub(super) fn records_of(headers: Vec<RecordHeader<'_>>, frame: Frame<'_>) -> Ve
 
 #[derive(Serialize, Deserialize)]
 #[serde(bound(deserialize = "'de: 'a"))]
+struct ScannedKeyHeader<'a> {
+    key: BorrowedBytes<'a>,
+    value: BorrowedBytes<'a>,
+    revision: Revision,
+    kind: ValueKind,
+}
+
+impl ScannedKeyHeader<'_> {
+    fn of(scanned: &ScannedKey) -> ScannedKeyHeader<'_> {
+        let ScannedKey { ref key, ref value, revision, kind } = *scanned;
+        ScannedKeyHeader { key: BorrowedBytes(key), value: BorrowedBytes(value), revision, kind }
+    }
+
+    fn share(self, frame: Frame<'_>) -> ScannedKey {
+        let ScannedKeyHeader { key, value, revision, kind } = self;
+        ScannedKey { key: key.share(frame), value: value.share(frame), revision, kind }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(bound(deserialize = "'de: 'a"))]
 struct ChangeEventHeader<'a> {
     key: BorrowedBytes<'a>,
     value: Option<BorrowedBytes<'a>>,
@@ -294,11 +319,12 @@ struct ChangeEventHeader<'a> {
     age_ms: u32,
     ttl_ms: Option<u64>,
     lease: Option<LeaseId>,
+    kind: ValueKind,
 }
 
 impl ChangeEventHeader<'_> {
     fn of(event: &ChangeEvent) -> ChangeEventHeader<'_> {
-        let ChangeEvent { ref key, ref value, revision, age_ms, ttl_ms, lease } = *event;
+        let ChangeEvent { ref key, ref value, revision, age_ms, ttl_ms, lease, kind } = *event;
         ChangeEventHeader {
             key: BorrowedBytes(key),
             value: value.as_deref().map(BorrowedBytes),
@@ -306,12 +332,13 @@ impl ChangeEventHeader<'_> {
             age_ms,
             ttl_ms,
             lease,
+            kind,
         }
     }
 
     fn share(self, frame: Frame<'_>) -> ChangeEvent {
-        let ChangeEventHeader { key, value, revision, age_ms, ttl_ms, lease } = self;
+        let ChangeEventHeader { key, value, revision, age_ms, ttl_ms, lease, kind } = self;
         let value = value.map(|it| it.share(frame));
-        ChangeEvent { key: key.share(frame), value, revision, age_ms, ttl_ms, lease }
+        ChangeEvent { key: key.share(frame), value, revision, age_ms, ttl_ms, lease, kind }
     }
 }

@@ -131,6 +131,11 @@ enum CommandHeader<'a> {
         cause: SetRevision,
         after: Option<BorrowedBytes<'a>>,
     },
+    AwaitChange {
+        key: BorrowedBytes<'a>,
+        seen: Option<Revision>,
+        timeout_ms: u32,
+    },
 }
 
 /// Appends the frame of a request. `id` matches the reply to the request.
@@ -220,6 +225,9 @@ fn split(request: &Request) -> (RequestHeader<'_>, Option<&Value>) {
         Command::GetForUpdate { ref key } => {
             (Header::GetForUpdate { key: BorrowedBytes(key) }, None)
         }
+        Command::AwaitChange { ref key, seen, timeout_ms } => {
+            (Header::AwaitChange { key: BorrowedBytes(key), seen, timeout_ms }, None)
+        }
         Command::Batch(ref it) => (Header::Batch(Cow::Borrowed(it)), None),
         Command::Resolve(ref it) => (Header::Resolve(Cow::Borrowed(it)), None),
         Command::Lease(ref it) => (Header::Lease(Cow::Borrowed(it)), None),
@@ -288,6 +296,9 @@ pub fn decode_command<'a>(frame: impl Into<Frame<'a>>) -> Result<Request, WireEr
             Command::Watch { set, prefix: share(prefix), after, bytes_max }
         }
         Header::GetForUpdate { key } => Command::GetForUpdate { key: share(key) },
+        Header::AwaitChange { key, seen, timeout_ms } => {
+            Command::AwaitChange { key: share(key), seen, timeout_ms }
+        }
         Header::Batch(it) => Command::Batch(Box::new(it.into_owned())),
         Header::Resolve(it) => Command::Resolve(Box::new(it.into_owned())),
         Header::Lease(it) => Command::Lease(Box::new(it.into_owned())),

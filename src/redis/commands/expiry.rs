@@ -12,7 +12,7 @@ use crate::execution::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 
 /// Milliseconds since 1970.
-fn wall_ms() -> i64 {
+pub(super) fn wall_ms() -> i64 {
     (clock::wall_clock().unix_timestamp_nanos() / 1_000_000) as i64
 }
 

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use tandem_client::{Action, Only, Update};
+use tandem_protocol::row::ValueKind;
 
+use super::databases::{DatabaseProcedure, database};
 use super::parsed::{AtomicCommand, KeyspaceCommand, ParsedCommand, ReplyAggregation};
-use super::server::check_database;
 use super::{ParseResult, is_keyword, multi_key, number, quoted, single_key, syntax_error};
 use crate::execution::key_command::{KeyCommand, KeyOp};
 use crate::execution::reply_format::ReplyFormat;
@@ -43,22 +44,19 @@ pub(super) fn rename(args: &[Bytes], only_new: bool) -> ParseResult {
 
 pub(super) fn copy(args: &[Bytes]) -> ParseResult {
     let (from, to) = (args[1].clone(), args[2].clone());
-    let mut replace = false;
+    let (mut replace, mut target) = (false, None);
     let mut rest = args[3..].iter();
     while let Some(arg) = rest.next() {
         match rest.as_slice().first() {
             _ if is_keyword(arg, "replace") => replace = true,
-            Some(database) if is_keyword(arg, "db") => {
-                check_database(database)?;
+            Some(index) if is_keyword(arg, "db") => {
+                target = Some(database(index)?);
                 rest.next();
             }
             _ => return Err(syntax_error()),
         }
     }
-    if from == to {
-        return Err(RespReply::error("ERR source and destination objects are the same"));
-    }
-    Ok(ParsedCommand::Atomic(AtomicCommand::Copy { from, to, replace }))
+    Ok(DatabaseProcedure::CopyTo { from, to, target, replace }.into())
 }
 
 pub(super) fn object(args: &[Bytes]) -> ParseResult {
@@ -69,7 +67,9 @@ pub(super) fn object(args: &[Bytes]) -> ParseResult {
     };
     let key_command = |op, format| Ok(ParsedCommand::SingleKey(KeyCommand::new(key, op, format)));
     match &args[1] {
-        arg if is_keyword(arg, "encoding") => key_command(KeyOp::Get, ReplyFormat::Encoding),
+        arg if is_keyword(arg, "encoding") => {
+            Ok(ParsedCommand::Atomic(AtomicCommand::Encoding(key.clone())))
+        }
         arg if is_keyword(arg, "refcount") => key_command(KeyOp::Stat, ReplyFormat::Exists),
         arg if is_keyword(arg, "idletime") || is_keyword(arg, "freq") => {
             key_command(KeyOp::Stat, ReplyFormat::Idle)
@@ -78,11 +78,11 @@ pub(super) fn object(args: &[Bytes]) -> ParseResult {
     }
 }
 
-pub(super) fn flush(args: &[Bytes]) -> ParseResult {
+pub(super) fn flush(args: &[Bytes], command: KeyspaceCommand) -> ParseResult {
     match &args[1..] {
-        [] => Ok(ParsedCommand::Keyspace(KeyspaceCommand::DeleteAll)),
+        [] => Ok(ParsedCommand::Keyspace(command)),
         [how] if is_keyword(how, "async") || is_keyword(how, "sync") => {
-            Ok(ParsedCommand::Keyspace(KeyspaceCommand::DeleteAll))
+            Ok(ParsedCommand::Keyspace(command))
         }
         _ => Err(syntax_error()),
     }
@@ -91,7 +91,7 @@ pub(super) fn flush(args: &[Bytes]) -> ParseResult {
 pub(super) fn scan(args: &[Bytes]) -> ParseResult {
     let cursor = std::str::from_utf8(&args[1]).ok().and_then(|it| it.parse().ok());
     let cursor = cursor.ok_or_else(|| RespReply::error("ERR invalid cursor"))?;
-    let (mut pattern, mut count, mut is_other_type) = (Bytes::from_static(b"*"), 10, false);
+    let (mut pattern, mut count, mut kind) = (Bytes::from_static(b"*"), 10, None);
     for pair in args[2..].chunks(2) {
         let [name, value] = pair else { return Err(syntax_error()) };
         if is_keyword(name, "match") {
@@ -103,14 +103,13 @@ pub(super) fn scan(args: &[Bytes]) -> ParseResult {
             }
             count = u32::try_from(asked).unwrap_or(u32::MAX);
         } else if is_keyword(name, "type") {
-            is_other_type = !is_keyword(value, "string");
-            let others = ["hash", "list", "set", "stream", "zset"];
-            if is_other_type && !others.iter().any(|it| is_keyword(value, it)) {
+            kind = ValueKind::ALL.into_iter().find(|it| is_keyword(value, it.name()));
+            if kind.is_none() {
                 return Err(RespReply::Error(format!("ERR unknown type name '{}'", quoted(value))));
             }
         } else {
             return Err(syntax_error());
         }
     }
-    Ok(ParsedCommand::Keyspace(KeyspaceCommand::Scan { cursor, pattern, count, is_other_type }))
+    Ok(ParsedCommand::Keyspace(KeyspaceCommand::Scan { cursor, pattern, count, kind }))
 }

@@ -3,14 +3,32 @@
 //! Parsing does no I/O. To add a command, add a row to the table and a parser to the file of its
 //! data type.
 
+mod bitfield;
 mod bits;
+pub mod blocking;
+mod channels;
+pub mod collections;
+pub mod databases;
+mod diagnostics;
+mod elements;
 mod expiry;
+pub mod hashes;
+mod key_details;
 mod keys;
+mod lcs;
+pub mod lists;
 pub mod parsed;
+mod procedures;
 mod server;
+pub mod set_algebra;
+pub mod sets;
+pub mod sorted_sets;
+pub mod streams;
+mod string_procedures;
 mod strings;
 mod table;
 
+use std::ops::Range;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
@@ -30,6 +48,9 @@ pub use table::COMMANDS;
 /// A parsed command, or the error reply.
 type ParseResult = Result<ParsedCommand, RespReply>;
 
+/// Returns positions among a command's arguments. They may exceed the arguments.
+type KeyFinder = fn(&[Bytes]) -> Range<usize>;
+
 /// The positions of a command's keys, as `COMMAND INFO` reports them. All zero without keys.
 #[derive(Clone, Copy)]
 pub struct KeySpec {
@@ -40,12 +61,17 @@ pub struct KeySpec {
 }
 
 /// A row of the command table.
+#[derive(Clone, Copy)]
 pub struct CommandSpec {
     pub name: &'static str,
     /// The number of arguments, including the name. As in Redis, -N means at least N.
     pub arity: i32,
     /// The positions of the keys among the arguments.
     pub keys: KeySpec,
+    /// The positions of further keys, which depend on the arguments.
+    movable_keys: Option<KeyFinder>,
+    /// The names and arities of subcommands, which Redis checks before it queues a command.
+    subcommands: &'static [(&'static str, i32)],
     pub is_write: bool,
     parser: fn(&[Bytes]) -> ParseResult,
 }
@@ -56,7 +82,7 @@ pub fn find(name: &[u8]) -> Option<&'static CommandSpec> {
     static BY_NAME: LazyLock<HashTable<&CommandSpec>> = LazyLock::new(|| {
         let hash = |it: &&CommandSpec| xxh3_64(it.name.as_bytes());
         let mut table = HashTable::new();
-        for command in COMMANDS {
+        for command in COMMANDS.iter() {
             table.insert_unique(hash(&command), command, hash);
         }
         table
@@ -82,23 +108,41 @@ impl CommandSpec {
     /// The number of arguments is wrong.
     pub fn check_arity(&self, args: &[Bytes]) -> Result<(), RespReply> {
         let count = args.len() as i32;
-        let is_right = if self.arity < 0 { count >= -self.arity } else { count == self.arity };
-        if is_right { Ok(()) } else { Err(wrong_arity(self.name)) }
+        let is_right = |arity: i32| if arity < 0 { count >= -arity } else { count == arity };
+        if !is_right(self.arity) {
+            return Err(wrong_arity(self.name));
+        }
+        match self.subcommands.iter().find(|it| is_keyword(&args[1], it.0)) {
+            Some((name, arity)) if !is_right(*arity) => {
+                Err(wrong_arity(&format!("{}|{name}", self.name)))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The arguments that are keys.
     pub fn keys_of<'a>(&self, args: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
-        let KeySpec { first, last, stride } = match self.name.starts_with("eval") {
-            true => {
-                let count = args.get(2).and_then(|it| integer(it)).unwrap_or(0);
-                KeySpec { first: 3, last: 2 + count.clamp(0, args.len() as i64) as i32, stride: 1 }
-            }
-            false => self.keys,
-        };
+        let KeySpec { first, last, stride } = self.keys;
         let last = if last < 0 { args.len() as i32 + last } else { last };
         let positions = (first..=last).step_by(stride.max(1) as usize).filter(move |_| first > 0);
-        positions.filter_map(|position| args.get(position as usize))
+        let movable = self.movable_keys.map_or(0..0, |find| find(args));
+        let movable = args.iter().take(movable.end).skip(movable.start);
+        positions.filter_map(|position| args.get(position as usize)).chain(movable)
     }
+
+    const fn with_subcommands(self, subcommands: &'static [(&'static str, i32)]) -> CommandSpec {
+        CommandSpec { subcommands, ..self }
+    }
+
+    const fn with_movable_keys(self, find: KeyFinder) -> CommandSpec {
+        CommandSpec { movable_keys: Some(find), ..self }
+    }
+}
+
+/// The keys that follow their number, which is the argument `AT`.
+fn counted_keys<const AT: usize>(args: &[Bytes]) -> Range<usize> {
+    let count = args.get(AT).and_then(|it| integer(it)).unwrap_or(0);
+    AT + 1..AT + 1 + count.clamp(0, args.len() as i64) as usize
 }
 
 /// The error for an unknown or unsupported command.
@@ -107,8 +151,7 @@ pub fn unknown(args: &[Bytes]) -> RespReply {
     let is_it = |(_, names): &&(&str, &str)| names.split(' ').any(|it| is_keyword(&args[0], it));
     if let Some((what, _)) = UNSUPPORTED.iter().find(is_it) {
         let name = String::from_utf8_lossy(&args[0]).to_uppercase();
-        let message =
-            format!("ERR {name} is not supported: Tandem supports only strings, not {what}");
+        let message = format!("ERR {name} is not supported: Tandem does not have {what}");
         return RespReply::Error(message);
     }
     let rest: String = args[1..].iter().take(8).map(|it| format!("'{}' ", quoted(it))).collect();
@@ -117,7 +160,7 @@ pub fn unknown(args: &[Bytes]) -> RespReply {
 }
 
 /// An argument as Redis quotes it in an error: up to its first NUL, and at most 128 bytes.
-fn quoted(arg: &[u8]) -> String {
+pub fn quoted(arg: &[u8]) -> String {
     let end = arg.iter().take(128).take_while(|it| **it != 0).count();
     String::from_utf8_lossy(&arg[..end]).into_owned()
 }
@@ -127,12 +170,24 @@ pub fn wrong_arity(name: &str) -> RespReply {
     RespReply::Error(format!("ERR wrong number of arguments for '{name}' command"))
 }
 
+/// The error for a subcommand that is not among `known`, or has the wrong number of arguments.
+#[must_use]
+pub fn unknown_subcommand(command: &str, given: &[u8], known: &[&str]) -> RespReply {
+    match known.iter().find(|it| is_keyword(given, it)) {
+        Some(name) => wrong_arity(&format!("{command}|{name}")),
+        None => {
+            let (given, known) = (quoted(given), known.join(", ").to_uppercase());
+            RespReply::Error(format!("ERR unknown subcommand '{given}'. Try one of {known}."))
+        }
+    }
+}
+
 #[must_use]
 pub fn syntax_error() -> RespReply {
     RespReply::error("ERR syntax error")
 }
 
-fn number(arg: &[u8]) -> Result<i64, RespReply> {
+pub fn number(arg: &[u8]) -> Result<i64, RespReply> {
     integer(arg).ok_or_else(not_an_integer)
 }
 
@@ -179,8 +234,9 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_sorted() {
-        assert!(COMMANDS.is_sorted_by_key(|it| it.name));
+    fn every_command_is_found_by_its_unique_name() {
+        assert!(COMMANDS.is_sorted_by(|one, next| one.name < next.name));
+        assert!(COMMANDS.iter().all(|it| find(it.name.as_bytes()).is_some()));
     }
 
     #[test]
@@ -214,13 +270,9 @@ mod tests {
             ("GET", "ERR wrong number of arguments for 'get' command"),
             ("MSET a 1 b", "ERR wrong number of arguments for 'mset' command"),
             ("INCRBY k 1.5", "ERR value is not an integer or out of range"),
-            ("SELECT 1", "ERR DB index is out of range"),
-            ("LPUSH k v", "ERR LPUSH is not supported: Tandem supports only strings, not lists"),
-            (
-                "PUBLISH c m",
-                "ERR PUBLISH is not supported: Tandem supports only strings, not \
-                             channels",
-            ),
+            ("XINFO groups k x", "ERR wrong number of arguments for 'xinfo|groups' command"),
+            ("SELECT 16", "ERR DB index is out of range"),
+            ("PFADD k", "ERR PFADD is not supported: Tandem does not have HyperLogLogs"),
             ("FROB a b", "ERR unknown command 'FROB', with args beginning with: 'a' 'b' "),
             (
                 "EXPIRE k 1 NX GT",

@@ -1,9 +1,17 @@
 //! A parsed command, classified by how it must be executed.
 
 use bytes::Bytes;
+use tandem_protocol::database::Database;
+use tandem_protocol::row::ValueKind;
 
-use crate::connection::subscriptions::SubscriptionKind;
+use super::databases::DatabaseProcedure;
+use super::lists::ListProcedure;
+use super::sets::SetProcedure;
+use super::sorted_sets::SortedSetProcedure;
+use super::streams::{StreamProcedure, merge_reads};
+use super::string_procedures::StringProcedure;
 use crate::execution::key_command::KeyCommand;
+use crate::pubsub::SubscriptionKind;
 use crate::resp::reply::RespReply;
 use crate::script::ScriptInvocation;
 
@@ -34,6 +42,8 @@ pub enum ReplyAggregation {
     Ok,
     /// The first reply unless one failed.
     First,
+    /// The streams that have entries, as `XREAD` lists them.
+    Streams,
 }
 
 impl ReplyAggregation {
@@ -48,11 +58,12 @@ impl ReplyAggregation {
             ReplyAggregation::Sum => RespReply::Integer(replies.iter().map(number).sum()),
             ReplyAggregation::Ok => RespReply::OK,
             ReplyAggregation::First => replies.swap_remove(0),
+            ReplyAggregation::Streams => merge_reads(replies),
         }
     }
 }
 
-/// A command whose writes depend on its reads, so that it runs as an optimistic transaction.
+/// A procedure: a command whose writes depend on its reads (`execution/procedure.rs`).
 #[derive(Clone, Debug, PartialEq)]
 pub enum AtomicCommand {
     /// `INCRBYFLOAT`.
@@ -60,6 +71,10 @@ pub enum AtomicCommand {
         key: Bytes,
         by: Bytes,
     },
+    String(StringProcedure),
+    MemoryUsage(Bytes),
+    /// `OBJECT ENCODING`.
+    Encoding(Bytes),
     /// `MSETNX`.
     PutNew(Vec<(Bytes, Bytes)>),
     /// Moves a value with its TTL. With `only_new`, an existing destination is kept.
@@ -73,15 +88,27 @@ pub enum AtomicCommand {
         to: Bytes,
         replace: bool,
     },
+    Database(DatabaseProcedure),
+    List(ListProcedure),
+    Set(SetProcedure),
+    SortedSet(SortedSetProcedure),
+    Stream(StreamProcedure),
 }
 
 /// A command on all keys.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum KeyspaceCommand {
     Matching(Bytes),
-    Scan { cursor: u64, pattern: Bytes, count: u32, is_other_type: bool },
+    Scan {
+        cursor: u64,
+        pattern: Bytes,
+        count: u32,
+        kind: Option<ValueKind>,
+    },
     Count,
     Random,
+    DeleteDatabase,
+    /// Deletes the keys of all databases.
     DeleteAll,
 }
 
@@ -97,8 +124,11 @@ pub enum LocalCommand {
     Hello,
     Info,
     Multi,
+    PubSub,
     Quit,
     Reset,
+    Select(Database),
+    Slowlog,
     Subscribe(SubscriptionKind),
     Unsubscribe(SubscriptionKind),
     Unwatch,

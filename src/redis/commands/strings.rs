@@ -40,8 +40,8 @@ pub(super) fn setrange(args: &[Bytes]) -> ParseResult {
     if args[3].is_empty() {
         return single_key(args, KeyOp::Stat, ReplyFormat::Length);
     }
-    let offset = u32::try_from(offset)
-        .map_err(|_| RespReply::error("ERR string exceeds maximum allowed size"))?;
+    // The primary rejects the size, after it has checked the type.
+    let offset = u32::try_from(offset).unwrap_or(u32::MAX);
     Ok(ParsedCommand::SingleKey(KeyCommand::change(
         &args[1],
         Action::Overwrite(offset),
@@ -82,7 +82,7 @@ pub(super) fn get_and_update(
     operand: Bytes,
 ) -> ParseResult {
     let get = KeyCommand::new(key, KeyOp::Get, ReplyFormat::Value);
-    let update = KeyOp::Update(Update { only, action }, operand);
+    let update = KeyOp::UpdateString(Update { only, action }, operand);
     let update = KeyCommand::new(key, update, ReplyFormat::Done);
     Ok(ParsedCommand::Compound(vec![get, update], ReplyAggregation::First))
 }

@@ -1,66 +1,91 @@
 //! The command table: the name, arity, key positions and parser of every command.
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 use tandem_client::{Action, Lifetime, Only, Update, When};
 
 use super::bits::{bitcount, bitpos, getbit, setbit};
+use super::diagnostics::{cluster, latency, module, role};
 use super::expiry::{expire, expiretime, getex, set, setex};
+use super::key_details::memory;
 use super::keys::{copy, delete, delete_if, delex, flush, object, rename, scan};
 use super::parsed::{
     AtomicCommand, KeyspaceCommand, LocalCommand, ParsedCommand, ReplyAggregation,
 };
-use super::server::{function, ping, select, time};
+use super::server::{function, ping, time};
+use super::string_procedures::{bitfield, bitop, lcs};
 use super::strings::{
     add, append, decrby, get_and_update, getrange, getset, incrbyfloat, mset, pairs, setrange,
 };
-use super::{CommandSpec, KeySpec, ParseResult, multi_key, number, single_key};
-use crate::connection::subscriptions::SubscriptionKind;
+use super::{
+    CommandSpec, KeySpec, ParseResult, channels, counted_keys, databases, hashes, lists, multi_key,
+    number, sets, single_key, sorted_sets, streams,
+};
 use crate::execution::key_command::{KeyCommand, KeyOp};
 use crate::execution::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 use crate::script::{self, eval};
 
-const NO_KEYS: KeySpec = KeySpec { first: 0, last: 0, stride: 0 };
-const ONE: KeySpec = KeySpec { first: 1, last: 1, stride: 1 };
-const TWO: KeySpec = KeySpec { first: 1, last: 2, stride: 1 };
-const SECOND: KeySpec = KeySpec { first: 2, last: 2, stride: 1 };
-const ALL: KeySpec = KeySpec { first: 1, last: -1, stride: 1 };
-const PAIRS: KeySpec = KeySpec { first: 1, last: -1, stride: 2 };
+pub(super) const NO_KEYS: KeySpec = KeySpec { first: 0, last: 0, stride: 0 };
+pub(super) const ONE: KeySpec = KeySpec { first: 1, last: 1, stride: 1 };
+pub(super) const TWO: KeySpec = KeySpec { first: 1, last: 2, stride: 1 };
+pub(super) const SECOND: KeySpec = KeySpec { first: 2, last: 2, stride: 1 };
+pub(super) const ALL: KeySpec = KeySpec { first: 1, last: -1, stride: 1 };
+pub(super) const PAIRS: KeySpec = KeySpec { first: 1, last: -1, stride: 2 };
 
-const fn read(
+pub(super) const fn read(
     name: &'static str,
     arity: i32,
     keys: KeySpec,
     parser: fn(&[Bytes]) -> ParseResult,
 ) -> CommandSpec {
-    CommandSpec { name, arity, keys, is_write: false, parser }
+    CommandSpec { name, arity, keys, movable_keys: None, subcommands: &[], is_write: false, parser }
 }
 
-const fn write(
+pub(super) const fn write(
     name: &'static str,
     arity: i32,
     keys: KeySpec,
     parser: fn(&[Bytes]) -> ParseResult,
 ) -> CommandSpec {
-    CommandSpec { name, arity, keys, is_write: true, parser }
+    CommandSpec { name, arity, keys, movable_keys: None, subcommands: &[], is_write: true, parser }
 }
 
 macro_rules! local {
-    ($local:ident $(, $topic:ident)?) => {
-        |args| {
-            let command = LocalCommand::$local$((SubscriptionKind::$topic))?;
-            Ok(ParsedCommand::Local(command, args.to_vec()))
-        }
+    ($local:ident) => {
+        |args| Ok(ParsedCommand::Local(LocalCommand::$local, args.to_vec()))
     };
 }
 
 /// All supported commands, sorted by name.
-pub const COMMANDS: &[CommandSpec] = &[
+pub static COMMANDS: LazyLock<Vec<CommandSpec>> = LazyLock::new(|| {
+    let mut commands = [
+        GENERAL_COMMANDS,
+        channels::COMMANDS,
+        databases::COMMANDS,
+        hashes::COMMANDS,
+        lists::COMMANDS,
+        sets::COMMANDS,
+        sorted_sets::COMMANDS,
+        streams::COMMANDS,
+    ]
+    .concat();
+    commands.sort_unstable_by_key(|it| it.name);
+    commands
+});
+
+/// The commands on strings, keys and connections. Each type of collection has its own table.
+const GENERAL_COMMANDS: &[CommandSpec] = &[
     write("append", 3, ONE, append),
     read("auth", -2, NO_KEYS, local!(Auth)),
     read("bitcount", -2, ONE, bitcount),
+    write("bitfield", -2, ONE, |args| bitfield(args, false)),
+    read("bitfield_ro", -2, ONE, |args| bitfield(args, true)),
+    write("bitop", -4, KeySpec { first: 2, ..ALL }, bitop),
     read("bitpos", -3, ONE, bitpos),
     read("client", -2, NO_KEYS, local!(Client)),
+    read("cluster", -2, NO_KEYS, cluster),
     read("command", -1, NO_KEYS, local!(Command)),
     read("config", -2, NO_KEYS, local!(Config)),
     write("copy", -3, TWO, copy),
@@ -72,10 +97,10 @@ pub const COMMANDS: &[CommandSpec] = &[
     write("delifeq", 3, ONE, |args| delete_if(&args[1], Only::Value(args[2].clone()))),
     read("discard", 1, NO_KEYS, local!(Discard)),
     read("echo", 2, NO_KEYS, |args| Ok(ParsedCommand::Reply(RespReply::Bulk(args[1].clone())))),
-    write("eval", -3, NO_KEYS, eval),
-    read("eval_ro", -3, NO_KEYS, eval),
-    write("evalsha", -3, NO_KEYS, eval),
-    read("evalsha_ro", -3, NO_KEYS, eval),
+    write("eval", -3, NO_KEYS, eval).with_movable_keys(counted_keys::<2>),
+    read("eval_ro", -3, NO_KEYS, eval).with_movable_keys(counted_keys::<2>),
+    write("evalsha", -3, NO_KEYS, eval).with_movable_keys(counted_keys::<2>),
+    read("evalsha_ro", -3, NO_KEYS, eval).with_movable_keys(counted_keys::<2>),
     read("exec", 1, NO_KEYS, local!(Exec)),
     read("exists", -2, ALL, |args| {
         multi_key(args, KeyOp::Stat, ReplyFormat::Exists, ReplyAggregation::Sum)
@@ -83,8 +108,8 @@ pub const COMMANDS: &[CommandSpec] = &[
     write("expire", -3, ONE, |args| expire(args, 1_000, false)),
     write("expireat", -3, ONE, |args| expire(args, 1_000, true)),
     read("expiretime", 2, ONE, |args| expiretime(args, true)),
-    write("flushall", -1, NO_KEYS, flush),
-    write("flushdb", -1, NO_KEYS, flush),
+    write("flushall", -1, NO_KEYS, |args| flush(args, KeyspaceCommand::DeleteAll)),
+    write("flushdb", -1, NO_KEYS, |args| flush(args, KeyspaceCommand::DeleteDatabase)),
     write("function", -2, NO_KEYS, function),
     read("get", 2, ONE, |args| single_key(args, KeyOp::Get, ReplyFormat::Value)),
     read("getbit", 3, ONE, getbit),
@@ -102,9 +127,13 @@ pub const COMMANDS: &[CommandSpec] = &[
     read("keys", 2, NO_KEYS, |args| {
         Ok(ParsedCommand::Keyspace(KeyspaceCommand::Matching(args[1].clone())))
     }),
+    read("latency", -2, NO_KEYS, latency),
+    read("lcs", -3, TWO, lcs),
+    read("memory", -2, SECOND, memory),
     read("mget", -2, ALL, |args| {
-        multi_key(args, KeyOp::Get, ReplyFormat::Value, ReplyAggregation::List)
+        multi_key(args, KeyOp::Get, ReplyFormat::ValueOrNull, ReplyAggregation::List)
     }),
+    read("module", -2, NO_KEYS, module),
     write("mset", -3, PAIRS, mset),
     write("msetnx", -3, PAIRS, |args| {
         Ok(ParsedCommand::Atomic(AtomicCommand::PutNew(pairs(args)?)))
@@ -123,17 +152,17 @@ pub const COMMANDS: &[CommandSpec] = &[
     read("pexpiretime", 2, ONE, |args| expiretime(args, false)),
     read("ping", -1, NO_KEYS, ping),
     write("psetex", 4, ONE, |args| setex(args, 1)),
-    read("psubscribe", -2, NO_KEYS, local!(Subscribe, Pattern)),
     read("pttl", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Ttl { seconds: false })),
-    read("punsubscribe", -1, NO_KEYS, local!(Unsubscribe, Pattern)),
     read("quit", -1, NO_KEYS, local!(Quit)),
     read("randomkey", 1, NO_KEYS, |_| Ok(ParsedCommand::Keyspace(KeyspaceCommand::Random))),
+    read("readonly", 1, NO_KEYS, cluster),
+    read("readwrite", 1, NO_KEYS, cluster),
     write("rename", 3, TWO, |args| rename(args, false)),
     write("renamenx", 3, TWO, |args| rename(args, true)),
     read("reset", 1, NO_KEYS, local!(Reset)),
+    read("role", 1, NO_KEYS, role),
     read("scan", -2, NO_KEYS, scan),
     read("script", -2, NO_KEYS, script::manage),
-    read("select", 2, NO_KEYS, select),
     write("set", -3, ONE, set),
     write("setbit", 4, ONE, setbit),
     write("setex", 4, ONE, |args| setex(args, 1_000)),
@@ -146,8 +175,8 @@ pub const COMMANDS: &[CommandSpec] = &[
         )))
     }),
     write("setrange", 4, ONE, setrange),
+    read("slowlog", -2, NO_KEYS, local!(Slowlog)),
     read("strlen", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Length)),
-    read("subscribe", -2, NO_KEYS, local!(Subscribe, Channel)),
     read("substr", 4, ONE, getrange),
     read("time", 1, NO_KEYS, time),
     read("touch", -2, ALL, |args| {
@@ -156,7 +185,6 @@ pub const COMMANDS: &[CommandSpec] = &[
     read("ttl", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Ttl { seconds: true })),
     read("type", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Type)),
     write("unlink", -2, ALL, delete),
-    read("unsubscribe", -1, NO_KEYS, local!(Unsubscribe, Channel)),
     read("unwatch", 1, NO_KEYS, local!(Unwatch)),
     read("wait", 3, NO_KEYS, local!(Wait)),
     read("watch", -2, ALL, local!(Watch)),
@@ -165,32 +193,17 @@ pub const COMMANDS: &[CommandSpec] = &[
 /// Redis commands for unsupported features, by feature.
 pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     (
-        "lists",
-        "blmove blmpop blpop brpop brpoplpush lindex linsert llen lmove lmpop lpop lpos lpush \
-         lpushx lrange lrem lset ltrim rpop rpoplpush rpush rpushx",
+        "TTLs of hash fields",
+        "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl \
+         hsetex httl",
     ),
+    ("HyperLogLogs", "pfadd pfcount pfdebug pfmerge pfselftest"),
     (
-        "hashes",
-        "hdel hexists hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan \
-         hset hsetnx hstrlen hvals",
+        "geospatial indexes",
+        "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember \
+         georadiusbymember_ro geosearch geosearchstore",
     ),
-    (
-        "sets",
-        "sadd scard sdiff sdiffstore sinter sintercard sinterstore sismember smembers smismember \
-         smove spop srandmember srem sscan sunion sunionstore",
-    ),
-    (
-        "sorted sets",
-        "bzmpop bzpopmax bzpopmin geoadd geodist geohash geopos georadius geosearch \
-         geosearchstore zadd zcard zcount zdiff zincrby zinter zmscore zpopmax zpopmin zrange \
-         zrangebylex zrangebyscore zrank zrem zremrangebyrank zremrangebyscore zrevrange zrevrank \
-         zscan zscore zunion",
-    ),
-    (
-        "streams",
-        "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup \
-         xrevrange xtrim",
-    ),
-    ("channels", "publish pubsub spublish ssubscribe"),
-    ("HyperLogLogs", "pfadd pfcount pfmerge"),
+    ("this command; use a sorted set", "sort sort_ro"),
+    ("functions; use EVAL", "fcall fcall_ro"),
+    ("serialized values; use `tandem export` or `tandem import`", "dump migrate restore"),
 ];

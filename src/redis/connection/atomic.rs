@@ -46,7 +46,8 @@ impl RespConnection {
                 self.put_new(pairs).await.map_err(|error| error_reply(&error))
             }
             _ => {
-                let commands = [QueuedCommand { command, args: args.to_vec() }];
+                let commands =
+                    [QueuedCommand { command, args: args.to_vec(), database: self.database }];
                 let results = self.run_optimistically(&commands, BTreeMap::new()).await?;
                 let result = results.and_then(|mut it| it.pop()).expect("no key is watched");
                 Ok(result.reply(&mut std::iter::empty()))
@@ -61,12 +62,15 @@ impl RespConnection {
             && self.server.options.value_bytes_max > EXCHANGED_VALUE_BYTES_MAX
     }
 
-    async fn run_compound(&self, parsed: ParsedCommand) -> Result<RespReply, RespReply> {
+    pub(super) async fn run_compound(&self, parsed: ParsedCommand) -> Result<RespReply, RespReply> {
         match (self.execute_steps(std::slice::from_ref(&parsed), Vec::new()).await, parsed) {
             (Ok(results), parsed) => {
                 let is_write = parsed.has_write_step();
                 let reply = parsed.reply(&mut results.expect("there is no condition").into_iter());
                 Ok(if is_write { reply } else { self.server.limit_reply(reply) })
+            }
+            (Err(error), parsed) if parsed.is_oversized(&error) => {
+                Box::pin(self.run_oversized(parsed)).await
             }
             (Err(error), ParsedCommand::Compound(operations, aggregation))
                 if self.server.options.allow_split

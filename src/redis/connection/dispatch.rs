@@ -3,19 +3,22 @@
 //! ```text
 //!   consists of steps --> queue --> ordered pipeline (`pipeline.rs`)
 //!   one key, at format 1 or with --resp-unordered --> coalesced --> concurrent requests
+//!   scripts and procedures --> scripts --> one transaction for several (`scripts.rs`)
+//!   blocking --> waits for its keys (`blocking.rs`)
 //!   any other --> runs alone, after all earlier commands have their replies
 //! ```
 //!
-//! At most one of the two buffers has commands.
+//! At most one of the three buffers has commands.
 
 use bytes::Bytes;
+use tandem_protocol::database::Database;
 
 use super::RespConnection;
 use super::backlog::cancelled;
 use super::pipeline::PipelineQueue;
-use super::subscriptions::SubscriptionKind;
+use crate::commands::databases::CommandScope;
 use crate::commands::parsed::{KeyspaceCommand, LocalCommand, ParsedCommand};
-use crate::commands::{CommandSpec, find, is_keyword, unknown};
+use crate::commands::{CommandSpec, blocking, find, is_keyword, unknown};
 use crate::execution::errors::is_unavailable;
 use crate::execution::key_command::KeyCommand;
 use crate::execution::keyspace;
@@ -24,7 +27,7 @@ use crate::resp::reply::{RespReply, RespVersion};
 
 impl RespConnection {
     pub(super) async fn dispatch(&mut self, received: RespRequest) {
-        self.server.count_command();
+        self.note_received();
         let args = match received {
             RespRequest::Command(args) => args,
             RespRequest::TooLong => {
@@ -40,8 +43,15 @@ impl RespConnection {
         }
         let command = match self.admit(&args) {
             Ok(command) => command,
-            Err(error) => return self.reject(error).await,
+            Err(error) => {
+                self.note_rejected(&args[0]);
+                return self.reject(error).await;
+            }
         };
+        self.note_admitted(command, &args);
+        if self.must_yield_to_blocked(command, &args) {
+            Box::pin(self.yield_to_blocked()).await;
+        }
         if self.multi.is_some() && !matches!(command.name, "discard" | "exec" | "quit" | "reset") {
             return match self.enqueue(command, args) {
                 Ok(()) => self.reply_in_order(RespReply::Simple("QUEUED")).await,
@@ -49,11 +59,19 @@ impl RespConnection {
             };
         }
         let mut parsed = self.parse(command, &args);
+        if !matches!(parsed, ParsedCommand::Reply(_))
+            && let Some(plan) = blocking::plan(command.name, &args)
+        {
+            return Box::pin(self.block(plan)).await;
+        }
         if self.server.is_format_2() && !self.server.options.is_unordered {
             parsed = self.pipelined_form(parsed);
             if PipelineQueue::accepts(&parsed) && !self.may_exceed_batch(&parsed) {
                 return self.push_to_pipeline(parsed).await;
             }
+        }
+        if self.is_groupable(&parsed, &args) {
+            return Box::pin(self.push_script(command, args, parsed)).await;
         }
         let is_coalesced = self.can_coalesce(&parsed);
         if !is_coalesced && self.has_buffered_commands() {
@@ -70,14 +88,14 @@ impl RespConnection {
         }
         match parsed {
             _ if self.is_closing => {}
-            ParsedCommand::SingleKey(key_command) => self.coalesced.add(key_command),
-            ParsedCommand::Local(LocalCommand::Subscribe(topic), _) => {
-                self.subscribe(topic, &args[1..]).await;
+            ParsedCommand::SingleKey(key_command) if !key_command.op.is_collection() => {
+                self.coalesced.add(key_command)
             }
-            ParsedCommand::Local(LocalCommand::Unsubscribe(topic), _) => {
-                for reply in self.subscriptions.remove(topic, &args[1..]) {
-                    self.reply(reply).await;
-                }
+            ParsedCommand::Local(
+                local @ (LocalCommand::Subscribe(_) | LocalCommand::Unsubscribe(_)),
+                _,
+            ) => {
+                Box::pin(self.change_subscriptions(local, &args[1..])).await;
             }
             parsed => {
                 // Boxed, so that idle connections do not hold the memory of this large future.
@@ -98,8 +116,8 @@ impl RespConnection {
         let is_allowed = name.ends_with("subscribe") || matches!(name, "ping" | "quit" | "reset");
         if self.is_subscriber() && !is_allowed {
             return Err(RespReply::Error(format!(
-                "ERR Can't execute '{name}': only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT / \
-                 RESET are allowed in this context"
+                "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / \
+                 QUIT / RESET are allowed in this context"
             )));
         }
         Ok(command)
@@ -121,6 +139,15 @@ impl RespConnection {
 
     /// Parses a command at the current time. An invalid argument becomes an error reply.
     pub(super) fn parse(&self, command: &CommandSpec, args: &[Bytes]) -> ParsedCommand {
+        self.parse_in(self.database, command, args)
+    }
+
+    pub(super) fn parse_in(
+        &self,
+        database: Database,
+        command: &CommandSpec,
+        args: &[Bytes],
+    ) -> ParsedCommand {
         if command.name == "ping" && self.is_subscriber() {
             let text = RespReply::Bulk(args.get(1).cloned().unwrap_or_default());
             return ParsedCommand::Reply(RespReply::Array(vec![RespReply::bulk("pong"), text]));
@@ -132,9 +159,10 @@ impl RespConnection {
                     | ParsedCommand::Compound(..)
                     | ParsedCommand::Atomic(_)
             ) {
-                command.keys_of(args).try_for_each(|key| self.server.check_key(key))?;
+                command.keys_of(args).try_for_each(|key| self.server.check_key(database, key))?;
             }
-            Ok(parsed)
+            let subscribers = self.server.pubsub.counts.clone();
+            CommandScope { database, subscribers }.bind(command, parsed, args)
         });
         checked.unwrap_or_else(ParsedCommand::Reply)
     }
@@ -144,6 +172,7 @@ impl RespConnection {
         let ParsedCommand::SingleKey(key_command) = parsed else { return false };
         let options = &self.server.options;
         !self.coalesced.is_empty()
+            && !key_command.op.is_collection()
             && self.coalesced.accepts(key_command, options.is_unordered, options.value_bytes_max)
             && !self.server.key_locks.blocks(parsed)
     }
@@ -160,11 +189,14 @@ impl RespConnection {
     }
 
     pub(super) fn has_buffered_commands(&self) -> bool {
-        !self.queue.is_empty() || !self.coalesced.is_empty()
+        !self.queue.is_empty() || !self.coalesced.is_empty() || !self.scripts.commands.is_empty()
     }
 
     /// Runs the buffered commands, and buffers their replies.
     pub(super) async fn flush(&mut self) {
+        if !self.scripts.commands.is_empty() {
+            Box::pin(self.flush_scripts()).await;
+        }
         if !self.queue.is_empty() {
             self.flush_pipeline().await;
         }
@@ -193,17 +225,19 @@ impl RespConnection {
             ParsedCommand::Local(LocalCommand::Watch, _) => self.watch(&args[1..]).await,
             ParsedCommand::Local(local, _) => return self.run_local(local, args).await,
             _ if self.is_cancelled(Some(&parsed)) => return cancelled(),
-            ParsedCommand::SingleKey(key_command) => self.run_single_key(key_command).await,
-            ParsedCommand::Keyspace(KeyspaceCommand::DeleteAll)
-                if !self.server.options.may_flush =>
-            {
-                Err(RespReply::error(
-                    "ERR this command deletes all keys and is disabled; enable it with \
-                     --resp-flush",
-                ))
+            ParsedCommand::SingleKey(key_command) if key_command.op.is_collection() => {
+                self.run_compound(ParsedCommand::SingleKey(key_command)).await
             }
+            ParsedCommand::SingleKey(key_command) => self.run_single_key(key_command).await,
+            ParsedCommand::Keyspace(
+                KeyspaceCommand::DeleteAll | KeyspaceCommand::DeleteDatabase,
+            ) if !self.server.options.may_flush => Err(RespReply::error(
+                "ERR this command deletes all keys and is disabled; enable it with \
+                     --resp-flush",
+            )),
             ParsedCommand::Keyspace(keys) => {
-                let reply = keyspace::run(&self.session, &self.server.cursors, &keys).await;
+                let reply =
+                    keyspace::run(&self.session, &self.server.cursors, self.database, &keys).await;
                 reply.map(|it| self.server.limit_reply(it))
             }
             parsed => self.run_atomically(command, args, parsed).await,
@@ -220,15 +254,6 @@ impl RespConnection {
         match self.coalesced.next_reply().expect("there was one command") {
             error @ RespReply::Error(_) => Err(error),
             reply => Ok(reply),
-        }
-    }
-
-    async fn subscribe(&mut self, topic: SubscriptionKind, names: &[Bytes]) {
-        for name in names {
-            match Box::pin(self.subscriptions.add(&self.server, &self.session, topic, name)).await {
-                Ok(confirmation) => self.reply(confirmation).await,
-                Err(error) => return self.reply(error).await,
-            }
         }
     }
 }

@@ -56,8 +56,13 @@ impl ConnectionReader {
         }
     }
 
-    /// Waits for more bytes, once `next` has returned none. Cancel safe.
+    /// Waits for more bytes. Cancel safe.
     pub async fn read(&mut self, server: &RespServer) {
+        if !self.ahead.is_empty() {
+            let mut chunk = BytesMut::new();
+            let count = server.read(&mut self.reader, &mut chunk).await;
+            return self.push_ahead(count.unwrap_or(0), chunk);
+        }
         // Thousands of idle connections may wait here.
         if self.parser.received.is_empty() {
             self.parser.received = BytesMut::new();
@@ -73,10 +78,14 @@ impl ConnectionReader {
             let mut chunk = BytesMut::new();
             let read = tokio::task::unconstrained(server.read(&mut self.reader, &mut chunk));
             let Some(count) = read.now_or_never() else { break };
-            self.note_read(count.unwrap_or(0));
-            self.ahead_bytes += chunk.len();
-            self.ahead.push_back(chunk.freeze());
+            self.push_ahead(count.unwrap_or(0), chunk);
         }
+    }
+
+    fn push_ahead(&mut self, count: usize, chunk: BytesMut) {
+        self.note_read(count);
+        self.ahead_bytes += chunk.len();
+        self.ahead.push_back(chunk.freeze());
     }
 
     fn note_read(&mut self, count: usize) {

@@ -2,32 +2,17 @@
 //! others.
 
 use bytes::Bytes;
-use tandem_os::clock;
+use tandem_protocol::database::Database;
 
 use super::RespConnection;
+use super::client_commands::checked_name;
 use super::multi::{MultiState, WatchedKeys};
 use crate::commands::parsed::LocalCommand;
-use crate::commands::{
-    COMMANDS, CommandSpec, KeySpec, find, is_keyword, syntax_error, wrong_arity,
-};
+use crate::commands::{COMMANDS, CommandSpec, KeySpec, find, is_keyword, syntax_error};
 use crate::execution::errors::not_an_integer;
-use crate::glob;
+use crate::introspection::{REDIS_VERSION, config, info};
 use crate::resp::number::integer;
 use crate::resp::reply::{RespReply, RespVersion};
-
-/// The Redis version that the sidecar reports.
-const REDIS_VERSION: &str = "7.2.0";
-
-/// The parameters of `CONFIG GET`. Client libraries query some of them when they connect.
-const SETTINGS: &[(&str, &str)] = &[
-    ("appendonly", "yes"),
-    ("databases", "1"),
-    ("maxmemory", "0"),
-    ("maxmemory-policy", "noeviction"),
-    ("notify-keyspace-events", "KEg$"),
-    ("save", ""),
-    ("timeout", "0"),
-];
 
 impl RespConnection {
     pub(super) async fn run_local(&mut self, command: LocalCommand, args: &[Bytes]) -> RespReply {
@@ -35,7 +20,7 @@ impl RespConnection {
             LocalCommand::Auth => self.auth(&args[1..]),
             LocalCommand::Client => self.client(&args[1..]),
             LocalCommand::Command => describe_commands(&args[1..]),
-            LocalCommand::Config => config(&args[1..]),
+            LocalCommand::Config => config::run(&self.server, &args[1..]),
             LocalCommand::Discard => match self.multi.take() {
                 Some(_) => {
                     self.watched = WatchedKeys::default();
@@ -44,11 +29,13 @@ impl RespConnection {
                 None => Err(RespReply::error("ERR DISCARD without MULTI")),
             },
             LocalCommand::Hello => self.hello(&args[1..]),
-            LocalCommand::Info => Ok(self.info(&args[1..])),
+            LocalCommand::Info => Ok(info::run(&self.server, &args[1..]).await),
             LocalCommand::Multi => {
                 self.multi = Some(MultiState::default());
                 Ok(RespReply::OK)
             }
+            LocalCommand::PubSub => self.server.pubsub.counts.describe(&args[1], &args[2..]),
+            LocalCommand::Select(database) => self.select(database).await,
             LocalCommand::Quit => {
                 self.is_closing = true;
                 Ok(RespReply::OK)
@@ -57,17 +44,28 @@ impl RespConnection {
                 self.reset();
                 Ok(RespReply::Simple("RESET"))
             }
+            LocalCommand::Slowlog => self.server.slowlog.borrow_mut().run(&args[1..]),
             LocalCommand::Unwatch => {
                 self.watched = WatchedKeys::default();
                 Ok(RespReply::OK)
             }
             LocalCommand::Wait => self.wait_replicas(&args[1..]).await,
-            LocalCommand::Exec
-            | LocalCommand::Watch
-            | LocalCommand::Subscribe(_)
-            | LocalCommand::Unsubscribe(_) => Err(syntax_error()),
+            LocalCommand::Subscribe(_) | LocalCommand::Unsubscribe(_) => {
+                Ok(Box::pin(self.subscription_reply(command, &args[1..])).await)
+            }
+            LocalCommand::Exec | LocalCommand::Watch => Err(syntax_error()),
         };
         result.unwrap_or_else(|error| error)
+    }
+
+    async fn select(&mut self, database: Database) -> Result<RespReply, RespReply> {
+        if database != Database::DEFAULT && !self.server.fetch_format_2().await? {
+            return Err(RespReply::error(
+                "ERR the databases 1 to 15 need format 2; run `tandem admin finalize-format`",
+            ));
+        }
+        self.database = database;
+        Ok(RespReply::OK)
     }
 
     fn auth(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
@@ -130,7 +128,9 @@ impl RespConnection {
                  and select the RESP protocol version at the same time",
             ));
         }
-        self.name = name.unwrap_or_else(|| self.name.clone());
+        if let Some(name) = name {
+            self.record.labels.borrow_mut().name = name;
+        }
         self.version = version;
         let proto = if version == RespVersion::Resp2 { 2 } else { 3 };
         let pair = |name: &str, value| (RespReply::bulk(name), value);
@@ -143,73 +143,6 @@ impl RespConnection {
             pair("role", RespReply::bulk("master")),
             pair("modules", RespReply::Array(Vec::new())),
         ]))
-    }
-
-    fn client(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
-        let describe = |it: &RespConnection| {
-            let name = String::from_utf8_lossy(&it.name).into_owned();
-            let resp = if it.version == RespVersion::Resp2 { 2 } else { 3 };
-            format!("id={} name={name} db=0 resp={resp}\n", it.id)
-        };
-        match args {
-            [arg] if is_keyword(arg, "id") => Ok(RespReply::Integer(self.id as i64)),
-            [arg] if is_keyword(arg, "getname") => Ok(match self.name.is_empty() {
-                true => RespReply::Null,
-                false => RespReply::Bulk(self.name.clone()),
-            }),
-            [arg, name] if is_keyword(arg, "setname") => {
-                self.name = checked_name(name)?;
-                Ok(RespReply::OK)
-            }
-            [arg, _, _] if is_keyword(arg, "setinfo") => Ok(RespReply::OK),
-            [arg] if is_keyword(arg, "info") => Ok(RespReply::bulk(describe(self))),
-            [arg, ..] if is_keyword(arg, "list") => Ok(RespReply::bulk(describe(self))),
-            [arg, how]
-                if (is_keyword(arg, "no-evict") || is_keyword(arg, "no-touch"))
-                    && is_switch(how) =>
-            {
-                Ok(RespReply::OK)
-            }
-            [arg, how] if is_keyword(arg, "reply") && is_keyword(how, "on") => Ok(RespReply::OK),
-            [arg, ..] => {
-                let arg = String::from_utf8_lossy(arg);
-                Err(RespReply::Error(format!("ERR CLIENT {arg} is not supported")))
-            }
-            [] => Err(wrong_arity("client")),
-        }
-    }
-
-    fn info(&self, wanted: &[Bytes]) -> RespReply {
-        let server = &self.server;
-        let up = clock::now().since(server.since).0 / 1_000_000_000;
-        let process = std::process::id();
-        let version = env!("CARGO_PKG_VERSION");
-        let (clients, commands) = (server.clients.get(), server.commands.get());
-        let sections = [
-            (
-                "Server",
-                format!(
-                    "redis_version:{REDIS_VERSION}\r\nredis_mode:standalone\r\n\
-                     tandem_version:{version}\r\nprocess_id:{process}\r\n\
-                     uptime_in_seconds:{up}\r\n"
-                ),
-            ),
-            ("Clients", format!("connected_clients:{clients}\r\n")),
-            ("Memory", "maxmemory:0\r\nmaxmemory_policy:noeviction\r\n".to_owned()),
-            ("Persistence", "loading:0\r\naof_enabled:1\r\n".to_owned()),
-            ("Stats", format!("total_commands_processed:{commands}\r\n")),
-            ("Replication", "role:master\r\nconnected_slaves:0\r\n".to_owned()),
-            ("Cluster", "cluster_enabled:0\r\n".to_owned()),
-        ];
-        let is_wanted = |name: &str| {
-            let all =
-                |it: &Bytes| ["all", "default", "everything"].iter().any(|all| is_keyword(it, all));
-            wanted.is_empty() || wanted.iter().any(|it| is_keyword(it, name) || all(it))
-        };
-        let selected = sections.iter().filter(|(name, _)| is_wanted(name));
-        let text: Vec<String> =
-            selected.map(|(name, lines)| format!("# {name}\r\n{lines}")).collect();
-        RespReply::bulk(text.join("\r\n"))
     }
 
     /// `WAIT`: the smallest number of secondaries of any key set. Secondaries have every
@@ -232,42 +165,6 @@ impl RespConnection {
 fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
     let differ = one.iter().zip(other).fold(0, |all, (one, other)| all | (one ^ other));
     one.len() == other.len() && differ == 0
-}
-
-fn is_switch(arg: &[u8]) -> bool {
-    is_keyword(arg, "on") || is_keyword(arg, "off")
-}
-
-fn checked_name(name: &Bytes) -> Result<Bytes, RespReply> {
-    if name.iter().all(|it| (b'!'..=b'~').contains(it)) {
-        return Ok(Bytes::copy_from_slice(name));
-    }
-    let message = "ERR Client names cannot contain spaces, newlines or special characters.";
-    Err(RespReply::error(message))
-}
-
-fn config(args: &[Bytes]) -> Result<RespReply, RespReply> {
-    match args {
-        [arg, patterns @ ..] if is_keyword(arg, "get") && !patterns.is_empty() => {
-            let is_asked = |name: &str| {
-                let matches = |it: &Bytes| glob::matches(&it.to_ascii_lowercase(), name.as_bytes());
-                patterns.iter().any(matches)
-            };
-            let found = SETTINGS.iter().filter(|(name, _)| is_asked(name));
-            let pair =
-                |&(name, value): &(&str, &str)| (RespReply::bulk(name), RespReply::bulk(value));
-            Ok(RespReply::Map(found.map(pair).collect()))
-        }
-        // Applications enable notifications before they subscribe. Notifications are always
-        // enabled.
-        [arg, name, _] if is_keyword(arg, "set") && is_keyword(name, "notify-keyspace-events") => {
-            Ok(RespReply::OK)
-        }
-        [arg] if is_keyword(arg, "resetstat") => Ok(RespReply::OK),
-        _ => Err(RespReply::error(
-            "ERR only CONFIG GET is supported; change settings in cluster.toml",
-        )),
-    }
 }
 
 fn describe_commands(args: &[Bytes]) -> Result<RespReply, RespReply> {

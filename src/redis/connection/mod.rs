@@ -2,25 +2,31 @@
 
 mod atomic;
 mod backlog;
+mod blocking;
+mod client_commands;
 mod dispatch;
 mod input;
 mod local_commands;
 mod multi;
 mod optimistic;
 mod output;
+mod pending;
 mod pipeline;
-pub mod subscriptions;
+mod scripts;
+mod subscriptions;
 
 use std::io;
 use std::rc::Rc;
 
-use bytes::Bytes;
 use tandem_client::{CommandPipeline, Session};
 use tandem_os::clock;
+use tandem_protocol::database::Database;
 use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::execution::coalescing::CoalescedCommands;
+use crate::execution::script_groups::OptimisticCommands;
+use crate::introspection::clients::ClientRecord;
 use crate::resp::parser::{ProtocolError, RequestParser};
 use crate::resp::reply::{RespReply, RespVersion};
 use crate::server::{BufferReservation, RespServer, SpareBuffers};
@@ -28,6 +34,7 @@ use backlog::BacklogAfterFailure;
 use input::ConnectionReader;
 use multi::{MultiState, WatchedKeys};
 use output::ConnectionWriter;
+use pending::{ClientReplyMode, UnansweredCommands};
 pub use pipeline::PipelineQueue;
 use subscriptions::Subscriptions;
 
@@ -44,7 +51,10 @@ pub struct RespConnection {
     /// Sends the requests of `coalesced`.
     pub requests: CommandPipeline,
     pub version: RespVersion,
-    pub name: Bytes,
+    /// What `CLIENT LIST` shows.
+    record: Rc<ClientRecord>,
+    unanswered: UnansweredCommands,
+    pub database: Database,
     /// The client has not authenticated.
     pub needs_auth: bool,
     /// The commands since `MULTI`.
@@ -55,9 +65,12 @@ pub struct RespConnection {
     /// Commands that were parsed and have not run yet; see `dispatch.rs`.
     pub queue: PipelineQueue,
     pub coalesced: CoalescedCommands,
+    pub scripts: OptimisticCommands,
     /// The cluster refused a command of the latest pipeline.
     pub was_refused: bool,
     pub backlog: BacklogAfterFailure,
+    /// Keys that this connection has written while clients were blocked on them.
+    awaited_keys: Vec<bytes::Bytes>,
     pub input: ConnectionReader,
     output: ConnectionWriter,
     /// The connection's share of the memory for buffers.
@@ -69,18 +82,20 @@ impl RespConnection {
     #[must_use]
     pub fn new(
         server: Rc<RespServer>,
-        id: u64,
+        record: Rc<ClientRecord>,
         session: Session,
         reader: Box<dyn AsyncRead + Unpin>,
         writer: Box<dyn AsyncWrite + Unpin>,
     ) -> RespConnection {
         let needs_auth = server.options.password.is_some();
         RespConnection {
-            id,
+            id: record.id,
             requests: session.command_pipeline(),
             session,
             version: RespVersion::Resp2,
-            name: Bytes::new(),
+            record,
+            unanswered: UnansweredCommands::default(),
+            database: Database::DEFAULT,
             needs_auth,
             multi: None,
             watched: WatchedKeys::default(),
@@ -88,8 +103,10 @@ impl RespConnection {
             subscriptions: Subscriptions::default(),
             queue: PipelineQueue::default(),
             coalesced: CoalescedCommands::default(),
+            scripts: OptimisticCommands::default(),
             was_refused: false,
             backlog: BacklogAfterFailure::default(),
+            awaited_keys: Vec::new(),
             input: ConnectionReader::new(reader, RequestParser::new(server.limits(), needs_auth)),
             output: ConnectionWriter::new(writer),
             reservation: server.reserve_buffer(),
@@ -105,6 +122,7 @@ impl RespConnection {
     pub async fn serve(&mut self) -> io::Result<()> {
         while !self.is_closing {
             self.run_received().await;
+            self.unanswered.release();
             if self.is_closing || self.input.has_ended() {
                 break;
             }
@@ -121,6 +139,7 @@ impl RespConnection {
         self.polled_at = clock::now();
         while !self.is_closing {
             match self.input.next(self.needs_auth) {
+                _ if self.record.is_killed() => self.abort(),
                 Ok(Some(received)) => self.dispatch(received).await,
                 Ok(None) if !self.has_buffered_commands() => break,
                 // More commands may be read ahead meanwhile.
@@ -141,6 +160,7 @@ impl RespConnection {
             return self.close_with(RespReply::error(message));
         }
         self.update_reservation();
+        self.publish_activity();
         let is_sent = self.output.buffer.is_empty();
         if is_sent {
             self.server.keep_spare(SpareBuffers {
@@ -151,9 +171,9 @@ impl RespConnection {
         }
         let messages = tokio::select! {
             biased;
-            () = self.output.write_some(), if !is_sent => Ok(Vec::new()),
-            () = self.input.read(&self.server) => Ok(Vec::new()),
-            messages = self.subscriptions.next(), if is_sent => messages,
+            () = self.output.write_some(), if !is_sent => Ok(()),
+            () = self.input.read(&self.server) => Ok(()),
+            messages = self.subscriptions.ready(is_sent) => messages,
         };
         if is_sent {
             SpareBuffers {
@@ -162,9 +182,11 @@ impl RespConnection {
                 replies: self.output.buffer,
             } = self.server.take_spare();
         }
+        self.is_closing |= self.record.is_killed();
         match messages {
-            Ok(messages) => messages.iter().for_each(|it| self.output.push(it, self.version)),
-            Err(error) => self.close_with(error),
+            Ok(()) => self.buffer_messages(),
+            Err(error) if is_sent => self.close_with(error),
+            Err(_) => self.abort(),
         }
     }
 
@@ -172,7 +194,10 @@ impl RespConnection {
     pub(super) async fn reply(&mut self, reply: RespReply) {
         // A client without the password must not be able to take much memory.
         let limit = if self.needs_auth { WRITE_BYTES } else { self.server.options.reply_bytes_max };
-        self.output.push(&self.explain_denial(reply), self.version);
+        let now = clock::now();
+        if self.note_reply(&reply, now) {
+            self.output.push(&self.explain_denial(reply), self.version);
+        }
         if self.output.buffer.len() >= WRITE_BYTES.min(limit) {
             self.output.try_write();
             while !self.update_reservation() && self.output.buffer.len() >= WRITE_BYTES
@@ -181,7 +206,7 @@ impl RespConnection {
                 self.write_or_close().await;
             }
         }
-        if clock::now().since(self.polled_at) >= POLL_INTERVAL && self.input.buffered_bytes() > 0 {
+        if now.since(self.polled_at) >= POLL_INTERVAL && self.input.buffered_bytes() > 0 {
             self.output.try_write();
             self.input.read_ahead(&self.server);
             self.update_reservation();
@@ -225,6 +250,7 @@ impl RespConnection {
         self.output.discard();
         self.queue = PipelineQueue::default();
         self.coalesced = CoalescedCommands::default();
+        self.scripts = OptimisticCommands::default();
         self.is_closing = true;
     }
 
@@ -238,7 +264,11 @@ impl RespConnection {
         self.subscriptions = Subscriptions::default();
         self.multi = None;
         self.watched = WatchedKeys::default();
-        self.name = Bytes::new();
+        let mut labels = self.record.labels.borrow_mut();
+        labels.name.clear();
+        (labels.no_evict, labels.no_touch) = (false, false);
+        self.unanswered.set_mode(ClientReplyMode::On);
+        self.database = Database::DEFAULT;
         self.version = RespVersion::Resp2;
         self.needs_auth = self.server.options.password.is_some();
     }

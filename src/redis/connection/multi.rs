@@ -10,11 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tandem_client::Only;
+use tandem_protocol::database::Database;
 use tandem_protocol::message::{Condition, TRANSACTION_KEYS_MAX};
 
 use super::backlog::cancelled;
 use super::{PipelineQueue, RespConnection};
 use crate::commands::CommandSpec;
+use crate::commands::databases::database;
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::execution::errors::error_reply;
 use crate::execution::key_command::KeyOp;
@@ -28,6 +30,7 @@ const COMMANDS_MAX: usize = 1 << 16;
 pub(super) struct QueuedCommand {
     pub command: &'static CommandSpec,
     pub args: Vec<Bytes>,
+    pub database: Database,
 }
 
 /// The commands since `MULTI`.
@@ -36,9 +39,15 @@ pub struct MultiState {
     commands: Vec<QueuedCommand>,
     bytes: usize,
     is_aborted: bool,
+    /// The database of the latest valid `SELECT` in the queue.
+    selected: Option<Database>,
 }
 
 impl MultiState {
+    pub fn command_count(&self) -> usize {
+        self.commands.len()
+    }
+
     /// Makes `EXEC` fail.
     pub fn abort(&mut self) {
         self.is_aborted = true;
@@ -54,6 +63,12 @@ pub struct WatchedKeys {
     is_incomplete: bool,
 }
 
+impl WatchedKeys {
+    pub fn count(&self) -> usize {
+        self.guards.len()
+    }
+}
+
 impl RespConnection {
     pub(super) fn enqueue(
         &mut self,
@@ -62,7 +77,7 @@ impl RespConnection {
     ) -> Result<(), RespReply> {
         let (name, bytes_max) = (command.name, self.server.limits().command_bytes_max);
         let multi = self.multi.as_mut().expect("the client is in MULTI");
-        if matches!(name, "multi" | "watch") || name.ends_with("subscribe") {
+        if matches!(name, "multi" | "watch") {
             let message = format!("ERR Command '{name}' not allowed inside a transaction");
             return Err(RespReply::Error(message));
         }
@@ -73,7 +88,11 @@ impl RespConnection {
                 "ERR a transaction can queue at most {COMMANDS_MAX} commands and {bytes_max} bytes"
             )));
         }
-        multi.commands.push(QueuedCommand { command, args });
+        if name == "select" {
+            multi.selected = database(&args[1]).ok().or(multi.selected);
+        }
+        let database = multi.selected.unwrap_or(self.database);
+        multi.commands.push(QueuedCommand { command, args, database });
         Ok(())
     }
 
@@ -87,6 +106,8 @@ impl RespConnection {
         if self.is_cancelled(None) {
             return Err(cancelled());
         }
+        keys.iter().try_for_each(|key| self.server.check_key(self.database, key))?;
+        let keys = Vec::from_iter(keys.iter().map(|key| self.database.key(key)));
         let guards = &mut self.watched.guards;
         let new: BTreeSet<&Bytes> = keys.iter().filter(|it| !guards.contains_key(*it)).collect();
         if guards.len() + new.len() > TRANSACTION_KEYS_MAX {
@@ -128,10 +149,16 @@ impl RespConnection {
         }
         let results = match is_format_2.then(|| self.parse_steps(&commands)).flatten() {
             Some(parsed) => {
-                let conditions = guards.into_iter().map(|(key, only)| Condition::new(key, only));
+                let conditions =
+                    guards.iter().map(|(key, only)| Condition::new(key.clone(), only.clone()));
+                let has_collections =
+                    parsed.iter().flat_map(|it| it.operations()).any(|it| it.op.is_collection());
                 match self.exec_steps(parsed, conditions.collect()).await {
                     Err(error) if may_split && error.transaction_limit().is_some() => {
                         return Ok(self.run_separately(commands).await);
+                    }
+                    Err(error) if has_collections && error.transaction_limit().is_some() => {
+                        self.run_optimistically(&commands, guards).await?
                     }
                     result => result.map_err(|error| error_reply(&error))?,
                 }
@@ -175,16 +202,21 @@ impl RespConnection {
         if commands.iter().any(is_scripting) {
             return None;
         }
-        let parsed = commands.iter().map(|it| self.parse(it.command, &it.args));
+        let parsed = commands.iter().map(|it| self.parse_in(it.database, it.command, &it.args));
         parsed.map(|it| (!matches!(it, ParsedCommand::Atomic(_))).then_some(it)).collect()
     }
 
-    /// Performs `MULTI` or `EXEC` without waiting for earlier commands, if possible, and returns
-    /// the command for the pipeline. Any other command is returned unchanged.
+    /// Performs `MULTI`, `EXEC` or `SELECT` without waiting for earlier commands, if possible, and
+    /// returns the command for the pipeline. Any other command is returned unchanged.
     pub(super) fn pipelined_form(&mut self, parsed: ParsedCommand) -> ParsedCommand {
         match (&parsed, &self.multi) {
             (ParsedCommand::Local(LocalCommand::Multi, _), None) => {
                 self.multi = Some(MultiState::default());
+                ParsedCommand::Reply(RespReply::OK)
+            }
+            // The keys of earlier commands already have their prefix.
+            (&ParsedCommand::Local(LocalCommand::Select(database), _), None) => {
+                self.database = database;
                 ParsedCommand::Reply(RespReply::OK)
             }
             (ParsedCommand::Local(LocalCommand::Exec, _), Some(multi))
@@ -207,7 +239,7 @@ impl RespConnection {
     /// Runs the commands of a transaction like a pipeline.
     async fn run_separately(&mut self, commands: Vec<QueuedCommand>) -> RespReply {
         let mut replies = Vec::with_capacity(commands.len());
-        for QueuedCommand { command, args } in commands {
+        for QueuedCommand { command, args, .. } in commands {
             let parsed = self.parse(command, &args);
             replies.push(Box::pin(self.run(command, &args, parsed)).await);
         }

@@ -19,6 +19,7 @@ use super::multi::QueuedCommand;
 use super::{POLL_INTERVAL, RespConnection};
 use crate::commands::parsed::ParsedCommand;
 use crate::execution::errors::{commit_failed, contended, error_reply, oversized};
+use crate::execution::key_locks::KeyLock;
 use crate::execution::transactional::apply_to_transaction;
 use crate::resp::reply::{RespReply, value_bytes};
 
@@ -30,14 +31,24 @@ const READ_BYTES_MAX: usize = 1 << 30;
 /// The keys that are read before their size is checked.
 const KEYS_PER_READ: usize = 256;
 
+/// The sidecar's locks on the keys of a transaction, and the end of its last attempt.
+pub(super) struct HeldKeys<'a> {
+    pub locks: Vec<KeyLock<'a>>,
+    pub deadline: Time,
+}
+
 impl RespConnection {
-    /// The valid keys that commands name.
+    /// The valid keys that commands name, as they are stored.
     pub(super) fn keys_of<'a>(
         &self,
         commands: impl IntoIterator<Item = &'a QueuedCommand>,
     ) -> BTreeSet<Bytes> {
-        let keys = commands.into_iter().flat_map(|it| it.command.keys_of(&it.args));
-        keys.filter(|it| self.server.check_key(it).is_ok()).cloned().collect()
+        let stored = |&QueuedCommand { command, ref args, database }: &'a QueuedCommand| {
+            let valid =
+                command.keys_of(args).filter(move |it| self.server.check_key(database, it).is_ok());
+            valid.map(move |it| database.key(it))
+        };
+        commands.into_iter().flat_map(stored).collect()
     }
 
     /// Runs commands atomically, and retries conflicts until the timeout. Each result is a reply,
@@ -47,38 +58,61 @@ impl RespConnection {
         commands: &[QueuedCommand],
         guards: BTreeMap<Bytes, Only>,
     ) -> Result<Option<Vec<ParsedCommand>>, RespReply> {
-        let deadline = clock::now() + Span::from(self.server.options.timeout);
-        let mut keys = self.keys_of(commands);
+        let keys = self.keys_of(commands);
         self.check_key_count(keys.len()).await?;
+        let mut held = self.lock_keys(keys).await?;
+        let read = self.read_keys(commands);
+        let apply = async |transaction: &mut Transaction| {
+            self.read_in_advance(&read, transaction).await?;
+            let parse = |it: &QueuedCommand| self.parse_in(it.database, it.command, &it.args);
+            self.apply_all(commands.iter().map(parse), transaction).await
+        };
+        self.commit_with_retries(&mut held, &guards, apply).await
+    }
+
+    pub(super) async fn lock_keys(&self, keys: BTreeSet<Bytes>) -> Result<HeldKeys<'_>, RespReply> {
+        let deadline = clock::now() + Span::from(self.server.options.timeout);
+        Ok(HeldKeys { locks: until(deadline, self.server.key_locks.lock(keys)).await?, deadline })
+    }
+
+    /// Commits what `apply` does to a transaction. Returns none if a guard does not hold.
+    pub(super) async fn commit_with_retries<'a>(
+        &'a self,
+        held: &mut HeldKeys<'a>,
+        guards: &BTreeMap<Bytes, Only>,
+        apply: impl AsyncFn(&mut Transaction) -> Result<Vec<ParsedCommand>, RespReply>,
+    ) -> Result<Option<Vec<ParsedCommand>>, RespReply> {
         let guarded = |mut transaction: Transaction| {
             guards.iter().for_each(|(key, only)| transaction.guard(key.clone(), only.clone()));
             transaction
         };
         let mut attempts = self.session.transaction_attempts();
-        let (mut locks, mut locked_keys) = (Vec::new(), 0);
         loop {
-            // A script may have used keys that it did not declare.
-            if locked_keys < keys.len() {
-                locks.clear();
-                locks = until(deadline, self.server.key_locks.lock(keys.clone())).await?;
-                locked_keys = keys.len();
-            }
             // At format 2, a retry queues for the contended key at its primary (rule 37). Without
             // that queue, a backoff would only let another sidecar win every race.
             let mut transaction = guarded(match self.server.is_format_2() {
                 true => attempts.begin().await.map_err(|error| error_reply(&error))?,
                 false => self.session.transaction(),
             });
-            let results = self.apply_all(commands, &mut transaction).await?;
-            keys.extend(transaction.keys().cloned());
+            let results = match apply(&mut transaction).await {
+                Err(_) if transaction.is_stale() => Vec::new(),
+                results => results?,
+            };
+            let mut keys: BTreeSet<Bytes> = transaction.keys().cloned().collect();
             if is_committed(attempts.commit(transaction).await)? {
                 return Ok(Some(results));
             }
             if !is_committed(guarded(self.session.transaction()).commit().await)? {
                 return Ok(None);
             }
-            if clock::now() >= deadline {
+            if clock::now() >= held.deadline {
                 return Err(contended());
+            }
+            // A script may have used keys that it did not declare.
+            keys.extend(held.locks.iter().map(|it| it.key().clone()));
+            if held.locks.len() < keys.len() {
+                held.locks.clear();
+                held.locks = until(held.deadline, self.server.key_locks.lock(keys)).await?;
             }
             self.server.refresh_format();
         }
@@ -95,16 +129,15 @@ impl RespConnection {
     }
 
     /// Applies commands to the uncommitted transaction.
-    async fn apply_all(
+    pub(super) async fn apply_all(
         &self,
-        commands: &[QueuedCommand],
+        commands: impl Iterator<Item = ParsedCommand>,
         transaction: &mut Transaction,
     ) -> Result<Vec<ParsedCommand>, RespReply> {
-        self.prefetch(commands, transaction).await?;
-        let mut results = Vec::with_capacity(commands.len());
+        let mut results = Vec::new();
         let (mut reply_bytes, mut yielded_at) = (0, clock::now());
-        for QueuedCommand { command, args } in commands {
-            let result = match self.parse(command, args) {
+        for parsed in commands {
+            let result = match parsed {
                 local @ ParsedCommand::Local(..) => local,
                 parsed => {
                     let reply = apply_to_transaction(parsed, transaction)
@@ -124,13 +157,8 @@ impl RespConnection {
         Ok(results)
     }
 
-    /// Reads the keys that the commands name. A key that is overwritten first is not read, so other
-    /// writers do not conflict with it.
-    async fn prefetch(
-        &self,
-        commands: &[QueuedCommand],
-        transaction: &mut Transaction,
-    ) -> Result<(), RespReply> {
+    /// The keys that the commands name, except those that are overwritten first.
+    fn read_keys(&self, commands: &[QueuedCommand]) -> Vec<Bytes> {
         let mut is_read = BTreeMap::new();
         for queued in commands {
             let reads = !matches!(queued.command.name, "mset" | "psetex" | "set" | "setex");
@@ -138,17 +166,22 @@ impl RespConnection {
                 is_read.entry(key).or_insert(reads);
             }
         }
-        let keys: Vec<Bytes> = is_read.into_iter().filter(|it| it.1).map(|it| it.0).collect();
+        is_read.into_iter().filter(|it| it.1).map(|it| it.0).collect()
+    }
+
+    /// Reads keys in parallel. The commit validates only those that a command then uses.
+    pub(super) async fn read_in_advance(
+        &self,
+        keys: &[Bytes],
+        transaction: &mut Transaction,
+    ) -> Result<(), RespReply> {
         let mut bytes = 0;
         for keys in keys.chunks(KEYS_PER_READ) {
             if bytes > READ_BYTES_MAX {
                 return Err(oversized(&format!("{READ_BYTES_MAX} bytes of reads")));
             }
-            transaction.prefetch_with_ttls(keys).await.map_err(|error| error_reply(&error))?;
-            for key in keys {
-                let value = transaction.get(key.clone()).await.map_err(|it| error_reply(&it))?;
-                bytes += value.map_or(0, |it| it.len());
-            }
+            transaction.read_in_advance(keys).await.map_err(|error| error_reply(&error))?;
+            bytes += keys.iter().map(|key| transaction.read_bytes(key)).sum::<usize>();
         }
         Ok(())
     }

@@ -16,12 +16,15 @@ pub struct ConnectionWriter {
     /// None once the connection is broken. As in Redis, the received commands still run.
     writer: Option<Box<dyn AsyncWrite + Unpin>>,
     pub buffer: BytesMut,
+    /// The bytes at the start of `buffer` that the writer has accepted. TLS may hold them back
+    /// until a flush.
+    unflushed: usize,
 }
 
 impl ConnectionWriter {
     #[must_use]
     pub fn new(writer: Box<dyn AsyncWrite + Unpin>) -> ConnectionWriter {
-        ConnectionWriter { writer: Some(writer), buffer: BytesMut::new() }
+        ConnectionWriter { writer: Some(writer), buffer: BytesMut::new(), unflushed: 0 }
     }
 
     pub fn push(&mut self, reply: &RespReply, version: RespVersion) {
@@ -33,9 +36,13 @@ impl ConnectionWriter {
     /// Waits until the socket accepts part of the buffer. Cancel safe.
     pub async fn write_some(&mut self) {
         let Some(writer) = &mut self.writer else { return };
-        match writer.write(&self.buffer).await {
-            Ok(count @ 1..) => self.buffer.advance(count),
-            Ok(0) | Err(_) => self.discard(),
+        if self.unflushed == 0 {
+            self.unflushed = writer.write(&self.buffer).await.unwrap_or(0);
+        }
+        if self.unflushed > 0 && writer.flush().await.is_ok() {
+            self.buffer.advance(std::mem::take(&mut self.unflushed));
+        } else {
+            self.discard();
         }
     }
 

@@ -78,7 +78,8 @@ impl RespConnection {
     pub(super) async fn push_to_pipeline(&mut self, mut command: ParsedCommand) {
         let size = CommandSize::of(&command);
         let must_wait = self.server.key_locks.blocks(&command);
-        if must_wait || !self.queue.size.plus(size).fits() || !self.coalesced.is_empty() {
+        let has_others = self.queue.is_empty() && self.has_buffered_commands();
+        if must_wait || !self.queue.size.plus(size).fits() || has_others {
             self.flush().await;
         }
         if self.is_closing {
@@ -102,7 +103,8 @@ impl RespConnection {
     pub(super) async fn flush_pipeline(&mut self) {
         let steps = std::mem::take(&mut self.queue.size).steps;
         // A lone command is one plain request, to which primary-only acknowledgement applies.
-        if let [ParsedCommand::SingleKey(_)] = self.queue.commands[..]
+        if let [ParsedCommand::SingleKey(lone)] = &self.queue.commands[..]
+            && !lone.op.is_collection()
             && let Some(ParsedCommand::SingleKey(command)) = self.queue.commands.pop()
         {
             return self.coalesced.add(command);
@@ -149,6 +151,14 @@ impl RespConnection {
                         command.reply(&mut results)
                     };
                     if is_write { reply } else { self.server.limit_reply(reply) }
+                }
+                CommandOutcome::Failed(error) if command.is_oversized(&error) => {
+                    let result = Box::pin(self.run_oversized(command)).await;
+                    if result.as_ref().is_err_and(is_unavailable) {
+                        pipeline.cancel_rest();
+                        self.cancel_backlog(pipeline.cancellation());
+                    }
+                    result.unwrap_or_else(|error| error)
                 }
                 CommandOutcome::Failed(error) => self.failure_reply(&error, is_write),
                 CommandOutcome::Cancelled => cancelled(),

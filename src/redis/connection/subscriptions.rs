@@ -1,211 +1,159 @@
-//! Keyspace notifications: each subscription is a watch of the cluster (rule 24).
-//!
-//! | channel | message |
-//! |---|---|
-//! | `__keyspace@0__:KEY` | `set` or `del` |
-//! | `__keyevent@0__:set`, `__keyevent@0__:del` | the key |
-//!
-//! A watch is polled only after the client has read the previous messages (backpressure). A slow
-//! client therefore builds no queue in the sidecar: it falls behind and gets an error.
+//! The subscriptions of one connection, and the commands that change them (rule 56).
 
-use std::future::poll_fn;
+use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::task::Poll;
 
 use bytes::Bytes;
-use futures_util::stream::{self, LocalBoxStream, StreamExt};
-use tandem_client::{self as client, Session, Watch, WatchEvent, WatchFrom};
+use futures_util::future::join_all;
 
-use crate::execution::errors::error_reply;
-use crate::glob;
+use super::RespConnection;
+use crate::commands::parsed::LocalCommand;
+use crate::pubsub::{PreparedSubscription, SubscriberInbox, Subscription, SubscriptionKind, Topic};
 use crate::resp::reply::RespReply;
-use crate::server::RespServer;
 
-const KEYSPACE: &[u8] = b"__keyspace@0__:";
-const KEYEVENT: &[u8] = b"__keyevent@0__:";
-const EVENTS: [&str; 2] = ["set", "del"];
+/// The names of one command whose positions are read concurrently.
+const CONCURRENT_NAMES: usize = 64;
 
-/// The limit across all clients. Each subscription has one request in flight per key set.
-const SUBSCRIPTIONS_MAX: usize = 1_000;
+/// The output buffer takes messages from the inbox until it has this size.
+const OUTPUT_BYTES: usize = 64 << 10;
 
-/// The longest name of a channel or pattern.
-const NAME_BYTES_MAX: usize = 4 << 10;
-
-/// Whether a subscription names a channel or a pattern.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum SubscriptionKind {
-    Channel,
-    Pattern,
-}
-
-impl SubscriptionKind {
-    /// The type of a Pub/Sub message, prefixed with `p` for a pattern.
-    fn kind(self, kind: &str) -> RespReply {
-        RespReply::bulk(if self == SubscriptionKind::Pattern {
-            format!("p{kind}")
-        } else {
-            kind.to_owned()
-        })
-    }
-
-    fn matches(self, name: &[u8], channel: &[u8]) -> bool {
-        match self {
-            SubscriptionKind::Channel => name == channel,
-            SubscriptionKind::Pattern => glob::matches(name, channel),
-        }
-    }
-}
-
-/// The subscriptions of one client.
 #[derive(Default)]
-pub struct Subscriptions(Vec<Subscription>);
-
-struct Subscription {
-    topic: SubscriptionKind,
-    name: Bytes,
-    events: LocalBoxStream<'static, client::Result<WatchEvent>>,
-    _permit: SubscriptionPermit,
-}
-
-/// Counts against `SUBSCRIPTIONS_MAX` until it is dropped.
-struct SubscriptionPermit(Rc<RespServer>);
-
-impl SubscriptionPermit {
-    fn take(server: &Rc<RespServer>) -> Result<SubscriptionPermit, RespReply> {
-        if server.subscriptions.get() >= SUBSCRIPTIONS_MAX {
-            return Err(RespReply::Error(format!(
-                "ERR the sidecar has reached its limit of {SUBSCRIPTIONS_MAX} subscriptions; \
-                 subscribe to a pattern instead"
-            )));
-        }
-        server.subscriptions.update(|it| it + 1);
-        Ok(SubscriptionPermit(server.clone()))
-    }
-}
-
-impl Drop for SubscriptionPermit {
-    fn drop(&mut self) {
-        self.0.subscriptions.update(|it| it - 1);
-    }
+pub struct Subscriptions {
+    /// Indexed by `SubscriptionKind`.
+    by_name: [BTreeMap<Bytes, Subscription>; 3],
+    /// None without subscriptions.
+    inbox: Option<Rc<SubscriberInbox>>,
 }
 
 impl Subscriptions {
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.by_name.iter().all(BTreeMap::is_empty)
     }
 
-    /// Subscribes. Every change after the reply is delivered.
-    ///
-    /// # Errors
-    /// The name is not a keyspace channel, there are too many subscriptions, or the cluster refuses
-    /// the watch.
-    pub async fn add(
-        &mut self,
-        server: &Rc<RespServer>,
-        session: &Session,
-        topic: SubscriptionKind,
-        name: &[u8],
-    ) -> Result<RespReply, RespReply> {
-        if name.len() > NAME_BYTES_MAX {
-            return Err(RespReply::Error(format!(
-                "ERR the channel name exceeds the limit of {NAME_BYTES_MAX} bytes"
-            )));
-        }
-        let name = Bytes::copy_from_slice(name);
-        if !self.0.iter().any(|it| it.topic == topic && it.name == name) {
-            let permit = SubscriptionPermit::take(server)?;
-            let mut watch = watch(session, topic, &name).ok_or_else(|| {
-                RespReply::error(
-                    "ERR unsupported channel; only __keyspace@0__:KEY, __keyevent@0__:set and \
-                     __keyevent@0__:del are supported",
-                )
-            })?;
-            let ready = tokio::time::timeout(server.options.timeout, watch.ready()).await;
-            let ready = ready
-                .map_err(|_| RespReply::error("TRYAGAIN timed out waiting for the cluster"))?;
-            ready.map_err(|error| error_reply(&error))?;
-            let next = |mut watch: Watch| async move { Some((watch.next().await, watch)) };
-            let events = stream::unfold(watch, next).boxed_local();
-            self.0.push(Subscription { topic, name: name.clone(), events, _permit: permit });
-        }
-        Ok(self.confirm(topic.kind("subscribe"), Some(name)))
+    #[must_use]
+    pub fn count(&self, kind: SubscriptionKind) -> usize {
+        self.by_name[kind as usize].len()
     }
 
-    /// Removes the named subscriptions, or all of that kind if `names` is empty. Returns one reply
-    /// per subscription, and at least one.
-    pub fn remove(&mut self, topic: SubscriptionKind, names: &[Bytes]) -> Vec<RespReply> {
-        let all = self.0.iter().filter(|it| it.topic == topic).map(|it| it.name.clone());
-        let names = if names.is_empty() { all.collect() } else { names.to_vec() };
-        if names.is_empty() {
-            return vec![self.confirm(topic.kind("unsubscribe"), None)];
+    /// See `SubscriberInbox::ready`.
+    pub(super) async fn ready(&self, can_send: bool) -> Result<(), RespReply> {
+        match &self.inbox {
+            Some(inbox) => inbox.ready(can_send).await,
+            None => std::future::pending().await,
         }
-        let remove = |name: Bytes| {
-            self.0.retain(|it| it.topic != topic || it.name != name);
-            self.confirm(topic.kind("unsubscribe"), Some(name))
+    }
+
+    fn next_message(&self) -> Option<RespReply> {
+        self.inbox.as_ref()?.pop()
+    }
+
+    /// Redis counts shard channels separately from channels and patterns.
+    fn confirmation(&self, kind: SubscriptionKind, label: &str, name: Option<Bytes>) -> RespReply {
+        let count = match kind {
+            SubscriptionKind::ShardChannel => self.count(kind),
+            _ => self.count(SubscriptionKind::Channel) + self.count(SubscriptionKind::Pattern),
         };
-        names.into_iter().map(remove).collect()
+        let count = RespReply::Integer(count as i64);
+        RespReply::Push(vec![kind.label(label), RespReply::value(name), count])
+    }
+}
+
+impl RespConnection {
+    /// Runs a command that subscribes or unsubscribes, and buffers its replies.
+    pub(super) async fn change_subscriptions(&mut self, command: LocalCommand, names: &[Bytes]) {
+        for reply in self.subscription_replies(command, names).await {
+            self.reply(reply).await;
+        }
     }
 
-    fn confirm(&self, kind: RespReply, name: Option<Bytes>) -> RespReply {
-        RespReply::Push(vec![kind, RespReply::value(name), RespReply::Integer(self.0.len() as i64)])
+    /// As `change_subscriptions`, within `EXEC`, where a command has exactly one reply.
+    pub(super) async fn subscription_reply(
+        &mut self,
+        command: LocalCommand,
+        names: &[Bytes],
+    ) -> RespReply {
+        match <[RespReply; 1]>::try_from(self.subscription_replies(command, names).await) {
+            Ok([only]) => only,
+            Err(several) => RespReply::Array(several),
+        }
     }
 
-    /// Waits for a change, and returns its messages, if any. Cancel safe.
-    ///
-    /// # Errors
-    /// Changes were missed, or may not be read any more: the connection has to end.
-    pub async fn next(&mut self) -> Result<Vec<RespReply>, RespReply> {
-        poll_fn(|context| {
-            let mut messages: Option<Vec<RespReply>> = None;
-            for it in &mut self.0 {
-                let Poll::Ready(Some(event)) = it.events.poll_next_unpin(context) else { continue };
-                let WatchEvent::Changed { key, value, .. } =
-                    event.map_err(|it| error_reply(&it))?
-                else {
-                    let message =
-                        "ERR notifications were missed; subscribe again and reread the keys";
-                    return Poll::Ready(Err(RespReply::error(message)));
-                };
-                let event = EVENTS[usize::from(value.is_none())].into();
-                messages.get_or_insert_default().extend(it.messages(&key, &event));
+    async fn subscription_replies(
+        &mut self,
+        command: LocalCommand,
+        names: &[Bytes],
+    ) -> Vec<RespReply> {
+        match command {
+            LocalCommand::Subscribe(kind) => self.subscribe(kind, names).await,
+            LocalCommand::Unsubscribe(kind) => self.unsubscribe(kind, names),
+            _ => unreachable!("{command:?} changes no subscription"),
+        }
+    }
+
+    /// Confirms each name once every later message is certain to be delivered. It stops at the
+    /// first error.
+    async fn subscribe(&mut self, kind: SubscriptionKind, names: &[Bytes]) -> Vec<RespReply> {
+        let mut replies = Vec::new();
+        for names in names.chunks(CONCURRENT_NAMES) {
+            let topics = names.iter().map(|it| Topic { kind, name: Bytes::copy_from_slice(it) });
+            let prepare = |topic| PreparedSubscription::new(&self.server, &self.session, topic);
+            for prepared in join_all(topics.map(prepare)).await {
+                match prepared.and_then(|it| self.start_subscription(it)) {
+                    Ok(confirmation) => replies.push(confirmation),
+                    Err(error) => {
+                        replies.push(error);
+                        return replies;
+                    }
+                }
             }
-            messages.map_or(Poll::Pending, |it| Poll::Ready(Ok(it)))
-        })
-        .await
+        }
+        replies
     }
-}
 
-impl Subscription {
-    fn messages(&self, key: &Bytes, event: &Bytes) -> Vec<RespReply> {
-        let both = [([KEYSPACE, key].concat(), event), ([KEYEVENT, event].concat(), key)];
-        let wanted =
-            both.into_iter().filter(|(channel, _)| self.topic.matches(&self.name, channel));
-        wanted
-            .map(|(channel, message)| {
-                let mut parts = vec![self.topic.kind("message")];
-                parts.extend(
-                    (self.topic == SubscriptionKind::Pattern)
-                        .then(|| RespReply::Bulk(self.name.clone())),
-                );
-                parts.extend([RespReply::Bulk(channel.into()), RespReply::Bulk(message.clone())]);
-                RespReply::Push(parts)
-            })
-            .collect()
+    fn start_subscription(
+        &mut self,
+        prepared: PreparedSubscription,
+    ) -> Result<RespReply, RespReply> {
+        let Topic { kind, name } = prepared.topic().clone();
+        let Subscriptions { by_name, inbox } = &mut self.subscriptions;
+        if !by_name[kind as usize].contains_key(&name) {
+            let inbox = inbox.get_or_insert_with(|| {
+                Rc::new(SubscriberInbox::new(self.id, self.server.reserve_buffer()))
+            });
+            by_name[kind as usize].insert(name.clone(), prepared.start(&self.server, inbox)?);
+        }
+        Ok(self.subscriptions.confirmation(kind, "subscribe", Some(name)))
     }
-}
 
-/// A watch that covers all keys that the subscription can match, or `None` if it can match no key.
-fn watch(session: &Session, topic: SubscriptionKind, name: &[u8]) -> Option<Watch> {
-    let fixed = if topic == SubscriptionKind::Pattern { glob::prefix(name) } else { name.to_vec() };
-    if let Some(key) = fixed.strip_prefix(KEYSPACE).map(Bytes::copy_from_slice) {
-        return Some(match topic {
-            SubscriptionKind::Channel => session.watch_key(key, WatchFrom::Now),
-            SubscriptionKind::Pattern => session.watch(key, WatchFrom::Now),
-        });
+    /// Ends the named subscriptions, or all of that kind if there is no name.
+    fn unsubscribe(&mut self, kind: SubscriptionKind, names: &[Bytes]) -> Vec<RespReply> {
+        let all = self.subscriptions.by_name[kind as usize].keys();
+        let names = if names.is_empty() { all.cloned().collect() } else { names.to_vec() };
+        let mut confirmations = Vec::with_capacity(names.len());
+        if names.is_empty() {
+            confirmations.push(self.subscriptions.confirmation(kind, "unsubscribe", None));
+        }
+        for name in names {
+            self.subscriptions.by_name[kind as usize].remove(&name);
+            confirmations.push(self.subscriptions.confirmation(kind, "unsubscribe", Some(name)));
+        }
+        // No message of a subscription may follow its last confirmation.
+        while let Some(message) = self.subscriptions.next_message() {
+            self.output.push(&message, self.version);
+        }
+        if self.subscriptions.is_empty() {
+            self.subscriptions.inbox = None;
+        }
+        confirmations
     }
-    let has_event =
-        EVENTS.iter().any(|it| topic.matches(name, &[KEYEVENT, it.as_bytes()].concat()));
-    let has_keys = topic == SubscriptionKind::Pattern && KEYSPACE.starts_with(&fixed);
-    (has_event || has_keys).then(|| session.watch(Bytes::new(), WatchFrom::Now))
+
+    /// Moves waiting messages to the output buffer.
+    pub(super) fn buffer_messages(&mut self) {
+        while self.output.buffer.len() < OUTPUT_BYTES
+            && let Some(message) = self.subscriptions.next_message()
+        {
+            self.output.push(&message, self.version);
+        }
+    }
 }

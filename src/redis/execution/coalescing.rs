@@ -214,13 +214,13 @@ impl CoalescedCommands {
     /// Removes the first command of a batch that has run, and returns its reply.
     pub fn next_reply(&mut self) -> Option<RespReply> {
         let PendingReply { operation, format, partial_sum } = self.key_commands.pop_front()?;
-        let CoalescedOp { op, key_commands, answer, .. } = &mut self.operations[operation];
+        let CoalescedOp { key, op, key_commands, answer } = &mut self.operations[operation];
         let answer = if *key_commands == 1 { answer.take() } else { answer.clone() };
         let reply = match (op.outcome(answer.expect("the batch has run")), &*op) {
             (Ok(KeyOutcome::Done(value)), KeyOp::Add(sum)) => {
                 format.reply(KeyOutcome::Done(value - (sum - partial_sum)))
             }
-            (Ok(outcome), _) => format.reply(outcome),
+            (Ok(outcome), op) => format.reply_to(key, op, outcome),
             (Err(error), _) => error,
         };
         if self.key_commands.is_empty() {

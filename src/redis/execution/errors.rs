@@ -14,6 +14,7 @@ pub fn error_reply(error: &Error) -> RespReply {
     let kind = match error.kind() {
         ErrorKind::PermissionDenied => "NOPERM",
         _ if !error.is_surely_not_done() => "UNCERTAIN",
+        ErrorKind::WrongType => return wrong_type(),
         _ if let Error::Rejected { why, .. } = error => return rejected(*why),
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "OOM",
         ErrorKind::ValueTooLarge if let Some(limit) = error.transaction_limit() => {
@@ -28,6 +29,7 @@ pub fn error_reply(error: &Error) -> RespReply {
         | ErrorKind::ReservedKey
         | ErrorKind::TooManyTtls
         | ErrorKind::InvalidRequest
+        | ErrorKind::FormatNotFinalized
         | ErrorKind::Unsupported => "ERR",
         _ => "TRYAGAIN",
     };
@@ -74,6 +76,16 @@ pub fn contended() -> RespReply {
 pub fn is_unavailable(error: &RespReply) -> bool {
     matches!(error, RespReply::Error(it)
         if it.starts_with("TRYAGAIN") || it.starts_with("UNCERTAIN"))
+}
+
+#[must_use]
+pub fn wrong_type() -> RespReply {
+    RespReply::error("WRONGTYPE Operation against a key holding the wrong kind of value")
+}
+
+#[must_use]
+pub fn unexpected_result() -> RespReply {
+    RespReply::error("ERR the server's response does not match the request")
 }
 
 #[must_use]

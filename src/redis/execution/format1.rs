@@ -61,7 +61,8 @@ pub async fn run(
             match result {
                 Ok(outcomes) => {
                     for (key_command, outcome) in group.iter().zip(outcomes) {
-                        let reply = key_command.format.reply(outcome);
+                        let reply =
+                            key_command.format.reply_to(&key_command.key, &key_command.op, outcome);
                         reply_bytes += value_bytes(&reply);
                         replies.insert(&key_command.key, reply);
                     }

@@ -8,11 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tandem_client::UpdateAnswer;
 use tandem_client::{Action, CommandPipeline, Error, Lifetime, Only, Update, update_answer};
-use tandem_protocol::message::Command;
+use tandem_protocol::collections::{EncodedOperation, OperationAccess, OperationReply, ValueKind};
 use tandem_protocol::message::Reply as ServerReply;
+use tandem_protocol::message::{Batch, BatchCommand, BatchRole, Command, Outcome};
 use tandem_protocol::types::Written;
 
-use super::errors::error_reply;
+use super::errors::{error_reply, unexpected_result};
 use super::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
 
@@ -27,13 +28,25 @@ pub enum KeyOp {
     Delete,
     Add(i64),
     Update(Update, Bytes),
+    /// An update that does not replace or delete a collection.
+    UpdateString(Update, Bytes),
+    Collection(EncodedOperation),
+    /// The key is the name of a channel.
+    Publish {
+        is_sharded: bool,
+        message: Bytes,
+    },
 }
 
 /// The result of a `KeyOp`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum KeyOutcome {
     Value(Option<Bytes>),
-    Stat(Option<u64>, Option<Duration>),
+    /// The key's type and length if it exists, and its TTL.
+    Stat(Option<(ValueKind, u64)>, Option<Duration>),
+    Collection(OperationReply),
+    /// The key has this type, to which the operation does not apply.
+    WrongKind(ValueKind),
     /// A write was applied. The number is the result of its action.
     Done(i64),
     /// A condition does not hold, or there was nothing to delete.
@@ -67,7 +80,11 @@ impl KeyCommand {
             KeyOp::Update(Update { only: Only::Value(expected), .. }, value) => {
                 expected.len() + value.len()
             }
-            KeyOp::Put(value, _) | KeyOp::Update(_, value) => value.len(),
+            KeyOp::Put(value, _) | KeyOp::Update(_, value) | KeyOp::UpdateString(_, value) => {
+                value.len()
+            }
+            KeyOp::Collection(operation) => operation.bytes(),
+            KeyOp::Publish { message, .. } => message.len(),
             KeyOp::Get | KeyOp::Stat | KeyOp::Delete | KeyOp::Add(_) => 0,
         };
         self.key.len() + values
@@ -97,16 +114,22 @@ impl KeyOp {
                 Command::update(key, update, Bytes::new())
             }
             KeyOp::Update(update, operand) => Command::update(key, update.clone(), operand.clone()),
+            KeyOp::UpdateString(..) | KeyOp::Collection(_) | KeyOp::Publish { .. } => {
+                let batch = Batch { conditions: Vec::new(), steps: vec![self.step(key)] };
+                Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone }))
+            }
         };
         pipeline.submit(command, tag);
     }
 
-    /// The update that performs a write, and its operand. A read has none.
+    /// The update that writes a string, and its operand.
     #[must_use]
     pub fn update(&self) -> Option<(Update, Bytes)> {
         let (action, operand) = match self {
-            KeyOp::Get | KeyOp::Stat => return None,
-            KeyOp::Update(update, operand) => return Some((update.clone(), operand.clone())),
+            KeyOp::Get | KeyOp::Stat | KeyOp::Collection(_) | KeyOp::Publish { .. } => return None,
+            KeyOp::Update(update, operand) | KeyOp::UpdateString(update, operand) => {
+                return Some((update.clone(), operand.clone()));
+            }
             KeyOp::Put(value, ttl_ms) => {
                 let lifetime = ttl_ms.map_or(Lifetime::Endless, Lifetime::Milliseconds);
                 (Action::Put(lifetime), value.clone())
@@ -127,8 +150,8 @@ impl KeyOp {
                 _ => None,
             },
             KeyOp::Stat => match answer {
-                ServerReply::Stat { length, ttl_ms, .. } => {
-                    Some(KeyOutcome::Stat(Some(length), ttl_ms.map(Duration::from_millis)))
+                ServerReply::Stat { kind, length, ttl_ms, .. } => {
+                    Some(KeyOutcome::Stat(Some((kind, length)), ttl_ms.map(Duration::from_millis)))
                 }
                 ServerReply::Absent { .. } => Some(KeyOutcome::Stat(None, None)),
                 _ => None,
@@ -145,13 +168,29 @@ impl KeyOp {
                 UpdateAnswer::Done { result, .. } => KeyOutcome::Done(result),
                 UpdateAnswer::Unmet { .. } => KeyOutcome::Unmet,
             }),
+            KeyOp::UpdateString(..) | KeyOp::Collection(_) | KeyOp::Publish { .. } => {
+                match answer {
+                    ServerReply::Executed { outcome: Outcome::Results(mut results), .. } => {
+                        results.pop().map(|it| self.step_outcome(it)).transpose()?
+                    }
+                    _ => None,
+                }
+            }
         };
-        outcome
-            .ok_or_else(|| RespReply::error("ERR the server's response does not match the request"))
+        outcome.ok_or_else(unexpected_result)
+    }
+
+    #[must_use]
+    pub fn is_collection(&self) -> bool {
+        matches!(self, KeyOp::Collection(_))
     }
 
     #[must_use]
     pub fn is_write(&self) -> bool {
-        !matches!(self, KeyOp::Get | KeyOp::Stat)
+        match self {
+            KeyOp::Get | KeyOp::Stat => false,
+            KeyOp::Collection(operation) => operation.access() != OperationAccess::Read,
+            _ => true,
+        }
     }
 }

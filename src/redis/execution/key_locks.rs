@@ -57,6 +57,13 @@ impl KeyLocks {
     }
 }
 
+impl KeyLock<'_> {
+    #[must_use]
+    pub fn key(&self) -> &Bytes {
+        &self.key
+    }
+}
+
 impl Drop for KeyLock<'_> {
     fn drop(&mut self) {
         self.guard = None;

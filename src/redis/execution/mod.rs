@@ -4,13 +4,16 @@
 //! |---|---|---|
 //! | alone, on one key | one request | `key_command.rs`, `coalescing.rs` |
 //! | pipelined, compound or in `MULTI` | steps of a transaction | `steps.rs`, `pipelines.rs` |
-//! | whose writes depend on their reads | an optimistic transaction | `transactional.rs` |
-//! | on all keys | scans | `keyspace.rs`, `cursors.rs` |
+//! | whose writes depend on reads | a client transaction | `procedure.rs`, `transactional.rs` |
+//! | that wait for elements | attempts and long polls | `blocked_clients.rs` |
+//! | on all keys | scans | `keyspace.rs`, `database_range.rs`, `cursors.rs` |
 //!
 //! A new command should consist of steps, which the primaries evaluate without retries.
 
+pub mod blocked_clients;
 pub mod coalescing;
 pub mod cursors;
+pub mod database_range;
 pub mod errors;
 pub mod format1;
 pub mod key_command;
@@ -18,7 +21,9 @@ pub mod key_locks;
 pub mod keyspace;
 pub mod lease_ttls;
 pub mod pipelines;
+pub mod procedure;
 pub mod reads;
 pub mod reply_format;
+pub mod script_groups;
 pub mod steps;
 pub mod transactional;

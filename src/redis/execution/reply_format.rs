@@ -1,14 +1,21 @@
 //! Converts the outcome of a single-key operation to the reply that its command expects.
 
 use bytes::Bytes;
+use tandem_protocol::collections::OperationReply;
+use tandem_protocol::database::Database;
 
-use super::key_command::KeyOutcome;
+use super::errors::wrong_type;
+use super::key_command::{KeyOp, KeyOutcome};
+use crate::commands::collections::CollectionFormat;
 use crate::resp::reply::RespReply;
 
 /// How a `KeyOutcome` is converted to a reply.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum ReplyFormat {
     Value,
+    /// The value, or null if the key is not a string.
+    ValueOrNull,
+    Collection(CollectionFormat),
     /// A substring, with the offsets of `GETRANGE`.
     Substring(i64, i64),
     Bit(u64),
@@ -33,9 +40,10 @@ pub enum ReplyFormat {
         now: u64,
     },
     Type,
-    Encoding,
     /// 0 if the key exists, because accesses are not tracked.
     Idle,
+    /// The number of subscribers to a published message.
+    Receivers(u64),
 }
 
 /// An inclusive range of bytes or bits. Negative offsets count from the end.
@@ -55,11 +63,32 @@ impl ReplyFormat {
         matches!(self, ReplyFormat::Ttl { .. } | ReplyFormat::ExpireTime { .. })
     }
 
+    /// Like `reply`, but also builds the replies that repeat a part of the command.
+    #[must_use]
+    pub fn reply_to(self, stored_key: &[u8], op: &KeyOp, outcome: KeyOutcome) -> RespReply {
+        match (self, op, outcome) {
+            (
+                ReplyFormat::Collection(CollectionFormat::Stream(format)),
+                KeyOp::Collection(operation),
+                KeyOutcome::Collection(OperationReply::Stream(reply)),
+            ) => format.named_reply(Database::split(stored_key).1, || operation.decode(), reply),
+            (_, _, outcome) => self.reply(outcome),
+        }
+    }
+
     /// Converts an outcome to a reply.
     #[must_use]
     pub fn reply(self, outcome: KeyOutcome) -> RespReply {
         match (self, outcome) {
-            (ReplyFormat::Value, KeyOutcome::Value(value)) => RespReply::value(value),
+            (ReplyFormat::Value | ReplyFormat::ValueOrNull, KeyOutcome::Value(value)) => {
+                RespReply::value(value)
+            }
+            (ReplyFormat::ValueOrNull, KeyOutcome::WrongKind(_)) => RespReply::Null,
+            (_, KeyOutcome::WrongKind(_)) => wrong_type(),
+            (ReplyFormat::Collection(format), KeyOutcome::Collection(reply)) => format.reply(reply),
+            (ReplyFormat::Length, KeyOutcome::Stat(Some((kind, _)), _)) if kind.is_collection() => {
+                wrong_type()
+            }
             (ReplyFormat::Substring(first, last), _) if is_reversed(first, last) => {
                 RespReply::bulk("")
             }
@@ -82,21 +111,17 @@ impl ReplyFormat {
             (ReplyFormat::BitPos(on, range), KeyOutcome::Value(value)) => {
                 RespReply::Integer(first_bit(value.as_deref(), on, range))
             }
-            (ReplyFormat::Encoding, KeyOutcome::Value(Some(value))) => {
-                RespReply::bulk(encoding(&value))
-            }
-            (
-                ReplyFormat::Encoding | ReplyFormat::Idle,
-                KeyOutcome::Value(None) | KeyOutcome::Stat(None, _),
-            ) => RespReply::Null,
+            (ReplyFormat::Idle, KeyOutcome::Stat(None, _)) => RespReply::Null,
             (ReplyFormat::Length, KeyOutcome::Stat(length, _)) => {
-                RespReply::Integer(length.unwrap_or(0) as i64)
+                RespReply::Integer(length.map_or(0, |it| it.1) as i64)
             }
             (ReplyFormat::Exists, KeyOutcome::Stat(length, _)) => {
                 RespReply::Integer(i64::from(length.is_some()))
             }
             (ReplyFormat::Idle, KeyOutcome::Stat(Some(_), _)) => RespReply::Integer(0),
-            (ReplyFormat::Type, KeyOutcome::Stat(Some(_), _)) => RespReply::Simple("string"),
+            (ReplyFormat::Type, KeyOutcome::Stat(Some((kind, _)), _)) => {
+                RespReply::Simple(kind.name())
+            }
             (ReplyFormat::Type, KeyOutcome::Stat(None, _)) => RespReply::Simple("none"),
             (
                 ReplyFormat::Ttl { .. } | ReplyFormat::ExpireTime { .. },
@@ -112,6 +137,9 @@ impl ReplyFormat {
             (ReplyFormat::ExpireTime { seconds, now }, KeyOutcome::Stat(Some(_), Some(ttl))) => {
                 time(now + ttl.as_millis() as u64, seconds)
             }
+            (ReplyFormat::Receivers(count), KeyOutcome::Done(_)) => {
+                RespReply::Integer(count as i64)
+            }
             (ReplyFormat::Ok, KeyOutcome::Done(_)) => RespReply::OK,
             (ReplyFormat::Ok, KeyOutcome::Unmet) => RespReply::Null,
             (ReplyFormat::Done, KeyOutcome::Done(_)) => RespReply::Integer(1),
@@ -123,7 +151,8 @@ impl ReplyFormat {
 }
 
 fn time(milliseconds: u64, seconds: bool) -> RespReply {
-    RespReply::Integer(if seconds { (milliseconds + 500) / 1_000 } else { milliseconds } as i64)
+    let time = if seconds { milliseconds.saturating_add(500) / 1_000 } else { milliseconds };
+    RespReply::Integer(i64::try_from(time).unwrap_or(i64::MAX))
 }
 
 /// `GETRANGE` and `BITCOUNT` take such a range as empty, even if both ends are before the start.
@@ -182,17 +211,6 @@ fn first_bit(value: Option<&[u8]>, on: bool, range: Option<BitRange>) -> i64 {
     }
     // Without an explicit end, the value counts as padded with zeros.
     if !on && range.is_none_or(|it| !it.has_end) && end > 0 { end as i64 } else { -1 }
-}
-
-fn encoding(value: &[u8]) -> &'static str {
-    let number = std::str::from_utf8(value).ok().and_then(|it| it.parse::<i64>().ok());
-    if number.is_some_and(|it| it.to_string().as_bytes() == value) {
-        "int"
-    } else if value.len() <= 44 {
-        "embstr"
-    } else {
-        "raw"
-    }
 }
 
 #[cfg(test)]

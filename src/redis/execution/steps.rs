@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use tandem_protocol::message::{KeyMetadata, Step, StepResult};
+use bytes::Bytes;
+use tandem_protocol::message::{KeyMetadata, Step, StepAction, StepResult};
 use tandem_protocol::types::Written;
 
-use super::errors::rejected;
+use super::errors::{rejected, unexpected_result};
 use super::key_command::{KeyCommand, KeyOp, KeyOutcome};
 use crate::commands::parsed::ParsedCommand;
 use crate::resp::reply::RespReply;
@@ -46,6 +47,13 @@ impl ParsedCommand {
         self.operations().any(|it| it.op.is_write())
     }
 
+    /// Whether `error` says that the command is too large for a batch, and it may still fit in an
+    /// optimistic transaction.
+    #[must_use]
+    pub fn is_oversized(&self, error: &tandem_client::Error) -> bool {
+        error.transaction_limit().is_some() && self.operations().any(|it| it.op.is_collection())
+    }
+
     /// Takes one result for each of the command's steps, and returns its reply. As in Redis, an
     /// error of one command does not affect the others.
     pub fn reply(self, results: &mut impl Iterator<Item = StepResult>) -> RespReply {
@@ -73,34 +81,63 @@ impl ParsedCommand {
 
 impl KeyCommand {
     fn step(&self) -> Step {
-        let key = self.key.clone();
-        match self.op.update() {
-            Some((update, operand)) => Step::update(key, update, operand),
-            None if self.op == KeyOp::Get => Step::get(key),
-            None => Step::stat(key),
-        }
+        self.op.step(self.key.clone())
     }
 
     fn reply(&self, result: StepResult) -> RespReply {
-        self.format.reply(match result {
+        let has_unknown_ttl =
+            matches!(result, StepResult::Stat(KeyMetadata { ttl_ms: None, lease: Some(_), .. }));
+        if has_unknown_ttl && self.format.reports_ttl() {
+            return RespReply::error("TRYAGAIN the TTL of the key's lease could not be read");
+        }
+        let format = |outcome| self.format.reply_to(&self.key, &self.op, outcome);
+        self.op.step_outcome(result).map_or_else(|error| error, format)
+    }
+}
+
+impl KeyOp {
+    #[must_use]
+    pub fn step(&self, key: Bytes) -> Step {
+        let action = match (self, self.update()) {
+            (KeyOp::UpdateString(..), Some((update, operand))) => {
+                StepAction::UpdateString { update, operand }
+            }
+            (_, Some((update, operand))) => StepAction::Update { update, operand },
+            (KeyOp::Collection(operation), None) => StepAction::Collection(operation.clone()),
+            (KeyOp::Publish { is_sharded, message }, None) => {
+                StepAction::Publish { is_sharded: *is_sharded, message: message.clone() }
+            }
+            (KeyOp::Get, None) => StepAction::Get,
+            (_, None) => StepAction::Stat,
+        };
+        Step { key, action }
+    }
+
+    /// Decodes the result of this operation's step.
+    pub fn step_outcome(&self, result: StepResult) -> Result<KeyOutcome, RespReply> {
+        Ok(match result {
             StepResult::Written(Written::Counter(number)) => KeyOutcome::Done(number),
             StepResult::Written(_) | StepResult::Unchanged => KeyOutcome::Done(1),
             StepResult::Unmet => KeyOutcome::Unmet,
             StepResult::Found(value, _) => KeyOutcome::Value(Some(value)),
-            StepResult::Stat(KeyMetadata { ttl_ms: None, lease: Some(_), .. })
-                if self.format.reports_ttl() =>
-            {
-                return RespReply::error("TRYAGAIN the TTL of the key's lease could not be read");
-            }
-            StepResult::Stat(key) => {
-                KeyOutcome::Stat(Some(key.length.into()), key.ttl_ms.map(Duration::from_millis))
-            }
-            StepResult::Absent if self.op == KeyOp::Get => KeyOutcome::Value(None),
+            StepResult::Stat(key) => KeyOutcome::Stat(
+                Some((key.kind, key.length.into())),
+                key.ttl_ms.map(Duration::from_millis),
+            ),
+            StepResult::Absent if *self == KeyOp::Get => KeyOutcome::Value(None),
             StepResult::Absent => KeyOutcome::Stat(None, None),
-            StepResult::TooLong => {
-                return RespReply::error("ERR string exceeds maximum allowed size");
+            StepResult::WrongKind(key) => KeyOutcome::WrongKind(key.kind),
+            StepResult::Collection(reply, _) => {
+                KeyOutcome::Collection(reply.decode().ok_or_else(unexpected_result)?)
             }
-            StepResult::Rejected(reason) => return rejected(reason),
+            StepResult::TooLong => {
+                return Err(RespReply::error("ERR string exceeds maximum allowed size"));
+            }
+            StepResult::Rejected(reason) => return Err(rejected(reason)),
+            StepResult::Corrupt => {
+                return Err(RespReply::error("ERR the stored collection is corrupt"));
+            }
+            StepResult::Pages(_) => return Err(unexpected_result()),
         })
     }
 }

@@ -1,15 +1,54 @@
-//! Evaluates commands inside an optimistic transaction, for scripts and other commands whose writes
-//! depend on their reads. The caller commits.
+//! Evaluates commands inside an optimistic transaction, for scripts and procedures. The caller
+//! commits.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tandem_client::{Error, Lifetime, Transaction};
-use tandem_protocol::message::{KeyMetadata, StepResult, UpdateOutcome};
-use tandem_protocol::types::Written;
+use tandem_client::{Error, KeyCheckpoint, MissingData, Transaction};
+use tandem_protocol::message::{Step, StepResult};
 
-use super::key_command::{KeyCommand, KeyOp};
-use crate::commands::parsed::{AtomicCommand, ParsedCommand};
-use crate::resp::number::{float, sum};
+use super::procedure::{Interrupted, StepExecutor};
+use crate::commands::parsed::ParsedCommand;
 use crate::resp::reply::RespReply;
+
+/// Runs the steps of one command on a transaction, and can undo them.
+struct TransactionExecutor<'a> {
+    transaction: &'a mut Transaction,
+    /// The written keys as they were before the command. `None` if nothing has to be undone.
+    undo: Option<BTreeMap<Bytes, KeyCheckpoint>>,
+    missing: Option<MissingData>,
+}
+
+impl StepExecutor for TransactionExecutor<'_> {
+    fn step(&mut self, step: Step) -> Result<StepResult, Interrupted> {
+        if let Some(undo) = self.undo.as_mut().filter(|_| step.is_write()) {
+            undo.entry(step.key.clone()).or_insert_with(|| self.transaction.checkpoint(&step.key));
+        }
+        self.transaction.try_step(&step).map_err(|missing| {
+            self.missing = Some(missing);
+            Interrupted
+        })
+    }
+}
+
+impl TransactionExecutor<'_> {
+    fn run(&mut self, parsed: &ParsedCommand) -> Result<RespReply, MissingData> {
+        let reply = match parsed {
+            ParsedCommand::Atomic(procedure) => procedure.run(self),
+            parsed => {
+                let results: Result<Vec<_>, _> = parsed.steps().map(|it| self.step(it)).collect();
+                results.map(|it| parsed.clone().reply(&mut it.into_iter()))
+            }
+        };
+        reply.map_err(|Interrupted| self.missing.take().expect("only a step interrupts"))
+    }
+
+    fn undo(self) {
+        for (key, checkpoint) in self.undo.into_iter().flatten() {
+            self.transaction.restore(key, checkpoint);
+        }
+    }
+}
 
 /// Applies a command to an uncommitted transaction.
 ///
@@ -19,108 +58,39 @@ pub async fn apply_to_transaction(
     parsed: ParsedCommand,
     transaction: &mut Transaction,
 ) -> Result<RespReply, Error> {
-    match parsed {
-        ParsedCommand::Atomic(it) => it.apply(transaction).await,
-        ParsedCommand::Eval(script) => script.run(transaction).await,
-        parsed => {
-            let mut results = Vec::new();
-            for operation in parsed.operations() {
-                results.push(apply_operation(operation, transaction).await?);
-            }
-            Ok(parsed.reply(&mut results.into_iter()))
+    if let ParsedCommand::Eval(script) = parsed {
+        return script.run(transaction).await;
+    }
+    loop {
+        match try_apply(&parsed, transaction) {
+            Ok(reply) => return Ok(reply),
+            Err(missing) => transaction.fetch(&missing).await?,
         }
     }
 }
 
-/// Computes the result that a primary would return for the operation's step.
-async fn apply_operation(
-    KeyCommand { key, op, .. }: &KeyCommand,
+/// Applies a command other than a script without waiting. After an error, nothing has changed.
+pub fn try_apply(
+    parsed: &ParsedCommand,
     transaction: &mut Transaction,
-) -> Result<StepResult, Error> {
-    if let KeyOp::Put(value, ttl_ms) = op {
-        transaction.overwrite(key, value.clone(), *ttl_ms);
-        return Ok(StepResult::Written(Written::Stored));
+) -> Result<RespReply, MissingData> {
+    let undo = (!matches!(parsed, ParsedCommand::SingleKey(_))).then(BTreeMap::new);
+    let mut executor = TransactionExecutor { transaction, undo, missing: None };
+    let result = executor.run(parsed);
+    // A procedure can fail after its first write, as LMOVE does if its push exceeds a limit.
+    let has_failed =
+        matches!((parsed, &result), (ParsedCommand::Atomic(_), Ok(RespReply::Error(_))));
+    if result.is_err() || has_failed {
+        executor.undo();
     }
-    if let Some((update, operand)) = op.update() {
-        return Ok(match transaction.update(key, &update, &operand).await? {
-            UpdateOutcome::Changed(_, written) => StepResult::Written(written),
-            UpdateOutcome::Unchanged => StepResult::Unchanged,
-            UpdateOutcome::Unmet => StepResult::Unmet,
-            UpdateOutcome::TooLong => StepResult::TooLong,
-            UpdateOutcome::Rejected(reason) => StepResult::Rejected(reason),
-        });
-    }
-    let Some((value, ttl_ms)) = transaction.get_with_ttl(key).await? else {
-        return Ok(StepResult::Absent);
-    };
-    let metadata = KeyMetadata { revision: None, length: value.len() as u32, ttl_ms, lease: None };
-    Ok(if *op == KeyOp::Get {
-        StepResult::Found(value, metadata)
-    } else {
-        StepResult::Stat(metadata)
-    })
+    result
 }
 
-impl AtomicCommand {
-    async fn apply(&self, transaction: &mut Transaction) -> Result<RespReply, Error> {
-        Ok(match self {
-            AtomicCommand::AddFloat { key, by } => {
-                let value = transaction.get(key.clone()).await?.unwrap_or(Bytes::from_static(b"0"));
-                if float(&value).and(float(by)).is_none() {
-                    return Ok(RespReply::error("ERR value is not a valid float"));
-                }
-                let Some(sum) = sum(&value, by) else {
-                    return Ok(RespReply::error("ERR increment would produce NaN or Infinity"));
-                };
-                transaction.put(key.clone(), sum.clone(), Lifetime::Unchanged).await?;
-                RespReply::bulk(sum)
-            }
-            AtomicCommand::PutNew(pairs) => {
-                for (key, _) in pairs {
-                    if transaction.get(key.clone()).await?.is_some() {
-                        return Ok(RespReply::Integer(0));
-                    }
-                }
-                for (key, value) in pairs {
-                    transaction.put(key.clone(), value.clone(), Lifetime::Endless).await?;
-                }
-                RespReply::Integer(1)
-            }
-            AtomicCommand::Rename { from, to, only_new } => {
-                let Some((value, ttl_ms)) = transaction.get_with_ttl(from).await? else {
-                    return Ok(RespReply::error("ERR no such key"));
-                };
-                let reply = if *only_new { RespReply::Integer(1) } else { RespReply::OK };
-                if *only_new && transaction.get(to.clone()).await?.is_some() {
-                    return Ok(RespReply::Integer(0));
-                }
-                if from != to {
-                    put_with_ttl(transaction, to, value, ttl_ms).await?;
-                    transaction.delete(from.clone()).await?;
-                }
-                reply
-            }
-            AtomicCommand::Copy { from, to, replace } => {
-                let Some((value, ttl_ms)) = transaction.get_with_ttl(from).await? else {
-                    return Ok(RespReply::Integer(0));
-                };
-                if !replace && transaction.get(to.clone()).await?.is_some() {
-                    return Ok(RespReply::Integer(0));
-                }
-                put_with_ttl(transaction, to, value, ttl_ms).await?;
-                RespReply::Integer(1)
-            }
-        })
-    }
-}
-
-/// Stores a value with its remaining TTL.
-async fn put_with_ttl(
-    transaction: &mut Transaction,
-    key: &Bytes,
-    value: Bytes,
-    ttl_ms: Option<u64>,
-) -> Result<(), Error> {
-    let lifetime = ttl_ms.map_or(Lifetime::Endless, Lifetime::Milliseconds);
-    transaction.put(key.clone(), value, lifetime).await
+/// The data that `try_apply` would lack. Changes nothing.
+pub fn find_missing(parsed: &ParsedCommand, transaction: &mut Transaction) -> Option<MissingData> {
+    let mut executor =
+        TransactionExecutor { transaction, undo: Some(BTreeMap::new()), missing: None };
+    let missing = executor.run(parsed).err();
+    executor.undo();
+    missing
 }

@@ -38,6 +38,10 @@ pub enum RespReply {
         text: Bytes,
     },
     Set(Vec<RespReply>),
+    /// An array of pairs, which RESP2 flattens.
+    Pairs(Vec<(RespReply, RespReply)>),
+    /// A map, which is an array of pairs in RESP2.
+    NestedMap(Vec<(RespReply, RespReply)>),
 }
 
 impl RespReply {
@@ -103,7 +107,16 @@ impl RespReply {
                 header(out, b'*', replies.len() as i64);
                 replies.iter().for_each(|it| it.write(version, out));
             }
-            (RespReply::Map(pairs), _) => {
+            (RespReply::Pairs(pairs), RespVersion::Resp3)
+            | (RespReply::NestedMap(pairs), RespVersion::Resp2) => {
+                header(out, b'*', pairs.len() as i64);
+                for (first, second) in pairs {
+                    header(out, b'*', 2);
+                    first.write(version, out);
+                    second.write(version, out);
+                }
+            }
+            (RespReply::Map(pairs) | RespReply::Pairs(pairs) | RespReply::NestedMap(pairs), _) => {
                 match version {
                     RespVersion::Resp2 => header(out, b'*', 2 * pairs.len() as i64),
                     RespVersion::Resp3 => header(out, b'%', pairs.len() as i64),
@@ -123,8 +136,10 @@ impl RespReply {
 pub fn value_bytes(reply: &RespReply) -> usize {
     match reply {
         RespReply::Bulk(text) => text.len(),
-        RespReply::Array(replies) => replies.iter().map(value_bytes).sum(),
-        RespReply::Map(pairs) => {
+        RespReply::Array(replies) | RespReply::Set(replies) => {
+            replies.iter().map(value_bytes).sum()
+        }
+        RespReply::Map(pairs) | RespReply::Pairs(pairs) | RespReply::NestedMap(pairs) => {
             pairs.iter().map(|it| value_bytes(&it.0) + value_bytes(&it.1)).sum()
         }
         _ => 0,

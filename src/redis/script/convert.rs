@@ -5,7 +5,7 @@ use mlua::{IntoLua, Lua, LuaString, Table, Value};
 
 use super::budget::{BYTES_MAX, REPLY_DEPTH_MAX, ScriptLimit};
 use super::native::{LuaHostState, NativeLuaCall, as_number, truncate, until_nul};
-use crate::resp::reply::{RespReply, RespVersion};
+use crate::resp::reply::{RespReply, RespVersion, double_text};
 
 /// The overhead of one reply element in addition to its text, including spare capacity of its list.
 const ELEMENT_BYTES: usize = 64;
@@ -48,18 +48,38 @@ pub fn value(call: &NativeLuaCall, reply: &RespReply, version: RespVersion) -> m
         (RespReply::Null | RespReply::NullArray, RespVersion::Resp2) => Ok(Value::Boolean(false)),
         (RespReply::Null | RespReply::NullArray, RespVersion::Resp3) => Ok(Value::Nil),
         (RespReply::Array(items) | RespReply::Push(items), _) => list(&mut items.iter()),
-        (RespReply::Map(pairs), RespVersion::Resp2) => {
+        (RespReply::Pairs(pairs), RespVersion::Resp3)
+        | (RespReply::NestedMap(pairs), RespVersion::Resp2) => {
+            let pair =
+                |(a, b): &(RespReply, RespReply)| RespReply::Array(vec![a.clone(), b.clone()]);
+            list(&mut Vec::from_iter(pairs.iter().map(pair)).iter())
+        }
+        (RespReply::Map(pairs) | RespReply::Pairs(pairs), RespVersion::Resp2) => {
             list(&mut pairs.iter().flat_map(|(a, b)| [a, b]))
         }
-        (RespReply::Map(pairs), RespVersion::Resp3) => {
+        (RespReply::Map(pairs) | RespReply::NestedMap(pairs), RespVersion::Resp3) => {
             let map = lua.create_table()?;
             for (key, item) in pairs {
                 map.raw_set(value(call, key, version)?, value(call, item, version)?)?;
             }
             tagged(lua, "map", map)
         }
-        // Only scripts return the other types, and a script cannot call a script.
-        _ => Err(call.error("the reply of this command cannot be converted")),
+        (RespReply::Set(members), RespVersion::Resp2) => list(&mut members.iter()),
+        (RespReply::Set(members), RespVersion::Resp3) => {
+            let set = lua.create_table()?;
+            for member in members {
+                set.raw_set(value(call, member, version)?, true)?;
+            }
+            tagged(lua, "set", set)
+        }
+        (RespReply::Double(number), RespVersion::Resp2) => {
+            lua.create_string(double_text(*number)).map(Value::String)
+        }
+        (RespReply::Double(number), RespVersion::Resp3) => tagged(lua, "double", *number),
+        // Only scripts return these types, and a script cannot call a script.
+        (RespReply::Boolean(_) | RespReply::BigNumber(_) | RespReply::Verbatim { .. }, _) => {
+            Err(call.error("the reply of this command cannot be converted"))
+        }
     }
 }
 

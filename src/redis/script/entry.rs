@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::ScriptInvocation;
 use super::cache::{CachedScriptOrigin, ScriptCache};
 use super::compile::{CompiledScript, DeclaredWriteMode, compile};
+use crate::commands::databases::CommandScope;
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::{is_keyword, wrong_arity};
 use crate::resp::number::integer;
@@ -63,7 +64,8 @@ pub fn eval(args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
     }
     let is_read_only = is_read_only || program.writes == DeclaredWriteMode::Forbidden;
     let (keys, arguments) = (keys.to_vec(), arguments.to_vec());
-    Ok(ParsedCommand::Eval(ScriptInvocation { program, keys, arguments, is_read_only }))
+    let scope = CommandScope::default();
+    Ok(ParsedCommand::Eval(ScriptInvocation { program, keys, arguments, is_read_only, scope }))
 }
 
 /// `SCRIPT`, which takes effect immediately.

@@ -1,18 +1,17 @@
 //! The state of one attempt of a script, and the commands that it runs on its transaction.
 
-use std::collections::HashMap;
-use std::hash::{BuildHasher, RandomState};
+use std::collections::{BTreeSet, HashMap};
 
 use bytes::Bytes;
-use futures_util::FutureExt;
-use tandem_client::Transaction;
+use tandem_client::{MissingData, Transaction};
 use tandem_os::clock;
 
 use super::budget::{BYTES_MAX, ScriptLimit, ScriptStopReason};
-use super::math::Lrand48Generator;
-use crate::commands::parsed::ParsedCommand;
+use super::math::{Lrand48Generator, SHARED_RANDOM};
+use crate::commands::databases::{CommandScope, check_name};
+use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::commands::{find, unknown};
-use crate::execution::transactional::apply_to_transaction;
+use crate::execution::transactional::{find_missing, try_apply};
 use crate::resp::reply::{RespReply, RespVersion};
 
 /// Commands that are refused by name, because planning them can have side effects.
@@ -22,26 +21,45 @@ const SCRIPTING: &[&str] = &["eval", "eval_ro", "evalsha", "evalsha_ro", "functi
 #[derive(Clone)]
 pub struct ScriptInitialState {
     is_read_only: bool,
+    /// `SELECT` changes it for the rest of the attempt.
+    scope: CommandScope,
     /// The result of `TIME`, which stands still during a script, as in Redis.
     unix_microseconds: i128,
-    seed: u64,
+    /// Set once an interrupted attempt has drawn random numbers, which later attempts repeat.
+    random: Option<Lrand48Generator>,
 }
 
 impl ScriptInitialState {
-    pub fn new(is_read_only: bool) -> ScriptInitialState {
+    pub fn new(is_read_only: bool, scope: CommandScope) -> ScriptInitialState {
         let unix_microseconds = clock::wall_clock().unix_timestamp_nanos() / 1_000;
-        ScriptInitialState {
-            is_read_only,
-            unix_microseconds,
-            seed: RandomState::new().hash_one(()),
+        ScriptInitialState { is_read_only, scope, unix_microseconds, random: None }
+    }
+
+    /// Accounts for the random numbers of an attempt that has just ended. No other script may
+    /// draw the same numbers while this one waits for a read.
+    pub fn on_attempt(&mut self, attempt: &ScriptAttemptState, is_complete: bool) {
+        let start = SHARED_RANDOM.get();
+        if self.random.is_none() && attempt.random != start {
+            self.random = Some(start);
+            SHARED_RANDOM.set(if is_complete {
+                attempt.random
+            } else {
+                Lrand48Generator::unpredictable()
+            });
         }
+    }
+
+    /// The state for a dry run, which cannot use the shared sequence because it is suspended.
+    pub fn for_dry_run(&mut self) -> ScriptInitialState {
+        self.random.get_or_insert_with(Lrand48Generator::unpredictable);
+        self.clone()
     }
 }
 
 pub struct ScriptAttemptState {
     pub transaction: Transaction,
-    /// The keys that the last command needs and the transaction has not read.
-    pub missing: Vec<Bytes>,
+    /// What the last command needs and the transaction has not read.
+    pub missing: Vec<MissingData>,
     /// The protocol in which the script sees replies (`redis.setresp`).
     pub version: RespVersion,
     pub random: Lrand48Generator,
@@ -57,7 +75,7 @@ impl ScriptAttemptState {
             transaction,
             missing: Vec::new(),
             version: RespVersion::Resp2,
-            random: Lrand48Generator::new(inputs.seed),
+            random: inputs.random.unwrap_or_else(|| SHARED_RANDOM.get()),
             inputs,
             written: HashMap::new(),
             written_bytes: 0,
@@ -67,26 +85,32 @@ impl ScriptAttemptState {
     /// Runs a command on the transaction. `args` is not empty.
     pub fn call(&mut self, args: &[Bytes]) -> Result<RespReply, ScriptStopReason> {
         let parsed = match self.parse(args) {
+            Ok(ParsedCommand::Local(LocalCommand::Select(database), _)) => {
+                self.inputs.scope.database = database;
+                return Ok(RespReply::OK);
+            }
             Ok(parsed) => parsed,
             Err(reply) => return Ok(reply),
         };
-        if self.find_missing(args) {
+        if self.lacks_keys(args) {
             return Err(ScriptStopReason::MissingKeys);
         }
-        let reply =
-            match Box::pin(apply_to_transaction(parsed, &mut self.transaction)).now_or_never() {
-                Some(Ok(reply)) => reply,
-                Some(Err(error)) => RespReply::Error(format!("ERR {error}")),
-                // The transaction has all keys of the command, so a command on keys does not wait.
-                None => not_allowed(),
-            };
+        let reply = try_apply(&parsed, &mut self.transaction).map_err(|missing| {
+            self.missing = vec![missing];
+            ScriptStopReason::MissingKeys
+        })?;
         self.count_writes(args)?;
         Ok(reply)
     }
 
-    /// Whether a valid command needs keys that were not read. They are noted in `missing`.
+    /// Whether a valid command needs data that was not read. It is noted in `missing`.
     pub fn must_wait(&mut self, args: &[Bytes]) -> bool {
-        self.parse(args).is_ok() && self.find_missing(args)
+        if let Ok(parsed) = self.parse(args)
+            && !self.lacks_keys(args)
+        {
+            self.missing.extend(find_missing(&parsed, &mut self.transaction));
+        }
+        !self.missing.is_empty()
     }
 
     fn parse(&self, args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
@@ -117,20 +141,32 @@ impl ScriptAttemptState {
             return Ok(ParsedCommand::Reply(RespReply::Array(parts.into())));
         }
         match command.parse(args)? {
+            select @ ParsedCommand::Local(LocalCommand::Select(_), _) => Ok(select),
+            ParsedCommand::Local(LocalCommand::PubSub, _) => self
+                .inputs
+                .scope
+                .subscribers
+                .describe(&args[1], &args[2..])
+                .map(ParsedCommand::Reply),
             ParsedCommand::Local(..) | ParsedCommand::Eval(_) => Err(not_allowed()),
             ParsedCommand::Keyspace(_) => Err(RespReply::Error(format!(
                 "ERR {} operates on the whole keyspace and is not allowed from script",
                 command.name.to_uppercase()
             ))),
-            parsed => Ok(parsed),
+            parsed => {
+                let scope = &self.inputs.scope;
+                command.keys_of(args).try_for_each(|key| check_name(scope.database, key))?;
+                scope.bind(command, parsed, args)
+            }
         }
     }
 
-    fn find_missing(&mut self, args: &[Bytes]) -> bool {
+    /// Finds all unread keys of a command at once.
+    fn lacks_keys(&mut self, args: &[Bytes]) -> bool {
         let keys = find(&args[0]).into_iter().flat_map(|command| command.keys_of(args));
-        self.missing = keys.filter(|it| !self.transaction.has(it)).cloned().collect();
-        self.missing.sort_unstable();
-        self.missing.dedup();
+        let keys = keys.map(|key| self.inputs.scope.database.key(key));
+        let unread: BTreeSet<Bytes> = keys.filter(|it| !self.transaction.has_read(it)).collect();
+        self.missing = unread.into_iter().map(MissingData::Key).collect();
         !self.missing.is_empty()
     }
 
@@ -138,14 +174,12 @@ impl ScriptAttemptState {
     fn count_writes(&mut self, args: &[Bytes]) -> Result<(), ScriptStopReason> {
         let writer = find(&args[0]).filter(|command| command.is_write);
         for key in writer.into_iter().flat_map(|command| command.keys_of(args)) {
-            let length = match self.transaction.get(key.clone()).now_or_never() {
-                Some(Ok(Some(value))) => value.len(),
-                _ => 0,
-            };
+            let key = self.inputs.scope.database.key(key);
+            let length = self.transaction.written_bytes(&key);
             self.written_bytes += length;
-            self.written_bytes -= self.written.insert(key.clone(), length).unwrap_or(0);
+            self.written_bytes -= self.written.insert(key, length).unwrap_or(0);
         }
-        if self.written_bytes > BYTES_MAX {
+        if self.written_bytes + self.transaction.message_bytes() > BYTES_MAX {
             return Err(ScriptStopReason::Exceeded(ScriptLimit::WrittenBytes));
         }
         Ok(())

@@ -1,13 +1,22 @@
 //! Functions of Lua's `math` library: Redis's random numbers, and bounded `min` and `max`.
 
+use std::cell::Cell;
+use std::hash::{BuildHasher, RandomState};
+
 use super::native::{LuaLibraryBuilder, NativeLuaCall};
 
 /// The generator of POSIX `lrand48`, so that a seed gives the same numbers as in Redis.
+#[derive(Clone, Copy, Eq, PartialEq)]
 pub struct Lrand48Generator(u64);
 
+thread_local! {
+    /// The sequence that all scripts continue, as in Redis.
+    pub static SHARED_RANDOM: Cell<Lrand48Generator> = Cell::new(Lrand48Generator::unpredictable());
+}
+
 impl Lrand48Generator {
-    pub fn new(state: u64) -> Lrand48Generator {
-        Lrand48Generator(state)
+    pub fn unpredictable() -> Lrand48Generator {
+        Lrand48Generator(RandomState::new().hash_one(()))
     }
 
     /// The state after `srand48`.

@@ -13,10 +13,14 @@
 //! | `native.rs`, `failure.rs` | arguments and errors of functions that are written in Rust |
 //! | `api.rs`, `execution.rs`, `convert.rs` | the `redis` table; `redis.call`; replies |
 //! | `strings.rs`, `pattern.rs`, `tables.rs`, `math.rs` | bounded versions of Lua's library |
+//! | `cjson/`, `cmsgpack.rs`, `bit.rs`, `structs.rs` | the libraries that Redis adds to Lua |
 
 mod api;
+mod bit;
 mod budget;
 mod cache;
+mod cjson;
+mod cmsgpack;
 mod compile;
 mod convert;
 mod entry;
@@ -28,6 +32,7 @@ mod pattern;
 mod run;
 mod sandbox;
 mod strings;
+mod structs;
 mod tables;
 
 use std::sync::Arc;
@@ -35,6 +40,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tandem_client::{Error, Transaction};
 
+use crate::commands::databases::CommandScope;
 use crate::resp::reply::RespReply;
 use compile::CompiledScript;
 
@@ -48,6 +54,7 @@ pub struct ScriptInvocation {
     keys: Vec<Bytes>,
     arguments: Vec<Bytes>,
     is_read_only: bool,
+    pub scope: CommandScope,
 }
 
 impl ScriptInvocation {

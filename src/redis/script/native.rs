@@ -2,25 +2,34 @@
 //!
 //! Arguments are checked as by Lua's auxiliary library, with the same messages.
 
-use std::cell::{RefCell, RefMut};
+use std::cell::{Cell, RefCell, RefMut};
 use std::rc::Rc;
 use std::time::Duration;
 
 use mlua::{IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
 
 use super::budget::{ScriptBudget, ScriptHeapTier, ScriptLimit};
+use super::cjson::CjsonSettings;
 use super::execution::ScriptAttemptState;
 use super::failure::position;
+
+/// The most results of a function that decodes its input. Lua's stack has 8,000 slots.
+pub const RESULTS_MAX: usize = 7_990;
 
 /// The state that the native functions of one interpreter share.
 pub struct LuaHostState {
     pub budget: ScriptBudget,
+    pub cjson: Cell<CjsonSettings>,
     execution: RefCell<Option<ScriptAttemptState>>,
 }
 
 impl LuaHostState {
     pub fn new(tier: ScriptHeapTier) -> LuaHostState {
-        LuaHostState { budget: ScriptBudget::new(tier), execution: RefCell::default() }
+        LuaHostState {
+            budget: ScriptBudget::new(tier),
+            cjson: Cell::default(),
+            execution: RefCell::default(),
+        }
     }
 
     /// Lends an execution to the native functions while `work` runs Lua code.
@@ -151,7 +160,11 @@ impl NativeLuaCall<'_> {
 
 /// The result of Lua's `type`.
 pub fn type_name(value: &Value) -> &'static str {
-    if value.is_integer() { "number" } else { value.type_name() }
+    match value {
+        Value::Integer(_) => "number",
+        Value::LightUserData(_) => "userdata",
+        other => other.type_name(),
+    }
 }
 
 /// The value of a Lua number, which mlua presents as an integer if it has no fraction.

@@ -188,6 +188,9 @@ end
 
 ---- The environment
 
+for _, name in ipairs({ "bit", "cjson", "cmsgpack", "struct" }) do
+    globals[name] = read_only(host[name])
+end
 globals.coroutine = read_only(coroutine)
 globals.math = read_only(math)
 globals.os = read_only({ clock = host.clock })
@@ -224,7 +227,7 @@ function prelude.dry_run(script, keys, arguments)
     for _, name in ipairs({ "call", "pcall" }) do
         local command = redis[name]
         redis[name] = function(...)
-            if host.must_wait(...) then yield() end
+            while host.must_wait(...) do yield() end
             return command(...)
         end
     end

@@ -7,7 +7,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_client::{Error, Transaction};
+use tandem_client::{Error, MissingData, Transaction};
 use tandem_os::clock;
 
 use super::ScriptInvocation;
@@ -46,10 +46,10 @@ struct ScriptRunner<'a> {
     time_left: Duration,
 }
 
-/// The undeclared keys that were read into one transaction.
+/// The undeclared keys and the pages that were read into one transaction.
 #[derive(Default)]
 struct UndeclaredKeyReads {
-    keys: Vec<Bytes>,
+    keys: usize,
     bytes: usize,
 }
 
@@ -57,9 +57,10 @@ pub async fn run(
     script: &ScriptInvocation,
     transaction: &mut Transaction,
 ) -> Result<RespReply, Error> {
-    let declared: Vec<Bytes> = script.keys.iter().filter(|it| !it.is_empty()).cloned().collect();
-    transaction.prefetch_with_ttls(&declared).await?;
-    let inputs = ScriptInitialState::new(script.is_read_only);
+    let declared = script.keys.iter().filter(|it| !it.is_empty());
+    let declared: Vec<Bytes> = declared.map(|it| script.scope.database.key(it)).collect();
+    transaction.read_in_advance(&declared).await?;
+    let inputs = ScriptInitialState::new(script.is_read_only, script.scope.clone());
     let mut run = ScriptRunner { script, inputs, time_left: time_max() };
     let mut extended = transaction.clone();
     let result = run.attempts(&mut extended).await;
@@ -94,49 +95,63 @@ impl ScriptRunner<'_> {
                 LuaSandbox::attempt(tier, script, execution, deadline)
             });
             let (outcome, execution) = attempt.map_err(ScriptAbortReason::Interpreter)?;
-            match outcome {
+            self.inputs.on_attempt(&execution, outcome.is_ok());
+            let ScriptAttemptState { transaction, missing, .. } = execution;
+            let stop = match outcome {
                 Ok(reply) => {
-                    *base = execution.transaction;
+                    *base = transaction;
                     return Ok(reply);
                 }
-                Err(ScriptStopReason::Exceeded(ScriptLimit::Memory))
+                Err(stop) => stop,
+            };
+            base.adopt_reads(transaction);
+            match stop {
+                ScriptStopReason::Exceeded(ScriptLimit::Memory)
                     if tier == ScriptHeapTier::SMALL =>
                 {
                     tier = ScriptHeapTier::LARGE
                 }
-                Err(ScriptStopReason::Exceeded(limit)) => {
+                ScriptStopReason::Exceeded(limit) => {
                     return Err(ScriptAbortReason::Exceeded(limit));
                 }
-                Err(ScriptStopReason::MissingKeys) => {
+                ScriptStopReason::MissingKeys => {
                     restarts += 1;
-                    undeclared.read(&execution.missing, base).await?;
+                    undeclared.read(&missing, base).await?;
                     if restarts == RESTARTS_BEFORE_DRY_RUN
                         && let Some(_permit) = DryRunPermit::take()
                     {
-                        let keys = self.dry_run(base.clone()).await?;
-                        undeclared.read(&keys, base).await?;
+                        let mut execution =
+                            ScriptAttemptState::new(base.clone(), self.inputs.for_dry_run());
+                        let result;
+                        (result, execution) = self.dry_run(execution, &mut undeclared).await;
+                        base.adopt_reads(execution.transaction);
+                        result?;
                     }
                 }
             }
         }
     }
 
-    /// The keys that the script reads, as far as it can be suspended.
-    async fn dry_run(&mut self, transaction: Transaction) -> Result<Vec<Bytes>, ScriptAbortReason> {
+    /// Reads what the script needs into `execution`, as far as the script can be suspended.
+    async fn dry_run(
+        &mut self,
+        mut execution: ScriptAttemptState,
+        undeclared: &mut UndeclaredKeyReads,
+    ) -> (Result<(), ScriptAbortReason>, ScriptAttemptState) {
         let script = self.script;
-        let mut execution = ScriptAttemptState::new(transaction, self.inputs.clone());
         let dry_run = self.timed(|deadline| LuaSandbox::dry_run(script, deadline));
         // The next attempt handles a script that is too large for a dry run.
-        let Ok(dry_run) = dry_run else { return Ok(Vec::new()) };
-        let mut undeclared = UndeclaredKeyReads::default();
+        let Ok(dry_run) = dry_run else { return (Ok(()), execution) };
         loop {
             let is_suspended;
             (is_suspended, execution) = self.timed(|deadline| dry_run.resume(execution, deadline));
             let missing = std::mem::take(&mut execution.missing);
             if !is_suspended || missing.is_empty() {
-                return Ok(undeclared.keys);
+                return (Ok(()), execution);
             }
-            undeclared.read(&missing, &mut execution.transaction).await?;
+            if let Err(reason) = undeclared.read(&missing, &mut execution.transaction).await {
+                return (Err(reason), execution);
+            }
         }
     }
 
@@ -152,23 +167,33 @@ impl ScriptRunner<'_> {
 impl UndeclaredKeyReads {
     async fn read(
         &mut self,
-        keys: &[Bytes],
+        missing: &[MissingData],
         into: &mut Transaction,
     ) -> Result<(), ScriptAbortReason> {
-        if self.keys.len() + keys.len() > UNDECLARED_KEYS_MAX {
+        let mut keys = Vec::new();
+        for data in missing {
+            match data {
+                MissingData::Key(key) => keys.push(key.clone()),
+                MissingData::Pages(key, _) => {
+                    let before = into.read_bytes(key);
+                    into.fetch(data).await.map_err(ScriptAbortReason::Read)?;
+                    self.count(0, into.read_bytes(key) - before)?;
+                }
+            }
+        }
+        self.count(keys.len(), 0)?;
+        for batch in keys.chunks(KEYS_PER_READ) {
+            into.read_in_advance(batch).await.map_err(ScriptAbortReason::Read)?;
+            self.count(0, batch.iter().map(|key| key.len() + into.read_bytes(key)).sum())?;
+        }
+        Ok(())
+    }
+
+    fn count(&mut self, keys: usize, bytes: usize) -> Result<(), ScriptAbortReason> {
+        (self.keys, self.bytes) = (self.keys + keys, self.bytes + bytes);
+        if self.keys > UNDECLARED_KEYS_MAX || self.bytes > BYTES_MAX {
             return Err(ScriptAbortReason::Exceeded(ScriptLimit::UndeclaredKeys));
         }
-        for batch in keys.chunks(KEYS_PER_READ) {
-            into.prefetch_with_ttls(batch).await.map_err(ScriptAbortReason::Read)?;
-            for key in batch {
-                let value = into.get(key.clone()).await.map_err(ScriptAbortReason::Read)?;
-                self.bytes += key.len() + value.map_or(0, |it| it.len());
-            }
-            if self.bytes > BYTES_MAX {
-                return Err(ScriptAbortReason::Exceeded(ScriptLimit::UndeclaredKeys));
-            }
-        }
-        self.keys.extend_from_slice(keys);
         Ok(())
     }
 }

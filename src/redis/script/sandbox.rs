@@ -18,7 +18,9 @@ use super::budget::{ScriptHeapTier, ScriptLimit, ScriptStopReason};
 use super::compile::CHUNK_NAME;
 use super::execution::ScriptAttemptState;
 use super::native::{LuaHostState, LuaLibraryBuilder};
-use super::{ScriptInvocation, api, convert, failure, math, strings, tables};
+use super::{
+    ScriptInvocation, api, bit, cjson, cmsgpack, convert, failure, math, strings, structs, tables,
+};
 use crate::resp::reply::RespReply;
 
 /// The hook enforces the tier's heap limit. The allocator only refuses this much above it, so
@@ -94,6 +96,14 @@ impl LuaSandbox {
         tables::define(&library(globals.get("table")?), &private)?;
         math::define(&library(globals.get("math")?))?;
         failure::define(&private)?;
+        let added = |name: &str| {
+            let table = lua.create_table()?;
+            private.table.raw_set(name, &table).map(|()| library(table))
+        };
+        bit::define(&added("bit")?)?;
+        cjson::define(&added("cjson")?)?;
+        cmsgpack::define(&added("cmsgpack")?)?;
+        structs::define(&added("struct")?)?;
         let redis = library(lua.create_table()?);
         api::define(&redis, &private)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name(failure::PRELUDE_NAME);
@@ -126,6 +136,8 @@ impl LuaSandbox {
         script: &ScriptInvocation,
     ) -> mlua::Result<R> {
         let lua = &self.lua;
+        // The settings of the previous script end here.
+        self.host.cjson.take();
         let prelude: Table = lua.registry_value(&self.prelude)?;
         let chunk = lua.load(&script.program.bytecode[..]).set_mode(ChunkMode::Binary);
         let chunk = chunk.set_name(CHUNK_NAME).set_environment(prelude.raw_get("globals")?);

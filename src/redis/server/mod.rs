@@ -1,5 +1,6 @@
-//! The accept loop, and the state and limits that all connections share.
+//! The state and limits that all connections share.
 
+mod accept;
 mod format;
 pub mod listener;
 mod socket_file;
@@ -15,21 +16,29 @@ use bytes::BytesMut;
 use tandem_client::{Client, Session};
 use tandem_os::clock;
 use tandem_protocol::coordinator::TransactionLimits;
+use tandem_protocol::database::Database;
 use tandem_protocol::placement::Partitioner;
 use tandem_protocol::time::{Span, Time};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::task::spawn_local;
+use tokio::io::{AsyncRead, ReadBuf};
 
-use crate::connection::{PipelineQueue, RespConnection};
+use crate::commands::databases::check_name;
+use crate::connection::PipelineQueue;
+use crate::execution::blocked_clients::BlockedClients;
 use crate::execution::coalescing::CoalescedCommands;
 use crate::execution::cursors::ScanCursorTable;
 use crate::execution::key_locks::KeyLocks;
 use crate::execution::keyspace::random_number;
 use crate::execution::pipelines::PipelineRunner;
+use crate::execution::script_groups::WaitingScripts;
+use crate::introspection::clients::ClientRegistry;
+use crate::introspection::cluster_usage::ClusterUsageCache;
+use crate::introspection::config::TuningParameters;
+use crate::introspection::slowlog::Slowlog;
+use crate::introspection::stats::SidecarStats;
+use crate::pubsub::PubSub;
 use crate::resp::parser::RequestLimits;
-use crate::resp::reply::{RespReply, RespVersion, value_bytes};
+use crate::resp::reply::{RespReply, value_bytes};
 use format::KnownFormat;
-use listener::ListeningSocket;
 
 /// The sidecar's options.
 #[derive(Clone, Debug)]
@@ -90,28 +99,39 @@ const SPARE_COMMANDS_MAX: usize = 256;
 /// How often an HTTP request is logged.
 const HTTP_REPORT_INTERVAL: Span = Span::from_millis(60_000);
 
-/// The delay after a failed `accept`.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-
 /// The RESP server: the state that all connections share.
 pub struct RespServer {
     pub client: Client,
     pub options: SidecarOptions,
     pub cursors: RefCell<ScanCursorTable>,
     pub key_locks: KeyLocks,
+    pub waiting_scripts: WaitingScripts,
+    pub blocked: Rc<BlockedClients>,
     pub pipelines: PipelineRunner,
     format: KnownFormat,
     /// The cluster's mapping of keys to key sets, which never changes.
     partitioner: Cell<Option<Partitioner>>,
     http_reported_at: Cell<Option<Time>>,
     pub since: Time,
-    pub clients: Cell<usize>,
-    pub commands: Cell<u64>,
-    pub subscriptions: Cell<usize>,
+    /// Identifies this process in `INFO`.
+    pub(crate) run_id: u64,
+    /// The TCP port, or 0.
+    pub(crate) port: Cell<u16>,
+    /// The connections, including those that were killed and have not ended yet.
+    clients: Cell<usize>,
+    /// The TLS handshakes in progress.
+    handshakes: Cell<usize>,
+    pub(crate) registry: ClientRegistry,
+    pub(crate) stats: RefCell<SidecarStats>,
+    pub(crate) slowlog: RefCell<Slowlog>,
+    pub(crate) tuning: RefCell<TuningParameters>,
+    pub(crate) usage: ClusterUsageCache,
+    /// For requests that belong to no connection.
+    pub(crate) session: Session,
+    pub(crate) pubsub: PubSub,
     /// Sessions of closed connections, reused because a cluster client can open only a limited
     /// number.
     sessions: RefCell<Vec<Session>>,
-    last_id: Cell<u64>,
     buffered_bytes: Cell<usize>,
     buffer: RefCell<Box<[u8]>>,
     spares: RefCell<Vec<SpareBuffers>>,
@@ -124,74 +144,33 @@ impl RespServer {
         crate::script::set_time_max(options.script_time_max);
         let session = client.session().with_timeout(options.timeout);
         Rc::new(RespServer {
+            blocked: BlockedClients::new(&session),
             pipelines: PipelineRunner::spawn(session.clone(), options.transaction_limits()),
-            format: KnownFormat::new(session),
+            format: KnownFormat::new(session.clone()),
             client,
             options,
             cursors: RefCell::new(ScanCursorTable::new(random_number())),
             key_locks: KeyLocks::default(),
+            waiting_scripts: WaitingScripts::default(),
             partitioner: Cell::new(None),
             http_reported_at: Cell::new(None),
             since: clock::now(),
             clients: Cell::new(0),
-            commands: Cell::new(0),
+            handshakes: Cell::new(0),
+            run_id: random_number(),
+            port: Cell::new(0),
+            registry: ClientRegistry::default(),
+            stats: RefCell::default(),
+            slowlog: RefCell::default(),
+            tuning: RefCell::default(),
+            usage: ClusterUsageCache::default(),
+            session,
             sessions: RefCell::default(),
-            subscriptions: Cell::new(0),
-            last_id: Cell::new(0),
+            pubsub: PubSub::default(),
             buffered_bytes: Cell::new(0),
             spares: RefCell::default(),
             buffer: RefCell::new(vec![0; READ_BYTES].into()),
         })
-    }
-
-    /// Accepts connections forever.
-    pub async fn accept(self: Rc<RespServer>, socket: ListeningSocket) {
-        self.refresh_format();
-        loop {
-            let accepted = match &socket {
-                ListeningSocket::Tcp(socket) => socket.accept().await.map(|(stream, _)| {
-                    // Replies are already coalesced, so Nagle's algorithm would only add latency.
-                    let _ = stream.set_nodelay(true);
-                    let (reader, writer) = stream.into_split();
-                    spawn_local(self.clone().serve(Box::new(reader), Box::new(writer)));
-                }),
-                ListeningSocket::Unix(file) => file.listener.accept().await.map(|(stream, _)| {
-                    let (reader, writer) = stream.into_split();
-                    spawn_local(self.clone().serve(Box::new(reader), Box::new(writer)));
-                }),
-            };
-            if let Err(error) = accepted {
-                tracing::warn!("cannot accept a Redis connection: {error}");
-                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-            }
-        }
-    }
-
-    async fn serve(
-        self: Rc<RespServer>,
-        reader: Box<dyn AsyncRead + Unpin>,
-        mut writer: Box<dyn AsyncWrite + Unpin>,
-    ) {
-        if self.clients.get() >= self.options.clients_max {
-            let mut out = BytesMut::new();
-            RespReply::error("ERR max number of clients reached")
-                .write(RespVersion::Resp2, &mut out);
-            let _ = writer.write_all(&out).await;
-            return;
-        }
-        self.clients.set(self.clients.get() + 1);
-        self.last_id.set(self.last_id.get() + 1);
-        let session = self.sessions.borrow_mut().pop();
-        let session =
-            session.unwrap_or_else(|| self.client.session().with_timeout(self.options.timeout));
-        let mut connection =
-            RespConnection::new(self.clone(), self.last_id.get(), session.clone(), reader, writer);
-        if let Err(error) = connection.serve().await {
-            tracing::debug!(client = connection.id, "a Redis connection failed: {error}");
-        }
-        drop(connection);
-        self.sessions.borrow_mut().push(session);
-        self.clients.set(self.clients.get() - 1);
     }
 
     /// Reads from a client through the shared buffer, so that idle connections need no buffer.
@@ -261,9 +240,10 @@ impl RespServer {
     }
 
     /// # Errors
-    /// The cluster cannot store this key.
-    pub fn check_key(&self, key: &[u8]) -> Result<(), RespReply> {
-        let bytes_max = self.options.key_bytes_max;
+    /// The cluster cannot store this key in the database.
+    pub fn check_key(&self, database: Database, key: &[u8]) -> Result<(), RespReply> {
+        check_name(database, key)?;
+        let bytes_max = self.options.key_bytes_max.saturating_sub(database.prefix().len());
         if (1..=bytes_max).contains(&key.len()) {
             return Ok(());
         }
@@ -305,10 +285,6 @@ impl RespServer {
         BUFFERED_BYTES_MAX
             .saturating_add(self.options.reply_bytes_max)
             .saturating_sub(self.buffered_bytes.get())
-    }
-
-    pub fn count_command(&self) {
-        self.commands.set(self.commands.get() + 1);
     }
 
     /// An empty reservation for a new connection.

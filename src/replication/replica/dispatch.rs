@@ -17,7 +17,7 @@ use super::follower::{
     reject_resync,
 };
 use super::primary::{FollowerAck, Primary, RemovalCause};
-use super::state::ReplicaState;
+use super::state::{ReplicaState, WatchHistoryPart};
 use super::{Replica, ReplicaContext, ReplicaRole};
 use crate::effect::{CallToken, ReadToken};
 use crate::links::PeerMessageSource;
@@ -80,7 +80,11 @@ impl Replica {
             (_, PeerMessage::Resigned { epoch, member, .. }) => {
                 self.on_resignation(ctx, epoch, member);
             }
-            (_, PeerMessage::Watched { keep, .. }) => state.retain_watch_history(ctx, keep),
+            (_, PeerMessage::Watched { keep, .. }) => {
+                state.retain_watch_history(ctx, keep);
+                // After a failover, writes can precede the first request of a subscriber.
+                state.record_key_events();
+            }
             (_, PeerMessage::Backfill { after, through, changes, .. }) => {
                 if let Some(watch) = &mut state.watch {
                     watch.on_backfill(ctx, after, through, changes);
@@ -524,9 +528,9 @@ impl Replica {
     }
 
     /// Evicts the oldest block of the watch history.
-    pub(crate) fn evict_watch_history(&mut self) {
+    pub(crate) fn evict_watch_history(&mut self, part: WatchHistoryPart) {
         if let Some(watch) = &mut self.state.watch {
-            watch.evict();
+            watch.evict(part);
         }
     }
 }

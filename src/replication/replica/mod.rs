@@ -32,6 +32,7 @@ pub(crate) use context::{
 };
 pub(crate) use follower::ReadIndex;
 pub(crate) use primary::RemovalCause;
+pub(crate) use state::WatchHistoryPart;
 pub use state::log;
 
 use tandem_protocol::time::Time;

@@ -13,7 +13,7 @@ use tandem_protocol::types::{
 use super::context::MemoryUsage;
 use super::primary::Primary;
 use super::state::log::ReplicaLog;
-use super::state::remaining_ttl_ms;
+use super::state::{WatchHistoryPart, remaining_ttl_ms};
 use super::{Replica, ReplicaRole};
 use crate::dedup::DedupTable;
 use crate::recovered_replica::RecoveredReplica;
@@ -114,8 +114,13 @@ impl Replica {
     }
 
     /// The commit time of the changes that `evict_watch_history` would remove.
-    pub(crate) fn oldest_watch_history(&self) -> Option<Time> {
-        self.state.watch.as_ref()?.oldest()
+    pub(crate) fn oldest_watch_history(&self, part: WatchHistoryPart) -> Option<Time> {
+        self.state.watch.as_ref()?.oldest(part)
+    }
+
+    /// The part of the watch history that holds notifications.
+    pub(crate) fn notification_bytes(&self) -> usize {
+        self.state.watch.as_ref().map_or(0, |it| it.notification_bytes())
     }
 
     /// Whether every client request has been answered.

@@ -8,7 +8,7 @@ use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, LinkId, WorkerId};
 
 use crate::recovered_replica::RecoveredReplica;
-use crate::replica::{MemoryUsage, Replica};
+use crate::replica::{MemoryUsage, Replica, WatchHistoryPart};
 
 /// Eviction looks at every replica, so it frees this fraction of the budget at a time.
 const EVICTION_SLACK_DIVISOR: usize = 32;
@@ -99,17 +99,27 @@ impl WorkerReplicas {
     ///
     /// The oldest changes are evicted first, regardless of their key set. One busy key set can
     /// therefore use the whole budget, and a watch can resume as long as the worker has recorded
-    /// less than the budget since the first change that the watch has not received.
+    /// less than the budget since the first change that the watch has not received. Notifications
+    /// are evicted first if they take more than half of the budget (rule 56).
     pub fn evict_watch_history(&mut self, budget: usize) {
         if self.memory.watch_history <= budget {
             return;
         }
-        let candidate = |it: &Replica| Some(Reverse((it.oldest_watch_history()?, it.set())));
+        let target = budget - budget / EVICTION_SLACK_DIVISOR;
+        let notifications: usize = self.iter().map(Replica::notification_bytes).sum();
+        let excess = notifications.saturating_sub(budget / 2);
+        let without_excess = self.memory.watch_history.saturating_sub(excess);
+        self.evict_down_to(target.max(without_excess), WatchHistoryPart::Notifications);
+        self.evict_down_to(target, WatchHistoryPart::Everything);
+    }
+
+    fn evict_down_to(&mut self, target: usize, part: WatchHistoryPart) {
+        let candidate = |it: &Replica| Some(Reverse((it.oldest_watch_history(part)?, it.set())));
         let mut oldest: BinaryHeap<_> = self.iter().filter_map(candidate).collect();
-        while self.memory.watch_history > budget - budget / EVICTION_SLACK_DIVISOR
+        while self.memory.watch_history > target
             && let Some(Reverse((_, set))) = oldest.pop()
         {
-            self.update(set, Replica::evict_watch_history);
+            self.update(set, |replica| replica.evict_watch_history(part));
             oldest.extend(self.get(set).and_then(candidate));
         }
     }

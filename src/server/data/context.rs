@@ -117,7 +117,7 @@ impl ServerContext {
             gauge,
             timing: config.timing(),
             idle_after: config.idle_after(),
-            limits: config.server_limits(),
+            limits: server_limits(config),
             book: AddressBook::new(config),
             meta_identity: config.meta_identity(),
             credentials,
@@ -209,4 +209,15 @@ fn check_stored_layout(
         (Engine::Durable, None) => Ok(state.store_workers(count)?),
         (Engine::Durable, Some(_)) | (Engine::Memory, None) => Ok(()),
     }
+}
+
+/// In test builds, `TANDEM_PAGE_ENTRIES` makes the pages of collections tiny.
+fn server_limits(config: &ClusterConfig) -> ServerLimits {
+    let limits = config.server_limits();
+    #[cfg(feature = "hooks")]
+    if let Some(entries) = std::env::var("TANDEM_PAGE_ENTRIES").ok().and_then(|it| it.parse().ok())
+    {
+        return ServerLimits { collection_page_entries_max: usize::max(entries, 4), ..limits };
+    }
+    limits
 }

@@ -32,7 +32,7 @@ pub async fn watch(driver: WorkerDriver, access: Arc<AccessControl>) {
         let known = rules.borrow_and_update().clone();
         let entries = known.access.quotas();
         let quotas: QuotaPrefixes =
-            entries.map(|(name, it)| (name.clone(), outermost(&it.write))).collect();
+            entries.map(|(name, it)| (name.clone(), outermost(it.written_prefixes()))).collect();
         driver.with(|_, runtime| runtime.usage.count(quotas.values().flatten().cloned().collect()));
         tokio::select! {
             biased;
@@ -44,8 +44,8 @@ pub async fn watch(driver: WorkerDriver, access: Arc<AccessControl>) {
 }
 
 /// The prefixes that no other prefix covers.
-fn outermost(prefixes: &[Key]) -> Vec<Key> {
-    let mut sorted = prefixes.to_vec();
+fn outermost(prefixes: impl Iterator<Item = Key>) -> Vec<Key> {
+    let mut sorted = Vec::from_iter(prefixes);
     sorted.sort_unstable();
     sorted.dedup_by(|longer, shorter| longer.starts_with(shorter));
     sorted

@@ -5,7 +5,7 @@
 //! ```
 
 use bytes::Bytes;
-use tandem_protocol::row::Expiration;
+use tandem_protocol::row::{Expiration, ValueKind};
 use tandem_protocol::types::{LossEpoch, Op, Revision, Value};
 
 use crate::detach_value;
@@ -26,6 +26,7 @@ pub struct StoredRecord {
     /// The lengths of the first and the last part of an inline body.
     key_bytes: u16,
     expiration_bytes: u8,
+    kind: ValueKind,
     body: RecordBody,
 }
 
@@ -54,6 +55,7 @@ impl StoredRecord {
         value: &Value,
         revision: Revision,
         expiration: Expiration,
+        kind: ValueKind,
     ) -> StoredRecord {
         let Revision { loss_epoch, op } = revision;
         match u16::try_from(key.len()) {
@@ -65,12 +67,12 @@ impl StoredRecord {
                 };
                 let expiration_bytes = u8::try_from(encoded.len()).expect("the buffer is small");
                 let body = RecordBody::Inline([key, value, encoded].concat().into());
-                StoredRecord { op, loss_epoch, key_bytes, expiration_bytes, body }
+                StoredRecord { op, loss_epoch, key_bytes, expiration_bytes, kind, body }
             }
             _ => {
                 let body = SharedBody { key: key.into(), value: detach_value(value), expiration };
                 let body = RecordBody::Shared(Box::new(body));
-                StoredRecord { op, loss_epoch, key_bytes: 0, expiration_bytes: 0, body }
+                StoredRecord { op, loss_epoch, key_bytes: 0, expiration_bytes: 0, kind, body }
             }
         }
     }
@@ -83,21 +85,27 @@ impl StoredRecord {
         value: &Value,
         revision: Revision,
         expiration: Expiration,
+        kind: ValueKind,
     ) {
         let is_plain = self.expiration_bytes == 0 && expiration == Expiration::Never;
         match &mut self.body {
             RecordBody::Inline(bytes) if is_plain && bytes.len() == key.len() + value.len() => {
                 bytes[key.len()..].copy_from_slice(value);
                 (self.loss_epoch, self.op) = (revision.loss_epoch, revision.op);
+                self.kind = kind;
             }
             RecordBody::Inline(_) | RecordBody::Shared(_) => {
-                *self = StoredRecord::new(key, value, revision, expiration);
+                *self = StoredRecord::new(key, value, revision, expiration, kind);
             }
         }
     }
 
     pub fn revision(&self) -> Revision {
         Revision { loss_epoch: self.loss_epoch, op: self.op }
+    }
+
+    pub fn kind(&self) -> ValueKind {
+        self.kind
     }
 
     pub fn key(&self) -> &[u8] {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use tandem_protocol::row::{LeaseId, RowChange};
+use tandem_protocol::row::{LeaseId, RowChange, ValueKind};
 use tandem_protocol::system::IndexEntry;
 use tandem_protocol::types::{EntryChange, Expiry, LossEpoch, RowsChange};
 use tandem_protocol::types::{Epoch, Key, KeyChange, Written};
@@ -56,7 +56,9 @@ impl TestRng {
         if self.below(3) == 0 {
             return RowChange::delete(key);
         }
-        RowChange { key, value: Some(self.value()), expiration: self.expiration() }
+        let value = self.value();
+        let kind = ValueKind::ALL[value.len() % ValueKind::ALL.len()];
+        RowChange { key, value: Some(value), expiration: self.expiration(), kind }
     }
 
     fn expiration(&mut self) -> Expiration {
@@ -81,7 +83,12 @@ fn revision(op: u64) -> Revision {
 }
 
 fn plain(value: Value, op: u64) -> StoredValue {
-    StoredValue { value, revision: revision(op), expiration: Expiration::Never }
+    StoredValue {
+        value,
+        revision: revision(op),
+        expiration: Expiration::Never,
+        kind: ValueKind::String,
+    }
 }
 
 fn entry(op: u64, key: Key, change: EntryChange) -> ReplicationLogEntry {
@@ -103,7 +110,7 @@ fn everything(engine: &MemoryEngine) -> Vec<Row> {
     page.records
 }
 
-type Content = (Value, Expiration);
+type Content = (Value, Expiration, ValueKind);
 
 /// A model store: an unordered list of `(key, value or tombstone, revision)`.
 #[derive(Default)]
@@ -116,13 +123,13 @@ impl Model {
     }
 
     fn apply(&mut self, revision: Revision, entry: &ReplicationLogEntry, keep_tombstone: bool) {
-        for KeyChange { key, value, expiration, .. } in entry.changes() {
+        for KeyChange { key, value, expiration, kind, .. } in entry.changes() {
             let newest = self.0.iter().find(|row| row.0 == key).map(|row| row.2);
             if keep_tombstone && newest >= Some(revision) {
                 continue;
             }
             match value {
-                Some(value) => self.set(key, Some((value.clone(), expiration)), revision),
+                Some(value) => self.set(key, Some((value.clone(), expiration, kind)), revision),
                 None if keep_tombstone => self.set(key, None, revision),
                 None => self.0.retain(|row| row.0 != key),
             }
@@ -136,7 +143,7 @@ impl Model {
             if range.contains(&record.key) && !newer {
                 self.set(
                     &record.key,
-                    Some((record.value.clone(), record.expiration)),
+                    Some((record.value.clone(), record.expiration, record.kind)),
                     record.revision,
                 );
             }
@@ -145,8 +152,8 @@ impl Model {
 
     fn records(&self) -> Vec<Row> {
         let live = self.0.iter().filter_map(|(key, value, revision)| {
-            let (key, (value, expiration)) = (key.clone(), value.clone()?);
-            Some(Row { key, value, revision: *revision, expiration })
+            let (key, (value, expiration, kind)) = (key.clone(), value.clone()?);
+            Some(Row { key, value, revision: *revision, expiration, kind })
         });
         let mut records: Vec<Row> = live.collect();
         records.sort_by(|a, b| a.key.cmp(&b.key));
@@ -226,6 +233,7 @@ fn random_operations_equal_the_model() {
                             value: rng.value(),
                             revision: at,
                             expiration: rng.expiration(),
+                            kind: ValueKind::String,
                         })
                         .collect();
                     engine.store_chunk(SET, range, at, &records);
@@ -328,6 +336,7 @@ fn a_late_chunk_neither_overwrites_nor_resurrects() {
         value: Value::from_static(b"old"),
         revision: revision(3),
         expiration: Expiration::Never,
+        kind: ValueKind::String,
     };
     let chunk = [old(b"deleted"), old(b"untouched"), old(b"written")];
     let all = ChunkRange { after: None, through: None };
@@ -373,7 +382,8 @@ fn system_rows_count_as_bytes_but_not_as_keys() {
         engine.apply(SET, revision(op), &entry(op, Key::new(), change), false);
         engine.set_stats(SET)
     };
-    let put = RowChange { key, value: Some(Value::from("value")), expiration };
+    let put =
+        RowChange { key, value: Some(Value::from("value")), expiration, kind: ValueKind::String };
     let bytes = 8 + index.row_key().len() as u64;
     assert_eq!(apply(1, vec![put, index.put()]), DataSize { keys: 1, bytes });
     assert_eq!(apply(2, vec![index.delete()]), DataSize { keys: 1, bytes: 8 });

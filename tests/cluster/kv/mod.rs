@@ -1,5 +1,6 @@
 //! Reads, writes, transactions, TTLs and watches.
 
+mod collections;
 mod encodings;
 mod follower_reads;
 mod large_values;

@@ -4,6 +4,9 @@
 //! non-loopback listener requires a password.
 //! Method: send commands as client libraries do, over a Unix socket in the cluster's directory.
 
+mod blocking;
+mod channels;
+mod databases;
 mod format1;
 mod groups;
 mod leases;
@@ -11,6 +14,7 @@ mod pipelines;
 mod revocation;
 mod scan;
 mod scripts;
+mod tools;
 mod transactions;
 
 use redis_protocol::resp2::types::OwnedFrame;
@@ -163,7 +167,6 @@ fn a_subscriber_receives_every_change_across_a_failover() {
     };
     let is_refused = |it: OwnedFrame, why| matches!(it, OwnedFrame::Error(it) if it.contains(why));
     let (pattern, channel) = ("__keyspace@0__:job-*-state", "__keyevent@0__:del");
-    assert!(is_refused(keys.ask(&["SUBSCRIBE", "news"]), "unsupported channel"));
     assert_eq!(keys.ask(&["PSUBSCRIBE", pattern]), counted("psubscribe", pattern, 1));
     assert_eq!(deletes.ask(&["SUBSCRIBE", channel]), counted("subscribe", channel, 1));
     for number in 0..100 {

@@ -82,6 +82,8 @@ fn a_script_that_exceeds_a_limit_fails_and_writes_nothing() {
         ("pcall(string.find, ('a'):rep(60), ('.-'):rep(20) .. 'b')", TIME),
         ("table.insert({}, -2^31, 1)", TIME),
         (&comparisons, TIME),
+        ("local t = {} for i = 1, 99 do t = {t, t} end pcall(cjson.encode, t)", TIME),
+        ("local s = ('a'):rep(3e7) pcall(cmsgpack.pack, s, s, s)", MEMORY),
         ("pcall(string.rep, 'a', 2^30)", MEMORY),
         ("pcall(function() local s = 'a' while true do s = s .. s end end)", MEMORY),
         ("local s = ('0'):rep(3e7) return ('%d%d%d'):format(s, s, s)", MEMORY),
@@ -99,6 +101,8 @@ fn a_script_that_exceeds_a_limit_fails_and_writes_nothing() {
     for (script, cause) in [
         ("return {unpack({1, 2, 3}, 0, 2147483647)}".to_owned(), "too many results"),
         ("return ('a'):rep(300000):find(('a?'):rep(300000))".to_owned(), "too complex"),
+        ("cmsgpack.unpack(('\\145'):rep(1e6))".to_owned(), "nested too deeply"),
+        ("cjson.decode_max_depth(1e9) cjson.decode(('['):rep(1e6))".to_owned(), "too many nested"),
         ("newproxy(true)".to_owned(), "nonexistent global"),
         ("loadstring('return 1')".to_owned(), "nonexistent global"),
         ("\x1bLuaQ".to_owned(), "unexpected symbol"),

@@ -123,13 +123,27 @@ fn reads_for_update_take_turns() {
     let (mut node, a) = (Node::new(), key(0, 0));
     let reads = [(); 3].map(|()| node.send(Command::GetForUpdate { key: a.clone() }));
     assert!(node.reply(reads[0]).is_some() && node.replies.is_empty());
-    node.call(Command::Put { key: a.clone(), value: "1".into() });
+    let conditions = vec![Condition::new(a.clone(), Only::Absent)];
+    node.commit_transaction(Batch { conditions, ..batch([put(&a, "1")]) });
     assert!(
         matches!(node.reply(reads[1]), Some(Reply::FoundWithTtl { value, .. }) if value == "1")
     );
     assert!(node.replies.is_empty());
     // The second reader never writes, so its turn times out.
     assert!(node.run_until(|it| !it.replies.is_empty()) < Span::from_millis(150));
+}
+
+#[test]
+fn an_unconditional_write_waits_for_the_turn_and_precedes_the_next_reader() {
+    let (mut node, a) = (Node::new(), key(0, 0));
+    node.call(Command::GetForUpdate { key: a.clone() });
+    let write = node.send(Command::Incr { key: a.clone(), by: 1 });
+    let read = node.send(Command::GetForUpdate { key: a.clone() });
+    assert!(node.replies.is_empty());
+    let conditions = vec![Condition::new(a.clone(), Only::Absent)];
+    node.commit_transaction(Batch { conditions, ..batch([put(&a, "6")]) });
+    assert!(node.reply(write).is_some());
+    assert!(matches!(node.reply(read), Some(Reply::FoundWithTtl { value, .. }) if value == "7"));
 }
 
 #[test]

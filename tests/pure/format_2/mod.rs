@@ -1,6 +1,9 @@
-//! Directed tests of transactions, TTLs and leases, for the limits and orders that random worlds
-//! rarely reach. One worker is the only member of all key sets, and has an in-memory store.
+//! Directed tests of transactions, TTLs, leases and collections, for the limits and orders that
+//! random worlds rarely reach. One worker is the only member of all key sets, with an in-memory
+//! store.
 
+mod collections;
+mod key_polls;
 mod leases;
 mod limits;
 mod locking;
@@ -27,7 +30,7 @@ use tandem_protocol::types::{
     SessionId, Value,
 };
 use tandem_protocol::view::{ServerEntry, SetEntry, SetState, ViewUpdate};
-use tandem_replication::effect::{CallToken, PageLimits, WorkerEffect, WorkerInput};
+use tandem_replication::effect::{CallToken, PageLimits, StoreRead, WorkerEffect, WorkerInput};
 use tandem_replication::worker::Worker;
 use tandem_replication::worker::harness::{CLIENT, member, settings};
 use tandem_store::MemoryEngine;
@@ -47,6 +50,8 @@ struct Node {
     calls: BTreeMap<Sent, (KeySet, CallToken)>,
     /// Calls to these key sets are lost.
     unreachable: BTreeSet<KeySet>,
+    /// If this is set, store reads wait here instead of completing.
+    held_reads: Option<Vec<StoreRead>>,
 }
 
 /// The `index`-th key of a key set.
@@ -94,6 +99,7 @@ impl Node {
             replies: BTreeMap::new(),
             calls: BTreeMap::new(),
             unreachable: BTreeSet::new(),
+            held_reads: None,
         };
         node.input(WorkerInput::WallClock { ahead_ms: 1 << 40 });
         node.input(WorkerInput::Format(format));
@@ -140,7 +146,11 @@ impl Node {
 
     fn perform(&mut self, effect: WorkerEffect) -> Option<WorkerInput> {
         match effect {
-            WorkerEffect::Read(read) => Some(self.store.read(read)),
+            WorkerEffect::Read(read) => {
+                let Some(held) = &mut self.held_reads else { return Some(self.store.read(read)) };
+                held.push(read);
+                None
+            }
             WorkerEffect::Store(effect) => self.store.perform(effect),
             WorkerEffect::Call { from, token, command, .. }
                 if !self.unreachable.contains(&command.key_set(SETS)) =>

@@ -47,10 +47,10 @@ def check(protocol):
         assert (told["channel"], told["data"]) == ("__keyspace@0__:watched:1", "set")
 
     try:
-        client.lpush("list", 1)
-        raise AssertionError("there are no lists")
+        client.pfadd("visitors", 1)
+        raise AssertionError("there are no HyperLogLogs")
     except redis.ResponseError as error:
-        assert "strings" in str(error)
+        assert "HyperLogLogs" in str(error)
 
 
 for protocol in (2, 3):

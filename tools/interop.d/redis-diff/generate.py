@@ -8,6 +8,7 @@ import random
 import re
 from dataclasses import dataclass
 
+import collection_commands as collections
 from servers import Command
 
 # The keys of a tag share a key set. A batch uses three keys, of one tag or of any.
@@ -32,15 +33,23 @@ SETBIT k n b; BITCOUNT k; BITCOUNT k n ?n ?BIT|BYTE; BITPOS k b ?n ?n ?BIT|BYTE;
 UNLINK k ?k; DELIFEQ k v; EXISTS k ?k ?k; TOUCH k ?k; TYPE k; RENAME k k; RENAMENX k k;
 COPY k k ?REPLACE; COPY k k DB b; EXPIRE k t ?NX|XX ?GT|LT; PEXPIRE k t ?NX|XX|GT|LT;
 EXPIREAT k t ?NX|XX|GT|LT; PEXPIREAT k t; TTL k; PTTL k; EXPIRETIME k; PEXPIRETIME k; PERSIST k;
-PING ?v; ECHO v; SELECT b; NOSUCHCOMMAND ?v
+PING ?v; ECHO v; SELECT b; NOSUCHCOMMAND ?v; MOVE k b; BITOP AND|OR|XOR|NOT k k ?k; LCS k k ?LEN|IDX;
+BITFIELD k ?OVERFLOW+WRAP|SAT|FAIL SET|INCRBY u8|i5|i64 n n ?GET+u4+n; BITFIELD_RO k GET i8|u3 n
 """
-TEMPLATES = [line.encode().split() for line in SYNTAX.split(";")]
+
+
+def templates(syntax: str) -> list[list[bytes]]:
+    return [line.encode().split() for line in syntax.split(";")]
+
+
+TEMPLATES = templates(SYNTAX)
+BLOCKING_TEMPLATES = templates(collections.BLOCKING)
 MULTI_KEY = (b"MGET", b"MSET", b"DEL", b"UNLINK", b"EXISTS", b"TOUCH")
 CONNECTION = """
 UNWATCH; CLIENT SETNAME hello|caf\xe9; CLIENT GETNAME; AUTH v; AUTH default v; AUTH other v; DISCARD; EXEC;
 SCRIPT EXISTS v; EVALSHA v b; EVAL v; EVAL return n
 """
-CONNECTION_TEMPLATES = [line.encode().split() for line in CONNECTION.split(";")]
+CONNECTION_TEMPLATES = templates(CONNECTION)
 PATTERNS = [b"*", b"{x}*", b"{?}a", b"*[ab]", b"*[^a]", b"\\{y*", b"*[a-b]", b"{x}a", b"", b"[", b"*\\"]
 
 CALL = b"redis.call(unpack(ARGV))"
@@ -60,6 +69,16 @@ SCRIPTS = [
     b"return redis.call('SET', KEYS[1], #ARGV / 2)",
 ]
 
+WORDS = {
+    b"m": collections.MEMBERS,
+    b"s": collections.SCORES,
+    b"r": collections.SCORE_BOUNDS,
+    b"l": collections.LEXICAL_BOUNDS,
+    b"c": collections.COUNTS,
+    b"e": collections.STREAM_BOUNDS,
+    b"g": collections.GROUPS,
+}
+
 
 @dataclass
 class Step:
@@ -75,6 +94,8 @@ class Generator:
         self.keys = self.random.choice(TAGS) if self.chance(0.3) else self.random.sample(KEYS, 3)
         # Different TTLs are at least 1,000 s apart, so no reply depends on timing.
         self.ttls = self.random.sample(range(1_000, 1_000_000, 1_000), 400)
+        # Most batches use mainly one type of collection.
+        self.family = self.random.choice(collections.FAMILIES) if self.chance(0.7) else None
 
     def chance(self, probability: float) -> bool:
         return self.random.random() < probability
@@ -96,13 +117,17 @@ class Generator:
                 return choice(FLOATS)
             case b"t":
                 return b"1" if self.chance(0.85) else choice([b"0", b"-1", MAX, MIN])
+            case b"d":
+                return b"%d-%s" % (self.random.randint(0, 24), choice([b"0", b"0", b"1"]))
+            case _ if kind in WORDS:
+                return choice(WORDS[kind])
             case _:
                 word = choice(kind.split(b"|"))
                 return word.lower() if self.chance(0.2) else word
 
     def fill(self, template: list[bytes], keys: list[bytes]) -> list[bytes]:
         present = [it for it in template if not it.startswith(b"?") or self.chance(0.5)]
-        return [self.word(it.removeprefix(b"?"), keys) for it in present]
+        return [self.word(kind, keys) for it in present for kind in it.removeprefix(b"?").split(b"+")]
 
     def mutate(self, words: list[bytes]) -> None:
         """Drops, replaces or inserts an argument. Keys stay valid and in their places."""
@@ -129,7 +154,28 @@ class Generator:
                 seconds = self.ttls.pop() + (now if unit.endswith(b"AT") else 0)
                 words[place] = b"%d" % (seconds * (1_000 if unit.startswith(b"P") else 1))
 
+    def collection_command(self, syntax: str) -> list[bytes]:
+        words = self.fill(self.random.choice(templates(syntax)), self.keys)
+        # Without its count, a command would return one random member. Valkey accepts any word in
+        # place of HGETDEL's FIELDS.
+        if self.chance(0.1) and words[0].upper() not in (*collections.UNORDERED, b"HGETDEL"):
+            self.mutate(words)
+        return words
+
+    def initial_commands(self, key: bytes) -> list[Command]:
+        if self.family is None or self.chance(0.1):
+            return [[b"SET", key, self.word(b"v", [])]]
+        _, name, element = self.family
+        elements = [self.fill(element.split(), []) for _ in range(self.random.choice([1, 4, 20, 40]))]
+        if name != b"XADD":
+            return [[name, key, *(word for it in elements for word in it)]]
+        entries: list[Command] = [[name, key, b"%d" % (1 + n), *it] for n, it in enumerate(elements[:20])]
+        read = [b"XREADGROUP", b"GROUP", b"g", b"g", b"COUNT", b"12", b"STREAMS", key, b">"]
+        return [*entries, [b"XGROUP", b"CREATE", key, b"g", b"0"], read]
+
     def command(self, now: int) -> list[bytes]:
+        if self.family is not None and self.chance(0.8):
+            return self.collection_command(self.family[0])
         template = self.random.choice(TEMPLATES)
         words = self.fill(template, KEYS if self.chance(0.2) else self.keys)
         if self.chance(0.2):
@@ -164,6 +210,8 @@ class Generator:
                 options = self.random.choice([b"", b"TYPE string", b"TYPE set", b"TYPE no", b"COUNT"])
                 scan = [b"SCAN", b"0", b"MATCH", pattern, b"COUNT", b"1000", *options.split()]
                 commands.append(self.random.choice([[b"DBSIZE"], [b"KEYS", pattern], scan]))
+            elif draw < 0.22 and is_atomic:
+                commands.append(self.fill(self.random.choice(BLOCKING_TEMPLATES), self.keys))
             elif draw < 0.27:
                 # Runs on one key are merged.
                 key, name = self.random.choice(self.keys), self.random.choice([b"INCRBY", b"SET"])
@@ -200,10 +248,13 @@ class Generator:
     def batch(self, now: int) -> list[Step]:
         """A batch starts without keys, and gives some of them values first."""
         steps = [Step(0, [[b"HELLO", self.random.choice([b"2", b"3"])]])]
+        if self.chance(0.2):
+            steps[0].commands.append([b"SELECT", b"1"])
         for key in KEYS:
-            if self.chance(0.6 if key in self.keys else 0.3):
-                ttl = [b"EX", b"%d" % self.ttls.pop()] if self.chance(0.3) else []
-                steps[0].commands.append([b"SET", key, self.word(b"v", []), *ttl])
+            if self.chance(0.7 if key in self.keys else 0.1):
+                steps[0].commands += self.initial_commands(key)
+                if self.chance(0.3):
+                    steps[0].commands.append([b"EXPIRE", key, b"%d" % self.ttls.pop()])
         match self.random.choice(["single", "pipeline", "multi", "watch"]):
             case "single":
                 steps += [Step(0, [it]) for it in self.commands(now, 4, False)]

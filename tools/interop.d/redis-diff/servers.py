@@ -77,7 +77,7 @@ def servers(build: Path) -> Iterator[tuple[Path, Path]]:
             return subprocess.check_output(command, cwd=folder, text=True)
 
         config = run(tandem, "example-config", "--name", "redis-diff", "--port", "14800")
-        config = re.sub(r"(?m)^key_sets = .*", "key_sets = 4\nhash_tags = true", config)
+        config = re.sub(r"(?m)^key_sets = .*", "key_sets = 4", config)
         (folder / "cluster.toml").write_text(config.replace('"durable"', '"memory"'))
         run(str(build / "tandem-certs"), "init")
         log = stack.enter_context(open(folder / "meta.log", "wb"))
@@ -89,6 +89,6 @@ def servers(build: Path) -> Iterator[tuple[Path, Path]]:
         sidecar = [tandem, "--resp", "unix:sidecar.sock", "--resp-flush", "--timeout", "30s"]
         valkey = ["valkey-server", "--port", "0", "--unixsocket", "valkey.sock", "--save", ""]
         yield (
-            stack.enter_context(running([*valkey, "--databases", "1"], folder, "valkey")),
+            stack.enter_context(running([*valkey, "--databases", "16"], folder, "valkey")),
             stack.enter_context(running(sidecar, folder, "sidecar")),
         )

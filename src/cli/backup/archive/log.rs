@@ -16,7 +16,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use tandem_protocol::row::LeaseId;
+use tandem_protocol::row::{LeaseId, ValueKind};
 use tandem_protocol::types::{Key, KeySet, Revision, Value};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64_with_seed};
 
@@ -40,13 +40,13 @@ pub enum ArchiveRecord {
     /// A checkpoint: every change committed before `at` is in an earlier record. The watch resumes
     /// from `position`.
     Complete { at: u64, position: String },
-    /// Like `Changes`, if a key is attached to a lease. Only clusters of format 2 have such keys.
+    /// Like `Changes`, if a key has a lease or is a collection, which only format 2 allows.
     AttachedChanges { set: KeySet, changes: Vec<ArchivedRow> },
 }
 
 impl ArchiveRecord {
     pub fn of_rows(set: KeySet, rows: Vec<ArchivedRow>) -> ArchiveRecord {
-        if rows.iter().any(|it| it.lease.is_some()) {
+        if rows.iter().any(|it| it.lease.is_some() || it.kind.is_collection()) {
             return ArchiveRecord::AttachedChanges { set, changes: rows };
         }
         ArchiveRecord::Changes { set, changes: rows.into_iter().map(|it| it.change).collect() }
@@ -56,7 +56,11 @@ impl ArchiveRecord {
     pub fn into_rows(self) -> Option<(KeySet, Vec<ArchivedRow>)> {
         match self {
             ArchiveRecord::Changes { set, changes } => {
-                let rows = changes.into_iter().map(|change| ArchivedRow { change, lease: None });
+                let rows = changes.into_iter().map(|change| ArchivedRow {
+                    change,
+                    lease: None,
+                    kind: ValueKind::String,
+                });
                 Some((set, rows.collect()))
             }
             ArchiveRecord::AttachedChanges { set, changes } => Some((set, changes)),
@@ -80,11 +84,12 @@ pub struct ArchivedChange {
     pub lifetime_ms: Option<u64>,
 }
 
-/// A change of a key or, at format 2, of a resident system row.
+/// A change of a key or, at format 2, of a resident system row or a page.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub struct ArchivedRow {
     pub change: ArchivedChange,
     pub lease: Option<LeaseId>,
+    pub kind: ValueKind,
 }
 
 /// Whether the file is a change log.

@@ -10,7 +10,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, UNIX_EPOCH};
 
 use tandem_client::RowEvent;
-use tandem_protocol::row::FormatVersion;
+use tandem_protocol::row::{FormatVersion, ValueKind};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Record, Revision, Value};
 use tempfile::TempDir;
@@ -52,7 +52,16 @@ fn now(ms: u64) -> ClockReadings {
 fn put(op: u64, key: &'static str, value: impl Into<Value>, ms: u64) -> RowEvent {
     let at = UNIX_EPOCH + Duration::from_millis(T0 + ms);
     let (key, value) = (key.into(), Some(value.into()));
-    RowEvent { set: SET, key, value, revision: revision(op), at, ttl: None, lease: None }
+    RowEvent {
+        set: SET,
+        key,
+        value,
+        revision: revision(op),
+        at,
+        ttl: None,
+        lease: None,
+        kind: ValueKind::String,
+    }
 }
 
 fn append(writer: &mut SegmentWriter, change: RowEvent, ms: u64) {
@@ -165,7 +174,7 @@ fn restore_with_warnings(path: &Path, at: Option<u64>) -> Result<(Keys, Vec<Stri
             BackupBlock::End { .. } => return Ok((keys, warnings)),
             block => block,
         };
-        for SavedRow { key, value, expiration } in block.into_rows() {
+        for SavedRow { key, value, expiration, .. } in block.into_rows() {
             let ttl = if let SavedExpiration::After(ttl) = expiration { Some(ttl) } else { None };
             match value {
                 Some(value) => keys.insert(key, (value, ttl)),

@@ -94,7 +94,7 @@ impl SegmentWriter {
     }
 
     pub fn append(&mut self, change: RowEvent, now: ClockReadings) -> io::Result<()> {
-        let RowEvent { set, key, value, revision, at, ttl, lease } = change;
+        let RowEvent { set, key, value, revision, at, ttl, lease, kind } = change;
         let bytes = key.len() + value.as_ref().map_or(0, Value::len);
         let is_full = self.batch.changes.len() >= BATCH_CHANGES_MAX
             || self.batch.bytes + bytes > BATCH_BYTES_MAX;
@@ -108,7 +108,7 @@ impl SegmentWriter {
         self.batch.set = set.0;
         self.batch.bytes += bytes;
         let change = ArchivedChange { key, value, revision, at, lifetime_ms };
-        self.batch.changes.push(ArchivedRow { change, lease });
+        self.batch.changes.push(ArchivedRow { change, lease, kind });
         Ok(())
     }
 

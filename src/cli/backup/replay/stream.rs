@@ -7,7 +7,6 @@
 //! A key that has expired, or whose lease is not restored, appears as a delete.
 
 use tandem_protocol::row::FormatVersion;
-use tandem_protocol::system::is_system;
 use tandem_protocol::types::{Key, Revision};
 
 use super::plan::{KeySetReplay, ReplayPlan};
@@ -105,11 +104,12 @@ impl ReplayCursor<'_> {
         let (_, rows) = self.log.read_rows_at(offset)?;
         let has_system_rows = self.plan.format == FormatVersion::V2;
         let is_restored = |ArchivedRow { change, .. }: &ArchivedRow| {
-            self.prefix.contains(change) && !(has_system_rows && is_system(&change.key))
+            self.prefix.contains(change) && (!has_system_rows || row::is_saved(&change.key))
         };
-        let saved = |ArchivedRow { change, lease }| {
+        let saved = |ArchivedRow { change, lease, kind }| {
             let ArchivedChange { key, value, at, lifetime_ms, .. } = change;
-            SavedRow::new(key, value, lifetime_ms, lease).aged(self.plan.at().saturating_sub(at))
+            SavedRow::new(key, value, kind, lifetime_ms, lease)
+                .aged(self.plan.at().saturating_sub(at))
         };
         Ok(Some(row::latest(rows.into_iter().filter(is_restored).map(saved).collect())))
     }

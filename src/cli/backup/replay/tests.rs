@@ -7,21 +7,25 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use tandem_client::{RowEvent, WatchPosition};
+use tandem_protocol::collections::list::{ListEnd, ListOperation};
+use tandem_protocol::collections::{CollectionId, MemoryCollection, Operation};
 use tandem_protocol::cut::{Cut, ResidentState};
 use tandem_protocol::message::{SetRevision, TransactionId, TransactionNonce};
 use tandem_protocol::row::{Expiration, FormatVersion, RowChange};
-use tandem_protocol::system::{Intent, ResidentKey, ResidentRow};
+use tandem_protocol::system::{Intent, PageKey, ResidentKey, ResidentRow};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Expiry, Key, KeySet, Op, Position, Revision};
 use tempfile::TempDir;
 
 use crate::backup::archive::timeline::ClockReadings;
 use crate::backup::archive::writer::SegmentWriter;
+use crate::backup::collections;
 use crate::backup::file::{BackupBlock, BackupFileWriter};
 use crate::backup::manifest::{BackupManifest, ManifestKeySet, SYSTEM_FILE, path_of};
 use crate::backup::recovery_point::RecoveryPoint;
 use crate::backup::row::SavedExpiration;
 use crate::backup::system::SystemRows;
+use crate::transfer::local::CollectionView;
 
 /// The first recovery point. All other times are milliseconds after it.
 const T0: u64 = 1_800_000_000_000;
@@ -93,8 +97,9 @@ impl TestArchive {
     fn append(&mut self, set: usize, ms: u64, changes: impl IntoIterator<Item = RowChange>) {
         self.ops[set] += 1;
         let (at, revision) = (UNIX_EPOCH + Duration::from_millis(T0 + ms), revision(self.ops[set]));
-        for RowChange { key, value, .. } in changes {
-            let row = RowEvent { set: SETS[set], key, value, revision, at, ttl: None, lease: None };
+        for RowChange { key, value, kind, .. } in changes {
+            let row =
+                RowEvent { set: SETS[set], key, value, revision, at, ttl: None, lease: None, kind };
             self.writer.append(row, now(ms)).expect("writable");
         }
     }
@@ -150,6 +155,44 @@ fn an_intent_of_the_base_backup_is_applied_with_its_ttl_once_it_has_a_record() {
     archive.checkpoint(2_000);
     assert!(archive.restore(99).is_empty());
     assert_eq!(archive.restore(300)[&b"participant"[..]], SavedExpiration::After(700));
+}
+
+#[test]
+fn a_collection_is_read_from_its_latest_pages_and_a_missing_page_is_detected() {
+    let (mut archive, mut list) = (TestArchive::begin(false), MemoryCollection::default());
+    let page_key = |page| PageKey { collection: CollectionId::default(), page }.encode();
+    let mut digests = Vec::new();
+    // The pages exceed the memory of a spool.
+    for ms in [10, 20] {
+        let elements = (0..1_000).map(|it| format!("{it:020}").into()).collect();
+        list.execute(&Operation::List(ListOperation::push(ListEnd::Left, elements)))
+            .expect("valid");
+        let (kind, header) = list.header.clone().expect("the list exists");
+        let pages = list.pages.iter().map(|(page, it)| RowChange::put(page_key(*page), it.clone()));
+        archive.append(
+            0,
+            ms,
+            pages.chain([RowChange { kind, ..RowChange::put("list".into(), header) }]),
+        );
+    }
+    archive.append(0, 30, [RowChange::delete(page_key(3))]);
+    archive.checkpoint(40);
+    for ms in [15, 25, 35] {
+        let point = open(archive.directory.path(), Some(T0 + ms)).expect("restorable");
+        let source = || point.source(&point.manifest.sets[0]).expect("readable");
+        let (mut blocks, mut rows) = (source(), Vec::new());
+        while let (BackupBlock::Rows(more), _) = blocks.next().expect("readable") {
+            rows.extend(more);
+        }
+        let row = rows.into_iter().rfind(|it| it.kind.is_collection()).expect("it is restored");
+        let header = row.value.expect("it is a put");
+        let pages = &collections::spool_pages(source(), [&header]).expect("readable");
+        let digest =
+            collections::check(&row.key, &CollectionView { kind: row.kind, header, pages });
+        digests.push(digest.map(|it| it.bytes).map_err(|it| it.message));
+    }
+    let damaged = "the backup is damaged: the list \"list\" lacks some of its pages".to_owned();
+    assert_eq!(digests, [Ok(22_000), Ok(44_000), Err(damaged)]);
 }
 
 #[test]

@@ -1,35 +1,46 @@
 //! `tandem export`: prints keys and values for `import`, from a cluster or from a server's disk.
 
+mod collections;
 mod offline;
 
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
-use tandem_protocol::types::ServerId;
+use tandem_client::{ErrorKind, ScanOptions, Session, block_on};
+use tandem_protocol::text;
+use tandem_protocol::types::{Key, ServerId};
 use tandem_server::Exit;
 
+use self::collections::CollectionFilter;
 use self::offline::OfflineExportTask;
-use super::scan::ScanTask;
 use crate::command::{
     CliCommand, ClientTask, CommandSyntax, KeyCompletion, TaskProfile, TaskWorkload, ValidatedTask,
 };
 use crate::context::CommandContext;
 use crate::failure::CommandError;
+use crate::output::{self, OutputFormat};
 use crate::parser::globals::{GlobalOptions, ProcessRole};
 use crate::parser::options::KeyPrefixArgs;
+use crate::transfer::download::{Downloaded, download};
+
+/// How often a collection is read that changes while it is read.
+const ATTEMPTS_MAX: u32 = 10;
 
 const OFFLINE: &str = "Offline export options (with --role server)";
 
 /// Print keys and values in a format that `import` reads.
 ///
-/// Keys and values are preserved byte for byte. TTLs are not exported.
+/// Keys and values are preserved byte for byte. TTLs are not exported. Collections need -o json.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     #[command(flatten)]
     prefix: KeyPrefixArgs,
+    /// Omit lists, hashes, sets, sorted sets and streams.
+    #[arg(long)]
+    strings_only: bool,
     /// Read this state directory of a stopped server.
     #[arg(long, value_name = "DIR", help_heading = OFFLINE)]
     state: Option<PathBuf>,
@@ -65,6 +76,7 @@ impl CliCommand for Args {
                 server: self.id.or(globals.id).map(ServerId),
                 state: self.state.or_else(|| globals.overrides.state.clone()),
                 prefix: self.prefix.validate()?,
+                strings_only: self.strings_only,
             }));
         }
         if self.state.is_some() || self.id.is_some() {
@@ -72,13 +84,17 @@ impl CliCommand for Args {
                         `tandem --role server export`"
                 .to_owned());
         }
-        Ok(ValidatedTask::client(ExportTask { prefix: self.prefix.validate()? }))
+        Ok(ValidatedTask::client(ExportTask {
+            prefix: self.prefix.validate()?,
+            strings_only: self.strings_only,
+        }))
     }
 }
 
 #[derive(Debug)]
 struct ExportTask {
     prefix: Bytes,
+    strings_only: bool,
 }
 
 impl ClientTask for ExportTask {
@@ -87,7 +103,6 @@ impl ClientTask for ExportTask {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let scan = ScanTask { prefix: self.prefix.clone(), limit: None, keys_only: false };
         let is_terminal = io::stdout().is_terminal();
         let progress = if is_terminal { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
         if let Ok(style) =
@@ -95,8 +110,78 @@ impl ClientTask for ExportTask {
         {
             progress.set_style(style);
         }
-        let printed = scan.print(context, &progress);
+        let printed = self.print(context, &progress);
         progress.finish_and_clear();
         printed
     }
+}
+
+impl ExportTask {
+    fn print(
+        &self,
+        context: &CommandContext,
+        progress: &ProgressBar,
+    ) -> Result<Exit, CommandError> {
+        let session = context.session();
+        let mut scan = session.scan(self.prefix.clone(), ScanOptions::default());
+        let mut filter = CollectionFilter::new(context.format, self.strings_only);
+        let mut out = io::BufWriter::new(io::stdout().lock());
+        while let Some(record) = block_on(scan.next_key())? {
+            if !record.kind.is_collection() {
+                output::record(
+                    &mut out,
+                    context.format,
+                    &record.key,
+                    Some(&record.value),
+                    record.revision,
+                )?;
+            } else if filter.admits(&record.key, record.kind)? {
+                print_collection(&mut out, &session, &record.key)?;
+            }
+            progress.inc(1);
+        }
+        out.flush()?;
+        filter.report();
+        Ok(Exit::Success)
+    }
+}
+
+/// Prints the current value of a key that was a collection when it was scanned.
+fn print_collection(
+    out: &mut impl Write,
+    session: &Session,
+    key: &Key,
+) -> Result<(), CommandError> {
+    for _ in 0..ATTEMPTS_MAX {
+        match block_on(download(session, key))? {
+            Downloaded::Collection(collection, revision) => {
+                let fields = output::record_object(key, None, revision);
+                return collection
+                    .view()
+                    .map_or(Ok(()), |it| collections::print(out, key, fields, &it));
+            }
+            Downloaded::Absent => return Ok(()),
+            Downloaded::String => match block_on(session.get(key.clone())).map(|it| it.item) {
+                Ok(None) => return Ok(()),
+                Ok(Some(item)) => {
+                    return Ok(output::record(
+                        out,
+                        OutputFormat::Json,
+                        key,
+                        Some(&item.value),
+                        item.revision,
+                    )?);
+                }
+                Err(error) if error.kind() == ErrorKind::WrongType => {}
+                Err(error) => return Err(error.into()),
+            },
+            Downloaded::Changed => {}
+        }
+    }
+    let message = format!(
+        "the export is incomplete: {} changed during each of {ATTEMPTS_MAX} attempts to read it; \
+         stop its writers, or use `tandem admin backup`",
+        text::in_quotes(key)
+    );
+    Err(CommandError { exit: Exit::Unavailable, message })
 }

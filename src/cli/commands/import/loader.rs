@@ -2,17 +2,20 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
-use tandem_client::{Answer, Operation, Result as ClientResult, Session, block_on};
+use tandem_client::{Operation, Session, block_on};
 use tandem_os::clock;
+use tandem_protocol::message::Only;
 use tandem_protocol::time::Time;
 use tandem_server::{Exit, finish_logs, print_stderr};
 
-use crate::failure::exit_of;
-use crate::import::item::ImportRecord;
+use crate::failure::CommandError;
+use crate::import::item::{ImportCollection, ImportRecord};
+use crate::transfer::upload::CollectionUpload;
 
 /// The maximum total size of the values in flight.
 const BYTES_MAX: usize = 8 << 20;
@@ -20,7 +23,7 @@ const BYTES_MAX: usize = 8 << 20;
 /// Only this many failures are printed individually.
 const REPORTED_MAX: u64 = 10;
 
-type PendingWriteReply = Pin<Box<dyn Future<Output = ClientResult<Answer>>>>;
+type PendingWriteReply = Pin<Box<dyn Future<Output = Result<(), CommandError>>>>;
 
 /// The number of keys with each outcome.
 #[derive(Debug)]
@@ -39,19 +42,19 @@ impl ImportCounts {
         ImportCounts { done: 0, not_done: 0, unknown: 0, exit: None, last_success: clock::now() }
     }
 
-    fn count(&mut self, progress: &ProgressBar, result: ClientResult<Answer>) {
+    fn count(&mut self, progress: &ProgressBar, result: Result<(), CommandError>) {
         match result {
-            Ok(_) => {
+            Ok(()) => {
                 self.done += 1;
                 self.last_success = clock::now();
             }
-            Err(error) => {
-                if error.is_surely_not_done() {
-                    self.not_done += 1;
-                } else {
+            Err(CommandError { exit, message }) => {
+                if exit == Exit::Unknown {
                     self.unknown += 1;
+                } else {
+                    self.not_done += 1;
                 }
-                self.fail(progress, exit_of(&error), &error.to_string());
+                self.fail(progress, exit, &message);
             }
         }
         progress.set_message(self.done.to_string());
@@ -115,13 +118,45 @@ impl<'a> ImportWriter<'a> {
         }
     }
 
-    /// Starts a write once the window has space. Writes to the same key are serialized, so the last
-    /// record of a key wins.
     pub fn put(&mut self, ImportRecord { key, value, ttl }: ImportRecord) {
         let bytes = value.len();
+        self.reserve(&key, bytes);
+        let operation = match ttl.map(milliseconds) {
+            Some(lifetime_ms) => Operation::PutFor { key: key.clone(), value, lifetime_ms },
+            None => Operation::Put { key: key.clone(), value },
+        };
+        let reply = self.session.begin(operation);
+        let reply = async { reply.await.map(drop).map_err(CommandError::from) };
+        self.in_flight.push_back((key, bytes, Box::pin(reply)));
+    }
+
+    pub fn put_collection(&mut self, ImportCollection { key, content, ttl }: ImportCollection) {
+        let Some(view) = content.view() else { return };
+        let (bytes, is_large) = (view.bytes(), view.is_large());
+        self.reserve(&key, bytes);
+        let (session, own_key) = (self.session.clone(), key.clone());
+        let mut reply: PendingWriteReply = Box::pin(async move {
+            let collection = &content.view().expect("the collection is not empty");
+            let (session, key, ttl_ms) = (&session, &own_key, ttl.map(milliseconds));
+            let upload =
+                CollectionUpload { session, key, collection, ttl_ms, before_write: &|_| Ok(()) };
+            upload.run(Only::Always).await.map(drop)
+        });
+        // The first poll sends the first write.
+        if let Poll::Ready(result) = reply.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            reply = Box::pin(std::future::ready(result));
+        }
+        self.in_flight.push_back((key, bytes, reply));
+        // The other writes are sent only while it is awaited, and it is incomplete until then.
+        while is_large && self.complete_oldest() {}
+    }
+
+    /// Waits until the window has space. Writes to the same key are serialized, so the last record
+    /// of a key wins.
+    fn reserve(&mut self, key: &Bytes, bytes: usize) {
         while self.in_flight.len() >= self.outstanding_max
             || self.bytes + bytes > BYTES_MAX
-            || self.keys.contains(&key)
+            || self.keys.contains(key)
         {
             if !self.complete_oldest() {
                 break;
@@ -129,12 +164,6 @@ impl<'a> ImportWriter<'a> {
         }
         self.keys.insert(key.clone());
         self.bytes += bytes;
-        let operation = match ttl.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX)) {
-            Some(lifetime_ms) => Operation::PutFor { key: key.clone(), value, lifetime_ms },
-            None => Operation::Put { key: key.clone(), value },
-        };
-        let reply = Box::pin(self.session.begin(operation));
-        self.in_flight.push_back((key, bytes, reply));
     }
 
     /// Waits for the oldest write. Returns false if no write is in flight.
@@ -159,6 +188,10 @@ impl<'a> ImportWriter<'a> {
     }
 }
 
+fn milliseconds(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)
+}
+
 #[cfg(test)]
 mod tests {
     //! Goal: the most severe outcome determines the exit code.
@@ -176,9 +209,10 @@ mod tests {
         let what = || "put \"a\"".to_owned();
         tally.miss(&progress, "cannot read b");
         assert_eq!(tally.exit, Some(Exit::Usage));
-        tally.count(&progress, Err(Error::Unknown { what: what(), why: Unknown::Forgotten }));
+        tally
+            .count(&progress, Err(Error::Unknown { what: what(), why: Unknown::Forgotten }.into()));
         let why = NotDone::Refused(Refusal::Lost);
-        tally.count(&progress, Err(Error::NotDone { what: what(), why }));
+        tally.count(&progress, Err(Error::NotDone { what: what(), why }.into()));
         assert_eq!((tally.done, tally.not_done, tally.unknown), (0, 2, 1));
         assert_eq!(tally.exit, Some(Exit::Unknown));
     }

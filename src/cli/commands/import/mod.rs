@@ -1,8 +1,9 @@
-//! `tandem import`: streams records from a file, a directory or standard input into the cluster.
+//! `tandem import`: streams records from a file, a directory or a Redis server into the cluster.
 //!
 //! The parsers are in `crate::import`.
 
 mod loader;
+mod rdb;
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use encoding_rs::Encoding;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
-use tandem_protocol::limits::ServerLimits;
+use tandem_protocol::database::Database;
 use tandem_server::Exit;
 
 use self::loader::{ImportCounts, ImportWriter, warn};
@@ -24,6 +25,8 @@ use crate::failure::CommandError;
 use crate::import::decoding::PeekedInput;
 use crate::import::detect::{self, ImportReadOptions};
 use crate::import::item::{ImportItem, ImportItems, ImportRecord};
+use crate::import::live::url::RedisUrl;
+use crate::import::live::{self, LiveCopyMethod};
 use crate::import::{ImportTextFormat, LINE_OVERHEAD_BYTES, LeasedKeyPolicy, files, signature};
 use crate::output::{self, OutputFormat};
 use crate::parser::globals::GlobalOptions;
@@ -32,18 +35,24 @@ use crate::parser::values::{self, MaybeEmpty};
 /// The most characters that one byte can take in a text: `\u0000` in JSON.
 const CHARACTERS_PER_BYTE_MAX: usize = 6;
 
+/// A line of a collection has many elements, so it may exceed a low limit on values.
+const LINE_BYTES_MIN: usize = 1 << 20;
+
+const BAR: &str = "{bar:30} {bytes}/{total_bytes}, {msg} keys stored, {eta} left";
+
 /// The interval at which the progress bar is redrawn.
 const TICK: Duration = Duration::from_millis(200);
 
-/// Load keys from a file, a directory or standard input.
+/// Load keys from a file, a directory, standard input or a Redis server.
 ///
-/// Reads TSV, CSV, JSON, and etcd or Consul exports. For a directory, each file is stored with
-/// its relative path as the key. An interrupted import reports how many keys it stored, and is
-/// safe to repeat.
+/// Reads TSV, CSV, JSON, Redis RDB files, and etcd or Consul exports. For a directory, each file
+/// is stored with its relative path as the key. An interrupted import reports how many keys it
+/// stored, and is safe to repeat.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// File or directory to import, or - for standard input.
+    /// File or directory to import, - for standard input, or the URL of a Redis or Valkey
+    /// server: `redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE]`.
     path: PathBuf,
     /// Prepend PREFIX to every key.
     #[arg(long, default_value = "")]
@@ -68,6 +77,14 @@ pub struct Args {
     /// without a TTL, or set a TTL such as 60s [default: report them as not stored]
     #[arg(long, value_name = "skip|keep|TIME", value_parser = parse_leased)]
     leased: Option<LeasedKeyPolicy>,
+    /// Omit the Redis data that cannot be imported, such as module types [default: name it, and
+    /// write nothing]
+    #[arg(long)]
+    skip_unsupported: bool,
+    /// Copy from a Redis server with SCAN and DUMP instead of replication. The copy is not a
+    /// snapshot.
+    #[arg(long)]
+    scan: bool,
 }
 
 const EXAMPLES: &str = "\
@@ -77,6 +94,8 @@ Examples:
   echo 'color,blue' | tandem import - --csv
 
 Other sources:
+  tandem import dump.rdb
+  tandem import redis://localhost:6380
   tandem import ./site --prefix site/
   tandem import old.tsv --encoding windows-1252
   tandem export user/ | tandem --config other.toml import -
@@ -91,7 +110,23 @@ Input formats:
 
 impl CliCommand for Args {
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        let Args { path, prefix, outstanding, csv, encoding, verbatim, leased } = self;
+        let Args {
+            path,
+            prefix,
+            outstanding,
+            csv,
+            encoding,
+            verbatim,
+            leased,
+            skip_unsupported,
+            scan,
+        } = self;
+        let method = if scan { LiveCopyMethod::Scan } else { LiveCopyMethod::Replication };
+        let server =
+            RedisUrl::parse(&path.to_string_lossy())?.map(|url| SourceServer { url, method });
+        if scan && server.is_none() {
+            return Err("--scan needs the URL of a Redis server".to_owned());
+        }
         let layout = match csv {
             _ if verbatim => ImportTextFormat::Verbatim,
             Some(separator) => ImportTextFormat::Csv(separator.0),
@@ -106,6 +141,8 @@ impl CliCommand for Args {
             layout,
             encoding,
             leased,
+            server,
+            skips_unsupported: skip_unsupported,
         }))
     }
 }
@@ -147,6 +184,27 @@ pub(super) struct ImportTask {
     pub(super) layout: ImportTextFormat,
     pub(super) encoding: Option<&'static Encoding>,
     pub(super) leased: LeasedKeyPolicy,
+    /// The server that `path` names, if it is a URL.
+    pub(super) server: Option<SourceServer>,
+    pub(super) skips_unsupported: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct SourceServer {
+    url: RedisUrl,
+    method: LiveCopyMethod,
+}
+
+/// An input that has been opened.
+enum ImportInput<'a> {
+    Items(ImportItems<'a>),
+    Rdb(File),
+}
+
+impl ImportTask {
+    fn failure(&self, cause: &str) -> CommandError {
+        CommandError::usage(format!("cannot import {}: {cause}", name(self)))
+    }
 }
 
 impl ClientTask for ImportTask {
@@ -156,19 +214,31 @@ impl ClientTask for ImportTask {
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let progress = ProgressBar::no_length();
-        let limits = &context.limits;
-        let items = open(self, limits, &progress).map_err(|message| {
-            CommandError::usage(format!("cannot import {}: {message}", name(self)))
-        })?;
+        let input = open(self, context, &progress).map_err(|message| self.failure(&message))?;
         progress.enable_steady_tick(TICK);
+        let (items, prefix) = match input {
+            ImportInput::Items(items) => (items, &self.prefix[..]),
+            ImportInput::Rdb(file) => {
+                (rdb::checked_items(self, context, &file, &progress)?, &[][..])
+            }
+        };
         let session = context.session();
         let mut loader = ImportWriter::new(session, self.outstanding, context.timeout, &progress);
+        // A key stays in its database.
+        let prefixed = |key: &[u8]| {
+            let (database, name) = Database::split(key);
+            bytes::Bytes::from([database.prefix(), prefix, name].concat())
+        };
         let mut stopped = None;
         for item in items {
             match item {
                 Ok(ImportItem::Record(record)) => {
-                    let key = [&self.prefix[..], &record.key].concat().into();
+                    let key = prefixed(&record.key);
                     loader.put(ImportRecord { key, ..record });
+                }
+                Ok(ImportItem::Collection(mut collection)) => {
+                    collection.key = prefixed(&collection.key);
+                    loader.put_collection(*collection);
                 }
                 Ok(ImportItem::Note(message)) => warn(&progress, &message),
                 Ok(ImportItem::Missing(message)) => loader.tally.miss(&progress, &message),
@@ -225,6 +295,9 @@ fn print_summary(
 }
 
 fn name(import: &ImportTask) -> String {
+    if let Some(server) = &import.server {
+        return server.url.to_string();
+    }
     if is_stdin(&import.path) {
         return "standard input".to_owned();
     }
@@ -235,15 +308,22 @@ fn is_stdin(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 
-/// Opens the input. ReadOptions the items advances `progress`.
+/// Opens the input. Reading the items advances `progress`.
 fn open<'a>(
     import: &'a ImportTask,
-    limits: &ServerLimits,
+    context: &CommandContext,
     progress: &ProgressBar,
-) -> Result<ImportItems<'a>, String> {
+) -> Result<ImportInput<'a>, String> {
+    if let Some(SourceServer { url, method }) = &import.server {
+        style(progress, "{spinner} {bytes} received, {elapsed}");
+        let file = live::copy(url, *method, context.timeout, progress);
+        return file.map(ImportInput::Rdb).map_err(|error| error.to_string());
+    }
+    let limits = &context.limits;
     let value_max = limits.value_bytes_max as usize;
     let length_max =
         CHARACTERS_PER_BYTE_MAX * (limits.key_bytes_max as usize + value_max) + LINE_OVERHEAD_BYTES;
+    let length_max = length_max.max(LINE_BYTES_MIN);
     let path = &import.path;
     let mut layout = import.layout;
     let (from, length): (Box<dyn Read>, Option<u64>) = if is_stdin(path) {
@@ -253,7 +333,9 @@ fn open<'a>(
         if metadata.is_dir() {
             files::refuse_redis(path)?;
             style(progress, "{spinner} {msg} keys stored, {elapsed}");
-            return Ok(files::with_redis_warning(files::items(path, value_max)));
+            return Ok(ImportInput::Items(files::with_redis_warning(files::items(
+                path, value_max,
+            ))));
         }
         let is_csv = path.extension().is_some_and(|it| it.eq_ignore_ascii_case("csv"));
         if is_csv && layout == ImportTextFormat::Detect {
@@ -265,14 +347,24 @@ fn open<'a>(
     match length {
         Some(length) => {
             progress.set_length(length);
-            style(progress, "{bar:30} {bytes}/{total_bytes}, {msg} keys stored, {eta} left");
+            style(progress, BAR);
         }
         None => style(progress, "{spinner} {msg} keys stored, {bytes}, {elapsed}"),
     }
     let text = PeekedInput::raw(progress.wrap_read(from));
+    if signature::is_rdb(&text.head)
+        && layout == ImportTextFormat::Detect
+        && import.encoding.is_none()
+    {
+        let file =
+            if length.is_some() { File::open(path) } else { rdb::to_temporary_file(text.all) };
+        return file.map(ImportInput::Rdb).map_err(|error| error.to_string());
+    }
     signature::refuse_database(&text.head)?;
     let ImportTask { encoding, leased, .. } = *import;
-    detect::items(text, ImportReadOptions { layout, encoding, leased, length_max })
+    let options =
+        ImportReadOptions { layout, encoding, leased, length_max, element_bytes_max: value_max };
+    detect::items(text, options).map(ImportInput::Items)
 }
 
 fn style(progress: &ProgressBar, template: &str) {

@@ -2,6 +2,7 @@
 //!
 //! Each object is recognized by its fields, so entries can be filtered through `jq` first.
 
+mod collections;
 mod consul;
 mod etcd;
 mod objects;
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use serde_json::Value;
 use tandem_protocol::text;
 
+use self::collections::CollectionLineParser;
 use self::consul::ConsulExportParser;
 use self::etcd::EtcdExportParser;
 use self::objects::{JsonNesting, JsonObject, JsonObjectStream};
@@ -23,6 +25,7 @@ use super::scanner::{ImportTextScanner, at};
 pub struct JsonImportReader<'a> {
     objects: JsonObjectStream<'a>,
     leased: LeasedKeyPolicy,
+    collections: CollectionLineParser,
     consul: ConsulExportParser,
     etcd: EtcdExportParser,
 }
@@ -38,6 +41,7 @@ struct ForeignExportEntry {
 impl ImportFormatReader for JsonImportReader<'_> {
     fn advance(&mut self, out: &mut ImportItemQueue) -> Result<bool, String> {
         let Some(object) = self.objects.read()? else {
+            self.collections.check_complete().map_err(|cause| format!("the input {cause}"))?;
             self.etcd.finish(out)?;
             return Ok(false);
         };
@@ -47,12 +51,21 @@ impl ImportFormatReader for JsonImportReader<'_> {
 }
 
 impl<'a> JsonImportReader<'a> {
-    pub fn new(from: ImportTextScanner<'a>, leased: LeasedKeyPolicy) -> JsonImportReader<'a> {
+    pub fn new(
+        from: ImportTextScanner<'a>,
+        leased: LeasedKeyPolicy,
+        element_bytes_max: usize,
+    ) -> JsonImportReader<'a> {
+        let collections = CollectionLineParser::new(element_bytes_max);
         let (consul, etcd) = (ConsulExportParser::default(), EtcdExportParser::default());
-        JsonImportReader { objects: JsonObjectStream::new(from), leased, consul, etcd }
+        JsonImportReader { objects: JsonObjectStream::new(from), leased, collections, consul, etcd }
     }
 
     fn emit(&mut self, object: &JsonObject, out: &mut ImportItemQueue) -> Result<(), String> {
+        if collections::is_collection(object) {
+            return self.collections.line(object, out);
+        }
+        self.collections.check_complete()?;
         let entry = if etcd::is_entry(object) {
             self.etcd.entry(object, out)?
         } else if etcd::is_response(object) {

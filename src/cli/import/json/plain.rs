@@ -10,6 +10,7 @@ use super::super::item::{ImportItemQueue, ImportRecord};
 use super::super::scanner::at;
 use super::super::ttl::TtlFieldUnit;
 use super::objects::JsonObject;
+use crate::transfer::json::bytes_of_hex;
 
 /// The fields that Tandem prints, apart from the TTL.
 const KNOWN: [&str; 8] =
@@ -17,8 +18,18 @@ const KNOWN: [&str; 8] =
 
 pub fn record(object: &JsonObject, out: &mut ImportItemQueue) -> Result<ImportRecord, String> {
     let (key, value) = (field(&object.fields, "key")?, field(&object.fields, "value")?);
+    Ok(ImportRecord { key, value, ttl: ttl(object, &[], out)? })
+}
+
+/// Reads the TTL, and notes the other fields that are neither in `KNOWN` nor in `known`.
+pub fn ttl(
+    object: &JsonObject,
+    known: &[&str],
+    out: &mut ImportItemQueue,
+) -> Result<Option<Duration>, String> {
     let mut ttl = None;
-    for (name, content) in object.fields.iter().filter(|(name, _)| !KNOWN.contains(&&name[..])) {
+    let is_known = |name: &str| KNOWN.contains(&name) || known.contains(&name);
+    for (name, content) in object.fields.iter().filter(|(name, _)| !is_known(name)) {
         match TtlFieldUnit::named(name) {
             Some(field) => match (ttl, ttl_of(field, content)?) {
                 (Some(one), Some(other)) if one != other => {
@@ -33,7 +44,7 @@ pub fn record(object: &JsonObject, out: &mut ImportItemQueue) -> Result<ImportRe
             }
         }
     }
-    Ok(ImportRecord { key, value, ttl })
+    Ok(ttl)
 }
 
 fn ttl_of(field: TtlFieldUnit, content: &Value) -> Result<Option<Duration>, String> {
@@ -45,7 +56,7 @@ fn ttl_of(field: TtlFieldUnit, content: &Value) -> Result<Option<Duration>, Stri
 }
 
 /// The bytes of `name`, or of `name_hex`.
-fn field(fields: &Map<String, Value>, name: &str) -> Result<Bytes, String> {
+pub fn field(fields: &Map<String, Value>, name: &str) -> Result<Bytes, String> {
     let hex = format!("{name}_hex");
     match (fields.get(name), fields.get(&hex)) {
         (Some(Value::String(text)), None) => Ok(Bytes::copy_from_slice(text.as_bytes())),
@@ -62,11 +73,4 @@ fn field(fields: &Map<String, Value>, name: &str) -> Result<Bytes, String> {
         (Some(_), Some(_)) => Err(format!("has both {name} and {hex}")),
         (Some(_), None) | (None, Some(_)) => Err(format!("has a {name} that is not a string")),
     }
-}
-
-fn bytes_of_hex(digits: &str) -> Option<Bytes> {
-    let digit = |it: u8| char::from(it).to_digit(16);
-    let (pairs, []) = digits.as_bytes().as_chunks() else { return None };
-    let byte = |&[high, low]: &[u8; 2]| u8::try_from(digit(high)? << 4 | digit(low)?).ok();
-    pairs.iter().map(byte).collect::<Option<Vec<u8>>>().map(Bytes::from)
 }

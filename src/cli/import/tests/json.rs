@@ -134,3 +134,30 @@ fn leased_keys_follow_the_option() {
     let minute = LeasedKeyPolicy::Expire(Duration::from_secs(60));
     check(with(minute), &[(LEASED, &["note: etcd", "a=1 for 60s", "b="])]);
 }
+
+#[test]
+fn collections() {
+    check_json(&[
+        (
+            br#"{"key":"a","type":"list","elements":[1],"more":true,"ttl":2}
+            {"key":"a","type":"list","elements":[{"hex":"ff"}],"part":1}"#,
+            &[r#"a={"elements":["1",{"hex":"ff"}],"type":"list"} for 2s"#],
+        ),
+        (
+            br#"{"key":"a","type":"list","elements":[1],"more":true}"#,
+            &["error: lacks part 1 of the list"],
+        ),
+        (
+            br#"{"key":"a","type":"set","elements":[1],"more":true}{"key":"b","value":1}"#,
+            &["error: lacks part 1 of the set"],
+        ),
+        (br#"{"key":"a","type":"set","elements":[1],"part":1}"#, &["error: the earlier parts"]),
+        (br#"{"key":"a","type":"set","elements":[]}"#, &["error: has an empty set"]),
+        (br#"{"key":"a","type":"zset","elements":[["a","nan"]]}"#, &["error: invalid element"]),
+        (br#"{"key":"a","type":"string","elements":[1]}"#, &["error: its type is not"]),
+        (
+            br#"{"key":"a","type":"stream","elements":[{"id":"0-0","fields":[[1,2]]}]}"#,
+            &["error: is not a valid stream"],
+        ),
+    ]);
+}

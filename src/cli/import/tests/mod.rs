@@ -21,7 +21,13 @@ type Case = (&'static [u8], &'static [&'static str]);
 const LENGTH_MAX: usize = 100_000;
 
 fn reading(layout: ImportTextFormat, encoding: Option<&'static Encoding>) -> ImportReadOptions {
-    ImportReadOptions { layout, encoding, leased: LeasedKeyPolicy::Refuse, length_max: LENGTH_MAX }
+    ImportReadOptions {
+        layout,
+        encoding,
+        leased: LeasedKeyPolicy::Refuse,
+        length_max: LENGTH_MAX,
+        element_bytes_max: LENGTH_MAX,
+    }
 }
 
 fn read(from: impl Read, reading: ImportReadOptions) -> Vec<String> {
@@ -31,7 +37,7 @@ fn read(from: impl Read, reading: ImportReadOptions) -> Vec<String> {
     }
 }
 
-fn shown(item: Result<ImportItem, String>) -> String {
+pub(super) fn shown(item: Result<ImportItem, String>) -> String {
     match item {
         Ok(ImportItem::Record(ImportRecord { key, value, ttl })) => {
             let ttl = ttl.map(|it| format!(" for {it:?}")).unwrap_or_default();
@@ -40,6 +46,15 @@ fn shown(item: Result<ImportItem, String>) -> String {
                 tandem_protocol::text::escaped(&key),
                 tandem_protocol::text::escaped(&value)
             )
+        }
+        Ok(ImportItem::Collection(collection)) => {
+            let view = collection.content.view().expect("a collection is not empty");
+            let mut lines = Vec::new();
+            crate::transfer::json::print(&mut lines, serde_json::Map::new(), &view)
+                .expect("it is valid");
+            let ttl = collection.ttl.map(|it| format!(" for {it:?}")).unwrap_or_default();
+            let key = tandem_protocol::text::escaped(&collection.key);
+            format!("{key}={}{ttl}", String::from_utf8_lossy(&lines).trim_end())
         }
         Ok(ImportItem::Note(message)) => format!("note: {message}"),
         Ok(ImportItem::Missing(message)) => format!("missing: {message}"),

@@ -20,6 +20,7 @@ fn tab_separated_lines() {
             ),
             (b"a\t\nb\t", &["a=", "b="]),
             (b"{7}state\topen\n[a]\t1", &["{7}state=open", "[a]=1"]),
+            (b"jobs\t\t(list)", &["error: lists a collection"]),
             (b"REDIS0011\t1", &["REDIS0011=1"]),
             (b"Export of May\na\t1", &["error: line 1 has no tab"]),
             (b"a\t1\r\nb 2\r\nc\t3", &["a=1", "error: line 2 has no tab"]),

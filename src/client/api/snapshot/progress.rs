@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use tandem_protocol::message::{ChangeEvent, Rejection, Reply};
+use tandem_protocol::row::ScannedKey;
 use tandem_protocol::types::{Key, Op, Position, Record, Revision};
 
 use super::Piece;
@@ -186,6 +187,9 @@ impl SnapshotProgress {
             Ok(answer) => answer,
             Err(error) => return self.on_error(error),
         };
+        if let Some(kind) = answer.collection_kind() {
+            return Err(Error::wrong_kind(what(), kind));
+        }
         let position = answer.position().ok_or_else(unexpected_reply)?;
         // After a loss of data, revisions belong to another history.
         if self.cursor.is_some_and(|it| it.revision().loss_epoch != position.loss_epoch) {
@@ -200,6 +204,7 @@ impl SnapshotProgress {
                 if let Some(last) = records.last() {
                     self.after = Some(last.key.clone());
                 }
+                let records = records.into_iter().map(ScannedKey::into_record).collect();
                 return Ok(Some(Piece::Records(records)));
             }
             (SnapshotPhase::OpenLog, None, _) => {

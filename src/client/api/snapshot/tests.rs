@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
 use tandem_protocol::message::{ChangeEvent, Rejection, Reply};
+use tandem_protocol::row::ValueKind;
 use tandem_protocol::types::{Key, Op, Position, Record, Revision, Value};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -90,9 +91,14 @@ impl Primary {
                 self.write(self.load / 2);
                 let state = self.state_at(self.committed()).into_iter();
                 let mut rest = state.filter(|(key, _)| Some(key) > after.as_ref());
-                let record = |(key, (value, revision))| Record { key, value, revision };
+                let record = |(key, (value, revision))| Record { key, value, revision }.into();
                 let records = rest.by_ref().take(PAGE_KEYS).map(record).collect();
-                Ok(Reply::Page { position: now, records, more: rest.next().is_some() })
+                Ok(Reply::Page {
+                    position: now,
+                    records,
+                    more: rest.next().is_some(),
+                    keys_only: false,
+                })
             }
             SnapshotRequest::Trail { after } => self.trail(after.op.0),
             SnapshotRequest::OpenLog if self.refuses_watches => Err(Error::NotDone {
@@ -153,6 +159,7 @@ impl Primary {
                     age_ms: 0,
                     ttl_ms: None,
                     lease: None,
+                    kind: ValueKind::String,
                 });
             }
         }

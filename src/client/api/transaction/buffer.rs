@@ -1,16 +1,34 @@
 //! The state of one key in a transaction: what was read, and what will be written.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use tandem_os::clock;
-use tandem_protocol::message::{Action, CurrentValue, Only, Ttl, Update, UpdateOutcome};
-use tandem_protocol::row::LeaseId;
+use tandem_protocol::collections::{
+    self, CollectionChange, CollectionId, CollectionLimits, EncodedOperation, ExecutionContext,
+    KeyEvent, PageNumber, PageSource, Stop,
+};
+use tandem_protocol::message::{
+    Action, CurrentValue, KeyMetadata, Only, StepAction, StepResult, Ttl, Update, UpdateOutcome,
+    When,
+};
+use tandem_protocol::row::{LeaseId, ValueKind};
 use tandem_protocol::types::{Change, Expiry, Position, Revision, Value};
 
 use crate::api::answers::Item;
 
+/// The loss epoch in the IDs of collections that exist only in a transaction.
+const LOCAL_COLLECTIONS: u64 = u64::MAX;
+
 /// A read of one key from its primary.
 #[derive(Clone, Debug)]
 pub(super) struct KeyRead {
+    /// The value of a collection is its header.
     pub(super) item: Option<Item>,
+    pub(super) kind: ValueKind,
+    /// Pages that were read while the header had the item's revision, and their size.
+    pages: Arc<BTreeMap<PageNumber, Value>>,
+    page_bytes: usize,
     expiry: Option<Expiry>,
     lease: Option<LeaseId>,
     pub(super) source: ReadSource,
@@ -27,7 +45,16 @@ pub(super) enum ReadSource {
 
 impl KeyRead {
     pub(super) fn new(item: Option<Item>, source: ReadSource) -> KeyRead {
-        KeyRead { item, expiry: None, lease: None, source }
+        let (kind, pages) = (ValueKind::String, Arc::default());
+        KeyRead { item, kind, pages, page_bytes: 0, expiry: None, lease: None, source }
+    }
+
+    pub(super) fn add_pages(&mut self, pages: impl Iterator<Item = (PageNumber, Value)>) {
+        Arc::make_mut(&mut self.pages).extend(pages.inspect(|it| self.page_bytes += it.1.len()));
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.page_bytes + self.item.as_ref().map_or(0, |it| it.value.len())
     }
 
     /// Adds the TTL and the lease that the primary returned.
@@ -56,17 +83,40 @@ pub(super) struct BufferedKey {
     /// `None` after a blind write.
     pub(super) read: Option<KeyRead>,
     write: Option<BufferedWrite>,
+    /// How the commit produces `write`, if that is not one put or delete.
+    replay: Option<Box<CollectionReplay>>,
+}
+
+/// The steps that have changed a collection, and the pages that they have changed locally.
+#[derive(Clone, Debug, Default)]
+struct CollectionReplay {
+    steps: Vec<StepAction>,
+    bytes: usize,
+    pages: BTreeMap<(CollectionId, PageNumber), Option<Value>>,
+}
+
+impl PageSource for BufferedKey {
+    fn page(&self, id: CollectionId, number: PageNumber) -> Option<Value> {
+        match self.replay.as_ref().and_then(|it| it.pages.get(&(id, number))) {
+            Some(page) => Some(page.clone().unwrap_or_default()),
+            None if id.loss_epoch == LOCAL_COLLECTIONS => Some(Value::new()),
+            None => self.read.as_ref()?.pages.get(&number).cloned(),
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
 struct BufferedWrite {
     /// `None` for a delete.
     value: Option<Value>,
+    kind: ValueKind,
     /// On the local clock.
     expiry: Option<Expiry>,
     /// No write has replaced the stored TTL or lease. `expiry` cannot show this, because a key with
     /// a lease in another key set is read without a TTL.
     keeps_expiration: bool,
+    /// The event that reports the write, if it is not the default.
+    cause: Option<KeyEvent>,
 }
 
 /// The local monotonic time, on which a transaction computes expiry times.
@@ -80,7 +130,7 @@ fn remaining_ms(expiry: Expiry) -> u64 {
 
 impl From<KeyRead> for BufferedKey {
     fn from(read: KeyRead) -> BufferedKey {
-        BufferedKey { read: Some(read), write: None }
+        BufferedKey { read: Some(read), write: None, replay: None }
     }
 }
 
@@ -90,7 +140,145 @@ impl BufferedKey {
     }
 
     pub(super) fn discard_write(&mut self) {
-        self.write = None;
+        (self.write, self.replay) = (None, None);
+    }
+
+    /// Whether the commit sends operations on a collection.
+    pub(super) fn has_replay(&self) -> bool {
+        self.replay.is_some()
+    }
+
+    pub(super) fn written_bytes(&self) -> usize {
+        let value = || self.write.as_ref().and_then(|it| it.value.as_ref()).map_or(0, Value::len);
+        self.replay.as_ref().map_or_else(value, |it| it.bytes)
+    }
+
+    /// The type of the value, including the buffered write. That of an absent key is `String`.
+    pub(super) fn kind(&self) -> ValueKind {
+        let read = || self.read.as_ref().map(|it| it.kind);
+        self.write.as_ref().map(|it| it.kind).or_else(read).unwrap_or_default()
+    }
+
+    fn metadata(&self, current: CurrentValue<'_>) -> KeyMetadata {
+        let metadata = KeyMetadata::of(self.kind(), current.value, current.value.len());
+        KeyMetadata { ttl_ms: current.expiry.map(remaining_ms), ..metadata }
+    }
+
+    /// Applies a step to the buffered state, or returns the pages that it lacks.
+    pub(super) fn step(
+        &mut self,
+        action: &StepAction,
+        bytes_max: usize,
+    ) -> Result<StepResult, Vec<PageNumber>> {
+        Ok(match (action, self.current()) {
+            (_, Some(it)) if self.kind().is_collection() && action.needs_string() => {
+                StepResult::WrongKind(self.metadata(it))
+            }
+            (StepAction::Get | StepAction::Fetch | StepAction::Stat, None) => StepResult::Absent,
+            (StepAction::Get | StepAction::Fetch, Some(it)) => {
+                StepResult::Found(it.value.clone(), self.metadata(it))
+            }
+            (StepAction::Stat, Some(it)) => StepResult::Stat(self.metadata(it)),
+            (
+                StepAction::Update { update, operand }
+                | StepAction::UpdateString { update, operand },
+                _,
+            ) => match self.update(update, operand, bytes_max) {
+                UpdateOutcome::Changed(_, written) => StepResult::Written(written),
+                UpdateOutcome::Unchanged => StepResult::Unchanged,
+                UpdateOutcome::Unmet => StepResult::Unmet,
+                UpdateOutcome::TooLong => StepResult::TooLong,
+                UpdateOutcome::Rejected(reason) => StepResult::Rejected(reason),
+            },
+            (StepAction::Collection(operation), _) => return self.collection(operation, bytes_max),
+            (&StepAction::Describe(event), _) => {
+                match (&mut self.replay, &mut self.write) {
+                    (Some(replay), _) => replay.steps.push(action.clone()),
+                    (None, Some(write)) => write.cause = Some(event),
+                    (None, None) => {}
+                }
+                StepResult::Unchanged
+            }
+            (
+                StepAction::PutWithLease { .. } | StepAction::Pages(_) | StepAction::Publish { .. },
+                _,
+            ) => {
+                unreachable!("a transaction does not evaluate {action:?}")
+            }
+        })
+    }
+
+    fn collection(
+        &mut self,
+        encoded: &EncodedOperation,
+        bytes_max: usize,
+    ) -> Result<StepResult, Vec<PageNumber>> {
+        let Some(operation) = encoded.decode() else { return Ok(StepResult::Corrupt) };
+        let steps = self.replay.as_ref().map_or(0, |it| it.steps.len());
+        let context = ExecutionContext {
+            pages: self,
+            unused_id: CollectionId {
+                loss_epoch: LOCAL_COLLECTIONS,
+                op: steps as u64,
+                sequence: 0,
+            },
+            limits: CollectionLimits {
+                element_bytes_max: bytes_max,
+                ..CollectionLimits::UNLIMITED
+            },
+        };
+        let current = self.current();
+        let executed = match collections::execute(
+            &operation,
+            current.map(|it| (self.kind(), it.value)),
+            context,
+        ) {
+            Ok(executed) => executed,
+            Err(Stop::MissingPages(_, pages)) => return Err(pages),
+            Err(Stop::WrongKind(_)) if let Some(it) = current => {
+                return Ok(StepResult::WrongKind(self.metadata(it)));
+            }
+            Err(Stop::ElementTooLarge | Stop::TooLarge) => return Ok(StepResult::TooLong),
+            Err(Stop::WrongKind(_) | Stop::Corrupt) => return Ok(StepResult::Corrupt),
+        };
+        if let Some(CollectionChange { header, id, pages, replay: cheaper, .. }) = executed.change {
+            let keeps_key = current.is_some() && header.is_some();
+            let write = BufferedWrite {
+                kind: header.as_ref().map(|it| it.0).unwrap_or_default(),
+                value: header.map(|it| it.1),
+                expiry: current.and_then(|it| it.expiry).filter(|_| keeps_key),
+                keeps_expiration: keeps_key
+                    && self.write.as_ref().is_none_or(|it| it.keeps_expiration),
+                cause: None,
+            };
+            let operation = cheaper.map_or_else(|| encoded.clone(), |it| it.encode());
+            let replay = self.start_replay();
+            replay.bytes += operation.bytes();
+            replay.steps.push(StepAction::Collection(operation));
+            replay.pages.extend(pages.into_iter().map(|(number, page)| ((id, number), page)));
+            self.write = Some(write);
+        }
+        Ok(StepResult::Collection(executed.reply.encode(), None))
+    }
+
+    /// The replay, which starts with the delete that is buffered so far, if there is one.
+    fn start_replay(&mut self) -> &mut CollectionReplay {
+        let steps = if self.has_replay() { Vec::new() } else { self.steps() };
+        self.replay
+            .get_or_insert_with(|| Box::new(CollectionReplay { steps, ..Default::default() }))
+    }
+
+    /// The steps that the commit sends.
+    pub(super) fn steps(&self) -> Vec<StepAction> {
+        let update = |(action, operand)| StepAction::Update {
+            update: Update { only: Only::Always, action },
+            operand,
+        };
+        if let Some(replay) = &self.replay {
+            return replay.steps.clone();
+        }
+        let cause = self.write.as_ref().and_then(|it| it.cause).map(StepAction::Describe);
+        self.action().map_or(Vec::new(), |it| [update(it)].into_iter().chain(cause).collect())
     }
 
     fn current(&self) -> Option<CurrentValue<'_>> {
@@ -124,7 +312,21 @@ impl BufferedKey {
             };
             let keeps_expiration = update.action.keeps_expiration()
                 && self.write.as_ref().is_none_or(|it| it.keeps_expiration);
-            self.write = Some(BufferedWrite { value, expiry, keeps_expiration });
+            let kind = match update.action {
+                Action::Expire(ttl, _) if value.is_some() && self.kind().is_collection() => {
+                    let update =
+                        Update { only: Only::Always, action: Action::Expire(ttl, When::Always) };
+                    self.start_replay()
+                        .steps
+                        .push(StepAction::Update { update, operand: Value::new() });
+                    self.kind()
+                }
+                _ => {
+                    self.replay = None;
+                    ValueKind::String
+                }
+            };
+            self.write = Some(BufferedWrite { value, kind, expiry, keeps_expiration, cause: None });
         }
         outcome
     }
@@ -140,8 +342,8 @@ impl BufferedKey {
         })
     }
 
-    /// The write that the primary must apply, if any, and its operand.
-    pub(super) fn action(&self) -> Option<(Action, Value)> {
+    /// The put or delete that the primary must apply, if any, and its operand.
+    fn action(&self) -> Option<(Action, Value)> {
         let write = self.write.as_ref()?;
         let Some(value) = write.value.clone() else {
             let action = match &self.read {

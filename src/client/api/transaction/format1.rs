@@ -26,7 +26,7 @@ pub(super) fn updates_of(batch: &Batch) -> Vec<KeyUpdate> {
         let Requirement::Key(only) = &condition.requires else { unreachable!("it has no lease") };
         updates.insert(&condition.key, KeyUpdate::check(condition.key.clone(), only.clone()));
     }
-    for step in &batch.steps {
+    for step in batch.steps.iter().filter(|it| !matches!(it.action, StepAction::Describe(_))) {
         let StepAction::Update { update, operand } = &step.action else {
             unreachable!("a commit only has updates")
         };

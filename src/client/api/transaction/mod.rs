@@ -12,6 +12,7 @@ mod buffer;
 mod format1;
 mod reads;
 pub(crate) mod retry;
+pub(crate) mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,13 +21,13 @@ use tandem_protocol::message::{
     Action, Batch, Command, Condition, Only, Requirement, Step, TRANSACTION_KEYS_MAX, Ttl, Update,
     UpdateOutcome,
 };
-use tandem_protocol::row::LeaseId;
+use tandem_protocol::row::{LeaseId, ValueKind};
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Position, Value};
 
 use self::buffer::{BufferedKey, KeyRead, ReadSource};
 use super::atomic::BatchOutcome;
-use super::error::{Error, Result};
+use super::error::{Error, Result, describe};
 use super::handle::Session;
 
 /// An optimistic, strictly serializable transaction. See [`Session::transact`].
@@ -36,14 +37,19 @@ use super::handle::Session;
 /// with each other.
 #[derive(Clone)]
 pub struct Transaction {
-    session: Session,
+    pub(super) session: Session,
     keys: BTreeMap<Key, BufferedKey>,
     /// Conditions from reads before the transaction began.
     guards: BTreeMap<Key, Only>,
-    /// Keys that a retry has read in advance. They join the transaction when it uses them.
+    /// Keys that were read in advance. They join the transaction when it uses them.
     read_ahead: BTreeMap<Key, KeyRead>,
     /// The key of a lock that `Lock::fence` found lost. A commit with writes conflicts on it.
     pub(super) lost_lock: Option<Key>,
+    /// A collection that changed between the reads of its header and of its pages.
+    stale: Option<Key>,
+    /// The steps that publish messages, in order, and their size.
+    messages: Vec<Step>,
+    message_bytes: usize,
 }
 
 /// The result of [`Transaction::commit`].
@@ -146,6 +152,9 @@ impl Session {
             guards: BTreeMap::new(),
             read_ahead: BTreeMap::new(),
             lost_lock: None,
+            stale: None,
+            messages: Vec::new(),
+            message_bytes: 0,
         }
     }
 
@@ -168,7 +177,12 @@ impl Transaction {
     /// # Errors
     /// See [`Error`]. A failed read has no effect and is safe to retry.
     pub async fn get(&mut self, key: impl Into<Key>) -> Result<Option<Value>> {
-        Ok(self.read(&key.into()).await?.value().map(|(value, _)| value))
+        let key = key.into();
+        let buffered = self.read(&key).await?;
+        match buffered.kind() {
+            ValueKind::String => Ok(buffered.value().map(|(value, _)| value)),
+            kind => Err(Error::wrong_kind(describe("get", &key), kind)),
+        }
     }
 
     /// Buffers a write. The key is read first, so a concurrent write to it causes a conflict.
@@ -211,6 +225,7 @@ impl Transaction {
 
     /// Discards the buffered writes. The commit still validates all reads.
     pub fn discard_writes(&mut self) {
+        (self.messages, self.message_bytes) = (Vec::new(), 0);
         self.keys.retain(|_, buffered| {
             buffered.discard_write();
             buffered.read.is_some()
@@ -229,28 +244,26 @@ impl Transaction {
         Ok(())
     }
 
-    /// `prefetch`, after which `get_with_ttl` also knows the TTL of a key that is attached to a
-    /// lease in another key set. Each such lease costs a request.
+    /// Reads keys in parallel. Each joins the transaction only when it is used. The TTL of a key
+    /// that is attached to a lease in another key set costs a request for that lease.
     #[doc(hidden)]
-    pub async fn prefetch_with_ttls(&mut self, keys: &[Key]) -> Result<()> {
-        self.prefetch(keys).await?;
-        let lease_of = |key| self.keys.get(key)?.read.as_ref()?.unresolved_lease();
+    pub async fn read_in_advance(&mut self, keys: &[Key]) -> Result<()> {
+        let unread: BTreeSet<Key> = keys.iter().filter(|it| !self.has_read(it)).cloned().collect();
+        if !unread.is_empty() {
+            let reads = reads::read_in_parallel(&self.session, Vec::from_iter(unread)).await?;
+            self.read_ahead.extend(reads);
+        }
+        let lease_of = |key| self.read_ahead.get(key)?.unresolved_lease();
         let leases: BTreeSet<LeaseId> = keys.iter().filter_map(lease_of).collect();
         for lease in leases {
             let ttl = self.session.remaining_ttl(None, Some(lease)).await?;
-            let reads = self.keys.values_mut().filter_map(|it| it.read.as_mut());
-            for read in reads.filter(|it| it.unresolved_lease() == Some(lease)) {
+            for read in
+                self.read_ahead.values_mut().filter(|it| it.unresolved_lease() == Some(lease))
+            {
                 read.set_ttl(ttl.map(|it| it.as_millis() as u64));
             }
         }
         Ok(())
-    }
-
-    /// `put_blind`, with the TTL in milliseconds.
-    #[doc(hidden)]
-    pub fn overwrite(&mut self, key: &Key, value: Value, ttl_ms: Option<u64>) {
-        let ttl = ttl_ms.map_or(Ttl::Endless, |it| Ttl::Milliseconds(it.max(1)));
-        self.put_blind(key.clone(), value, ttl);
     }
 
     /// Makes the commit depend on an earlier read: `Only::Revision`, or a condition of absence.
@@ -272,13 +285,6 @@ impl Transaction {
         Ok(self.read(key).await?.update(update, operand, bytes_max))
     }
 
-    /// Returns a key's value and remaining TTL in milliseconds, including the transaction's own
-    /// writes.
-    #[doc(hidden)]
-    pub async fn get_with_ttl(&mut self, key: &Key) -> Result<Option<(Value, Option<u64>)>> {
-        Ok(self.read(key).await?.value())
-    }
-
     /// Whether the cluster is known to have format 2.
     #[doc(hidden)]
     pub fn is_format_2(&self) -> bool {
@@ -295,6 +301,12 @@ impl Transaction {
     #[doc(hidden)]
     pub fn has(&self, key: &Key) -> bool {
         self.keys.contains_key(key)
+    }
+
+    /// Whether the transaction can use a key without a request.
+    #[doc(hidden)]
+    pub fn has_read(&self, key: &Key) -> bool {
+        self.has(key) || self.read_ahead.contains_key(key)
     }
 
     /// Makes a key that was read ahead part of the transaction. Returns false if the key must be
@@ -331,6 +343,9 @@ impl Transaction {
         &self,
         attempt: Attempt,
     ) -> std::result::Result<CommitOutcome, CommitError> {
+        if self.stale.is_some() {
+            return Ok(CommitOutcome::Conflict { key: self.stale.clone() });
+        }
         let session = &self.session;
         let apart = self.keys_apart().await?;
         if self.is_snapshot(apart.is_none()) {
@@ -340,7 +355,10 @@ impl Transaction {
             Ok(batch) => batch,
             Err(key) => return Ok(CommitOutcome::Conflict { key: Some(key) }),
         };
+        let has_replay =
+            self.keys.values().any(BufferedKey::has_replay) || !self.messages.is_empty();
         let is_small = apart.is_none()
+            && !has_replay
             && self.keys.len() + self.guards.len() <= TRANSACTION_KEYS_MAX
             && batch.bytes() <= session.value_bytes_max();
         if !is_small || attempt != Attempt::Manual && !session.format().is_format_1() {
@@ -355,7 +373,9 @@ impl Transaction {
                     let key = batch.conditions.get(index).map(|it| it.key.clone());
                     return Ok(CommitOutcome::Conflict { key });
                 }
-                Err(error) if error.needs_format_2() => session.format().on_format_1(),
+                Err(error) if error.needs_format_2() && !has_replay => {
+                    session.format().on_format_1()
+                }
                 Err(error) => return Err(error.into()),
             }
         }
@@ -405,6 +425,7 @@ impl Transaction {
             }
         };
         self.guards.is_empty()
+            && self.messages.is_empty()
             && self
                 .keys
                 .values()
@@ -415,11 +436,10 @@ impl Transaction {
     fn batch(&self, has_one_key_set: bool) -> std::result::Result<Batch, Key> {
         let mut batch = Batch::default();
         for (key, buffered) in &self.keys {
-            if let Some((action, operand)) = buffered.action() {
-                let update = Update { only: Only::Always, action };
-                batch.steps.push(Step::update(key.clone(), update, operand));
-            }
+            let steps = buffered.steps().into_iter();
+            batch.steps.extend(steps.map(|action| Step { key: key.clone(), action }));
         }
+        batch.steps.extend_from_slice(&self.messages);
         if let Some(key) = self.lost_lock.as_ref().filter(|_| !batch.steps.is_empty()) {
             return Err(key.clone());
         }
@@ -432,7 +452,9 @@ impl Transaction {
             let Some(own) = buffered.condition(is_continuous) else { continue };
             match (conditions.entry(key.clone()).or_insert_with(|| own.clone()), &own) {
                 (Only::AbsentSince(_), Only::Absent | Only::AbsentSince(_)) => {}
-                (guard @ Only::Absent, Only::AbsentSince(_)) => *guard = own,
+                (guard @ Only::Absent, Only::AbsentSince(_)) | (guard @ Only::Always, _) => {
+                    *guard = own
+                }
                 (guard, _) if *guard == own => {}
                 _ => return Err(key.clone()),
             }

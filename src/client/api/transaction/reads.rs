@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tandem_protocol::message::{
-    Batch, BatchCommand, BatchRole, Command, Outcome, Reply, Step, StepResult,
+    Batch, BatchCommand, BatchRole, Command, Outcome, Reply, Step, StepAction, StepResult,
 };
 use tandem_protocol::types::{Key, KeySet};
 
 use super::buffer::{KeyRead, ReadSource};
 use crate::api::answers::{ErrorContext, Item};
 use crate::api::atomic::found_item;
-use crate::api::error::Result;
+use crate::api::error::{ErrorKind, Result};
 use crate::api::handle::Session;
 
 /// The most requests that one parallel read has in flight, and the most keys in each.
@@ -21,10 +21,17 @@ const REQUEST_KEYS_MAX: usize = 256;
 /// Keys, and what was read for each.
 pub(super) type KeyReads = Vec<(Key, KeyRead)>;
 
-/// Executes a `GetWithTtl` or a `GetForUpdate`.
+/// Executes a `GetWithTtl` or a `GetForUpdate`. A collection takes a second request.
 pub(super) async fn read_one(session: &Session, command: Command) -> Result<KeyRead> {
-    let subject = ErrorContext::of(&command);
-    match subject.answer(session.submit(command).await)? {
+    let (subject, key) = (ErrorContext::of(&command), command.key().cloned());
+    let reply = match subject.answer(session.submit(command).await) {
+        Err(error) if error.kind() == ErrorKind::WrongType => {
+            let read = fetch(session, key.as_slice()).await?.pop();
+            return read.map_or_else(|| subject.unexpected_reply(), |(_, read)| Ok(read));
+        }
+        reply => reply?,
+    };
+    match reply {
         Reply::FoundWithTtl { position, revision, value, ttl_ms, lease } => {
             let read = KeyRead::new(Some(Item { value, revision }), ReadSource::Position(position));
             Ok(read.expiring(ttl_ms, lease))
@@ -54,36 +61,39 @@ pub(super) async fn read_in_parallel(session: &Session, keys: Vec<Key>) -> Resul
 async fn read_key_set(session: &Session, keys: Vec<Key>) -> Result<KeyReads> {
     let mut reads = Vec::with_capacity(keys.len());
     while let rest @ [first, others @ ..] = &keys[reads.len()..] {
-        if others.is_empty() {
+        if others.is_empty() && !session.format().is_format_2() {
             let read = read_one(session, Command::GetWithTtl { key: first.clone() }).await?;
             reads.push((first.clone(), read));
             break;
         }
-        let batch = gets(rest);
-        let subject = ErrorContext::of_batch(&batch);
-        let command = Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone }));
-        let (position, results) = match subject.answer(session.submit(command).await)? {
-            Reply::Executed { position, outcome: Outcome::Results(results) }
-                if !results.is_empty() =>
-            {
-                (position, results)
-            }
-            _ => return subject.unexpected_reply(),
-        };
-        reads.extend(key_reads(&subject, rest, results, ReadSource::Position(position))?);
+        reads.extend(fetch(session, rest).await?);
     }
     Ok(reads)
 }
 
+/// Reads at least the first of some keys of one key set, whatever their types. Needs format 2.
+async fn fetch(session: &Session, keys: &[Key]) -> Result<KeyReads> {
+    let batch = fetches(keys);
+    let subject = ErrorContext::of_batch(&batch);
+    let command = Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone }));
+    match subject.answer(session.submit(command).await)? {
+        Reply::Executed { position, outcome: Outcome::Results(results) } if !results.is_empty() => {
+            key_reads(&subject, keys, results, ReadSource::Position(position))
+        }
+        _ => subject.unexpected_reply(),
+    }
+}
+
 /// Reads distinct keys atomically (rule 41). Needs format 2.
 pub(super) async fn read_atomically(session: &Session, keys: Vec<Key>) -> Result<KeyReads> {
-    let batch = gets(&keys);
+    let batch = fetches(&keys);
     let subject = ErrorContext::of_batch(&batch);
     key_reads(&subject, &keys, session.read_batch(batch).await?, ReadSource::AtomicRead)
 }
 
-fn gets(keys: &[Key]) -> Batch {
-    Batch { conditions: Vec::new(), steps: keys.iter().cloned().map(Step::get).collect() }
+fn fetches(keys: &[Key]) -> Batch {
+    let fetch = |key: &Key| Step { key: key.clone(), action: StepAction::Fetch };
+    Batch { conditions: Vec::new(), steps: keys.iter().map(fetch).collect() }
 }
 
 fn key_reads(
@@ -93,11 +103,12 @@ fn key_reads(
     source: ReadSource,
 ) -> Result<KeyReads> {
     let read = |(key, result): (&Key, StepResult)| {
-        let (ttl_ms, lease) = match &result {
-            StepResult::Found(_, metadata) => (metadata.ttl_ms, metadata.lease),
-            _ => (None, None),
+        let (kind, ttl_ms, lease) = match &result {
+            StepResult::Found(_, metadata) => (metadata.kind, metadata.ttl_ms, metadata.lease),
+            _ => Default::default(),
         };
-        let read = KeyRead::new(found_item(subject, result)?, source);
+        let mut read = KeyRead::new(found_item(subject, result)?, source);
+        read.kind = kind;
         Ok((key.clone(), read.expiring(ttl_ms, lease)))
     };
     keys.iter().zip(results).map(read).collect()

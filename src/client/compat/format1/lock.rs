@@ -128,7 +128,10 @@ impl Format1Waiter {
         loop {
             match watch.next().await? {
                 WatchEvent::Changed { value: None, .. } | WatchEvent::Restarted => return Ok(()),
-                WatchEvent::Changed { .. } | WatchEvent::Present { .. } => {}
+                WatchEvent::Changed { .. }
+                | WatchEvent::Present { .. }
+                | WatchEvent::CollectionChanged { .. }
+                | WatchEvent::CollectionPresent { .. } => {}
             }
         }
     }

@@ -12,7 +12,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use fjall::Slice;
 use tandem_protocol::limits::{KEY_BYTES_MAX, LARGE_BYTES};
-use tandem_protocol::row::{Expiration, Row, StoredValue};
+use tandem_protocol::row::{Expiration, Row, StoredValue, ValueKind};
 use tandem_protocol::types::{KeySet, LossEpoch, Op, Revision, Value};
 use tandem_store::RangeReadPage;
 
@@ -33,6 +33,9 @@ pub const KEY_MAX: usize = KEY_BYTES_MAX as usize;
 /// The flag of a row that has an `Expiration` field.
 const HAS_EXPIRATION: u32 = 1;
 
+/// The flag of a row that has a `ValueKind` field, which a string does not.
+const HAS_KIND: u32 = 2;
+
 /// The batch size for listing the old keys of a cleared key set.
 const STEP: ScanLimit = ScanLimit { rows: 1_024, bytes: 16 << 20 };
 
@@ -47,13 +50,13 @@ pub fn ingest(
     let mut encoded = Vec::new();
     let mut outdated = ClearedKeysCursor::new(before, set, changes.cleared);
     let storable = changes.iter().filter(|(key, _)| key.len() <= KEY_MAX);
-    for (key, KeyVersion { revision, value, expiration }) in storable {
+    for (key, KeyVersion { revision, value, expiration, kind }) in storable {
         while let Some(old) = outdated.next_below(key)? {
             write(row_key(set, &old), None)?;
         }
         match value {
             Some(value) => {
-                encode(&mut encoded, value, *revision, *expiration);
+                encode(&mut encoded, value, *revision, *expiration, *kind);
                 write(row_key(set, key), Some(&encoded))?;
             }
             None => write(row_key(set, key), None)?,
@@ -149,8 +152,15 @@ pub fn row_key(set: KeySet, key: &[u8]) -> Vec<u8> {
 }
 
 /// Replaces the content of `into` with the encoded row.
-pub fn encode(into: &mut Vec<u8>, value: &[u8], revision: Revision, expiration: Expiration) {
+pub fn encode(
+    into: &mut Vec<u8>,
+    value: &[u8],
+    revision: Revision,
+    expiration: Expiration,
+    kind: ValueKind,
+) {
     let flags = if expiration == Expiration::Never { 0 } else { HAS_EXPIRATION };
+    let flags = flags | if kind.is_collection() { HAS_KIND } else { 0 };
     into.clear();
     into.extend_from_slice(&revision.loss_epoch.0.to_le_bytes());
     into.extend_from_slice(&flags.to_le_bytes());
@@ -158,6 +168,10 @@ pub fn encode(into: &mut Vec<u8>, value: &[u8], revision: Revision, expiration: 
     if flags & HAS_EXPIRATION != 0 {
         *into = postcard::to_extend(&expiration, std::mem::take(into))
             .expect("encoding an expiration into memory cannot fail");
+    }
+    if flags & HAS_KIND != 0 {
+        *into = postcard::to_extend(&kind, std::mem::take(into))
+            .expect("encoding a kind into memory cannot fail");
     }
     into.extend_from_slice(value);
 }
@@ -173,17 +187,24 @@ pub fn decode(set: KeySet, stored: &Slice) -> Result<StoredValue, BaseStoreError
     // The tables' checksums rule out corruption.
     let unknown =
         || BaseStoreError::UnsupportedFormat(format!("unknown (a row header in key set {set})"));
-    let (expiration, value) = match u32::from_le_bytes(*flags) {
+    let flags = u32::from_le_bytes(*flags);
+    if flags & !(HAS_EXPIRATION | HAS_KIND) != 0 {
+        return Err(unknown());
+    }
+    let (expiration, rest) = match flags & HAS_EXPIRATION {
         0 => (Expiration::Never, rest),
-        HAS_EXPIRATION => postcard::take_from_bytes(rest).map_err(|_| unknown())?,
-        _ => return Err(unknown()),
+        _ => postcard::take_from_bytes(rest).map_err(|_| unknown())?,
+    };
+    let (kind, value) = match flags & HAS_KIND {
+        0 => (ValueKind::String, rest),
+        _ => postcard::take_from_bytes(rest).map_err(|_| unknown())?,
     };
     let value = if value.len() > LARGE_BYTES {
         Value::from_owner(stored.clone()).slice(stored.len() - value.len()..)
     } else {
         Value::copy_from_slice(value)
     };
-    Ok(StoredValue { value, revision, expiration })
+    Ok(StoredValue { value, revision, expiration, kind })
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use tandem_protocol::message::{DedupRecord, DedupSnapshot, Outcome};
-use tandem_protocol::row::{Expiration, LeaseId, Row, RowChange, StoredValue};
+use tandem_protocol::row::{Expiration, LeaseId, Row, RowChange, StoredValue, ValueKind};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::*;
 use tandem_protocol::wire::VectoredBuffer;
@@ -131,8 +131,19 @@ const EXPIRATIONS: [Expiration; 3] = [
 fn records_of_format_2() -> Vec<(&'static str, LogRecord)> {
     let (set, read_at, key, value) =
         (SET, REVISION, || Bytes::from("key"), || Bytes::from("value"));
-    let row = |expiration| Row { key: key(), value: value(), revision: REVISION, expiration };
-    let put = |expiration| RowChange { key: key(), value: Some(value()), expiration };
+    let row = |expiration| Row {
+        key: key(),
+        value: value(),
+        revision: REVISION,
+        expiration,
+        kind: ValueKind::String,
+    };
+    let put = |expiration| RowChange {
+        key: key(),
+        value: Some(value()),
+        expiration,
+        kind: ValueKind::String,
+    };
     let rows = || EXPIRATIONS.map(row).to_vec();
     let change = RowsChange {
         rows: EXPIRATIONS.map(put).into_iter().chain([RowChange::delete(key())]).collect(),
@@ -183,10 +194,15 @@ fn no_record_changes_its_bytes() {
     let (recovered_replica, tombstones) = row();
     let bytes = encode_row(&recovered_replica, &tombstones);
     writeln!(text, "row {}", hex(&bytes)).expect("writing to a string cannot fail");
-    for (name, expiration) in ["plain", "deadline", "lease"].into_iter().zip(EXPIRATIONS) {
+    let strings = ["plain", "deadline", "lease"].into_iter().zip(EXPIRATIONS);
+    let strings = strings.map(|(name, expiration)| (name, expiration, ValueKind::String));
+    let collections =
+        [("list", EXPIRATIONS[0], ValueKind::List), ("hash", EXPIRATIONS[1], ValueKind::Hash)];
+    for (name, expiration, kind) in strings.chain(collections) {
         let mut bytes = Vec::new();
-        rows::encode(&mut bytes, b"value", REVISION, expiration);
-        let stored = StoredValue { value: Bytes::from("value"), revision: REVISION, expiration };
+        rows::encode(&mut bytes, b"value", REVISION, expiration, kind);
+        let stored =
+            StoredValue { value: Bytes::from("value"), revision: REVISION, expiration, kind };
         assert_eq!(rows::decode(SET, &bytes[..].into()).expect("it was just encoded"), stored);
         writeln!(text, "stored.{name} {}", hex(&bytes)).expect("writing to a string cannot fail");
     }
@@ -216,7 +232,8 @@ fn every_kind_of_record_has_a_sample() {
 fn only_chunks_with_an_expiration_need_format_2() {
     for expiration in EXPIRATIONS {
         let (key, value) = (Bytes::from("key"), Bytes::new());
-        let rows = vec![Row { key, value, revision: REVISION, expiration }];
+        let rows =
+            vec![Row { key, value, revision: REVISION, expiration, kind: ValueKind::String }];
         let (set, run, read_at) = (SET, CopyRunId(1), REVISION);
         let (records, deleted) = (rows.clone(), Vec::new());
         for effect in [
@@ -240,8 +257,8 @@ fn only_chunks_with_an_expiration_need_format_2() {
 #[test]
 fn a_stored_row_with_an_unknown_flag_is_refused() {
     let mut bytes = Vec::new();
-    rows::encode(&mut bytes, b"value", REVISION, Expiration::Never);
-    bytes[4] = 2;
+    rows::encode(&mut bytes, b"value", REVISION, Expiration::Never, ValueKind::String);
+    bytes[4] = 4;
     let refused = rows::decode(SET, &bytes[..].into());
     assert!(matches!(refused, Err(BaseStoreError::UnsupportedFormat(_))), "{refused:?}");
 }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::DedupSnapshot;
-use tandem_protocol::row::{Expiration, LeaseId, Row, RowChange};
+use tandem_protocol::row::{Expiration, LeaseId, Row, RowChange, ValueKind};
 use tandem_protocol::system::TTL_INDEX_PREFIX;
 use tandem_protocol::types::{
     CopyRunId, EntryChange, Epoch, Expiry, KeySet, LossEpoch, Op, Origin, ReplicationLogEntry,
@@ -189,7 +189,12 @@ fn rows_change(rng: &mut TestRng) -> EntryChange {
     let keys: BTreeSet<Bytes> = (0..rng.below(4)).map(|_| key(rng)).collect();
     let row = |key| match rng.below(4) {
         0 => RowChange::delete(key),
-        _ => RowChange { key, value: Some(value(rng)), expiration: expiration(rng) },
+        _ => RowChange {
+            key,
+            value: Some(value(rng)),
+            expiration: expiration(rng),
+            kind: ValueKind::String,
+        },
     };
     let rows = keys.into_iter().map(row).collect();
     EntryChange::Rows(Box::new(RowsChange { rows, outcome: None }))
@@ -281,7 +286,13 @@ impl Progress {
         keys.dedup();
         let records = keys.into_iter().map(|key| {
             let revision = Revision { op: Op(rng.below(read_at.op.0 + 1)), ..read_at };
-            Row { key, value: value(rng), revision, expiration: expiration(rng) }
+            Row {
+                key,
+                value: value(rng),
+                revision,
+                expiration: expiration(rng),
+                kind: ValueKind::String,
+            }
         });
         (records.collect(), read_at)
     }

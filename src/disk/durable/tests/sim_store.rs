@@ -6,7 +6,7 @@ use std::ops::Bound;
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
-use tandem_protocol::row::{Expiration, Row, StoredValue};
+use tandem_protocol::row::{Expiration, Row, StoredValue, ValueKind};
 use tandem_protocol::types::{Incarnation, KeySet, LossEpoch, Op, Revision, Value};
 use tandem_store::RangeReadPage;
 
@@ -60,6 +60,7 @@ fn record(key: &[u8], stored: &(Vec<u8>, u64, Expiration)) -> Row {
         value: Value::copy_from_slice(value),
         revision,
         expiration: *expiration,
+        kind: ValueKind::String,
     }
 }
 

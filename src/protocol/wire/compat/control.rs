@@ -16,7 +16,7 @@ use crate::message::{
     FEATURE_RESTART, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIZES,
     FEATURE_STORED_SETS, FEATURE_TTLS, FEATURE_WATCHES, MoveCommand, PeerMessage, ToMeta, ToServer,
 };
-use crate::row::{Expiration, Row};
+use crate::row::Row;
 use crate::types::Op;
 
 /// The form of `message` for a metaserver with these features; none if that metaserver neither
@@ -80,7 +80,7 @@ pub fn for_peer(features: u64, message: &PeerMessage) -> Option<Cow<'_, PeerMess
         | PeerMessage::LegacyBackfill { .. } => FEATURE_WATCHES,
         PeerMessage::ReadIndexRequest { .. } | PeerMessage::ReadIndex { .. } => FEATURE_READ_INDEX,
         PeerMessage::CopyChunk { records, .. } | PeerMessage::CopyChanges { records, .. }
-            if records.iter().any(|row| row.expiration != Expiration::Never) =>
+            if records.iter().any(Row::needs_format_2) =>
         {
             FEATURE_FORMAT_2
         }

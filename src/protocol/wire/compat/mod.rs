@@ -16,6 +16,7 @@
 //! | `Reply::Unchanged`, `Records` | `Absent`, `Page` |
 //! | `ack_level` of `Reply::Written` | bit 39 of the request ID |
 //! | three refusals | a size limit of 0 |
+//! | a reply about a collection, other than a list of keys | the refusal `Unsupported` |
 //!
 //! *Downgrading* converts a typed message for an old peer, and *upgrading* converts what an old
 //! peer sent. Both preserve a write's origin, and deduplication records hold only a position and a

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::released::{self, Answer};
 use crate::message::{AckLevel, ChangeEvent, Command, FEATURE_KEY_RULES, Refusal, Reply};
+use crate::row::{ScannedKey, ValueKind};
 use crate::types::{Position, Record, Revision, Value};
 
 /// In the ID of an answer: only the primary has acknowledged the write. Clients with
@@ -32,10 +33,14 @@ pub fn split_answer_id(id: u64) -> (u64, AckLevel) {
     (id & !EARLY_BY_RULE, ack_level)
 }
 
-/// Converts a reply for a client without `FEATURE_COMMANDS`.
+/// Converts a reply for a client without `FEATURE_COMMANDS`. Such a client would take a collection
+/// for a string, so it gets a refusal instead.
 #[must_use]
 #[inline]
 pub fn downgrade_reply(reply: Reply) -> Answer {
+    if reply.collection_kind().is_some() {
+        return Answer::Refused(released::Refusal::Unsupported);
+    }
     let page = |position, records| Answer::Page { position, records, more: false };
     match reply {
         Reply::Found { position, revision, value } => Answer::Found { position, revision, value },
@@ -50,7 +55,10 @@ pub fn downgrade_reply(reply: Reply) -> Answer {
         Reply::Records { position, records } => page(position, records),
         Reply::Mismatch { position, found } => Answer::Mismatch { position, found },
         Reply::Rejected { position, reason } => Answer::Rejected { position, reason },
-        Reply::Page { position, records, more } => Answer::Page { position, records, more },
+        Reply::Page { position, records, more, .. } => {
+            let records = records.into_iter().map(ScannedKey::into_record).collect();
+            Answer::Page { position, records, more }
+        }
         Reply::Changes { position, ends, records, deleted } => {
             Answer::Changes { position, ends, records, deleted }
         }
@@ -84,12 +92,16 @@ pub fn upgrade_answer(answer: Answer, command: Option<&Command>, ack_level: AckL
         Answer::Mismatch { position, found } => Reply::Mismatch { position, found },
         Answer::Rejected { position, reason } => Reply::Rejected { position, reason },
         Answer::Page { position, mut records, more } => {
-            if let Some(Command::Scan { keys_only: true, .. }) = command {
+            let keys_only = matches!(command, Some(Command::Scan { keys_only: true, .. }));
+            if keys_only {
                 // Version 0.1.0 sends the values too.
                 records.iter_mut().for_each(|record| record.value = Value::new());
             }
             let carried = command.and_then(|command| upgrade_page(command, position, &records));
-            carried.unwrap_or(Reply::Page { position, records, more })
+            carried.unwrap_or_else(|| {
+                let records = records.into_iter().map(ScannedKey::from).collect();
+                Reply::Page { position, records, more, keys_only }
+            })
         }
         Answer::Refused(refusal) => Reply::Refused(upgrade_refusal(refusal)),
         Answer::Forgotten { position } => Reply::Forgotten { position },
@@ -113,7 +125,14 @@ fn upgrade_page(command: &Command, position: Position, records: &[Record]) -> Op
         }
         (Command::Stat { .. }, [record]) => {
             let (revision, length) = (record.revision, number_of(&record.value)?);
-            Reply::Stat { position, revision, length, ttl_ms: ttl_of(record)?, lease: None }
+            Reply::Stat {
+                position,
+                revision,
+                length,
+                ttl_ms: ttl_of(record)?,
+                lease: None,
+                kind: ValueKind::String,
+            }
         }
         (Command::Transaction { .. }, _) => Reply::Records { position, records: records.to_vec() },
         (Command::Watch { .. }, _) => Reply::Events { position, events: upgrade_events(records)? },
@@ -136,7 +155,7 @@ fn number_of(bytes: &[u8]) -> Option<u64> {
 
 /// The record's key is the event's key, its TTL if it has one, its age, and its type.
 pub(super) fn downgrade_event(event: ChangeEvent) -> Record {
-    let ChangeEvent { key, value, revision, age_ms, ttl_ms, lease: _ } = event;
+    let ChangeEvent { key, value, revision, age_ms, ttl_ms, .. } = event;
     let mut bytes = Vec::with_capacity(key.len() + 13);
     bytes.extend_from_slice(&key);
     let kind = match (&value, ttl_ms) {
@@ -175,6 +194,7 @@ fn upgrade_event(record: &Record) -> Option<ChangeEvent> {
         age_ms: u32::from_le_bytes(*age_ms),
         ttl_ms,
         lease: None,
+        kind: ValueKind::String,
     })
 }
 
@@ -195,9 +215,10 @@ pub fn downgrade_refusal(refusal: Refusal) -> released::Refusal {
         Refusal::Lost => Old::Lost,
         Refusal::Uninitialized => Old::Unborn,
         Refusal::UnknownSet => Old::UnknownSet,
-        Refusal::Unsupported | Refusal::FormatNotFinalized | Refusal::ReservedKey => {
-            Old::Unsupported
-        }
+        Refusal::Unsupported
+        | Refusal::WrongKind { .. }
+        | Refusal::FormatNotFinalized
+        | Refusal::ReservedKey => Old::Unsupported,
         Refusal::Malformed | Refusal::TooManySteps { .. } => Old::Malformed,
         Refusal::TooManyTtls { bytes_max } | Refusal::TooManyLeases { bytes_max } => {
             Old::TooManyExpire { bytes_max }

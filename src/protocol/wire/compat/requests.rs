@@ -99,6 +99,7 @@ fn downgrade_command(command: Command) -> Result<(Operation, Option<u64>), Refus
             (Operation::Scan { set, prefix, after, items_max: u32::MAX, bytes_max }, Some(WATCH))
         }
         Command::GetForUpdate { .. }
+        | Command::AwaitChange { .. }
         | Command::Batch(_)
         | Command::Resolve(_)
         | Command::Lease(_)

@@ -6,7 +6,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::get;
-use crate::row::{Expiration, LeaseId, Row};
+use crate::row::{Expiration, LeaseId, Row, ValueKind};
 use crate::types::{
     EntryChange, Epoch, Expiry, KeySet, LossEpoch, Op, Origin, ReplicationLogEntry, RequestNumber,
     Revision, SessionId, Written,
@@ -85,7 +85,7 @@ fn the_estimated_size_fits_the_longest_message() {
     assert!((length..length + 40).contains(&room), "room for {room}, it takes {length}");
     let (key, value) = (entry.key.clone(), Bytes::from(vec![b'v'; 1 << 20]));
     let expiration = Expiration::WithLease(LeaseId { set: KeySet(u16::MAX), nonce: u64::MAX });
-    let row = Row { key, value, revision: base, expiration };
+    let row = Row { key, value, revision: base, expiration, kind: ValueKind::String };
     let length = postcard::to_stdvec(&row).expect("it encodes").len();
     let room = row_bytes(&row.key, &row.value);
     assert!((length..length + 40).contains(&room), "room for {room}, it takes {length}");

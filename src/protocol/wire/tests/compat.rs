@@ -10,6 +10,7 @@ use crate::message::{
     FEATURE_STRICT_UPDATES, KeyUpdate, Membership, Only, ReadConsistency, Refusal, SizeLimits,
     TRANSACTION_KEYS_MAX, Update,
 };
+use crate::row::ValueKind;
 use crate::time::Span;
 use crate::types::{Epoch, KeySet, Op, Record};
 use crate::wire::compat::released::{Answer, Operation};
@@ -76,7 +77,17 @@ fn replies_survive_the_old_encoding() {
     for (name, sample) in commands::replies() {
         for message in mutations(Message::Reply(sample)) {
             let Message::Reply(mut reply) = message else { unreachable!("the kind is unchanged") };
+            if reply.collection_kind().is_some() {
+                let refused = downgrade_reply(Reply::Refused(Refusal::Unsupported));
+                assert_eq!(downgrade_reply(reply), refused, "{name}");
+                continue;
+            }
+            if let Reply::Page { records, keys_only, .. } = &mut reply {
+                *keys_only = false;
+                records.iter_mut().for_each(|it| it.kind = ValueKind::String);
+            }
             if let Reply::Events { events, .. } = &mut reply {
+                events.iter_mut().for_each(|it| it.kind = ValueKind::String);
                 // A deleted key has no TTL.
                 events.iter_mut().filter(|it| it.value.is_none()).for_each(|it| it.ttl_ms = None);
                 events.iter_mut().for_each(|it| it.lease = None);
@@ -113,6 +124,7 @@ fn merged(refusal: Refusal) -> Refusal {
         Refusal::TooManyTtls { bytes_max: 0 } => Refusal::PreviousWriteUnreplicated,
         Refusal::FormatNotFinalized | Refusal::ReservedKey => Refusal::Unsupported,
         Refusal::TooManySteps { .. } => Refusal::Malformed,
+        Refusal::WrongKind { .. } => Refusal::Unsupported,
         Refusal::TooManyLeases { bytes_max } => merged(Refusal::TooManyTtls { bytes_max }),
         refusal => refusal,
     }
@@ -152,7 +164,8 @@ fn the_old_encoding_is_that_of_the_second_release() {
             revision,
             length: 5,
             ttl_ms: Some(7),
-            lease: None
+            lease: None,
+            kind: ValueKind::String
         }),
         page
     );

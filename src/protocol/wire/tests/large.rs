@@ -10,7 +10,7 @@ use super::samples::{Message, SET};
 use super::*;
 use crate::limits::LARGE_BYTES;
 use crate::message::{KeyMetadata, LeaseRequest, Outcome, PeerMessage, StepResult};
-use crate::row::{Expiration, Row, RowChange};
+use crate::row::{Expiration, Row, RowChange, ValueKind};
 use crate::time::{Span, Time};
 use crate::types::{
     CopyRunId, EntryChange, Epoch, Expiry, Op, Record, ReplicationLogEntry, RowsChange,
@@ -67,7 +67,12 @@ fn large_values_are_not_copied() {
     let (set, run, read_at) = (SET, CopyRunId(1), Op(1));
     let expiration = Expiration::At(Expiry(1));
     let rows = records.iter().map(|it| Row { expiration, ..it.clone().into() }).collect();
-    let put = RowChange { key: small.clone(), value: Some(value.clone()), expiration };
+    let put = RowChange {
+        key: small.clone(),
+        value: Some(value.clone()),
+        expiration,
+        kind: ValueKind::String,
+    };
     for message in [
         PeerMessage::LegacyCopyChunk { set, run, after: None, through: None, read_at, records },
         PeerMessage::CopyChunk { set, run, after: None, through: None, read_at, records: rows },
@@ -84,7 +89,14 @@ fn large_values_are_not_copied() {
         };
         assert!(frame.body.as_ptr_range().contains(&received.as_ptr()), "read as a copy");
     }
-    let metadata = KeyMetadata { revision: None, length: 0, ttl_ms: None, lease: None };
+    let metadata = KeyMetadata {
+        revision: None,
+        kind: Default::default(),
+        length: 0,
+        bytes: 0,
+        ttl_ms: None,
+        lease: None,
+    };
     let outcome = Some(Outcome::Results(vec![StepResult::Found(value.clone(), metadata)]));
     send_without_copying(&prepare(RowsChange { rows: Vec::new(), outcome }), &value);
 }

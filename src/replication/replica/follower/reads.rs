@@ -200,6 +200,8 @@ impl FollowerReads {
         match found {
             // Only the primary can delete an expired key (rule 43).
             _ if deadline.is_some_and(|it| it <= ctx.ttl_time()) => state.redirect(ctx, handle),
+            // A refusal has no position, so it cannot order the client's later reads.
+            Some(StoredValue { kind, .. }) if kind.is_collection() => state.redirect(ctx, handle),
             Some(StoredValue { value, revision, .. }) => {
                 let position = state.position_of_read(started_at, revision);
                 ctx.reply(handle, Reply::Found { position, revision, value });

@@ -134,7 +134,8 @@ impl Primary {
     /// Refuses all watches and queued requests.
     pub fn refuse_queued(&mut self, ctx: &mut ReplicaContext<'_>) {
         let watches = std::mem::take(&mut self.requests.watches).into_handles();
-        let polls = self.requests.lease_polls.extract_handles(|_| true);
+        let mut polls = self.requests.lease_polls.extract_handles(|_| true);
+        polls.extend(self.requests.key_polls.extract(|_| true));
         for handle in watches.chain(polls).chain(self.requests.extract(|_| true)) {
             ctx.refuse(handle, Refusal::Busy);
         }

@@ -112,16 +112,18 @@ impl Primary {
         while state.log.committed() < through
             && let Some(entry) = state.commit_next(ctx)
         {
+            self.pages.on_committed(&entry);
             self.notify_watches(state, ctx, &entry);
             self.reply_to_waiters(state, ctx, &entry);
             self.note_deadlines(state, ctx, &entry);
-            self.end_turns(ctx, &entry);
+            self.wake_key_polls(ctx, &entry);
         }
         self.try_open(state, ctx);
         if state.log.committed() > before {
             state.drop_tombstones_if_due(ctx);
             self.resume_scans(state, ctx);
             self.admit_queued(state, ctx);
+            self.delete_garbage(state, ctx);
         }
         self.try_propose_learner(state, ctx);
         self.try_hand_over(state, ctx);

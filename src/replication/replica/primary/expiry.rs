@@ -283,6 +283,8 @@ impl Primary {
         rows: &[Row],
         through: Option<Key>,
     ) {
+        // The pages of collections follow the indexes.
+        let through = through.filter(|key| is_index(key));
         (self.expiry.is_reading, self.expiry.garbage_cursor) = (false, through);
         let entries = rows.iter().filter_map(|row| IndexEntry::decode(&row.key, &row.value));
         let entries: Vec<IndexEntry> = entries.filter(|it| self.is_key_free(&it.key)).collect();

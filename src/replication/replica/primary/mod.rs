@@ -19,9 +19,11 @@
 //! | `admission` | whether a request starts, waits or is refused |
 //! | `validate` | the checks of a request that depend on the format |
 //! | `read`, `scan`, `write`, `watch` | the execution of each kind of request |
+//! | `key_polls` | the long polls of blocked clients |
 //! | `task`, `evaluate` | waiting for keys and reading them; the semantics of commands |
 //! | `primary_ack`, `turns` | primary-only writes; the order of contending transactions |
 //! | `tables`, `transactions`, `leases` | transactions and leases: their state and recovery |
+//! | `pages` | the uncommitted pages of collections, and the deletion of detached pages |
 //! | `expiry`, `calls` | expiring keys and leases on time; requests to other key sets |
 
 mod admission;
@@ -30,8 +32,10 @@ mod commit;
 mod epoch;
 mod evaluate;
 mod expiry;
+mod key_polls;
 mod leases;
 mod liveness;
+mod pages;
 mod primary_ack;
 mod progress;
 mod read;
@@ -61,6 +65,7 @@ use self::calls::OutgoingCalls;
 use self::expiry::ExpiryProgress;
 use self::leases::{LeaseTable, OrphanSearch, Revocations};
 use self::liveness::FailureDetectionTimers;
+use self::pages::PageTables;
 use self::progress::{FollowerProgress, Followers};
 use self::reconfigure::MembershipChange;
 use self::replicate::LocalLogProgress;
@@ -93,11 +98,12 @@ pub struct Primary {
     liveness: FailureDetectionTimers,
     membership: MembershipChange,
     requests: UnansweredRequests,
-    /// `transactions`, `leases` and `has_format_row` are built.
+    /// `transactions`, `leases`, `pages` and `has_format_row` are built.
     has_tables: bool,
     has_format_row: bool,
     transactions: TransactionTable,
     leases: LeaseTable,
+    pages: PageTables,
     revocations: Revocations,
     orphans: OrphanSearch,
     expiry: ExpiryProgress,
@@ -119,6 +125,7 @@ impl Primary {
             has_format_row: false,
             transactions: TransactionTable::default(),
             leases: LeaseTable::new(set),
+            pages: PageTables::default(),
             revocations: Revocations::default(),
             orphans: OrphanSearch::default(),
             expiry: ExpiryProgress::default(),
@@ -147,7 +154,8 @@ impl Primary {
         self.check_liveness(state, ctx);
         self.broadcast_commit_point(state, ctx);
         self.expire_lease_polls(state, ctx);
-        self.expire_turns(ctx);
+        self.expire_key_polls(ctx);
+        self.requests.turns.expire(ctx.now);
         self.schedule_expiry(state, ctx);
         if self.is_open() && self.has_format_row {
             self.calls.expire(ctx);
@@ -155,6 +163,7 @@ impl Primary {
             self.collect_records(state, ctx);
             self.search_orphans(state, ctx);
             self.continue_revocations(state, ctx);
+            self.delete_garbage(state, ctx);
         }
         self.admit_queued(state, ctx);
     }
@@ -242,6 +251,7 @@ impl Primary {
             && self.next_expiry(state).is_none_or(|deadline| deadline > until)
             && self.transactions.is_empty()
             && !self.leases.has_revoked()
+            && !self.pages.has_garbage()
             && self.revocations.is_idle()
             && self.orphans.is_idle()
     }

@@ -7,9 +7,9 @@
 //! acknowledged a message that was sent after the read arrived. None of them knew a later primary
 //! at that time, and any later primary would be one of them.
 
-use tandem_protocol::message::{Command, ReadConsistency, Reply, Request};
+use tandem_protocol::message::{Command, ReadConsistency, Refusal, Reply, Request};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::{Expiration, LeaseId, StoredValue};
+use tandem_protocol::row::{Expiration, LeaseId, StoredValue, ValueKind, length_of};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Epoch, Expiry, Key, Op, Position, RequestHandle, Revision, Value};
 
@@ -28,17 +28,19 @@ pub struct FoundKey {
     revision: Revision,
     ttl_ms: Option<u64>,
     lease: Option<LeaseId>,
+    kind: ValueKind,
 }
 
 impl FoundKey {
     #[inline]
     pub fn new(stored: StoredValue, leases: &LeaseTable, now: Expiry) -> FoundKey {
-        let StoredValue { value, revision, expiration } = stored;
+        let StoredValue { value, revision, expiration, kind } = stored;
         FoundKey {
             value,
             revision,
             ttl_ms: leases.remaining_ttl_ms(expiration, now),
             lease: expiration.lease(),
+            kind,
         }
     }
 }
@@ -55,6 +57,7 @@ impl Primary {
             Command::Get { key } => (PointRead::Get, key),
             Command::GetWithTtl { key } => (PointRead::GetWithTtl, key),
             Command::Stat { key } => (PointRead::Stat, key),
+            Command::AwaitChange { .. } => return self.on_await_change(state, ctx, queued),
             Command::GetForUpdate { .. } => return self.on_get_for_update(state, ctx, queued),
             Command::Batch(_) => return self.submit(state, ctx, Job::Request(queued)),
             _ => return self.on_lease_read(state, ctx, queued),
@@ -109,6 +112,19 @@ impl Primary {
             }
             Some(PendingStoreRead::TaskRow { ticket, row }) => {
                 self.on_row_read(state, ctx, ticket, row, found)
+            }
+            Some(PendingStoreRead::TaskPage { ticket }) => {
+                self.on_page_read(state, ctx, ticket, &key, found)
+            }
+            Some(PendingStoreRead::GarbagePage(name)) => {
+                self.on_garbage_page_read(state, ctx, *name, found)
+            }
+            Some(PendingStoreRead::PolledKey { seen })
+                if found.as_ref().map(|it| it.revision) != seen
+                    && !planted(Mutant::PollMissesChange) =>
+            {
+                self.end_key_polls(ctx, &key);
+                self.admit_queued(state, ctx);
             }
             Some(_) | None => {}
         }
@@ -205,15 +221,23 @@ impl PointRead {
 
     #[inline]
     pub fn reply(self, position: Position, found: FoundKey) -> Reply {
-        let FoundKey { value, revision, ttl_ms, lease } = found;
+        let FoundKey { value, revision, ttl_ms, lease, kind } = found;
         match self {
+            PointRead::Get | PointRead::GetWithTtl if kind.is_collection() => {
+                Reply::Refused(Refusal::WrongKind { kind })
+            }
             PointRead::Get => Reply::Found { position, revision, value },
             PointRead::GetWithTtl => {
                 Reply::FoundWithTtl { position, revision, value, ttl_ms, lease }
             }
-            PointRead::Stat => {
-                Reply::Stat { position, revision, length: value.len() as u64, ttl_ms, lease }
-            }
+            PointRead::Stat => Reply::Stat {
+                position,
+                revision,
+                length: length_of(kind, &value),
+                ttl_ms,
+                lease,
+                kind,
+            },
         }
     }
 }

@@ -4,10 +4,12 @@
 //! (rule 2). The worker's `ScanScheduler` decides when the next page may start. At format 2,
 //! a page omits the system rows, which are one contiguous range of keys (rule 47).
 
-use tandem_protocol::message::{ChangeEvent, Command, Rejection, Reply};
+use tandem_protocol::message::{ChangeEvent, Command, Refusal, Rejection, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::{Expiration, Row};
-use tandem_protocol::system::{IndexEntry, SYSTEM_END, is_index, is_system};
+use tandem_protocol::row::{Expiration, Row, ScannedKey, ValueKind};
+use tandem_protocol::system::{
+    IndexEntry, PAGE_PREFIX, SYSTEM_END, is_index, is_system, remove_notifications,
+};
 use tandem_protocol::types::{
     ChangedKeys, Key, Op, Position, Record, ReplicationLogEntry, Revision, Value,
 };
@@ -152,6 +154,9 @@ impl Primary {
             Some(
                 PendingStoreRead::Point { .. }
                 | PendingStoreRead::TaskRow { .. }
+                | PendingStoreRead::TaskPage { .. }
+                | PendingStoreRead::GarbagePage(_)
+                | PendingStoreRead::PolledKey { .. }
                 | PendingStoreRead::DeltaChunk { .. },
             )
             | None => {}
@@ -179,7 +184,10 @@ impl Primary {
         // the last.
         if let Some(through) = through.as_ref().filter(|_| rows.is_empty()) {
             let through = if is_hidden(through) {
-                Key::from_static(SYSTEM_END).max(through.clone())
+                // The pages of collections follow the index rows, and a backup needs them.
+                let has_pages = matches!(command, Command::ScanRows { .. });
+                Key::from_static(if has_pages { PAGE_PREFIX } else { SYSTEM_END })
+                    .max(through.clone())
             } else {
                 through.clone()
             };
@@ -190,11 +198,20 @@ impl Primary {
             (state.position_at(started_at), through.is_some(), ctx.ttl_time());
         let reply = match command {
             Command::ScanRows { .. } => {
-                let event = |Row { key, value, revision, expiration }| {
+                let event = |Row { key, mut value, revision, expiration, kind }| {
+                    remove_notifications(&key, &mut value);
                     let deadline = expiration.deadline().or(state.expiries.of(&key));
                     let (ttl_ms, lease) =
                         (deadline.map(|it| remaining_ttl_ms(it, now)), expiration.lease());
-                    ChangeEvent { key, value: Some(value), revision, age_ms: 0, ttl_ms, lease }
+                    ChangeEvent {
+                        key,
+                        value: Some(value),
+                        revision,
+                        age_ms: 0,
+                        ttl_ms,
+                        lease,
+                        kind,
+                    }
                 };
                 Reply::Rows {
                     position,
@@ -206,16 +223,23 @@ impl Primary {
             Command::LeaseKeys { .. } => {
                 let entries =
                     rows.iter().filter_map(|row| IndexEntry::decode(&row.key, &row.value));
-                let record = |it: IndexEntry| Record {
+                let record = |it: IndexEntry| ScannedKey {
                     key: it.key,
                     value: Value::new(),
                     revision: Revision::default(),
+                    kind: ValueKind::String,
                 };
-                Reply::Page { position, records: entries.map(record).collect(), more }
+                Reply::Page {
+                    position,
+                    records: entries.map(record).collect(),
+                    more,
+                    keys_only: true,
+                }
             }
             _ => Reply::Page {
                 position,
-                records: rows.into_iter().map(Record::from).collect(),
+                records: rows.into_iter().map(ScannedKey::from).collect(),
+                keys_only: matches!(command, Command::Scan { keys_only: true, .. }),
                 more,
             },
         };
@@ -259,6 +283,9 @@ impl Primary {
                 let Some(ChangedKeys { records, mut deleted, through: ends }) = changes else {
                     return ctx.reply(queued.handle, changes_forgotten(position));
                 };
+                if let Some(&Row { kind, .. }) = records.iter().find(|it| it.kind.is_collection()) {
+                    return ctx.refuse(queued.handle, Refusal::WrongKind { kind });
+                }
                 let is_hidden = |key: &Key| is_system(key) && state.is_format_2(ctx);
                 deleted.retain(|key| !ReplicationLogEntry::is_no_op_key(key) && !is_hidden(key));
                 let records = records

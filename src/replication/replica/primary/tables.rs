@@ -4,7 +4,7 @@
 //! opens, and then applies each entry as it appends it. Its tables are therefore the newest state.
 
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::system::{ResidentKey, ResidentRow};
+use tandem_protocol::system::{PageKey, ResidentKey, ResidentRow};
 use tandem_protocol::types::{EntryChange, ReplicationLogEntry, Revision, Value};
 
 use super::Primary;
@@ -19,7 +19,9 @@ impl Primary {
             return;
         }
         for (key, value, revision) in state.resident.rows() {
-            self.set_resident_row(ctx, key, Some(value), revision);
+            if !(planted(Mutant::GarbageNotResumed) && matches!(key, ResidentKey::Garbage(_))) {
+                self.set_resident_row(ctx, key, Some(value), revision);
+            }
         }
         if planted(Mutant::SharedLockInMemory) {
             self.transactions.forget_shared_locks();
@@ -42,6 +44,9 @@ impl Primary {
     ) {
         if let EntryChange::Rows(change) = &entry.change {
             for row in &change.rows {
+                if let Some(page) = PageKey::decode(&row.key) {
+                    self.pages.on_appended(entry.op, page, row.value.clone());
+                }
                 let Some(key) = ResidentKey::decode(&row.key) else { continue };
                 self.set_resident_row(ctx, key, row.value.as_ref(), state.revision_at(entry.op));
                 if let ResidentKey::Lease(nonce) = key {
@@ -75,6 +80,11 @@ impl Primary {
             (_, Some(ResidentRow::Lease { nonce, record })) => {
                 self.leases.insert(nonce, record, revision.op)
             }
+            (_, Some(ResidentRow::HasPages)) => self.pages.has_pages = true,
+            (_, Some(ResidentRow::Garbage(garbage))) => {
+                self.pages.add_garbage(revision.op, garbage)
+            }
+            (ResidentKey::Garbage(name), None) => self.pages.remove_garbage(name),
             (ResidentKey::Intent(nonce), None) => {
                 self.transactions.remove_intent(nonce, |key| self.requests.tasks.on_unlocked(key));
             }
@@ -82,7 +92,10 @@ impl Primary {
             (ResidentKey::Lease(nonce), None) => self.leases.remove(nonce),
             (_, Some(ResidentRow::Dependencies(_)))
             | (
-                ResidentKey::Format | ResidentKey::AbortWatermark | ResidentKey::Dependencies,
+                ResidentKey::Format
+                | ResidentKey::AbortWatermark
+                | ResidentKey::Dependencies
+                | ResidentKey::HasPages,
                 None,
             ) => {}
         }

@@ -1,21 +1,110 @@
 //! `GetForUpdate`: contending optimistic transactions take turns to read a key (rule 37).
 //!
 //! Of the transactions that read the same revision of a key, only one can commit, and the client
-//! that has just committed has a head start. Serving one read per write makes retries succeed in
-//! FIFO order, and first attempts yield to them with `Requirement::Uncontended`. This is only
-//! scheduling: a turn locks nothing, and a failover forgets it.
+//! that has just committed has a head start. Serving one read per commit makes retries succeed in
+//! FIFO order. First attempts yield to them with `Requirement::Uncontended`, and unconditional
+//! writes wait in the same queue. This is only scheduling: a failover forgets all turns.
 
-use tandem_protocol::message::Command;
-use tandem_protocol::time::Span;
-use tandem_protocol::types::{Key, ReplicationLogEntry};
+use std::collections::BTreeMap;
+
+use tandem_protocol::message::{Batch, Command, Only, Outcome, Reply, Requirement, StepAction};
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::Key;
 
 use super::Primary;
-use super::requests::QueuedRequest;
+use super::requests::{ParkedRequests, QueuedRequest};
+use super::task::Job;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
 
-/// A turn ends after this time if the key is not written.
+/// A turn ends after this time if its holder does not commit, or read pages of the key.
 const TURN_TIMEOUT: Span = Span::from_millis(100);
+
+/// Reading pages prolongs a turn up to this length, so that a large collection can be read.
+const TURN_LENGTH_MAX: Span = Span::from_millis(3_000);
+
+/// The keys on which a reader has the turn, and the requests that wait for their end.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+pub struct KeyTurns {
+    current: BTreeMap<Key, KeyTurn>,
+    /// The keys whose turns are over, and are still to be passed on.
+    ended: Vec<Key>,
+    pub waiters: ParkedRequests<Key>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+struct KeyTurn {
+    started: Time,
+    until: Time,
+    has_ended: bool,
+}
+
+impl KeyTurns {
+    pub fn is_taken(&self, key: &Key) -> bool {
+        self.current.contains_key(key)
+    }
+
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.current.is_empty()
+    }
+
+    /// Ends the turns of a batch that validates its reads, whether it will succeed or not.
+    #[inline]
+    pub fn on_batch(&mut self, now: Time, batch: &Batch) {
+        if self.current.is_empty() {
+            return;
+        }
+        let reads_pages = batch.steps.iter().any(|it| matches!(it.action, StepAction::Pages(_)));
+        for condition in
+            batch.conditions.iter().filter(|it| matches!(it.requires, Requirement::Key(_)))
+        {
+            match self.current.get_mut(&condition.key) {
+                Some(turn) if reads_pages => {
+                    turn.until = (now + TURN_TIMEOUT).min(turn.started + TURN_LENGTH_MAX);
+                }
+                Some(turn) if !turn.has_ended => {
+                    turn.has_ended = true;
+                    self.ended.push(condition.key.clone());
+                }
+                Some(_) | None => {}
+            }
+        }
+    }
+
+    pub fn expire(&mut self, now: Time) {
+        for (key, turn) in
+            self.current.iter_mut().filter(|(_, it)| it.until <= now && !it.has_ended)
+        {
+            turn.has_ended = true;
+            self.ended.push(key.clone());
+        }
+    }
+
+    /// A key with a turn that `command` writes without having read it.
+    fn awaited_by(&self, command: &Command) -> Option<Key> {
+        let key = match command {
+            // A commit must not wait for a second turn, because its own would not end.
+            Command::Batch(it) if it.batch.conditions.iter().any(|it| self.is_taken(&it.key)) => {
+                None
+            }
+            Command::Batch(it) => it
+                .batch
+                .steps
+                .iter()
+                .find(|it| it.is_write() && self.is_taken(&it.key))
+                .map(|it| &it.key),
+            Command::Update(it) if matches!(it.update.only, Only::Revision(_)) => None,
+            Command::Put { .. }
+            | Command::PutWithTtl { .. }
+            | Command::Delete { .. }
+            | Command::Incr { .. }
+            | Command::Update(_) => command.key().filter(|key| self.is_taken(key)),
+            _ => None,
+        };
+        key.cloned()
+    }
+}
 
 impl Primary {
     pub(super) fn on_get_for_update(
@@ -28,40 +117,47 @@ impl Primary {
         // The key may be a slice of a large network buffer.
         let key = Key::copy_from_slice(key);
         let turns = &mut self.requests.turns;
-        if turns.contains_key(&key) {
-            return self.requests.turn_waiters.push(ctx, key, queued);
+        if turns.is_taken(&key) {
+            return turns.waiters.push(ctx, key, queued);
         }
-        if turns.len() < ctx.limits.queue_requests_max {
-            turns.insert(key.clone(), ctx.now + TURN_TIMEOUT);
+        if turns.current.len() < ctx.limits.queue_requests_max {
+            let turn =
+                KeyTurn { started: ctx.now, until: ctx.now + TURN_TIMEOUT, has_ended: false };
+            turns.current.insert(key.clone(), turn);
         }
+        // A task sees the writes that were admitted before it, also if they have not committed.
         queued.request.command = Command::GetWithTtl { key };
-        self.admit(state, ctx, queued);
+        self.submit(state, ctx, Job::Request(queued));
     }
 
-    /// Ends the turns on the keys that a committed entry has changed.
+    /// Returns a write unless it must wait for a turn to end.
+    pub(super) fn yield_to_turns(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        queued: QueuedRequest,
+    ) -> Option<QueuedRequest> {
+        let turns = &mut self.requests.turns;
+        let Some(key) = turns.awaited_by(&queued.request.command) else { return Some(queued) };
+        if queued.may_wait() {
+            turns.waiters.push(ctx, key, queued);
+        } else {
+            let outcome = Outcome::LockConflict;
+            ctx.reply(queued.handle, Reply::Executed { position: state.position(), outcome });
+        }
+        None
+    }
+
+    /// After each turn that has ended, starts the waiting writes up to the next reader.
     #[inline]
-    pub(super) fn end_turns(&mut self, ctx: &mut ReplicaContext<'_>, entry: &ReplicationLogEntry) {
-        if !self.requests.turns.is_empty() {
-            entry.changes().for_each(|change| self.end_turn(ctx, change.key));
+    pub(super) fn pass_turns(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        while let Some(key) = self.requests.turns.ended.pop() {
+            self.requests.turns.current.remove(&key);
+            while !self.requests.turns.is_taken(&key)
+                && let Some(queued) = self.requests.turns.waiters.pop(&key)
+            {
+                self.admit(state, ctx, queued);
+            }
         }
-    }
-
-    pub(super) fn expire_turns(&mut self, ctx: &mut ReplicaContext<'_>) {
-        let expired = self.requests.turns.iter().filter(|(_, until)| **until <= ctx.now);
-        for key in Vec::from_iter(expired.map(|(key, _)| key.clone())) {
-            self.end_turn(ctx, &key);
-        }
-    }
-
-    /// Passes the turn to the next read, which joins the queue of ordinary reads.
-    fn end_turn(&mut self, ctx: &mut ReplicaContext<'_>, key: &Key) {
-        let Some(until) = self.requests.turns.get_mut(key) else { return };
-        let Some(mut queued) = self.requests.turn_waiters.pop(key) else {
-            self.requests.turns.remove(key);
-            return;
-        };
-        *until = ctx.now + TURN_TIMEOUT;
-        queued.request.command = Command::GetWithTtl { key: key.clone() };
-        self.requests.queue.push(ctx, queued);
     }
 }

@@ -1,5 +1,6 @@
 //! The checks of a request that need its key set's format, and the cluster's key sets.
 
+use tandem_protocol::database::Database;
 use tandem_protocol::message::{
     BatchCommand, BatchRole, Command, Refusal, Requirement, StepAction,
 };
@@ -21,6 +22,12 @@ pub fn validate(
     }
     if command.any_key(|key| is_reserved(key)) && (state.is_format_2(ctx) || command.stores()) {
         return Err(Refusal::ReservedKey);
+    }
+    if !state.is_format_2(ctx)
+        && command.any_key(|it| Database::is_numbered(it))
+        && command.stores()
+    {
+        return Err(Refusal::FormatNotFinalized);
     }
     match command {
         Command::Batch(batch) if !is_well_formed(batch, state.set, ctx) => Err(Refusal::Malformed),

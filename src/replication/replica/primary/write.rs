@@ -7,7 +7,9 @@
 
 use std::rc::Rc;
 
-use tandem_protocol::message::{AckLevel, BatchRole, Command, KeyUpdate, Refusal, Reply, Request};
+use tandem_protocol::message::{
+    AckLevel, BatchRole, Command, KeyUpdate, Refusal, Reply, Request, Step, StepAction,
+};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::system::{ResidentKey, ResidentRow};
@@ -65,6 +67,10 @@ impl Primary {
         if !self.check_write(state, ctx, &mut queued) {
             return;
         }
+        if !self.requests.turns.is_empty() {
+            let Some(unblocked) = self.yield_to_turns(state, ctx, queued) else { return };
+            queued = unblocked;
+        }
         if let Command::Batch(command) = &mut queued.request.command
             && planted(Mutant::WatermarkCheckedEarly)
             && let BatchRole::Commit { id, .. } = &mut command.role
@@ -93,12 +99,19 @@ impl Primary {
         );
     }
 
-    /// A put needs the current value only if a server is full, to see whether it adds data.
     #[inline]
     fn can_put_blindly(&self, ctx: &ReplicaContext<'_>, key: &Key) -> bool {
         let is_free = self.is_key_free(key)
             || planted(Mutant::WritePassesLock) && !self.requests.tasks.is_using(key);
-        is_free && self.full_server(ctx).is_none()
+        is_free && !self.puts_must_read(ctx)
+    }
+
+    /// A put needs the old row to see whether it adds data to a full server (rule 16), or replaces
+    /// a collection that has pages (rule 54).
+    #[inline]
+    pub(super) fn puts_must_read(&self, ctx: &ReplicaContext<'_>) -> bool {
+        self.pages.has_pages && !planted(Mutant::OverwrittenNotCollected)
+            || self.full_server(ctx).is_some()
     }
 
     /// Returns true if a write may be executed. Otherwise it is a retry (rule 14) or is refused,
@@ -123,6 +136,11 @@ impl Primary {
         }
         let forgotten = || Reply::Forgotten { position: state.position() };
         let reply = match state.dedup.look_up(&origin, state.loss_epoch()) {
+            DedupLookup::Done(..)
+                if planted(Mutant::PopNotDeduplicated) && only_consumes(&request.command) =>
+            {
+                return true;
+            }
             DedupLookup::New => match self.check_new_write(state, ctx, request) {
                 Ok(()) => return true,
                 Err(refusal) => Reply::Refused(refusal),
@@ -260,6 +278,12 @@ fn below_write_floor(state: &ReplicaState, ctx: &ReplicaContext<'_>) -> Refusal 
         copies: state.member_count() as u16,
         floor: ctx.limits.min_write_copies,
     }
+}
+
+fn only_consumes(command: &Command) -> bool {
+    let is_operation = |step: &Step| matches!(step.action, StepAction::Collection(_));
+    !command.stores()
+        && matches!(command, Command::Batch(it) if it.batch.steps.iter().any(is_operation))
 }
 
 fn has_intent(entry: &ReplicationLogEntry) -> bool {

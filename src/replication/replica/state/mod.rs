@@ -12,7 +12,7 @@ mod resident;
 mod watch;
 mod watch_history;
 
-pub use watch::{RETENTION, WatchPage, WatchState};
+pub use watch::{RETENTION, WatchHistoryPart, WatchPage, WatchState};
 
 use std::rc::Rc;
 
@@ -212,7 +212,12 @@ impl ReplicaState {
     /// The row that a change in the entry `op` leaves.
     pub fn stored_value(&self, op: Op, change: KeyChange<'_>) -> ValueIfPresent {
         let (revision, expiration) = (self.revision_at(op), change.expiration);
-        change.value.map(|value| StoredValue { value: value.clone(), revision, expiration })
+        change.value.map(|value| StoredValue {
+            value: value.clone(),
+            revision,
+            expiration,
+            kind: change.kind,
+        })
     }
 
     /// The expiry of the newest value of `key`, whether or not that is committed.

@@ -29,7 +29,10 @@ struct RecordedOutcome {
 impl RecordedOutcome {
     fn bytes(&self) -> usize {
         let results = if let Outcome::Results(results) = &self.outcome {
-            size_of_val(&results[..])
+            let reply_bytes = |it: &StepResult| {
+                if let StepResult::Collection(reply, _) = it { reply.bytes() } else { 0 }
+            };
+            size_of_val(&results[..]) + results.iter().map(reply_bytes).sum::<usize>()
         } else {
             0
         };
@@ -55,8 +58,10 @@ impl RecordedOutcomes {
         let Some(mut outcome) = change.outcome.clone() else { return };
         if let Outcome::Results(results) = &mut outcome {
             for result in results {
-                if let StepResult::Found(value, _) = result {
-                    *value = detach_value(value);
+                match result {
+                    StepResult::Found(value, _) => *value = detach_value(value),
+                    StepResult::Collection(reply, _) => *reply = reply.detached(),
+                    _ => {}
                 }
             }
         }

@@ -120,7 +120,9 @@ impl ResidentRows {
             ResidentKey::AbortWatermark
             | ResidentKey::Dependencies
             | ResidentKey::Record(_)
-            | ResidentKey::Lease(_) => {}
+            | ResidentKey::Lease(_)
+            | ResidentKey::HasPages
+            | ResidentKey::Garbage(_) => {}
         }
     }
 

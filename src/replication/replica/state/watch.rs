@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use tandem_protocol::message::ChangeEvent;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Expiration;
-use tandem_protocol::system::is_index;
+use tandem_protocol::system::{is_index, is_notification};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Expiry, KeyChange, Op, ReplicationLogEntry};
 
@@ -37,7 +37,16 @@ pub struct WatchState {
     arrivals: VecDeque<(Op, Time)>,
     /// When this state is dropped, unless the retention is renewed.
     expires_at: Time,
+    /// Whether entries get rows of key events while this replica is primary (rule 56).
+    records_key_events: bool,
     pub timers: WatchTimers,
+}
+
+/// What an eviction removes.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum WatchHistoryPart {
+    Everything,
+    Notifications,
 }
 
 /// When the primary last ran each of its periodic watch tasks.
@@ -71,6 +80,7 @@ impl ReplicaState {
                 backfill: None,
                 arrivals: VecDeque::new(),
                 expires_at,
+                records_key_events: false,
                 timers: WatchTimers {
                     last_renewal: ctx.now,
                     last_sweep: ctx.now,
@@ -79,6 +89,16 @@ impl ReplicaState {
             })
         });
         watch.expires_at = expires_at;
+    }
+
+    /// Records the causes of changes for as long as the key set is watched.
+    pub fn record_key_events(&mut self) {
+        self.watch.iter_mut().for_each(|watch| watch.records_key_events = true);
+    }
+
+    #[inline]
+    pub fn records_key_events(&self) -> bool {
+        self.watch.as_ref().is_some_and(|watch| watch.records_key_events)
     }
 
     /// Drops the watch history if its retention has expired. Returns whether it did.
@@ -100,7 +120,8 @@ impl ReplicaState {
         }
         let page = history.page(after, bytes_max, is_wanted);
         let event =
-            |WatchHistoryEntry { op, committed_at, key, value, expiry, lease }| ChangeEvent {
+            |WatchHistoryEntry { op, committed_at, key, value, expiry, lease, kind }| ChangeEvent {
+                kind,
                 key,
                 value,
                 revision: self.revision_at(op),
@@ -120,6 +141,10 @@ impl ReplicaState {
 impl WatchState {
     pub fn bytes(&self) -> usize {
         self.history.bytes() + self.backfill.as_ref().map_or(0, WatchHistory::bytes)
+    }
+
+    pub fn notification_bytes(&self) -> usize {
+        self.history.notification_bytes()
     }
 
     pub fn expires_at(&self) -> Time {
@@ -150,6 +175,7 @@ impl WatchState {
         for change in entry.changes().filter(|it| !entry.is_no_op() && !is_index(it.key)) {
             self.history.push(entry.op, committed_at, change);
         }
+        entry.notifications().for_each(|it| self.history.push(entry.op, committed_at, it));
         self.history.advance(entry.op);
         ctx.counters.watch_bytes += (CHANGE_BYTES + entry_bytes(entry)) as u64;
     }
@@ -167,7 +193,7 @@ impl WatchState {
             return;
         }
         let mut older = older.unwrap_or_else(|| empty_history(after, ctx));
-        for ChangeEvent { key, value, revision, age_ms, ttl_ms, lease } in events {
+        for ChangeEvent { key, value, revision, age_ms, ttl_ms, lease, kind } in events {
             // A malformed page is dropped, because the history must have no gap.
             if !(older.last().max(after.next())..=through).contains(&revision.op) {
                 return;
@@ -176,11 +202,12 @@ impl WatchState {
             let expiry =
                 ttl_ms.zip(ctx.clock).map(|(ttl, clock)| Expiry(clock.time.0.saturating_add(ttl)));
             let expiration = lease.map_or(Expiration::Never, Expiration::WithLease);
-            if !ReplicationLogEntry::is_no_op_key(&key) {
+            let is_omitted = planted(Mutant::MessagesNotBackfilled) && is_notification(&key);
+            if !ReplicationLogEntry::is_no_op_key(&key) && !is_omitted {
                 older.push(
                     revision.op,
                     committed_at,
-                    KeyChange { key: &key, value: value.as_ref(), expiry, expiration },
+                    KeyChange { key: &key, value: value.as_ref(), expiry, expiration, kind },
                 );
             }
         }
@@ -193,12 +220,18 @@ impl WatchState {
     }
 
     /// The commit time of the changes that `evict` would remove.
-    pub fn oldest(&self) -> Option<Time> {
+    pub fn oldest(&self, part: WatchHistoryPart) -> Option<Time> {
+        if part == WatchHistoryPart::Notifications {
+            return self.history.oldest_notifications();
+        }
         self.backfill.as_ref().and_then(WatchHistory::oldest).or(self.history.oldest())
     }
 
-    /// Evicts the oldest block.
-    pub fn evict(&mut self) {
+    /// Evicts the oldest block, or the oldest notifications.
+    pub fn evict(&mut self, part: WatchHistoryPart) {
+        if part == WatchHistoryPart::Notifications {
+            return self.history.evict_notifications();
+        }
         let backfill = self.backfill.as_mut().filter(|it| it.oldest().is_some());
         backfill.unwrap_or(&mut self.history).evict();
     }

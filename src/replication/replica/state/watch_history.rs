@@ -7,12 +7,16 @@
 //! Invariant: every change with an op in `after + 1 ..= last` is in a block. A block packs the keys
 //! and values of many changes into one buffer, so recording a change rarely allocates. The changes
 //! of one op are never split across blocks, and eviction removes whole blocks.
+//!
+//! Notifications can be evicted ahead of the changes around them. A change of the key
+//! `NOTIFICATION_PREFIX` then takes the place of the last of them (rule 56).
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use tandem_protocol::limits::LARGE_BYTES;
-use tandem_protocol::row::{Expiration, LeaseId};
+use tandem_protocol::row::{Expiration, LeaseId, ValueKind};
+use tandem_protocol::system::{NOTIFICATION_PREFIX, NotificationKind};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Expiry, Key, KeyChange, Op, Value};
 
@@ -29,6 +33,7 @@ pub struct WatchHistoryEntry {
     pub value: Option<Value>,
     pub expiry: Option<Expiry>,
     pub lease: Option<LeaseId>,
+    pub kind: ValueKind,
 }
 
 /// Consecutive changes under one prefix.
@@ -56,6 +61,7 @@ struct WatchHistoryBlock {
     changes: Vec<PackedHistoryEntry>,
     buffer: Vec<u8>,
     bytes: usize,
+    notification_bytes: usize,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -67,6 +73,7 @@ struct PackedHistoryEntry {
     value: PackedValue,
     /// Includes the deadlines of format 1.
     expiration: Expiration,
+    kind: ValueKind,
 }
 
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -128,6 +135,33 @@ impl WatchHistory {
         if let Some(block) = self.blocks.pop_front() {
             self.bytes -= block.bytes;
             self.after = block.last().op;
+        }
+    }
+
+    pub fn notification_bytes(&self) -> usize {
+        self.blocks.iter().map(|block| block.notification_bytes).sum()
+    }
+
+    /// The commit time of the block from which `evict_notifications` would remove.
+    pub fn oldest_notifications(&self) -> Option<Time> {
+        self.blocks.iter().find(|it| it.notification_bytes > 0).map(|it| it.last().committed_at)
+    }
+
+    /// Removes the notifications of the oldest block that has any.
+    pub fn evict_notifications(&mut self) {
+        let Some(index) = self.blocks.iter().position(|it| it.notification_bytes > 0) else {
+            return;
+        };
+        let block = &mut self.blocks[index];
+        self.bytes -= block.bytes;
+        *block = block.without_notifications();
+        self.bytes += block.bytes;
+        // The new marker makes an earlier one redundant.
+        let is_marker = |it: &WatchHistoryBlock| {
+            it.changes.len() == 1 && it.key(it.last()) == NOTIFICATION_PREFIX
+        };
+        if index > 0 && is_marker(&self.blocks[index - 1]) {
+            self.bytes -= self.blocks.remove(index - 1).map_or(0, |it| it.bytes);
         }
     }
 
@@ -195,17 +229,50 @@ impl WatchHistoryBlock {
             }
         };
         let expiration = change.expiry.map_or(change.expiration, Expiration::At);
-        let packed = PackedHistoryEntry { op, committed_at, key, value, expiration };
+        let packed =
+            PackedHistoryEntry { op, committed_at, key, value, expiration, kind: change.kind };
         let bytes = packed.bytes();
         self.bytes += bytes;
+        self.notification_bytes += if self.is_notification(&packed) { bytes } else { 0 };
         self.changes.push(packed);
         bytes
+    }
+
+    fn is_notification(&self, packed: &PackedHistoryEntry) -> bool {
+        NotificationKind::split(self.key(packed)).is_some()
+    }
+
+    fn without_notifications(&self) -> WatchHistoryBlock {
+        let last = self.changes.iter().rposition(|it| self.is_notification(it));
+        let mut rest = WatchHistoryBlock::default();
+        for (index, packed) in self.changes.iter().enumerate() {
+            let (key, value) = if Some(index) == last {
+                (Key::from_static(NOTIFICATION_PREFIX), None)
+            } else if self.is_notification(packed) || self.key(packed) == NOTIFICATION_PREFIX {
+                continue;
+            } else {
+                let WatchHistoryEntry { key, value, .. } = self.unpack(packed);
+                (key, value)
+            };
+            let PackedHistoryEntry { op, committed_at, expiration, kind, .. } = *packed;
+            let value = value.as_ref();
+            rest.push(
+                op,
+                committed_at,
+                KeyChange { key: &key, value, expiry: None, expiration, kind },
+            );
+        }
+        rest.changes.shrink_to_fit();
+        rest.buffer.shrink_to_fit();
+        rest
     }
 
     /// Removes the changes after the op `through`.
     fn truncate(&mut self, through: Op) {
         while let Some(packed) = self.changes.pop_if(|it| it.op > through) {
             self.bytes -= packed.bytes();
+            self.notification_bytes -=
+                if self.is_notification(&packed) { packed.bytes() } else { 0 };
             self.buffer.truncate(packed.key.start as usize);
         }
     }
@@ -223,7 +290,7 @@ impl WatchHistoryBlock {
                 Some(Value::copy_from_slice(&self.buffer[start..][..*length as usize]))
             }
         };
-        let PackedHistoryEntry { op, committed_at, expiration, .. } = *packed;
+        let PackedHistoryEntry { op, committed_at, expiration, kind, .. } = *packed;
         WatchHistoryEntry {
             op,
             committed_at,
@@ -231,6 +298,7 @@ impl WatchHistoryBlock {
             value,
             expiry: expiration.deadline(),
             lease: expiration.lease(),
+            kind,
         }
     }
 }
@@ -265,6 +333,7 @@ mod tests {
                 .then(|| Value::from("v".repeat((op * 13 % 37) as usize))),
             expiry: op.is_multiple_of(7).then_some(Expiry(op)),
             lease: (op % 7 == 1).then_some(LeaseId { set: KeySet(1), nonce: op }),
+            kind: ValueKind::ALL[op as usize % ValueKind::ALL.len()],
         })
     }
 
@@ -272,8 +341,13 @@ mod tests {
         let mut history = WatchHistory::new(Op(after), 300);
         for it in (after + 1..=last).flat_map(changes_of) {
             let expiration = it.lease.map_or(Expiration::Never, Expiration::WithLease);
-            let change =
-                KeyChange { key: &it.key, value: it.value.as_ref(), expiry: it.expiry, expiration };
+            let change = KeyChange {
+                key: &it.key,
+                value: it.value.as_ref(),
+                expiry: it.expiry,
+                expiration,
+                kind: it.kind,
+            };
             history.push(it.op, it.committed_at, change);
         }
         history

@@ -2,7 +2,7 @@
 //! Method: one secondary. The test acts as its primary and the client.
 
 use tandem_protocol::Machine;
-use tandem_protocol::row::{Expiration, StoredValue};
+use tandem_protocol::row::{Expiration, StoredValue, ValueKind};
 use tandem_protocol::types::{KeySet, Revision};
 
 use super::*;
@@ -133,6 +133,7 @@ fn reads_stay_monotonic_with_a_slow_store() {
             value: Bytes::new(),
             revision: Revision { loss_epoch: LossEpoch(0), op },
             expiration: Expiration::Never,
+            kind: ValueKind::String,
         });
         harness.input(WorkerInput::ReadDone { set: SET, token, key: key.clone(), found });
         harness.answer(request).cloned()

@@ -9,6 +9,7 @@ mod halting;
 mod leaving;
 mod losses;
 mod moves;
+mod notifications;
 mod primary_ack;
 mod recovered;
 mod report_state;

@@ -58,8 +58,8 @@ fn a_scan_over_tombstones_continues_at_the_next_tick() {
     let record = Record { key, value, revision };
     found(&mut harness, vec![record.clone().into()], Some("p"));
     let answer = harness.answer(request).expect("there are events to deliver");
-    let Reply::Page { position, records, more } = answer else { panic!("{answer:?}") };
-    assert_eq!((records, more), (&vec![record], &true));
+    let Reply::Page { position, records, more, .. } = answer else { panic!("{answer:?}") };
+    assert_eq!((records, more), (&vec![record.into()], &true));
     assert_eq!(position.op, Op(0), "the first read saw none of the later writes");
 }
 

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use anyhow::Result;
 use tandem_disk::durable::DurableEngine;
+use tandem_protocol::row::stored_bytes;
 use tandem_protocol::space::DataSize;
 use tandem_protocol::types::{Incarnation, KeySet};
 use tandem_replication::effect::{PageLimits, StoreEffect, StoreRead, WorkerInput};
@@ -59,7 +60,7 @@ impl WorkerStorage {
             WorkerStorage::Memory(engine) => engine.get(set, key),
             WorkerStorage::Durable(engine, _) => engine.layers().get(set, key)?,
         };
-        Ok(found.map_or(0, |it| (key.len() + it.value.len()) as u64))
+        Ok(found.map_or(0, |it| key.len() as u64 + stored_bytes(it.kind, &it.value)))
     }
 
     /// A page of the records with a prefix. This waits for the disk.

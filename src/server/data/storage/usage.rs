@@ -2,11 +2,13 @@
 //!
 //! A scan counts the existing keys, one page at a time. A write to a key that the scan has passed
 //! corrects the count, at the cost of reading the old value. Other writes cost nothing. Counts are
-//! not stored, so a restart or a resync restarts the scan. System rows are not counted.
+//! not stored, so a restart or a resync restarts the scan. System rows are not counted, but a
+//! collection's header states the size of its pages.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use anyhow::Result;
+use tandem_protocol::row::stored_bytes;
 use tandem_protocol::system::{SYSTEM_END, is_system};
 use tandem_protocol::types::{Key, KeySet};
 use tandem_replication::effect::{PageLimits, StoreEffect, WorkerInput};
@@ -63,8 +65,8 @@ impl WorkerQuotaUsage {
         let Some(prefix) = self.prefixes.get(count.scanning) else { return Ok(false) };
         let page = engine.page(set, prefix, count.through.as_deref(), PAGE)?;
         for record in page.records.iter().filter(|it| !is_system(&it.key)) {
-            let bytes = record.key.len() + record.value.len();
-            *count.bytes.entry(count.scanning).or_default() += bytes as u64;
+            let bytes = record.key.len() as u64 + stored_bytes(record.kind, &record.value);
+            *count.bytes.entry(count.scanning).or_default() += bytes;
         }
         count.scanning += usize::from(page.through.is_none());
         count.through =

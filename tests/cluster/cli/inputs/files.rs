@@ -155,7 +155,7 @@ pub const CASES: &[Case] = &[
     ("tandem scan db/", 0, "=db/port\t5432\n$'db/\\xff'\t\n"),
     ("tandem import a --leased 150m; tandem ttl db/up", 0, "2 keys stored\n2h "),
     ("tandem import a --leased forever", 2, "skip, keep, or a TTL"),
-    ("saved 'REDIS0010\\372\\tredis-ver\\377'", 2, "Redis RDB file"),
+    ("saved 'REDIS0010\\372\\tredis-ver\\377'", 2, "it is corrupt before byte"),
     ("tandem import a --verbatim", 2, "Redis RDB file"),
     // Exports that are imported again.
     (

@@ -155,5 +155,21 @@ pub fn reach(mutant: Mutant) -> Reach {
         | Mutant::AcquireSkipsQueue
         | Mutant::RenewByValue
         | Mutant::TokenIgnoresLossEpoch => Out("no client here uses a lease or a lock"),
+        Mutant::UncommittedPagesIgnored
+        | Mutant::PagesNotResolved
+        | Mutant::CollectionIdReused
+        | Mutant::HeaderNotValidated
+        | Mutant::PopNotDeduplicated
+        | Mutant::PopRefusedWhenFull
+        | Mutant::GarbageUncommitted
+        | Mutant::GarbageNotResumed
+        | Mutant::LivePagesDetached
+        | Mutant::OverwrittenNotCollected
+        | Mutant::WakeUpLost
+        | Mutant::PollMissesChange
+        | Mutant::PopAbandoned
+        | Mutant::MessageOvertakes
+        | Mutant::MessageEvictedSilently
+        | Mutant::MessagesNotBackfilled => Out("no client here uses a collection or a channel"),
     }
 }

@@ -14,7 +14,7 @@
 
 use std::ops::ControlFlow;
 
-use tandem_client::{BatchOutcome, Error, Expect, Unknown};
+use tandem_client::{BatchOutcome, Error, ErrorKind, Expect, Unknown};
 use tandem_protocol::message::{
     Batch, Command, Condition, LeaseKind, Only, Outcome, Reply, Requirement, Step, StepAction,
     StepResult,
@@ -24,7 +24,7 @@ use tandem_protocol::system::is_reserved;
 use tandem_protocol::types::{Key, KeySet, Revision, Value};
 
 /// The maximum number of write attempts for one key.
-const ATTEMPTS_MAX: u32 = 10;
+pub(super) const ATTEMPTS_MAX: u32 = 10;
 
 /// How a restore treats existing keys.
 #[derive(Clone, Copy, Debug, Default)]
@@ -219,8 +219,9 @@ impl KeyRestore {
                 Ok(_) => return Err(self.unexpected_answer()),
                 Err(error) => self.on_written(expect, Err(error))?,
             },
-            RestoreStep::Compare { equal, different } => RestoreStep::Done(match result? {
-                Reply::Found { value, .. } if value == self.value => equal,
+            RestoreStep::Compare { equal, different } => RestoreStep::Done(match result {
+                Ok(Reply::Found { value, .. }) if value == self.value => equal,
+                Err(error) if error.kind() != ErrorKind::WrongType => return Err(error),
                 _ => RestoreOutcome::Skipped(different),
             }),
             done @ RestoreStep::Done(_) => done,
@@ -298,6 +299,7 @@ mod tests {
     //! Goal: no race and no unknown outcome makes a restore overwrite a lock or a newer write.
     //! Method: hand-built replies for such races.
 
+    use tandem_protocol::row::ValueKind;
     use tandem_protocol::types::{Op, Position, Revision};
 
     use super::*;
@@ -316,6 +318,7 @@ mod tests {
             length: 3,
             ttl_ms,
             lease: None,
+            kind: ValueKind::String,
         })
     }
 
@@ -371,8 +374,14 @@ mod tests {
     #[test]
     fn a_key_with_a_lease_in_another_key_set_is_kept() {
         let (position, lease) = (Position::default(), Some(LeaseId { set: KeySet(1), nonce: 2 }));
-        let attached =
-            Reply::Stat { position, revision: revision(4), length: 3, ttl_ms: None, lease };
+        let attached = Reply::Stat {
+            position,
+            revision: revision(4),
+            length: 3,
+            ttl_ms: None,
+            lease,
+            kind: ValueKind::String,
+        };
         let skipped = RestoreOutcome::Skipped(SkipReason::HasTtl);
         assert_eq!(after(OVER, [Ok(attached)]), RestoreStep::Done(skipped));
     }

@@ -101,6 +101,15 @@ impl RestoredLeases {
             false => TargetExpiration::After(lease.ttl_ms),
         })
     }
+
+    /// The TTL of a collection. No write attaches a collection, so it gets the TTL of its lease.
+    pub(super) fn ttl_ms(&self, saved: SavedExpiration) -> Option<u64> {
+        match saved {
+            SavedExpiration::Never => None,
+            SavedExpiration::After(ttl_ms) => Some(ttl_ms),
+            SavedExpiration::WithLease(saved) => Some(self.by_saved_id[&saved].ttl_ms),
+        }
+    }
 }
 
 /// The values of the selected name keys, by the saved IDs of their leases.
@@ -114,7 +123,7 @@ fn read_name_keys(
     for file in point.manifest.sets.iter().filter(|it| sets.contains(&it.set)) {
         let mut source = point.source(file)?;
         while let (BackupBlock::Rows(rows), _) = source.next()? {
-            for SavedRow { key, value, expiration } in rows {
+            for SavedRow { key, value, expiration, .. } in rows {
                 if let (Some(value), SavedExpiration::WithLease(id)) = (value, expiration)
                     && point.leases[&id].key == key
                     && selection.contains(&key)

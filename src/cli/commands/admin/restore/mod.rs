@@ -5,9 +5,10 @@
 //!                     -> write each key once -> summary
 //! ```
 //!
-//! Nothing is written until all checks have passed. A restore never deletes a key, and every write
-//! is conditional (see `key`).
+//! Nothing is written until all checks have passed. A restore never deletes an existing key, and
+//! every write is conditional (see `key` and `collection`).
 
+mod collection;
 mod keep_alive;
 mod key;
 mod leases;

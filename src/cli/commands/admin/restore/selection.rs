@@ -2,13 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use tandem_protocol::types::Key;
+use tandem_protocol::row::ValueKind;
+use tandem_protocol::system::PageKey;
+use tandem_protocol::types::{Key, Value};
 
+use crate::backup::collections::{paged_id, spool_pages};
 use crate::backup::file::BackupBlock;
 use crate::backup::manifest::ManifestKeySet;
 use crate::backup::recovery_point::RecoveryPoint;
 use crate::backup::row::{SavedExpiration, SavedRow};
 use crate::failure::CommandError;
+use crate::transfer::local::CollectionView;
+use crate::transfer::spool::PageSpool;
 
 /// A backup and the prefixes to restore from it.
 pub(super) struct RestoreSelection<'a> {
@@ -18,11 +23,15 @@ pub(super) struct RestoreSelection<'a> {
 }
 
 /// The last version of a key.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct LatestKeyVersion {
     /// The number of the block that contains this version.
     pub(super) block: u32,
+    pub(super) kind: ValueKind,
+    /// The limit on values that the key needs. That of a paged collection is not known yet.
     pub(super) value_bytes: usize,
+    /// The header of a collection that has pages.
+    pub(super) paged_header: Option<Value>,
     pub(super) expiration: SavedExpiration,
 }
 
@@ -46,6 +55,18 @@ impl RestoreSelection<'_> {
         }
         Ok(index)
     }
+
+    /// Reads a key set again if `index` has collections with pages.
+    pub(super) fn pages(
+        &self,
+        file: &ManifestKeySet,
+        index: &SelectedKeyIndex,
+    ) -> Result<PageSpool, CommandError> {
+        spool_pages(
+            self.point.source(file)?,
+            index.values().filter_map(|it| it.paged_header.as_ref()),
+        )
+    }
 }
 
 fn is_selected(prefixes: &[Key], key: &Key) -> bool {
@@ -59,14 +80,27 @@ fn apply(index: &mut SelectedKeyIndex, prefixes: &[Key], block: BackupBlock, num
         }
         return;
     }
-    let selected = block.into_rows().filter(|it| is_selected(prefixes, &it.key));
-    for SavedRow { key, value, expiration } in selected {
-        match value.map(|it| it.len()) {
-            Some(value_bytes) => {
-                index.insert(key, LatestKeyVersion { block: number, value_bytes, expiration })
-            }
-            None => index.remove(&key),
+    let is_key =
+        |it: &SavedRow| is_selected(prefixes, &it.key) && PageKey::decode(&it.key).is_none();
+    for SavedRow { key, value, expiration, kind } in block.into_rows().filter(is_key) {
+        let Some(value) = value else {
+            index.remove(&key);
+            continue;
         };
+        let (value_bytes, paged_header) = if !kind.is_collection() {
+            (value.len(), None)
+        } else if paged_id(&value).is_some() {
+            (0, Some(value))
+        } else {
+            // An invalid header has failed the verification, or fails the write.
+            let digest =
+                CollectionView { kind, header: value, pages: &PageSpool::default() }.digest();
+            (digest.map_or(0, |it| it.value_bytes()), None)
+        };
+        index.insert(
+            key,
+            LatestKeyVersion { block: number, kind, value_bytes, paged_header, expiration },
+        );
     }
 }
 

@@ -1,17 +1,20 @@
-//! The checks of a restore before its first write: prefixes that match, and sizes that fit.
+//! The checks of a restore before its first write: prefixes that match, sizes that fit, and
+//! collections that are complete.
 
 use std::sync::{Mutex, PoisonError};
 
 use tandem_client::{Error, ErrorKind, Expect, Session, Unknown, block_on};
+use tandem_protocol::database::Database;
 use tandem_protocol::system::is_reserved;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision};
 use tandem_server::Exit;
 
 use super::selection::{RestoreSelection, SelectedKeyIndex};
-use crate::backup::{in_parallel, threads_under_load};
+use crate::backup::{collections, in_parallel, threads_under_load};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
+use crate::transfer::local::CollectionView;
 
 /// An error message shows at most this many bytes of a key.
 const KEY_SHOWN_MAX: usize = 80;
@@ -25,6 +28,8 @@ struct RestoreRequirements {
     longest_key: Key,
     /// The key with the largest value, and the length of that value.
     largest_value: (Key, usize),
+    /// A collection, or a key of a numbered database.
+    needs_format_2: Option<Key>,
 }
 
 impl RestoreRequirements {
@@ -34,6 +39,9 @@ impl RestoreRequirements {
             index.range(prefix.clone()..).next().is_none_or(|(key, _)| !key.starts_with(prefix))
         });
         for (key, version) in index.iter().filter(|it| !is_reserved(it.0)) {
+            if version.kind.is_collection() || Database::is_numbered(key) {
+                self.needs_format_2.get_or_insert_with(|| key.clone());
+            }
             if key.len() > self.longest_key.len() {
                 self.longest_key = key.clone();
             }
@@ -56,11 +64,18 @@ pub(super) fn check(
     });
     let threads = threads_under_load(&context.limits);
     in_parallel(threads, &selection.point.manifest.sets, |file| {
-        let index = selection.index(file)?;
+        let mut index = selection.index(file)?;
+        let pages = &selection.pages(file, &index)?;
+        for (key, version) in &mut index {
+            if let Some(header) = version.paged_header.take() {
+                let collection = CollectionView { kind: version.kind, header, pages };
+                version.value_bytes = collections::check(key, &collection)?.value_bytes();
+            }
+        }
         demand.lock().unwrap_or_else(PoisonError::into_inner).add(&index);
         Ok::<(), CommandError>(())
     })?;
-    let RestoreRequirements { keys, unmatched, longest_key, largest_value } =
+    let RestoreRequirements { keys, unmatched, longest_key, largest_value, needs_format_2 } =
         demand.into_inner().unwrap_or_else(PoisonError::into_inner);
     if let Some(prefix) = unmatched.iter().find(|prefix| !prefix.is_empty()) {
         let at = selection.point.at().map(|at| format!(" as of {at}")).unwrap_or_default();
@@ -68,6 +83,16 @@ pub(super) fn check(
         let message =
             format!("the backup has no key with the prefix {prefix}{at}; nothing was written");
         return Err(CommandError { exit: Exit::NotFound, message });
+    }
+    if let Some(key) = needs_format_2
+        && !block_on(session.supports_format_2())?
+    {
+        let message = format!(
+            "{} is a collection or in a numbered database, which needs format 2; run `tandem admin \
+             finalize-format`, or exclude the key with --prefix; nothing was written",
+            text::escaped(&key[..key.len().min(KEY_SHOWN_MAX)])
+        );
+        return Err(CommandError { exit: Exit::Refused, message });
     }
     for (key, value_bytes) in [(longest_key, 0), largest_value] {
         if !key.is_empty() {

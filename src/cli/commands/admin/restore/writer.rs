@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{self, Poll, Wake, Waker};
@@ -14,11 +15,15 @@ use std::thread::{self, Thread};
 use indicatif::ProgressBar;
 use tandem_client::{BatchOutcome, CommandPipeline, Error, Session};
 use tandem_os::clock;
+use tandem_protocol::row::ValueKind;
+use tandem_protocol::text;
 use tandem_protocol::time::Span;
-use tandem_server::Exit;
+use tandem_protocol::types::{Key, Value};
 use tandem_server::process::inherited::SignalCatchGuard;
+use tandem_server::{Exit, print_stderr};
 
-use super::key::{ConflictPolicy, KeyRequest, KeyRestore};
+use super::collection::{CollectionRestore, STOPPED};
+use super::key::{ConflictPolicy, KeyRequest, KeyRestore, RestoreOutcome};
 use super::leases::RestoredLeases;
 use super::rate_limit::RateLimit;
 use super::selection::RestoreSelection;
@@ -27,6 +32,8 @@ use crate::backup::file::BackupBlock;
 use crate::backup::manifest::ManifestKeySet;
 use crate::backup::row::SavedRow;
 use crate::failure::CommandError;
+use crate::transfer::local::CollectionView;
+use crate::transfer::spool::PageSpool;
 
 /// The limits on the keys in flight for each key set, and on their bytes. A single key may exceed
 /// the byte limit.
@@ -34,7 +41,7 @@ const KEYS_MAX: usize = 64;
 const BYTES_MAX: usize = 1 << 20;
 
 /// How often a waiting writer checks for a signal.
-const POLL: Span = Span::from_millis(50);
+pub(super) const POLL: Span = Span::from_millis(50);
 
 /// How long requests in flight may take after a failure or a signal.
 const GRACE: Span = Span::from_millis(2_000);
@@ -60,6 +67,17 @@ impl SharedRestoreState {
         RestoreAborted
     }
 
+    /// Like `fail`, but prints a failure that is not the first, because it may name an incomplete
+    /// collection.
+    fn fail_and_report(&self, failure: CommandError) {
+        match &mut *self.failure.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(_) if failure.message == STOPPED => {}
+            Some(_) => print_stderr(format_args!("tandem: {}", failure.message)),
+            first @ None => *first = Some(failure),
+        }
+        self.failed.store(true, Ordering::Relaxed);
+    }
+
     pub(super) fn proceed(&self) -> Result<(), RestoreAborted> {
         if self.failed.load(Ordering::Relaxed) {
             return Err(RestoreAborted);
@@ -78,6 +96,14 @@ impl SharedRestoreState {
 
 type PendingAttach<'a> = Pin<Box<dyn Future<Output = Result<BatchOutcome, Error>> + 'a>>;
 
+/// The restore of a collection that has started.
+struct PendingCollection<'a> {
+    key: Key,
+    /// The size of the key and the entries.
+    bytes: usize,
+    outcome: Pin<Box<dyn Future<Output = Result<RestoreOutcome, CommandError>> + 'a>>,
+}
+
 pub(super) struct RestoreWriter<'a> {
     session: &'a Session,
     leases: &'a RestoredLeases,
@@ -85,6 +111,7 @@ pub(super) struct RestoreWriter<'a> {
     pipeline: CommandPipeline,
     /// The transactions that attach keys to leases, with their tags.
     attaches: Vec<(u64, PendingAttach<'a>)>,
+    collections: Vec<PendingCollection<'a>>,
     waker: Waker,
     /// By the tag of their request.
     in_flight: BTreeMap<u64, KeyRestore>,
@@ -112,6 +139,7 @@ impl<'a> RestoreWriter<'a> {
             leases,
             shared,
             attaches: Vec::new(),
+            collections: Vec::new(),
             pipeline: session.command_pipeline(),
             waker: Arc::new(ThreadWaker(thread::current())).into(),
             in_flight: BTreeMap::new(),
@@ -130,13 +158,17 @@ impl<'a> RestoreWriter<'a> {
     ) -> Result<(), RestoreAborted> {
         let outcome = self
             .start_all(selection, file, progress)
-            .and_then(|()| self.wait_while(|writer| !writer.in_flight.is_empty()));
+            .and_then(|()| self.wait_while(|writer| writer.keys_in_flight() > 0));
         let deadline = clock::now() + GRACE;
-        while !self.in_flight.is_empty() && clock::now() < deadline {
+        while self.keys_in_flight() > 0 && clock::now() < deadline {
             self.poll(POLL);
         }
         let unanswered = self.in_flight.values().filter(|it| it.is_writing() || it.is_in_doubt());
         self.summary.unknown += unanswered.count() as u64;
+        for PendingCollection { key, .. } in &self.collections {
+            self.summary.unknown += 1;
+            print_stderr(format_args!("tandem: {} may be incomplete", text::in_quotes(key)));
+        }
         self.shared.summary.lock().unwrap_or_else(PoisonError::into_inner).merge(self.summary);
         // The failure of the last key in flight is noticed only here.
         outcome.and_then(|()| match self.shared.failed.load(Ordering::Relaxed) {
@@ -155,6 +187,7 @@ impl<'a> RestoreWriter<'a> {
         let fail = |failure| shared.fail(failure);
         shared.proceed()?;
         let mut index = selection.index(file).map_err(fail)?;
+        let pages = Rc::new(selection.pages(file, &index).map_err(fail)?);
         let mut source = selection.point.source(file).map_err(fail)?;
         for number in 0.. {
             shared.proceed()?;
@@ -163,11 +196,22 @@ impl<'a> RestoreWriter<'a> {
                 break;
             }
             for SavedRow { key, value, .. } in block.into_rows() {
-                if let Some(value) = value
-                    && let Some(&version) = index.get(&key).filter(|it| it.block == number)
-                    && let Some(expiration) = self.leases.expiration(&key, version.expiration)
-                {
-                    index.remove(&key);
+                let version = index.get(&key).filter(|it| it.block == number);
+                let Some((value, (kind, saved))) =
+                    value.zip(version.map(|it| (it.kind, it.expiration)))
+                else {
+                    continue;
+                };
+                index.remove(&key);
+                if kind.is_collection() {
+                    self.start_collection(
+                        key,
+                        kind,
+                        value,
+                        self.leases.ttl_ms(saved),
+                        pages.clone(),
+                    )?;
+                } else if let Some(expiration) = self.leases.expiration(&key, saved) {
                     self.start(KeyRestore::new(key, value, expiration, shared.policy))?;
                 }
             }
@@ -178,13 +222,62 @@ impl<'a> RestoreWriter<'a> {
         Ok(())
     }
 
+    fn keys_in_flight(&self) -> usize {
+        self.in_flight.len() + self.collections.len()
+    }
+
+    fn wait_for_window(&mut self, bytes: usize) -> Result<(), RestoreAborted> {
+        self.wait_while(|writer| {
+            let count = writer.keys_in_flight();
+            count >= KEYS_MAX || count > 0 && writer.bytes + bytes > BYTES_MAX
+        })
+    }
+
+    /// Waits for space in the window. The next `poll` sends the first request.
+    fn start_collection(
+        &mut self,
+        key: Key,
+        kind: ValueKind,
+        header: Value,
+        ttl_ms: Option<u64>,
+        pages: Rc<PageSpool>,
+    ) -> Result<(), RestoreAborted> {
+        let bytes =
+            key.len() + CollectionView { kind, header: header.clone(), pages: &pages }.bytes();
+        self.wait_for_window(bytes)?;
+        let (session, shared, own_key) = (self.session, self.shared, key.clone());
+        let outcome = Box::pin(async move {
+            let (key, collection) = (&own_key, &CollectionView { kind, header, pages: &pages });
+            CollectionRestore { session, shared, key, collection, ttl_ms }.run().await
+        });
+        self.bytes += bytes;
+        self.collections.push(PendingCollection { key, bytes, outcome });
+        Ok(())
+    }
+
+    /// Advances the collections, and returns whether any has ended.
+    fn poll_collections(&mut self) -> bool {
+        let (mut context, before) =
+            (task::Context::from_waker(&self.waker), self.collections.len());
+        self.collections.retain_mut(|PendingCollection { key, bytes, outcome }| {
+            match outcome.as_mut().poll(&mut context) {
+                Poll::Pending => return true,
+                Poll::Ready(Ok(outcome)) => self.summary.count(key, *bytes, outcome),
+                Poll::Ready(Err(failure)) => {
+                    self.summary.unknown += u64::from(failure.exit == Exit::Unknown);
+                    self.shared.fail_and_report(failure);
+                }
+            }
+            self.bytes -= *bytes;
+            false
+        });
+        self.collections.len() < before
+    }
+
     /// Waits for space in the window and for the rate limit, and sends the key's first request.
     fn start(&mut self, key: KeyRestore) -> Result<(), RestoreAborted> {
         let bytes = key.bytes();
-        self.wait_while(|writer| {
-            let count = writer.in_flight.len();
-            count >= KEYS_MAX || count > 0 && writer.bytes + bytes > BYTES_MAX
-        })?;
+        self.wait_for_window(bytes)?;
         if !self.shared.policy.dry_run {
             let mut now = clock::now();
             let deadline = now + self.shared.rate_limit.take(now, bytes);
@@ -234,6 +327,7 @@ impl<'a> RestoreWriter<'a> {
 
     /// Sends the submitted requests, and handles results. Waits up to `timeout` if there are none.
     fn poll(&mut self, timeout: Span) {
+        let has_ended = self.poll_collections();
         let mut context = task::Context::from_waker(&self.waker);
         let (mut results, mut attached) = (Vec::new(), Vec::new());
         let _ = self.pipeline.poll_done(&mut context, &mut results);
@@ -242,7 +336,7 @@ impl<'a> RestoreWriter<'a> {
             attached.push((*tag, result));
             false
         });
-        if results.is_empty() && attached.is_empty() {
+        if results.is_empty() && attached.is_empty() && !has_ended {
             thread::park_timeout(timeout.into());
         }
         for (tag, result) in results {

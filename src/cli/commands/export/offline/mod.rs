@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use tandem_config::KEY_SETS_MAX;
 use tandem_metaserver::rebuild::format_key_sets;
@@ -19,6 +19,7 @@ use tandem_os::clock;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::row::{Expiration, Row};
 use tandem_protocol::system::{RESIDENT_PREFIX, is_system};
+use tandem_protocol::text;
 use tandem_protocol::types::{Expiry, KeySet, ServerId};
 use tandem_replication::effect::PageLimits;
 use tandem_server::data::storage::opening;
@@ -27,10 +28,12 @@ use tandem_server::{Exit, print_stderr};
 
 use self::rows::ReplicaRows;
 use self::system_rows::SystemRows;
+use super::collections::{self, CollectionFilter};
 use crate::command::LocalTask;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat};
 use crate::parser::globals::GlobalOptions;
+use crate::transfer::local::CollectionView;
 
 /// The maximum number of open tables.
 const FILES: usize = 64;
@@ -44,6 +47,7 @@ pub struct OfflineExportTask {
     pub server: Option<ServerId>,
     pub state: Option<PathBuf>,
     pub prefix: Bytes,
+    pub strings_only: bool,
 }
 
 impl LocalTask for OfflineExportTask {
@@ -62,13 +66,13 @@ impl LocalTask for OfflineExportTask {
                 return Err(CommandError::usage(message));
             }
         };
-        export(&state, &self.prefix, globals.format)
+        export(&state, self, globals.format)
             .map_err(|error| CommandError { exit: Exit::Refused, message: format!("{error:#}") })
     }
 }
 
-/// Prints the keys with `prefix` in the directory `state`, one key set at a time.
-fn export(state: &Path, prefix: &[u8], format: OutputFormat) -> Result<Exit> {
+/// Prints the selected keys in the directory `state`, one key set at a time.
+fn export(state: &Path, task: &OfflineExportTask, format: OutputFormat) -> Result<Exit> {
     ensure!(state.is_dir(), "{} is not a directory", state.display());
     let Some(_lock) = StateDir::take(state)? else {
         bail!(
@@ -94,18 +98,36 @@ fn export(state: &Path, prefix: &[u8], format: OutputFormat) -> Result<Exit> {
     // The TTL clock starts from the wall clock after all servers have stopped (rule 30).
     let now = Expiry(clock::now().0 / 1_000_000 + clock::wall_ahead_ms());
     let (mut keys, mut without_ttl) = (0_u64, 0_u64);
+    let (mut filter, mut exit) = (CollectionFilter::new(format, task.strings_only), Exit::Success);
     let skipped = for_each_replica(&workers, |set, mut rows| {
         for (intent, revision) in system.committed_intents(set) {
             rows.apply(intent.rows.iter().cloned(), *revision);
         }
-        rows.for_each(prefix, |row| {
-            if is_system(&row.key) {
+        rows.for_each(&task.prefix, |row| {
+            let mut admits = || filter.admits(&row.key, row.kind).map_err(|it| anyhow!(it.message));
+            if is_system(&row.key) || row.kind.is_collection() && !admits()? {
                 return Ok(());
             }
             let deadline = system.deadline(row.expiration).filter(|_| format == OutputFormat::Json);
             keys += 1;
             without_ttl += u64::from(row.expiration != Expiration::Never && deadline.is_none());
-            Ok(print(&mut out, format, &row, deadline.map(|it| it.0.saturating_sub(now.0).max(1)))?)
+            let ttl_ms = deadline.map(|it| it.0.saturating_sub(now.0).max(1));
+            if !row.kind.is_collection() {
+                return Ok(print(&mut out, format, &row, ttl_ms)?);
+            }
+            let pages = &rows.pages(&row.value)?;
+            let collection = CollectionView { kind: row.kind, header: row.value, pages };
+            // A damaged collection must not keep the other keys from being saved.
+            if let Err(error) = collection.digest() {
+                let key = text::in_quotes(&row.key);
+                print_stderr(format_args!("tandem: omitted the {} {key}: it {error}", row.kind));
+                (keys, exit) = (keys - 1, Exit::Refused);
+                return Ok(());
+            }
+            let mut fields = output::record_object(&row.key, None, row.revision);
+            fields.extend(ttl_ms.map(|it| ("ttl_ms".to_owned(), it.into())));
+            collections::print(&mut out, &row.key, fields, &collection)
+                .map_err(|it| anyhow!(it.message))
         })
     })?;
     out.flush()?;
@@ -130,8 +152,9 @@ fn export(state: &Path, prefix: &[u8], format: OutputFormat) -> Result<Exit> {
         };
         print_stderr(format_args!("tandem: omitted the TTLs of {without_ttl} keys: {cause}"));
     }
+    filter.report();
     print_stderr(format_args!("tandem: exported {keys} keys"));
-    Ok(Exit::Success)
+    Ok(exit)
 }
 
 /// Visits the complete replicas, with one worker's data open at a time. Returns the key sets whose

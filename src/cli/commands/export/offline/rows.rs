@@ -5,10 +5,14 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use tandem_disk::durable::RecoveredEngine;
 use tandem_protocol::row::{Expiration, Row, RowChange, StoredValue};
-use tandem_protocol::types::{Key, KeySet, Revision};
+use tandem_protocol::system::{PAGE_PREFIX, PageKey};
+use tandem_protocol::types::{Key, KeySet, Revision, Value};
 use tandem_replication::effect::PageLimits;
 use tandem_replication::expiries::ExpiryIndex;
 use tandem_replication::recovered_replica::RecoveredReplica;
+
+use crate::backup::collections::paged_id;
+use crate::transfer::spool::PageSpool;
 
 /// The size of each read.
 const PAGE: PageLimits = PageLimits::new(1_024, 1 << 20);
@@ -33,6 +37,7 @@ impl<'a> ReplicaRows<'a> {
         for entry in &replica.window {
             let changes = entry.changes().map(|it| RowChange {
                 key: it.key.clone(),
+                kind: it.kind,
                 value: it.value.cloned(),
                 expiration: it.expiry.map_or(it.expiration, Expiration::At),
             });
@@ -43,9 +48,22 @@ impl<'a> ReplicaRows<'a> {
 
     /// Applies changes on top of the stored rows.
     pub fn apply(&mut self, changes: impl IntoIterator<Item = RowChange>, revision: Revision) {
-        for RowChange { key, value, expiration } in changes {
-            self.newer.insert(key, value.map(|value| StoredValue { value, revision, expiration }));
+        for RowChange { key, value, expiration, kind } in changes {
+            self.newer
+                .insert(key, value.map(|value| StoredValue { value, revision, expiration, kind }));
         }
+    }
+
+    /// The pages of the collection with this header.
+    pub fn pages(&self, header: &Value) -> Result<PageSpool> {
+        let mut pages = PageSpool::default();
+        let Some(id) = paged_id(header) else { return Ok(pages) };
+        // The key of a page starts with the ID of its collection.
+        self.for_each(&postcard::to_extend(&id, PAGE_PREFIX.to_vec())?, |row| {
+            let Some(key) = PageKey::decode(&row.key) else { return Ok(()) };
+            Ok(pages.set(key.collection, key.page, Some(row.value))?)
+        })?;
+        Ok(pages)
     }
 
     /// Visits the rows with `prefix` in key order. Deadlines of format 1 appear as expirations.

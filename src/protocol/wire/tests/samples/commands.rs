@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::message::Update;
+use crate::row::ValueKind;
 
 fn update(key: &'static str, only: Only, action: Action) -> KeyUpdate {
     KeyUpdate { key: bytes(key), update: Update { only, action }, operand: bytes("operand") }
@@ -15,6 +16,7 @@ fn events() -> Vec<ChangeEvent> {
         age_ms: 300,
         ttl_ms,
         lease: None,
+        kind: ValueKind::String,
     };
     let value = || Some(bytes("value"));
     vec![event(value(), Some(30_000)), event(value(), None), event(None, None)]
@@ -103,7 +105,17 @@ pub(in crate::wire::tests) fn replies() -> Vec<(&'static str, Reply)> {
                 lease: None,
             },
         ),
-        ("reply.stat", Reply::Stat { position, revision, length: 5, ttl_ms: None, lease: None }),
+        (
+            "reply.stat",
+            Reply::Stat {
+                position,
+                revision,
+                length: 5,
+                ttl_ms: None,
+                lease: None,
+                kind: ValueKind::String,
+            },
+        ),
         ("reply.absent", Reply::Absent { position }),
         ("reply.written", Reply::committed(position, Written::Stored)),
         (
@@ -114,7 +126,15 @@ pub(in crate::wire::tests) fn replies() -> Vec<(&'static str, Reply)> {
         ("reply.records", Reply::Records { position, records: records() }),
         ("reply.mismatch", Reply::Mismatch { position, found: Some(revision) }),
         ("reply.rejected", Reply::Rejected { position, reason: Rejection::Overflow }),
-        ("reply.page", Reply::Page { position, records: records(), more: true }),
+        (
+            "reply.page",
+            Reply::Page {
+                position,
+                records: records().into_iter().map(Into::into).collect(),
+                more: true,
+                keys_only: false,
+            },
+        ),
         (
             "reply.changes",
             Reply::Changes {

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::*;
-use crate::row::{Expiration, LeaseId, Row, RowChange};
+use crate::row::{Expiration, LeaseId, Row, RowChange, ValueKind};
 use crate::types::RowsChange;
 
 const EXPIRATIONS: [Expiration; 3] = [
@@ -13,7 +13,12 @@ const EXPIRATIONS: [Expiration; 3] = [
 ];
 
 fn prepare() -> PeerMessage {
-    let put = |expiration| RowChange { key: bytes("key"), value: Some(bytes("value")), expiration };
+    let put = |expiration| RowChange {
+        key: bytes("key"),
+        value: Some(bytes("value")),
+        expiration,
+        kind: ValueKind::String,
+    };
     let rows = EXPIRATIONS.map(put).into_iter().chain([RowChange::delete(bytes("old"))]).collect();
     let outcome = Some(crate::message::Outcome::Committed { record: REVISION });
     let entry = |change| ReplicationLogEntry {
@@ -37,6 +42,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         value: bytes("value"),
         revision: REVISION,
         expiration,
+        kind: ValueKind::String,
     };
     let rows = || EXPIRATIONS.map(row).to_vec();
     let (set, run, read_at) = (SET, CopyRunId(2), Op(9));

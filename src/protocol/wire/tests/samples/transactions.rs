@@ -1,12 +1,15 @@
 //! The commands and replies of `FEATURE_FORMAT_2`. They have no old encoding.
 
 use super::*;
+use crate::collections::list::ListOperation;
+use crate::collections::raw::RawReply;
+use crate::collections::{KeyEvent, Operation, OperationReply};
 use crate::message::{
     Batch, BatchCommand, BatchRole, Condition, Decision, KeyMetadata, LeaseAction, LeaseCommand,
     LeaseInfo, LeaseKind, LeaseState, Outcome, Requirement, Resolution, ResolveCommand,
     SetRevision, Step, StepAction, StepResult, TransactionId, TransactionNonce, Update,
 };
-use crate::row::LeaseId;
+use crate::row::{LeaseId, ValueKind};
 
 const LEASE: LeaseId = LeaseId { set: SET, nonce: 77 };
 const ID: TransactionId =
@@ -46,7 +49,12 @@ fn requests() -> Vec<(&'static str, Request)> {
     };
     let commands = [
         ("command.get_for_update", Command::GetForUpdate { key: key() }),
+        (
+            "command.await_change",
+            Command::AwaitChange { key: key(), seen: Some(REVISION), timeout_ms: 500 },
+        ),
         ("command.batch", in_role(BatchRole::Standalone)),
+        ("command.batch.collections", collection_steps()),
         (
             "command.prepare",
             in_role(BatchRole::Prepare { id: ID, may_wait: true, timeout_ms: 500 }),
@@ -85,11 +93,32 @@ fn requests() -> Vec<(&'static str, Request)> {
     commands.map(|(name, command)| (name, request(command))).into()
 }
 
+fn collection_steps() -> Command {
+    let update = Update { only: Only::Present, action: Action::Delete };
+    let actions = [
+        StepAction::UpdateString { update, operand: bytes("x") },
+        StepAction::Collection(Operation::List(ListOperation::Len).encode()),
+        StepAction::Fetch,
+        StepAction::Pages(vec![1, 300]),
+        StepAction::Publish { is_sharded: true, message: bytes("m") },
+        StepAction::Describe(KeyEvent::RenameTo),
+    ];
+    let steps = actions.map(|action| Step { key: bytes("key"), action }).into();
+    let batch = Batch { conditions: Vec::new(), steps };
+    Command::Batch(Box::new(BatchCommand { batch, role: BatchRole::Standalone }))
+}
+
 fn replies() -> Vec<(&'static str, Reply)> {
     let (position, revision) = (POSITION, REVISION);
     let executed = |outcome| Reply::Executed { position, outcome };
-    let metadata =
-        KeyMetadata { revision: Some(revision), length: 1, ttl_ms: Some(9), lease: Some(LEASE) };
+    let metadata = KeyMetadata {
+        revision: Some(revision),
+        kind: Default::default(),
+        length: 1,
+        bytes: 1,
+        ttl_ms: Some(9),
+        lease: Some(LEASE),
+    };
     let results = vec![
         StepResult::Written(Written::Counter(-9)),
         StepResult::Unchanged,
@@ -99,6 +128,10 @@ fn replies() -> Vec<(&'static str, Reply)> {
         StepResult::Absent,
         StepResult::Found(bytes("v"), metadata),
         StepResult::Stat(metadata),
+        StepResult::WrongKind(metadata),
+        StepResult::Collection(OperationReply::Raw(RawReply::Appended).encode(), Some(revision)),
+        StepResult::Pages(vec![bytes("p")]),
+        StepResult::Corrupt,
     ];
     let lease = LeaseInfo {
         id: LEASE,
@@ -116,6 +149,7 @@ fn replies() -> Vec<(&'static str, Reply)> {
         age_ms: 0,
         ttl_ms: None,
         lease: Some(LEASE),
+        kind: ValueKind::String,
     };
     vec![
         ("reply.results", executed(Outcome::Results(results))),
@@ -134,6 +168,7 @@ fn replies() -> Vec<(&'static str, Reply)> {
         ("reply.too_many_steps", Reply::Refused(Refusal::TooManySteps { steps_max: 9 })),
         ("reply.format_not_finalized", Reply::Refused(Refusal::FormatNotFinalized)),
         ("reply.reserved_key", Reply::Refused(Refusal::ReservedKey)),
+        ("reply.wrong_kind", Reply::Refused(Refusal::WrongKind { kind: ValueKind::Stream })),
         ("reply.too_many_leases", Reply::Refused(Refusal::TooManyLeases { bytes_max: 9 })),
     ]
 }

@@ -9,11 +9,11 @@ use tandem_protocol::message::{
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, RowChange};
-use tandem_protocol::system::{Intent, LeaseRecord, ResidentRow};
+use tandem_protocol::system::{Intent, LeaseRecord, ResidentRow, is_notification};
 use tandem_protocol::types::Written;
 
 use super::{Evaluator, Mutation, NoLogEntryReason, UnchangedOutcome};
-use crate::replica::primary::task::{KeyState, TaskRow, TaskRows};
+use crate::replica::primary::task::{BatchProgress, KeyState, TaskRow, TaskRows};
 
 /// The steps of a batch may grow values by this many times its size limit in total. Steps that
 /// alternately delete and pad a value would otherwise block the worker.
@@ -43,18 +43,23 @@ impl Evaluator<'_> {
     }
 
     /// Runs as many steps of a read-only batch as fit in one reply.
-    fn read(&self, batch: &Batch, rows: &mut TaskRows) -> Result<Outcome, Refusal> {
+    fn read(&self, batch: &Batch, rows: &mut TaskRows) -> Result<Outcome, NoLogEntryReason> {
         if let Some(index) = self.failed_condition(batch, rows) {
             return Ok(Outcome::ConditionFailed { index });
         }
-        let (mut results, mut bytes) = (Vec::with_capacity(batch.steps.len()), 0);
+        let (mut results, mut progress) =
+            (Vec::with_capacity(batch.steps.len()), BatchProgress::default());
+        let bytes_max = self.ctx.policy.sizes.batch_bytes_max() as usize;
         for step in &batch.steps {
-            let result = self.step(step, rows.get(&step.key))?;
-            bytes += result.bytes();
-            if bytes > self.ctx.policy.sizes.batch_bytes_max() as usize && !results.is_empty() {
-                break;
+            match self.next_step(step, rows, &mut progress) {
+                Ok(_) if progress.bytes > bytes_max && !results.is_empty() => break,
+                Ok(StepResult::Collection(reply, _)) if reply.bytes() > bytes_max => {
+                    return Err(self.too_large().into());
+                }
+                Ok(result) => results.push(result),
+                Err(NoLogEntryReason::Refused(_)) if !results.is_empty() => break,
+                Err(reason) => return Err(reason),
             }
-            results.push(result);
         }
         Ok(Outcome::Results(results))
     }
@@ -64,13 +69,14 @@ impl Evaluator<'_> {
         &self,
         batch: &Batch,
         rows: &mut TaskRows,
-    ) -> Result<(Vec<RowChange>, Outcome), Refusal> {
+    ) -> Result<(Vec<RowChange>, Outcome), NoLogEntryReason> {
         if let Some(index) = self.failed_condition(batch, rows) {
             return Ok((Vec::new(), Outcome::ConditionFailed { index }));
         }
         let outcome = Outcome::Results(self.run_steps(batch, rows)?);
-        let mut changes = rows.changes();
+        let mut changes = changes_and_messages(batch, rows);
         changes.extend(self.note_attached_sets(batch));
+        changes.extend(self.note_first_page(rows));
         self.check_size(&changes, outcome.bytes())?;
         Ok((changes, outcome))
     }
@@ -90,18 +96,20 @@ impl Evaluator<'_> {
             return Err(UnchangedOutcome::Executed(Outcome::ConditionFailed { index }).into());
         }
         let outcome = Outcome::Results(self.run_steps(batch, rows)?);
-        let unchanged = rows.as_slice().iter().filter(|row| !row.is_changed());
+        let unchanged =
+            rows.as_slice().iter().filter(|row| !row.is_changed() && !is_notification(&row.key));
         let (timeout_min, timeout_max) =
             (INTENT_TIMEOUT_MIN.as_millis(), INTENT_TIMEOUT_MAX.as_millis());
         let intent = Intent {
             id,
             timeout_ms: timeout_ms.clamp(timeout_min as u32, timeout_max as u32),
             shared: unchanged.map(|row| row.key.clone()).collect(),
-            rows: rows.changes(),
+            rows: changes_and_messages(batch, rows),
         };
         // Renewals ignore shared locks, so a lease's record must not wait in the intent. Listing a
         // key set too many is harmless.
         let mut changes = self.note_attached_sets(batch);
+        changes.extend(self.note_first_page(rows));
         let shared_bytes: usize = intent.shared.iter().map(|key| key.len() + 4).sum();
         let other_bytes = shared_bytes + changes.iter().map(RowChange::bytes).sum::<usize>();
         self.check_size(&intent.rows, other_bytes + outcome.bytes())?;
@@ -140,9 +148,16 @@ impl Evaluator<'_> {
         let index = batch.conditions.iter().position(|condition| {
             let row = rows.get(&condition.key);
             match condition.requires {
+                Requirement::Key(_)
+                    if planted(Mutant::HeaderNotValidated)
+                        && row.collection_kind().is_some()
+                        && !batch.is_read_only() =>
+                {
+                    false
+                }
                 Requirement::Key(ref only) => !self.holds(only, row),
                 Requirement::Uncontended(ref only) => {
-                    self.turns.contains_key(&condition.key) || !self.holds(only, row)
+                    self.turns.is_taken(&condition.key) || !self.holds(only, row)
                 }
                 Requirement::Lease { nonce, .. } => !self.is_held(nonce, row),
             }
@@ -150,43 +165,85 @@ impl Evaluator<'_> {
         Some(index as u32)
     }
 
-    fn run_steps(&self, batch: &Batch, rows: &mut TaskRows) -> Result<Vec<StepResult>, Refusal> {
-        let bytes_max = self.ctx.policy.sizes.batch_bytes_max();
-        let (mut results, mut bytes) = (Vec::with_capacity(batch.steps.len()), 0);
-        for step in &batch.steps {
-            let row = rows.get(&step.key);
-            let old_length = row.length().unwrap_or(0);
-            let result = self.step(step, row)?;
-            bytes += result.bytes() + row.length().unwrap_or(0).saturating_sub(old_length);
-            if bytes > GROWTH_FACTOR_MAX * bytes_max as usize {
-                return Err(Refusal::TransactionTooLarge { bytes_max });
-            }
-            results.push(result);
-        }
-        Ok(results)
+    fn run_steps(
+        &self,
+        batch: &Batch,
+        rows: &mut TaskRows,
+    ) -> Result<Vec<StepResult>, NoLogEntryReason> {
+        let mut progress = BatchProgress::default();
+        batch.steps.iter().map(|step| self.next_step(step, rows, &mut progress)).collect()
     }
 
-    fn step(&self, step: &Step, row: &mut TaskRow) -> Result<StepResult, Refusal> {
+    /// Runs a step, and counts it against the limits of its batch. A step that stops for missing
+    /// pages has changed nothing.
+    pub(super) fn next_step(
+        &self,
+        step: &Step,
+        rows: &mut TaskRows,
+        progress: &mut BatchProgress,
+    ) -> Result<StepResult, NoLogEntryReason> {
+        if let StepAction::Publish { .. } = step.action {
+            progress.next_step += 1;
+            return Ok(StepResult::Unchanged);
+        }
+        let row = rows.get(&step.key);
+        let old_length = row.length().unwrap_or(0);
+        let result = self.step(step, row, progress)?;
+        progress.next_step += 1;
+        progress.bytes += result.bytes() + row.length().unwrap_or(0).saturating_sub(old_length);
+        if progress.bytes > GROWTH_FACTOR_MAX * self.ctx.policy.sizes.batch_bytes_max() as usize {
+            return Err(self.too_large().into());
+        }
+        Ok(result)
+    }
+
+    fn step(
+        &self,
+        step: &Step,
+        row: &mut TaskRow,
+        progress: &mut BatchProgress,
+    ) -> Result<StepResult, NoLogEntryReason> {
         Ok(match (&step.action, &row.state) {
-            (StepAction::Get | StepAction::Stat, None) => StepResult::Absent,
-            (StepAction::Get, Some(it)) => StepResult::Found(it.value.clone(), self.metadata(it)),
+            (action, Some(it)) if it.kind.is_collection() && action.needs_string() => {
+                StepResult::WrongKind(self.metadata(it))
+            }
+            (StepAction::Get | StepAction::Fetch | StepAction::Stat, None) => StepResult::Absent,
+            (StepAction::Get | StepAction::Fetch, Some(it)) => {
+                StepResult::Found(it.value.clone(), self.metadata(it))
+            }
             (StepAction::Stat, Some(it)) => StepResult::Stat(self.metadata(it)),
-            (StepAction::Update { update, operand }, _) => self.update(row, update, operand)?,
+            (
+                StepAction::Update { update, operand }
+                | StepAction::UpdateString { update, operand },
+                _,
+            ) => self.update(row, update, operand)?,
             (StepAction::PutWithLease { value, lease }, _) => {
                 self.check_space(row.length(), Some(value.len()))?;
                 row.put(value.clone(), Expiration::WithLease(*lease));
                 StepResult::Written(Written::Stored)
             }
+            (StepAction::Collection(operation), _) => self.collection(operation, row, progress)?,
+            (&StepAction::Describe(event), _) => {
+                row.describe(event);
+                StepResult::Unchanged
+            }
+            (StepAction::Publish { .. }, _) => unreachable!("a message has no key"),
+            (StepAction::Pages(numbers), _) => self.pages(numbers, row, *progress)?,
         })
     }
 
-    fn metadata(&self, state: &KeyState) -> KeyMetadata {
+    pub(super) fn metadata(&self, state: &KeyState) -> KeyMetadata {
         KeyMetadata {
             revision: state.revision,
-            length: state.length as u32,
             ttl_ms: self.leases.remaining_ttl_ms(state.expiration, self.ctx.ttl_time()),
             lease: state.expiration.lease(),
+            ..KeyMetadata::of(state.kind, &state.value, state.length)
         }
+    }
+
+    /// Ends blind puts in this key set, before the first page can be replaced (rule 54).
+    fn note_first_page(&self, rows: &TaskRows) -> Option<RowChange> {
+        (!self.page_tables.has_pages && rows.changes_pages()).then(|| ResidentRow::HasPages.put())
     }
 
     /// Adds the key sets to which the batch's transaction attaches keys to their leases' records.
@@ -213,12 +270,18 @@ impl Evaluator<'_> {
         changes: &[RowChange],
         other_bytes: usize,
     ) -> Result<(), Refusal> {
-        let bytes_max = self.ctx.policy.sizes.batch_bytes_max();
         let bytes = other_bytes + changes.iter().map(RowChange::bytes).sum::<usize>();
-        if bytes > bytes_max as usize {
-            Err(Refusal::TransactionTooLarge { bytes_max })
-        } else {
-            Ok(())
-        }
+        let fits = bytes <= self.ctx.policy.sizes.batch_bytes_max() as usize;
+        if fits { Ok(()) } else { Err(self.too_large()) }
     }
+
+    pub(super) fn too_large(&self) -> Refusal {
+        Refusal::TransactionTooLarge { bytes_max: self.ctx.policy.sizes.batch_bytes_max() }
+    }
+}
+
+fn changes_and_messages(batch: &Batch, rows: &TaskRows) -> Vec<RowChange> {
+    let mut changes = rows.changes();
+    changes.extend(batch.steps.iter().filter_map(Step::message_row));
+    changes
 }

@@ -1,5 +1,6 @@
 //! Deletes keys that have expired or whose lease was revoked, and stale index rows (rule 43).
 
+use tandem_protocol::collections::KeyEvent;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::RowChange;
 use tandem_protocol::system::IndexEntry;
@@ -37,6 +38,7 @@ pub fn clean(entries: &[IndexEntry], purpose: &IndexPurpose, rows: &mut TaskRows
         }
         if (is_valid || trusts_index) && *purpose != IndexPurpose::CollectGarbage {
             row.delete();
+            row.note((*purpose == IndexPurpose::Expire).then_some(KeyEvent::Expired));
         }
     }
     CleanedPage { stale: stale.len(), changes: [rows.changes(), stale].concat() }
@@ -50,6 +52,7 @@ impl Evaluator<'_> {
             return None;
         }
         row.delete();
+        row.note([KeyEvent::Expired]);
         Some(self.single_key_mutation(rows, Written::Deleted))
     }
 }

@@ -4,6 +4,7 @@
 //! the resulting rows, so followers never evaluate anything (rule 1).
 
 mod batch;
+mod collection;
 mod index;
 mod lease;
 mod single_key;
@@ -14,21 +15,23 @@ use std::collections::BTreeMap;
 
 use tandem_protocol::message::{BatchRole, Command, Outcome, Refusal, Rejection, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::row::RowChange;
+use tandem_protocol::row::{RowChange, ValueKind};
 use tandem_protocol::space::SpaceLevel;
-use tandem_protocol::system::IndexEntry;
-use tandem_protocol::system::ResidentRow;
-use tandem_protocol::time::Time;
+use tandem_protocol::system::{IndexEntry, PageKey, ResidentRow};
 use tandem_protocol::types::{
-    EntryChange, Key, Position, Record, Revision, RowsChange, ServerId, Written,
+    EntryChange, Key, Position, Record, Revision, RowsChange, ServerId, Value, Written,
 };
 
 use super::Primary;
 use super::leases::LeaseTable;
+use super::pages::PageTables;
 use super::read::FoundKey;
 use super::requests::{PointRead, QueuedRequest};
-use super::task::{IndexPurpose, Job, KeyUpkeep, Task, TaskRows};
+use super::task::{
+    BatchProgress, BatchRehearsal, IndexPurpose, Job, KeyUpkeep, Task, TaskPages, TaskRows,
+};
 use super::transactions::TransactionTable;
+use super::turns::KeyTurns;
 use super::write::WriteRequester;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
@@ -44,6 +47,11 @@ pub struct Mutation {
 enum NoLogEntryReason {
     Unchanged(UnchangedOutcome),
     Refused(Refusal),
+    /// A batch has stopped `at` a step that needs these pages.
+    MissingPages {
+        pages: Vec<PageKey>,
+        at: BatchProgress,
+    },
 }
 
 /// The outcome of a request that changes nothing. It depends on the values that were read.
@@ -59,6 +67,8 @@ pub enum UnchangedOutcome {
     /// A condition failed on a key with this revision.
     Mismatch(Option<Revision>),
     Rejected(Rejection),
+    /// The command needs a string, and the key has this type.
+    WrongKind(ValueKind),
     Executed(Outcome),
 }
 
@@ -68,8 +78,9 @@ struct Evaluator<'a> {
     ctx: &'a ReplicaContext<'a>,
     transactions: &'a TransactionTable,
     leases: &'a LeaseTable,
-    /// The keys on which a reader has the turn.
-    turns: &'a BTreeMap<Key, Time>,
+    page_tables: &'a PageTables,
+    loaded_pages: &'a BTreeMap<PageKey, Value>,
+    turns: &'a KeyTurns,
     /// The revision that the entry will get.
     revision: Revision,
     /// While a server is full, writes that add data are refused.
@@ -93,6 +104,7 @@ impl UnchangedOutcome {
             UnchangedOutcome::Records(records) => Reply::Records { position, records },
             UnchangedOutcome::Mismatch(found) => Reply::Mismatch { position, found },
             UnchangedOutcome::Rejected(reason) => Reply::Rejected { position, reason },
+            UnchangedOutcome::WrongKind(kind) => Reply::Refused(Refusal::WrongKind { kind }),
             UnchangedOutcome::Executed(outcome) => Reply::Executed { position, outcome },
         }
     }
@@ -108,6 +120,7 @@ impl UnchangedOutcome {
             UnchangedOutcome::Absent
             | UnchangedOutcome::NothingToWrite
             | UnchangedOutcome::Mismatch(_)
+            | UnchangedOutcome::WrongKind(_)
             | UnchangedOutcome::Rejected(_) => 0,
         }
     }
@@ -170,6 +183,8 @@ impl Primary {
             ctx,
             transactions: &self.transactions,
             leases: &self.leases,
+            page_tables: &self.pages,
+            loaded_pages: const { &BTreeMap::new() },
             turns: &self.requests.turns,
             revision: state.revision_at(self.next_op(state, ctx)),
             full_server: self.full_server(ctx),
@@ -183,9 +198,12 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         task: Task,
     ) {
-        let Task { job, mut rows } = task;
+        let Task { job, mut rows, pages } = task;
+        if state.records_key_events() && state.is_format_2(ctx) {
+            rows.record_events();
+        }
         let (mutation, requester) = match job {
-            Job::Request(queued) => return self.evaluate_request(state, ctx, queued, rows),
+            Job::Request(queued) => return self.evaluate_request(state, ctx, queued, rows, pages),
             Job::Upkeep(KeyUpkeep::Expire, _) => {
                 let mutation = self.evaluator(state, ctx).expire(&mut rows);
                 ctx.counters.transactions.expired_keys += u64::from(mutation.is_some());
@@ -238,13 +256,31 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         mut queued: QueuedRequest,
         mut rows: TaskRows,
+        pages: Option<Box<TaskPages>>,
     ) {
         // Another attempt of this write may have been logged while this one waited.
         if queued.request.command.is_write() && !self.check_write(state, ctx, &mut queued) {
             return;
         }
         let command = &queued.request.command;
-        match self.evaluator(state, ctx).command(command, &mut rows) {
+        let unchanged = rows.has_paged_collection().then(|| rows.clone());
+        let mut evaluator = self.evaluator(state, ctx);
+        if let Some(pages) = &pages {
+            evaluator.loaded_pages = &pages.loaded;
+        }
+        match evaluator.command(command, &mut rows) {
+            Err(NoLogEntryReason::MissingPages { pages: wanted, at }) => {
+                // Only a forged header can refer to pages that the batch has not written itself.
+                let Some(unchanged) = unchanged else {
+                    return ctx.refuse(queued.handle, Refusal::Malformed);
+                };
+                let (mut pages, loaded_rows) = (pages.unwrap_or_default(), rows.as_slice().len());
+                let has_steps = matches!(command, Command::Batch(it) if it.batch.steps.len() > 1);
+                pages.wanted = wanted;
+                pages.rehearsal = has_steps.then_some(BatchRehearsal { rows, progress: at });
+                let task = Task { job: Job::Request(queued), rows: unchanged, pages: Some(pages) };
+                self.latch_and_read(state, ctx, task, loaded_rows);
+            }
             Ok(mutation) => {
                 count_outcome(ctx, command, &mutation);
                 self.append(state, ctx, mutation, Some(WriteRequester::of(&queued)));
@@ -263,6 +299,31 @@ impl Primary {
                 self.reply_unchanged(state, ctx, queued, outcome, observed.unwrap_or_default());
             }
         }
+    }
+
+    /// Continues a task's rehearsal. Returns true if it has found further pages to read.
+    pub(super) fn rehearse(
+        &self,
+        state: &ReplicaState,
+        ctx: &ReplicaContext<'_>,
+        task: &mut Task,
+    ) -> bool {
+        let (Some(pages), Job::Request(queued)) = (task.pages.as_deref_mut(), &task.job) else {
+            return false;
+        };
+        let (Some(rehearsal), Command::Batch(command)) =
+            (&mut pages.rehearsal, &queued.request.command)
+        else {
+            return false;
+        };
+        let evaluator = Evaluator { loaded_pages: &pages.loaded, ..self.evaluator(state, ctx) };
+        let BatchRehearsal { rows, progress } = rehearsal;
+        let mut steps = command.batch.steps[progress.next_step..].iter();
+        match steps.try_for_each(|step| evaluator.next_step(step, rows, progress).map(drop)) {
+            Err(NoLogEntryReason::MissingPages { pages: wanted, .. }) => pages.wanted = wanted,
+            Ok(()) | Err(_) => pages.rehearsal = None,
+        }
+        pages.rehearsal.is_some()
     }
 
     /// A server that must store every write and is out of space, if there is one (rule 16).

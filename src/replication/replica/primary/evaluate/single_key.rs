@@ -1,7 +1,9 @@
 //! The writes that also exist at format 1: those of one key (rule 21), and transactions (rule 22).
 
+use tandem_protocol::collections::KeyEvent;
 use tandem_protocol::message::{
-    Action, Command, Expect, KeyUpdate, Only, Refusal, Rejection, StepResult, Update, UpdateOutcome,
+    Action, Command, Expect, KeyUpdate, Only, Refusal, Rejection, StepResult, Ttl, Update,
+    UpdateOutcome,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, RowChange};
@@ -45,13 +47,19 @@ impl Evaluator<'_> {
             }
             Command::Delete { .. } => delete(row),
             Command::Cas { expect, .. } | Command::CasWithTtl { expect, .. } => {
+                if expect.value().is_some() {
+                    require_string(row)?;
+                }
                 compare(expect, row)?;
                 match command.value() {
                     Some(value) => self.put(row, value, command.ttl_ms())?,
                     None => delete(row),
                 }
             }
-            Command::Incr { by, .. } => self.increment(row, *by)?,
+            Command::Incr { by, .. } => {
+                require_string(row)?;
+                self.increment(row, *by)?
+            }
             Command::Update(it) => {
                 self.update_or_fail(row, it)?.ok_or(UnchangedOutcome::NothingToWrite)?
             }
@@ -63,10 +71,10 @@ impl Evaluator<'_> {
     /// The entry for a change of one key. It has the compact form of format 1 where that suffices.
     pub(super) fn single_key_mutation(&self, rows: &TaskRows, written: Written) -> Mutation {
         let row = &rows.as_slice()[0];
-        if row.is_indexed() && self.state.is_format_2(self.ctx) {
+        if row.needs_rows_entry() && self.state.is_format_2(self.ctx) {
             return Mutation { written, ..Mutation::of_rows(rows.changes(), None) };
         }
-        let RowChange { key, value, expiration } = row.change();
+        let RowChange { key, value, expiration, .. } = row.change();
         let change = match (value, expiration.deadline()) {
             (Some(value), Some(deadline)) => EntryChange::Expiring(value, deadline),
             (Some(value), None) => EntryChange::Put(value),
@@ -84,6 +92,7 @@ impl Evaluator<'_> {
         self.check_space(row.length(), Some(value.len()))?;
         let deadline = ttl_ms.map(|ttl| Expiry(self.ctx.ttl_time().0.saturating_add(ttl)));
         row.put(value.clone(), deadline.map_or(Expiration::Never, Expiration::At));
+        row.note([KeyEvent::Set].into_iter().chain(deadline.map(|_| KeyEvent::Expire)));
         Ok(Written::Stored)
     }
 
@@ -99,6 +108,7 @@ impl Evaluator<'_> {
             self.check_space(None, Some(value.len()))?;
         }
         row.put(value, row.expiration());
+        row.note([KeyEvent::Increment]);
         Ok(Written::Counter(new))
     }
 
@@ -110,7 +120,9 @@ impl Evaluator<'_> {
                 && self.state.is_undeleted_since(&row.key, since)
                 || planted(Mutant::AbsentKeyUnchanged)
         };
+        let compares_header = matches!(only, Only::Value(_)) && row.collection_kind().is_some();
         only.holds(row.current())
+            && !compares_header
             && !matches!(*only, Only::AbsentSince(since) if !has_stayed_absent(since))
     }
 
@@ -150,6 +162,9 @@ impl Evaluator<'_> {
                         None => Expiration::Never,
                     };
                     match change.value() {
+                        Some(_) if matches!(update.action, Action::Expire(..)) => {
+                            row.set_expiration(expiration)
+                        }
                         Some(value) => row.put(value.clone(), expiration),
                         None => row.delete(),
                     }
@@ -167,6 +182,7 @@ impl Evaluator<'_> {
         if !(matches!(update.action, Action::Increment(_)) && old_length.is_some()) {
             self.check_space(old_length, row.length())?;
         }
+        row.note(events_of(&update.action).iter().copied());
         Ok(StepResult::Written(written))
     }
 
@@ -177,6 +193,9 @@ impl Evaluator<'_> {
         update: &KeyUpdate,
     ) -> Result<Option<Written>, NoLogEntryReason> {
         let bytes_max = self.ctx.policy.sizes.value_bytes_max;
+        if update.update.needs_string() {
+            require_string(row)?;
+        }
         match self.update(row, &update.update, &update.operand)? {
             StepResult::Written(written) => Ok(Some(written)),
             StepResult::Unmet => Err(mismatch(row).into()),
@@ -185,7 +204,11 @@ impl Evaluator<'_> {
             StepResult::Unchanged
             | StepResult::Absent
             | StepResult::Found(..)
-            | StepResult::Stat(_) => Ok(None),
+            | StepResult::Stat(_)
+            | StepResult::WrongKind(_)
+            | StepResult::Collection(..)
+            | StepResult::Pages(_)
+            | StepResult::Corrupt => Ok(None),
         }
     }
 
@@ -196,7 +219,7 @@ impl Evaluator<'_> {
         rows: &mut TaskRows,
     ) -> Result<Mutation, NoLogEntryReason> {
         let bytes_max = self.ctx.policy.sizes.value_bytes_max;
-        let (mut parts, mut bytes, mut is_indexed) = (Vec::new(), 0, false);
+        let (mut parts, mut bytes, mut needs_rows) = (Vec::new(), 0, false);
         for update in updates {
             let row = rows.get(&update.key);
             match self.update_or_fail(row, update) {
@@ -214,11 +237,11 @@ impl Evaluator<'_> {
             if bytes > bytes_max as usize {
                 return Err(Refusal::TransactionTooLarge { bytes_max }.into());
             }
-            is_indexed |= row.is_indexed();
-            let RowChange { key, value, expiration } = row.change();
+            needs_rows |= row.needs_rows_entry();
+            let RowChange { key, value, expiration, .. } = row.change();
             parts.push(TransactionChange { key, value, expiry: expiration.deadline() });
         }
-        if is_indexed && self.state.is_format_2(self.ctx) {
+        if needs_rows && self.state.is_format_2(self.ctx) {
             let changes = rows.changes();
             self.check_size(&changes, 0)?;
             return Ok(Mutation::of_rows(changes, None));
@@ -237,6 +260,27 @@ impl Evaluator<'_> {
         }
         Err(outcome.into())
     }
+}
+
+/// The events of an action that has changed its key (rule 56).
+fn events_of(action: &Action) -> &'static [KeyEvent] {
+    match action {
+        Action::Delete | Action::Put(Ttl::EXPIRED) | Action::Expire(Ttl::EXPIRED, _) => {
+            &[KeyEvent::Delete]
+        }
+        Action::Put(Ttl::Milliseconds(_)) => &[KeyEvent::Set, KeyEvent::Expire],
+        Action::Expire(Ttl::Endless, _) => &[KeyEvent::Persist],
+        Action::Expire(..) => &[KeyEvent::Expire],
+        Action::Append => &[KeyEvent::Append],
+        Action::Overwrite(_) => &[KeyEvent::SetRange],
+        Action::SetBit(..) => &[KeyEvent::SetBit],
+        Action::Increment(_) => &[KeyEvent::Increment],
+        _ => &[KeyEvent::Set],
+    }
+}
+
+fn require_string(row: &TaskRow) -> Result<(), UnchangedOutcome> {
+    row.collection_kind().map_or(Ok(()), |kind| Err(UnchangedOutcome::WrongKind(kind)))
 }
 
 fn delete(row: &mut TaskRow) -> Written {

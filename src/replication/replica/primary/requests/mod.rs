@@ -9,27 +9,27 @@
 //!
 //! Every request is in exactly one of these structures, so that it gets exactly one reply.
 
+mod key_polls;
 mod parked;
 mod primary_acks;
 mod queue;
 mod reads;
 mod uncommitted;
 
+pub use parked::ParkedRequests;
 pub use queue::{CommitWaiter, QueuedRequest, RequestQueueKind, ScanProgress};
 pub use reads::{PendingStoreRead, PointRead};
 
-use std::collections::BTreeMap;
-
 use tandem_protocol::message::Reply;
-use tandem_protocol::time::Time;
-use tandem_protocol::types::{Key, LinkId, Op, RequestHandle};
+use tandem_protocol::types::{LinkId, Op, RequestHandle};
 
-use self::parked::ParkedRequests;
+use self::key_polls::KeyPolls;
 use self::primary_acks::PendingPrimaryOnlyWrites;
 use self::queue::RequestQueue;
 use self::reads::PendingStoreReads;
 use self::uncommitted::UncommittedWrites;
 use super::task::Tasks;
+use super::turns::KeyTurns;
 use super::watch::WaitingWatches;
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
@@ -44,9 +44,8 @@ pub struct UnansweredRequests {
     pub blocked_scans: ParkedRequests<Op>,
     /// The long polls for a lease, by its nonce.
     pub lease_polls: ParkedRequests<u64>,
-    /// When the current turn on each key ends, and the reads that wait for the next (`turns`).
-    pub turns: BTreeMap<Key, Time>,
-    pub turn_waiters: ParkedRequests<Key>,
+    pub key_polls: KeyPolls,
+    pub turns: KeyTurns,
     pub uncommitted: UncommittedWrites,
     pub primary_acks: PendingPrimaryOnlyWrites,
     pub watches: WaitingWatches,
@@ -60,7 +59,8 @@ impl UnansweredRequests {
             && self.tasks.is_drained()
             && self.blocked_scans.is_empty()
             && self.lease_polls.is_empty()
-            && self.turn_waiters.is_empty()
+            && self.key_polls.is_empty()
+            && self.turns.waiters.is_empty()
             && !self.reads.has_client_reads()
     }
 
@@ -68,7 +68,7 @@ impl UnansweredRequests {
     pub fn extract(&mut self, predicate: impl Fn(&QueuedRequest) -> bool) -> Vec<RequestHandle> {
         let mut handles = self.tasks.extract(&predicate);
         handles.extend(self.blocked_scans.extract_handles(&predicate));
-        handles.extend(self.turn_waiters.extract_handles(&predicate));
+        handles.extend(self.turns.waiters.extract_handles(&predicate));
         handles.extend(self.queue.extract(&predicate).iter().map(|it| it.handle));
         handles
     }
@@ -77,6 +77,7 @@ impl UnansweredRequests {
     pub fn on_client_disconnected(&mut self, link: LinkId) {
         self.extract(|queued| queued.handle.link == link);
         self.lease_polls.extract(|_, queued| queued.handle.link == link);
+        self.key_polls.extract(|handle| handle.link == link);
         self.queue.on_client_disconnected(link);
         self.primary_acks.on_client_disconnected(link);
         self.watches.on_client_disconnected(link);
@@ -90,7 +91,8 @@ impl UnansweredRequests {
         handles.extend(self.tasks.into_handles());
         handles.extend(self.blocked_scans.extract_handles(|_| true));
         handles.extend(self.lease_polls.extract_handles(|_| true));
-        handles.extend(self.turn_waiters.extract_handles(|_| true));
+        handles.extend(self.key_polls.extract(|_| true));
+        handles.extend(self.turns.waiters.extract_handles(|_| true));
         let (queued, waiters) = self.queue.into_parts();
         for handle in handles.into_iter().chain(queued.map(|it| it.handle)) {
             state.redirect(ctx, handle);

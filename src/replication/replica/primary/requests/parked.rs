@@ -1,4 +1,4 @@
-//! Bounded FIFO queues of reads that wait for an event, by what they wait for.
+//! Bounded FIFO queues of requests that wait for an event, by what they wait for.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -6,7 +6,9 @@
 use std::collections::VecDeque;
 
 use tandem_protocol::limits::LARGE_BYTES;
-use tandem_protocol::message::{Command, KeyFootprint, Outcome, ReadConsistency, Refusal, Request};
+use tandem_protocol::message::{
+    BatchRole, Command, KeyFootprint, Outcome, ReadConsistency, Refusal, Request,
+};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{KeySet, LinkId, Op, RequestHandle};
 
@@ -80,6 +82,12 @@ impl QueuedRequest {
             deadline: ctx.now + ctx.timing.queue,
             scan: ScanProgress::New,
         }
+    }
+
+    /// Whether the request may wait for a lock or a turn without the risk of a deadlock.
+    pub fn may_wait(&self) -> bool {
+        !matches!(&self.request.command, Command::Batch(it)
+            if matches!(it.role, BatchRole::Prepare { may_wait: false, .. }))
     }
 
     /// An estimate of the memory that the request takes.

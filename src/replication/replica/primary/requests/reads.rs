@@ -2,8 +2,9 @@
 
 use std::collections::VecDeque;
 
+use tandem_protocol::system::PageKey;
 use tandem_protocol::time::Time;
-use tandem_protocol::types::{Key, Op, RequestHandle};
+use tandem_protocol::types::{Key, Op, RequestHandle, Revision};
 
 use super::queue::QueuedRequest;
 use crate::effect::ReadToken;
@@ -22,8 +23,14 @@ pub enum PendingStoreRead {
     Scan { queued: Box<QueuedRequest>, started_at: Op },
     /// The row with this index of a task.
     TaskRow { ticket: Ticket, row: usize },
+    /// A page of a collection, for a task.
+    TaskPage { ticket: Ticket },
+    /// The last page that this garbage row lists.
+    GarbagePage(Box<PageKey>),
     /// A page of a revoked lease's index rows.
     RevokedKeys { queued: Box<QueuedRequest> },
+    /// The key of a new long poll, which waits only if the key still has this revision.
+    PolledKey { seen: Option<Revision> },
     /// The next rows of the TTL index.
     DueRows,
     /// Index rows that may be stale.
@@ -75,6 +82,10 @@ impl PendingStoreReads {
         self.reads.remove(index).map(|(_, read)| read)
     }
 
+    pub fn has_garbage_read(&self) -> bool {
+        self.reads.iter().any(|(_, read)| matches!(read, PendingStoreRead::GarbagePage(_)))
+    }
+
     pub(super) fn has_client_reads(&self) -> bool {
         self.reads.iter().any(|(_, read)| read.handle().is_some())
     }
@@ -93,6 +104,9 @@ impl PendingStoreRead {
                 Some(queued.handle)
             }
             PendingStoreRead::TaskRow { .. }
+            | PendingStoreRead::TaskPage { .. }
+            | PendingStoreRead::GarbagePage(_)
+            | PendingStoreRead::PolledKey { .. }
             | PendingStoreRead::DueRows
             | PendingStoreRead::GarbageCandidates
             | PendingStoreRead::OrphanSearch

@@ -1,7 +1,7 @@
 //! The kinds of tasks, and the keys that each needs.
 
 use tandem_protocol::message::{
-    Action, Batch, BatchRole, Command, LeaseAction, Only, StepAction, Ttl, Update,
+    Action, Batch, BatchRole, Command, LeaseAction, Only, Step, StepAction, Ttl, Update,
 };
 use tandem_protocol::system::IndexEntry;
 use tandem_protocol::types::Key;
@@ -64,7 +64,7 @@ impl Job {
 
     /// Whether the job may wait for a lock without the risk of a deadlock.
     pub fn may_wait(&self) -> bool {
-        !matches!(self.role(), Some(BatchRole::Prepare { may_wait: false, .. }))
+        self.request().is_none_or(QueuedRequest::may_wait)
     }
 
     /// The job's keys, which are not loaded yet.
@@ -100,15 +100,24 @@ fn batch_rows(batch: &Batch) -> TaskRows {
     let conditions = batch.conditions.iter().map(|it| {
         (&it.key, if it.value().is_some() { KeyAccess::READ } else { KeyAccess::INSPECT })
     });
-    let steps = batch.steps.iter().map(|it| {
+    // A message locks the row key of its channel, and not the key with the same name (rule 56).
+    let messages = Vec::from_iter(batch.steps.iter().filter_map(Step::message_row));
+    let channels = messages.iter().map(|it| (&it.key, KeyAccess::PUBLISH));
+    let steps = batch.steps.iter().filter_map(|it| {
         let needs = match &it.action {
-            StepAction::Get => RowNeed::Value,
-            StepAction::Stat | StepAction::PutWithLease { .. } => RowNeed::Metadata,
+            StepAction::Publish { .. } => return None,
+            StepAction::Describe(_) => RowNeed::Nothing,
+            StepAction::Get | StepAction::Fetch => RowNeed::Value,
+            StepAction::Stat
+            | StepAction::PutWithLease { .. }
+            | StepAction::Collection(_)
+            | StepAction::Pages(_) => RowNeed::Metadata,
+            StepAction::UpdateString { update, .. } => update_need(update).max(RowNeed::Metadata),
             StepAction::Update { update, .. } => update_need(update),
         };
-        (&it.key, KeyAccess { is_exclusive: it.is_write(), needs })
+        Some((&it.key, KeyAccess { is_exclusive: it.is_write(), needs }))
     });
-    TaskRows::of(conditions.chain(steps))
+    TaskRows::of(conditions.chain(steps).chain(channels))
 }
 
 fn update_need(update: &Update) -> RowNeed {
@@ -132,7 +141,7 @@ mod tests {
     //! Goal: a batch reads a key unless it only overwrites it with plain puts.
     //! Method: batches on one key.
 
-    use tandem_protocol::message::{Condition, Step};
+    use tandem_protocol::message::Condition;
     use tandem_protocol::types::Value;
 
     use super::*;

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   submit --> wait for the keys --> latch them, and read them --> evaluate --> entry or reply
-//!                    ^                          | a key has expired
-//!                    +--- behind its expiry ----+
+//!                    ^                          |       ^               | pages are missing
+//!                    +--- a key has expired ----+       +---------------+
 //! ```
 //!
 //! Invariant: no key changes between a task's read and its evaluation, because the task's latches
@@ -12,10 +12,13 @@
 
 mod job;
 mod key_queues;
+mod loading;
+mod pages;
 mod rows;
 
 pub use job::{IndexPurpose, Job, KeyUpkeep};
 pub use key_queues::{KeyLocks, Ticket};
+pub use pages::{BatchProgress, BatchRehearsal, TaskPages};
 pub use rows::{KeyState, TaskRow, TaskRows};
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,31 +28,19 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{Key, RequestHandle};
 
 use self::key_queues::KeyQueues;
+use self::loading::LoadingTask;
 use super::Primary;
-use super::requests::{PendingStoreRead, QueuedRequest};
-use crate::effect::StoreRead;
+use super::requests::QueuedRequest;
 use crate::replica::ReplicaContext;
-use crate::replica::state::{ReplicaState, ValueIfPresent};
-
-/// The most store reads that one task has in flight.
-const READS_IN_FLIGHT_MAX: usize = 64;
+use crate::replica::state::ReplicaState;
 
 /// A job and its rows.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct Task {
     pub job: Job,
     pub rows: TaskRows,
-}
-
-/// A task that holds its latches.
-#[derive(Clone, Debug, Eq, PartialEq, Hash)]
-struct LoadingTask {
-    task: Task,
-    /// The rows below this index are loaded, or are being read.
-    next_row: usize,
-    reads_in_flight: usize,
-    /// The size of the values that were read and kept.
-    bytes: usize,
+    /// `None` unless an evaluation has stopped for missing pages.
+    pub pages: Option<Box<TaskPages>>,
 }
 
 /// Why a task cannot start. The order is that of severity.
@@ -73,7 +64,7 @@ pub struct Tasks {
 
 impl Task {
     fn new(job: Job) -> Task {
-        Task { rows: job.rows(), job }
+        Task { rows: job.rows(), job, pages: None }
     }
 
     fn bytes(&self) -> usize {
@@ -160,6 +151,9 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
         job: Job,
     ) {
+        if let Some(Command::Batch(command)) = job.request().map(|it| &it.request.command) {
+            self.requests.turns.on_batch(ctx.now, &command.batch);
+        }
         let task = Task::new(job);
         match self.obstacle(&task, self.requests.tasks.waiting.next_ticket()) {
             None => self.load(state, ctx, task),
@@ -222,6 +216,7 @@ impl Primary {
     /// ends with this.
     #[inline]
     pub(super) fn run_tasks(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
+        self.pass_turns(state, ctx);
         if self.requests.tasks.waiting.has_woken() {
             self.run_woken_tasks(state, ctx);
         }
@@ -253,8 +248,7 @@ impl Primary {
     /// Evaluates a task now if the window has all keys that it needs, and otherwise reads them
     /// first.
     fn load(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>, mut task: Task) {
-        // A full server accepts a put only if it adds no data.
-        if self.full_server(ctx).is_some() {
+        if self.puts_must_read(ctx) {
             task.rows.require_metadata();
         }
         if !(planted(Mutant::UncommittedIgnored) && task.job.role().is_some()) {
@@ -263,93 +257,7 @@ impl Primary {
         if task.rows.as_slice().iter().all(|row| !row.needs_read()) {
             return self.on_loaded(state, ctx, task);
         }
-        let Tasks { loading, latches, .. } = &mut self.requests.tasks;
-        for row in task.rows.as_slice() {
-            latches.acquire(&row.key, row.access.is_exclusive);
-        }
-        let ticket = loading.last_key_value().map_or(Ticket(0), |(last, _)| Ticket(last.0 + 1));
-        loading.insert(ticket, LoadingTask { task, next_row: 0, reads_in_flight: 0, bytes: 0 });
-        self.read_rows(state, ctx, ticket);
-    }
-
-    /// Reads the next rows of a task, or finishes it.
-    fn read_rows(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        ticket: Ticket,
-    ) {
-        let Tasks { loading: all, latches, waiting, .. } = &mut self.requests.tasks;
-        let Some(loading) = all.get_mut(&ticket) else { return };
-        let rows = loading.task.rows.as_slice();
-        let bytes_max = ctx.policy.sizes.batch_bytes_max();
-        let is_too_large =
-            loading.task.job.role().is_some() && loading.bytes > 2 * bytes_max as usize;
-        while loading.next_row < rows.len()
-            && loading.reads_in_flight < READS_IN_FLIGHT_MAX
-            && !is_too_large
-        {
-            let (row, key) = (loading.next_row, &rows[loading.next_row].key);
-            loading.next_row += 1;
-            if rows[row].needs_read() {
-                loading.reads_in_flight += 1;
-                let token =
-                    self.requests.reads.start(ctx, PendingStoreRead::TaskRow { ticket, row });
-                ctx.effect(StoreRead::Get { set: state.set, token, key: key.clone() });
-            }
-        }
-        if loading.reads_in_flight > 0 {
-            return;
-        }
-        let LoadingTask { task, next_row, bytes, .. } = all.remove(&ticket).expect("it is loading");
-        for row in task.rows.as_slice() {
-            latches.release(&row.key);
-            waiting.wake_key(&row.key);
-        }
-        if next_row == task.rows.as_slice().len() {
-            self.on_loaded(state, ctx, task);
-        } else if let Job::Request(queued) = task.job {
-            self.shorten_read(state, ctx, queued, next_row * bytes_max as usize / bytes);
-        }
-        self.try_hand_over(state, ctx);
-    }
-
-    /// The store has read one row of a task.
-    pub(super) fn on_row_read(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        ticket: Ticket,
-        row: usize,
-        found: ValueIfPresent,
-    ) {
-        let Some(loading) = self.requests.tasks.loading.get_mut(&ticket) else { return };
-        let row = loading.task.rows.at(row);
-        row.load(found, state.expiries.of(&row.key));
-        loading.bytes += row.state.as_ref().map_or(0, |it| it.value.len());
-        loading.reads_in_flight -= 1;
-        self.read_rows(state, ctx, ticket);
-    }
-
-    /// The values of a batch do not fit in memory. A read starts again with about `steps` steps,
-    /// and its coordinator asks for the others afterwards (rule 41).
-    fn shorten_read(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        mut queued: QueuedRequest,
-        steps: usize,
-    ) {
-        match &mut queued.request.command {
-            Command::Batch(it) if !it.is_write() && it.batch.steps.len() > 1 => {
-                it.batch.steps.truncate(steps.clamp(1, it.batch.steps.len() / 2));
-                self.submit(state, ctx, Job::Request(queued));
-            }
-            _ => {
-                let bytes_max = ctx.policy.sizes.batch_bytes_max();
-                ctx.refuse(queued.handle, Refusal::TransactionTooLarge { bytes_max });
-            }
-        }
+        self.latch_and_read(state, ctx, task, 0);
     }
 
     /// Evaluates a task. A request that has found expired keys starts again behind their expiry, so

@@ -1,10 +1,13 @@
 //! The rows that a task reads and changes: its working copy of a part of the key set.
 
+use tandem_protocol::collections::{CollectionChange, CollectionId, CollectionSummary, KeyEvent};
 use tandem_protocol::message::CurrentValue;
-use tandem_protocol::row::{Expiration, RowChange, StoredValue};
-use tandem_protocol::system::IndexEntry;
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::row::{Expiration, RowChange, StoredValue, ValueKind};
+use tandem_protocol::system::{IndexEntry, PageKey, is_notification, key_events_row};
 use tandem_protocol::types::{Expiry, Key, Op, Revision, Value};
 
+use super::pages::PageChanges;
 use crate::replica::state::{ReplicaState, ValueIfPresent};
 
 /// What a task needs of a key.
@@ -20,7 +23,7 @@ pub struct KeyAccess {
 pub enum RowNeed {
     /// Plain puts need no read, and can leave a stale index row (rule 43).
     Nothing,
-    /// The value is dropped once it is read, so that deleting many large values takes no memory.
+    /// A string is dropped once it is read, so that deleting many large values takes no memory.
     Metadata,
     Value,
 }
@@ -29,13 +32,15 @@ impl KeyAccess {
     pub const READ: KeyAccess = KeyAccess { is_exclusive: false, needs: RowNeed::Value };
     pub const UPDATE: KeyAccess = KeyAccess { is_exclusive: true, needs: RowNeed::Value };
     pub const INSPECT: KeyAccess = KeyAccess { is_exclusive: false, needs: RowNeed::Metadata };
+    pub const PUBLISH: KeyAccess = KeyAccess { is_exclusive: true, needs: RowNeed::Nothing };
     pub const REPLACE: KeyAccess = KeyAccess { is_exclusive: true, needs: RowNeed::Metadata };
 }
 
 /// The state of a key that exists.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct KeyState {
-    /// Empty if the task does not need it.
+    pub kind: ValueKind,
+    /// A string, which is empty if the task does not need it, or the header of a collection.
     pub value: Value,
     pub length: usize,
     /// `None` once the task has changed the key.
@@ -56,6 +61,9 @@ pub struct TaskRow {
     /// The expiration for which the key has an index row.
     indexed: Expiration,
     is_changed: bool,
+    pages: Option<Box<PageChanges>>,
+    /// The causes of the task's changes, if anybody may be watching them (rule 56).
+    events: Option<Vec<KeyEvent>>,
 }
 
 /// The rows of a task, with distinct keys in ascending order.
@@ -74,7 +82,16 @@ impl KeyState {
 impl TaskRow {
     fn new(key: Key, access: KeyAccess) -> TaskRow {
         let indexed = Expiration::Never;
-        TaskRow { key, access, state: None, uncommitted: None, indexed, is_changed: false }
+        TaskRow {
+            key,
+            access,
+            state: None,
+            uncommitted: None,
+            indexed,
+            is_changed: false,
+            pages: None,
+            events: None,
+        }
     }
 
     /// Whether the store must be read for this row.
@@ -85,9 +102,11 @@ impl TaskRow {
     /// Sets the newest state of the key. `deadline` is its entry in the TTL table of format 1.
     pub fn load(&mut self, found: ValueIfPresent, deadline: Option<Expiry>) {
         self.indexed = found.as_ref().map_or(Expiration::Never, |it| it.expiration);
-        self.state = found.map(|StoredValue { value, revision, expiration }| KeyState {
+        let keeps_string = self.access.needs == RowNeed::Value;
+        self.state = found.map(|StoredValue { value, revision, expiration, kind }| KeyState {
+            kind,
             length: value.len(),
-            value: if self.access.needs == RowNeed::Value { value } else { Value::new() },
+            value: if keeps_string || kind.is_collection() { value } else { Value::new() },
             revision: Some(revision),
             expiration: deadline.map_or(expiration, Expiration::At),
         });
@@ -99,8 +118,13 @@ impl TaskRow {
 
     /// Takes the state of a key that exists and is unchanged.
     pub fn take_stored(&mut self) -> ValueIfPresent {
-        let KeyState { value, revision, expiration, .. } = self.state.take()?;
-        Some(StoredValue { value, revision: revision?, expiration })
+        let KeyState { value, revision, expiration, kind, .. } = self.state.take()?;
+        Some(StoredValue { value, revision: revision?, expiration, kind })
+    }
+
+    /// The key's type, if it is a collection.
+    pub fn collection_kind(&self) -> Option<ValueKind> {
+        self.state.as_ref().map(|it| it.kind).filter(|it| it.is_collection())
     }
 
     pub fn length(&self) -> Option<usize> {
@@ -116,31 +140,105 @@ impl TaskRow {
         self.expiration().deadline().is_some_and(|deadline| deadline <= now)
     }
 
+    /// Replaces the key by a string.
     pub fn put(&mut self, value: Value, expiration: Expiration) {
-        assert!(self.access.is_exclusive, "a task changes only the keys that it holds exclusively");
-        self.state = Some(KeyState { length: value.len(), value, revision: None, expiration });
-        self.is_changed = true;
+        self.detach_pages();
+        self.store(Some((ValueKind::String, value)), expiration);
     }
 
     pub fn delete(&mut self) {
+        self.detach_pages();
+        self.store(None, Expiration::Never);
+    }
+
+    /// Changes only the expiration of an existing key.
+    pub fn set_expiration(&mut self, expiration: Expiration) {
+        if planted(Mutant::LivePagesDetached) {
+            self.detach_pages();
+        }
+        let stored = self.state.take().map(|it| (it.kind, it.value));
+        self.store(stored, expiration);
+    }
+
+    pub fn change_collection(&mut self, mut change: CollectionChange) {
+        self.store(change.header.take(), self.expiration());
+        if !change.pages.is_empty() || !change.detached.is_empty() {
+            self.pages.get_or_insert_default().apply(change);
+        }
+    }
+
+    fn store(&mut self, stored: Option<(ValueKind, Value)>, expiration: Expiration) {
         assert!(self.access.is_exclusive, "a task changes only the keys that it holds exclusively");
-        self.state = None;
+        self.state = stored.map(|(kind, value)| KeyState {
+            kind,
+            length: value.len(),
+            value,
+            revision: None,
+            expiration,
+        });
         self.is_changed = true;
+    }
+
+    /// Makes garbage of the pages of the key's collection, if it has any (rule 54).
+    fn detach_pages(&mut self) {
+        let header = self.state.as_ref().filter(|it| it.kind.is_collection());
+        if let Some(CollectionSummary { id: Some(id), subtrees, .. }) =
+            header.and_then(|it| CollectionSummary::of(&it.value))
+        {
+            self.pages.get_or_insert_default().detach(id, subtrees);
+        }
+    }
+
+    /// Whether the key is a collection that has had pages.
+    fn is_paged(&self) -> bool {
+        let header = self.state.as_ref().filter(|it| it.kind.is_collection());
+        header.is_some_and(|it| CollectionId::of(&it.value).is_some())
+    }
+
+    /// A page that the task has changed. A deleted page is empty.
+    pub fn changed_page(&self, key: &PageKey) -> Option<Value> {
+        self.pages.as_ref()?.get(key)
     }
 
     pub fn is_changed(&self) -> bool {
         self.is_changed
     }
 
-    /// Whether the key has or gets an index row.
-    pub fn is_indexed(&self) -> bool {
-        self.indexed != Expiration::Never || self.expiration() != Expiration::Never
+    /// Whether the change of the key needs more than the entries of format 1 can express.
+    pub fn needs_rows_entry(&self) -> bool {
+        self.indexed != Expiration::Never
+            || self.expiration() != Expiration::Never
+            || self.collection_kind().is_some()
+            || self.pages.is_some()
+            || self.notable_events().is_some()
+    }
+
+    /// Notes the causes of a change.
+    pub fn note(&mut self, events: impl IntoIterator<Item = KeyEvent>) {
+        if let Some(noted) = &mut self.events {
+            noted.extend(events);
+        }
+    }
+
+    /// Replaces the causes of the changes so far.
+    pub fn describe(&mut self, event: KeyEvent) {
+        if let Some(noted) = self.events.as_mut().filter(|_| self.is_changed) {
+            *noted = vec![event];
+        }
+    }
+
+    /// The events, unless the change implies them: a string was set, or the key was deleted.
+    fn notable_events(&self) -> Option<&[KeyEvent]> {
+        let events = self.events.as_deref()?;
+        let is_plain = matches!(events, [] | [KeyEvent::Set | KeyEvent::Delete]);
+        (!is_plain || self.collection_kind().is_some()).then_some(events)
     }
 
     /// The change of the key's own row.
     pub fn change(&self) -> RowChange {
         let value = self.state.as_ref().map(|it| it.value.clone());
-        RowChange { key: self.key.clone(), value, expiration: self.expiration() }
+        let kind = self.collection_kind().unwrap_or_default();
+        RowChange { key: self.key.clone(), value, expiration: self.expiration(), kind }
     }
 
     /// The changes that keep the indexes in step with the key's expiration (rules 43 and 45).
@@ -193,9 +291,14 @@ impl TaskRows {
 
     /// Makes the task read the keys that it only overwrites too.
     pub fn require_metadata(&mut self) {
-        for row in &mut self.0 {
+        for row in self.0.iter_mut().filter(|row| !is_notification(&row.key)) {
             row.access.needs = row.access.needs.max(RowNeed::Metadata);
         }
+    }
+
+    /// Makes the changes include their causes.
+    pub fn record_events(&mut self) {
+        self.0.iter_mut().for_each(|row| row.events = Some(Vec::new()));
     }
 
     /// Loads the keys that the window changes, in one pass over it.
@@ -225,10 +328,22 @@ impl TaskRows {
         self.0.iter().filter_map(|row| row.uncommitted).max()
     }
 
-    /// The changed rows and their index rows. A key that was created and deleted again by the task
-    /// counts as deleted, so that `Only::AbsentSince` notices it.
+    /// Whether an evaluation may stop for missing pages.
+    pub fn has_paged_collection(&self) -> bool {
+        self.0.iter().any(TaskRow::is_paged)
+    }
+
+    pub fn changes_pages(&self) -> bool {
+        self.0.iter().any(|row| row.pages.is_some())
+    }
+
+    /// The changed rows, their index rows and their pages. A key that was created and deleted again
+    /// by the task counts as deleted, so that `Only::AbsentSince` notices it.
     pub fn changes(&self) -> Vec<RowChange> {
         let changed = || self.0.iter().filter(|row| row.is_changed);
-        changed().map(TaskRow::change).chain(changed().flat_map(TaskRow::index_changes)).collect()
+        let pages = changed().flat_map(|row| row.pages.iter().flat_map(|it| it.changes()));
+        let indexes = changed().flat_map(TaskRow::index_changes);
+        let events = changed().filter_map(|it| Some(key_events_row(&it.key, it.notable_events()?)));
+        changed().map(TaskRow::change).chain(indexes).chain(pages).chain(events).collect()
     }
 }

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{SetRevision, TransactionNonce};
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Expiration;
 use tandem_protocol::row::LeaseId;
 use tandem_protocol::system::{IndexEntry, Intent};
@@ -80,7 +81,10 @@ impl TransactionTable {
     /// `bytes` is the size of the intent's row.
     pub fn add_intent(&mut self, intent: Intent, bytes: usize, now: Time) {
         intent.shared.iter().for_each(|key| self.locks.acquire(key, false));
-        intent.exclusive().for_each(|key| self.locks.acquire(key, true));
+        intent
+            .exclusive()
+            .chain(locked_channels(&intent))
+            .for_each(|key| self.locks.acquire(key, true));
         self.intents_bytes += bytes;
         let times_out = now + Span::from_millis(intent.timeout_ms.into());
         let prepared =
@@ -93,7 +97,7 @@ impl TransactionTable {
             return;
         };
         self.intents_bytes -= bytes;
-        for key in intent.shared.iter().chain(intent.exclusive()) {
+        for key in intent.shared.iter().chain(intent.exclusive()).chain(locked_channels(&intent)) {
             self.locks.release(key);
             on_unlocked(key);
         }
@@ -146,4 +150,8 @@ impl TransactionTable {
             *stats.blocked.entry(blocked.intent.id.record_set).or_default() += 1;
         }
     }
+}
+
+fn locked_channels(intent: &Intent) -> impl Iterator<Item = &Key> {
+    intent.channels().filter(|_| !planted(Mutant::MessageOvertakes))
 }

@@ -4,7 +4,7 @@ use tandem_protocol::message::{
     Command, Decision, Outcome, Resolution, SetRevision, TransactionNonce,
 };
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::system::{ResidentKey, ResidentRow};
+use tandem_protocol::system::{PageKey, ResidentKey, ResidentRow};
 use tandem_protocol::types::{RequestHandle, Revision};
 
 use super::QUERY_INTERVAL;
@@ -65,6 +65,9 @@ impl Primary {
         if let Some(revision) = record.filter(|_| !is_rejected) {
             let record = SetRevision { set: prepared.intent.id.record_set, revision };
             changes.clone_from(&prepared.intent.rows);
+            if planted(Mutant::PagesNotResolved) {
+                changes.retain(|row| PageKey::decode(&row.key).is_none());
+            }
             changes.push(ResidentRow::Dependencies(vec![record]).put());
         } else {
             ctx.counters.transactions.aborted_intents += 1;

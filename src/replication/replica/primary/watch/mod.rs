@@ -14,9 +14,14 @@ pub use backfill::WatchBackfillProgress;
 pub use waiting::WaitingWatches;
 
 use tandem_protocol::message::{Command, PeerMessage, Refusal, Reply};
-use tandem_protocol::system::is_system;
+use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::system::{
+    NOTIFICATION_PREFIX, NotificationKind, is_notification, is_system, remove_notifications,
+};
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{Key, LinkId, Position, ReplicationLogEntry, RequestHandle};
+use tandem_protocol::types::{
+    Key, LinkId, Op, Position, ReplicationLogEntry, RequestHandle, Value,
+};
 
 use self::waiting::WatchRequest;
 use super::Primary;
@@ -58,6 +63,9 @@ impl Primary {
         let handle = queued.handle;
         let is_first_watch = state.watch.is_none();
         state.retain_watch_history(ctx, RETENTION);
+        if let Some((NotificationKind::KeyEvents, _)) = NotificationKind::split(&prefix) {
+            state.record_key_events();
+        }
         if is_first_watch {
             self.renew_follower_retention(state, ctx);
         }
@@ -69,15 +77,14 @@ impl Primary {
             };
         };
         let bytes_max = bytes_max.clamp(1, ctx.limits.page_bytes_max) as usize;
-        let page = state
-            .watch_page(ctx, from.op, bytes_max, |key| is_watched(key, &prefix, has_system_rows))
+        let page = watched_page(state, ctx, from.op, bytes_max, &prefix, has_system_rows)
             .filter(|_| is_in_log(state, from));
         // A watch of all keys is also answered for no-op entries, so that it sees every position.
         let is_empty = |page: &&WatchPage| {
             page.events.is_empty() && (!prefix.is_empty() || page.through <= from.op)
         };
         let Some(&WatchPage { through, .. }) = page.as_ref().filter(is_empty) else {
-            return reply_with_page(state, ctx, handle, page);
+            return reply_with_page(state, ctx, handle, page, has_system_rows);
         };
         if self.requests.watches.count() >= WAITING_MAX {
             return ctx.refuse(handle, Refusal::Busy);
@@ -106,7 +113,11 @@ impl Primary {
         if watches.count() > 0 {
             for change in entry.changes().filter(|it| !is_system(it.key)) {
                 watches.on_change(change.key, entry.op);
+                if state.records_key_events() {
+                    watches.on_change(&NotificationKind::KeyEvents.row_key(change.key), entry.op);
+                }
             }
+            entry.notifications().for_each(|it| watches.on_change(it.key, entry.op));
             watches.on_entry(entry.op);
         }
         if watches.has_due() {
@@ -120,10 +131,9 @@ impl Primary {
         ctx: &mut ReplicaContext<'_>,
     ) {
         for (prefix, request) in self.requests.watches.take_due() {
-            let page = state.watch_page(ctx, request.after, request.bytes_max, |key| {
-                is_watched(key, &prefix, request.has_system_rows)
-            });
-            reply_with_page(state, ctx, request.handle, page);
+            let WatchRequest { handle, after, bytes_max, has_system_rows, .. } = request;
+            let page = watched_page(state, ctx, after, bytes_max, &prefix, has_system_rows);
+            reply_with_page(state, ctx, handle, page, has_system_rows);
         }
     }
 
@@ -176,8 +186,35 @@ impl Primary {
     }
 }
 
-fn is_watched(key: &[u8], prefix: &[u8], has_system_rows: bool) -> bool {
-    key.starts_with(prefix) && (has_system_rows || !is_system(key))
+/// The next page of a watch, or `None` if a part of it was evicted.
+fn watched_page(
+    state: &ReplicaState,
+    ctx: &ReplicaContext<'_>,
+    after: Op,
+    bytes_max: usize,
+    prefix: &[u8],
+    has_system_rows: bool,
+) -> Option<WatchPage> {
+    let Some((kind, name)) = NotificationKind::split(prefix) else {
+        let is_visible = |key: &[u8]| !is_system(key) || has_system_rows && !is_notification(key);
+        let mut page = state
+            .watch_page(ctx, after, bytes_max, |key| key.starts_with(prefix) && is_visible(key))?;
+        for event in &mut page.events {
+            event.value.iter_mut().for_each(|value| remove_notifications(&event.key, value));
+        }
+        return Some(page);
+    };
+    // A plain put or delete has no row of events, so the changes are delivered too (rule 56).
+    let is_change = |key: &[u8]| {
+        kind == NotificationKind::KeyEvents && key.starts_with(name) && !is_system(key)
+    };
+    let is_wanted = |key: &[u8]| {
+        key.starts_with(prefix)
+            || key == NOTIFICATION_PREFIX && !planted(Mutant::MessageEvictedSilently)
+            || is_change(key)
+    };
+    let page = state.watch_page(ctx, after, bytes_max, is_wanted)?;
+    page.events.iter().all(|it| it.key != NOTIFICATION_PREFIX).then_some(page)
 }
 
 /// Asks a follower to keep a history for as long as this primary does.
@@ -213,9 +250,15 @@ fn reply_with_page(
     ctx: &mut ReplicaContext<'_>,
     handle: RequestHandle,
     page: Option<WatchPage>,
+    has_system_rows: bool,
 ) {
     let reply = match page {
-        Some(WatchPage { events, through }) => {
+        Some(WatchPage { mut events, through }) => {
+            // A collection's header is meaningless without its pages.
+            for event in events.iter_mut().filter(|it| it.kind.is_collection() && !has_system_rows)
+            {
+                event.value = event.value.take().map(|_| Value::new());
+            }
             Reply::Events { position: state.position_at(through), events }
         }
         None => changes_forgotten(state.position()),

@@ -7,6 +7,7 @@
 //! client, and each application adds faults that hit only its own nodes. Those faults are not in
 //! the timeline, so they excuse no failure of the cluster.
 
+pub mod lists;
 mod lock;
 mod redis;
 mod settings;

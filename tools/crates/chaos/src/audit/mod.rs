@@ -185,6 +185,9 @@ pub fn audit(
         let failures = match restored {
             Ok(mut restored) => {
                 restored.retain(|key, _| is_audited(key));
+                // A watch delivers no elements, so only the existence of a list is compared.
+                let lists = restored.iter_mut().filter(|(key, _)| apps::lists::is_list(key));
+                lists.for_each(|(_, list)| list.value = "".into());
                 state::check(&log, &restored, time, tolerance)
             }
             Err(refusal) => vec![refusal],

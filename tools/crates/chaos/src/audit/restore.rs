@@ -11,6 +11,7 @@ use tandem_protocol::time::Time;
 use super::archiver::timestamp;
 use super::state::{Snapshot, StoredValue};
 use crate::Arguments;
+use crate::apps::lists;
 use crate::load::{may_have_ttl, value_name};
 
 /// The restored keys, or the error message of `admin restore`.
@@ -48,7 +49,7 @@ pub fn restore(
 async fn read_all(session: &Session) -> Result<Snapshot> {
     let mut state = Snapshot::new();
     let mut scan = session.scan("", ScanOptions::default());
-    while let Some(record) = scan.next().await? {
+    while let Some(record) = scan.next_key().await? {
         let key = Text::from(String::from_utf8_lossy(&record.key));
         let mut has_ttl = None;
         if may_have_ttl(&key) {
@@ -59,7 +60,11 @@ async fn read_all(session: &Session) -> Result<Snapshot> {
             }
             has_ttl = Some(current.expires_in.is_some());
         }
-        let value = Text::from(String::from_utf8_lossy(&value_name(&key, record.value)));
+        let value = if lists::is_list(&key) {
+            Text::from(lists::read(session, &key).await?)
+        } else {
+            Text::from(String::from_utf8_lossy(&value_name(&key, record.value)))
+        };
         state.insert(key, StoredValue { value, has_ttl });
     }
     Ok(state)

@@ -133,6 +133,12 @@ async fn follow(
             WatchEvent::Present { key, value, revision } => {
                 WatchRecord::Present(observe(&key, Some(value), revision))
             }
+            WatchEvent::CollectionChanged { key, revision, .. } => {
+                WatchRecord::Changed(observe(&key, Some(Bytes::new()), revision))
+            }
+            WatchEvent::CollectionPresent { key, revision, .. } => {
+                WatchRecord::Present(observe(&key, Some(Bytes::new()), revision))
+            }
             WatchEvent::Restarted => {
                 marked.clear();
                 WatchRecord::Restarted { received }

@@ -6,9 +6,11 @@
 
 use anyhow::Result;
 use bytes::Bytes;
-use tandem_client::{Answer, Operation, Session, block_on};
+use tandem_client::{Session, block_on};
 use tandem_history::{Answer as Read, Outcome, Reply, Request, Text};
+use tandem_protocol::message::{self, Command};
 use tandem_protocol::placement;
+use tandem_protocol::row::ScannedKey;
 use tandem_protocol::types::{KeySet, Position, Record};
 use tandem_sim::rng::Rng;
 
@@ -85,17 +87,22 @@ fn read(
         let invocation = shared.recorder.begin(shared.new_process(), &key, &Request::Get)?;
         invocations.push((key, invocation));
     }
-    let answer = block_on(session.begin(Operation::Scan {
+    // The released `Operation::Scan` fails at the applications' collections.
+    let answer = block_on(session.execute(Command::Scan {
         set: range.set,
         prefix: Bytes::copy_from_slice(range.prefix.as_bytes()),
         after: range.after.as_ref().map(|it| Bytes::copy_from_slice(it.as_bytes())),
         items_max,
         bytes_max: 1 << 20,
+        keys_only: false,
     }));
-    let page = match &answer {
-        Ok(Answer::Page { position, records, more }) => Some((*position, &records[..], *more)),
+    let page = match answer {
+        Ok(message::Reply::Page { position, records, more, .. }) => {
+            Some((position, Vec::from_iter(records.into_iter().map(ScannedKey::into_record)), more))
+        }
         _ => None,
     };
+    let page = page.as_ref().map(|(position, records, more)| (*position, &records[..], *more));
     if let Some((_, records, _)) = page {
         let wrote = |key: &[u8]| {
             shared.keys.was_used(range.set, key)

@@ -35,6 +35,9 @@ impl Workload {
         unique: u64,
         coordinates: bool,
     ) -> Option<Operation> {
+        if let Some(operation) = self.collection_operation(rng, unique, coordinates) {
+            return Some(operation);
+        }
         let features = self.features;
         let batch = if features.has(Feature::CrossShard) && rng.chance(self.batches_ppm) {
             if rng.chance(150_000) {
@@ -63,7 +66,11 @@ impl Workload {
     }
 
     /// A key of the set `only`, or of any. Most are hot keys: the first of the three lowest sets.
-    fn batch_key(&self, rng: &mut Rng, only: Option<KeySet>) -> Key {
+    pub(super) fn batch_key(&self, rng: &mut Rng, only: Option<KeySet>) -> Key {
+        if self.features.has(Feature::Collections) && rng.chance(30_000) {
+            let set = only.unwrap_or_else(|| self.any_set(rng));
+            return self.collection_key(rng, set).0;
+        }
         let is_hot = rng.chance(self.hot_ppm);
         let sets = if is_hot { self.key_sets.min(3) } else { self.key_sets };
         let set = only.unwrap_or_else(|| KeySet(rng.below(sets.into()) as u16));

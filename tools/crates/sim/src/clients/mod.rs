@@ -4,9 +4,12 @@
 //! primaries. It has the inputs and effects of a session, so one workload drives every kind of
 //! client.
 
+pub mod blocked;
+pub mod collections;
 mod format_2;
 pub mod operations;
 pub mod repeater;
+pub mod subscriber;
 pub mod transactions;
 pub mod watchers;
 pub mod workload;

@@ -143,6 +143,8 @@ impl World {
         if let Some(coordinator) = in_flight.coordinator {
             self.coordinator_call_ended(coordinator, outcome.clone());
         }
+        self.blocked_call_ended(operation, outcome);
+        self.subscriber_call_ended(operation, outcome);
         self.schedule_next_operation(client);
     }
 }

@@ -61,6 +61,7 @@ impl RepeatedCall {
             | Command::Watch { .. }
             | Command::Changes { .. }
             | Command::GetForUpdate { .. }
+            | Command::AwaitChange { .. }
             | Command::Resolve(_)
             | Command::FindLease { .. }
             | Command::LeaseKeys { .. }

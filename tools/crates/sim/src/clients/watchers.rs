@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{Command, Reply, Request};
+use tandem_protocol::row::ScannedKey;
 use tandem_protocol::session::{CallId, SessionCallOutcome, SessionInput};
 use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::{Key, KeySet, Record};
+use tandem_protocol::types::{Key, KeySet};
 use tandem_protocol::watch::{self, WatchPosition, WatchQueryId, WatchScope, WatchStart, Watcher};
 
 use crate::oracle::{Fact, OperationId, WatchStep};
@@ -57,7 +58,7 @@ enum WatchCall {
 struct Scan {
     unsent: Vec<(KeySet, Option<Key>)>,
     sets_left: usize,
-    records: Vec<Record>,
+    records: Vec<ScannedKey>,
 }
 
 impl WatchClient {
@@ -186,12 +187,14 @@ impl World {
 
     fn deliver(&mut self, client: ClientId, watcher: &Watcher, event: &watch::WatcherEvent) {
         let start = watcher.position().key_sets();
+        let listed;
         let (count, step) = match event {
             watch::WatcherEvent::Changed { change, .. } => {
                 (Count::WatchEvents, WatchStep::Changed(change))
             }
             watch::WatcherEvent::Present(record) => {
-                (Count::WatchListedKeys, WatchStep::Listed(record))
+                listed = record.clone().into_record();
+                (Count::WatchListedKeys, WatchStep::Listed(&listed))
             }
             watch::WatcherEvent::Restarted(_) => {
                 let is_ample = self.settings.limits.watch_history_bytes_max

@@ -3,7 +3,7 @@
 //! Few keys make operations conflict. Every value is unique, so a read identifies the write that it
 //! saw.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::message::{
     Action, Batch, Command, Expect, KeyUpdate, Lifetime, Only, Reply, Update, When,
@@ -15,6 +15,7 @@ use tandem_protocol::types::{Key, KeySet, Revision, Value};
 
 use crate::ClientId;
 use crate::clients::ClientMachine;
+use crate::clients::collections::FollowUp;
 use crate::clients::operations::OperationMode;
 use crate::clients::transactions::HostFaults;
 use crate::random::features::{Feature, Features};
@@ -30,6 +31,9 @@ pub enum Operation {
     Command(Command),
     /// A transaction on any keys, which needs a coordinator.
     Transaction(Batch),
+    /// A pop of the first of these queues to have an element, which runs in the sidecar.
+    BlockingPop(BTreeSet<Key>),
+    PollMessages(KeySet),
 }
 
 /// The rate and the mix of a client's operations.
@@ -60,6 +64,7 @@ pub struct Workload {
     pub revisions: BTreeMap<Key, Revision>,
     /// The leases that this client has asked for and not abandoned, with their name keys.
     pub leases: Vec<(LeaseId, Key)>,
+    pub follow_up: Option<FollowUp>,
     /// The next operation is already scheduled.
     pub is_scheduled: bool,
 }
@@ -174,8 +179,9 @@ impl Workload {
         }
     }
 
-    /// Remembers the revision in a reply, for a later `cas`.
+    /// Remembers the revision in a reply, for a later `cas`, and what the client should do next.
     pub(crate) fn remember(&mut self, operation: &Command, answer: &Reply) {
+        self.follow_up = FollowUp::of(operation, answer).or(self.follow_up.take());
         let revision = match *answer {
             Reply::Found { revision, .. } | Reply::Mismatch { found: Some(revision), .. } => {
                 revision
@@ -236,6 +242,8 @@ impl World {
                 || self.transactions.values().any(|it| it.client == client && it.batch == *batch)
         };
         match operation {
+            Operation::BlockingPop(keys) => self.block(keys, timeout),
+            Operation::PollMessages(set) => self.poll_messages(set),
             Operation::Transaction(batch) if is_in_flight(&batch) => {}
             Operation::Transaction(batch) => {
                 let faults = workload.host_faults;

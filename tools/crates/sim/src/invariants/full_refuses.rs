@@ -1,7 +1,8 @@
-//! A full primary admits no write that increases its data, and refuses no read or delete for lack
-//! of space.
+//! A full primary admits no write that increases its data, and refuses no read, delete or pop for
+//! lack of space.
 
 use tandem_protocol::message::{Command, Refusal, Reply};
+use tandem_protocol::row::length_of;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::Written;
 
@@ -18,7 +19,9 @@ impl Invariant for FullRefuses {
         match *fact {
             Fact::Admitted { process, set, entry, key, before } => {
                 let counts = before.is_some() && matches!(entry.written, Written::Counter(_));
-                let length = entry.change_of(key).and_then(|it| it.value).map(|it| it.len());
+                let length = entry
+                    .change_of(key)
+                    .and_then(|it| Some(length_of(it.kind, it.value?) as usize));
                 if length <= before || counts {
                     return Ok(());
                 }
@@ -28,7 +31,10 @@ impl Invariant for FullRefuses {
             Fact::Answered { process, set, request, answer } => {
                 let full = matches!(answer, Reply::Refused(Refusal::Full { .. }));
                 let operation = &request.command;
-                let grows = operation.is_write() && !matches!(operation, Command::Delete { .. });
+                let grows = match operation {
+                    Command::Batch(_) => operation.stores(),
+                    _ => operation.is_write() && !matches!(operation, Command::Delete { .. }),
+                };
                 if !full || grows {
                     return Ok(());
                 }

@@ -111,6 +111,8 @@ impl Invariant for Linearizable {
 
     fn check(&mut self, at: Time, fact: &Fact<'_>, truth: &GroundTruth) -> Result<(), String> {
         match *fact {
+            // `messages-once` checks a subscription, which may lag.
+            Fact::Invoked { command: Command::Watch { .. }, .. } => Ok(()),
             Fact::Invoked { operation, set, age_max, command, .. } => {
                 let after = self.highest_at(set, at, age_max);
                 let command = command.clone();

@@ -24,9 +24,12 @@ pub mod lease_lifecycle;
 pub mod leases_disjoint;
 pub mod linearizable;
 pub mod locks_hold;
+pub mod messages_once;
 pub mod monotonic;
 pub mod no_deadlock;
 pub mod one_primary;
+pub mod pages_owned;
+pub mod popped_once;
 pub mod quiescent;
 pub mod read_exclusion;
 pub mod refusals_hold;
@@ -146,8 +149,8 @@ impl Invariants {
     }
 }
 
-/// The invariants of transactions, TTLs and leases (rules 36 to 49). They check each commit, and
-/// the facts about clients.
+/// The invariants of transactions, TTLs, leases and collections (rules 36 to 56). They check each
+/// commit, and the facts about clients.
 #[derive(Clone, Debug, Default)]
 pub struct RowInvariants {
     atomic: atomic::Atomic,
@@ -156,7 +159,10 @@ pub struct RowInvariants {
     expires_on_time: expires_on_time::ExpiresOnTime,
     lease_lifecycle: lease_lifecycle::LeaseLifecycle,
     locks_hold: locks_hold::LocksHold,
+    messages_once: messages_once::MessagesOnce,
     no_deadlock: no_deadlock::NoDeadlock,
+    pages_owned: pages_owned::PagesOwned,
+    popped_once: popped_once::PoppedOnce,
     serializable: serializable::Serializable,
 }
 
@@ -173,7 +179,10 @@ impl RowInvariants {
         truth: &GroundTruth,
     ) -> Result<(), Violation> {
         check_either(&mut self.locks_hold, at, fact, commit, truth)?;
+        check_either(&mut self.pages_owned, at, fact, commit, truth)?;
+        check_either(&mut self.popped_once, at, fact, commit, truth)?;
         check_either(&mut self.atomic, at, fact, commit, truth)?;
+        check_either(&mut self.messages_once, at, fact, commit, truth)?;
         check_either(&mut self.commits_visible, at, fact, commit, truth)?;
         check_either(&mut self.expires_on_time, at, fact, commit, truth)?;
         check_either(&mut self.lease_lifecycle, at, fact, commit, truth)?;

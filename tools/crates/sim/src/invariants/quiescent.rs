@@ -1,7 +1,7 @@
 //! Liveness: once the cluster has healed and the clients have stopped, nothing is left half done.
 //!
-//! There is no intent, transaction record or revoked lease. No key or lease is past its deadline,
-//! no key belongs to a lease that does not exist, and nobody waits for a lock that is free.
+//! There is no intent, transaction record, revoked lease or garbage. No key or lease is past its
+//! deadline, no key belongs to a lease that does not exist, and nobody waits for a free lock.
 
 use tandem_protocol::message::LeaseState;
 use tandem_protocol::row::Expiration;
@@ -44,7 +44,8 @@ fn leftover(set: KeySet, now: Expiry, truth: &GroundTruth) -> Option<String> {
         });
         found.map(|it| format!("the key {it:?}"))
     };
-    intent.or_else(record).or_else(lease).or_else(key)
+    let garbage = || state.garbage.iter().next().map(|it| format!("the garbage {it:?}"));
+    intent.or_else(record).or_else(lease).or_else(key).or_else(garbage)
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 //! It knows nothing about how the coordinator splits a transaction, retries or merges results.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use tandem_protocol::coordinator::TransactionOutcome;
 use tandem_protocol::message::{Batch, Outcome};
@@ -15,6 +16,7 @@ use tandem_protocol::types::{Expiry, Key, KeySet, LossEpoch};
 
 use super::Invariant;
 use crate::oracle::commits::Commit;
+use crate::oracle::model::{CollectionModel, PageRows};
 use crate::oracle::semantics::are_same;
 use crate::oracle::semantics::batch::{Execution, condition_may, execute};
 use crate::oracle::state::{State, user_changes};
@@ -43,6 +45,8 @@ struct Transaction {
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 struct Snapshot {
     state: State,
+    /// The pages of the key set of each collection.
+    pages: BTreeMap<Key, Rc<PageRows>>,
     /// Keys that a committed transaction has changed, and that do not have that change yet.
     outdated: BTreeSet<Key>,
 }
@@ -108,6 +112,15 @@ impl Invariant for Serializable {
     }
 }
 
+impl Snapshot {
+    fn execute(&self, batch: &Batch) -> Execution {
+        execute(batch, &self.state, Expiry(0), |key| {
+            let row = self.state.keys.get(key)?;
+            CollectionModel::read(row.kind, &row.value, |page| self.pages[key].get(&page).cloned())
+        })
+    }
+}
+
 impl Transaction {
     fn has_lost_data(&self, truth: &GroundTruth) -> bool {
         self.sets.iter().any(|(&set, &loss_epoch)| truth.has_lost_since(set, loss_epoch))
@@ -132,6 +145,10 @@ impl Transaction {
             snapshot.outdated.extend(changes.map(|row| row.key.clone()));
             let rows = self.batch.keys().filter_map(|key| state.keys.get_key_value(key));
             snapshot.state.keys.extend(rows.map(|(key, row)| (key.clone(), row.clone())));
+            let is_collection =
+                |key: &&Key| state.keys.get(*key).is_some_and(|it| it.kind.is_collection());
+            let collections = self.batch.keys().filter(is_collection);
+            snapshot.pages.extend(collections.map(|key| (key.clone(), state.pages.clone())));
             if self.batch.conditions.iter().any(|it| it.uses_lease()) {
                 snapshot.state.leases.extend(state.leases.clone());
             }
@@ -142,12 +159,12 @@ impl Transaction {
     /// Checks that `commit` and the intents that it lists make exactly the transaction's changes.
     fn take_effect(&mut self, commit: &Commit, truth: &GroundTruth) -> Result<(), String> {
         let snapshot = self.snapshot(Some(commit), truth);
-        let execution = execute(&self.batch, &snapshot.state, Expiry(0));
-        let mut changes = commit.entry.changes.clone();
+        let execution = snapshot.execute(&self.batch);
+        let mut changes = commit.before.logical_changes(&commit.entry.data_rows());
         if let Some((nonce, intents)) = commit.entry.new_record() {
             for state in intents.iter().map(|it| truth.state(it.set)) {
-                changes
-                    .extend(state.intents.get(&nonce).into_iter().flat_map(user_changes).cloned());
+                let intent = state.intents.get(&nonce);
+                changes.extend(intent.into_iter().flat_map(|it| state.logical_changes(&it.rows)));
             }
         }
         let is_correct = self.conditions_hold(&snapshot)
@@ -170,12 +187,9 @@ impl Transaction {
     /// Notes the outcome, and returns whether it is correct.
     fn end(&mut self, outcome: &TransactionOutcome, interval: &[Snapshot]) -> bool {
         match outcome {
-            TransactionOutcome::Committed { results, .. } if self.batch.is_read_only() => {
-                interval.iter().any(|it| {
-                    self.conditions_hold(it)
-                        && execute(&self.batch, &it.state, Expiry(0)).has_results(results)
-                })
-            }
+            TransactionOutcome::Committed { results, .. } if self.batch.is_read_only() => interval
+                .iter()
+                .any(|it| self.conditions_hold(it) && it.execute(&self.batch).has_results(results)),
             TransactionOutcome::Committed { results, .. } => {
                 self.execution.as_ref().is_some_and(|it| it.has_results(results))
             }
@@ -225,7 +239,14 @@ mod tests {
         let read = |results| check(vec![Step::stat("a".into()), Step::stat("b".into())], results);
         let found = |op| {
             let revision = Some(revision(op));
-            StepResult::Stat(KeyMetadata { revision, length: 1, ttl_ms: None, lease: None })
+            StepResult::Stat(KeyMetadata {
+                revision,
+                kind: Default::default(),
+                length: 1,
+                bytes: 1,
+                ttl_ms: None,
+                lease: None,
+            })
         };
         assert_eq!(read(vec![StepResult::Absent, StepResult::Absent]), Ok(()));
         assert_eq!(read(vec![found(1), StepResult::Absent]), Ok(()));

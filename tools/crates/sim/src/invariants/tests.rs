@@ -2,10 +2,12 @@
 
 use std::rc::Rc;
 
+use tandem_protocol::collections::list::{ListEnd, ListOperation};
+use tandem_protocol::collections::{CollectionId, MemoryCollection, Operation};
 use tandem_protocol::message::{Command, Reply, Request};
 use tandem_protocol::message::{SetRevision, TransactionId, TransactionNonce};
 use tandem_protocol::row::{Expiration, RowChange};
-use tandem_protocol::system::{IndexEntry, Intent, ResidentKey, ResidentRow};
+use tandem_protocol::system::{IndexEntry, Intent, PageKey, ResidentKey, ResidentRow};
 use tandem_protocol::types::{
     Configuration, EntryChange, Epoch, Incarnation, Key, LossEpoch, Member, Op, Origin, Position,
     ReplicationLogEntry, RequestNumber, Revision, ServerId, SessionId, Value, Written,
@@ -103,6 +105,17 @@ pub fn row(key: &'static str, value: &'static str) -> RowChange {
 pub fn expiring(key: &'static str, expiration: Expiration) -> Vec<RowChange> {
     let index = IndexEntry { key: key.into(), expiration };
     vec![RowChange { expiration, ..row(key, "x") }, index.put()]
+}
+
+/// The header of a list with pages of four entries, followed by its pages.
+pub fn list_rows(key: &'static str, elements: impl Iterator<Item = u64>) -> Vec<RowChange> {
+    let elements = elements.map(|it| Value::from(it.to_string())).collect();
+    let mut list = MemoryCollection::with_page_entries(4);
+    list.execute(&Operation::List(ListOperation::push(ListEnd::Right, elements))).expect("a push");
+    let (kind, header) = list.header.expect("it has elements");
+    let name = |page| PageKey { collection: CollectionId::default(), page }.encode();
+    let pages = list.pages.into_iter().map(|(page, value)| RowChange::put(name(page), value));
+    [RowChange { kind, ..RowChange::put(key.into(), header) }].into_iter().chain(pages).collect()
 }
 
 /// An attempt whose record key set is 1.

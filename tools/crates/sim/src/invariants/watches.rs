@@ -9,13 +9,14 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::ChangeEvent;
-use tandem_protocol::row::StoredValue;
+use tandem_protocol::row::{RowChange, StoredValue};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Key, KeySet, Op, Position, Record, Revision, Value};
 use tandem_protocol::watch::WatchScope;
 
 use super::Invariant;
 use crate::ClientId;
+use crate::oracle::semantics::visible_value;
 use crate::oracle::{Fact, GroundTruth, WatchStep};
 
 #[derive(Clone, Debug, Default)]
@@ -48,6 +49,10 @@ struct Cursor {
 
 /// A change in the order of delivery.
 type Change<'a> = (Revision, &'a Key, Option<&'a Value>);
+
+fn delivered_value(row: &RowChange) -> Option<&Value> {
+    row.value.as_ref().map(|value| visible_value(row.kind, value))
+}
 
 impl Invariant for Watches {
     const NAME: &'static str = "watches";
@@ -112,7 +117,8 @@ impl Delivered {
         for (&set, position) in start {
             cursors.insert(set, Cursor { revision: position.revision(), key: None });
             for (key, row) in truth.state_at(set, position.revision()).keys {
-                let StoredValue { value, revision, .. } = row;
+                let StoredValue { value, revision, kind, .. } = row;
+                let value = visible_value(kind, &value).clone();
                 if lists && scope.contains(&key) {
                     unlisted.insert(key.clone(), (set, Record { key, value, revision }));
                 }
@@ -135,7 +141,10 @@ impl Delivered {
         let is_recovered = |&set: &KeySet| {
             let there = truth.committed_at(set, record.revision);
             self.is_lost(set, truth)
-                && there.and_then(|it| it.change_of(&record.key)) == Some(Some(&record.value))
+                && there
+                    .into_iter()
+                    .flat_map(|it| &it.changes)
+                    .any(|it| it.key == record.key && delivered_value(it) == Some(&record.value))
         };
         if expected.as_ref() == Some(record) || self.cursors.keys().any(is_recovered) {
             return Ok(());
@@ -177,7 +186,7 @@ impl Delivered {
         let whole = Op(cursor.revision.op.0 - u64::from(cursor.key.is_some()));
         let mut writes = truth.writes_after(set, Revision { op: whole, ..cursor.revision });
         writes.find_map(|(revision, write)| {
-            let changes = write.changes.iter().map(|it| (revision, &it.key, it.value.as_ref()));
+            let changes = write.changes.iter().map(|it| (revision, &it.key, delivered_value(it)));
             let is_new = |key| revision > cursor.revision || Some(key) > cursor.key.as_ref();
             changes.filter(|&(_, key, _)| self.scope.contains(key) && is_new(key)).min()
         })
@@ -193,12 +202,21 @@ mod tests {
     use super::super::tests::*;
     use super::*;
     use crate::Process;
+    use tandem_protocol::row::ValueKind;
 
     const SET: KeySet = KeySet(0);
 
     fn change(op: u64, key: &'static str, value: &'static str) -> ChangeEvent {
         let (key, value) = (Key::from(key), Some(Value::from(value)));
-        ChangeEvent { key, value, revision: revision(op), age_ms: 0, ttl_ms: None, lease: None }
+        ChangeEvent {
+            key,
+            value,
+            revision: revision(op),
+            age_ms: 0,
+            ttl_ms: None,
+            lease: None,
+            kind: ValueKind::String,
+        }
     }
 
     /// The watch starts with a listing at op `start`.

@@ -5,6 +5,7 @@
 
 pub mod commits;
 mod lineage;
+pub mod model;
 pub mod primary_only;
 mod probes;
 pub mod semantics;

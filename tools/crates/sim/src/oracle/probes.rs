@@ -8,6 +8,7 @@
 use std::rc::Rc;
 
 use tandem_protocol::message::{Action, Command, StepAction, Update};
+use tandem_protocol::row::length_of;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::system::is_system;
 use tandem_protocol::types::Key;
@@ -105,10 +106,13 @@ impl World {
                 // Resolutions and the grants of locks are exempt from the check for space.
                 let keys = entry.changes().map(|it| it.key).filter(|_| entry.origin.is_some());
                 for key in keys.filter(|it| !is_system(it)) {
-                    let length = match window.iter().rev().find_map(|it| it.change_of(key)) {
-                        Some(last) => last.value.map(|it| it.len()),
-                        None => running.engine.get(set, key).map(|it| it.value.len()),
+                    let old = match window.iter().rev().find_map(|it| it.change_of(key)) {
+                        Some(last) => last.value.cloned(),
+                        None => running.engine.get(set, key).map(|it| it.value),
                     };
+                    // A pop may enlarge a header, so collections are compared by their elements.
+                    let kind = entry.change_of(key).map(|it| it.kind).unwrap_or_default();
+                    let length = old.map(|it| length_of(kind, &it) as usize);
                     if length.is_none() || !increments(running, entry, key) {
                         found.push((running.number, set, entry.clone(), key.clone(), length));
                     }
@@ -161,8 +165,12 @@ fn increments(running: &ServerProcess, entry: &ReplicationLogEntry, key: &Key) -
     let mut requests = running.unanswered.values().chain(running.abandoned.values());
     match requests.find(|it| it.origin == entry.origin).map(|it| &it.command) {
         Some(Command::Batch(command)) => command.batch.steps.iter().any(|step| {
-            matches!(&step.action, StepAction::Update { update, .. } if is_increment(update))
-                && step.key == key
+            let (StepAction::Update { update, .. } | StepAction::UpdateString { update, .. }) =
+                &step.action
+            else {
+                return false;
+            };
+            is_increment(update) && step.key == key
         }),
         Some(command) => {
             command.updates().iter().any(|it| it.key == key && is_increment(&it.update))

@@ -4,14 +4,19 @@
 //! leases or indexes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
+use tandem_protocol::collections::{CollectionSummary, PageNumber, Subtree};
 use tandem_protocol::message::{LeaseState, Outcome, SetRevision, TransactionNonce};
 use tandem_protocol::row::{Expiration, LeaseId, RowChange, StoredValue};
-use tandem_protocol::system::{Intent, LeaseRecord, ResidentKey, ResidentRow, is_system};
+use tandem_protocol::system::{
+    Intent, LeaseRecord, NotificationKind, PageKey, ResidentKey, ResidentRow, is_system,
+};
 use tandem_protocol::types::{
     EntryChange, Expiry, Key, LogEntryId, ReplicationLogEntry, Revision, Value, Written,
 };
 
+use super::model::{CollectionModel, PageRows};
 use super::{WriteId, fingerprint, write_id};
 
 /// A committed entry.
@@ -23,6 +28,9 @@ pub struct Committed {
     pub changes: Vec<RowChange>,
     /// The changes of index rows.
     pub index: Vec<RowChange>,
+    pub pages: Vec<RowChange>,
+    /// The notification rows of published messages.
+    pub messages: Vec<RowChange>,
     /// The new resident rows; `None` for a delete.
     pub resident: Vec<(ResidentKey, Option<ResidentRow>)>,
     pub is_format_2: bool,
@@ -45,13 +53,20 @@ impl Committed {
     #[must_use]
     pub fn of(entry: &ReplicationLogEntry, clock: Option<Expiry>) -> Committed {
         let (mut changes, mut index, mut resident) = (Vec::new(), Vec::new(), Vec::new());
+        let mut pages = Vec::new();
         for change in entry.changes().filter(|_| !entry.is_no_op()) {
             let expiration = change.expiry.map_or(change.expiration, Expiration::At);
-            let row =
-                RowChange { key: change.key.clone(), value: change.value.cloned(), expiration };
+            let row = RowChange {
+                key: change.key.clone(),
+                value: change.value.cloned(),
+                expiration,
+                kind: change.kind,
+            };
             if let Some(key) = ResidentKey::decode(&row.key) {
                 let decode = |value| ResidentRow::decode(key, value).expect("a valid resident row");
                 resident.push((key, change.value.map(decode)));
+            } else if PageKey::decode(&row.key).is_some() {
+                pages.push(row);
             } else if is_system(&row.key) {
                 index.push(row);
             } else {
@@ -64,6 +79,8 @@ impl Committed {
             fingerprint: fingerprint(entry),
             changes,
             index,
+            pages,
+            messages: rows.iter().flat_map(|it| messages_of(&it.rows)).cloned().collect(),
             resident,
             is_format_2: rows.is_some(),
             written: entry.written,
@@ -77,6 +94,12 @@ impl Committed {
     #[must_use]
     pub fn change_of(&self, key: &Key) -> Option<Option<&Value>> {
         self.changes.iter().find(|it| it.key == key).map(|it| it.value.as_ref())
+    }
+
+    /// The changes of user keys and of pages.
+    #[must_use]
+    pub fn data_rows(&self) -> Vec<RowChange> {
+        [&self.changes[..], &self.pages].concat()
     }
 
     fn new_rows(&self) -> impl Iterator<Item = &ResidentRow> {
@@ -139,6 +162,17 @@ pub fn user_changes(intent: &Intent) -> impl Iterator<Item = &RowChange> {
     intent.rows.iter().filter(|row| !is_system(&row.key))
 }
 
+/// The published messages among the rows of an entry or an intent.
+pub fn messages_of(rows: &[RowChange]) -> impl Iterator<Item = &RowChange> {
+    rows.iter().filter(|it| {
+        matches!(NotificationKind::split(&it.key), Some((NotificationKind::Message, _)))
+    })
+}
+
+fn page_changes(rows: &[RowChange]) -> impl Iterator<Item = (PageKey, Option<&Value>)> {
+    rows.iter().filter_map(|row| Some((PageKey::decode(&row.key)?, row.value.as_ref())))
+}
+
 /// All rows of one key set.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct State {
@@ -148,15 +182,20 @@ pub struct State {
     pub intents: BTreeMap<TransactionNonce, Intent>,
     pub records: BTreeMap<TransactionNonce, Vec<SetRevision>>,
     pub leases: BTreeMap<u64, LeaseRecord>,
+    pub pages: Rc<PageRows>,
+    /// The subtrees of each garbage row.
+    pub garbage: BTreeMap<PageKey, Vec<Subtree>>,
     pub abort_watermark: Revision,
     pub is_format_2: bool,
 }
 
 impl State {
     pub fn apply(&mut self, revision: Revision, entry: &Committed) {
-        for RowChange { key, value, expiration } in entry.changes.iter().cloned() {
+        for RowChange { key, value, expiration, kind } in entry.changes.iter().cloned() {
             match value {
-                Some(value) => self.keys.insert(key, StoredValue { value, revision, expiration }),
+                Some(value) => {
+                    self.keys.insert(key, StoredValue { value, revision, expiration, kind })
+                }
                 None => self.keys.remove(&key),
             };
         }
@@ -164,6 +203,12 @@ impl State {
             match row.value {
                 Some(_) => self.index.insert(row.key.clone()),
                 None => self.index.remove(&row.key),
+            };
+        }
+        for (page, value) in page_changes(&entry.pages) {
+            match value {
+                Some(value) => Rc::make_mut(&mut self.pages).insert(page, value.clone()),
+                None => Rc::make_mut(&mut self.pages).remove(&page),
             };
         }
         for (key, row) in &entry.resident {
@@ -182,6 +227,8 @@ impl State {
             ResidentRow::Intent(intent) => drop(self.intents.insert(intent.id.nonce, intent)),
             ResidentRow::Record { nonce, intents } => drop(self.records.insert(nonce, intents)),
             ResidentRow::Lease { nonce, record } => drop(self.leases.insert(nonce, record)),
+            ResidentRow::HasPages => {}
+            ResidentRow::Garbage(it) => drop(self.garbage.insert(it.name, it.subtrees)),
         }
     }
 
@@ -193,7 +240,49 @@ impl State {
             ResidentKey::Intent(nonce) => drop(self.intents.remove(&nonce)),
             ResidentKey::Record(nonce) => drop(self.records.remove(&nonce)),
             ResidentKey::Lease(nonce) => drop(self.leases.remove(&nonce)),
+            ResidentKey::HasPages => {}
+            ResidentKey::Garbage(name) => drop(self.garbage.remove(&name)),
         }
+    }
+
+    /// The elements of `key`, if it is an intact collection.
+    #[must_use]
+    pub fn collection(&self, key: &Key) -> Option<CollectionModel> {
+        let row = self.keys.get(key)?;
+        CollectionModel::read(row.kind, &row.value, |page| self.pages.get(&page).cloned())
+    }
+
+    /// The pages that the header of `key` refers to, directly or not.
+    #[must_use]
+    pub fn pages_of(&self, key: &Key) -> BTreeMap<PageNumber, Value> {
+        let header = self.keys.get(key).filter(|it| it.kind.is_collection());
+        let mut pages = BTreeMap::new();
+        if let Some(CollectionSummary { id: Some(collection), mut subtrees, .. }) =
+            header.and_then(|it| CollectionSummary::of(&it.value))
+        {
+            while let Some(Subtree { page, .. }) = subtrees.pop() {
+                let value = self.pages.get(&PageKey { collection, page });
+                subtrees.extend(value.into_iter().flat_map(Subtree::below));
+                pages.extend(value.map(|it| (page, it.clone())));
+            }
+        }
+        pages
+    }
+
+    /// The changes of user keys among `rows`, which apply to this state. Each header is replaced by
+    /// the value of its model, so that the result does not depend on pages.
+    #[must_use]
+    pub fn logical_changes(&self, rows: &[RowChange]) -> Vec<RowChange> {
+        let changed: BTreeMap<_, _> = page_changes(rows).collect();
+        let page = |key| changed.get(&key).copied().unwrap_or(self.pages.get(&key)).cloned();
+        let logical = |mut row: RowChange| {
+            if let Some(header) = row.value.as_mut().filter(|_| row.kind.is_collection()) {
+                let model = CollectionModel::read(row.kind, header, page);
+                *header = model.and_then(|it| it.to_value()).unwrap_or("corrupt".into());
+            }
+            row
+        };
+        rows.iter().filter(|it| !is_system(&it.key)).cloned().map(logical).collect()
     }
 
     /// The intents whose locks conflict with an exclusive or a shared lock on `key`.

@@ -48,6 +48,7 @@ impl RandomDriver<'_> {
             features: self.features,
             revisions: BTreeMap::new(),
             leases: Vec::new(),
+            follow_up: None,
             is_scheduled: false,
         };
         // Only sessions coordinate transactions, so those need more of them.
@@ -65,6 +66,10 @@ impl RandomDriver<'_> {
         }
         if self.features.has(Feature::Watches) {
             (0..self.rng.between(1, 3)).for_each(|_| self.add_random_watcher());
+        }
+        if self.features.has(Feature::Collections) {
+            self.world.add_sidecar();
+            self.world.add_subscriber();
         }
         self.grant_operations(2);
     }

@@ -9,6 +9,10 @@ use std::str::FromStr;
 
 use crate::rng::Rng;
 
+/// Lower seeds never draw `Feature::Collections`. The recorded runs of most planted bugs are among
+/// them, and are faster without it.
+pub const FIRST_COLLECTION_SEED: u64 = 550;
+
 /// Something that a random world may contain in addition to reads, writes and the basic faults.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub enum Feature {
@@ -52,10 +56,12 @@ pub enum Feature {
     Locks,
     /// Some store reads are slow, and complete out of order.
     SlowReads,
+    /// Clients use lists, hashes, sorted sets and streams, block on queues, and publish messages.
+    Collections,
 }
 
 impl Feature {
-    pub const ALL: [Feature; 20] = [
+    pub const ALL: [Feature; 21] = [
         Feature::Watches,
         Feature::Updates,
         Feature::Transactions,
@@ -76,6 +82,7 @@ impl Feature {
         Feature::Leases,
         Feature::Locks,
         Feature::SlowReads,
+        Feature::Collections,
     ];
 
     /// The name on the command line and in trace files.
@@ -102,6 +109,7 @@ impl Feature {
             Feature::Leases => "leases",
             Feature::Locks => "locks",
             Feature::SlowReads => "slow-reads",
+            Feature::Collections => "collections",
         }
     }
 }
@@ -131,16 +139,16 @@ impl Features {
     /// The subset that needs format 2.
     #[must_use]
     pub fn of_format_2(self) -> Features {
-        self.iter()
-            .filter(|it| matches!(it, Feature::CrossShard | Feature::Leases | Feature::Locks))
-            .collect()
+        use Feature::{Collections, CrossShard, Leases, Locks};
+        self.iter().filter(|it| matches!(it, CrossShard | Leases | Locks | Collections)).collect()
     }
 
-    pub(crate) fn draw(rng: &mut Rng) -> Features {
+    pub(crate) fn draw(seed: u64, rng: &mut Rng) -> Features {
         let share = [100_000, 500_000, 500_000, 900_000][rng.below(4) as usize];
         // Images force durable servers, and worlds with the in-memory engine need their share.
         let share_of = |feature| if feature == Feature::Images { share / 2 } else { share };
-        Feature::ALL.into_iter().filter(|it| rng.chance(share_of(*it))).collect()
+        let may_draw = |it: &Feature| *it != Feature::Collections || seed >= FIRST_COLLECTION_SEED;
+        Feature::ALL.into_iter().filter(may_draw).filter(|it| rng.chance(share_of(*it))).collect()
     }
 }
 
@@ -202,7 +210,8 @@ mod tests {
     #[test]
     fn every_pair_is_drawn_together_and_apart() {
         let mut rng = Rng::new(1);
-        let drawn: Vec<Features> = (0..200).map(|_| Features::draw(&mut rng)).collect();
+        let drawn: Vec<Features> =
+            (0..200).map(|_| Features::draw(FIRST_COLLECTION_SEED, &mut rng)).collect();
         for one in Feature::ALL {
             for other in Feature::ALL.into_iter().filter(|it| *it != one) {
                 assert!(drawn.iter().any(|it| it.has(one) && it.has(other)));

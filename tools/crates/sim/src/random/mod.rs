@@ -26,6 +26,7 @@ mod raises;
 mod settings;
 mod space;
 mod standbys;
+mod wake_ups;
 
 use std::fmt;
 
@@ -134,7 +135,7 @@ pub fn simulate_with(
     observe: &mut dyn FnMut(&mut World),
 ) -> SimulationReport {
     let mut rng = Rng::new(seed);
-    let features = Features::draw(&mut rng).without(options.without) | options.with;
+    let features = Features::draw(seed, &mut rng).without(options.without) | options.with;
     let has = |feature| features.has(feature);
     let mut settings = draw_settings(&mut rng, features);
     settings.durable |= options.power_cuts > 0;
@@ -225,6 +226,7 @@ impl RandomDriver<'_> {
         self.check_stability();
         self.await_settings();
         self.await_quiescence();
+        self.check_wake_ups();
         self.access_every_key();
         self.await_watches();
         self.world.digest_replicas();

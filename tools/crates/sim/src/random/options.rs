@@ -146,6 +146,8 @@ fn draw_limits(rng: &mut Rng, features: Features) -> ServerLimits {
         outcomes_bytes_max: one_of(rng, [usual.outcomes_bytes_max, usual.outcomes_bytes_max, 1]),
         leases_bytes_max: one_of(rng, [usual.leases_bytes_max, usual.leases_bytes_max, 2_000]),
         index_page_rows_max: one_of(rng, [usual.index_page_rows_max, 1, 2]),
+        // Few elements then make a deep tree.
+        collection_page_entries_max: 4,
         ..usual
     }
 }

@@ -103,6 +103,19 @@ counts! {
     GrantsToWaiters "grants_to_waiters";
     /// Random cuts that had to be moved to become consistent.
     CutsMoved "cuts_moved";
+    /// Headers of collections that committed.
+    CollectionWrites "collection_writes";
+    /// Intents that contained pages.
+    IntentsWithPages "intents_with_pages";
+    /// Collections with pages that a string replaced, or that expired or ended with their lease.
+    OverwrittenCollections "overwritten_collections";
+    ExpiredCollections "expired_collections";
+    /// Entries that deleted the pages of a garbage row.
+    GarbageDeletions "garbage_deletions";
+    OpeningsWithGarbage "openings_with_garbage";
+    /// Blocking pops that got an element.
+    BlockingPops "blocking_pops";
+    DeliveredMessages "delivered_messages";
 }
 
 /// A value for each counter.

@@ -184,7 +184,7 @@ impl Coverage {
 }
 
 /// The milestones that a suite of runs must reach.
-pub const MILESTONES: [&str; 38] = [
+pub const MILESTONES: [&str; 39] = [
     "opened",
     "paused",
     "resigned",
@@ -223,6 +223,7 @@ pub const MILESTONES: [&str; 38] = [
     "resolved",
     "watermark raised",
     "lease ended",
+    "pages detached",
 ];
 
 impl fmt::Display for Coverage {

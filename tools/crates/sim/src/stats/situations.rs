@@ -2,7 +2,8 @@
 //! at which the driver may inject a fault.
 
 use tandem_protocol::message::{Command, LeaseAction, LeaseState, Outcome, Reply};
-use tandem_protocol::row::Expiration;
+use tandem_protocol::row::{Expiration, RowChange};
+use tandem_protocol::system::PageKey;
 
 use super::counts::Count;
 use super::coverage::Milestone;
@@ -17,6 +18,7 @@ impl World {
         match (*fact, commit) {
             (Fact::Applied { process, .. }, Some(commit)) if commit.entry.is_format_2 => {
                 self.count_commit(commit);
+                self.count_collections(commit);
                 if let Some(name) = milestone(commit).filter(|_| self.fault_state.is_some()) {
                     let server = Node::Server(self.truth.servers[&process]);
                     self.milestones.push(Milestone::at(name, &[server]));
@@ -26,6 +28,7 @@ impl World {
                 let state = self.truth.state(set);
                 self.counts.add(Count::OpeningsWithIntents, (!state.intents.is_empty()).into());
                 self.counts.add(Count::OpeningsWithLeases, (!state.leases.is_empty()).into());
+                self.counts.add(Count::OpeningsWithGarbage, (!state.garbage.is_empty()).into());
             }
             (Fact::Received { set, command }, _) => {
                 let state = self.truth.state(set);
@@ -39,6 +42,24 @@ impl World {
             }
             _ => {}
         }
+    }
+
+    fn count_collections(&mut self, commit: &Commit) {
+        let Commit { entry, before, after, .. } = commit;
+        let has_pages = |row: &&RowChange| !before.pages_of(&row.key).is_empty();
+        let headers = entry.changes.iter().filter(|it| it.kind.is_collection());
+        let strings =
+            entry.changes.iter().filter(|it| it.value.is_some() && !it.kind.is_collection());
+        let expired = commit.own_changes().filter(|it| it.value.is_none());
+        let prepared = entry.new_intent().into_iter().flat_map(|it| &it.rows);
+        let prepares_pages = prepared.filter_map(|it| PageKey::decode(&it.key)).next().is_some();
+        let deletes_garbage =
+            before.garbage.iter().any(|(name, it)| after.garbage.get(name) != Some(it));
+        self.counts.add(Count::CollectionWrites, headers.count() as u64);
+        self.counts.add(Count::OverwrittenCollections, strings.filter(has_pages).count() as u64);
+        self.counts.add(Count::ExpiredCollections, expired.filter(has_pages).count() as u64);
+        self.counts.add(Count::IntentsWithPages, prepares_pages.into());
+        self.counts.add(Count::GarbageDeletions, deletes_garbage.into());
     }
 
     fn count_commit(&mut self, commit: &Commit) {
@@ -73,6 +94,7 @@ fn milestone(commit: &Commit) -> Option<&'static str> {
         ("prepared", entry.new_intent().is_some()),
         ("committed", entry.new_record().is_some()),
         ("resolved", entry.deleted_intents().next().is_some()),
+        ("pages detached", after.garbage.len() > before.garbage.len()),
         ("watermark raised", after.abort_watermark > before.abort_watermark),
         ("lease ended", entry.changed_leases().any(|it| before.holds(it) && !after.holds(it))),
     ];

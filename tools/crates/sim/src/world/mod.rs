@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_metaserver::effect::MetaInput;
 use tandem_protocol::Machine;
+use tandem_protocol::blocking::WaitInput;
 use tandem_protocol::message::{Request, ToServer};
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::session::{SessionInput, SessionMachine, SessionSettings};
@@ -32,7 +33,9 @@ use super::network::{Channel, Network, Payload, Side};
 use super::rng::Rng;
 use super::trace::Trace;
 use super::{ClientId, Node, Process, WorldSettings};
+use crate::clients::blocked::BlockedClients;
 use crate::clients::repeater::Repeater;
+use crate::clients::subscriber::Subscriber;
 use crate::clients::transactions::RunningTransaction;
 use crate::clients::watchers::WatchClient;
 use crate::clients::workload::Workload;
@@ -126,6 +129,7 @@ pub enum Event {
         transaction: OperationId,
     },
     /// A server measures its disk and its replicas.
+    Blocked(Box<WaitInput>),
     Measure {
         server: ServerId,
         process: Process,
@@ -186,6 +190,8 @@ pub struct World {
     pub clients: BTreeMap<ClientId, ClientNode>,
     /// The watches of some of these clients.
     pub(super) watchers: BTreeMap<ClientId, WatchClient>,
+    pub(super) blocked: Option<BlockedClients>,
+    pub(super) subscriber: Option<Subscriber>,
     /// The coordinators that run on some of these clients.
     pub transactions: BTreeMap<OperationId, RunningTransaction>,
     /// The highest format that is on its way to a server.
@@ -256,6 +262,8 @@ impl World {
             servers,
             clients: BTreeMap::new(),
             watchers: BTreeMap::new(),
+            blocked: None,
+            subscriber: None,
             transactions: BTreeMap::new(),
             format: settings.format,
             truth: GroundTruth::default(),
@@ -454,6 +462,7 @@ impl World {
                 self.deliver_input(Node::Server(server), process, Input::Worker(*input));
             }
             Event::Coordinate { transaction } => self.coordinate(transaction),
+            Event::Blocked(input) => self.on_blocked_input(*input),
             Event::Measure { server, process } => self.measure_periodically(server, process),
             Event::Persisted { process } => self.persisted(process),
             Event::ViewAsked { client, node } => self.view_asked(client, node),

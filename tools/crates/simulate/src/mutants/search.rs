@@ -5,6 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use tandem_os::clock;
 use tandem_protocol::mutants::{Mutant, plant};
 use tandem_protocol::time::Span;
+use tandem_sim::random::features::FIRST_COLLECTION_SEED;
 use tandem_sim::{SimulationOptions, simulate};
 
 use crate::cases;
@@ -13,6 +14,24 @@ use crate::report::MutantResult;
 
 /// The name for an assertion of a state machine, as a check.
 pub const ASSERTION: &str = "assertion";
+
+/// The bugs that only a world with collections can reveal.
+const NEED_COLLECTIONS: &[Mutant] = &[
+    Mutant::UncommittedPagesIgnored,
+    Mutant::PagesNotResolved,
+    Mutant::CollectionIdReused,
+    Mutant::HeaderNotValidated,
+    Mutant::PopNotDeduplicated,
+    Mutant::PopRefusedWhenFull,
+    Mutant::GarbageUncommitted,
+    Mutant::GarbageNotResumed,
+    Mutant::LivePagesDetached,
+    Mutant::OverwrittenNotCollected,
+    Mutant::WakeUpLost,
+    Mutant::MessageOvertakes,
+    Mutant::MessageEvictedSilently,
+    Mutant::MessagesNotBackfilled,
+];
 
 /// The limits of a search, and its first seed.
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +104,8 @@ pub fn search(mutant: Mutant, limits: SearchLimits) -> MutantResult {
         }
     }
     let mut tried = 0;
-    for seed in limits.first.. {
+    let first = if NEED_COLLECTIONS.contains(&mutant) { FIRST_COLLECTION_SEED } else { 0 };
+    for seed in limits.first.max(first).. {
         tried += 1;
         let run = || run_seed(seed, limits.power_cuts);
         let broken = with(Some(mutant), run);

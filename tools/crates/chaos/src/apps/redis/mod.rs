@@ -8,6 +8,7 @@ mod batches;
 pub mod connection;
 mod counters;
 mod order;
+mod queues;
 mod sequence;
 mod sidecars;
 mod transfers;
@@ -23,7 +24,7 @@ use tandem_client::block_on;
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
-use super::AppContext;
+use super::{AppContext, lists};
 use crate::failures::FailureLog;
 use crate::nodes::{Node, SIDECARS};
 use sidecars::Sidecars;
@@ -71,11 +72,12 @@ impl RedisApp {
     /// A sidecar or a thread does not start.
     pub fn start(context: &AppContext) -> Result<RedisApp> {
         let (sidecars, key_sets) = (Sidecars::start(context)?, context.cluster.config.key_sets());
-        let all: [Arc<dyn Workload>; 4] = [
+        let all: [Arc<dyn Workload>; 5] = [
             Arc::new(counters::Counters::new(key_sets)),
             Arc::new(order::PipelineOrder::new(key_sets)),
             Arc::new(batches::Batches::new(key_sets)),
             Arc::new(transfers::Transfers::new(key_sets)),
+            Arc::new(queues::JobQueues::new(key_sets)),
         ];
         let (count, mut workloads) = (all.len() as u64, Vec::new());
         for (index, workload) in (0..).zip(all) {
@@ -111,6 +113,9 @@ impl RedisApp {
         };
         let session = client.session().with_timeout(timeout);
         let read = |key: &str| -> Result<String> {
+            if lists::is_list(key) {
+                return block_on(lists::read(&session, key)).context("reading a final list");
+            }
             let item = block_on(session.get(key.to_owned())).context("reading a final value")?.item;
             Ok(item.map(|it| String::from_utf8_lossy(&it.value).into_owned()).unwrap_or_default())
         };

@@ -14,7 +14,7 @@ use crate::apps::PREFIX;
 /// Rounds after which a workload moves to new keys.
 const ROUNDS_PER_GENERATION: u64 = 24;
 
-/// Reads a key without a sidecar; a missing key is empty.
+/// Reads a key without a sidecar; a missing key is empty. A list has a comma after each element.
 pub type ReadKey<'a> = &'a dyn Fn(&str) -> Result<String>;
 
 /// A workload with one client at each sidecar.

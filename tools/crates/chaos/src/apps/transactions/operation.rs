@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::apps::PREFIX;
+use crate::apps::{PREFIX, lists};
 
 /// Consecutive accounts hash to unrelated key sets.
 pub const ACCOUNTS: u64 = 10;
@@ -13,7 +13,8 @@ pub const OPENING_BALANCE: i64 = 100;
 
 pub const TOTAL: i64 = ACCOUNTS as i64 * OPENING_BALANCE;
 
-/// One step of a transaction. A list is a string of numbers, each followed by a comma.
+/// One step of a transaction. A list with an odd number is a real list. Any other is a string of
+/// numbers, each followed by a comma.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
 pub enum Operation {
     Append { list: u64, element: u64 },
@@ -36,6 +37,10 @@ impl Operation {
         matches!(self, Operation::ReadList(_) | Operation::ReadAccount(_))
     }
 
+    pub fn is_on_real_list(self) -> bool {
+        lists::is_list(&self.key())
+    }
+
     /// The value of the key after this operation. A missing key is empty.
     ///
     /// # Errors
@@ -50,7 +55,8 @@ impl Operation {
 }
 
 pub fn list_key(list: u64) -> String {
-    format!("{PREFIX}list/{list}")
+    let directory = if list.is_multiple_of(2) { "list/" } else { lists::DIRECTORY };
+    format!("{PREFIX}{directory}{list}")
 }
 
 pub fn account_key(account: u64) -> String {

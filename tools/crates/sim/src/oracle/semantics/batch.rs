@@ -2,24 +2,24 @@
 
 use std::collections::BTreeMap;
 
+use tandem_protocol::collections::{CollectionId, PageNumber};
 use tandem_protocol::message::{
-    Batch, BatchCommand, BatchRole, Condition, CurrentValue, KeyMetadata, Only, Outcome,
-    Requirement, StepAction, StepResult, UpdateOutcome,
+    Batch, BatchCommand, BatchRole, Condition, Only, Outcome, Requirement, Step, StepAction,
+    StepResult,
 };
-use tandem_protocol::row::{Expiration, RowChange};
-use tandem_protocol::types::{Expiry, Key, Op, Revision, Value, Written};
+use tandem_protocol::row::RowChange;
+use tandem_protocol::types::{Expiry, Key, Value};
 
-use super::{current_value, new_row};
-use crate::oracle::state::{Committed, State, user_changes};
-
-/// The revision of a key that an earlier step has changed. No condition names it.
-const UNASSIGNED: Op = Op(u64::MAX);
+use super::current_value;
+use super::step::ModelRow;
+use crate::oracle::model::CollectionModel;
+use crate::oracle::state::{Committed, State, messages_of};
 
 /// The results and the changes of a batch's steps.
 #[derive(Clone, Debug)]
 pub struct Execution {
     pub results: Vec<StepResult>,
-    /// The last change of each key.
+    /// The last change of each key. The value of a collection is that of its model.
     pub changes: BTreeMap<Key, RowChange>,
 }
 
@@ -40,76 +40,67 @@ pub fn condition_may(condition: &Condition, holds: bool, state: &State) -> bool 
     }
 }
 
-/// Runs the steps of `batch` on `state`, when the TTL clock shows `now`.
+/// Runs the steps of `batch` on `state`, when the TTL clock shows `now`. `collection` reads a
+/// collection of that state.
 #[must_use]
-pub fn execute(batch: &Batch, state: &State, now: Expiry) -> Execution {
-    let mut changes: BTreeMap<Key, RowChange> = BTreeMap::new();
-    let mut results = Vec::new();
-    for step in &batch.steps {
-        let (found, revision) = match changes.get(&step.key) {
-            Some(row) => (row.value.as_ref().map(|value| (value, row.expiration)), None),
-            None => {
-                let row = state.keys.get(&step.key);
-                (row.map(|it| (&it.value, it.expiration)), row.map(|it| it.revision))
-            }
-        };
-        let metadata = |value: &Value, expiration: Expiration| KeyMetadata {
-            revision,
-            length: value.len() as u32,
-            ttl_ms: expiration.deadline().map(|it| it.0.saturating_sub(now.0).max(1)),
-            lease: expiration.lease(),
-        };
-        let (result, change) = match (&step.action, found) {
-            (StepAction::Get | StepAction::Stat, None) => (StepResult::Absent, None),
-            (StepAction::Get, Some((value, expiration))) => {
-                (StepResult::Found(value.clone(), metadata(value, expiration)), None)
-            }
-            (StepAction::Stat, Some((value, expiration))) => {
-                (StepResult::Stat(metadata(value, expiration)), None)
-            }
-            (StepAction::PutWithLease { value, lease }, _) => {
-                let row = RowChange::put(step.key.clone(), value.clone());
-                let row = RowChange { expiration: Expiration::WithLease(*lease), ..row };
-                (StepResult::Written(Written::Stored), Some(row))
-            }
-            (StepAction::Update { update, operand }, _) => {
-                let current = found.map(|(value, expiration)| CurrentValue {
-                    value,
-                    revision: revision
-                        .unwrap_or(Revision { op: UNASSIGNED, ..Revision::default() }),
-                    expiry: expiration.deadline(),
-                });
-                match update.evaluate(current, operand, now, usize::MAX) {
-                    UpdateOutcome::Changed(change, written) => {
-                        let row = new_row(&step.key, &change, &update.action, found.map(|it| it.1));
-                        (StepResult::Written(written), Some(row))
-                    }
-                    UpdateOutcome::Unchanged => (StepResult::Unchanged, None),
-                    UpdateOutcome::Unmet => (StepResult::Unmet, None),
-                    UpdateOutcome::TooLong => (StepResult::TooLong, None),
-                    UpdateOutcome::Rejected(reason) => (StepResult::Rejected(reason), None),
-                }
-            }
-        };
-        results.push(result);
-        changes.extend(change.map(|row| (row.key.clone(), row)));
+pub fn execute(
+    batch: &Batch,
+    state: &State,
+    now: Expiry,
+    collection: impl Fn(&Key) -> Option<CollectionModel>,
+) -> Execution {
+    let (mut rows, mut results) = (BTreeMap::new(), Vec::new());
+    for Step { key, action } in &batch.steps {
+        let row = rows.entry(key).or_insert_with(|| ModelRow::new(key, state, collection(key)));
+        results.push(match action {
+            StepAction::Pages(numbers) => pages(key, numbers, state),
+            action => row.step(action, now),
+        });
     }
-    Execution { results, changes }
+    let changes = rows.into_iter().filter_map(|(key, row)| Some((key.clone(), row.into_change()?)));
+    Execution { results, changes: changes.collect() }
+}
+
+/// The pages of an unchanged collection. Any page outside of it is expected to be empty.
+fn pages(key: &Key, numbers: &[PageNumber], state: &State) -> StepResult {
+    let header = state.keys.get(key).filter(|it| it.kind.is_collection());
+    if header.and_then(|it| CollectionId::of(&it.value)).is_none() {
+        return StepResult::Absent;
+    }
+    let pages = state.pages_of(key);
+    StepResult::Pages(numbers.iter().map(|it| pages.get(it).cloned().unwrap_or_default()).collect())
 }
 
 impl Execution {
-    /// Whether `results` are correct. A remaining TTL depends on the time of the reply, so only its
-    /// presence is compared.
+    /// Whether `results` are correct.
     #[must_use]
     pub fn has_results(&self, results: &[StepResult]) -> bool {
-        let timeless = |result: &StepResult| {
-            let mut result = result.clone();
-            if let StepResult::Found(_, metadata) | StepResult::Stat(metadata) = &mut result {
-                metadata.ttl_ms = metadata.ttl_ms.filter(|_| metadata.lease.is_none()).map(|_| 1);
+        let fits = |(expected, actual): (&StepResult, &StepResult)| match (expected, actual) {
+            // A detached page is readable until it is deleted.
+            (StepResult::Pages(expected), StepResult::Pages(actual)) => {
+                expected.len() == actual.len()
+                    && expected.iter().zip(actual).all(|it| it.0.is_empty() || it.0 == it.1)
             }
-            result
+            _ => comparable(expected) == comparable(actual),
         };
-        self.results.iter().map(timeless).eq(results.iter().map(timeless))
+        self.results.len() == results.len() && self.results.iter().zip(results).all(fits)
+    }
+}
+
+/// A remaining TTL depends on the time of the reply, so only its presence is compared. The header
+/// and the size of a collection depend on its encoding.
+fn comparable(result: &StepResult) -> StepResult {
+    let mut result = result.clone();
+    if let StepResult::Found(_, it) | StepResult::Stat(it) | StepResult::WrongKind(it) = &mut result
+    {
+        it.ttl_ms = it.ttl_ms.filter(|_| it.lease.is_none()).map(|_| 1);
+        if it.kind.is_collection() {
+            it.bytes = 0;
+        }
+    }
+    match result {
+        StepResult::Found(_, it) if it.kind.is_collection() => StepResult::Found(Value::new(), it),
+        result => result,
     }
 }
 
@@ -122,13 +113,18 @@ pub(super) fn fits(
 ) -> bool {
     let BatchCommand { batch, role } = command;
     let has_no_effect = entry.is_none_or(|it| {
-        it.changes.is_empty() && it.new_intent().is_none() && it.new_record().is_none()
+        it.changes.is_empty()
+            && it.messages.is_empty()
+            && it.new_intent().is_none()
+            && it.new_record().is_none()
     });
     match (outcome, role) {
         (Outcome::Results(results), _) => {
             let now = entry.and_then(|it| it.clock);
-            let execution = execute(batch, state, now.unwrap_or(Expiry(0)));
+            let execution =
+                execute(batch, state, now.unwrap_or(Expiry(0)), |key| state.collection(key));
             let expected = execution.changes.values();
+            let messages = Vec::from_iter(batch.steps.iter().filter_map(Step::message_row));
             let has_changes = match (role, entry) {
                 (_, None) => !command.is_write(),
                 (BatchRole::Prepare { id, .. }, Some(entry)) => {
@@ -138,8 +134,18 @@ pub(super) fn fits(
                         };
                         intent.id == *id
                             && entry.changes.is_empty()
-                            && batch.keys().all(is_locked)
-                            && super::are_same(expected, user_changes(intent), state, now.is_some())
+                            && batch.conditions.iter().all(|it| is_locked(&it.key))
+                            && batch
+                                .steps
+                                .iter()
+                                .all(|it| it.message_row().is_some() || is_locked(&it.key))
+                            && messages_of(&intent.rows).eq(&messages)
+                            && super::are_same(
+                                expected,
+                                &state.logical_changes(&intent.rows),
+                                state,
+                                now.is_some(),
+                            )
                     })
                 }
                 (BatchRole::Standalone | BatchRole::Commit { .. }, Some(entry)) => {
@@ -148,7 +154,13 @@ pub(super) fn fits(
                         _ => None,
                     };
                     entry.new_record() == record
-                        && super::are_same(expected, &entry.changes, state, now.is_some())
+                        && entry.messages == messages
+                        && super::are_same(
+                            expected,
+                            &state.logical_changes(&entry.data_rows()),
+                            state,
+                            now.is_some(),
+                        )
                 }
             };
             batch.conditions.iter().all(|it| condition_may(it, true, state))
@@ -170,7 +182,8 @@ mod tests {
     //! Goal: steps see the changes of earlier steps, and a wrong result is rejected.
     //! Method: a batch that increments, reads and deletes one key.
 
-    use tandem_protocol::message::{Action, Step, Update};
+    use tandem_protocol::message::{Action, Update};
+    use tandem_protocol::types::Written;
 
     use super::*;
 
@@ -185,7 +198,7 @@ mod tests {
             Step::get(key()),
         ];
         let batch = Batch { conditions: Vec::new(), steps };
-        let execution = execute(&batch, &State::default(), Expiry(0));
+        let execution = execute(&batch, &State::default(), Expiry(0), |_| None);
         let results = |sum| {
             let written = [Written::Counter(2), Written::Counter(sum), Written::Deleted];
             [written.map(StepResult::Written).as_slice(), &[StepResult::Absent]].concat()

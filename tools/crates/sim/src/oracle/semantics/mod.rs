@@ -4,13 +4,16 @@
 
 pub mod batch;
 mod lease;
+mod step;
 
 use tandem_protocol::message::{
     Action, ChangeEvent, Command, CurrentValue, Expect, KeyUpdate, Only, Outcome, Rejection, Reply,
     Requirement, Update, UpdateOutcome,
 };
-use tandem_protocol::row::{Expiration, RowChange, StoredValue};
-use tandem_protocol::system::{ResidentKey, ResidentRow, is_system};
+use tandem_protocol::row::{Expiration, RowChange, StoredValue, ValueKind, length_of};
+use tandem_protocol::system::{
+    Intent, PageKey, ResidentKey, ResidentRow, is_notification, is_system,
+};
 use tandem_protocol::types::{Change, Expiry, Key, Record, Revision, Value, Written};
 
 use super::state::{Committed, State};
@@ -52,29 +55,32 @@ pub fn absence_conditions(operation: &Command) -> Vec<(Key, Revision)> {
 pub fn fits(operation: &Command, answer: &Reply, entry: Option<&Committed>, state: &State) -> bool {
     match (operation, answer) {
         (Command::Get { key }, Reply::Found { value, revision, .. }) => {
-            state.keys.get(key).is_some_and(|it| (&it.value, it.revision) == (value, *revision))
+            string(state, key).is_some_and(|it| (&it.value, it.revision) == (value, *revision))
         }
         (
             Command::GetWithTtl { key } | Command::GetForUpdate { key },
             Reply::FoundWithTtl { value, revision, lease, .. },
-        ) => state.keys.get(key).is_some_and(|it| {
+        ) => string(state, key).is_some_and(|it| {
             (&it.value, it.revision, it.expiration.lease()) == (value, *revision, *lease)
         }),
-        (Command::Stat { key }, Reply::Stat { length, revision, lease, .. }) => {
-            state.keys.get(key).is_some_and(|it| {
-                let found = (it.value.len() as u64, it.revision, it.expiration.lease());
-                found == (*length, *revision, *lease)
-            })
-        }
+        (
+            Command::Stat { key } | Command::AwaitChange { key, .. },
+            Reply::Stat { length, revision, lease, kind, .. },
+        ) => state.keys.get(key).is_some_and(|it| {
+            let found = (length_of(it.kind, &it.value), it.revision, it.expiration.lease());
+            found == (*length, *revision, *lease) && it.kind == *kind
+        }),
         (
             Command::Get { key }
             | Command::GetWithTtl { key }
             | Command::GetForUpdate { key }
+            | Command::AwaitChange { key, .. }
             | Command::Stat { key },
             Reply::Absent { .. },
         ) => !state.keys.contains_key(key),
         (Command::Scan { prefix, after, .. }, Reply::Page { records, more, .. }) => {
-            is_page(state, prefix, after.as_ref(), records, *more)
+            let records: Vec<Record> = records.iter().map(|it| it.clone().into_record()).collect();
+            is_page(state, prefix, after.as_ref(), &records, *more)
         }
         (Command::ScanRows { after: None, .. }, Reply::Rows { rows, more, .. }) => {
             are_first_rows(state, rows, *more)
@@ -149,20 +155,39 @@ pub fn are_same<'a>(
     effect(expected.into_iter().collect()) == effect(actual.into_iter().collect())
 }
 
-/// None for a read, and for the commands of format 2.
+/// None for a read, for the commands of format 2, and for a write that must be refused.
 fn evaluate(operation: &Command, state: &State, now: Expiry) -> Option<Evaluation> {
     let key = operation.key()?;
     let found = state.keys.get(key);
     let mismatch = Evaluation::Mismatch(found.map(|it| it.revision));
     let write = |value: Option<&Value>, expiration, written| {
-        let row = RowChange { key: key.clone(), value: value.cloned(), expiration };
+        let row = RowChange {
+            key: key.clone(),
+            value: value.cloned(),
+            expiration,
+            kind: ValueKind::String,
+        };
         Evaluation::Write(vec![row], written)
     };
+    let is_collection = found.is_some_and(|it| it.kind.is_collection());
     Some(match operation {
+        Command::Incr { .. }
+        | Command::Cas { expect: Expect::Value(_), .. }
+        | Command::CasWithTtl { expect: Expect::Value(_), .. }
+            if is_collection =>
+        {
+            return None;
+        }
+        Command::Update(it) if is_collection && !applies_to_collections(&it.update) => return None,
         Command::Transaction { updates } => return transaction(updates, state, now),
         Command::Update(it) => match updated(&it.update, &it.operand, found, now) {
             UpdateOutcome::Changed(change, written) => {
-                let row = new_row(key, &change, &it.update.action, found.map(|it| it.expiration));
+                let row = new_row(
+                    key,
+                    &change,
+                    &it.update.action,
+                    found.map(|it| (it.expiration, it.kind)),
+                );
                 Evaluation::Write(vec![row], written)
             }
             UpdateOutcome::Unchanged => Evaluation::Unchanged,
@@ -200,6 +225,7 @@ fn evaluate(operation: &Command, state: &State, now: Expiry) -> Option<Evaluatio
         | Command::Changes { .. }
         | Command::Watch { .. }
         | Command::GetForUpdate { .. }
+        | Command::AwaitChange { .. }
         | Command::Batch(_)
         | Command::Resolve(_)
         | Command::Lease(_)
@@ -217,9 +243,17 @@ fn transaction(updates: &[KeyUpdate], state: &State, now: Expiry) -> Option<Eval
     let mut changes = Vec::new();
     for KeyUpdate { key, update, operand } in updates {
         let found = state.keys.get(key);
+        if found.is_some_and(|it| it.kind.is_collection()) && !applies_to_collections(update) {
+            return None;
+        }
         match updated(update, operand, found, now) {
             UpdateOutcome::Changed(change, _) => {
-                changes.push(new_row(key, &change, &update.action, found.map(|it| it.expiration)));
+                changes.push(new_row(
+                    key,
+                    &change,
+                    &update.action,
+                    found.map(|it| (it.expiration, it.kind)),
+                ));
             }
             UpdateOutcome::Unchanged => {}
             UpdateOutcome::Unmet => return Some(Evaluation::Mismatch(found.map(|it| it.revision))),
@@ -242,6 +276,22 @@ fn transaction(updates: &[KeyUpdate], state: &State, now: Expiry) -> Option<Eval
     })
 }
 
+fn string<'a>(state: &'a State, key: &Key) -> Option<&'a StoredValue> {
+    state.keys.get(key).filter(|it| it.kind == ValueKind::String)
+}
+
+/// Whether an update ignores the value of its key. The workload has no condition on a value.
+fn applies_to_collections(update: &Update) -> bool {
+    matches!(update.action, Action::Put(_) | Action::Delete | Action::Expire(..) | Action::Check)
+}
+
+/// The value that scans and watches return. That of a collection is empty.
+#[must_use]
+pub fn visible_value(kind: ValueKind, value: &Value) -> &Value {
+    static EMPTY: Value = Value::new();
+    if kind.is_collection() { &EMPTY } else { value }
+}
+
 fn current_value(row: &StoredValue) -> CurrentValue<'_> {
     CurrentValue { value: &row.value, revision: row.revision, expiry: row.expiration.deadline() }
 }
@@ -255,13 +305,26 @@ fn updated(
     update.evaluate(found.map(current_value), operand, now, usize::MAX)
 }
 
-/// The row that `action` leaves. An update in place keeps the key's lease (rule 45).
-fn new_row(key: &Key, change: &Change, action: &Action, old: Option<Expiration>) -> RowChange {
+/// The row that `action` leaves. An update in place keeps the key's lease (rule 45), and a
+/// change of the TTL keeps its type.
+fn new_row(
+    key: &Key,
+    change: &Change,
+    action: &Action,
+    old: Option<(Expiration, ValueKind)>,
+) -> RowChange {
+    let (old_expiration, old_kind) = old.unwrap_or_default();
+    let keeps_kind = matches!(action, Action::Expire(..)) && change.value().is_some();
     let expiration = match change {
-        Change::Put(_) if action.keeps_expiration() => old.unwrap_or_default(),
+        Change::Put(_) if action.keeps_expiration() => old_expiration,
         _ => change.expiry().map_or(Expiration::Never, Expiration::At),
     };
-    RowChange { key: key.clone(), value: change.value().cloned(), expiration }
+    RowChange {
+        key: key.clone(),
+        value: change.value().cloned(),
+        expiration,
+        kind: if keeps_kind { old_kind } else { ValueKind::String },
+    }
 }
 
 fn holds(expect: &Expect, found: Option<&StoredValue>) -> bool {
@@ -286,26 +349,33 @@ fn is_page(
 ) -> bool {
     let inside = |key: &Key| key.starts_with(prefix) && after.is_none_or(|after| after < key);
     let rows = state.keys.iter().filter(|(key, _)| inside(key));
-    let mut there = rows.map(|(key, it)| (key, &it.value, it.revision));
+    let mut there = rows.map(|(key, it)| (key, visible_value(it.kind, &it.value), it.revision));
     let same = records.iter().all(|it| there.next() == Some((&it.key, &it.value, it.revision)));
     same && more == there.next().is_some()
 }
 
 /// Whether `rows` is the first page of a backup's scan. It has no index rows. If it is also the
-/// last page, it has all user keys, intents, transaction records and leases.
+/// last page, it has all user keys, pages, intents, transaction records and leases.
 fn are_first_rows(state: &State, rows: &[ChangeEvent], more: bool) -> bool {
     let mut counted = 0;
     let are_current = rows.iter().all(|row| {
         let Some(value) = &row.value else { return false };
         let resident = ResidentKey::decode(&row.key).and_then(|it| ResidentRow::decode(it, value));
         let is_current = match resident {
-            Some(ResidentRow::Intent(it)) => state.intents.get(&it.id.nonce) == Some(&it),
+            Some(ResidentRow::Intent(it)) => {
+                state.intents.get(&it.id.nonce).is_some_and(|stored| {
+                    let rows = stored.rows.iter().filter(|it| !is_notification(&it.key));
+                    it == Intent { rows: rows.cloned().collect(), ..stored.clone() }
+                })
+            }
             Some(ResidentRow::Record { nonce, intents }) => {
                 state.records.get(&nonce) == Some(&intents)
             }
             Some(ResidentRow::Lease { nonce, record }) => state.leases.get(&nonce) == Some(&record),
             Some(_) => return true,
-            None if is_system(&row.key) => false,
+            None if is_system(&row.key) => {
+                PageKey::decode(&row.key).and_then(|it| state.pages.get(&it)) == Some(value)
+            }
             None => state.keys.get(&row.key).is_some_and(|it| {
                 (&it.value, it.revision, it.expiration.lease()) == (value, row.revision, row.lease)
             }),
@@ -314,7 +384,7 @@ fn are_first_rows(state: &State, rows: &[ChangeEvent], more: bool) -> bool {
         is_current
     });
     let all = state.keys.len() + state.intents.len() + state.records.len() + state.leases.len();
-    are_current && (more || counted == all)
+    are_current && (more || counted == all + state.pages.len())
 }
 
 #[cfg(test)]

@@ -3,8 +3,10 @@
 //! Each case takes the production state machines through one history. It passes for the correct
 //! protocol and fails with its mutant.
 
+mod blocking;
 mod causes;
 mod clock;
+mod collections;
 mod consistency;
 mod disks;
 mod format;
@@ -375,6 +377,36 @@ pub const ALL: &[Case] = &[
         against: Mutant::RenewByValue,
         check: "linearizable",
         run: transactions::renewal_follows_an_overwrite,
+    },
+    Case {
+        name: "failover-during-deletion",
+        against: Mutant::GarbageNotResumed,
+        check: "quiescent",
+        run: collections::failover_during_deletion,
+    },
+    Case {
+        name: "garbage-in-the-window",
+        against: Mutant::GarbageUncommitted,
+        check: "pages-owned",
+        run: collections::garbage_in_the_window,
+    },
+    Case {
+        name: "subscriber-falls-behind",
+        against: Mutant::MessageEvictedSilently,
+        check: "messages-once",
+        run: collections::subscriber_falls_behind,
+    },
+    Case {
+        name: "change-between-two-polls",
+        against: Mutant::PollMissesChange,
+        check: "wakes-up",
+        run: blocking::change_between_two_polls,
+    },
+    Case {
+        name: "client-leaves-during-its-attempt",
+        against: Mutant::PopAbandoned,
+        check: "wakes-up",
+        run: blocking::client_leaves_during_its_attempt,
     },
 ];
 

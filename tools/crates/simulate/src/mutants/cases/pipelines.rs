@@ -302,6 +302,13 @@ fn result_of(key: &Key, command: usize) -> StepResult {
     let ttl_ms = key.iter().fold(0u64, |hash, &it| hash.wrapping_mul(31).wrapping_add(it.into()));
     StepResult::Found(
         value,
-        KeyMetadata { revision: None, length: 0, ttl_ms: Some(ttl_ms), lease: None },
+        KeyMetadata {
+            revision: None,
+            kind: Default::default(),
+            length: 0,
+            bytes: 0,
+            ttl_ms: Some(ttl_ms),
+            lease: None,
+        },
     )
 }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use tandem_client::{BatchOutcome, Error, Lifetime, Session, Transaction};
 use tandem_protocol::message::{Action, Batch, Only, Step, StepResult, Update};
 
+use crate::apps::lists;
 use crate::apps::transactions::journal::Outcome;
 use crate::apps::transactions::operation::{Operation, list_suffix, text};
 
@@ -16,6 +17,10 @@ pub async fn transact(session: &Session, operations: &[Operation]) -> Result<Out
     let body = async |transaction: &mut Transaction| -> Result<Vec<String>> {
         let mut reads = Vec::new();
         for operation in operations {
+            if operation.is_on_real_list() {
+                reads.extend(read_of(*operation, transaction.step(&step(*operation)).await?)?);
+                continue;
+            }
             let value = text(&transaction.get(operation.key()).await?.unwrap_or_default());
             if operation.is_read() {
                 reads.push(value);
@@ -45,14 +50,20 @@ pub async fn execute(session: &Session, operations: &[Operation]) -> Result<Outc
     };
     let mut reads = Vec::new();
     for (operation, result) in operations.iter().zip(results) {
-        match (operation.is_read(), result) {
-            (true, StepResult::Found(value, _)) => reads.push(text(&value)),
-            (true, StepResult::Absent) => reads.push(String::new()),
-            (false, StepResult::Written(_)) => {}
-            (_, other) => bail!("{operation:?} ended with {other:?}"),
-        }
+        reads.extend(read_of(*operation, result)?);
     }
     Ok(Outcome::Committed(reads))
+}
+
+/// The value that `operation` has read, if it is a read.
+fn read_of(operation: Operation, result: StepResult) -> Result<Option<String>> {
+    Ok(match (operation.is_read(), &result, lists::text_of_result(&result)) {
+        (true, _, Some(list)) => Some(list),
+        (true, StepResult::Found(value, _), _) => Some(text(value)),
+        (true, StepResult::Absent, _) => Some(String::new()),
+        (false, StepResult::Written(_) | StepResult::Collection(..), _) => None,
+        _ => bail!("{operation:?} ended with {result:?}"),
+    })
 }
 
 /// Runs each operation as a transaction of its own, which the checkers must detect.
@@ -73,6 +84,10 @@ pub async fn execute_torn(session: &Session, operations: &[Operation]) -> Result
 fn step(operation: Operation) -> Step {
     let key = Bytes::from(operation.key());
     let (action, operand) = match operation {
+        Operation::Append { element, .. } if operation.is_on_real_list() => {
+            return lists::push_step(operation.key(), element);
+        }
+        _ if operation.is_on_real_list() => return lists::read_step(operation.key()),
         Operation::ReadList(_) | Operation::ReadAccount(_) => return Step::get(key),
         Operation::Append { element, .. } => (Action::Append, list_suffix(element).into()),
         Operation::Deposit { amount, .. } => (Action::Increment(amount), Bytes::new()),

@@ -8,7 +8,10 @@ use redis_protocol::resp2::types::OwnedFrame;
 use tandem_sim::rng::Rng;
 
 use super::{Recorder, generator};
-use crate::apps::redis::connection::{CommandOutcome, RedisConnection, RedisRequest, ok, request};
+use crate::apps::lists;
+use crate::apps::redis::connection::{
+    CommandOutcome, RedisConnection, RedisRequest, integer, ok, request,
+};
 use crate::apps::transactions::SIDECAR_PORT;
 use crate::apps::transactions::journal::{Method, Outcome};
 use crate::apps::transactions::operation::{Operation, list_suffix, text};
@@ -20,6 +23,8 @@ const SCRIPT: &str = "\
         local name, argument = ARGV[2 * index - 1], ARGV[2 * index]
         if name == 'GET' then
             replies[index] = redis.call(name, key)
+        elseif name == 'LRANGE' then
+            replies[index] = redis.call(name, key, 0, -1)
         else
             replies[index] = redis.call(name, key, argument)
         end
@@ -51,6 +56,9 @@ impl SidecarClient {
         match (rng.below(3), all.iter().all(|it| it.is_read())) {
             (0, _) => recorder.record(Method::Multi, all, || self.multi(all)),
             (1, _) => recorder.record(Method::Script, all, || self.script(all)),
+            (_, true) if all.iter().any(|it| it.is_on_real_list()) => {
+                recorder.record(Method::Multi, all, || self.multi(all))
+            }
             (_, true) => recorder.record(Method::MGet, all, || self.mget(all)),
             (_, false) => recorder.record(Method::Watch, all, || self.watch(all)),
         }
@@ -95,30 +103,38 @@ impl SidecarClient {
             return Ok(Outcome::Aborted);
         };
         let (mut reads, mut mset) = (Vec::new(), request("MSET"));
+        let mut requests = vec![request("MULTI")];
         for operation in operations {
             let value = values.get_mut(&operation.key()).context("every key was read")?;
             *value = operation.apply(value)?;
             if operation.is_read() {
                 reads.push(value.clone());
+            } else if operation.is_on_real_list() {
+                requests.push(command(*operation));
             } else {
                 mset.extend([operation.key(), value.clone()]);
             }
         }
-        match self.send(&[request("MULTI"), mset, request("EXEC")]).as_deref() {
+        requests.extend((mset.len() > 1).then_some(mset));
+        requests.push(request("EXEC"));
+        let is_written = |it: &OwnedFrame| ok(it).is_some() || integer(it).is_some();
+        match self.send(&requests).as_deref() {
             Some([.., OwnedFrame::Null]) => Ok(Outcome::Aborted),
-            Some([.., reply]) => outcome(reply, |it| ok(array(it)?.first()?).map(|()| reads)),
+            Some([.., reply]) => {
+                outcome(reply, |it| array(it)?.iter().all(is_written).then_some(reads))
+            }
             _ => Ok(Outcome::Unknown),
         }
     }
 
     /// The values of the keys, which are now watched. After a failure no key is watched.
     fn watch_and_read(&mut self, all: &[Operation]) -> Result<Option<BTreeMap<String, String>>> {
-        let Some(replies) = self.send(&[on_keys("WATCH", all), on_keys("MGET", all)]) else {
-            return Ok(None);
-        };
-        let parse = |it: &OwnedFrame| array(it)?.iter().map(value).collect::<Option<Vec<_>>>();
+        let reads = all.iter().map(|it| read_command(*it));
+        let requests = Vec::from_iter([on_keys("WATCH", all)].into_iter().chain(reads));
+        let Some(replies) = self.send(&requests) else { return Ok(None) };
         let watching = CommandOutcome::of(&replies[0], ok)?.applied();
-        let values = watching.and(CommandOutcome::of(&replies[1], parse)?.applied());
+        let values = replies[1..].iter().map(|it| Ok(CommandOutcome::of(it, value)?.applied()));
+        let values = watching.and(values.collect::<Result<Option<Vec<String>>>>()?);
         if values.is_none() {
             self.send(&[request("UNWATCH")]);
         }
@@ -147,10 +163,19 @@ impl SidecarClient {
 fn command(operation: Operation) -> RedisRequest {
     let key = operation.key();
     request(&match operation {
-        Operation::ReadList(_) | Operation::ReadAccount(_) => format!("GET {key}"),
+        Operation::ReadList(_) | Operation::ReadAccount(_) => return read_command(operation),
+        Operation::Append { element, .. } if lists::is_list(&key) => {
+            format!("RPUSH {key} {element}")
+        }
         Operation::Append { element, .. } => format!("APPEND {key} {}", list_suffix(element)),
         Operation::Deposit { amount, .. } => format!("INCRBY {key} {amount}"),
     })
+}
+
+/// Reads the key of any operation.
+fn read_command(operation: Operation) -> RedisRequest {
+    let key = operation.key();
+    request(&if lists::is_list(&key) { format!("LRANGE {key} 0 -1") } else { format!("GET {key}") })
 }
 
 fn on_keys(name: &str, operations: &[Operation]) -> RedisRequest {
@@ -185,6 +210,7 @@ fn value(reply: &OwnedFrame) -> Option<String> {
     match reply {
         OwnedFrame::BulkString(value) => Some(text(value)),
         OwnedFrame::Null => Some(String::new()),
+        OwnedFrame::Array(elements) => elements.iter().map(|it| Some(value(it)? + ",")).collect(),
         _ => None,
     }
 }

@@ -1,7 +1,10 @@
 //! `--resp`: runs the Redis sidecar, a client that serves the Redis protocol to applications.
 
-use std::net::ToSocketAddrs;
+mod monitoring;
+
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -9,10 +12,12 @@ use tandem_client::Client;
 use tandem_config::ClusterConfig;
 use tandem_net as net;
 use tandem_redis::{
-    DEFAULT_SCRIPT_TIME, ListenAddress, ListeningSocket, RespServer, SidecarOptions,
+    ClientStreamHalves, DEFAULT_SCRIPT_TIME, ListenAddress, ListeningSocket, RespServer,
+    RespTlsHandshake, SidecarOptions,
 };
+use tandem_server::https::{ReloadingTlsAcceptor, TlsIdentity};
 use tandem_server::process::{inherited, notify, open_files};
-use tandem_server::{Exit, startup};
+use tandem_server::{Exit, metrics, startup};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::spawn_local;
 
@@ -20,6 +25,7 @@ use crate::command::LocalTask;
 use crate::failure::CommandError;
 use crate::parser::globals::GlobalOptions;
 use crate::parser::values::duration;
+use monitoring::SidecarMetricsSource;
 
 const HEADING: &str = "Redis sidecar options";
 
@@ -34,6 +40,24 @@ pub struct Args {
     /// connections are accepted]
     #[arg(long, value_name = "FILE", env = "TANDEM_RESP_PASSWORD_FILE", help_heading = HEADING)]
     resp_password_file: Option<PathBuf>,
+
+    /// Accept only TLS connections, and present the certificate chain in this PEM file
+    /// [default: no TLS]
+    #[arg(long, value_name = "FILE", requires = "resp_tls_key", help_heading = HEADING)]
+    resp_tls_cert: Option<PathBuf>,
+
+    /// PEM file with the private key of --resp-tls-cert [default: no TLS]
+    #[arg(long, value_name = "FILE", requires = "resp_tls_cert", help_heading = HEADING)]
+    resp_tls_key: Option<PathBuf>,
+
+    /// Require Redis clients to present a certificate from a CA in this PEM file [default: none
+    /// is required]
+    #[arg(long, value_name = "FILE", requires = "resp_tls_cert", help_heading = HEADING)]
+    resp_tls_client_ca: Option<PathBuf>,
+
+    /// Serve /metrics, /livez and /readyz over HTTP on PORT (loopback) or HOST:PORT [default: off]
+    #[arg(long, value_name = "ADDRESS", help_heading = HEADING)]
+    resp_metrics: Option<String>,
 
     /// Allow FLUSHALL, which deletes all keys.
     #[arg(long, help_heading = HEADING)]
@@ -71,8 +95,21 @@ impl Args {
         let Some(address) = self.resp.as_deref().filter(|it| !it.is_empty()) else {
             return Ok(None);
         };
+        let listen = listen_address(address)?;
+        let client_ca = self.resp_tls_client_ca;
+        let tls = self.resp_tls_cert.zip(self.resp_tls_key);
+        let tls = tls.map(|(certificate, key)| TlsIdentity { certificate, key, client_ca });
+        if tls.is_some() && matches!(listen, ListenAddress::Unix(_)) {
+            return Err("--resp-tls-cert needs a TCP address in --resp".to_owned());
+        }
+        let metrics = self.resp_metrics.map(|address| match listen_address(&address) {
+            Ok(ListenAddress::Tcp(address)) => Ok(address),
+            _ => Err(format!("--resp-metrics expects PORT or HOST:PORT, not {address}")),
+        });
         Ok(Some(RunSidecarTask {
-            listen: listen_address(address)?,
+            listen,
+            tls,
+            metrics: metrics.transpose()?,
             password_file: self.resp_password_file.filter(|it| !it.as_os_str().is_empty()),
             may_flush: self.resp_flush,
             may_split: self.resp_split,
@@ -111,6 +148,9 @@ fn size(text: &str) -> Result<usize, String> {
 #[derive(Debug)]
 pub struct RunSidecarTask {
     listen: ListenAddress,
+    tls: Option<TlsIdentity>,
+    /// `HOST:PORT`.
+    metrics: Option<String>,
     password_file: Option<PathBuf>,
     may_flush: bool,
     may_split: bool,
@@ -137,9 +177,12 @@ impl RunSidecarTask {
         let builder =
             Client::builder(config, identity)?.timeout(timeout).weaken_updates_for_old_servers();
         let password = self.password_file.as_deref().map(read_password).transpose()?;
-        if password.is_none() {
+        if password.is_none() && self.tls.as_ref().is_none_or(|it| it.client_ca.is_none()) {
             require_loopback(&self.listen)?;
         }
+        let acceptor = self.tls.clone().map(ReloadingTlsAcceptor::new).transpose();
+        let acceptor = acceptor.map_err(anyhow::Error::msg)?;
+        let metrics_address = self.metrics.as_deref().map(resolve).transpose()?;
         let serving = SidecarOptions {
             password,
             may_flush: self.may_flush,
@@ -162,11 +205,16 @@ impl RunSidecarTask {
                 .await
                 .with_context(|| format!("cannot listen on {}", describe(&listen)))?;
             tracing::info!(at = socket.address_text(), "listening for Redis clients");
-            notify::ready();
             let port = RespServer::new(client.clone(), serving);
+            let serve_metrics = |address| {
+                metrics::listen(address, None, SidecarMetricsSource::spawn(port.clone()))
+                    .with_context(|| format!("cannot serve metrics on {address}"))
+            };
+            let _metrics = metrics_address.map(serve_metrics).transpose()?;
+            notify::ready();
             let [terminate, interrupt] = &mut signals;
             let failure = tokio::select! {
-                () = port.accept(socket) => None,
+                () = port.accept(socket, acceptor.map(handshake)) => None,
                 _ = terminate.recv() => None,
                 _ = interrupt.recv() => None,
                 reason = client.stopped() => Some(reason),
@@ -176,6 +224,24 @@ impl RunSidecarTask {
             failure.map_or(Ok(()), |reason| bail!(reason))
         })?
     }
+}
+
+fn handshake(acceptor: ReloadingTlsAcceptor) -> RespTlsHandshake {
+    let acceptor = Rc::new(acceptor);
+    Rc::new(move |stream| {
+        let acceptor = acceptor.clone();
+        Box::pin(async move {
+            let (reader, writer) = tokio::io::split(acceptor.accept(stream).await?);
+            let halves: ClientStreamHalves = (Box::new(reader), Box::new(writer));
+            Ok(halves)
+        })
+    })
+}
+
+fn resolve(address: &str) -> anyhow::Result<SocketAddr> {
+    let mut found =
+        address.to_socket_addrs().with_context(|| format!("cannot resolve {address}"))?;
+    found.next().with_context(|| format!("{address} has no IP address"))
 }
 
 fn describe(listen: &ListenAddress) -> String {
@@ -203,8 +269,9 @@ fn require_loopback(listen: &ListenAddress) -> anyhow::Result<()> {
         return Ok(());
     }
     bail!(
-        "{address} is reachable from other machines; listen on 127.0.0.1, or set a password with \
-         --resp-password-file. Redis connections are not encrypted, even with a password"
+        "{address} is reachable from other machines; listen on 127.0.0.1, set a password with \
+         --resp-password-file, or require client certificates with --resp-tls-client-ca. Redis \
+         connections are encrypted only with --resp-tls-cert"
     )
 }
 
@@ -231,6 +298,10 @@ mod tests {
         }
         for (line, part) in [
             ("--resp here", "not here"),
+            ("--resp 1 --resp-tls-cert a", "--resp-tls-key"),
+            ("--resp 1 --resp-tls-client-ca a", "--resp-tls-cert"),
+            ("--resp unix:a --resp-tls-cert a --resp-tls-key b", "TCP address"),
+            ("--resp 1 --resp-metrics unix:a", "not unix:a"),
             ("--resp 99999", "not 99999"),
             ("--resp 6379 get key", "no command"),
             ("--role meta --resp 6379", "no other --role"),

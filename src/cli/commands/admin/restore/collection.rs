@@ -1,0 +1,101 @@
+//! The restore of one collection. It treats an existing key as `key` does for a string.
+
+use std::thread;
+
+use tandem_client::Session;
+use tandem_os::clock;
+use tandem_protocol::message::{Command, LeaseKind, Only, Outcome, Reply};
+use tandem_protocol::row::LeaseId;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::Key;
+use tandem_server::Exit;
+
+use super::key::{ATTEMPTS_MAX, RestoreOutcome, SkipReason};
+use super::writer::{POLL, SharedRestoreState};
+use crate::backup::collections;
+use crate::backup::positions::unexpected_reply;
+use crate::failure::CommandError;
+use crate::transfer::download::{Downloaded, download};
+use crate::transfer::local::CollectionView;
+use crate::transfer::upload::CollectionUpload;
+
+/// The error of a write that was not sent, because of another failure or a signal.
+pub(super) const STOPPED: &str = "the restore has stopped";
+
+pub(super) struct CollectionRestore<'a> {
+    pub(super) session: &'a Session,
+    pub(super) shared: &'a SharedRestoreState,
+    pub(super) key: &'a Key,
+    pub(super) collection: &'a CollectionView<'a>,
+    pub(super) ttl_ms: Option<u64>,
+}
+
+impl CollectionRestore<'_> {
+    pub(super) async fn run(&self) -> Result<RestoreOutcome, CommandError> {
+        let CollectionRestore { session, shared, key, collection, ttl_ms } = *self;
+        let before_write = &|bytes| self.wait_for_rate_limit(bytes);
+        let upload = CollectionUpload { session, key, collection, ttl_ms, before_write };
+        for attempt in 0..if shared.policy.over { ATTEMPTS_MAX } else { 1 } {
+            let inspects = shared.policy.expects_keys || attempt > 0;
+            let (only, outcome) =
+                match if inspects { self.inspect().await? } else { Ok(Only::Absent) } {
+                    Ok(Only::Absent) => (Only::Absent, RestoreOutcome::Created),
+                    Ok(only) => (only, RestoreOutcome::Overwritten),
+                    Err(kept) => return Ok(kept),
+                };
+            if shared.policy.dry_run || upload.run(only).await? {
+                return Ok(outcome);
+            }
+        }
+        Ok(RestoreOutcome::Skipped(SkipReason::Modified))
+    }
+
+    /// The condition for the write, or the outcome if the key keeps its value.
+    async fn inspect(&self) -> Result<Result<Only, RestoreOutcome>, CommandError> {
+        let stat = self.session.execute(Command::Stat { key: self.key.clone() }).await?;
+        let (revision, ttl_ms, lease) = match stat {
+            Reply::Stat { revision, ttl_ms, lease, .. } => (revision, ttl_ms, lease),
+            Reply::Absent { .. } => return Ok(Ok(Only::Absent)),
+            _ => return Err(unexpected_reply().into()),
+        };
+        let over_ttl = self.shared.policy.over_ttl;
+        Ok(match lease {
+            Some(lease) if over_ttl && self.is_lock(lease).await? => {
+                Err(RestoreOutcome::Skipped(SkipReason::Locked))
+            }
+            _ if over_ttl || ttl_ms.is_none() && lease.is_none() => Ok(Only::Revision(revision)),
+            _ if self.ttl_ms.is_some() && self.is_equal().await? => Err(RestoreOutcome::Unchanged),
+            _ => Err(RestoreOutcome::Skipped(SkipReason::HasTtl)),
+        })
+    }
+
+    async fn is_lock(&self, lease: LeaseId) -> Result<bool, CommandError> {
+        match self.session.execute(Command::FindLease { lease }).await? {
+            Reply::Executed { outcome: Outcome::Lease(lease), .. } => {
+                Ok(lease.is_some_and(|it| it.kind == LeaseKind::Lock && it.key == self.key))
+            }
+            _ => Err(unexpected_reply().into()),
+        }
+    }
+
+    async fn is_equal(&self) -> Result<bool, CommandError> {
+        let Downloaded::Collection(found, _) = download(self.session, self.key).await? else {
+            return Ok(false);
+        };
+        let saved = collections::check(self.key, self.collection)?;
+        Ok(found.view().is_some_and(|it| it.digest().is_ok_and(|it| it == saved)))
+    }
+
+    /// Blocks the thread, whose other keys would have to wait for the same limit.
+    fn wait_for_rate_limit(&self, bytes: usize) -> Result<(), CommandError> {
+        let deadline = clock::now() + self.shared.rate_limit.take(clock::now(), bytes);
+        while self.shared.proceed().is_ok() {
+            let left = deadline.since(clock::now());
+            if left == Span::ZERO {
+                return Ok(());
+            }
+            thread::sleep(left.min(POLL).into());
+        }
+        Err(CommandError { exit: Exit::Unavailable, message: STOPPED.to_owned() })
+    }
+}

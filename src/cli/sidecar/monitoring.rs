@@ -1,0 +1,114 @@
+//! The sidecar's metrics and readiness probe (`--resp-metrics`).
+//!
+//! The sidecar's state belongs to its thread, so the HTTP thread sends it each request.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use tandem_redis::{RespCommandCounters, RespServer};
+use tandem_server::metrics::{LatencyHistogram, MetricsSnapshot, MetricsSource};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::spawn_local;
+
+/// Further requests wait on the HTTP thread.
+const QUEUED_REQUESTS_MAX: usize = 16;
+
+enum SidecarMonitorRequest {
+    Snapshot(oneshot::Sender<MetricsSnapshot>),
+    Readiness(oneshot::Sender<Result<(), String>>),
+}
+
+pub struct SidecarMetricsSource(mpsc::Sender<SidecarMonitorRequest>);
+
+impl SidecarMetricsSource {
+    /// Starts the task that answers requests. Must be called on the sidecar's thread.
+    pub fn spawn(server: Rc<RespServer>) -> SidecarMetricsSource {
+        let latencies = Rc::new(RefCell::new(BTreeMap::<_, LatencyHistogram>::new()));
+        let observed = latencies.clone();
+        server.observe_latencies(Box::new(move |command, latency| {
+            observed.borrow_mut().entry(command).or_default().note(latency.0 as f64 / 1e9);
+        }));
+        let (sender, mut requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
+        spawn_local(async move {
+            // A reply is dropped if its HTTP client has disconnected.
+            while let Some(request) = requests.recv().await {
+                match request {
+                    SidecarMonitorRequest::Snapshot(reply) => {
+                        drop(reply.send(snapshot(&server, &latencies.borrow())));
+                    }
+                    SidecarMonitorRequest::Readiness(mut reply) => {
+                        let server = server.clone();
+                        spawn_local(async move {
+                            tokio::select! {
+                                result = server.check_readiness() => drop(reply.send(result)),
+                                () = reply.closed() => {}
+                            }
+                        });
+                    }
+                }
+            }
+        });
+        SidecarMetricsSource(sender)
+    }
+
+    /// None if the sidecar has stopped.
+    async fn ask<T>(&self, request: fn(oneshot::Sender<T>) -> SidecarMonitorRequest) -> Option<T> {
+        let (reply, answer) = oneshot::channel();
+        self.0.send(request(reply)).await.ok()?;
+        answer.await.ok()
+    }
+}
+
+impl MetricsSource for SidecarMetricsSource {
+    async fn snapshot(&self) -> MetricsSnapshot {
+        self.ask(SidecarMonitorRequest::Snapshot).await.unwrap_or_default()
+    }
+
+    async fn readiness(&self) -> Result<(), String> {
+        let answer = self.ask(SidecarMonitorRequest::Readiness).await;
+        answer.unwrap_or_else(|| Err("the sidecar is stopping".to_owned()))
+    }
+}
+
+fn snapshot(
+    server: &RespServer,
+    latencies: &BTreeMap<&'static str, LatencyHistogram>,
+) -> MetricsSnapshot {
+    let mut metrics = MetricsSnapshot::default();
+    let (clients, counters) = (server.client_counts(), server.counters());
+    for (name, help, value) in [
+        ("sidecar_connections", "Open Redis connections", clients.connected),
+        ("sidecar_connections_max", "The connection limit", server.options.clients_max),
+        ("sidecar_blocked_connections", "Connections in a blocking command", clients.blocked),
+        ("sidecar_subscribed_connections", "Connections with a subscription", clients.subscribers),
+    ] {
+        metrics.gauge(name, help, value as f64);
+    }
+    for (name, help, value) in [
+        ("sidecar_accepted_connections", "Accepted connections", counters.connections),
+        (
+            "sidecar_rejected_connections",
+            "Connections above the limit",
+            counters.rejected_connections,
+        ),
+        ("sidecar_failed_handshakes", "Failed TLS handshakes", counters.failed_handshakes),
+        ("sidecar_received_bytes", "Bytes received from Redis clients", counters.input_bytes),
+        ("sidecar_sent_bytes", "Bytes sent to Redis clients", counters.output_bytes),
+        ("sidecar_keyspace_hits", "Reads of keys that exist", counters.hits),
+        ("sidecar_keyspace_misses", "Reads of keys that do not exist", counters.misses),
+    ] {
+        metrics.counter(name, help, value);
+    }
+    let calls = |it: RespCommandCounters| (vec![("command", it.name.to_owned())], it.calls);
+    metrics.counters(
+        "sidecar_commands",
+        "Completed commands",
+        counters.by_command().into_iter().map(calls),
+    );
+    let errors = counters.errors.into_iter().map(|(code, count)| (vec![("code", code)], count));
+    metrics.counters("sidecar_errors", "Error replies, by their first word", errors);
+    let help = "Time from parsing a command to its reply";
+    metrics.waits("sidecar_command_seconds", help, "command", latencies);
+    metrics
+}

@@ -1,0 +1,172 @@
+//! Collections whose pages are on this machine.
+
+use std::{fmt, io};
+
+use bytes::Bytes;
+use tandem_protocol::collections::raw::{RawChunk, RawCursor, RawOperation, RawReply};
+use tandem_protocol::collections::stream::StreamFailure;
+use tandem_protocol::collections::{
+    CollectionId, CollectionLimits, CollectionSummary, Executed, ExecutionContext, Operation,
+    OperationReply, Stop, ValueKind, execute,
+};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::spool::PageSpool;
+
+/// The size of the entries in one write. The last entry may exceed it.
+const CHUNK_BYTES: u32 = 256 << 10;
+
+/// Why an operation on a local collection has failed. The text follows the name of the key.
+#[derive(Debug)]
+pub enum LocalCollectionError {
+    MissingPage,
+    ElementTooLarge,
+    /// The pages, or the elements to add, do not form a valid collection.
+    Invalid,
+    Stream(StreamFailure),
+    Io(io::Error),
+}
+
+impl fmt::Display for LocalCollectionError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            LocalCollectionError::MissingPage => f.write_str("lacks some of its pages"),
+            LocalCollectionError::ElementTooLarge => {
+                f.write_str("has an element that is longer than value_bytes_max")
+            }
+            LocalCollectionError::Invalid => f.write_str("is not a valid collection"),
+            LocalCollectionError::Stream(failure) => write!(f, "is not a valid stream: {failure}"),
+            LocalCollectionError::Io(error) => write!(f, "cannot be buffered: {error}"),
+        }
+    }
+}
+
+/// A collection for reading. Its spool may also have the pages of other collections.
+#[derive(Clone)]
+pub struct CollectionView<'a> {
+    pub kind: ValueKind,
+    pub header: Bytes,
+    pub pages: &'a PageSpool,
+}
+
+/// A summary of all entries, which does not depend on how they are divided into pages.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct CollectionDigest {
+    pub bytes: u64,
+    /// The length of the longest key or value of an entry.
+    longest: usize,
+    pub hash: u128,
+}
+
+impl CollectionDigest {
+    /// The lowest `value_bytes_max` with which a cluster accepts the entries.
+    pub fn value_bytes(&self) -> usize {
+        self.longest.saturating_sub(CollectionLimits::ELEMENT_PREFIX_BYTES_MAX)
+    }
+}
+
+impl CollectionView<'_> {
+    /// Executes an operation that changes nothing.
+    pub fn read(&self, operation: &Operation) -> Result<OperationReply, LocalCollectionError> {
+        let stored = Some((self.kind, &self.header));
+        Ok(run(operation, stored, self.pages, CollectionLimits::UNLIMITED)?.reply)
+    }
+
+    /// The size of all entries, according to the header.
+    pub fn bytes(&self) -> usize {
+        CollectionSummary::of(&self.header).map_or(0, |it| it.bytes as usize)
+    }
+
+    /// Whether the collection needs several writes.
+    pub fn is_large(&self) -> bool {
+        // An entry counts for at least 2 bytes, and a chunk has room for 8,192 entries.
+        self.bytes() > 16 << 10 && !matches!(self.chunk(RawCursor::default()), Ok((_, None)))
+    }
+
+    /// The entries from `from` on that fit in one write, and the position of the rest.
+    pub fn chunk(
+        &self,
+        from: RawCursor,
+    ) -> Result<(RawChunk, Option<RawCursor>), LocalCollectionError> {
+        match self.read(&Operation::Raw(RawOperation::Read { from, bytes_max: CHUNK_BYTES }))? {
+            OperationReply::Raw(RawReply::Chunk { chunk, next }) => Ok((chunk, next)),
+            _ => Err(LocalCollectionError::Invalid),
+        }
+    }
+
+    /// Reads every page, and so proves that the collection is complete.
+    pub fn digest(&self) -> Result<CollectionDigest, LocalCollectionError> {
+        let (mut digest, mut hasher) = (CollectionDigest::default(), Xxh3::new());
+        let mut hash = |bytes: &[u8]| {
+            hasher.update(&(bytes.len() as u64).to_le_bytes());
+            hasher.update(bytes);
+        };
+        hash(self.kind.name().as_bytes());
+        let mut cursor = Some(RawCursor::default());
+        while let Some(from) = cursor {
+            let (chunk, next) = self.chunk(from)?;
+            for (tree, entry) in &chunk.entries {
+                [&[*tree][..], &entry.key, &entry.value].into_iter().for_each(&mut hash);
+                digest.bytes += entry.bytes();
+                digest.longest = digest.longest.max(entry.key.len()).max(entry.value.len());
+            }
+            cursor = next;
+            if cursor.is_none() {
+                hash(&chunk.metadata);
+            }
+        }
+        Ok(CollectionDigest { hash: hasher.digest128(), ..digest })
+    }
+}
+
+/// A collection that is being built. It starts as an absent key.
+pub struct LocalCollection {
+    header: Option<(ValueKind, Bytes)>,
+    pages: PageSpool,
+    limits: CollectionLimits,
+}
+
+impl LocalCollection {
+    pub fn new(element_bytes_max: usize) -> LocalCollection {
+        let limits = CollectionLimits { element_bytes_max, ..CollectionLimits::UNLIMITED };
+        LocalCollection { header: None, pages: PageSpool::default(), limits }
+    }
+
+    /// Pages that the operation detaches stay in the spool.
+    pub fn execute(
+        &mut self,
+        operation: &Operation,
+    ) -> Result<OperationReply, LocalCollectionError> {
+        let stored = self.header.as_ref().map(|(kind, header)| (*kind, header));
+        let Executed { reply, change, .. } = run(operation, stored, &self.pages, self.limits)?;
+        if let Some(change) = change {
+            self.header = change.header;
+            for (number, page) in change.pages {
+                self.pages.set(change.id, number, page).map_err(LocalCollectionError::Io)?;
+            }
+        }
+        Ok(reply)
+    }
+
+    /// `None` if the key is absent.
+    pub fn view(&self) -> Option<CollectionView<'_>> {
+        let (kind, header) = self.header.clone()?;
+        Some(CollectionView { kind, header, pages: &self.pages })
+    }
+}
+
+fn run(
+    operation: &Operation,
+    stored: Option<(ValueKind, &Bytes)>,
+    pages: &PageSpool,
+    limits: CollectionLimits,
+) -> Result<Executed, LocalCollectionError> {
+    let context = ExecutionContext { pages, unused_id: CollectionId::default(), limits };
+    execute(operation, stored, context).map_err(|stop| match stop {
+        Stop::MissingPages(..) => pages
+            .take_read_error()
+            .map_or(LocalCollectionError::MissingPage, LocalCollectionError::Io),
+        Stop::ElementTooLarge => LocalCollectionError::ElementTooLarge,
+        _ => LocalCollectionError::Invalid,
+    })
+}

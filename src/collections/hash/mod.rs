@@ -1,0 +1,247 @@
+//! The operations on hashes.
+//!
+//! ```text
+//!   tree 0:   hashed field -> sequence number (varint) | value
+//!   metadata: the last sequence number (varint)
+//! ```
+//!
+//! A full read sorts the fields by sequence number, which is the order of insertion. A hash that
+//! outgrows `SMALL_LEN_MAX` drops its metadata, and from then on has no order.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::collection::{Collection, Stop};
+use crate::hashed::{self, ElementScan, SMALL_LEN_MAX};
+use crate::number::{canonical_integer, float, sum};
+use crate::operation::{Operation, OperationAccess, encode};
+use crate::random::{RandomPick, check_repeats};
+use crate::tree::node::TreeEntry;
+
+/// Each variant names its replies.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum HashOperation {
+    /// `Count`.
+    Len,
+    /// `Values`.
+    Get(Vec<Bytes>),
+    /// `ValueLen`.
+    ValueLen(Bytes),
+    /// `Entries`.
+    Entries,
+    /// `Fields`.
+    Fields,
+    /// `Entries`.
+    Random(RandomPick),
+    /// `Page`.
+    Scan(ElementScan),
+    /// Stores pairs of a field and a value. `Count` of the new fields.
+    Set(Vec<(Bytes, Bytes)>),
+    /// Stores a value unless the field exists. `Count` of the new fields.
+    SetNew { field: Bytes, value: Bytes },
+    /// `Count` of the removed fields.
+    Remove(Vec<Bytes>),
+    /// Removes fields. `Values` that they had.
+    Take(Vec<Bytes>),
+    /// `Integer`, `NotANumber` or `Overflow`.
+    Increment { field: Bytes, by: i64 },
+    /// `by` is a decimal number. `Float`, `NotANumber` or `Overflow`.
+    IncrementFloat { field: Bytes, by: Bytes },
+    /// Like `Scan`, but omits the elements that do not match a glob pattern.
+    ScanMatching { scan: ElementScan, pattern: Bytes },
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum HashReply {
+    Count(u64),
+    /// One item for each requested field.
+    Values(Vec<Option<Bytes>>),
+    /// `None` if the field does not exist.
+    ValueLen(Option<u64>),
+    /// Pairs of a field and its value.
+    Entries(Vec<(Bytes, Bytes)>),
+    Fields(Vec<Bytes>),
+    Page {
+        cursor: u64,
+        entries: Vec<(Bytes, Bytes)>,
+    },
+    /// The new value.
+    Integer(i64),
+    /// The new value, as it is stored.
+    Float(Bytes),
+    /// The value is not a number of the required type.
+    NotANumber,
+    /// The sum is out of range, or is not finite.
+    Overflow,
+}
+
+impl HashOperation {
+    pub(crate) fn access(&self) -> OperationAccess {
+        match self {
+            HashOperation::Len
+            | HashOperation::Get(_)
+            | HashOperation::ValueLen(_)
+            | HashOperation::Entries
+            | HashOperation::Fields
+            | HashOperation::Random(_)
+            | HashOperation::Scan(_)
+            | HashOperation::ScanMatching { .. } => OperationAccess::Read,
+            HashOperation::Remove(_) | HashOperation::Take(_) => OperationAccess::Consume,
+            HashOperation::Set(_)
+            | HashOperation::SetNew { .. }
+            | HashOperation::Increment { .. }
+            | HashOperation::IncrementFloat { .. } => OperationAccess::Store,
+        }
+    }
+}
+
+pub(crate) fn run(
+    operation: &HashOperation,
+    collection: &mut Collection<'_>,
+) -> Result<HashReply, Stop> {
+    Ok(match operation {
+        HashOperation::Len => HashReply::Count(collection.tree(0).len()),
+        HashOperation::Get(fields) => {
+            HashReply::Values(get_all(collection, &hashed::keys(fields))?)
+        }
+        HashOperation::ValueLen(field) => {
+            HashReply::ValueLen(get(collection, field)?.map(|it| it.len() as u64))
+        }
+        HashOperation::Entries => HashReply::Entries(read_all(collection)?),
+        HashOperation::Fields => {
+            HashReply::Fields(read_all(collection)?.into_iter().map(|it| it.0).collect())
+        }
+        HashOperation::Random(pick) if pick.is_whole(collection.tree(0).len()) => {
+            HashReply::Entries(read_all(collection)?)
+        }
+        HashOperation::Random(pick) => HashReply::Entries(pairs(&pick.read(collection)?)?),
+        HashOperation::ScanMatching { scan, pattern } => {
+            let mut reply = run(&HashOperation::Scan(*scan), collection)?;
+            if let HashReply::Page { entries, .. } = &mut reply {
+                hashed::retain_matching(collection, entries, pattern, |it| &it.0)?;
+            }
+            reply
+        }
+        HashOperation::Scan(scan) if scan.is_whole(&collection.tree(0)) => {
+            HashReply::Page { cursor: 0, entries: read_all(collection)? }
+        }
+        HashOperation::Scan(scan) => {
+            let (cursor, entries) = scan.read(&mut collection.tree(0))?;
+            HashReply::Page { cursor, entries: pairs(&entries)? }
+        }
+        HashOperation::Set(pairs) => HashReply::Count(set_all(collection, pairs)?),
+        HashOperation::SetNew { field, value } => {
+            let is_new = get(collection, field)?.is_none();
+            HashReply::Count(u64::from(is_new && set(collection, hashed::key(field), value)?))
+        }
+        HashOperation::Remove(fields) => {
+            HashReply::Count(hashed::remove_all(&mut collection.tree(0), &hashed::keys(fields))?)
+        }
+        HashOperation::Take(fields) => HashReply::Values(take(collection, fields)?),
+        HashOperation::Increment { field, by } => increment(collection, field, *by)?,
+        HashOperation::IncrementFloat { field, by } => increment_float(collection, field, by)?,
+    })
+}
+
+/// The sequence number and the value in the value of an entry.
+fn decode(stored: &Bytes) -> Result<(u64, Bytes), Stop> {
+    let (sequence, value) = postcard::take_from_bytes::<u64>(stored).map_err(|_| Stop::Corrupt)?;
+    Ok((sequence, stored.slice_ref(value)))
+}
+
+fn value_of(stored: Option<Bytes>) -> Result<Option<Bytes>, Stop> {
+    stored.map(|it| Ok(decode(&it)?.1)).transpose()
+}
+
+fn pairs(entries: &[TreeEntry]) -> Result<Vec<(Bytes, Bytes)>, Stop> {
+    entries.iter().map(|it| Ok((hashed::element(&it.key)?, decode(&it.value)?.1))).collect()
+}
+
+fn get(collection: &mut Collection<'_>, field: &[u8]) -> Result<Option<Bytes>, Stop> {
+    value_of(collection.tree(0).get(&hashed::key(field))?)
+}
+
+fn get_all(collection: &mut Collection<'_>, keys: &[Bytes]) -> Result<Vec<Option<Bytes>>, Stop> {
+    let stored = hashed::get_all(&mut collection.tree(0), keys)?;
+    let bytes = stored.iter().flatten().map(|it| it.len() as u64).sum();
+    check_repeats(collection, bytes)?;
+    collection.charge(0, bytes)?;
+    stored.into_iter().map(value_of).collect()
+}
+
+fn read_all(collection: &mut Collection<'_>) -> Result<Vec<(Bytes, Bytes)>, Stop> {
+    let mut entries = collection.tree(0).range(0..u64::MAX)?;
+    if !collection.metadata().is_empty() {
+        entries.sort_by_cached_key(|it| decode(&it.value).ok().map(|(sequence, _)| sequence));
+    }
+    pairs(&entries)
+}
+
+fn set_all(collection: &mut Collection<'_>, pairs: &[(Bytes, Bytes)]) -> Result<u64, Stop> {
+    let keys = hashed::keys(pairs.iter().map(|it| &it.0));
+    collection.tree(0).prefetch(&keys)?;
+    let mut added = 0;
+    for (key, (_, value)) in keys.into_iter().zip(pairs) {
+        added += u64::from(set(collection, key, value)?);
+    }
+    Ok(added)
+}
+
+/// Returns true if the field is new.
+fn set(collection: &mut Collection<'_>, key: Bytes, value: &[u8]) -> Result<bool, Stop> {
+    let sequence = match collection.tree(0).get(&key)? {
+        Some(stored) => decode(&stored)?.0,
+        None => next_sequence(collection)?,
+    };
+    let stored = [&encode(&sequence)[..], value].concat();
+    Ok(collection.tree(0).insert(key, stored.into())?.is_none())
+}
+
+/// Allocates the sequence number of a new field. A hash without an order uses the shortest number.
+fn next_sequence(collection: &mut Collection<'_>) -> Result<u64, Stop> {
+    let next = match collection.tree(0).len() {
+        0 => Some(0),
+        SMALL_LEN_MAX.. => None,
+        _ if collection.metadata().is_empty() => None,
+        _ => decode(collection.metadata())?.0.checked_add(1),
+    };
+    collection.set_metadata(next.map_or(Bytes::new(), |it| encode(&it)));
+    Ok(next.unwrap_or(0))
+}
+
+fn take(collection: &mut Collection<'_>, fields: &[Bytes]) -> Result<Vec<Option<Bytes>>, Stop> {
+    let (keys, mut seen) = (hashed::keys(fields), BTreeSet::new());
+    let values = get_all(collection, &keys)?.into_iter().zip(fields);
+    let values = values.map(|(value, field)| value.filter(|_| seen.insert(field))).collect();
+    hashed::remove_all(&mut collection.tree(0), &keys)?;
+    collection.replay_as(Operation::Hash(HashOperation::Remove(fields.to_vec())));
+    Ok(values)
+}
+
+fn increment(collection: &mut Collection<'_>, field: &[u8], by: i64) -> Result<HashReply, Stop> {
+    let Some(old) = get(collection, field)?.map_or(Some(0), |it| canonical_integer(&it)) else {
+        return Ok(HashReply::NotANumber);
+    };
+    let Some(new) = old.checked_add(by) else { return Ok(HashReply::Overflow) };
+    set(collection, hashed::key(field), new.to_string().as_bytes())?;
+    Ok(HashReply::Integer(new))
+}
+
+fn increment_float(
+    collection: &mut Collection<'_>,
+    field: &[u8],
+    by: &[u8],
+) -> Result<HashReply, Stop> {
+    let old = get(collection, field)?.unwrap_or(Bytes::from_static(b"0"));
+    if float(&old).and(float(by)).is_none() {
+        return Ok(HashReply::NotANumber);
+    }
+    let Some(new) = sum(&old, by) else { return Ok(HashReply::Overflow) };
+    set(collection, hashed::key(field), new.as_bytes())?;
+    Ok(HashReply::Float(new.into()))
+}

@@ -1,0 +1,149 @@
+//! The header of a collection, which is the value of its key's row.
+
+use std::fmt;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::collection::Stop;
+use crate::tree::node::{EncodedNode, PageNumber, Subtree, TreeNode};
+
+/// The most trees that a collection has.
+pub(crate) const TREES_MAX: usize = 8;
+
+/// The type of a key's value. Append-only, because it is stored.
+#[derive(
+    Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
+)]
+pub enum ValueKind {
+    #[default]
+    String,
+    List,
+    Hash,
+    Set,
+    SortedSet,
+    Stream,
+}
+
+impl ValueKind {
+    pub const ALL: [ValueKind; 6] = {
+        use ValueKind::{Hash, List, Set, SortedSet, Stream, String};
+        [String, List, Hash, Set, SortedSet, Stream]
+    };
+
+    #[must_use]
+    pub fn is_collection(self) -> bool {
+        self != ValueKind::String
+    }
+
+    /// The name that Redis's `TYPE` returns.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            ValueKind::String => "string",
+            ValueKind::List => "list",
+            ValueKind::Hash => "hash",
+            ValueKind::Set => "set",
+            ValueKind::SortedSet => "zset",
+            ValueKind::Stream => "stream",
+        }
+    }
+}
+
+impl fmt::Display for ValueKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
+}
+
+/// Names the pages of one collection within its key set. It is never reused, because it contains
+/// the revision of the entry that created the first page.
+#[derive(
+    Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize,
+)]
+pub struct CollectionId {
+    pub loss_epoch: u64,
+    pub op: u64,
+    /// Distinguishes the collections of one entry.
+    pub sequence: u32,
+}
+
+impl CollectionId {
+    /// The ID in a header, if the collection has had a page.
+    #[must_use]
+    pub fn of(header: &[u8]) -> Option<CollectionId> {
+        postcard::take_from_bytes::<Option<CollectionId>>(header).ok()?.0
+    }
+}
+
+/// A decoded header.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CollectionHeader {
+    /// `None` until the collection gets its first page.
+    pub id: Option<CollectionId>,
+    pub next_page: PageNumber,
+    pub metadata: Bytes,
+    pub roots: Vec<TreeNode>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct EncodedHeader<'a> {
+    id: Option<CollectionId>,
+    next_page: PageNumber,
+    metadata: &'a [u8],
+    #[serde(borrow)]
+    roots: Vec<EncodedNode<'a>>,
+}
+
+impl CollectionHeader {
+    pub fn decode(encoded: &Bytes) -> Result<CollectionHeader, Stop> {
+        let EncodedHeader { id, next_page, metadata, roots } =
+            postcard::from_bytes(encoded).map_err(|_| Stop::Corrupt)?;
+        let roots = roots.into_iter().map(|root| root.share(encoded)).collect();
+        Ok(CollectionHeader { id, next_page, metadata: encoded.slice_ref(metadata), roots })
+    }
+
+    pub fn encode(&self) -> Bytes {
+        let header = EncodedHeader {
+            id: self.id,
+            next_page: self.next_page,
+            metadata: &self.metadata,
+            roots: self.roots.iter().map(TreeNode::borrow).collect(),
+        };
+        crate::operation::encode(&header)
+    }
+
+    pub fn data_bytes(&self) -> u64 {
+        self.roots.iter().map(TreeNode::data_bytes).fold(0, u64::saturating_add)
+    }
+
+    pub fn subtrees(&self) -> Vec<Subtree> {
+        self.roots.iter().flat_map(TreeNode::subtrees).collect()
+    }
+}
+
+/// What a header says about its collection, without any page.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct CollectionSummary {
+    pub id: Option<CollectionId>,
+    /// The number of elements.
+    pub len: u64,
+    /// The size of all entries.
+    pub bytes: u64,
+    /// The subtrees directly below the header.
+    pub subtrees: Vec<Subtree>,
+}
+
+impl CollectionSummary {
+    /// Returns `None` if `header` is not a valid header.
+    #[must_use]
+    pub fn of(header: &Bytes) -> Option<CollectionSummary> {
+        let header = CollectionHeader::decode(header).ok()?;
+        Some(CollectionSummary {
+            id: header.id,
+            len: header.roots.first().map_or(0, TreeNode::len),
+            bytes: header.data_bytes(),
+            subtrees: header.subtrees(),
+        })
+    }
+}

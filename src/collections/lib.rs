@@ -1,0 +1,44 @@
+//! Lists, hashes, sets, sorted sets and streams (rule 53).
+//!
+//! ```text
+//!   the key's row: header --+-- metadata of the type
+//!                           +-- root of tree 0 --> page --> page ...    (system rows)
+//!                           +-- root of tree 1 --> page --> page ...
+//! ```
+//!
+//! A collection is a few counted B+ trees, whose roots are in the header. A small collection has no
+//! pages. [`execute`] is a pure function from an [`Operation`], a header and pages to a reply and
+//! the changed rows. Primaries, client transactions and the simulator all call it.
+//!
+//! Invariant: a reply depends only on the entries of the trees, never on how they are divided into
+//! pages. No stored or received bytes can cause a panic.
+
+mod collection;
+mod event;
+pub mod glob;
+pub mod hash;
+mod hashed;
+mod header;
+pub mod list;
+mod memory;
+pub mod number;
+mod operation;
+mod random;
+pub mod raw;
+pub mod set;
+pub mod sorted_set;
+pub mod stream;
+#[cfg(test)]
+mod test_elements;
+mod tree;
+
+pub use collection::{
+    CollectionChange, CollectionLimits, Executed, ExecutionContext, PageSource, Stop, execute,
+};
+pub use event::{KeyEvent, KeyEventClass};
+pub use hashed::ElementScan;
+pub use header::{CollectionId, CollectionSummary, ValueKind};
+pub use memory::MemoryCollection;
+pub use operation::{EncodedOperation, EncodedReply, Operation, OperationAccess, OperationReply};
+pub use random::{REPEATED_ELEMENTS_MAX, RandomPick};
+pub use tree::node::{PageNumber, Subtree, TreeEntry};

@@ -1,0 +1,155 @@
+//! The operations on all types, their replies, and the form in which both are sent.
+//!
+//! A decoded element can be 32 times larger than its encoding. Requests therefore stay encoded
+//! while they are queued, and are decoded one operation at a time. All enums are append-only.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::collection::{Collection, Stop};
+use crate::hash::{self, HashOperation, HashReply};
+use crate::header::ValueKind;
+use crate::list::{self, ListOperation, ListReply};
+use crate::raw::{self, RawOperation, RawReply};
+use crate::set::{self, SetOperation, SetReply};
+use crate::sorted_set::{self, SortedSetOperation, SortedSetReply};
+use crate::stream::{self, StreamOperation, StreamReply};
+
+/// An operation on one collection. It contains its random seed and its time, if it needs them.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Operation {
+    Raw(RawOperation),
+    List(ListOperation),
+    Hash(HashOperation),
+    Set(SetOperation),
+    SortedSet(SortedSetOperation),
+    Stream(StreamOperation),
+}
+
+/// The reply to the `Operation` with the same variant.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum OperationReply {
+    Raw(RawReply),
+    List(ListReply),
+    Hash(HashReply),
+    Set(SetReply),
+    SortedSet(SortedSetReply),
+    Stream(StreamReply),
+}
+
+/// What an operation may do to its collection.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
+pub enum OperationAccess {
+    Read,
+    /// Removes elements or updates bookkeeping. It is allowed on a full server and over a quota, so
+    /// that consumers can drain a queue.
+    Consume,
+    /// May add data.
+    Store,
+}
+
+impl Operation {
+    /// The type that the key must have, if it exists. `None` stands for any collection.
+    #[must_use]
+    pub fn kind(&self) -> Option<ValueKind> {
+        match self {
+            Operation::Raw(it) => it.kind(),
+            Operation::List(_) => Some(ValueKind::List),
+            Operation::Hash(_) => Some(ValueKind::Hash),
+            Operation::Set(_) => Some(ValueKind::Set),
+            Operation::SortedSet(_) => Some(ValueKind::SortedSet),
+            Operation::Stream(_) => Some(ValueKind::Stream),
+        }
+    }
+
+    #[must_use]
+    pub fn access(&self) -> OperationAccess {
+        match self {
+            Operation::Raw(it) => it.access(),
+            Operation::List(it) => it.access(),
+            Operation::Hash(it) => it.access(),
+            Operation::Set(it) => it.access(),
+            Operation::SortedSet(it) => it.access(),
+            Operation::Stream(it) => it.access(),
+        }
+    }
+
+    #[must_use]
+    pub fn encode(&self) -> EncodedOperation {
+        EncodedOperation { access: self.access(), bytes: encode(self) }
+    }
+
+    pub(crate) fn run(&self, collection: &mut Collection<'_>) -> Result<OperationReply, Stop> {
+        Ok(match self {
+            Operation::Raw(it) => OperationReply::Raw(raw::run(it, collection)?),
+            Operation::List(it) => OperationReply::List(list::run(it, collection)?),
+            Operation::Hash(it) => OperationReply::Hash(hash::run(it, collection)?),
+            Operation::Set(it) => OperationReply::Set(set::run(it, collection)?),
+            Operation::SortedSet(it) => OperationReply::SortedSet(sorted_set::run(it, collection)?),
+            Operation::Stream(it) => OperationReply::Stream(stream::run(it, collection)?),
+        })
+    }
+}
+
+impl OperationReply {
+    #[must_use]
+    pub fn encode(&self) -> EncodedReply {
+        EncodedReply(encode(self))
+    }
+}
+
+/// An `Operation` in a request.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct EncodedOperation {
+    access: OperationAccess,
+    bytes: Bytes,
+}
+
+impl EncodedOperation {
+    #[must_use]
+    pub fn access(&self) -> OperationAccess {
+        self.access
+    }
+
+    /// The encoded size.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Returns `None` unless the bytes are an operation with the declared access.
+    #[must_use]
+    pub fn decode(&self) -> Option<Operation> {
+        postcard::from_bytes(&self.bytes).ok().filter(|it: &Operation| it.access() == self.access)
+    }
+}
+
+/// An `OperationReply` in a response or in the log.
+#[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
+pub struct EncodedReply(Bytes);
+
+impl EncodedReply {
+    /// The encoded size.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.0.len()
+    }
+
+    /// A copy that keeps no larger buffer alive.
+    #[must_use]
+    pub fn detached(&self) -> EncodedReply {
+        EncodedReply(Bytes::copy_from_slice(&self.0))
+    }
+
+    #[must_use]
+    pub fn decode(&self) -> Option<OperationReply> {
+        postcard::from_bytes(&self.0).ok()
+    }
+}
+
+/// Encodes into a buffer without spare capacity, because pages stay in memory.
+pub(crate) fn encode(value: &impl Serialize) -> Bytes {
+    let size = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
+    let buffer = Vec::with_capacity(size.expect("counting bytes cannot fail"));
+    postcard::to_extend(value, buffer).expect("encoding into memory cannot fail").into()
+}

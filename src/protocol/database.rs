@@ -1,0 +1,126 @@
+//! Numbered databases, as the Redis sidecar's `SELECT` names them (rule 57).
+//!
+//! A key of database N is stored as `\0tandem{dbN}/NAME`. Database 0 has no prefix.
+
+use std::fmt;
+
+use crate::types::Key;
+
+/// Indexed by the number of the database.
+const PREFIXES: [&[u8]; Database::COUNT as usize] = [
+    b"",
+    b"\0tandem{db1}/",
+    b"\0tandem{db2}/",
+    b"\0tandem{db3}/",
+    b"\0tandem{db4}/",
+    b"\0tandem{db5}/",
+    b"\0tandem{db6}/",
+    b"\0tandem{db7}/",
+    b"\0tandem{db8}/",
+    b"\0tandem{db9}/",
+    b"\0tandem{db10}/",
+    b"\0tandem{db11}/",
+    b"\0tandem{db12}/",
+    b"\0tandem{db13}/",
+    b"\0tandem{db14}/",
+    b"\0tandem{db15}/",
+];
+
+/// One of the databases 0 to 15.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash)]
+pub struct Database(u8);
+
+impl Database {
+    pub const COUNT: u8 = 16;
+
+    /// Database 0, which has all keys without a database prefix.
+    pub const DEFAULT: Database = Database(0);
+
+    pub const ALL: [Database; Database::COUNT as usize] = {
+        let (mut all, mut index) = ([Database::DEFAULT; Database::COUNT as usize], 0);
+        while index < Database::COUNT {
+            all[index as usize] = Database(index);
+            index += 1;
+        }
+        all
+    };
+
+    /// Returns `None` if there is no database with this number.
+    #[must_use]
+    pub fn new(index: impl TryInto<u8>) -> Option<Database> {
+        index.try_into().ok().filter(|it| *it < Database::COUNT).map(Database)
+    }
+
+    #[must_use]
+    pub fn index(self) -> u8 {
+        self.0
+    }
+
+    /// The prefix of the database's stored keys.
+    #[must_use]
+    pub fn prefix(self) -> &'static [u8] {
+        PREFIXES[usize::from(self.0)]
+    }
+
+    /// The stored key for a name in this database.
+    #[must_use]
+    #[inline]
+    pub fn key(self, name: &Key) -> Key {
+        if self == Database::DEFAULT { name.clone() } else { [self.prefix(), name].concat().into() }
+    }
+
+    /// The database of a stored key, and the key's name in it.
+    #[must_use]
+    #[inline]
+    pub fn split(key: &[u8]) -> (Database, &[u8]) {
+        let named = |&it: &Database| Some((it, key.strip_prefix(it.prefix())?));
+        let numbered = key.starts_with(b"\0tandem{db").then(|| &Database::ALL[1..]);
+        numbered.and_then(|it| it.iter().find_map(named)).unwrap_or((Database::DEFAULT, key))
+    }
+
+    /// Whether `key` is a stored key of one of the databases 1 to 15.
+    #[must_use]
+    #[inline]
+    pub fn is_numbered(key: &[u8]) -> bool {
+        Database::split(key).0 != Database::DEFAULT
+    }
+}
+
+impl fmt::Display for Database {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a stored key belongs to one database, which is one key set in every cluster.
+    //! Method: all databases, with names that resemble prefixes and hash tags.
+
+    use super::*;
+    use crate::placement::{Partitioner, key_set};
+    use crate::system::is_reserved;
+
+    #[test]
+    fn a_database_has_its_own_keys_and_one_key_set() {
+        for database in Database::ALL.into_iter().skip(1) {
+            for name in ["a", "{tag}b", "0}/c", "\0tandem{db2}/d"].map(Key::from) {
+                let key = database.key(&name);
+                assert_eq!(Database::split(&key), (database, &name[..]));
+                assert!(!is_reserved(&key));
+                for by_tag in [false, true] {
+                    let expected = key_set(format!("db{database}").as_bytes(), 4_096);
+                    assert_eq!(Partitioner { count: 4_096, by_tag }.key_set(&key), expected);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn similar_keys_stay_reserved() {
+        for key in ["\0tandem{db0}/a", "\0tandem{db16}/a", "\0tandem{db01}/a", "\0tandem{db1}"] {
+            assert!(!Database::is_numbered(key.as_bytes()) && is_reserved(key.as_bytes()));
+        }
+        assert_eq!([-1, 15, 16].map(Database::new), [None, Some(Database(15)), None]);
+    }
+}

@@ -1,0 +1,90 @@
+//! Notification rows: published messages and key events (rule 56).
+//!
+//! They are part of an entry or an intent like other rows, so they are atomic with their
+//! transaction. They are never stored: a commit only adds them to the watch history.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Intent, ResidentKey, ResidentRow};
+use crate::collections::KeyEvent;
+use crate::row::RowChange;
+use crate::types::{Key, Value};
+
+/// The prefix of all notification rows. In a watch history, a change of exactly this key marks that
+/// notifications were evicted.
+pub const NOTIFICATION_PREFIX: &[u8] = b"\0tandem{\0\xf0";
+
+/// The namespace of a notification. Append-only.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
+pub enum NotificationKind {
+    /// A message of `PUBLISH`. The name is its channel.
+    Message,
+    /// A message of `SPUBLISH`. The name is its channel.
+    ShardMessage,
+    /// The causes of a key's change in the same entry. The name is the key.
+    KeyEvents,
+}
+
+impl NotificationKind {
+    const ALL: [NotificationKind; 3] =
+        [NotificationKind::Message, NotificationKind::ShardMessage, NotificationKind::KeyEvents];
+
+    #[must_use]
+    pub fn of_message(is_sharded: bool) -> NotificationKind {
+        if is_sharded { NotificationKind::ShardMessage } else { NotificationKind::Message }
+    }
+
+    /// The key of a row. For the prefix of a name, this is the prefix of a watch.
+    #[must_use]
+    pub fn row_key(self, name: &[u8]) -> Key {
+        [NOTIFICATION_PREFIX, &[self as u8], name].concat().into()
+    }
+
+    /// The inverse of `row_key`.
+    #[must_use]
+    #[inline]
+    pub fn split(key: &[u8]) -> Option<(NotificationKind, &[u8])> {
+        let (&kind, name) = key.strip_prefix(NOTIFICATION_PREFIX)?.split_first()?;
+        Some((*NotificationKind::ALL.get(usize::from(kind))?, name))
+    }
+}
+
+#[must_use]
+#[inline]
+pub fn is_notification(key: &[u8]) -> bool {
+    key.first() == Some(&0) && key.starts_with(NOTIFICATION_PREFIX)
+}
+
+/// The row that explains a change of `key`.
+#[must_use]
+pub fn key_events_row(key: &[u8], events: &[KeyEvent]) -> RowChange {
+    let value = postcard::to_stdvec(events).expect("encoding into memory cannot fail");
+    RowChange::put(NotificationKind::KeyEvents.row_key(key), value.into())
+}
+
+/// Decodes the value of `key_events_row`. Returns `None` for an event of a later version.
+#[must_use]
+pub fn decode_key_events(value: &[u8]) -> Option<Vec<KeyEvent>> {
+    postcard::from_bytes(value).ok()
+}
+
+/// Removes the notifications from a row that is an intent, because a backup must not have them.
+pub fn remove_notifications(key: &[u8], value: &mut Value) {
+    if let Some(ResidentKey::Intent(_)) = ResidentKey::decode(key)
+        && let Some(mut intent) = Intent::decode(value)
+        && intent.rows.iter().any(|row| is_notification(&row.key))
+    {
+        intent.rows.retain(|row| !is_notification(&row.key));
+        *value = ResidentRow::Intent(intent).put().value.expect("the change is a put");
+    }
+}
+
+impl Intent {
+    /// The row keys of the transaction's messages, with repetitions. The intent locks them, so
+    /// that a later message of the channel cannot overtake its resolution.
+    pub fn channels(&self) -> impl Iterator<Item = &Key> {
+        self.rows.iter().map(|row| &row.key).filter(|key| {
+            NotificationKind::split(key).is_some_and(|it| it.0 != NotificationKind::KeyEvents)
+        })
+    }
+}

@@ -1,0 +1,149 @@
+//! What a blocking command waits for, and what it attempts when a key has changed (rule 55).
+//!
+//! The parser of a blocking command returns its non-blocking form, which `MULTI` and scripts run.
+//! Anywhere else, the connection follows the command's `plan`.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tandem_protocol::collections::ValueKind;
+use tandem_protocol::database::Database;
+use tandem_protocol::message::{Step, StepResult};
+
+use super::{lists, sorted_sets, streams};
+use crate::resp::number::{float, integer};
+use crate::resp::reply::RespReply;
+
+/// A longer timeout never ends.
+const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
+
+/// Redis refuses a timeout if the Unix time of its end overflows. This leaves room for any date.
+const TIMEOUT_MS_LIMIT: i64 = i64::MAX - (1 << 42);
+
+pub struct BlockingPlan {
+    /// The keys to wait for, in the order of their priority.
+    pub keys: Vec<Bytes>,
+    /// `None` waits forever.
+    pub timeout: Option<Duration>,
+    pub mode: BlockingMode,
+}
+
+/// An attempt is a command that runs without blocking. Any reply but a null ends the wait.
+pub enum BlockingMode {
+    /// Clients take turns in FIFO order.
+    Pop(BlockingPop),
+    /// Every change wakes all clients.
+    Read(Box<dyn BlockingRead>),
+}
+
+/// A command that removes elements from the first key that has any.
+pub struct BlockingPop {
+    pub kind: ValueKind,
+    /// The most elements that it removes.
+    pub count: u64,
+    /// The attempt on a key consists of these arguments, the key, and `after_key`.
+    pub before_key: Vec<Bytes>,
+    pub after_key: Vec<Bytes>,
+    /// The key to which the elements move, if any.
+    pub destination: Option<Bytes>,
+    /// Converts the reply of the attempt on a key to the client's reply. It keeps errors.
+    pub reply: fn(&Bytes, RespReply) -> RespReply,
+    /// Given an attempt and its own reply, returns the command that puts the elements back.
+    pub undo: fn(&[Bytes], &RespReply) -> Option<Vec<Bytes>>,
+}
+
+/// A command that reads from all of its keys. Both methods are called at the start, and again
+/// whenever a key has changed.
+pub trait BlockingRead {
+    /// The read-only steps to run before the next attempt.
+    fn probes(&self) -> Vec<Step>;
+
+    /// Given the results of `probes`, returns the attempt, or `None` to keep waiting.
+    fn attempt(&mut self, probed: Vec<StepResult>) -> Option<Vec<Bytes>>;
+}
+
+impl BlockingPlan {
+    /// Replaces the names in `keys` and `destination` by stored keys. Attempts keep using names.
+    pub fn bind(&mut self, database: Database) {
+        let destination = match &mut self.mode {
+            BlockingMode::Pop(pop) => pop.destination.as_mut(),
+            BlockingMode::Read(_) => None,
+        };
+        self.keys.iter_mut().chain(destination).for_each(|key| *key = database.key(key));
+    }
+}
+
+impl BlockingPop {
+    #[must_use]
+    pub fn attempt(&self, key: &Bytes) -> Vec<Bytes> {
+        self.before_key.iter().chain([key]).chain(&self.after_key).cloned().collect()
+    }
+}
+
+/// The plan of a command whose arguments are valid, or `None` if the command does not block.
+#[must_use]
+pub fn plan(name: &str, args: &[Bytes]) -> Option<BlockingPlan> {
+    match name {
+        "blmove" | "blmpop" | "blpop" | "brpop" | "brpoplpush" => lists::plan(name, args),
+        "bzmpop" | "bzpopmax" | "bzpopmin" => sorted_sets::plan(name, args),
+        "xread" | "xreadgroup" => streams::plan(args),
+        _ => None,
+    }
+}
+
+/// Parses a timeout in seconds, which may have a fraction. Zero is `None`.
+///
+/// # Errors
+/// The timeout is invalid.
+pub fn seconds(arg: &[u8]) -> Result<Option<Duration>, RespReply> {
+    let hexadecimal = || {
+        let digits = std::str::from_utf8(arg).ok()?.strip_prefix("0x")?;
+        u128::from_str_radix(digits, 16).ok().map(|it| it as f64)
+    };
+    let seconds = float(arg).or_else(hexadecimal);
+    let seconds =
+        seconds.ok_or_else(|| RespReply::error("ERR timeout is not a float or out of range"))?;
+    // The conversion saturates.
+    timeout((seconds * 1_000.0).ceil() as i64)
+}
+
+/// Parses a timeout in whole milliseconds. Zero is `None`.
+///
+/// # Errors
+/// The timeout is invalid.
+pub fn milliseconds(arg: &[u8]) -> Result<Option<Duration>, RespReply> {
+    let invalid = || RespReply::error("ERR timeout is not an integer or out of range");
+    timeout(integer(arg).ok_or_else(invalid)?)
+}
+
+fn timeout(ms: i64) -> Result<Option<Duration>, RespReply> {
+    match ms {
+        ..0 => Err(RespReply::error("ERR timeout is negative")),
+        0 => Ok(None),
+        TIMEOUT_MS_LIMIT.. => Err(RespReply::error("ERR timeout is out of range")),
+        _ => Ok(Some(Duration::from_millis(ms.unsigned_abs())).filter(|it| *it <= TIMEOUT_MAX)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: timeouts are parsed as in Redis.
+    //! Method: examples at the boundaries.
+
+    use super::*;
+
+    #[test]
+    fn timeouts_are_rounded_up_and_bounded() {
+        assert_eq!(seconds(b"0.0001"), Ok(Some(Duration::from_millis(1))));
+        assert_eq!(seconds(b"1.5"), milliseconds(b"1500"));
+        assert_eq!((seconds(b"0"), seconds(b"1e12")), (Ok(None), Ok(None)));
+        for (text, error) in [
+            ("-1", "ERR timeout is negative"),
+            ("inf", "ERR timeout is out of range"),
+            ("0x7FFFFFFFFFFFFF", "ERR timeout is out of range"),
+            ("nan", "ERR timeout is not a float or out of range"),
+        ] {
+            assert_eq!(seconds(text.as_bytes()), Err(RespReply::error(error)));
+        }
+    }
+}

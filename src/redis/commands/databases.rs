@@ -1,0 +1,221 @@
+//! Numbered databases (rule 57): their commands, and the prefix that all other commands get.
+//!
+//! Parsers, procedures and scripts see only the names that the client uses. `CommandScope::bind`
+//! turns a parsed command into one whose steps have the stored keys.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+use tandem_protocol::collections::KeyEvent;
+use tandem_protocol::database::Database;
+use tandem_protocol::message::{Step, StepResult};
+
+use super::parsed::{AtomicCommand, LocalCommand, ParsedCommand};
+use super::table::{NO_KEYS, ONE, read, write};
+use super::{CommandSpec, ParseResult, number};
+use crate::execution::errors::unexpected_result;
+use crate::execution::key_command::{KeyCommand, KeyOp};
+use crate::execution::procedure::{Interrupted, StepExecutor};
+use crate::execution::reply_format::ReplyFormat;
+use crate::pubsub::SubscriberCounts;
+use crate::resp::reply::RespReply;
+
+pub const COMMANDS: &[CommandSpec] = &[
+    write("move", 3, ONE, |args| {
+        Ok(DatabaseProcedure::MoveTo { key: args[1].clone(), target: database(&args[2])? }.into())
+    }),
+    read("select", 2, NO_KEYS, |args| {
+        Ok(ParsedCommand::Local(LocalCommand::Select(database(&args[1])?), Vec::new()))
+    }),
+    write("swapdb", 3, NO_KEYS, |_| {
+        Err(RespReply::error("ERR SWAPDB is not supported: a database is a prefix of its keys"))
+    }),
+];
+
+/// The state of the connection or script on which the meaning of a command depends.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct CommandScope {
+    pub database: Database,
+    pub subscribers: Rc<SubscriberCounts>,
+}
+
+/// A procedure that depends on the database.
+#[derive(Clone, Debug, PartialEq)]
+pub enum DatabaseProcedure {
+    /// `COPY`, until it is bound.
+    CopyTo {
+        from: Bytes,
+        to: Bytes,
+        target: Option<Database>,
+        replace: bool,
+    },
+    /// `MOVE`, until it is bound.
+    MoveTo {
+        key: Bytes,
+        target: Database,
+    },
+    Move {
+        from: Bytes,
+        to: Bytes,
+    },
+    /// Runs a procedure on the keys of a database. `stored` is the destination of a command such as
+    /// `SUNIONSTORE`, and its event.
+    Within {
+        database: Database,
+        procedure: Box<AtomicCommand>,
+        stored: Option<(Bytes, KeyEvent)>,
+    },
+}
+
+/// Adds the prefix of a database to the keys of steps.
+struct DatabaseExecutor<'a> {
+    database: Database,
+    inner: &'a mut dyn StepExecutor,
+}
+
+impl StepExecutor for DatabaseExecutor<'_> {
+    fn step(&mut self, step: Step) -> Result<StepResult, Interrupted> {
+        self.inner.step(Step { key: self.database.key(&step.key), ..step })
+    }
+}
+
+/// Parses the number of a database.
+///
+/// # Errors
+/// There is no such database.
+pub fn database(arg: &[u8]) -> Result<Database, RespReply> {
+    let index = i32::try_from(number(arg)?).map_err(|_| {
+        RespReply::error("ERR value is out of range, value must between -2147483648 and 2147483647")
+    })?;
+    Database::new(index).ok_or_else(|| RespReply::error("ERR DB index is out of range"))
+}
+
+/// # Errors
+/// The stored key for this name belongs to another database.
+pub fn check_name(database: Database, name: &[u8]) -> Result<(), RespReply> {
+    if database == Database::DEFAULT && Database::is_numbered(name) {
+        return Err(RespReply::error(r"ERR keys that start with \0tandem{ are reserved"));
+    }
+    Ok(())
+}
+
+impl CommandScope {
+    /// Makes a parsed command refer to stored keys. Its names have passed `check_name`.
+    ///
+    /// # Errors
+    /// The source and the destination of `COPY` or `MOVE` are the same.
+    pub fn bind(
+        &self,
+        spec: &CommandSpec,
+        mut parsed: ParsedCommand,
+        args: &[Bytes],
+    ) -> ParseResult {
+        match &mut parsed {
+            ParsedCommand::SingleKey(operation) => self.bind_operation(operation),
+            ParsedCommand::Compound(all, _) => {
+                all.iter_mut().for_each(|it| self.bind_operation(it))
+            }
+            ParsedCommand::Eval(script) => script.scope = self.clone(),
+            _ => {}
+        }
+        let ParsedCommand::Atomic(procedure) = parsed else { return Ok(parsed) };
+        let stored = store_event(spec.name).map(|event| (args[1].clone(), event));
+        self.bind_procedure(procedure, stored).map(ParsedCommand::Atomic)
+    }
+
+    fn bind_operation(&self, KeyCommand { key, op, format }: &mut KeyCommand) {
+        if let KeyOp::Publish { is_sharded, .. } = *op {
+            *format = ReplyFormat::Receivers(self.subscribers.receivers(is_sharded, key));
+        } else if self.database != Database::DEFAULT {
+            *key = self.database.key(key);
+        }
+    }
+
+    fn bind_procedure(
+        &self,
+        procedure: AtomicCommand,
+        stored: Option<(Bytes, KeyEvent)>,
+    ) -> Result<AtomicCommand, RespReply> {
+        let database = self.database;
+        let distinct = |from: &Bytes, to: &Bytes, target: Database| {
+            check_name(target, to)?;
+            if (from, database) == (to, target) {
+                return Err(RespReply::error("ERR source and destination objects are the same"));
+            }
+            Ok((database.key(from), target.key(to)))
+        };
+        Ok(match procedure {
+            AtomicCommand::Database(DatabaseProcedure::CopyTo { from, to, target, replace }) => {
+                let (from, to) = distinct(&from, &to, target.unwrap_or(database))?;
+                AtomicCommand::Copy { from, to, replace }
+            }
+            AtomicCommand::Database(DatabaseProcedure::MoveTo { key, target }) => {
+                let (from, to) = distinct(&key, &key, target)?;
+                AtomicCommand::Database(DatabaseProcedure::Move { from, to })
+            }
+            procedure if database == Database::DEFAULT && stored.is_none() => procedure,
+            AtomicCommand::PutNew(pairs) => AtomicCommand::PutNew(
+                pairs.into_iter().map(|(key, value)| (database.key(&key), value)).collect(),
+            ),
+            AtomicCommand::Rename { from, to, only_new } => {
+                AtomicCommand::Rename { from: database.key(&from), to: database.key(&to), only_new }
+            }
+            procedure => {
+                let procedure = Box::new(procedure);
+                AtomicCommand::Database(DatabaseProcedure::Within { database, procedure, stored })
+            }
+        })
+    }
+}
+
+impl From<DatabaseProcedure> for ParsedCommand {
+    fn from(procedure: DatabaseProcedure) -> ParsedCommand {
+        ParsedCommand::Atomic(AtomicCommand::Database(procedure))
+    }
+}
+
+impl DatabaseProcedure {
+    pub fn run(&self, keys: &mut dyn StepExecutor) -> Result<RespReply, Interrupted> {
+        match self {
+            DatabaseProcedure::Move { from, to } => {
+                if keys.stat(from)?.is_none() {
+                    return Ok(RespReply::Integer(0));
+                }
+                let rename =
+                    AtomicCommand::Rename { from: from.clone(), to: to.clone(), only_new: true };
+                let reply = rename.run(keys)?;
+                if reply == RespReply::Integer(1) {
+                    keys.describe(from, KeyEvent::MoveFrom)?;
+                    keys.describe(to, KeyEvent::MoveTo)?;
+                }
+                Ok(reply)
+            }
+            DatabaseProcedure::Within { database, procedure, stored } => {
+                let keys: &mut dyn StepExecutor =
+                    &mut DatabaseExecutor { database: *database, inner: keys };
+                let reply = procedure.run(keys)?;
+                if let (Some((key, event)), RespReply::Integer(1..)) = (stored, &reply) {
+                    keys.describe(key, *event)?;
+                }
+                Ok(reply)
+            }
+            DatabaseProcedure::CopyTo { .. } | DatabaseProcedure::MoveTo { .. } => {
+                Ok(unexpected_result())
+            }
+        }
+    }
+}
+
+/// The event of a command that replaces its first key by a computed collection.
+fn store_event(command: &str) -> Option<KeyEvent> {
+    Some(match command {
+        "sdiffstore" => KeyEvent::SetDifferenceStore,
+        "sinterstore" => KeyEvent::SetIntersectionStore,
+        "sunionstore" => KeyEvent::SetUnionStore,
+        "zdiffstore" => KeyEvent::SortedSetDifferenceStore,
+        "zinterstore" => KeyEvent::SortedSetIntersectionStore,
+        "zrangestore" => KeyEvent::SortedSetRangeStore,
+        "zunionstore" => KeyEvent::SortedSetUnionStore,
+        _ => return None,
+    })
+}

@@ -1,0 +1,59 @@
+//! `MEMORY USAGE` and `OBJECT ENCODING`, which are derived from a key's type and size.
+
+use bytes::Bytes;
+use tandem_protocol::collections::ValueKind;
+use tandem_protocol::message::KeyMetadata;
+use tandem_protocol::space::DataSize;
+
+use super::parsed::{AtomicCommand, ParsedCommand};
+use super::{ParseResult, is_keyword, number, syntax_error, unknown_subcommand};
+use crate::execution::procedure::{Interrupted, StepExecutor};
+use crate::resp::number::integer;
+use crate::resp::reply::RespReply;
+
+/// Redis's default thresholds for its compact encodings.
+const EMBEDDED_BYTES_MAX: u64 = 44;
+const LISTPACK_ENTRIES_MAX: u32 = 128;
+const LISTPACK_BYTES_MAX: u64 = 8 << 10;
+
+pub(super) fn memory(args: &[Bytes]) -> ParseResult {
+    match &args[1..] {
+        [arg, key, options @ ..] if is_keyword(arg, "usage") => {
+            for option in options.chunks(2) {
+                match option {
+                    // The size is known without sampling.
+                    [name, count] if is_keyword(name, "samples") && number(count)? >= 0 => {}
+                    _ => return Err(syntax_error()),
+                }
+            }
+            Ok(ParsedCommand::Atomic(AtomicCommand::MemoryUsage(key.clone())))
+        }
+        [arg] if is_keyword(arg, "purge") => Ok(ParsedCommand::Reply(RespReply::OK)),
+        _ => Err(unknown_subcommand("memory", &args[1], &["purge", "usage"])),
+    }
+}
+
+pub(super) fn usage(keys: &mut dyn StepExecutor, key: &Bytes) -> Result<RespReply, Interrupted> {
+    Ok(keys.stat(key)?.map_or(RespReply::Null, |metadata| {
+        let size = DataSize { keys: 1, bytes: metadata.bytes.saturating_add(key.len() as u64) };
+        RespReply::Integer(i64::try_from(size.footprint()).unwrap_or(i64::MAX))
+    }))
+}
+
+pub(super) fn encoding(keys: &mut dyn StepExecutor, key: &Bytes) -> Result<RespReply, Interrupted> {
+    let Some(KeyMetadata { kind, length, bytes, .. }) = keys.stat(key)? else {
+        return Ok(RespReply::Null);
+    };
+    Ok(RespReply::bulk(match kind {
+        ValueKind::String if bytes > EMBEDDED_BYTES_MAX => "raw",
+        ValueKind::String => match keys.get(key)?.ok().flatten().and_then(|it| integer(&it)) {
+            Some(_) => "int",
+            None => "embstr",
+        },
+        ValueKind::Stream => "stream",
+        ValueKind::List if bytes > LISTPACK_BYTES_MAX => "quicklist",
+        ValueKind::Hash | ValueKind::Set if length > LISTPACK_ENTRIES_MAX => "hashtable",
+        ValueKind::SortedSet if length > LISTPACK_ENTRIES_MAX => "skiplist",
+        ValueKind::List | ValueKind::Hash | ValueKind::Set | ValueKind::SortedSet => "listpack",
+    }))
+}

@@ -1,0 +1,201 @@
+//! The commands on lists. Those that name several keys are in `transfers.rs`.
+
+mod transfers;
+
+use bytes::Bytes;
+use tandem_protocol::collections::Operation;
+use tandem_protocol::collections::list::ListEnd::{self, Left, Right};
+use tandem_protocol::collections::list::{ListOperation, ListReply};
+
+pub use self::transfers::{ListProcedure, plan};
+use self::transfers::{blmove, blmpop, blocking_pop, brpoplpush, lmove, lmpop, rpoplpush};
+use super::collections::{CollectionFormat, collection};
+use super::table::{NO_KEYS, ONE, TWO, read, write};
+use super::{
+    CommandSpec, KeySpec, ParseResult, counted_keys, is_keyword, number, syntax_error, wrong_arity,
+};
+use crate::execution::errors::not_an_integer;
+use crate::resp::number::integer;
+use crate::resp::reply::RespReply;
+
+const BEFORE_TIMEOUT: KeySpec = KeySpec { first: 1, last: -2, stride: 1 };
+
+pub const COMMANDS: &[CommandSpec] = &[
+    write("blmove", 6, TWO, blmove),
+    write("blmpop", -5, NO_KEYS, blmpop).with_movable_keys(counted_keys::<2>),
+    write("blpop", -3, BEFORE_TIMEOUT, |args| blocking_pop(args, Left)),
+    write("brpop", -3, BEFORE_TIMEOUT, |args| blocking_pop(args, Right)),
+    write("brpoplpush", 4, TWO, brpoplpush),
+    read("lindex", 3, ONE, lindex),
+    write("linsert", 5, ONE, linsert),
+    read("llen", 2, ONE, |args| list(args, ListOperation::Len, ListFormat::Count)),
+    write("lmove", 5, TWO, lmove),
+    write("lmpop", -4, NO_KEYS, lmpop).with_movable_keys(counted_keys::<1>),
+    write("lpop", -2, ONE, |args| pop(args, "lpop", Left)),
+    read("lpos", -3, ONE, lpos),
+    write("lpush", -3, ONE, |args| push(args, Left, false)),
+    write("lpushx", -3, ONE, |args| push(args, Left, true)),
+    read("lrange", 4, ONE, lrange),
+    write("lrem", 4, ONE, lrem),
+    write("lset", 4, ONE, lset),
+    write("ltrim", 4, ONE, ltrim),
+    write("rpop", -2, ONE, |args| pop(args, "rpop", Right)),
+    write("rpoplpush", 3, TWO, rpoplpush),
+    write("rpush", -3, ONE, |args| push(args, Right, false)),
+    write("rpushx", -3, ONE, |args| push(args, Right, true)),
+];
+
+/// How a `ListReply` is converted to a Redis reply.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum ListFormat {
+    Count,
+    /// The only element or position, or null.
+    One,
+    /// All elements or positions. It is a null array if the reply is `Absent`.
+    All,
+    Status,
+    /// `LINDEX` and `LSET` report an invalid index only if the list exists.
+    InvalidGet,
+    InvalidSet,
+}
+
+impl ListFormat {
+    #[must_use]
+    pub fn reply(self, reply: ListReply) -> RespReply {
+        let items = |items: Vec<RespReply>| match self {
+            ListFormat::One => items.into_iter().next().unwrap_or(RespReply::Null),
+            _ => RespReply::Array(items),
+        };
+        let integer = |number: u64| RespReply::Integer(number as i64);
+        match (self, reply) {
+            (ListFormat::InvalidGet, ListReply::Count(0)) => RespReply::Null,
+            (ListFormat::InvalidSet, ListReply::Count(0))
+            | (ListFormat::Status, ListReply::Absent) => RespReply::error("ERR no such key"),
+            (ListFormat::InvalidGet | ListFormat::InvalidSet, _) => not_an_integer(),
+            (ListFormat::Status, ListReply::OutOfRange) => {
+                RespReply::error("ERR index out of range")
+            }
+            (ListFormat::Count, ListReply::Absent) => RespReply::Integer(0),
+            (ListFormat::All, ListReply::Absent) => RespReply::NullArray,
+            (_, ListReply::Absent | ListReply::OutOfRange) => RespReply::Null,
+            (_, ListReply::NoPivot) => RespReply::Integer(-1),
+            (_, ListReply::Done) => RespReply::OK,
+            (_, ListReply::Count(count)) => integer(count),
+            (_, ListReply::Elements(all)) => items(all.into_iter().map(RespReply::Bulk).collect()),
+            (_, ListReply::Positions(all)) => items(all.into_iter().map(integer).collect()),
+        }
+    }
+}
+
+fn list(args: &[Bytes], operation: ListOperation, format: ListFormat) -> ParseResult {
+    collection(args, Operation::List(operation), CollectionFormat::List(format))
+}
+
+/// Parses an integer of at least `min`. Any other argument gets the same error.
+fn at_least(min: i64, arg: &[u8], error: &str) -> Result<u64, RespReply> {
+    let number = integer(arg).filter(|it| *it >= min);
+    number.map(i64::unsigned_abs).ok_or_else(|| RespReply::error(error))
+}
+
+/// Parses a count whose sign selects the end from which to search.
+fn directed_count(arg: &[u8]) -> Result<(ListEnd, u64), RespReply> {
+    match number(arg)? {
+        i64::MIN => Err(RespReply::Error(format!(
+            "ERR value is out of range, value must between {} and {}",
+            -i64::MAX,
+            i64::MAX
+        ))),
+        count => Ok((if count < 0 { Right } else { Left }, count.unsigned_abs())),
+    }
+}
+
+fn unlimited_if_zero(count: u64) -> u64 {
+    if count == 0 { u64::MAX } else { count }
+}
+
+fn push(args: &[Bytes], end: ListEnd, only_if_exists: bool) -> ParseResult {
+    let elements = args[2..].to_vec();
+    list(args, ListOperation::Push { end, elements, only_if_exists }, ListFormat::Count)
+}
+
+fn pop(args: &[Bytes], name: &str, end: ListEnd) -> ParseResult {
+    match &args[2..] {
+        [] => list(args, ListOperation::Pop { end, count: 1 }, ListFormat::One),
+        [count] => {
+            let count = at_least(0, count, "ERR value is out of range, must be positive")?;
+            list(args, ListOperation::Pop { end, count }, ListFormat::All)
+        }
+        _ => Err(wrong_arity(name)),
+    }
+}
+
+fn lindex(args: &[Bytes]) -> ParseResult {
+    match integer(&args[2]) {
+        Some(index) => list(args, ListOperation::Get { index }, ListFormat::One),
+        None => list(args, ListOperation::Len, ListFormat::InvalidGet),
+    }
+}
+
+fn lset(args: &[Bytes]) -> ParseResult {
+    let element = args[3].clone();
+    match integer(&args[2]) {
+        Some(index) => list(args, ListOperation::Set { index, element }, ListFormat::Status),
+        None => list(args, ListOperation::Len, ListFormat::InvalidSet),
+    }
+}
+
+fn linsert(args: &[Bytes]) -> ParseResult {
+    let side = match &args[2] {
+        side if is_keyword(side, "before") => Left,
+        side if is_keyword(side, "after") => Right,
+        _ => return Err(syntax_error()),
+    };
+    let (pivot, element) = (args[3].clone(), args[4].clone());
+    list(args, ListOperation::Insert { side, pivot, element }, ListFormat::Count)
+}
+
+fn lrange(args: &[Bytes]) -> ParseResult {
+    let (start, stop) = (number(&args[2])?, number(&args[3])?);
+    list(args, ListOperation::Range { start, stop }, ListFormat::All)
+}
+
+fn ltrim(args: &[Bytes]) -> ParseResult {
+    let (start, stop) = (number(&args[2])?, number(&args[3])?);
+    list(args, ListOperation::Trim { start, stop }, ListFormat::Status)
+}
+
+fn lrem(args: &[Bytes]) -> ParseResult {
+    let (from, count) = directed_count(&args[2])?;
+    let (element, count) = (args[3].clone(), unlimited_if_zero(count));
+    list(args, ListOperation::Remove { element, from, count }, ListFormat::Count)
+}
+
+fn lpos(args: &[Bytes]) -> ParseResult {
+    let (mut from, mut skipped, mut count, mut compared_max) = (Left, 0, None, 0);
+    for option in args[3..].chunks(2) {
+        match option {
+            [name, rank] if is_keyword(name, "rank") => {
+                let (end, rank) = directed_count(rank)?;
+                from = end;
+                skipped = rank.checked_sub(1).ok_or_else(|| {
+                    RespReply::error(
+                        "ERR RANK can't be zero: use 1 to start from the first match, 2 from the \
+                         second ... or use negative to start from the end of the list",
+                    )
+                })?;
+            }
+            [name, value] if is_keyword(name, "count") => {
+                count = Some(at_least(0, value, "ERR COUNT can't be negative")?);
+            }
+            [name, value] if is_keyword(name, "maxlen") => {
+                compared_max = at_least(0, value, "ERR MAXLEN can't be negative")?;
+            }
+            _ => return Err(syntax_error()),
+        }
+    }
+    let format = if count.is_some() { ListFormat::All } else { ListFormat::One };
+    let (count, compared_max) =
+        (count.map_or(1, unlimited_if_zero), unlimited_if_zero(compared_max));
+    let element = args[2].clone();
+    list(args, ListOperation::Find { element, from, skipped, count, compared_max }, format)
+}

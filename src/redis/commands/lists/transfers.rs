@@ -1,0 +1,250 @@
+//! The list commands that pop from one of several keys or move an element, and their blocking
+//! forms.
+
+use bytes::Bytes;
+use tandem_protocol::collections::list::ListEnd::{self, Left, Right};
+use tandem_protocol::collections::list::{ListOperation, ListReply};
+use tandem_protocol::collections::{Operation, OperationReply, ValueKind};
+
+use super::{ListFormat, at_least, list};
+use crate::commands::blocking::{BlockingMode, BlockingPlan, BlockingPop, seconds};
+use crate::commands::parsed::{AtomicCommand, ParsedCommand};
+use crate::commands::{ParseResult, is_keyword, syntax_error};
+use crate::execution::errors::{unexpected_result, wrong_type};
+use crate::execution::procedure::{Interrupted, StepExecutor};
+use crate::resp::reply::RespReply;
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum ListProcedure {
+    /// The keys differ.
+    Move {
+        source: Bytes,
+        destination: Bytes,
+        from: ListEnd,
+        to: ListEnd,
+    },
+    PopFirst(FirstListPop),
+}
+
+/// Pops from the first key that exists, and replies with that key.
+#[derive(Clone, Debug, PartialEq)]
+pub struct FirstListPop {
+    sources: Vec<Bytes>,
+    end: ListEnd,
+    /// `None` pops one element, which the reply does not wrap in an array.
+    count: Option<u64>,
+}
+
+impl ListProcedure {
+    pub fn run(&self, keys: &mut dyn StepExecutor) -> Result<RespReply, Interrupted> {
+        match self {
+            ListProcedure::Move { source, destination, from, to } => {
+                match keys.stat(source)? {
+                    None => return Ok(RespReply::Null),
+                    Some(it) if it.kind != ValueKind::List => return Ok(wrong_type()),
+                    Some(_) => {}
+                }
+                if keys.stat(destination)?.is_some_and(|it| it.kind != ValueKind::List) {
+                    return Ok(wrong_type());
+                }
+                let moved = match pop(keys, source, *from, 1)? {
+                    Ok(moved) => moved,
+                    Err(error) => return Ok(error),
+                };
+                let push = Operation::List(ListOperation::push(*to, moved.clone()));
+                let reply = ListFormat::One.reply(ListReply::Elements(moved));
+                Ok(keys.collection(destination, &push)?.err().unwrap_or(reply))
+            }
+            ListProcedure::PopFirst(FirstListPop { sources, end, count }) => {
+                let format = if count.is_some() { ListFormat::All } else { ListFormat::One };
+                for source in sources {
+                    if keys.stat(source)?.is_some() {
+                        let popped = pop(keys, source, *end, count.unwrap_or(1))?;
+                        let popped = popped.map(|it| format.reply(ListReply::Elements(it)));
+                        return Ok(with_key(source, popped.unwrap_or_else(|error| error)));
+                    }
+                }
+                Ok(RespReply::NullArray)
+            }
+        }
+    }
+}
+
+/// Pops from a key that exists.
+fn pop(
+    keys: &mut dyn StepExecutor,
+    key: &Bytes,
+    end: ListEnd,
+    count: u64,
+) -> Result<Result<Vec<Bytes>, RespReply>, Interrupted> {
+    let reply = keys.collection(key, &Operation::List(ListOperation::Pop { end, count }))?;
+    Ok(reply.and_then(|reply| match reply {
+        OperationReply::List(ListReply::Elements(elements)) => Ok(elements),
+        _ => Err(unexpected_result()),
+    }))
+}
+
+/// Prefixes popped elements with their key.
+fn with_key(key: &Bytes, popped: RespReply) -> RespReply {
+    match popped {
+        RespReply::Bulk(_) | RespReply::Array(_) => {
+            RespReply::Array(vec![RespReply::Bulk(key.clone()), popped])
+        }
+        other => other,
+    }
+}
+
+fn procedure(procedure: ListProcedure) -> ParseResult {
+    Ok(ParsedCommand::Atomic(AtomicCommand::List(procedure)))
+}
+
+fn end(arg: &[u8]) -> Result<ListEnd, RespReply> {
+    match arg {
+        _ if is_keyword(arg, "left") => Ok(Left),
+        _ if is_keyword(arg, "right") => Ok(Right),
+        _ => Err(syntax_error()),
+    }
+}
+
+fn move_element(args: &[Bytes], from: ListEnd, to: ListEnd) -> ParseResult {
+    let (source, destination) = (args[1].clone(), args[2].clone());
+    if source == destination {
+        return list(args, ListOperation::Rotate { from, to }, ListFormat::One);
+    }
+    procedure(ListProcedure::Move { source, destination, from, to })
+}
+
+pub(super) fn lmove(args: &[Bytes]) -> ParseResult {
+    move_element(args, end(&args[3])?, end(&args[4])?)
+}
+
+pub(super) fn rpoplpush(args: &[Bytes]) -> ParseResult {
+    move_element(args, Right, Left)
+}
+
+pub(super) fn blmove(args: &[Bytes]) -> ParseResult {
+    lmove(args).and_then(|parsed| seconds(&args[5]).map(|_| parsed))
+}
+
+pub(super) fn brpoplpush(args: &[Bytes]) -> ParseResult {
+    seconds(&args[3]).and_then(|_| rpoplpush(args))
+}
+
+pub(super) fn lmpop(args: &[Bytes]) -> ParseResult {
+    procedure(ListProcedure::PopFirst(FirstListPop::counted(&args[1..])?))
+}
+
+pub(super) fn blmpop(args: &[Bytes]) -> ParseResult {
+    let pop = FirstListPop::counted(&args[2..])?;
+    seconds(&args[1]).and_then(|_| procedure(ListProcedure::PopFirst(pop)))
+}
+
+pub(super) fn blocking_pop(args: &[Bytes], end: ListEnd) -> ParseResult {
+    seconds(&args[args.len() - 1])?;
+    procedure(ListProcedure::PopFirst(FirstListPop::before_timeout(args, end)))
+}
+
+impl FirstListPop {
+    /// The arguments of `BLPOP` and `BRPOP`.
+    fn before_timeout(args: &[Bytes], end: ListEnd) -> FirstListPop {
+        FirstListPop { sources: args[1..args.len() - 1].to_vec(), end, count: None }
+    }
+
+    /// Parses `numkeys key... LEFT|RIGHT [COUNT count]`.
+    fn counted(args: &[Bytes]) -> Result<FirstListPop, RespReply> {
+        let keys = at_least(1, &args[0], "ERR numkeys should be greater than 0")?;
+        let Some((sources, [side, options @ ..])) = args[1..].split_at_checked(keys as usize)
+        else {
+            return Err(syntax_error());
+        };
+        let (end, mut count) = (end(side)?, None);
+        for option in options.chunks(2) {
+            match option {
+                [name, value] if is_keyword(name, "count") && count.is_none() => {
+                    count = Some(at_least(1, value, "ERR count should be greater than 0")?);
+                }
+                _ => return Err(syntax_error()),
+            }
+        }
+        Ok(FirstListPop { sources: sources.to_vec(), end, count: count.or(Some(1)) })
+    }
+
+    /// Each attempt is an `LPOP` or `RPOP`, which is a single step.
+    fn plan(self, timeout: &[u8]) -> Option<BlockingPlan> {
+        let pop = BlockingPop {
+            kind: ValueKind::List,
+            count: self.count.unwrap_or(1),
+            before_key: vec![if self.end == Left { "lpop" } else { "rpop" }.into()],
+            after_key: Vec::from_iter(self.count.map(|it| it.to_string().into())),
+            destination: None,
+            reply: with_key,
+            undo: push_back,
+        };
+        let timeout = seconds(timeout).ok()?;
+        Some(BlockingPlan { keys: self.sources, timeout, mode: BlockingMode::Pop(pop) })
+    }
+}
+
+/// The push that reverts an `LPOP` or `RPOP`.
+fn push_back(attempt: &[Bytes], reply: &RespReply) -> Option<Vec<Bytes>> {
+    let popped = if let RespReply::Array(all) = reply { all } else { std::slice::from_ref(reply) };
+    let mut push =
+        vec![if attempt[0] == "lpop" { "lpush" } else { "rpush" }.into(), attempt[1].clone()];
+    for element in popped.iter().rev() {
+        let RespReply::Bulk(element) = element else { return None };
+        push.push(element.clone());
+    }
+    Some(push)
+}
+
+/// The plan of a blocking list command with valid arguments.
+#[must_use]
+pub fn plan(name: &str, args: &[Bytes]) -> Option<BlockingPlan> {
+    let (timeout, without_timeout) = args.split_last()?;
+    let attempt = match name {
+        "blpop" => return FirstListPop::before_timeout(args, Left).plan(timeout),
+        "brpop" => return FirstListPop::before_timeout(args, Right).plan(timeout),
+        "blmpop" => return FirstListPop::counted(&args[2..]).ok()?.plan(&args[1]),
+        "blmove" => "lmove",
+        _ => "rpoplpush",
+    };
+    let pop = BlockingPop {
+        kind: ValueKind::List,
+        count: 1,
+        before_key: vec![attempt.into()],
+        after_key: without_timeout[2..].to_vec(),
+        destination: Some(args[2].clone()),
+        reply: |_, moved| moved,
+        // The element is not lost: it is in the destination.
+        undo: |_, _| None,
+    };
+    let (keys, timeout) = (vec![args[1].clone()], seconds(timeout).ok()?);
+    Some(BlockingPlan { keys, timeout, mode: BlockingMode::Pop(pop) })
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: what a blocking command has popped for a disconnected client goes back in its order.
+    //! Method: the plans of commands, with replies by hand.
+
+    use super::*;
+
+    fn words(line: &'static str) -> Vec<Bytes> {
+        line.split(' ').map(Bytes::from).collect()
+    }
+
+    #[test]
+    fn a_pop_is_undone_at_the_same_end() {
+        let two = RespReply::Array(vec![RespReply::bulk("1"), RespReply::bulk("2")]);
+        for (name, line, popped, undo) in [
+            ("blpop", "BLPOP a b 0", RespReply::bulk("1"), Some("lpush b 1")),
+            ("blmpop", "BLMPOP 0 2 a b RIGHT COUNT 2", two, Some("rpush b 2 1")),
+            ("brpop", "BRPOP a b 0", RespReply::Null, None),
+            ("brpop", "BRPOP a b 0", wrong_type(), None),
+        ] {
+            let BlockingPlan { keys, mode, .. } = plan(name, &words(line)).expect("it is valid");
+            let BlockingMode::Pop(pop) = mode else { panic!("{line} pops") };
+            assert_eq!((pop.undo)(&pop.attempt(&keys[1]), &popped), undo.map(words), "{line}");
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! The subcommands of `CLIENT`. They concern the connections of this sidecar only.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+use super::RespConnection;
+use super::pending::ClientReplyMode;
+use crate::commands::{is_keyword, quoted, syntax_error, unknown_subcommand};
+use crate::introspection::client_filter::ClientFilter;
+use crate::introspection::clients::{ClientActivity, ClientRecord};
+use crate::pubsub::SubscriptionKind;
+use crate::resp::reply::RespReply;
+
+/// The longest name of a client or a library.
+const LABEL_BYTES_MAX: usize = 4 << 10;
+
+const SUBCOMMANDS: &[&str] = &[
+    "capa", "getname", "getredir", "id", "info", "kill", "list", "no-evict", "no-touch", "reply",
+    "setinfo", "setname", "unblock",
+];
+
+impl RespConnection {
+    /// Makes the connection's state visible to `CLIENT LIST`.
+    pub(super) fn publish_activity(&self) {
+        self.record.activity.set(ClientActivity {
+            database: self.database.index(),
+            channels: self.subscriptions.count(SubscriptionKind::Channel),
+            patterns: self.subscriptions.count(SubscriptionKind::Pattern),
+            shard_channels: self.subscriptions.count(SubscriptionKind::ShardChannel),
+            queued: self.multi.as_ref().map(|it| it.command_count()),
+            watched_keys: self.watched.count(),
+            input_bytes: self.input.buffered_bytes(),
+            output_bytes: self.output.buffer.len(),
+            version: self.version,
+        });
+    }
+
+    /// Runs `CLIENT` with the arguments after its name.
+    pub(super) fn client(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
+        self.publish_activity();
+        let labels = &self.record.labels;
+        match (quoted(&args[0]).to_lowercase().as_str(), &args[1..]) {
+            ("id", []) => return Ok(RespReply::Integer(self.id as i64)),
+            ("getredir", []) => return Ok(RespReply::Integer(-1)),
+            ("getname", []) => {
+                let name = labels.borrow().name.clone();
+                return Ok(RespReply::value(Some(name).filter(|it| !it.is_empty())));
+            }
+            ("info", []) => return Ok(text(self.record.describe(false))),
+            ("list", filters) => {
+                let clients = self.select_clients(filters, false)?;
+                let lines = clients.iter().map(|it| it.describe(self.server.is_blocked(it.id)));
+                return Ok(text(lines.collect()));
+            }
+            ("kill", [address]) => {
+                let filters = [Bytes::from_static(b"addr"), address.clone()];
+                if self.kill_clients(&filters, false)? == 0 {
+                    return Err(RespReply::error("ERR No such client"));
+                }
+            }
+            ("kill", filters @ [_, ..]) => {
+                return self.kill_clients(filters, true).map(RespReply::Integer);
+            }
+            ("unblock", [id, reason @ ..]) if reason.len() <= 1 => {
+                return self.unblock(id, reason.first());
+            }
+            ("setname", [name]) => labels.borrow_mut().name = checked_name(name)?,
+            ("setinfo", [field, value]) if is_keyword(field, "lib-name") => {
+                labels.borrow_mut().library = checked_label("lib-name", value)?;
+            }
+            ("setinfo", [field, value]) if is_keyword(field, "lib-ver") => {
+                labels.borrow_mut().library_version = checked_label("lib-ver", value)?;
+            }
+            ("setinfo", [field, _]) => {
+                return Err(RespReply::Error(format!(
+                    "ERR Unrecognized option '{}'",
+                    quoted(field)
+                )));
+            }
+            ("no-evict", [switch]) => labels.borrow_mut().no_evict = is_on(switch)?,
+            ("no-touch", [switch]) => labels.borrow_mut().no_touch = is_on(switch)?,
+            ("reply", [mode]) => self.unanswered.set_mode(match is_keyword(mode, "skip") {
+                true => ClientReplyMode::Skip,
+                false if is_on(mode)? => ClientReplyMode::On,
+                false => ClientReplyMode::Off,
+            }),
+            // As in Valkey, unknown capabilities are ignored.
+            ("capa", [_, ..]) => {}
+            ("tracking", [switch]) if is_keyword(switch, "off") => {}
+            (name @ ("caching" | "pause" | "tracking" | "trackinginfo" | "unpause"), _) => {
+                let name = name.to_uppercase();
+                return Err(RespReply::Error(format!("ERR CLIENT {name} is not supported")));
+            }
+            _ => return Err(unknown_subcommand("client", &args[0], SUBCOMMANDS)),
+        }
+        Ok(RespReply::OK)
+    }
+
+    /// `skips_caller` is the default of `SKIPME`.
+    fn select_clients(
+        &self,
+        filters: &[Bytes],
+        skips_caller: bool,
+    ) -> Result<Vec<Rc<ClientRecord>>, RespReply> {
+        let filter = ClientFilter::parse(filters)?;
+        let skipped = filter.skips_caller.unwrap_or(skips_caller).then_some(self.id);
+        let mut clients = self.server.registry.all();
+        clients.retain(|it| {
+            Some(it.id) != skipped && filter.matches(it, self.server.is_blocked(it.id))
+        });
+        Ok(clients)
+    }
+
+    fn kill_clients(&mut self, filters: &[Bytes], skips_caller: bool) -> Result<i64, RespReply> {
+        let clients = self.select_clients(filters, skips_caller)?;
+        for client in &clients {
+            if client.id == self.id {
+                // The caller still gets the reply.
+                self.is_closing = true;
+            } else {
+                self.server.registry.kill(client);
+            }
+        }
+        Ok(clients.len() as i64)
+    }
+}
+
+fn text(text: String) -> RespReply {
+    RespReply::Verbatim { format: *b"txt", text: text.into() }
+}
+
+fn is_on(arg: &[u8]) -> Result<bool, RespReply> {
+    let position = ["off", "on"].iter().position(|it| is_keyword(arg, it));
+    position.map(|it| it == 1).ok_or_else(syntax_error)
+}
+
+pub(super) fn checked_name(name: &[u8]) -> Result<Bytes, RespReply> {
+    checked_label("Client names", name)
+}
+
+fn checked_label(subject: &str, label: &[u8]) -> Result<Bytes, RespReply> {
+    let cause = if label.len() > LABEL_BYTES_MAX {
+        format!("be longer than {LABEL_BYTES_MAX} bytes")
+    } else if !label.iter().all(u8::is_ascii_graphic) {
+        "contain spaces, newlines or special characters".to_owned()
+    } else {
+        return Ok(Bytes::copy_from_slice(label));
+    };
+    Err(RespReply::Error(format!("ERR {subject} cannot {cause}.")))
+}

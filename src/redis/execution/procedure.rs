@@ -1,0 +1,78 @@
+//! Procedures: commands whose later steps depend on the results of earlier ones.
+//!
+//! A procedure never waits. If its executor lacks data, the procedure is interrupted, its writes
+//! are undone, and it runs again once the data is there.
+
+use bytes::Bytes;
+use tandem_client::{Action, Lifetime, Only, Update};
+use tandem_protocol::collections::{KeyEvent, Operation, OperationReply};
+use tandem_protocol::message::{KeyMetadata, Step, StepAction, StepResult};
+
+use super::errors::{unexpected_result, wrong_type};
+use super::key_command::{KeyOp, KeyOutcome};
+use crate::resp::reply::RespReply;
+
+/// The executor lacks data. A procedure must return this error.
+#[derive(Clone, Copy, Debug)]
+pub struct Interrupted;
+
+/// Runs steps that take effect atomically. Each sees the changes of the earlier ones.
+pub trait StepExecutor {
+    fn step(&mut self, step: Step) -> Result<StepResult, Interrupted>;
+}
+
+impl dyn StepExecutor + '_ {
+    /// Returns the operation's reply, or an error reply such as `WRONGTYPE`.
+    pub fn collection(
+        &mut self,
+        key: &Bytes,
+        operation: &Operation,
+    ) -> Result<Result<OperationReply, RespReply>, Interrupted> {
+        let op = KeyOp::Collection(operation.encode());
+        Ok(op.step_outcome(self.step(op.step(key.clone()))?).and_then(|outcome| match outcome {
+            KeyOutcome::Collection(reply) => Ok(reply),
+            KeyOutcome::WrongKind(_) => Err(wrong_type()),
+            _ => Err(unexpected_result()),
+        }))
+    }
+
+    /// Returns a string, or `WRONGTYPE`.
+    pub fn get(&mut self, key: &Bytes) -> Result<Result<Option<Bytes>, RespReply>, Interrupted> {
+        Ok(match self.step(Step::get(key.clone()))? {
+            StepResult::Found(value, _) => Ok(Some(value)),
+            StepResult::Absent => Ok(None),
+            _ => Err(wrong_type()),
+        })
+    }
+
+    /// Returns `None` if the key does not exist.
+    pub fn stat(&mut self, key: &Bytes) -> Result<Option<KeyMetadata>, Interrupted> {
+        let result = self.step(Step::stat(key.clone()))?;
+        Ok(if let StepResult::Stat(metadata) = result { Some(metadata) } else { None })
+    }
+
+    /// Replaces a key of any type by a string.
+    pub fn put(&mut self, key: &Bytes, value: Bytes, ttl: Lifetime) -> Result<(), Interrupted> {
+        self.update(key, Action::Put(ttl), value)
+    }
+
+    /// Deletes a key of any type, if it exists.
+    pub fn delete(&mut self, key: &Bytes) -> Result<(), Interrupted> {
+        self.update(key, Action::UNCONDITIONAL_DELETE, Bytes::new())
+    }
+
+    /// Reports the changes of a key as one event in keyspace notifications.
+    pub fn describe(&mut self, key: &Bytes, event: KeyEvent) -> Result<(), Interrupted> {
+        self.step(Step { key: key.clone(), action: StepAction::Describe(event) }).map(drop)
+    }
+
+    pub fn update(
+        &mut self,
+        key: &Bytes,
+        action: Action,
+        operand: Bytes,
+    ) -> Result<(), Interrupted> {
+        self.step(Step::update(key.clone(), Update { only: Only::Always, action }, operand))
+            .map(drop)
+    }
+}

@@ -1,0 +1,113 @@
+//! Group commit for scripts and procedures (rule 58).
+//!
+//! Scripts on the same keys must run one after the other. If each had its own commit, a hot queue
+//! would process one script per replicated write. The connection that gets the keys' locks
+//! therefore runs the scripts that wait for those keys too, in one transaction.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use crate::commands::parsed::ParsedCommand;
+use crate::resp::reply::RespReply;
+
+/// The most commands in a group. Each attempt of a script copies the group's transaction.
+pub const GROUP_COMMANDS_MAX: usize = 64;
+
+/// A connection that gets its locks looks at so many waiting connections.
+const CANDIDATES_MAX: usize = 1_024;
+
+/// Consecutive scripts and procedures of one connection.
+#[derive(Clone, Debug, Default)]
+pub struct OptimisticCommands {
+    pub commands: Vec<ParsedCommand>,
+    /// The keys that the commands declare.
+    pub keys: BTreeSet<Bytes>,
+}
+
+/// For each of a connection's commands, its reply or the error of its transaction.
+pub type GroupReplies = oneshot::Receiver<Vec<Result<RespReply, RespReply>>>;
+
+/// The commands of all connections that wait for locks, in order of arrival.
+#[derive(Default)]
+pub struct WaitingScripts {
+    waiting: RefCell<BTreeMap<u64, (OptimisticCommands, oneshot::Sender<GroupReplies>)>>,
+    next_ticket: Cell<u64>,
+}
+
+/// Offers commands to other connections until it is dropped.
+pub struct ScriptOffer<'a> {
+    all: &'a WaitingScripts,
+    ticket: u64,
+    /// Completes when another connection has taken the commands.
+    pub taken: oneshot::Receiver<GroupReplies>,
+}
+
+/// Another connection's commands, and where their replies go.
+pub struct GroupMember {
+    pub commands: OptimisticCommands,
+    pub replies: oneshot::Sender<Vec<Result<RespReply, RespReply>>>,
+}
+
+impl WaitingScripts {
+    pub fn offer(&self, commands: OptimisticCommands) -> ScriptOffer<'_> {
+        let (ticket, (sender, taken)) = (self.next_ticket.get(), oneshot::channel());
+        self.next_ticket.set(ticket + 1);
+        self.waiting.borrow_mut().insert(ticket, (commands, sender));
+        ScriptOffer { all: self, ticket, taken }
+    }
+
+    /// Takes the oldest commands that share a key with `own`, as far as they fit in one group.
+    pub fn take_overlapping(&self, own: &OptimisticCommands) -> Vec<GroupMember> {
+        let mut waiting = self.waiting.borrow_mut();
+        let mut size = own.commands.len();
+        let overlapping =
+            waiting.iter().take(CANDIDATES_MAX).filter(|(_, it)| !it.0.keys.is_disjoint(&own.keys));
+        let fitting = overlapping.take_while(|(_, it)| {
+            size += it.0.commands.len();
+            size <= GROUP_COMMANDS_MAX
+        });
+        let tickets = Vec::from_iter(fitting.map(|(ticket, _)| *ticket));
+        let member = |(commands, taken): (_, oneshot::Sender<GroupReplies>)| {
+            let (replies, receiver) = oneshot::channel();
+            taken.send(receiver).expect("an offer is withdrawn when it is dropped");
+            GroupMember { commands, replies }
+        };
+        tickets.iter().filter_map(|it| waiting.remove(it)).map(member).collect()
+    }
+}
+
+impl Drop for ScriptOffer<'_> {
+    fn drop(&mut self) {
+        self.all.waiting.borrow_mut().remove(&self.ticket);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a group takes only current offers that share a key, oldest first and up to its size.
+    //! Method: offers of constant replies.
+
+    use super::*;
+
+    fn commands(count: usize, key: &'static str) -> OptimisticCommands {
+        let commands = vec![ParsedCommand::Reply(RespReply::OK); count];
+        OptimisticCommands { commands, keys: [Bytes::from(key)].into() }
+    }
+
+    #[test]
+    fn a_group_takes_the_oldest_overlapping_offers() {
+        let waiting = WaitingScripts::default();
+        drop(waiting.offer(commands(1, "a")));
+        let mut offers = [(2, "b"), (3, "a"), (60, "a"), (1, "a")]
+            .map(|(count, key)| waiting.offer(commands(count, key)));
+        let members = waiting.take_overlapping(&commands(1, "a"));
+        assert_eq!(Vec::from_iter(members.iter().map(|it| it.commands.commands.len())), [3, 60]);
+        assert_eq!(
+            offers.each_mut().map(|it| it.taken.try_recv().is_ok()),
+            [false, true, true, false]
+        );
+    }
+}

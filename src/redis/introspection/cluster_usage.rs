@@ -1,0 +1,202 @@
+//! The key counts and the data size that `INFO` reports.
+//!
+//! Libraries send `INFO` when they connect, so it must be fast on any cluster and must not fail
+//! during an outage. Keys are therefore counted only up to a limit, beyond which the metaserver's
+//! estimate is used. Results are cached, and a measurement that takes long finishes in the
+//! background.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tandem_client::{Error, ErrorKind, Session};
+use tandem_os::clock;
+use tandem_protocol::database::Database;
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
+use tandem_protocol::time::{Span, Time};
+use tokio::sync::Mutex;
+use tokio::task::spawn_local;
+
+use crate::execution::database_range::DatabaseRange;
+use crate::server::RespServer;
+
+const DATABASES: usize = Database::COUNT as usize;
+
+/// The most keys that are counted in one database.
+const COUNTED_KEYS_MAX: u64 = 10_000;
+
+/// How long exact counts are reused while this sidecar does not write.
+const EXACT_LIFETIME: Span = Span::from_millis(1_000);
+
+/// How long the metaserver's figures, estimated counts and a failure to count are reused.
+const ESTIMATE_LIFETIME: Span = Span::from_millis(5_000);
+
+/// How long `INFO` waits for a measurement before it reports the previous one.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// The metaserver is not on the data path, so its absence may delay the counts only briefly.
+const METASERVER_TIMEOUT: Duration = Duration::from_millis(500);
+
+#[derive(Clone, Copy, Default)]
+pub struct ClusterUsage {
+    /// By database.
+    pub keys: [u64; DATABASES],
+    pub totals: ClusterTotals,
+}
+
+/// The figures that the servers last reported to the metaserver.
+#[derive(Clone, Copy, Default)]
+pub struct ClusterTotals {
+    keys: u64,
+    /// The keys in the key set of each numbered database. Database 0 is in all key sets.
+    keys_in_set: [u64; DATABASES],
+    /// The approximate size of one replica of all data.
+    pub bytes: u64,
+    /// The highest size that this sidecar has seen.
+    pub peak_bytes: u64,
+    pub expired_keys: u64,
+}
+
+#[derive(Default)]
+pub struct ClusterUsageCache {
+    usage: Cell<ClusterUsage>,
+    counts_valid_until: Cell<Option<Time>>,
+    /// If the counts are exact, the sidecar's number of writes before they were taken.
+    counted_after_writes: Cell<Option<u64>>,
+    totals_valid_until: Cell<Option<Time>>,
+    /// The start of the measurement in progress, which holds `turn`.
+    measuring_since: Cell<Option<Time>>,
+    turn: Mutex<()>,
+}
+
+impl ClusterUsageCache {
+    fn is_current(&self, writes: u64) -> bool {
+        is_future(self.counts_valid_until.get())
+            && self.counted_after_writes.get().is_none_or(|it| it >= writes)
+    }
+}
+
+fn is_future(time: Option<Time>) -> bool {
+    time.is_some_and(|it| clock::now() < it)
+}
+
+/// The current usage. Exact counts include every write that this sidecar has acknowledged.
+pub async fn current(server: &Rc<RespServer>) -> ClusterUsage {
+    let cache = &server.usage;
+    let writes = server.stats.borrow().writes;
+    // The first measurement has no previous one to fall back on, and may have to connect first.
+    let is_first = cache.counts_valid_until.get().is_none();
+    let patience = if is_first { PATIENCE.max(server.options.timeout) } else { PATIENCE };
+    let is_stalled =
+        cache.measuring_since.get().is_some_and(|it| clock::now().since(it) >= patience.into());
+    if !cache.is_current(writes) && !is_stalled {
+        let server = server.clone();
+        let task = spawn_local(async move {
+            let _turn = server.usage.turn.lock().await;
+            if !server.usage.is_current(writes) {
+                measure(&server).await;
+            }
+        });
+        // After a timeout, the task continues.
+        drop(tokio::time::timeout(patience, task).await);
+    }
+    cache.usage.get()
+}
+
+async fn measure(server: &RespServer) {
+    let cache = &server.usage;
+    cache.measuring_since.set(Some(clock::now()));
+    let writes = server.stats.borrow().writes;
+    let counts = join_all(Database::ALL.map(|it| count_keys(&server.session, it)));
+    let (results, ()) = tokio::join!(counts, refresh_totals(server));
+    let ClusterUsage { keys: mut counts, totals } = cache.usage.get();
+    let mut is_exact = true;
+    for (count, result) in counts.iter_mut().zip(results) {
+        match result {
+            Ok(counted) => *count = counted,
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => *count = 0,
+            Err(error) => {
+                tracing::debug!("cannot count the keys for INFO: {error}");
+                is_exact = false;
+            }
+        }
+        is_exact &= *count <= COUNTED_KEYS_MAX;
+    }
+    cache.usage.set(ClusterUsage { keys: estimate(counts, &totals), totals });
+    let lifetime = if is_exact { EXACT_LIFETIME } else { ESTIMATE_LIFETIME };
+    cache.counts_valid_until.set(Some(clock::now() + lifetime));
+    cache.counted_after_writes.set(is_exact.then_some(writes));
+    cache.measuring_since.set(None);
+}
+
+async fn refresh_totals(server: &RespServer) {
+    let cache = &server.usage;
+    if is_future(cache.totals_valid_until.get()) {
+        return;
+    }
+    let answer = server.client.request(ClusterRequest::Overview, METASERVER_TIMEOUT).await;
+    if let Ok(ClusterAnswer::Overview(overview)) = answer {
+        let sizes = || overview.sizes.iter().map(|it| it.1);
+        let bytes = sizes().map(|it| it.footprint()).fold(0, u64::saturating_add);
+        let keys_in_set = Database::ALL.map(|database| {
+            let set = server.known_spread().map(|it| it.key_set(database.prefix()));
+            overview.sizes.iter().find(|it| Some(it.0) == set).map_or(0, |it| it.1.keys)
+        });
+        let totals = ClusterTotals {
+            keys_in_set,
+            keys: sizes().map(|it| it.keys).fold(0, u64::saturating_add),
+            bytes,
+            peak_bytes: bytes.max(cache.usage.get().totals.peak_bytes),
+            expired_keys: overview.transactions.as_ref().map_or(0, |it| it.expired_keys),
+        };
+        cache.usage.update(|it| ClusterUsage { totals, ..it });
+    }
+    cache.totals_valid_until.set(Some(clock::now() + ESTIMATE_LIFETIME));
+}
+
+/// The count stops once it exceeds `COUNTED_KEYS_MAX`.
+async fn count_keys(session: &Session, database: Database) -> Result<u64, Error> {
+    let mut scan = DatabaseRange::new(session, database, b"").await?.scan();
+    let mut count = 0;
+    while count <= COUNTED_KEYS_MAX
+        && let Some(keys) = scan.next(session).await?
+    {
+        count += keys.len() as u64;
+    }
+    Ok(count)
+}
+
+/// Divides the remaining keys among the databases above the limit, in proportion to the keys in
+/// their key sets.
+fn estimate(counts: [u64; DATABASES], totals: &ClusterTotals) -> [u64; DATABASES] {
+    let is_large = |database: &usize| counts[*database] > COUNTED_KEYS_MAX;
+    let small: u64 = counts.iter().filter(|it| **it <= COUNTED_KEYS_MAX).sum();
+    let remaining = totals.keys.saturating_sub(small) as f64;
+    let mut weights = totals.keys_in_set.map(|it| it.max(1) as f64);
+    let numbered: f64 = (1..DATABASES).filter(is_large).map(|it| weights[it]).sum();
+    weights[0] = (remaining - numbered).max(1.0);
+    let all: f64 = (0..DATABASES).filter(is_large).map(|it| weights[it]).sum();
+    std::array::from_fn(|it| match is_large(&it) {
+        true => counts[it].max((remaining * weights[it] / all).round() as u64),
+        false => counts[it],
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: an estimate keeps exact counts, and never falls below the keys that were seen.
+    //! Method: one small and two large databases, with current and with missing totals.
+
+    use super::*;
+
+    #[test]
+    fn only_large_databases_are_estimated() {
+        let mut counts = [0; DATABASES];
+        (counts[0], counts[1], counts[3]) = (COUNTED_KEYS_MAX + 1, 7, COUNTED_KEYS_MAX + 1);
+        let mut totals = ClusterTotals::default();
+        assert_eq!(estimate(counts, &totals), counts);
+        (totals.keys, totals.keys_in_set[3]) = (1_000_007, 200_000);
+        assert_eq!(estimate(counts, &totals)[..4], [800_000, 7, 0, 200_000]);
+    }
+}

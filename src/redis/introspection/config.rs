@@ -1,0 +1,171 @@
+//! `CONFIG GET`, `SET` and `RESETSTAT`.
+//!
+//! A parameter that only tunes Redis's internals is remembered and has no effect. A parameter that
+//! changes behaviour can only be set to the value that describes Tandem.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::stats::SidecarCounters;
+use crate::commands::{is_keyword, quoted, syntax_error, unknown_subcommand};
+use crate::glob;
+use crate::pubsub::NotificationClasses;
+use crate::resp::number::integer;
+use crate::resp::reply::RespReply;
+use crate::server::RespServer;
+
+const FIXED: &[(&str, &str)] = &[
+    ("appendonly", "yes"),
+    ("cluster-enabled", "no"),
+    ("databases", "16"),
+    ("maxmemory", "0"),
+    ("maxmemory-policy", "noeviction"),
+    ("save", ""),
+    ("timeout", "0"),
+];
+
+/// Parameters without an effect, and their defaults: a number, or `yes` or `no`.
+const TUNING: &[(&str, &str)] = &[
+    ("activedefrag", "no"),
+    ("activerehashing", "yes"),
+    ("hash-max-listpack-entries", "128"),
+    ("hash-max-listpack-value", "64"),
+    ("hz", "10"),
+    ("lazyfree-lazy-eviction", "yes"),
+    ("lazyfree-lazy-expire", "yes"),
+    ("lazyfree-lazy-server-del", "yes"),
+    ("lazyfree-lazy-user-del", "yes"),
+    ("lazyfree-lazy-user-flush", "yes"),
+    ("list-compress-depth", "0"),
+    ("list-max-listpack-size", "-2"),
+    ("set-max-intset-entries", "512"),
+    ("set-max-listpack-entries", "128"),
+    ("set-max-listpack-value", "64"),
+    ("stream-node-max-bytes", "4096"),
+    ("stream-node-max-entries", "100"),
+    ("zset-max-listpack-entries", "128"),
+    ("zset-max-listpack-value", "64"),
+];
+
+const NOTIFICATIONS: &str = "notify-keyspace-events";
+const SLOWLOG_THRESHOLD: &str = "slowlog-log-slower-than";
+const SLOWLOG_LENGTH: &str = "slowlog-max-len";
+const SLOWLOG_LENGTH_MAX: i64 = 65_536;
+
+/// The values of the tuning parameters that were set.
+pub type TuningParameters = BTreeMap<&'static str, String>;
+
+/// A valid assignment of `CONFIG SET`.
+enum ConfigChange {
+    None,
+    Notifications(NotificationClasses),
+    Tuning(&'static str, String),
+    SlowlogThreshold(i64),
+    SlowlogLength(usize),
+}
+
+/// Runs `CONFIG` with the arguments after its name.
+pub fn run(server: &RespServer, args: &[Bytes]) -> Result<RespReply, RespReply> {
+    match args {
+        [arg, patterns @ ..] if is_keyword(arg, "get") && !patterns.is_empty() => {
+            let patterns = Vec::from_iter(patterns.iter().map(|it| it.to_ascii_lowercase()));
+            let mut found = parameters(server);
+            found.retain(|name, _| patterns.iter().any(|it| glob::matches(it, name.as_bytes())));
+            let pair = |(name, value)| (RespReply::bulk(name), RespReply::bulk(value));
+            Ok(RespReply::Map(found.into_iter().map(pair).collect()))
+        }
+        [arg, pairs @ ..] if is_keyword(arg, "set") && pairs.len() >= 2 => set(server, pairs),
+        [arg] if is_keyword(arg, "resetstat") => {
+            server.stats.borrow_mut().counters = SidecarCounters::default();
+            Ok(RespReply::OK)
+        }
+        [arg] if is_keyword(arg, "rewrite") => {
+            Err(RespReply::error("ERR The server is running without a config file"))
+        }
+        _ => Err(unknown_subcommand("config", &args[0], &["get", "set", "resetstat", "rewrite"])),
+    }
+}
+
+fn parameters(server: &RespServer) -> BTreeMap<String, String> {
+    let (tuning, slowlog) = (server.tuning.borrow(), server.slowlog.borrow());
+    let mut all = BTreeMap::new();
+    let mut add = |name: &str, value: &dyn ToString| {
+        // Redis still knows the names from before version 7.
+        if !name.starts_with("set-") {
+            all.insert(name.replace("listpack", "ziplist"), value.to_string());
+        }
+        all.insert(name.to_owned(), value.to_string());
+    };
+    for (name, default) in FIXED.iter().chain(TUNING) {
+        add(name, &tuning.get(name).map_or(*default, String::as_str));
+    }
+    add("maxclients", &server.options.clients_max);
+    add("proto-max-bulk-len", &server.options.value_bytes_max);
+    add(NOTIFICATIONS, &server.pubsub.notification_classes.get());
+    add(SLOWLOG_THRESHOLD, &slowlog.threshold);
+    add(SLOWLOG_LENGTH, &slowlog.length_max());
+    all
+}
+
+/// Applies all assignments or none.
+fn set(server: &RespServer, pairs: &[Bytes]) -> Result<RespReply, RespReply> {
+    let (pairs, []) = pairs.as_chunks::<2>() else { return Err(syntax_error()) };
+    let current = parameters(server);
+    let changes = pairs.iter().map(|[name, value]| validate(&current, name, value));
+    for change in changes.collect::<Result<Vec<_>, _>>()? {
+        match change {
+            ConfigChange::None => {}
+            ConfigChange::Notifications(it) => server.pubsub.notification_classes.set(it),
+            ConfigChange::Tuning(name, value) => {
+                server.tuning.borrow_mut().insert(name, value);
+            }
+            ConfigChange::SlowlogThreshold(it) => server.slowlog.borrow_mut().threshold = it,
+            ConfigChange::SlowlogLength(it) => server.slowlog.borrow_mut().set_length_max(it),
+        }
+    }
+    Ok(RespReply::OK)
+}
+
+fn validate(
+    current: &BTreeMap<String, String>,
+    name: &[u8],
+    value: &[u8],
+) -> Result<ConfigChange, RespReply> {
+    let name = quoted(name).to_lowercase();
+    let refuse = |cause: &str| {
+        let message = format!("ERR CONFIG SET failed (possibly related to argument '{name}')");
+        RespReply::Error(format!("{message} - {cause}"))
+    };
+    let number = |min: i64, max: i64| match integer(value) {
+        Some(number) if (min..=max).contains(&number) => Ok(number),
+        Some(_) => Err(refuse(&format!("argument must be between {min} and {max} inclusive"))),
+        None => Err(refuse("argument couldn't be parsed into an integer")),
+    };
+    let Some(current) = current.get(&name) else {
+        return Err(refuse("Tandem does not have this parameter"));
+    };
+    if let Some((name, default)) =
+        TUNING.iter().find(|it| it.0 == name.replace("ziplist", "listpack"))
+    {
+        let value = match integer(default.as_bytes()) {
+            Some(default) => number(if default < 0 { i64::MIN } else { 0 }, i64::MAX)?.to_string(),
+            None if is_keyword(value, "yes") || is_keyword(value, "no") => {
+                quoted(value).to_lowercase()
+            }
+            None => return Err(refuse("argument must be 'yes' or 'no'")),
+        };
+        return Ok(ConfigChange::Tuning(name, value));
+    }
+    match name.as_str() {
+        SLOWLOG_THRESHOLD => number(-1, i64::MAX).map(ConfigChange::SlowlogThreshold),
+        SLOWLOG_LENGTH => {
+            number(0, SLOWLOG_LENGTH_MAX).map(|it| ConfigChange::SlowlogLength(it as usize))
+        }
+        NOTIFICATIONS => NotificationClasses::parse(value)
+            .map(ConfigChange::Notifications)
+            .ok_or_else(|| refuse("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")),
+        _ if is_keyword(value, current) => Ok(ConfigChange::None),
+        _ => Err(refuse(&format!("Tandem supports only the value '{current}'"))),
+    }
+}

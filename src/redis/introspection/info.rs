@@ -1,0 +1,205 @@
+//! `INFO`. Memory and keys describe the cluster, and all other fields describe this sidecar.
+
+use std::fmt::{Display, Write as _};
+use std::rc::Rc;
+
+use bytes::Bytes;
+use tandem_os::clock;
+
+use super::REDIS_VERSION;
+use super::cluster_usage::{self, ClusterTotals, ClusterUsage};
+use crate::commands::is_keyword;
+use crate::pubsub::SubscriptionKind;
+use crate::resp::reply::RespReply;
+use crate::server::RespServer;
+
+struct InfoSection {
+    title: &'static str,
+    /// Whether `INFO` without arguments includes the section.
+    is_default: bool,
+    /// Whether the section reads `InfoWriter::usage`.
+    asks_cluster: bool,
+    write: fn(&mut InfoWriter),
+}
+
+const fn section(title: &'static str, write: fn(&mut InfoWriter)) -> InfoSection {
+    InfoSection { title, is_default: true, asks_cluster: false, write }
+}
+
+const SECTIONS: &[InfoSection] = &[
+    section("Server", server),
+    section("Clients", clients),
+    InfoSection { asks_cluster: true, ..section("Memory", memory) },
+    section("Persistence", persistence),
+    InfoSection { asks_cluster: true, ..section("Stats", stats) },
+    section("Replication", replication),
+    section("CPU", cpu),
+    section("Modules", |_| {}),
+    InfoSection { is_default: false, ..section("Commandstats", commandstats) },
+    section("Errorstats", errorstats),
+    section("Cluster", |info| info.zeros(&["cluster_enabled"])),
+    InfoSection { asks_cluster: true, ..section("Keyspace", keyspace) },
+];
+
+/// Runs `INFO` with the names of sections.
+pub async fn run(server: &Rc<RespServer>, wanted: &[Bytes]) -> RespReply {
+    let has = |name: &str| wanted.iter().any(|it| is_keyword(it, name));
+    let (has_all, has_default) =
+        (has("all") || has("everything"), wanted.is_empty() || has("default"));
+    let is_wanted = |it: &&InfoSection| has_all || (has_default && it.is_default) || has(it.title);
+    let sections = Vec::from_iter(SECTIONS.iter().filter(is_wanted));
+    let usage = match sections.iter().any(|it| it.asks_cluster) {
+        true => cluster_usage::current(server).await,
+        false => ClusterUsage::default(),
+    };
+    let mut info = InfoWriter { server, usage, text: String::new() };
+    for section in sections {
+        let separator = if info.text.is_empty() { "" } else { "\r\n" };
+        info.text += &format!("{separator}# {}\r\n", section.title);
+        (section.write)(&mut info);
+    }
+    RespReply::Verbatim { format: *b"txt", text: info.text.into() }
+}
+
+struct InfoWriter<'a> {
+    server: &'a RespServer,
+    usage: ClusterUsage,
+    text: String,
+}
+
+impl InfoWriter<'_> {
+    fn field(&mut self, name: impl Display, value: impl Display) {
+        // Writing to a string does not fail.
+        let _ = write!(self.text, "{name}:{value}\r\n");
+    }
+
+    /// Fields about mechanisms that Tandem does not have.
+    fn zeros(&mut self, names: &[&str]) {
+        names.iter().for_each(|name| self.field(name, 0));
+    }
+
+    fn bytes(&mut self, name: &str, bytes: u64) {
+        self.field(name, bytes);
+        let power = (bytes.max(1).ilog2() / 10).min(5);
+        let unit = ["B", "K", "M", "G", "T", "P"][power as usize];
+        let (scaled, places) =
+            (bytes as f64 / (1u64 << (10 * power)) as f64, 2 * power.min(1) as usize);
+        self.field(format_args!("{name}_human"), format_args!("{scaled:.places$}{unit}"));
+    }
+}
+
+fn server(info: &mut InfoWriter) {
+    let uptime = clock::now().since(info.server.since).as_millis() / 1_000;
+    info.field("redis_version", REDIS_VERSION);
+    info.field("redis_mode", "standalone");
+    info.field("tandem_version", env!("CARGO_PKG_VERSION"));
+    info.field("os", format_args!("Linux {}", std::env::consts::ARCH));
+    info.field("arch_bits", usize::BITS);
+    info.field("process_id", std::process::id());
+    info.field("run_id", format_args!("{:040x}", info.server.run_id));
+    info.field("tcp_port", info.server.port.get());
+    info.field("server_time_usec", clock::wall_clock().unix_timestamp_nanos() / 1_000);
+    info.field("uptime_in_seconds", uptime);
+    info.field("uptime_in_days", uptime / 86_400);
+}
+
+fn clients(info: &mut InfoWriter) {
+    let clients = info.server.client_counts();
+    info.field("connected_clients", clients.connected);
+    info.field("maxclients", info.server.options.clients_max);
+    info.field("blocked_clients", clients.blocked);
+    info.field("pubsub_clients", clients.subscribers);
+    info.field("watching_clients", clients.watching);
+    info.zeros(&["cluster_connections", "tracking_clients"]);
+}
+
+/// A field of `/proc/self/status`, in bytes.
+fn status_bytes(status: &str, name: &str) -> Option<u64> {
+    let line = status.lines().find_map(|it| it.strip_prefix(name))?;
+    line.split_whitespace().next()?.parse::<u64>().ok().map(|it| it << 10)
+}
+
+fn memory(info: &mut InfoWriter) {
+    let ClusterTotals { bytes, peak_bytes, .. } = info.usage.totals;
+    info.bytes("used_memory", bytes);
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    info.bytes("used_memory_rss", status_bytes(&status, "VmRSS:").unwrap_or(0));
+    info.bytes("used_memory_peak", peak_bytes);
+    info.field("used_memory_dataset", bytes);
+    info.bytes("maxmemory", 0);
+    info.field("maxmemory_policy", "noeviction");
+    info.field("mem_fragmentation_ratio", "1.00");
+    info.zeros(&["lazyfree_pending_objects"]);
+}
+
+fn persistence(info: &mut InfoWriter) {
+    info.zeros(&["loading", "async_loading", "rdb_bgsave_in_progress"]);
+    info.field("aof_enabled", 1);
+    info.zeros(&["aof_rewrite_in_progress", "aof_rewrite_scheduled"]);
+}
+
+fn stats(info: &mut InfoWriter) {
+    let mut stats = info.server.stats.borrow_mut();
+    let rate = stats.rate(clock::now());
+    let counters = &stats.counters;
+    info.field("total_connections_received", counters.connections);
+    info.field("total_commands_processed", counters.commands);
+    info.field("instantaneous_ops_per_sec", rate);
+    info.field("total_net_input_bytes", counters.input_bytes);
+    info.field("total_net_output_bytes", counters.output_bytes);
+    info.field("rejected_connections", counters.rejected_connections);
+    info.field("expired_keys", info.usage.totals.expired_keys);
+    info.zeros(&["evicted_keys"]);
+    let subscribers = &info.server.pubsub.counts;
+    info.field("pubsub_channels", subscribers.names(SubscriptionKind::Channel));
+    info.field("pubsub_patterns", subscribers.names(SubscriptionKind::Pattern));
+    info.field("pubsubshard_channels", subscribers.names(SubscriptionKind::ShardChannel));
+    info.field("keyspace_hits", counters.hits);
+    info.field("keyspace_misses", counters.misses);
+    info.field("total_error_replies", counters.error_replies);
+}
+
+fn replication(info: &mut InfoWriter) {
+    info.field("role", "master");
+    info.zeros(&["connected_slaves", "master_repl_offset"]);
+}
+
+fn cpu(info: &mut InfoWriter) {
+    // The fields 14 and 15 of proc_pid_stat(5) are hundredths of a second. The second field is
+    // the program's name in parentheses, which may contain spaces.
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11);
+    for (name, ticks) in ["used_cpu_user", "used_cpu_sys"].into_iter().zip(fields) {
+        info.field(name, format_args!("{:.6}", ticks.parse().unwrap_or(0.0) / 100.0));
+    }
+}
+
+fn commandstats(info: &mut InfoWriter) {
+    let commands = info.server.stats.borrow().counters.by_command();
+    for it in commands {
+        let (calls, usec, rejected, failed) =
+            (it.calls, it.nanoseconds / 1_000, it.rejected, it.failed);
+        let mean = usec as f64 / calls.max(1) as f64;
+        info.field(
+            format_args!("cmdstat_{}", it.name),
+            format_args!(
+                "calls={calls},usec={usec},usec_per_call={mean:.2},rejected_calls={rejected},\
+                 failed_calls={failed}"
+            ),
+        );
+    }
+}
+
+fn errorstats(info: &mut InfoWriter) {
+    let stats = info.server.stats.borrow();
+    for (code, count) in &stats.counters.errors {
+        info.field(format_args!("errorstat_{code}"), format_args!("count={count}"));
+    }
+}
+
+/// Keys with a TTL are not counted, but tools require the fields.
+fn keyspace(info: &mut InfoWriter) {
+    for (database, keys) in info.usage.keys.into_iter().enumerate().filter(|it| it.1 > 0) {
+        info.field(format_args!("db{database}"), format_args!("keys={keys},expires=0,avg_ttl=0"));
+    }
+}

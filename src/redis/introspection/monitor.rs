@@ -1,0 +1,76 @@
+//! What the process that runs a sidecar needs for its metrics and its readiness probe.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::select_ok;
+use tandem_protocol::message::Command;
+
+use super::stats::{CommandLatencyObserver, SidecarCounters};
+use crate::server::RespServer;
+
+/// The readiness probe reads several keys, so that one unavailable key set does not fail it.
+const PROBED_KEYS: usize = 8;
+
+/// Kubernetes waits one second for a probe by default.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
+
+/// The numbers of open connections.
+#[derive(Clone, Copy, Debug)]
+pub struct SidecarClientCounts {
+    pub connected: usize,
+    pub blocked: usize,
+    pub subscribers: usize,
+    pub watching: usize,
+}
+
+impl RespServer {
+    #[must_use]
+    pub fn counters(&self) -> SidecarCounters {
+        self.stats.borrow().counters.clone()
+    }
+
+    #[must_use]
+    pub fn client_counts(&self) -> SidecarClientCounts {
+        let clients = self.registry.all();
+        SidecarClientCounts {
+            connected: clients.len(),
+            blocked: clients.iter().filter(|it| self.is_blocked(it.id)).count(),
+            subscribers: clients.iter().filter(|it| it.activity.get().is_subscriber()).count(),
+            watching: clients.iter().filter(|it| it.activity.get().watched_keys > 0).count(),
+        }
+    }
+
+    /// Whether a connection waits in a blocking command.
+    pub(crate) fn is_blocked(&self, id: u64) -> bool {
+        self.blocked.is_blocked(id)
+    }
+
+    pub fn observe_latencies(&self, observer: CommandLatencyObserver) {
+        self.stats.borrow_mut().observer = Some(observer);
+    }
+
+    /// Checks that a primary responds.
+    ///
+    /// # Errors
+    /// The reason why the sidecar cannot serve commands.
+    pub async fn check_readiness(&self) -> Result<(), String> {
+        if let Some(reason) = self.client.revocation() {
+            return Err(format!("access denied: {reason}"));
+        }
+        let session = self.session.with_timeout(PROBE_TIMEOUT);
+        let reads = (0..PROBED_KEYS).map(|number| {
+            let read = session.execute(Command::Stat { key: Bytes::from(number.to_string()) });
+            Box::pin(async {
+                match read.await {
+                    // A primary that denies access to the key has responded.
+                    Err(error) if error.kind() != tandem_client::ErrorKind::PermissionDenied => {
+                        Err(error)
+                    }
+                    _ => Ok(()),
+                }
+            })
+        });
+        select_ok(reads).await.map(drop).map_err(|error| format!("no primary responds: {error}"))
+    }
+}

@@ -1,0 +1,227 @@
+//! A feed: one long poll per key set for a prefix of notifications, shared by its listeners.
+//!
+//! A poll starts at the position of its first listener, and continues from each reply's position,
+//! so a failover loses and repeats nothing (rule 24). It ends at a reply that finds no listener.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashMap};
+use std::rc::{Rc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tandem_client::{Error, ErrorKind};
+use tandem_protocol::message::{ChangeEvent, Command, Reply};
+use tandem_protocol::system::NotificationKind;
+use tandem_protocol::types::{KeySet, Position, Revision};
+use tokio::sync::mpsc;
+use tokio::task::spawn_local;
+
+use super::inbox::SubscriberInbox;
+use super::key_events::notifications;
+use super::topic::{FeedScope, SubscriptionKind, Topic};
+use crate::execution::errors::error_reply;
+use crate::glob;
+use crate::resp::reply::RespReply;
+use crate::server::RespServer;
+
+/// The timeout of a poll. Servers answer sooner, even without a message.
+const POLL_TIMEOUT: Duration = Duration::from_secs(70);
+
+/// The maximum bytes of a reply to a poll. Its last entry may exceed the limit.
+const PAGE_BYTES_MAX: u32 = 256 << 10;
+
+/// The task of a feed ends when the feed is dropped.
+pub struct Feed {
+    scope: FeedScope,
+    listeners: RefCell<FeedListeners>,
+    /// Has at most one element per key set.
+    new_polls: mpsc::UnboundedSender<(KeySet, Position)>,
+}
+
+/// One subscription of one connection.
+pub struct FeedListener {
+    topic: Topic,
+    inbox: Rc<SubscriberInbox>,
+    /// The listener gets the messages after these positions. Sorted by key set.
+    start: Vec<(KeySet, Position)>,
+}
+
+/// By name, and then by connection.
+type ListenersByName = HashMap<Bytes, BTreeMap<u64, Rc<FeedListener>>>;
+
+#[derive(Default)]
+struct FeedListeners {
+    channels: ListenersByName,
+    patterns: ListenersByName,
+    by_set: BTreeMap<KeySet, PolledKeySet>,
+}
+
+#[derive(Default)]
+struct PolledKeySet {
+    listeners: usize,
+    has_poll: bool,
+}
+
+impl FeedListener {
+    fn start_in(&self, set: KeySet) -> Option<Revision> {
+        let index = self.start.binary_search_by_key(&set, |it| it.0).ok()?;
+        Some(self.start[index].1.revision())
+    }
+}
+
+impl FeedListeners {
+    fn of_kind(&mut self, kind: SubscriptionKind) -> &mut ListenersByName {
+        if kind == SubscriptionKind::Pattern { &mut self.patterns } else { &mut self.channels }
+    }
+}
+
+impl Feed {
+    pub fn spawn(server: &Rc<RespServer>, scope: FeedScope) -> Rc<Feed> {
+        let (new_polls, receiver) = mpsc::unbounded_channel();
+        let feed = Rc::new(Feed { scope, listeners: RefCell::default(), new_polls });
+        spawn_local(poll(server.clone(), Rc::downgrade(&feed), receiver));
+        feed
+    }
+
+    pub fn has_listeners(&self) -> bool {
+        let listeners = self.listeners.borrow();
+        !listeners.channels.is_empty() || !listeners.patterns.is_empty()
+    }
+
+    pub fn listen(
+        &self,
+        topic: Topic,
+        inbox: Rc<SubscriberInbox>,
+        start: Vec<(KeySet, Position)>,
+    ) -> Rc<FeedListener> {
+        let mut listeners = self.listeners.borrow_mut();
+        for &(set, position) in &start {
+            let polled = listeners.by_set.entry(set).or_default();
+            polled.listeners += 1;
+            if !std::mem::replace(&mut polled.has_poll, true) {
+                // The task outlives the feed, except during a shutdown.
+                let _ = self.new_polls.send((set, position));
+            }
+        }
+        let others = listeners.of_kind(topic.kind).entry(topic.name.clone()).or_default();
+        let listener = Rc::new(FeedListener { topic, inbox, start });
+        others.insert(listener.inbox.connection, listener.clone());
+        listener
+    }
+
+    pub fn remove(&self, FeedListener { topic, inbox, start }: &FeedListener) {
+        let mut listeners = self.listeners.borrow_mut();
+        for (set, _) in start {
+            listeners.by_set.entry(*set).and_modify(|it| it.listeners -= 1);
+        }
+        let by_name = listeners.of_kind(topic.kind);
+        if let Some(others) = by_name.get_mut(&topic.name) {
+            others.remove(&inbox.connection);
+            if others.is_empty() {
+                by_name.remove(&topic.name);
+            }
+        }
+    }
+
+    /// Handles the result of a poll from `after`. Returns the position of the next poll, if any.
+    fn on_reply(
+        self: &Rc<Feed>,
+        server: &RespServer,
+        (set, after): (KeySet, Position),
+        result: Result<Reply, Error>,
+    ) -> Option<Position> {
+        let next = match result {
+            Ok(Reply::Events { position, events }) => {
+                self.deliver_page(server, set, &events);
+                Ok(position)
+            }
+            Err(error) if error.kind() == ErrorKind::TimedOut => Ok(after),
+            Ok(_) | Err(Error::Rejected { .. }) => {
+                Err(RespReply::error("ERR messages or notifications were missed; subscribe again"))
+            }
+            Err(error) => {
+                server.pubsub.retire(self);
+                Err(error_reply(&error))
+            }
+        };
+        let mut listeners = self.listeners.borrow_mut();
+        if let Err(error) = &next {
+            let by_name = listeners.channels.values().chain(listeners.patterns.values());
+            let affected =
+                by_name.flat_map(BTreeMap::values).filter(|it| it.start_in(set).is_some());
+            affected.for_each(|it| it.inbox.fail(error.clone()));
+        }
+        let polled = listeners.by_set.entry(set).or_default();
+        let next = next.ok().filter(|_| polled.listeners > 0);
+        polled.has_poll = next.is_some();
+        if next.is_none() && listeners.by_set.values().all(|it| !it.has_poll) {
+            drop(listeners);
+            server.pubsub.retire(self);
+        }
+        next
+    }
+
+    fn deliver_page(&self, server: &RespServer, set: KeySet, events: &[ChangeEvent]) {
+        for entry in events.chunk_by(|one, next| one.revision == next.revision) {
+            let revision = entry[0].revision;
+            if self.scope.has_key_events() {
+                let classes = server.pubsub.notification_classes.get();
+                for (channel, message) in notifications(entry, classes) {
+                    self.deliver(set, revision, &channel, &message);
+                }
+                continue;
+            }
+            for ChangeEvent { key, value, .. } in entry {
+                if let (Some((_, channel)), Some(message)) = (NotificationKind::split(key), value) {
+                    self.deliver(set, revision, channel, message);
+                }
+            }
+        }
+    }
+
+    fn deliver(&self, set: KeySet, revision: Revision, channel: &[u8], message: &[u8]) {
+        let listeners = self.listeners.borrow();
+        let patterns = listeners.patterns.iter().filter(|it| glob::matches(it.0, channel));
+        let matching = listeners.channels.get(channel).into_iter().chain(patterns.map(|it| it.1));
+        // Copied once, because a slice would keep the whole page in memory.
+        let mut copies = None;
+        for listener in matching.flat_map(BTreeMap::values) {
+            if listener.start_in(set).is_some_and(|start| start < revision) {
+                let (channel, message) = copies.get_or_insert_with(|| {
+                    (Bytes::copy_from_slice(channel), Bytes::copy_from_slice(message))
+                });
+                listener.inbox.push(&listener.topic, channel, message);
+            }
+        }
+    }
+}
+
+/// The task of a feed.
+async fn poll(
+    server: Rc<RespServer>,
+    feed: Weak<Feed>,
+    mut new_polls: mpsc::UnboundedReceiver<(KeySet, Position)>,
+) {
+    let session = server.session.for_watch().with_timeout(POLL_TIMEOUT);
+    let mut requests = session.command_pipeline();
+    let (mut positions, mut replies, mut due) = (BTreeMap::new(), Vec::new(), Vec::new());
+    loop {
+        tokio::select! {
+            biased;
+            count = new_polls.recv_many(&mut due, usize::MAX) => if count == 0 { return },
+            () = requests.next_batch(&mut replies), if requests.in_flight() > 0 => {}
+        }
+        let Some(feed) = feed.upgrade() else { return };
+        for (tag, result) in replies.drain(..) {
+            let Some(polled @ (set, _)) = positions.remove(&tag) else { continue };
+            due.extend(feed.on_reply(&server, polled, result).map(|next| (set, next)));
+        }
+        for (set, after) in due.drain(..) {
+            let (tag, prefix) = (u64::from(set.0), feed.scope.watched_prefix(server.is_format_2()));
+            positions.insert(tag, (set, after));
+            let command =
+                Command::Watch { set, prefix, after: Some(after), bytes_max: PAGE_BYTES_MAX };
+            requests.submit(command, tag);
+        }
+    }
+}

@@ -1,0 +1,226 @@
+//! Publish/subscribe and keyspace notifications (rule 56).
+//!
+//! ```text
+//!   primaries --one long poll per key set--> feed --by channel or pattern--> inbox of a connection
+//! ```
+//!
+//! | File | Purpose |
+//! |---|---|
+//! | `topic.rs` | channels and patterns, and the rows that each of them needs |
+//! | `feed.rs` | the long polls that subscriptions share |
+//! | `inbox.rs` | the bounded queue of one connection |
+//! | `key_events.rs` | converts changes to keyspace notifications |
+//! | `counts.rs` | the numbers of subscribers, for `PUBLISH` and `PUBSUB` |
+
+mod counts;
+mod feed;
+mod inbox;
+mod key_events;
+mod topic;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use tandem_client::{Error, ErrorKind, Session};
+use tandem_protocol::message::Command;
+use tandem_protocol::types::{KeySet, Position};
+
+use crate::commands::quoted;
+use crate::execution::errors::error_reply;
+use crate::resp::reply::RespReply;
+use crate::server::RespServer;
+use feed::{Feed, FeedListener};
+use topic::{FeedScope, TopicSource};
+
+pub use counts::SubscriberCounts;
+pub use inbox::SubscriberInbox;
+pub use key_events::NotificationClasses;
+pub use topic::{SubscriptionKind, Topic};
+
+/// The limit on the feeds of a sidecar. Each has a session, and a poll for each of its key sets.
+const FEEDS_MAX: usize = 1_000;
+
+/// The limit on the memory of all subscriptions, and an estimate for one without its name.
+const SUBSCRIPTIONS_BYTES_MAX: usize = 256 << 20;
+const SUBSCRIPTION_BYTES: usize = 512;
+
+/// The longest name of a channel or pattern.
+const NAME_BYTES_MAX: usize = 4 << 10;
+
+/// The subscriptions of all connections.
+#[derive(Default)]
+pub struct PubSub {
+    pub counts: Rc<SubscriberCounts>,
+    /// The setting `notify-keyspace-events`.
+    pub notification_classes: Cell<NotificationClasses>,
+    feeds: RefCell<BTreeMap<FeedScope, Rc<Feed>>>,
+    bytes: Cell<usize>,
+}
+
+/// A subscription that the cluster has permitted, and that has not started.
+pub struct PreparedSubscription {
+    topic: Topic,
+    /// The feeds, with the position of each key set at which the subscription starts.
+    starts: Vec<(FeedScope, Vec<(KeySet, Position)>)>,
+}
+
+/// Delivers a topic's messages to an inbox until it is dropped.
+pub struct Subscription {
+    server: Rc<RespServer>,
+    topic: Topic,
+    listeners: Vec<(Rc<Feed>, Rc<FeedListener>)>,
+    bytes: usize,
+}
+
+impl PreparedSubscription {
+    /// Reads the current positions of the topic's key sets, which also checks `[access]`.
+    ///
+    /// # Errors
+    /// The name is too long, or the cluster refused or did not respond.
+    pub async fn new(
+        server: &RespServer,
+        session: &Session,
+        topic: Topic,
+    ) -> Result<PreparedSubscription, RespReply> {
+        if topic.name.len() > NAME_BYTES_MAX {
+            return Err(RespReply::Error(format!(
+                "ERR the channel name exceeds the limit of {NAME_BYTES_MAX} bytes"
+            )));
+        }
+        server.fetch_format_2().await?;
+        let mut starts = Vec::new();
+        for source in topic.sources(server.spread().await?) {
+            match start_of(server, session, &source).await {
+                Ok(start) => starts.push(start),
+                Err(error) if source.is_optional && is_denied(&error) => {}
+                Err(error) if is_denied(&error) => {
+                    return Err(RespReply::Error(format!(
+                        "NOPERM [access] does not allow this client to read the channel '{}'",
+                        quoted(&topic.name)
+                    )));
+                }
+                Err(error) => return Err(error_reply(&error)),
+            }
+        }
+        Ok(PreparedSubscription { topic, starts })
+    }
+
+    #[must_use]
+    pub fn topic(&self) -> &Topic {
+        &self.topic
+    }
+
+    /// Starts the delivery. No feed is ahead of its key set's commit point, so every message that
+    /// is published from now on arrives.
+    ///
+    /// # Errors
+    /// The sidecar has too many subscriptions.
+    pub fn start(
+        self,
+        server: &Rc<RespServer>,
+        inbox: &Rc<SubscriberInbox>,
+    ) -> Result<Subscription, RespReply> {
+        let (PreparedSubscription { topic, starts }, pubsub) = (self, &server.pubsub);
+        let positions: usize = starts.iter().map(|it| size_of_val(&it.1[..])).sum();
+        let bytes = SUBSCRIPTION_BYTES + topic.name.len() + positions;
+        if pubsub.bytes.get() + bytes > SUBSCRIPTIONS_BYTES_MAX {
+            return Err(too_many(&format!("{SUBSCRIPTIONS_BYTES_MAX} bytes of subscriptions")));
+        }
+        pubsub.bytes.update(|it| it + bytes);
+        pubsub.counts.add(&topic);
+        let mut subscription =
+            Subscription { server: server.clone(), topic, listeners: Vec::new(), bytes };
+        for (scope, start) in starts {
+            let feed = pubsub.feed(server, scope)?;
+            let listener = feed.listen(subscription.topic.clone(), inbox.clone(), start);
+            subscription.listeners.push((feed, listener));
+        }
+        Ok(subscription)
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.listeners.iter().for_each(|(feed, listener)| feed.remove(listener));
+        self.server.pubsub.counts.remove(&self.topic);
+        self.server.pubsub.bytes.update(|it| it - self.bytes);
+    }
+}
+
+impl PubSub {
+    /// Returns the feed for a scope, and starts it if necessary.
+    fn feed(&self, server: &Rc<RespServer>, scope: FeedScope) -> Result<Rc<Feed>, RespReply> {
+        let mut feeds = self.feeds.borrow_mut();
+        if feeds.len() >= FEEDS_MAX && !feeds.contains_key(&scope) {
+            feeds.retain(|_, feed| feed.has_listeners());
+            if feeds.len() >= FEEDS_MAX {
+                return Err(too_many(&format!("{FEEDS_MAX} watched prefixes")));
+            }
+        }
+        Ok(feeds.entry(scope).or_insert_with_key(|it| Feed::spawn(server, it.clone())).clone())
+    }
+
+    /// Keeps new subscriptions from joining a feed.
+    fn retire(&self, feed: &Rc<Feed>) {
+        self.feeds.borrow_mut().retain(|_, it| !Rc::ptr_eq(it, feed));
+    }
+
+    fn covering_scope(&self, scope: &FeedScope) -> Option<FeedScope> {
+        let feeds = self.feeds.borrow();
+        feeds
+            .range(scope.truncated(0)..=scope.clone())
+            .find(|it| it.0.covers(scope))
+            .map(|it| it.0.clone())
+    }
+}
+
+/// Chooses the feed for a source, and reads the positions from which it delivers.
+async fn start_of(
+    server: &RespServer,
+    session: &Session,
+    source: &TopicSource,
+) -> Result<(FeedScope, Vec<(KeySet, Position)>), Error> {
+    let start = positions(server, session, &source.scope, &source.sets).await?;
+    if let Some(scope) = server.pubsub.covering_scope(&source.scope) {
+        return Ok((scope, start));
+    }
+    if source.scope.has_key_events() {
+        // A wider feed would carry the values of keys that nobody has subscribed to.
+        return Ok((source.scope.clone(), start));
+    }
+    // The widest feed that `[access]` allows is shared by the most subscriptions.
+    let (mut denied_below, mut allowed) = (0, source.scope.prefix.len());
+    while denied_below < allowed {
+        let length = if denied_below == 0 { 0 } else { denied_below.midpoint(allowed) };
+        match positions(server, session, &source.scope.truncated(length), &source.sets[..1]).await {
+            Ok(_) => allowed = length,
+            Err(error) if is_denied(&error) => denied_below = length + 1,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok((source.scope.truncated(allowed), start))
+}
+
+async fn positions(
+    server: &RespServer,
+    session: &Session,
+    scope: &FeedScope,
+    sets: &[KeySet],
+) -> Result<Vec<(KeySet, Position)>, Error> {
+    let prefix = scope.watched_prefix(server.is_format_2());
+    let read = |&set| Command::Watch { set, prefix: prefix.clone(), after: None, bytes_max: 1 };
+    let replies = session.execute_all(sets.iter().map(read).collect()).await;
+    let positions = replies.into_iter().map(|it| Ok(it?.position().unwrap_or_default()));
+    sets.iter().zip(positions).map(|(&set, it): (_, Result<_, Error>)| Ok((set, it?))).collect()
+}
+
+fn is_denied(error: &Error) -> bool {
+    error.kind() == ErrorKind::PermissionDenied
+}
+
+fn too_many(limit: &str) -> RespReply {
+    RespReply::Error(format!(
+        "ERR the sidecar has reached its limit of {limit}; subscribe to a pattern instead"
+    ))
+}

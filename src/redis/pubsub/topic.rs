@@ -1,0 +1,157 @@
+//! Channels and patterns, and the notification rows from which their messages come.
+
+use bytes::Bytes;
+use tandem_protocol::database::Database;
+use tandem_protocol::placement::Partitioner;
+use tandem_protocol::system::NotificationKind;
+use tandem_protocol::types::{Key, KeySet};
+
+use super::key_events::{KEYEVENT, KEYSPACE};
+use crate::glob;
+use crate::resp::number::integer;
+use crate::resp::reply::RespReply;
+
+/// What the name of a subscription stands for.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
+pub enum SubscriptionKind {
+    Channel,
+    Pattern,
+    ShardChannel,
+}
+
+impl SubscriptionKind {
+    /// The type of a push message, such as `pmessage` for a pattern's `message`.
+    #[must_use]
+    pub fn label(self, label: &str) -> RespReply {
+        RespReply::bulk(match self {
+            SubscriptionKind::Channel => label.to_owned(),
+            SubscriptionKind::Pattern => format!("p{label}"),
+            SubscriptionKind::ShardChannel => format!("s{label}"),
+        })
+    }
+}
+
+/// The subject of a subscription.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub struct Topic {
+    pub kind: SubscriptionKind,
+    pub name: Bytes,
+}
+
+/// The notifications of one kind whose names have a prefix.
+#[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd)]
+pub struct FeedScope {
+    pub kind: NotificationKind,
+    pub prefix: Key,
+}
+
+/// Notifications that can match a topic.
+#[derive(Debug, Eq, PartialEq)]
+pub struct TopicSource {
+    pub scope: FeedScope,
+    /// Ascending, and not empty.
+    pub sets: Vec<KeySet>,
+    /// The subscription proceeds without this source if `[access]` denies it.
+    pub is_optional: bool,
+}
+
+impl FeedScope {
+    #[must_use]
+    pub fn has_key_events(&self) -> bool {
+        self.kind == NotificationKind::KeyEvents
+    }
+
+    #[must_use]
+    pub fn covers(&self, other: &FeedScope) -> bool {
+        self.kind == other.kind && other.prefix.starts_with(&self.prefix)
+    }
+
+    #[must_use]
+    pub fn truncated(&self, length: usize) -> FeedScope {
+        FeedScope { kind: self.kind, prefix: self.prefix.slice(..length) }
+    }
+
+    /// The prefix for `Command::Watch`. At format 1, a server may report only the changes of keys.
+    #[must_use]
+    pub fn watched_prefix(&self, is_format_2: bool) -> Key {
+        if self.has_key_events() && !is_format_2 {
+            return self.prefix.clone();
+        }
+        self.kind.row_key(&self.prefix)
+    }
+}
+
+impl Topic {
+    #[must_use]
+    pub(super) fn sources(&self, partitioner: Partitioner) -> Vec<TopicSource> {
+        let is_pattern = self.kind == SubscriptionKind::Pattern;
+        let literal = if is_pattern { glob::prefix(&self.name).into() } else { self.name.clone() };
+        let source = |kind, prefix: Key, is_whole_name: bool, is_optional| {
+            let is_in_database =
+                kind == NotificationKind::KeyEvents && Database::is_numbered(&prefix);
+            let sets = match is_whole_name || is_in_database {
+                true => vec![partitioner.key_set(&prefix)],
+                false => (0..partitioner.count).map(KeySet).collect(),
+            };
+            TopicSource { scope: FeedScope { kind, prefix }, sets, is_optional }
+        };
+        if self.kind == SubscriptionKind::ShardChannel {
+            return vec![source(NotificationKind::ShardMessage, literal, true, false)];
+        }
+        let keys = match (after_database(&literal, KEYSPACE), after_database(&literal, KEYEVENT)) {
+            (Some((database, name)), _) => Some((database.key(&name), !is_pattern)),
+            (_, Some((database, _))) => Some((database.prefix().into(), false)),
+            _ => (is_pattern && may_precede_database(&literal)).then(|| (Key::new(), false)),
+        };
+        let messages = source(NotificationKind::Message, literal, !is_pattern, keys.is_some());
+        let events =
+            keys.map(|(keys, is_one)| source(NotificationKind::KeyEvents, keys, is_one, false));
+        events.into_iter().chain([messages]).collect()
+    }
+}
+
+/// Splits a channel such as `__keyspace@1__:REST`.
+fn after_database(channel: &Bytes, start: &str) -> Option<(Database, Bytes)> {
+    let rest = channel.strip_prefix(start.as_bytes())?;
+    let (number, rest) = rest.split_at(rest.iter().position(|it| *it == b'_')?);
+    Some((Database::new(integer(number)?)?, channel.slice_ref(rest.strip_prefix(b"__:")?)))
+}
+
+/// Whether a pattern's literal prefix is that of a notification's channel, and ends before the key.
+fn may_precede_database(literal: &[u8]) -> bool {
+    [KEYSPACE, KEYEVENT].into_iter().any(|start| {
+        Database::ALL.iter().any(|it| format!("{start}{it}__:").as_bytes().starts_with(literal))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a topic follows the changes of keys only if it can match their notifications.
+    //! Method: channels and patterns by hand.
+
+    use super::*;
+
+    #[test]
+    fn a_topic_watches_the_narrowest_range_of_keys() {
+        use SubscriptionKind::{Channel, Pattern, ShardChannel};
+        for (kind, name, expected) in [
+            (Channel, "news", None),
+            (Channel, "__key", None),
+            (Channel, "__keyspace@16__:a", None),
+            (ShardChannel, "__keyspace@0__:a", None),
+            (Pattern, "news.*", None),
+            (Channel, "__keyspace@0__:a", Some(("a", 1))),
+            (Channel, "__keyevent@0__:expired", Some(("", 8))),
+            (Channel, "__keyevent@12__:expired", Some(("\0tandem{db12}/", 1))),
+            (Pattern, "__keyspace@0__:a*", Some(("a", 8))),
+            (Pattern, "__keyspace@1__:a*", Some(("\0tandem{db1}/a", 1))),
+            (Pattern, "__keyspace@1*", Some(("", 8))),
+            (Pattern, "*", Some(("", 8))),
+        ] {
+            let sources = Topic { kind, name: name.into() }.sources(Partitioner::from(8));
+            let keys = sources.iter().find(|it| it.scope.has_key_events());
+            let keys = keys.map(|it| (it.scope.prefix.clone(), it.sets.len()));
+            assert_eq!(keys, expected.map(|(prefix, sets)| (Key::from(prefix), sets)), "{name}");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The pages of collections that a task reads and changes (rules 53 and 54).
+
+use std::collections::BTreeMap;
+
+use tandem_protocol::collections::{CollectionChange, CollectionId, Subtree};
+use tandem_protocol::row::RowChange;
+use tandem_protocol::system::{GarbagePages, PageKey};
+use tandem_protocol::types::Value;
+
+use super::rows::TaskRows;
+
+/// So many detached leaves are deleted by the entry that detaches them, without a garbage row.
+const INLINE_DELETES_MAX: usize = 4;
+
+/// The pages that a task has read from the store.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+pub struct TaskPages {
+    pub loaded: BTreeMap<PageKey, Value>,
+    pub loaded_bytes: usize,
+    /// The pages that are still to be read.
+    pub wanted: Vec<PageKey>,
+    pub rehearsal: Option<BatchRehearsal>,
+}
+
+/// A batch that has stopped for missing pages. It continues on this copy of its rows, only to find
+/// the pages of its later steps. Starting again for each of them would take quadratic time.
+#[derive(Clone, Debug, Eq, PartialEq, Hash)]
+pub struct BatchRehearsal {
+    pub rows: TaskRows,
+    pub progress: BatchProgress,
+}
+
+/// How far the steps of a batch have run, and how much of its limits they have used.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
+pub struct BatchProgress {
+    pub next_step: usize,
+    /// The size of the results, and the growth of the values.
+    pub bytes: usize,
+    /// The entries of collections that were read by rank.
+    pub read_entries: u64,
+}
+
+/// What a task has done to the pages of one key.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
+pub struct PageChanges {
+    /// `None` for a delete.
+    pages: BTreeMap<PageKey, Option<Value>>,
+    garbage: Vec<GarbagePages>,
+}
+
+impl PageChanges {
+    pub fn get(&self, key: &PageKey) -> Option<Value> {
+        self.pages.get(key).map(|it| it.clone().unwrap_or_default())
+    }
+
+    pub fn apply(&mut self, change: CollectionChange) {
+        let key = |page| PageKey { collection: change.id, page };
+        self.pages.extend(change.pages.into_iter().map(|(page, value)| (key(page), value)));
+        self.detach(change.id, change.detached);
+    }
+
+    pub fn detach(&mut self, collection: CollectionId, subtrees: Vec<Subtree>) {
+        let key = |subtree: &Subtree| PageKey { collection, page: subtree.page };
+        if subtrees.len() <= INLINE_DELETES_MAX && subtrees.iter().all(|it| it.height == 0) {
+            self.pages.extend(subtrees.iter().map(|it| (key(it), None)));
+        } else {
+            self.garbage.push(GarbagePages { name: key(&subtrees[0]), subtrees });
+        }
+    }
+
+    pub fn changes(&self) -> impl Iterator<Item = RowChange> {
+        let pages = self.pages.iter().map(|(key, value)| match value {
+            Some(value) => RowChange::put(key.encode(), value.clone()),
+            None => RowChange::delete(key.encode()),
+        });
+        pages.chain(self.garbage.iter().cloned().map(GarbagePages::change))
+    }
+}

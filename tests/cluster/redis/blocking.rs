@@ -1,0 +1,116 @@
+//! Goal: blocked clients are served in FIFO order, keep waiting through a failover without an
+//! error, and receive each element exactly once (rule 55).
+//! Method: clients of one sidecar block, and the test waits for `blocked_clients` before it pushes.
+
+use super::*;
+use crate::cluster::harness::wait;
+
+fn texts(items: &[&str]) -> OwnedFrame {
+    OwnedFrame::Array(items.iter().copied().map(text).collect())
+}
+
+fn until_blocked(redis: &mut Redis, count: usize) {
+    wait::until("the blocked clients", TIMEOUT, || {
+        let info = String::from_utf8_lossy(&redis.ask_raw(&["INFO", "clients"])).into_owned();
+        if info.contains(&format!("\nblocked_clients:{count}\r")) { Ok(()) } else { Err(info) }
+    });
+}
+
+#[test]
+fn blocked_clients_are_served_as_in_redis() {
+    let cluster = small_cluster(4);
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let [mut redis, mut first, mut second, mut gone] = [(); 4].map(|()| sidecar.connect());
+    for connection in [&mut redis, &mut first, &mut second, &mut gone] {
+        assert_eq!(connection.ask(&["SELECT", "1"]), ok());
+    }
+    assert_eq!(redis.ask(&["SET", "string", "1"]), ok());
+    assert_error(&redis.ask(&["BLPOP", "a", "string", "0"]), "WRONGTYPE");
+    assert_eq!(redis.ask_raw(&["BLPOP", "a", "b", "0.01"]), b"*-1\r\n");
+    let replies = redis.pipeline(&["MULTI", "BLPOP a b 0", "BLMOVE a b LEFT LEFT 0", "EXEC"]);
+    assert_eq!(replies[3], OwnedFrame::Array(vec![OwnedFrame::Null; 2]));
+
+    // The oldest client that is still connected goes first, and its pipeline waits.
+    gone.send(&["BLPOP", "a", "0"]);
+    until_blocked(&mut redis, 1);
+    first.send(&["BLPOP", "b", "a", "0"]);
+    first.send(&["LLEN", "moved"]);
+    until_blocked(&mut redis, 2);
+    second.send(&["BLMOVE", "a", "moved", "LEFT", "RIGHT", "0"]);
+    until_blocked(&mut redis, 3);
+    drop(gone);
+    until_blocked(&mut redis, 2);
+    assert_eq!(redis.ask(&["SET", "a", "another type"]), ok());
+    redis.pipeline(&["DEL a", "RPUSH a 1"]);
+    assert_eq!([first.receive(), first.receive()], [texts(&["a", "1"]), OwnedFrame::Integer(0)]);
+    redis.ask(&["RPUSH", "a", "2", "3", "4"]);
+    assert_eq!(second.receive(), text("2"));
+    assert_eq!(redis.ask(&["LRANGE", "moved", "0", "-1"]), texts(&["2"]));
+    assert_eq!(
+        redis.ask(&["BLMPOP", "0", "2", "b", "a", "RIGHT", "COUNT", "9"]),
+        OwnedFrame::Array(vec![text("a"), texts(&["4", "3"])])
+    );
+
+    let OwnedFrame::Integer(id) = first.ask(&["CLIENT", "ID"]) else { panic!("no ID") };
+    first.send(&["BRPOP", "a", "0"]);
+    until_blocked(&mut redis, 1);
+    assert_eq!(redis.ask(&["CLIENT", "UNBLOCK", &id.to_string(), "ERROR"]), OwnedFrame::Integer(1));
+    assert_error(&first.receive(), "UNBLOCKED");
+}
+
+/// Pops until it receives "stop", and returns the other elements.
+fn consume(mut redis: Redis, command: &[&str]) -> Vec<usize> {
+    let next = || {
+        let element = match redis.ask(command) {
+            OwnedFrame::Array(mut pair) if pair.len() == 2 => pair.remove(1),
+            element => element,
+        };
+        let OwnedFrame::BulkString(element) = element else { panic!("{element:?}") };
+        String::from_utf8_lossy(&element).parse().ok()
+    };
+    std::iter::from_fn(next).collect()
+}
+
+#[test]
+fn consumers_receive_each_element_once_across_failovers() {
+    const QUEUES: usize = 8;
+    const ELEMENTS: usize = 240;
+    let mut cluster = TestCluster::start(&ClusterSpec::default());
+    let cluster_client = client(&cluster);
+    let victim = busiest(&until_healthy(&cluster_client));
+    let view = tandem_client::block_on(cluster_client.view(TIMEOUT)).expect("the cluster is up");
+    // Every queue loses its primary.
+    let is_at_victim = |name: &String| {
+        let entry = view.set(view.spread().key_set(name.as_bytes()));
+        entry.and_then(|it| it.configuration.as_ref()).is_some_and(|it| it.primary.server == victim)
+    };
+    let queues: Vec<String> =
+        (0..).map(|it| format!("queue-{it}")).filter(is_at_victim).take(QUEUES).collect();
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let mut redis = sidecar.connect();
+    let mut received: Vec<usize> = std::thread::scope(|scope| {
+        let mut consumers = Vec::new();
+        for queue in &queues {
+            for command in
+                [vec!["BLPOP", queue, "0"], vec!["BLMOVE", queue, "done", "LEFT", "LEFT", "0"]]
+            {
+                let redis = sidecar.connect();
+                consumers.push(scope.spawn(move || consume(redis, &command)));
+            }
+        }
+        until_blocked(&mut redis, 2 * QUEUES);
+        for number in 0..ELEMENTS {
+            // At the kill, half of the queues are busy, and the consumers of the others are idle.
+            let queue = &queues[number % if number < ELEMENTS / 2 { QUEUES / 2 } else { QUEUES }];
+            let length = redis.ask(&["RPUSH", queue, &number.to_string()]);
+            assert!(matches!(length, OwnedFrame::Integer(_)), "{length:?}");
+            if number == ELEMENTS / 4 {
+                cluster.kill(Role::Server(victim)).expect("a running server");
+            }
+        }
+        queues.iter().for_each(|queue| drop(redis.ask(&["RPUSH", queue, "stop", "stop"])));
+        consumers.into_iter().flat_map(|it| it.join().expect("it sees no error")).collect()
+    });
+    received.sort_unstable();
+    assert_eq!(received, Vec::from_iter(0..ELEMENTS));
+}

@@ -1,0 +1,178 @@
+//! A job queue on real lists: `LPUSH` of jobs, and `BLMOVE`, `BRPOP` and `RPOP` from both sidecars.
+//!
+//! Every acknowledged job must be popped once, or remain in one of the lists. Only a pop with an
+//! unknown outcome may have taken a job that no client has received.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+
+use anyhow::{Context, Result};
+use redis_protocol::resp2::types::OwnedFrame;
+
+use super::connection::{CommandOutcome, integer, number, request};
+use super::sequence::new_id;
+use super::workload::{
+    CommandCounts, Generations, ReadKey, Workload, WorkloadClient, lock, with_key_prefix,
+};
+use crate::apps::lists::DIRECTORY;
+
+/// Jobs are padded, so that a short queue has several pages.
+const JOB_BYTES: usize = 200;
+
+/// The most jobs of one `LPUSH` or `RPOP`.
+const JOBS_MAX: u64 = 12;
+
+/// The timeout of a blocking command, in seconds.
+const BLOCK_SECONDS: &str = "0.1";
+
+pub struct JobQueues {
+    generations: Generations,
+    queues: Mutex<BTreeMap<u64, QueueHistory>>,
+}
+
+/// The commands on the two lists of one generation.
+#[derive(Default)]
+struct QueueHistory {
+    /// The outcome of the push of each job.
+    pushes: BTreeMap<u64, CommandOutcome<()>>,
+    /// The jobs that acknowledged commands have returned.
+    moved: Vec<u64>,
+    popped: Vec<u64>,
+    /// The most jobs that the pops with an unknown outcome have taken.
+    uncertain_pops: u64,
+}
+
+impl JobQueues {
+    pub fn new(key_sets: u16) -> JobQueues {
+        JobQueues { generations: Generations::new(key_sets), queues: Mutex::default() }
+    }
+
+    /// The lists of waiting and of started jobs. Every second generation has them in two key sets.
+    fn keys(&self, generation: u64) -> [String; 2] {
+        let key = |set, name| self.generations.key(set, &format!("{DIRECTORY}{name}-{generation}"));
+        [key(generation, "waiting"), key(generation + generation % 2, "started")]
+    }
+}
+
+impl Workload for JobQueues {
+    fn name(&self) -> &'static str {
+        "LPUSH/BLMOVE"
+    }
+
+    fn round(&self, client: &mut WorkloadClient) -> Result<CommandCounts> {
+        let (generation, rng) = (self.generations.next(), &mut client.rng);
+        let [waiting, started] = self.keys(generation);
+        let jobs = Vec::from_iter((0..rng.between(1, JOBS_MAX)).map(|_| new_id()));
+        let mut push = request(&format!("LPUSH {waiting}"));
+        push.extend(jobs.iter().map(|id| format!("{id:0JOB_BYTES$}")));
+        let (pop, pop_count) = match (rng.below(3), rng.between(1, JOBS_MAX)) {
+            (0, _) => (format!("BRPOP {started} {waiting} {BLOCK_SECONDS}"), 1),
+            (_, count) => (format!("RPOP {waiting} {count}"), count),
+        };
+        // The move is sent first, so that it blocks if the queue is empty.
+        let start = format!("BLMOVE {waiting} {started} RIGHT LEFT {BLOCK_SECONDS}");
+        client.other.send(&[request(&start)])?;
+        let replies = client.own.pipeline(&[push, request(&pop)])?;
+        let moved = client.other.receive(1)?;
+
+        let (mut counts, mut queues) = (CommandCounts::default(), lock(&self.queues));
+        let history = queues.entry(generation).or_default();
+        let pushed = counts.write(CommandOutcome::of(&replies[0], |it| integer(it).map(drop))?);
+        history.pushes.extend(jobs.into_iter().map(|id| (id, pushed)));
+        let moved = counts.write(CommandOutcome::of(&moved[0], jobs_of)?);
+        history.moved.extend(moved.applied().unwrap_or_default());
+        match counts.write(CommandOutcome::of(&replies[1], jobs_of)?) {
+            CommandOutcome::Applied(jobs) => history.popped.extend(jobs),
+            CommandOutcome::NotApplied => {}
+            CommandOutcome::Uncertain => {
+                history.uncertain_pops += pop_count;
+                // Each uncertain pop that was not applied could hide a later loss.
+                self.generations.retire(generation);
+            }
+        }
+        Ok(counts)
+    }
+
+    fn check(&self, read: ReadKey<'_>) -> Result<Vec<String>> {
+        let jobs = |key: &str| -> Result<Vec<u64>> {
+            let jobs: Result<_, _> = read(key)?.split_terminator(',').map(str::parse).collect();
+            jobs.with_context(|| format!("'{key}' has a malformed job"))
+        };
+        let mut failures = Vec::new();
+        for (&generation, history) in lock(&self.queues).iter() {
+            let [waiting, started] = self.keys(generation);
+            let found = history.check(&jobs(&waiting)?, &jobs(&started)?);
+            failures.extend(with_key_prefix(&waiting, found));
+        }
+        Ok(failures)
+    }
+}
+
+/// The jobs in the reply to a pop or a move. `BRPOP` also returns the key.
+fn jobs_of(reply: &OwnedFrame) -> Option<Vec<u64>> {
+    match reply {
+        OwnedFrame::Null => Some(Vec::new()),
+        OwnedFrame::Array(items) => match &items[..] {
+            [key, job] if number::<u64>(key).is_none() => Some(vec![number(job)?]),
+            jobs => jobs.iter().map(number).collect(),
+        },
+        job => Some(vec![number(job)?]),
+    }
+}
+
+impl QueueHistory {
+    /// The failures, given the final contents of both lists.
+    fn check(&self, waiting: &[u64], started: &[u64]) -> Vec<String> {
+        let (mut failures, mut found) = (Vec::new(), BTreeSet::new());
+        for &job in self.popped.iter().chain(waiting).chain(started) {
+            if !found.insert(job) {
+                failures.push(format!("duplicated: job {job} was popped or remains twice"));
+            }
+            if self.pushes.get(&job).is_none_or(|it| *it == CommandOutcome::NotApplied) {
+                failures.push(format!("it has job {job}, whose push failed or was not sent"));
+            }
+        }
+        let mut moved = BTreeSet::new();
+        for job in self.moved.iter().filter(|it| !moved.insert(**it) || waiting.contains(it)) {
+            failures.push(format!("duplicated: job {job} was still waiting after its move"));
+        }
+        let acknowledged = self.pushes.iter().filter(|it| *it.1 == CommandOutcome::Applied(()));
+        let known: BTreeSet<u64> = acknowledged.map(|it| *it.0).chain(moved).collect();
+        let missing = Vec::from_iter(known.difference(&found));
+        if missing.len() as u64 > self.uncertain_pops {
+            failures.push(format!(
+                "lost: the jobs {missing:?} are gone, and uncertain pops took at most {}",
+                self.uncertain_pops
+            ));
+        }
+        failures
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a lost or duplicated job is detected, and an uncertain command may have either effect.
+    //! Method: five pushes, one pop and one move, with several final states.
+
+    use super::CommandOutcome::{Applied, NotApplied, Uncertain};
+    use super::*;
+
+    fn check(uncertain_pops: u64, waiting: &[u64], started: &[u64]) -> String {
+        let pushes = (1..).zip([Applied(()), Applied(()), Applied(()), Uncertain, NotApplied]);
+        let (pushes, popped, moved) = (pushes.collect(), vec![1], vec![2]);
+        QueueHistory { pushes, moved, popped, uncertain_pops }.check(waiting, started).concat()
+    }
+
+    #[test]
+    fn every_acknowledged_job_is_popped_once_or_remains() {
+        assert_eq!(check(0, &[3], &[2]), "");
+        assert_eq!(check(0, &[4], &[2, 3]), "");
+        assert_eq!(check(1, &[], &[2]), "");
+        assert!(check(0, &[], &[2]).contains("lost: the jobs [3]"));
+        assert!(check(1, &[], &[]).contains("lost: the jobs [2, 3]"));
+        assert!(check(0, &[1, 3], &[2]).contains("duplicated: job 1"));
+        assert!(check(0, &[3], &[2, 3]).contains("duplicated: job 3"));
+        assert!(check(0, &[2, 3], &[]).contains("job 2 was still waiting"));
+        assert!(check(0, &[3, 5], &[2]).contains("failed or was not sent"));
+    }
+}

@@ -1,0 +1,130 @@
+//! The sequential specification of the steps of a batch on one key (rules 48 and 53).
+
+use tandem_protocol::collections::EncodedOperation;
+use tandem_protocol::message::{
+    CurrentValue, KeyMetadata, StepAction, StepResult, Update, UpdateOutcome,
+};
+use tandem_protocol::row::{Expiration, RowChange, ValueKind};
+use tandem_protocol::types::{Expiry, Key, Op, Revision, Value, Written};
+
+use super::{applies_to_collections, new_row};
+use crate::oracle::model::CollectionModel;
+use crate::oracle::state::State;
+
+/// The revision of a key that an earlier step has changed. No condition names it.
+const UNASSIGNED: Op = Op(u64::MAX);
+
+/// One key of a batch. The value of a collection is that of its model.
+pub(super) struct ModelRow {
+    row: RowChange,
+    model: Option<CollectionModel>,
+    /// `None` if the key is absent or changed.
+    revision: Option<Revision>,
+    is_changed: bool,
+}
+
+impl ModelRow {
+    pub fn new(key: &Key, state: &State, model: Option<CollectionModel>) -> ModelRow {
+        let stored = state.keys.get(key);
+        let row = stored.map_or(RowChange::delete(key.clone()), |it| RowChange {
+            key: key.clone(),
+            value: model.as_ref().map_or(Some(it.value.clone()), CollectionModel::to_value),
+            expiration: it.expiration,
+            kind: it.kind,
+        });
+        ModelRow { row, model, revision: stored.map(|it| it.revision), is_changed: false }
+    }
+
+    pub fn into_change(self) -> Option<RowChange> {
+        self.is_changed.then_some(self.row)
+    }
+
+    pub fn step(&mut self, action: &StepAction, now: Expiry) -> StepResult {
+        let (metadata, is_collection) = (self.metadata(now), self.row.kind.is_collection());
+        match (action, self.row.value.clone()) {
+            (StepAction::Get | StepAction::UpdateString { .. }, _) if is_collection => {
+                StepResult::WrongKind(metadata)
+            }
+            (StepAction::Update { update, .. }, _)
+                if is_collection && !applies_to_collections(update) =>
+            {
+                StepResult::WrongKind(metadata)
+            }
+            (StepAction::Get | StepAction::Fetch | StepAction::Stat, None) => StepResult::Absent,
+            (StepAction::Get | StepAction::Fetch, Some(value)) => {
+                StepResult::Found(value, metadata)
+            }
+            (StepAction::Stat, Some(_)) => StepResult::Stat(metadata),
+            (StepAction::PutWithLease { value, lease }, _) => {
+                let row = RowChange::put(self.row.key.clone(), value.clone());
+                self.change(RowChange { expiration: Expiration::WithLease(*lease), ..row });
+                StepResult::Written(Written::Stored)
+            }
+            (
+                StepAction::Update { update, operand }
+                | StepAction::UpdateString { update, operand },
+                _,
+            ) => self.update(update, operand, now),
+            (StepAction::Collection(operation), _) => self.run(operation, metadata),
+            (StepAction::Publish { .. } | StepAction::Describe(_), _) => StepResult::Unchanged,
+            (StepAction::Pages(_), _) => unreachable!("a model has no pages"),
+        }
+    }
+
+    fn metadata(&self, now: Expiry) -> KeyMetadata {
+        let RowChange { value, expiration, kind, .. } = &self.row;
+        let bytes = value.as_ref().map_or(0, Value::len);
+        KeyMetadata {
+            revision: self.revision,
+            kind: *kind,
+            length: self.model.as_ref().map_or(bytes, CollectionModel::elements) as u32,
+            bytes: bytes as u64,
+            ttl_ms: expiration.deadline().map(|it| it.0.saturating_sub(now.0).max(1)),
+            lease: expiration.lease(),
+        }
+    }
+
+    fn change(&mut self, row: RowChange) {
+        self.model.take_if(|_| row.kind == ValueKind::String);
+        (self.row, self.revision, self.is_changed) = (row, None, true);
+    }
+
+    fn update(&mut self, update: &Update, operand: &Value, now: Expiry) -> StepResult {
+        let RowChange { key, value, expiration, kind } = &self.row;
+        let current = value.as_ref().map(|value| CurrentValue {
+            value,
+            revision: self.revision.unwrap_or(Revision { op: UNASSIGNED, ..Revision::default() }),
+            expiry: expiration.deadline(),
+        });
+        match update.evaluate(current, operand, now, usize::MAX) {
+            UpdateOutcome::Changed(change, written) => {
+                self.change(new_row(key, &change, &update.action, Some((*expiration, *kind))));
+                StepResult::Written(written)
+            }
+            UpdateOutcome::Unchanged => StepResult::Unchanged,
+            UpdateOutcome::Unmet => StepResult::Unmet,
+            UpdateOutcome::TooLong => StepResult::TooLong,
+            UpdateOutcome::Rejected(reason) => StepResult::Rejected(reason),
+        }
+    }
+
+    /// A collection keeps its expiration until it is empty, which deletes it.
+    fn run(&mut self, operation: &EncodedOperation, metadata: KeyMetadata) -> StepResult {
+        let operation = operation.decode().expect("the workload's operations are valid");
+        let kind = operation.kind().expect("the workload's operations have a type");
+        if self.row.value.is_some() && self.row.kind != kind {
+            return StepResult::WrongKind(metadata);
+        }
+        let mut model = self.model.clone().unwrap_or_else(|| CollectionModel::empty(kind));
+        let (reply, is_changed) = model.run(&operation);
+        if is_changed {
+            let row = match model.to_value() {
+                None => RowChange::delete(self.row.key.clone()),
+                value => RowChange { value, kind, ..self.row.clone() },
+            };
+            self.model = Some(model);
+            self.change(row);
+        }
+        StepResult::Collection(reply.encode(), self.revision)
+    }
+}

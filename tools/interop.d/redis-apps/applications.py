@@ -1,0 +1,80 @@
+"""The applications, their packages, and the commands that start them."""
+
+import os
+import subprocess
+from dataclasses import dataclass
+from pathlib import Path
+
+SOURCES = Path(__file__).resolve().parent / "apps"
+
+
+@dataclass
+class Application:
+    registry: str
+    packages: str
+    # Submits the jobs and checks results, or is the whole application.
+    client: str
+    worker: str | None = None
+    processes: int = 1
+
+
+APPLICATIONS = {
+    "celery": Application(
+        "pip", "celery[redis]==5.*", "python with_celery.py", "celery -A with_celery worker -c 4"
+    ),
+    "rq": Application(
+        "pip",
+        "rq==2.*",
+        "python with_rq.py",
+        "rq worker --with-scheduler -w rq.SimpleWorker -c rq_settings",
+        processes=2,
+    ),
+    "dramatiq": Application(
+        "pip", "dramatiq[redis]", "python with_dramatiq.py", "dramatiq -p 2 with_dramatiq"
+    ),
+    "huey": Application(
+        "pip", "huey redis", "python with_huey.py", "huey_consumer with_huey.huey -w 4"
+    ),
+    "arq": Application("pip", "arq", "python with_arq.py", "arq with_arq.WorkerSettings"),
+    "sidekiq": Application(
+        "system", "sidekiq", "ruby with_sidekiq.rb", "sidekiq -r ./with_sidekiq.rb"
+    ),
+    "bullmq": Application(
+        "npm", "bullmq ioredis", "node with_bullmq.mjs", "node with_bullmq.mjs worker"
+    ),
+    "bull": Application("npm", "bull", "node with_bull.mjs", "node with_bull.mjs worker"),
+    "channels": Application("pip", "channels-redis", "python with_channels.py"),
+    "django-redis": Application("pip", "django-redis", "python with_django.py"),
+    "socket.io": Application(
+        "npm", "socket.io socket.io-client @socket.io/redis-adapter ioredis", "node with_socket_io.mjs"
+    ),
+    "redis-benchmark": Application(
+        "system", "redis-benchmark", "redis-benchmark -p {port} --dbnum {database} -q -n {jobs}"
+    ),
+}
+
+# The queues that can also use Sentinel.
+FAILOVER_APPLICATIONS = ["celery", "sidekiq", "rq", "bullmq"]
+
+
+def install(name: str, directory: Path) -> tuple[Path, dict[str, str]]:
+    """Installs an application unless it is there. Returns its directory and its environment."""
+    application, home = APPLICATIONS[name], directory / name
+    packages = application.packages.split()
+    commands = {
+        "pip": [
+            ["python3", "-m", "venv", "."],
+            ["bin/pip", "--quiet", "--disable-pip-version-check", "install", *packages],
+        ],
+        "npm": [["npm", "install", "--silent", "--no-fund", "--no-audit", "--prefix", ".", *packages]],
+        "system": [["which", *packages]],
+    }
+    home.mkdir(parents=True, exist_ok=True)
+    if not (home / "installed").exists():
+        for command in commands[application.registry]:
+            subprocess.run(command, cwd=home, check=True, stdout=subprocess.DEVNULL)
+        (home / "installed").touch()
+    for source in SOURCES.iterdir():
+        (home / source.name).write_bytes(source.read_bytes())
+    path = f"{home / 'bin'}:{os.environ['PATH']}"
+    return home, {**os.environ, "PATH": path, "PYTHONPATH": str(home)}

@@ -1,0 +1,138 @@
+"""Runs applications against a store, and checks that each job has run exactly once."""
+
+import argparse
+import re
+import subprocess
+import sys
+import time
+from collections import Counter
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import stores
+from applications import APPLICATIONS, FAILOVER_APPLICATIONS, install
+
+KILL_INTERVAL_SECONDS = 5
+# A run ends if no job has run for this long. Sidekiq retries a job after up to a minute.
+STALL_SECONDS = 90
+STORE_ERROR = re.compile(
+    r"TRYAGAIN|UNCERTAIN|WRONGTYPE|\bERR |ResponseError|ReplyError|ConnectionError|TimeoutError"
+    r"|RedisClient::|CannotConnectError|Error from server|application error"
+)
+
+
+@dataclass
+class Outcome:
+    jobs: int
+    kills: int = 0
+    seconds: float = 0.0
+    lost: int = 0
+    duplicated: int = 0
+    errors: list[str] = field(default_factory=list)
+
+    def has_passed(self) -> bool:
+        return not (self.lost or self.duplicated or self.errors)
+
+    def __str__(self) -> str:
+        verdict = "passed" if self.has_passed() else "FAILED"
+        if self.jobs:
+            verdict += f": {self.jobs} jobs, {self.jobs / max(self.seconds, 0.05):.0f} per second, "
+            verdict += f"{self.kills} servers killed, {self.lost} not run, {self.duplicated} duplicated, "
+            verdict += f"{len(self.errors)} errors"
+        return "\n    ".join([verdict, *(it[:300] for it in self.errors[:3])])
+
+
+def run(name: str, database: int, options: argparse.Namespace, store: stores.Store) -> Outcome:
+    application = APPLICATIONS[name]
+    home, env = install(name, options.packages)
+    log, done = home / "log", home / "done"
+    for path in (log, done):
+        path.write_text("")
+    url = f"redis://127.0.0.1:{store.port()}/{database}"
+    env |= store.env | {"REDIS_URL": url, "JOBS": str(options.jobs), "DONE_FILE": str(done)}
+    values = {"port": store.port(), "database": database, "jobs": options.jobs}
+    plain = {str(it) for it in range(options.jobs)} if application.worker else set()
+    missing = plain | {"failed", "retried", "scheduled", "result"} if plain else set()
+    outcome, expected = Outcome(len(plain)), Counter(missing)
+    if stores.ask(b"FLUSHALL", store.port()) != b"+OK\r\n":
+        raise RuntimeError("FLUSHALL failed")
+    with ExitStack() as stack:
+
+        def start(command: str) -> "subprocess.Popen[bytes]":
+            words = command.format(**values).split()
+            return stack.enter_context(stores.background(words, log, home, env))
+
+        worker, names = application.worker or "", stack.enter_context(done.open())
+        workers = [start(worker) for _ in range(application.processes) if worker]
+        client = start(application.client)
+        first_at, killed_at, changed_at = 0.0, 0.0, time.monotonic()
+        while (client.poll() is None or missing) and time.monotonic() - changed_at < STALL_SECONDS:
+            time.sleep(0.05)
+            # Each job appends its line with one write.
+            now, ran = time.monotonic(), set(names.read().split())
+            changed_at = now if ran else changed_at
+            missing -= ran
+            if ran & plain:
+                first_at = first_at or now
+                outcome.seconds = now - first_at
+            is_due = first_at and now - killed_at >= KILL_INTERVAL_SECONDS
+            if options.kill and store.kill and is_due and ran and len(missing) > 4:
+                store.kill(outcome.kills)
+                outcome.kills, killed_at = outcome.kills + 1, now
+            if client.poll():
+                break
+            # A process supervisor would restart a worker.
+            for index in (index for index, it in enumerate(workers) if it.poll() is not None):
+                outcome.errors.append(f"a worker has exited with {workers[index].returncode}")
+                workers[index] = start(worker)
+        if client.poll() != 0:
+            outcome.errors.append(f"the client has not succeeded: see {log}")
+    ran_in_total = Counter(done.read_text().split())
+    outcome.lost = (expected - ran_in_total).total()
+    outcome.duplicated = (ran_in_total - expected).total()
+    outcome.errors += [it for it in log.read_text().splitlines() if STORE_ERROR.search(it)]
+    return outcome
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="tools/interop redis-apps", description=__doc__)
+    parser.add_argument("--build", type=Path, required=True, help="the directory of the binaries")
+    parser.add_argument("--packages", type=Path, required=True, help="where applications go")
+    parser.add_argument("--jobs", type=int, help="100, or 10,000 with --kill")
+    parser.add_argument("--databases", type=int, nargs="+", default=[0, 1])
+    parser.add_argument("--against", choices=["tandem", "valkey", "sentinel"], default="tandem")
+    parser.add_argument("--kill", action="store_true")
+    parser.add_argument("names", nargs="*", metavar="APPLICATION")
+    options = parser.parse_args()
+    known = FAILOVER_APPLICATIONS if options.against == "sentinel" else list(APPLICATIONS)
+    options.names = options.names or (FAILOVER_APPLICATIONS if options.kill else known)
+    options.jobs = options.jobs or (10_000 if options.kill else 100)
+    if unknown := set(options.names) - set(known):
+        parser.error(f"unknown application {min(unknown)}; choose from {', '.join(known)}")
+    if options.kill and options.against == "valkey":
+        parser.error("Valkey has no failover without Sentinel: use --against sentinel")
+    return options
+
+
+def main() -> int:
+    options = parse_options()
+    stores.stop_on_sigterm()
+    try:
+        for name in options.names:
+            install(name, options.packages)
+    except (OSError, subprocess.CalledProcessError) as error:
+        print(f"skipped: an application cannot be installed: {error}")
+        return 3
+    start = {"valkey": stores.valkey, "sentinel": stores.sentinel}.get(options.against)
+    failures = 0
+    with start() if start else stores.tandem(options.build) as store:
+        for name, database in ((a, b) for a in options.names for b in options.databases):
+            outcome = run(name, database, options, store)
+            failures += not outcome.has_passed()
+            print(f"{name} on database {database}: {outcome}", flush=True)
+    return 1 if failures else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

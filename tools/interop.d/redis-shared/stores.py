@@ -1,0 +1,160 @@
+"""Starts the store under test: a default Tandem cluster with a sidecar, or Valkey."""
+
+import json
+import os
+import re
+import signal
+import socket
+import subprocess
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+PORT = 14910
+SENTINEL_PORTS = [14913, 14914, 14915]
+VALKEY = ["valkey-server", "--bind", "127.0.0.1", "--save", ""]
+VALKEY += ["--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0"]
+
+
+@dataclass
+class Store:
+    # The processes that hold replicas.
+    servers: Callable[[], list[int]]
+    # Kills the server whose turn it is. It is restarted once its failure has been detected.
+    kill: Callable[[int], None] | None = None
+    # The port that accepts writes.
+    port: Callable[[], int] = lambda: PORT
+    # Variables for the applications.
+    env: dict[str, str] = field(default_factory=dict)
+
+
+def until(what: str, seconds: float, condition: Callable[[], object]) -> None:
+    deadline = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"waited {seconds:.0f} s for {what}")
+        time.sleep(0.05)
+
+
+def stop_on_sigterm() -> None:
+    """An exception stops the processes, which the default action would leave running."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+
+
+@contextmanager
+def background(
+    command: list[str], log: Path, cwd: Path, env: Mapping[str, str] | None = None
+) -> Iterator["subprocess.Popen[bytes]"]:
+    """Runs a command until the context ends, and then kills it with its children."""
+    with log.open("ab") as file:
+        process = subprocess.Popen(
+            command, cwd=cwd, env=env, stdout=file, stderr=file, start_new_session=True
+        )
+    try:
+        yield process
+    finally:
+        with suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+
+
+def ask(command: bytes, port: int = PORT) -> bytes:
+    """Returns the start of the reply to an inline command, or nothing if nobody listens."""
+    with suppress(ConnectionError), socket.create_connection(("127.0.0.1", port), 120) as connection:
+        connection.sendall(command + b"\r\n")
+        return connection.recv(4096)
+    return b""
+
+
+@contextmanager
+def tandem(build: Path, engine: str = "durable") -> Iterator[Store]:
+    binary = str(build.resolve() / "tandem")
+    with TemporaryDirectory() as name, ExitStack() as stack:
+        folder = Path(name)
+
+        def run(*command: str) -> str:
+            return subprocess.check_output(command, cwd=folder, text=True, stderr=subprocess.PIPE)
+
+        def servers() -> list[int]:
+            run(binary, "--timeout", "60s", "wait", "--ready")
+            return [it["process"] for it in json.loads(run(binary, "status", "-o", "json"))["servers"]]
+
+        def kill(turn: int) -> None:
+            pids = servers()
+            os.kill(pids[turn % len(pids)], signal.SIGKILL)
+
+        config = run(binary, "example-config", "--name", "redis-interop", "--port", "14900")
+        (folder / "cluster.toml").write_text(config.replace('= "durable"', f'= "{engine}"'))
+        run(f"{binary}-certs", "init")
+        stack.enter_context(background([binary, "--role", "meta"], folder / "meta.log", folder))
+        stack.callback(run, binary, "--timeout", "60s", "admin", "stop-cluster", "--accept-loss")
+        run(binary, "--timeout", "60s", "wait", "--ready")
+        sidecar = [binary, "--resp", str(PORT), "--resp-flush"]
+        stack.enter_context(background(sidecar, folder / "sidecar.log", folder))
+        until("the sidecar", 60, lambda: ask(b"PING"))
+        yield Store(servers, kill)
+
+
+def start_valkey(stack: ExitStack, folder: Path, port: int, primary: int) -> "subprocess.Popen[bytes]":
+    (directory := folder / str(port)).mkdir(exist_ok=True)
+    role = [] if port == primary else ["--replicaof", "127.0.0.1", str(primary)]
+    command = [*VALKEY, "--port", str(port), *role]
+    return stack.enter_context(background(command, directory / "log", directory))
+
+
+def until_replicated(primary: Callable[[], int], replicas: int) -> None:
+    until("replicas", 60, lambda: ask(b"INFO replication", primary()).count(b"=online") == replicas)
+
+
+@contextmanager
+def valkey() -> Iterator[Store]:
+    """A primary and one replica, which both synchronize every write to disk."""
+    with TemporaryDirectory() as name, ExitStack() as stack:
+        pids = [start_valkey(stack, Path(name), port, PORT).pid for port in (PORT, PORT + 1)]
+        until_replicated(lambda: PORT, 1)
+        yield Store(lambda: pids)
+
+
+@contextmanager
+def sentinel() -> Iterator[Store]:
+    """Three such servers, and three Sentinels that suspect a server after one second."""
+    with TemporaryDirectory() as name, ExitStack() as stack:
+        folder, ports = Path(name), [PORT, PORT + 1, PORT + 2]
+        running = {port: start_valkey(stack, folder, port, PORT) for port in ports}
+        until_replicated(lambda: PORT, 2)
+        for port in SENTINEL_PORTS:
+            (config := folder / f"{port}.conf").write_text(
+                f"bind 127.0.0.1\nport {port}\nsentinel monitor queue 127.0.0.1 {PORT} 2\n"
+                "sentinel down-after-milliseconds queue 1000\nsentinel failover-timeout queue 10000\n"
+            )
+            command = ["valkey-server", str(config), "--sentinel"]
+            stack.enter_context(background(command, config.with_suffix(".log"), folder))
+
+        def primary() -> int:
+            return int(ask(b"SENTINEL GET-MASTER-ADDR-BY-NAME queue", SENTINEL_PORTS[0]).split()[-1])
+
+        def is_healthy(sentinel: int) -> bool:
+            state = f"status=ok,address=127.0.0.1:{primary()},slaves=2,sentinels=3".encode()
+            flags = ask(b"SENTINEL MASTER queue", sentinel) + ask(b"SENTINEL REPLICAS queue", sentinel)
+            is_settled = not re.search(rb"s_down|disconnected|failover_in_progress|\nerr\r", flags)
+            return is_settled and state in ask(b"INFO sentinel", sentinel)
+
+        def until_healthy() -> None:
+            """As with Tandem, a failure never overlaps the recovery from the previous one."""
+            until_replicated(primary, 2)
+            until("the Sentinels", 60, lambda: all(map(is_healthy, SENTINEL_PORTS)))
+
+        def kill(turn: int) -> None:
+            until_healthy()
+            port = ports[turn % len(ports)]
+            running[port].kill()
+            running[port].wait()
+            until("a failover", 60, lambda: primary() != port)
+            running[port] = start_valkey(stack, folder, port, primary())
+
+        until_healthy()
+        env = {"SENTINEL_PORTS": " ".join(map(str, SENTINEL_PORTS))}
+        yield Store(lambda: [it.pid for it in running.values()], kill, primary, env)
