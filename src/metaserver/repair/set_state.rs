@@ -23,7 +23,7 @@ pub(super) struct KeySetRepairState {
     pub(super) stalled_epochs: u32,
     /// A primary that resigned while its server was up does not regain its role before this time.
     pub(super) resume_after: Time,
-    /// The primaries that were deposed on suspicion since a primary last opened.
+    /// The former primaries that were deposed on suspicion since a primary last opened.
     pub(super) deposed: BTreeSet<Member>,
     /// The highest op that a member has reported as committed in the current loss epoch.
     pub(super) committed: Op,

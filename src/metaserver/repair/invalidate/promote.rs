@@ -236,6 +236,8 @@ impl Repair {
         if matches!(fault, PrimaryFault::Suspected | PrimaryFault::Stalled) {
             repair.deposed.insert(old);
         }
+        // A primary does not wait for its own leases, and may never open the key set.
+        repair.deposed.remove(&primary);
         if old_stays {
             repair.resume_after = cx.now + RESUME_BACKOFF;
         }
