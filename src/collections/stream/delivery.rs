@@ -92,7 +92,7 @@ pub(super) fn count_undelivered(stream: &mut OpenStream<'_, '_>, group: &Bytes) 
 }
 
 pub(super) fn read_group(stream: &mut OpenStream<'_, '_>, read: &StreamGroupRead) -> StreamResult {
-    let mut group = groups::open(stream, &read.group)?;
+    let mut group = groups::open_for_delivery(stream, &read.group, &read.consumer)?;
     let delivery = match read.pending_after {
         Some(after) => read_pending(stream, &group, read, after)?,
         None => read_new(stream, &mut group, read)?,
@@ -191,7 +191,7 @@ fn is_idle(entry: &PendingEntry, min_idle: u64, now: u64) -> bool {
 }
 
 pub(super) fn claim(stream: &mut OpenStream<'_, '_>, claim: &StreamClaim) -> StreamResult {
-    let mut group = groups::open(stream, &claim.group)?;
+    let mut group = groups::open_for_delivery(stream, &claim.group, &claim.consumer)?;
     if let Some(id) = claim.last_id.filter(|&id| id > group.last_delivered_id) {
         group.last_delivered_id = id;
         group.save(stream, &claim.group)?;
@@ -225,7 +225,7 @@ pub(super) fn claim(stream: &mut OpenStream<'_, '_>, claim: &StreamClaim) -> Str
 }
 
 pub(super) fn auto_claim(stream: &mut OpenStream<'_, '_>, claim: &StreamAutoClaim) -> StreamResult {
-    let group = groups::open(stream, &claim.group)?;
+    let group = groups::open_for_delivery(stream, &claim.group, &claim.consumer)?;
     let ids = StreamIdRange { first: claim.start, last: StreamId::MAX };
     let mut rest = id_ranks(&mut stream.pending(), &group.prefix(), ids)?;
     let count = claim.count.min(PENDING_ENTRIES_MAX);

@@ -14,6 +14,10 @@ use crate::collection::Stop;
 use crate::operation::encode;
 use crate::tree::Tree;
 
+/// A delivery is allowed on a full server and over a quota, so it creates its consumer only while
+/// the stream has fewer consumers than this.
+pub(super) const IMPLICIT_CONSUMERS_MAX: u64 = 1 << 16;
+
 /// The stored state of a group.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct ConsumerGroup {
@@ -84,6 +88,19 @@ fn find(stream: &mut OpenStream<'_, '_>, name: &[u8]) -> Result<Option<ConsumerG
 pub(super) fn open(stream: &mut OpenStream<'_, '_>, name: &[u8]) -> StreamResult<ConsumerGroup> {
     stream.require()?;
     Ok(find(stream, name)?.ok_or(StreamFailure::NoGroup)?)
+}
+
+/// Like `open`, but fails if the consumer does not exist and a delivery may not create it.
+pub(super) fn open_for_delivery(
+    stream: &mut OpenStream<'_, '_>,
+    name: &[u8],
+    consumer: &[u8],
+) -> StreamResult<ConsumerGroup> {
+    let group = open(stream, name)?;
+    if stream.consumers().len() >= IMPLICIT_CONSUMERS_MAX {
+        group.consumer(stream, consumer)?.ok_or(StreamFailure::NoConsumer)?;
+    }
+    Ok(group)
 }
 
 fn resolve(stream: &OpenStream<'_, '_>, start: GroupStart) -> StreamId {

@@ -7,6 +7,10 @@ use super::id::{StreamId, StreamIdRange};
 use super::reply::{PendingEntry, StreamConsumer, StreamEntry};
 use crate::operation::OperationAccess;
 
+/// A delivery to a consumer with a longer name counts as storing data, because the name is stored
+/// with the consumer and with each pending entry.
+const CONSUMER_NAME_BYTES_MAX: usize = 256;
+
 /// Each variant names its reply. An operation on a group fails with `NoStream` or `NoGroup` if
 /// the stream or the group does not exist.
 ///
@@ -227,6 +231,13 @@ impl StreamOperation {
             | Op::FullInfo { .. }
             | Op::Groups { .. }
             | Op::Consumers { .. } => OperationAccess::Read,
+            Op::ReadGroup(StreamGroupRead { consumer, .. })
+            | Op::Claim(StreamClaim { consumer, .. })
+            | Op::AutoClaim(StreamAutoClaim { consumer, .. })
+                if consumer.len() > CONSUMER_NAME_BYTES_MAX =>
+            {
+                OperationAccess::Store
+            }
             Op::Delete(_)
             | Op::Trim(_)
             | Op::SetId { .. }

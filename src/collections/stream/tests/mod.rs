@@ -2,6 +2,7 @@
 //! Method: operations on a `MemoryCollection`. `model.rs` compares seeded random operations with
 //! sorted maps, and `costs.rs` measures large streams. This file has the examples.
 
+mod consumers;
 mod costs;
 mod model;
 
