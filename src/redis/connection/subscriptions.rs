@@ -62,6 +62,15 @@ impl Subscriptions {
 impl RespConnection {
     /// Runs a command that subscribes or unsubscribes, and buffers its replies.
     pub(super) async fn change_subscriptions(&mut self, command: LocalCommand, names: &[Bytes]) {
+        if let LocalCommand::Unsubscribe(kind) = command {
+            // As in Redis, the messages that are already published precede the confirmation.
+            let all = &self.subscriptions.by_name[kind as usize];
+            let ending: Vec<&Subscription> = match names {
+                [] => all.values().collect(),
+                _ => names.iter().filter_map(|name| all.get(name)).collect(),
+            };
+            Subscription::catch_up(&self.server, &self.session, &ending).await;
+        }
         for reply in self.subscription_replies(command, names).await {
             self.reply(reply).await;
         }

@@ -32,7 +32,7 @@ const PAGE_BYTES_MAX: u32 = 256 << 10;
 
 /// The task of a feed ends when the feed is dropped.
 pub struct Feed {
-    scope: FeedScope,
+    pub scope: FeedScope,
     listeners: RefCell<FeedListeners>,
     /// Has at most one element per key set.
     new_polls: mpsc::UnboundedSender<(KeySet, Position)>,
@@ -60,9 +60,15 @@ struct FeedListeners {
 struct PolledKeySet {
     listeners: usize,
     has_poll: bool,
+    /// The position of the latest reply.
+    reached: Option<Revision>,
 }
 
 impl FeedListener {
+    pub fn key_sets(&self) -> impl Iterator<Item = KeySet> {
+        self.start.iter().map(|it| it.0)
+    }
+
     fn start_in(&self, set: KeySet) -> Option<Revision> {
         let index = self.start.binary_search_by_key(&set, |it| it.0).ok()?;
         Some(self.start[index].1.revision())
@@ -86,6 +92,11 @@ impl Feed {
     pub fn has_listeners(&self) -> bool {
         let listeners = self.listeners.borrow();
         !listeners.channels.is_empty() || !listeners.patterns.is_empty()
+    }
+
+    /// The messages of a key set have been delivered up to this revision.
+    pub fn reached(&self, set: KeySet) -> Option<Revision> {
+        self.listeners.borrow().by_set.get(&set)?.reached
     }
 
     pub fn listen(
@@ -154,6 +165,7 @@ impl Feed {
         let polled = listeners.by_set.entry(set).or_default();
         let next = next.ok().filter(|_| polled.listeners > 0);
         polled.has_poll = next.is_some();
+        polled.reached = next.map(Position::revision);
         if next.is_none() && listeners.by_set.values().all(|it| !it.has_poll) {
             drop(listeners);
             server.pubsub.retire(self);

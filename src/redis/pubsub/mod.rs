@@ -22,6 +22,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use futures_util::future::join_all;
 use tandem_client::{Error, ErrorKind, Session};
 use tandem_protocol::message::Command;
 use tandem_protocol::types::{KeySet, Position};
@@ -140,6 +141,18 @@ impl PreparedSubscription {
     }
 }
 
+impl Subscription {
+    /// Waits for the messages that are already published to reach the inboxes of `subscriptions`.
+    pub async fn catch_up(server: &RespServer, session: &Session, subscriptions: &[&Subscription]) {
+        let mut polls: BTreeMap<(*const Feed, KeySet), &Rc<Feed>> = BTreeMap::new();
+        for (feed, listener) in subscriptions.iter().flat_map(|it| &it.listeners) {
+            polls.extend(listener.key_sets().map(|set| ((Rc::as_ptr(feed), set), feed)));
+        }
+        let polls = polls.into_iter();
+        join_all(polls.map(|((_, set), feed)| catch_up_poll(server, session, feed, set))).await;
+    }
+}
+
 impl Drop for Subscription {
     fn drop(&mut self) {
         self.listeners.iter().for_each(|(feed, listener)| feed.remove(listener));
@@ -200,6 +213,27 @@ async fn start_of(
         }
     }
     Ok((source.scope.truncated(allowed), start))
+}
+
+/// Waits until a feed has reached the current position of a key set, or has nothing to deliver.
+///
+/// A primary answers no poll that lacks messages, so a read of the position serves as a barrier: a
+/// poll that was sent before the read and has messages is answered first. A failover can reorder
+/// the two.
+async fn catch_up_poll(server: &RespServer, session: &Session, feed: &Feed, set: KeySet) {
+    let mut target = None;
+    loop {
+        let before = feed.reached(set);
+        // An unavailable key set must not keep a client subscribed.
+        let Ok(current) = positions(server, session, &feed.scope, &[set]).await else { return };
+        target = target.or(Some(current[0].1.revision()));
+        // Both replies may have arrived together, and the feed has its own task.
+        tokio::task::yield_now().await;
+        let reached = feed.reached(set);
+        if reached == before || reached >= target {
+            return;
+        }
+    }
 }
 
 async fn positions(

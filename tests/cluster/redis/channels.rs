@@ -14,6 +14,10 @@ fn texts(all: &[&str]) -> OwnedFrame {
     OwnedFrame::Array(all.iter().copied().map(text).collect())
 }
 
+fn confirmation(kind: &str, name: &str, count: i64) -> OwnedFrame {
+    OwnedFrame::Array(vec![text(kind), text(name), OwnedFrame::Integer(count)])
+}
+
 #[test]
 fn messages_arrive_once_and_in_order_across_sidecars_and_a_failover() {
     let mut cluster = TestCluster::start(&ClusterSpec::default());
@@ -24,8 +28,8 @@ fn messages_arrive_once_and_in_order_across_sidecars_and_a_failover() {
         ["near", "far"].map(|name| Sidecar::start_named(&cluster, name, &["--timeout", "30s"]));
     let (mut publisher, mut own, mut other) = (near.connect(), near.connect(), far.connect());
     assert_eq!(publisher.ask(&["PUBLISH", "news", "early"]), OwnedFrame::Integer(0));
-    own.ask(&["SUBSCRIBE", "news"]);
-    other.ask(&["PSUBSCRIBE", "n*s"]);
+    assert_eq!(own.ask(&["SUBSCRIBE", "news"]), confirmation("subscribe", "news", 1));
+    assert_eq!(other.ask(&["PSUBSCRIBE", "n*s"]), confirmation("psubscribe", "n*s", 1));
     for round in 0..20 {
         if round == 10 {
             cluster.kill(Role::Server(victim)).expect("a running server");
@@ -55,11 +59,19 @@ fn messages_arrive_once_and_in_order_across_sidecars_and_a_failover() {
 }
 
 #[test]
-fn keyspace_notifications_name_their_causes() {
+fn unsubscribe_drops_no_message_and_notifications_name_their_causes() {
     let cluster = small_cluster(4);
     let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     let (mut writer, mut subscriber) = (sidecar.connect(), sidecar.connect());
-    subscriber.ask(&["PSUBSCRIBE", "__keyevent@2__:*"]);
+    // Acknowledged messages precede the confirmation of UNSUBSCRIBE.
+    for _ in 0..10 {
+        assert_eq!(subscriber.ask(&["SUBSCRIBE", "news"]), confirmation("subscribe", "news", 1));
+        assert_eq!(writer.ask(&["PUBLISH", "news", "last"]), OwnedFrame::Integer(1));
+        assert_eq!(subscriber.ask(&["UNSUBSCRIBE"]), texts(&["message", "news", "last"]));
+        assert_eq!(subscriber.receive(), confirmation("unsubscribe", "news", 0));
+    }
+    let pattern = "__keyevent@2__:*";
+    assert_eq!(subscriber.ask(&["PSUBSCRIBE", pattern]), confirmation("psubscribe", pattern, 1));
     assert_eq!(writer.pipeline(&["SET ignored 1", "SELECT 2"]), [ok(), ok()]);
     for (command, expected) in [
         ("SET a 1", &["set a"][..]),
@@ -75,10 +87,7 @@ fn keyspace_notifications_name_their_causes() {
         assert!(!matches!(reply[0], OwnedFrame::Error(_)), "{command}: {reply:?}");
         for (event, key) in expected.iter().filter_map(|it| it.split_once(' ')) {
             let channel = format!("__keyevent@2__:{event}");
-            assert_eq!(
-                subscriber.receive(),
-                texts(&["pmessage", "__keyevent@2__:*", &channel, key])
-            );
+            assert_eq!(subscriber.receive(), texts(&["pmessage", pattern, &channel, key]));
         }
     }
 }
