@@ -18,7 +18,7 @@ use tandem_redis::{
 use tandem_server::https::{ReloadingTlsAcceptor, TlsIdentity};
 use tandem_server::process::{inherited, notify, open_files};
 use tandem_server::{Exit, metrics, startup};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::spawn_local;
 
 use crate::command::LocalTask;
@@ -28,6 +28,8 @@ use crate::parser::values::duration;
 use monitoring::SidecarMetricsSource;
 
 const HEADING: &str = "Redis sidecar options";
+
+const SCRIPT_TIME_MAX: Duration = Duration::from_secs(3_600);
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
@@ -81,7 +83,7 @@ pub struct Args {
 
     /// Maximum CPU time of a Lua script. The sidecar serves no other client while a script runs
     /// [default: 400ms]
-    #[arg(long, value_name = "TIME", value_parser = duration, help_heading = HEADING)]
+    #[arg(long, value_name = "TIME", value_parser = script_time, help_heading = HEADING)]
     resp_script_time: Option<Duration>,
 
     /// Maximum number of Redis client connections.
@@ -145,6 +147,14 @@ fn size(text: &str) -> Result<usize, String> {
     bytes.ok_or_else(|| "expected a size such as 512KiB, 64MiB or 1GiB".to_owned())
 }
 
+fn script_time(text: &str) -> Result<Duration, String> {
+    let time = duration(text)?;
+    if time.is_zero() || time > SCRIPT_TIME_MAX {
+        return Err("the time limit of a script must be above 0 and at most 1h".to_owned());
+    }
+    Ok(time)
+}
+
 #[derive(Debug)]
 pub struct RunSidecarTask {
     listen: ListenAddress,
@@ -168,7 +178,8 @@ impl LocalTask for RunSidecarTask {
 }
 
 impl RunSidecarTask {
-    /// Serves until SIGTERM or SIGINT. Fails if the cluster is re-created.
+    /// Serves until SIGTERM or SIGINT, and then drains the connections unless a second signal
+    /// arrives. Fails if the cluster is re-created.
     fn serve(&self, config: &ClusterConfig, globals: &GlobalOptions) -> anyhow::Result<()> {
         open_files::raise();
         let first = config.clients().first().map(String::as_str);
@@ -212,17 +223,29 @@ impl RunSidecarTask {
             };
             let _metrics = metrics_address.map(serve_metrics).transpose()?;
             notify::ready();
-            let [terminate, interrupt] = &mut signals;
             let failure = tokio::select! {
-                () = port.accept(socket, acceptor.map(handshake)) => None,
-                _ = terminate.recv() => None,
-                _ = interrupt.recv() => None,
+                () = port.clone().accept(socket, acceptor.map(handshake)) => None,
+                () = next_signal(&mut signals) => None,
                 reason = client.stopped() => Some(reason),
             };
             notify::stopping();
+            if failure.is_none() {
+                tracing::info!("draining the Redis connections; a second signal exits at once");
+                tokio::select! {
+                    () = port.drain() => {}
+                    () = next_signal(&mut signals) => {}
+                }
+            }
             client.close().await;
             failure.map_or(Ok(()), |reason| bail!(reason))
         })?
+    }
+}
+
+async fn next_signal([terminate, interrupt]: &mut [Signal; 2]) {
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = interrupt.recv() => {}
     }
 }
 
@@ -302,6 +325,8 @@ mod tests {
             ("--resp 1 --resp-tls-client-ca a", "--resp-tls-cert"),
             ("--resp unix:a --resp-tls-cert a --resp-tls-key b", "TCP address"),
             ("--resp 1 --resp-metrics unix:a", "not unix:a"),
+            ("--resp 1 --resp-script-time 0s", "above 0 and at most 1h"),
+            ("--resp 1 --resp-script-time 61m", "above 0 and at most 1h"),
             ("--resp 99999", "not 99999"),
             ("--resp 6379 get key", "no command"),
             ("--role meta --resp 6379", "no other --role"),

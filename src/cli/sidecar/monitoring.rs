@@ -37,6 +37,7 @@ impl SidecarMetricsSource {
                     SidecarMonitorRequest::Snapshot(reply) => {
                         drop(reply.send(snapshot(&server, &latencies.borrow())));
                     }
+                    SidecarMonitorRequest::Readiness(_) if server.is_draining() => {}
                     SidecarMonitorRequest::Readiness(mut reply) => {
                         let server = server.clone();
                         spawn_local(async move {
@@ -52,7 +53,7 @@ impl SidecarMetricsSource {
         SidecarMetricsSource(sender)
     }
 
-    /// None if the sidecar has stopped.
+    /// None if the sidecar is stopping.
     async fn ask<T>(&self, request: fn(oneshot::Sender<T>) -> SidecarMonitorRequest) -> Option<T> {
         let (reply, answer) = oneshot::channel();
         self.0.send(request(reply)).await.ok()?;

@@ -153,6 +153,12 @@ impl WaitQueues {
         self.clients.len()
     }
 
+    /// The number of keys that clients wait for.
+    #[must_use]
+    pub fn key_count(&self) -> usize {
+        self.keys.keys().filter(|key| self.waiters(key).next().is_some()).count()
+    }
+
     /// The number of clients that wait for elements of this type in `key`.
     #[must_use]
     pub fn consumers(&self, key: &Key, kind: ValueKind) -> usize {

@@ -151,3 +151,13 @@ fn no_wake_up_is_lost() {
     }
     assert!(idle_clients > 500, "{idle_clients}");
 }
+
+#[test]
+fn a_key_is_counted_while_a_client_waits_for_it() {
+    let mut world = BlockingWorld::default();
+    world.join(1, &["a", "b"], ONE_ELEMENT);
+    world.join(2, &["b"], WaitInterest::Changes);
+    assert_eq!(world.queues.key_count(), 2);
+    world.input(WaitInput::Leave { id: WaiterId(1) });
+    assert_eq!(world.queues.key_count(), 1);
+}

@@ -20,6 +20,7 @@ use tandem_protocol::time::{Span, Time};
 
 use super::RespConnection;
 use super::backlog::cancelled;
+use super::push_back::PushBack;
 use crate::commands::blocking::{BlockingMode, BlockingPlan, BlockingPop, BlockingRead};
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::{CommandSpec, find, is_keyword, number};
@@ -28,7 +29,7 @@ use crate::execution::errors::{error_reply, is_unavailable, wrong_type};
 use crate::resp::reply::RespReply;
 
 /// How long an attempt is retried, whatever the timeouts of its command and of the sidecar.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3_600);
+pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The limit on the keys of one command, each of which needs a poll.
 const KEYS_MAX: usize = 16_384;
@@ -36,12 +37,22 @@ const KEYS_MAX: usize = 16_384;
 /// The limit on the commands that are pipelined behind a blocked one.
 const PIPELINED_BYTES_MAX: usize = 64 << 20;
 
-/// The longest delay of a command that lets blocked clients go first.
-const YIELD_TIMEOUT: Duration = Duration::from_millis(500);
+/// The reply that ends a blocking command.
+struct BlockingReply {
+    reply: RespReply,
+    /// Set if the reply has the only copy of popped elements.
+    push_back: Option<PushBack>,
+}
+
+impl From<RespReply> for BlockingReply {
+    fn from(reply: RespReply) -> BlockingReply {
+        BlockingReply { reply, push_back: None }
+    }
+}
 
 /// The result of an attempt.
 enum BlockingProgress {
-    Done(RespReply),
+    Done(BlockingReply),
     Empty,
     /// The cluster was unavailable, and nothing was applied.
     Failed(RespReply),
@@ -52,7 +63,7 @@ impl BlockingProgress {
         match &reply {
             RespReply::Null | RespReply::NullArray => BlockingProgress::Empty,
             RespReply::Error(it) if it.starts_with("TRYAGAIN") => BlockingProgress::Failed(reply),
-            _ => BlockingProgress::Done(reply),
+            _ => BlockingProgress::Done(reply.into()),
         }
     }
 
@@ -65,28 +76,31 @@ impl RespConnection {
     /// Runs a blocking command after all earlier commands, and buffers its reply.
     pub(super) async fn block(&mut self, plan: BlockingPlan) {
         self.flush().await;
+        self.is_closing |= self.output.is_broken();
         if self.is_closing {
             return;
         }
         if self.is_cancelled(None) {
             return self.reply(cancelled()).await;
         }
-        let Some(reply) = self.run_blocking(plan).await else {
+        let Some(BlockingReply { reply, push_back }) = self.run_blocking(plan).await else {
             self.is_closing = true;
             return;
         };
         if is_unavailable(&reply) {
             self.note_failure(None).await;
         }
-        self.reply(reply).await;
+        match push_back {
+            Some(push_back) => self.reply_or_push_back(reply, push_back).await,
+            None => self.reply(reply).await,
+        }
     }
 
-    /// Returns `None` if the client has gone.
-    async fn run_blocking(&mut self, mut plan: BlockingPlan) -> Option<RespReply> {
+    /// Returns `None` if the connection must close without a reply.
+    async fn run_blocking(&mut self, mut plan: BlockingPlan) -> Option<BlockingReply> {
         if plan.keys.len() > KEYS_MAX {
-            return Some(RespReply::Error(format!(
-                "ERR cannot block on more than {KEYS_MAX} keys"
-            )));
+            let message = format!("ERR cannot block on more than {KEYS_MAX} keys");
+            return Some(RespReply::Error(message).into());
         }
         let deadline = plan.timeout.map(|it| clock::now() + Span::from(it));
         let id = self.server.blocked.next_id();
@@ -100,13 +114,15 @@ impl RespConnection {
                 BlockingProgress::Done(reply) => return Some(reply),
                 BlockingProgress::Empty => break,
                 // Nothing shows that the keys are empty.
-                BlockingProgress::Failed(error) if has_passed(deadline) => return Some(error),
-                BlockingProgress::Failed(_) if self.has_gone() => return None,
+                BlockingProgress::Failed(error) if has_passed(deadline) => {
+                    return Some(error.into());
+                }
+                BlockingProgress::Failed(_) if !self.may_wait() => return None,
                 BlockingProgress::Failed(_) => tokio::time::sleep(RETRY_DELAY).await,
             }
         }
         let client = self.server.blocked.join(id, self.id, &plan);
-        while !self.has_gone() && self.input.buffered_bytes() <= PIPELINED_BYTES_MAX {
+        while self.may_wait() && self.input.buffered_bytes() <= PIPELINED_BYTES_MAX {
             let left = deadline.map(|it| Duration::from(it.since(clock::now())));
             let signal = tokio::select! {
                 biased;
@@ -117,7 +133,7 @@ impl RespConnection {
                 }
             };
             let progress = match (signal, &mut plan.mode) {
-                (WaiterSignal::End(reply), _) => return Some(reply),
+                (WaiterSignal::End(reply), _) => return Some(reply.into()),
                 (WaiterSignal::Attempt(key), BlockingMode::Pop(pop)) => {
                     self.pop_in_turn(pop, &key).await
                 }
@@ -126,16 +142,20 @@ impl RespConnection {
                 }
             };
             match progress {
-                BlockingProgress::Done(error @ RespReply::Error(_)) => return Some(error),
+                BlockingProgress::Done(error) if matches!(error.reply, RespReply::Error(_)) => {
+                    return Some(error);
+                }
                 BlockingProgress::Done(reply) => {
                     client.report(AttemptOutcome::Served);
                     return Some(reply);
                 }
                 BlockingProgress::Empty if has_passed(deadline) => {
-                    return Some(RespReply::NullArray);
+                    return Some(RespReply::NullArray.into());
                 }
                 BlockingProgress::Empty => client.report(AttemptOutcome::Empty),
-                BlockingProgress::Failed(error) if has_passed(deadline) => return Some(error),
+                BlockingProgress::Failed(error) if has_passed(deadline) => {
+                    return Some(error.into());
+                }
                 BlockingProgress::Failed(_) => {
                     tokio::time::sleep(RETRY_DELAY).await;
                     client.report(AttemptOutcome::Failed);
@@ -145,9 +165,10 @@ impl RespConnection {
         None
     }
 
-    fn has_gone(&mut self) -> bool {
+    /// As in Redis, the end of the input ends a wait, also after a half-close.
+    fn may_wait(&mut self) -> bool {
         self.input.read_ahead(&self.server);
-        self.is_closing || self.input.has_ended()
+        !self.is_closing && !self.input.has_ended() && !self.server.is_draining()
     }
 
     /// Pops from the first key that has more elements than blocked clients. It reads the keys
@@ -170,7 +191,7 @@ impl RespConnection {
                 Err(error) => return BlockingProgress::of_error(error),
             };
             if kind != pop.kind {
-                return BlockingProgress::Done(wrong_type());
+                return BlockingProgress::Done(wrong_type().into());
             }
             if len > blocked.consumers(key, kind) {
                 blocked.set_backlog(key, len > pop.count);
@@ -186,7 +207,7 @@ impl RespConnection {
     /// As in Redis, a blocked client keeps waiting if its key gets another type.
     async fn pop_in_turn(&mut self, pop: &BlockingPop, key: &Bytes) -> BlockingProgress {
         let progress = self.attempt_pop(pop, key).await;
-        if !matches!(&progress, BlockingProgress::Done(reply) if *reply == wrong_type()) {
+        if !matches!(&progress, BlockingProgress::Done(it) if it.reply == wrong_type()) {
             return progress;
         }
         match self.session.execute(observe(key.clone())).await.as_ref().map(observation_of) {
@@ -196,24 +217,32 @@ impl RespConnection {
         }
     }
 
-    /// Pops from one key, and puts the elements back if the client has gone meanwhile.
+    /// Pops from one key. A pop that may have to be reverted also reads the key's TTL, because
+    /// removing the last element deletes the key.
     async fn attempt_pop(&mut self, pop: &BlockingPop, key: &Bytes) -> BlockingProgress {
         let name = key.slice_ref(Database::split(key).1);
         let attempt = pop.attempt(&name);
-        let reply = self.run_to_completion(&attempt).await;
-        if self.has_gone()
-            && let Some(undo) = (pop.undo)(&attempt, &reply)
-        {
-            self.abort();
-            if let RespReply::Error(error) = self.run_to_completion(&undo).await {
-                tracing::error!(
-                    client = self.id,
-                    "cannot put back what a blocking command popped for a disconnected Redis \
-                     client: {error}"
-                );
-            }
+        let mut parsed = self.parse_attempt(&attempt);
+        if pop.destination.is_some() {
+            let moved = self.run_to_completion(&attempt, parsed).await;
+            return BlockingProgress::of((pop.reply)(&name, moved));
         }
-        BlockingProgress::of((pop.reply)(&name, reply))
+        let read_ttl = self.parse_attempt(&["pttl".into(), name.clone()]);
+        parsed = ParsedCommand::Transaction(vec![read_ttl, parsed]);
+        let (popped, ttl_ms) = match self.run_to_completion(&attempt, parsed).await {
+            RespReply::Array(mut both) => match (both.remove(1), both.remove(0)) {
+                (popped, RespReply::Integer(ttl_ms @ 0..)) => (popped, Some(ttl_ms)),
+                (popped, _) => (popped, None),
+            },
+            error => (error, None),
+        };
+        let push_back = (pop.undo)(&attempt, &popped).map(|command| PushBack { command, ttl_ms });
+        match BlockingProgress::of((pop.reply)(&name, popped)) {
+            BlockingProgress::Done(done) => {
+                BlockingProgress::Done(BlockingReply { push_back, ..done })
+            }
+            progress => progress,
+        }
     }
 
     async fn attempt_read(&mut self, read: &mut dyn BlockingRead) -> BlockingProgress {
@@ -228,52 +257,29 @@ impl RespConnection {
                 Err(error) => return BlockingProgress::of_error(&error),
             }
         }
-        match read.attempt(probed) {
-            Some(attempt) => BlockingProgress::of(self.run_to_completion(&attempt).await),
-            None => BlockingProgress::Empty,
-        }
+        let Some(attempt) = read.attempt(probed) else { return BlockingProgress::Empty };
+        let parsed = self.parse_attempt(&attempt);
+        BlockingProgress::of(self.run_to_completion(&attempt, parsed).await)
+    }
+
+    /// Parses a command that the sidecar has built.
+    pub(super) fn parse_attempt(&self, args: &[Bytes]) -> ParsedCommand {
+        self.parse(command_of(args), args)
     }
 
     /// Runs a command without blocking, and retries its requests until their outcome is known. It
     /// joins no group (rules 44 and 58), whose timeout is that of the sidecar.
-    async fn run_to_completion(&mut self, args: &[Bytes]) -> RespReply {
-        let command = find(&args[0]).expect("a plan names only commands that exist");
-        let parsed = self.parse(command, args);
+    async fn run_to_completion(&mut self, args: &[Bytes], parsed: ParsedCommand) -> RespReply {
         let patient = self.session.with_timeout(ATTEMPT_TIMEOUT);
         let session = std::mem::replace(&mut self.session, patient);
         // Boxed, so that blocked connections do not hold the memory of these large futures.
         let reply = match parsed {
             ParsedCommand::Reply(reply) => Ok(reply),
             parsed if parsed.consists_of_steps() => Box::pin(self.run_compound(parsed)).await,
-            parsed => Box::pin(self.run_atomically(command, args, parsed)).await,
+            parsed => Box::pin(self.run_atomically(command_of(args), args, parsed)).await,
         };
         self.session = session;
         reply.unwrap_or_else(|error| error)
-    }
-
-    /// Redis serves blocked clients before the next command of the client that has pushed. Here,
-    /// only a read or a pop waits for that, so that producers keep their throughput.
-    pub(super) fn must_yield_to_blocked(&mut self, command: &CommandSpec, args: &[Bytes]) -> bool {
-        if self.server.blocked.is_empty() {
-            self.awaited_keys.clear();
-            return false;
-        }
-        if command.is_write && !command.name.contains("pop") || command.name == "rpoplpush" {
-            for key in command.keys_of(args) {
-                self.server.blocked.note_write(&self.database.key(key), &mut self.awaited_keys);
-            }
-            return false;
-        }
-        !self.awaited_keys.is_empty()
-            && self.multi.is_none()
-            && command.keys_of(args).next().is_some()
-    }
-
-    pub(super) async fn yield_to_blocked(&mut self) {
-        self.flush().await;
-        let served = self.server.blocked.until_served(std::mem::take(&mut self.awaited_keys));
-        // The next command is correct without the delay.
-        let _ = tokio::time::timeout(YIELD_TIMEOUT, served).await;
     }
 
     /// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`.
@@ -296,6 +302,10 @@ impl RespConnection {
         let id = u64::try_from(number(id)?);
         Ok(RespReply::Integer(id.is_ok_and(|id| self.server.blocked.unblock(id, reply)).into()))
     }
+}
+
+fn command_of(args: &[Bytes]) -> &'static CommandSpec {
+    find(&args[0]).expect("a plan names only commands that exist")
 }
 
 fn has_passed(deadline: Option<Time>) -> bool {

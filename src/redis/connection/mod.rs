@@ -12,8 +12,10 @@ mod optimistic;
 mod output;
 mod pending;
 mod pipeline;
+mod push_back;
 mod scripts;
 mod subscriptions;
+mod yielding;
 
 use std::io;
 use std::rc::Rc;
@@ -37,6 +39,7 @@ use output::ConnectionWriter;
 use pending::{ClientReplyMode, UnansweredCommands};
 pub use pipeline::PipelineQueue;
 use subscriptions::Subscriptions;
+use yielding::AwaitedKeys;
 
 /// Buffered replies are written to the socket once they reach this size.
 const WRITE_BYTES: usize = 64 << 10;
@@ -69,8 +72,7 @@ pub struct RespConnection {
     /// The cluster refused a command of the latest pipeline.
     pub was_refused: bool,
     pub backlog: BacklogAfterFailure,
-    /// Keys that this connection has written while clients were blocked on them.
-    awaited_keys: Vec<bytes::Bytes>,
+    awaited_keys: AwaitedKeys,
     pub input: ConnectionReader,
     output: ConnectionWriter,
     /// The connection's share of the memory for buffers.
@@ -106,7 +108,7 @@ impl RespConnection {
             scripts: OptimisticCommands::default(),
             was_refused: false,
             backlog: BacklogAfterFailure::default(),
-            awaited_keys: Vec::new(),
+            awaited_keys: AwaitedKeys::default(),
             input: ConnectionReader::new(reader, RequestParser::new(server.limits(), needs_auth)),
             output: ConnectionWriter::new(writer),
             reservation: server.reserve_buffer(),
@@ -115,7 +117,7 @@ impl RespConnection {
         }
     }
 
-    /// Serves the client until it disconnects.
+    /// Serves the client until it disconnects or the sidecar drains.
     ///
     /// # Errors
     /// The connection broke.
@@ -128,9 +130,7 @@ impl RespConnection {
             }
             self.wait().await;
         }
-        while !self.output.buffer.is_empty() {
-            self.output.write_some().await;
-        }
+        self.output.write_all().await;
         self.output.shutdown().await
     }
 
@@ -140,6 +140,10 @@ impl RespConnection {
         while !self.is_closing {
             match self.input.next(self.needs_auth) {
                 _ if self.record.is_killed() => self.abort(),
+                _ if self.server.is_draining() => {
+                    self.flush().await;
+                    self.is_closing = true;
+                }
                 Ok(Some(received)) => self.dispatch(received).await,
                 Ok(None) if !self.has_buffered_commands() => break,
                 // More commands may be read ahead meanwhile.
@@ -153,7 +157,7 @@ impl RespConnection {
         self.output.try_write();
     }
 
-    /// Waits until the client sends or reads, or a subscription has messages.
+    /// Waits until the client sends or reads, a subscription has messages, or the sidecar drains.
     async fn wait(&mut self) {
         if !self.reservation.resize(self.input.buffered_bytes()) {
             let message = "ERR the sidecar's buffer for incomplete commands is full; retry later";
@@ -174,6 +178,7 @@ impl RespConnection {
             () = self.output.write_some(), if !is_sent => Ok(()),
             () = self.input.read(&self.server) => Ok(()),
             messages = self.subscriptions.ready(is_sent) => messages,
+            () = self.server.until_draining() => Ok(()),
         };
         if is_sent {
             SpareBuffers {

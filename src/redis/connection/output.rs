@@ -4,12 +4,16 @@
 //! writing a pipeline does not read, and both sides would wait forever.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use futures_util::FutureExt;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use crate::resp::reply::{RespReply, RespVersion};
+
+/// How long a closed TCP socket has to answer a write with a reset.
+const RESET_DELAY: Duration = Duration::from_millis(100);
 
 /// The writing half of a connection.
 pub struct ConnectionWriter {
@@ -53,10 +57,36 @@ impl ConnectionWriter {
         {}
     }
 
+    /// Waits until the socket has accepted the whole buffer, or the connection is broken.
+    pub async fn write_all(&mut self) {
+        while !self.buffer.is_empty() {
+            self.write_some().await;
+        }
+    }
+
+    /// Like `write_all`, but also detects a client that has closed its socket. TCP accepts the
+    /// first write to such a client, as it does after a half-close, so the last byte follows later.
+    pub async fn write_all_with_probe(&mut self) {
+        let last = self.buffer.split_off(self.buffer.len().saturating_sub(1).max(self.unflushed));
+        self.write_all().await;
+        if !self.is_broken() {
+            tokio::time::sleep(RESET_DELAY).await;
+            self.buffer = last;
+            self.write_all().await;
+        }
+    }
+
+    /// Whether replies are dropped.
+    #[must_use]
+    pub fn is_broken(&self) -> bool {
+        self.writer.is_none()
+    }
+
     /// Drops all unsent and future replies.
     pub fn discard(&mut self) {
         self.writer = None;
         self.buffer = BytesMut::new();
+        self.unflushed = 0;
     }
 
     /// # Errors
@@ -65,6 +95,32 @@ impl ConnectionWriter {
         match &mut self.writer {
             Some(writer) => writer.shutdown().await,
             None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: a probe reports a broken connection only if the client lacks a part of the reply.
+    //! Method: a pipe whose reader either stays, or closes after the first write, as TCP does.
+
+    use tokio::io::AsyncReadExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_probe_detects_a_reset_after_the_first_write() {
+        for (is_closed, expected) in [(true, "+OK\r"), (false, "+OK\r\n")] {
+            let (writer, mut client) = tokio::io::duplex(64);
+            let mut output = ConnectionWriter::new(Box::new(writer));
+            output.push(&RespReply::OK, RespVersion::Resp2);
+            let read = async move {
+                let mut received = vec![0; expected.len()];
+                client.read_exact(&mut received).await.expect("the pipe is open");
+                received
+            };
+            let ((), received) = tokio::join!(output.write_all_with_probe(), read);
+            assert_eq!((output.is_broken(), &received[..]), (is_closed, expected.as_bytes()));
         }
     }
 }

@@ -34,7 +34,7 @@ const BACKLOGS_MAX: usize = 1_024;
 
 /// The limit on the keys for which a connection lets blocked clients go first, and on the clients
 /// whose destinations it follows.
-const YIELDED_KEYS_MAX: usize = 8;
+pub const YIELDED_KEYS_MAX: usize = 8;
 
 /// How often a connection checks whether the blocked clients have been served.
 const YIELD_INTERVAL: Duration = Duration::from_millis(1);
@@ -96,6 +96,12 @@ impl BlockedClients {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.queues.borrow().clients() == 0
+    }
+
+    /// The number of keys that clients wait for.
+    #[must_use]
+    pub fn key_count(&self) -> usize {
+        self.queues.borrow().key_count()
     }
 
     #[must_use]

@@ -137,5 +137,6 @@ impl RespServer {
         self.registry.remove(&record);
         self.sessions.borrow_mut().push(session);
         self.clients.update(|it| it - 1);
+        self.drain.connection_closed.notify_one();
     }
 }

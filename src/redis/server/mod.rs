@@ -1,6 +1,7 @@
 //! The state and limits that all connections share.
 
 mod accept;
+mod drain;
 mod format;
 pub mod listener;
 mod socket_file;
@@ -38,6 +39,7 @@ use crate::introspection::stats::SidecarStats;
 use crate::pubsub::PubSub;
 use crate::resp::parser::RequestLimits;
 use crate::resp::reply::{RespReply, value_bytes};
+use drain::DrainState;
 use format::KnownFormat;
 
 /// The sidecar's options.
@@ -121,6 +123,7 @@ pub struct RespServer {
     clients: Cell<usize>,
     /// The TLS handshakes in progress.
     handshakes: Cell<usize>,
+    drain: DrainState,
     pub(crate) registry: ClientRegistry,
     pub(crate) stats: RefCell<SidecarStats>,
     pub(crate) slowlog: RefCell<Slowlog>,
@@ -157,6 +160,7 @@ impl RespServer {
             since: clock::now(),
             clients: Cell::new(0),
             handshakes: Cell::new(0),
+            drain: DrainState::default(),
             run_id: random_number(),
             port: Cell::new(0),
             registry: ClientRegistry::default(),

@@ -2,6 +2,12 @@
 //! error, and receive each element exactly once (rule 55).
 //! Method: clients of one sidecar block, and the test waits for `blocked_clients` before it pushes.
 
+use std::io::{Read, Write};
+use std::net::Shutdown;
+
+use rustix::process::{Pid, Signal, kill_process};
+use tandem_protocol::placement::key_set;
+
 use super::*;
 use crate::cluster::harness::wait;
 
@@ -58,6 +64,49 @@ fn blocked_clients_are_served_as_in_redis() {
     assert_error(&first.receive(), "UNBLOCKED");
 }
 
+#[test]
+fn no_element_is_lost_when_a_client_or_the_sidecar_stops() {
+    let cluster = small_cluster(1);
+    let mut sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let [mut redis, mut half_closed, mut gone] = [(); 3].map(|()| sidecar.connect());
+    redis.pipeline(&["RPUSH a 1 2", "EXPIRE a 1000"]);
+
+    half_closed.stream.write_all(b"INCR n\r\nBLPOP a 0\r\nINCR n\r\n").expect("the sidecar reads");
+    half_closed.stream.shutdown(Shutdown::Write).expect("the stream is open");
+    let replies = [(); 3].map(|()| half_closed.receive());
+    assert_eq!(replies, [OwnedFrame::Integer(1), texts(&["a", "1"]), OwnedFrame::Integer(2)]);
+
+    // The pop deletes the key, and its reply cannot be written.
+    let OwnedFrame::Integer(id) = gone.ask(&["CLIENT", "ID"]) else { panic!("no ID") };
+    gone.stream.shutdown(Shutdown::Read).expect("the stream is open");
+    gone.send(&["BLPOP", "a", "0"]);
+    wait::until("the end of the connection", TIMEOUT, || {
+        let list = redis.ask(&["CLIENT", "LIST", "ID", &id.to_string()]);
+        if list == text("") { Ok(()) } else { Err(format!("{list:?}")) }
+    });
+    assert_eq!(redis.ask(&["LRANGE", "a", "0", "-1"]), texts(&["2"]));
+    assert!(matches!(redis.ask(&["TTL", "a"]), OwnedFrame::Integer(1..)));
+
+    // SIGTERM arrives while one client waits and four have pops in flight.
+    let mut consumers = [(); 5].map(|()| sidecar.connect());
+    consumers[0].send(&["BLPOP", "empty", "0"]);
+    until_blocked(&mut redis, 1);
+    redis.pipeline(&[&format!("RPUSH queue{}", " x".repeat(400))]);
+    for Redis { stream, .. } in &mut consumers[1..] {
+        stream.write_all(&b"BLPOP queue 0\r\n".repeat(100)).expect("the sidecar reads");
+        stream.read_exact(&mut [0]).expect("the sidecar replies");
+    }
+    kill_process(Pid::from_child(&sidecar.process), Signal::TERM).expect("the process runs");
+    let mut replies = Vec::new();
+    for Redis { stream, .. } in &mut consumers {
+        stream.read_to_end(&mut replies).expect("the sidecar closes the connection");
+    }
+    assert!(sidecar.process.wait().expect("it is a child").success());
+    let popped = String::from_utf8_lossy(&replies).matches("\nx\r\n").count() as i64;
+    let next = Sidecar::start_named(&cluster, "next", &["--timeout", "30s"]);
+    assert_eq!(next.connect().ask(&["LLEN", "queue"]), OwnedFrame::Integer(400 - popped));
+}
+
 /// Pops until it receives "stop", and returns the other elements.
 fn consume(mut redis: Redis, command: &[&str]) -> Vec<usize> {
     let next = || {
@@ -76,13 +125,12 @@ fn consumers_receive_each_element_once_across_failovers() {
     const QUEUES: usize = 8;
     const ELEMENTS: usize = 240;
     let mut cluster = TestCluster::start(&ClusterSpec::default());
-    let cluster_client = client(&cluster);
-    let victim = busiest(&until_healthy(&cluster_client));
-    let view = tandem_client::block_on(cluster_client.view(TIMEOUT)).expect("the cluster is up");
+    let status = until_healthy(&client(&cluster));
+    let victim = busiest(&status);
     // Every queue loses its primary.
     let is_at_victim = |name: &String| {
-        let entry = view.set(view.spread().key_set(name.as_bytes()));
-        entry.and_then(|it| it.configuration.as_ref()).is_some_and(|it| it.primary.server == victim)
+        let set = &status.sets[usize::from(key_set(name.as_bytes(), status.sets.len() as u16).0)];
+        set.configuration.as_ref().is_some_and(|it| it.primary.server == victim)
     };
     let queues: Vec<String> =
         (0..).map(|it| format!("queue-{it}")).filter(is_at_victim).take(QUEUES).collect();
