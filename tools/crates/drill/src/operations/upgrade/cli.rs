@@ -5,6 +5,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
+use tandem_local::testbed::HEALTH_TIMEOUT;
+use tandem_local::wait;
 
 /// The command line of one binary.
 #[derive(Clone, Debug)]
@@ -32,6 +34,16 @@ impl Cli {
             return Ok(Value::Null);
         }
         serde_json::from_slice(&output.stdout).with_context(|| format!("output of {arguments:?}"))
+    }
+
+    /// Runs `admin finalize-format`. A late heartbeat makes it refuse, so that refusal is retried.
+    pub fn finalize_format(&self) -> Result<Value> {
+        wait::until("all servers to be up", HEALTH_TIMEOUT, || {
+            match self.run(&["--timeout", "1m", "admin", "finalize-format"]) {
+                Err(error) if error.to_string().contains(" is not up") => Err(error.to_string()),
+                result => Ok(result),
+            }
+        })?
     }
 
     /// Runs a command that must fail. Returns its message.

@@ -161,10 +161,11 @@ impl UpgradeDrill {
             bar.inc(1);
         }
         bar.finish_and_clear();
-        for process in self.testbed.cluster.processes()? {
+        // The workloads' commands may exit at any moment.
+        let processes = self.testbed.cluster.processes()?;
+        for process in processes.iter().filter(|it| it.role != Role::Client) {
             let runs = std::fs::read_link(format!("/proc/{}/exe", process.pid))?;
-            let is_client = process.role == Role::Client;
-            ensure!(is_client || runs == binary, "{:?} runs {}", process.role, runs.display());
+            ensure!(runs == binary, "{:?} runs {}", process.role, runs.display());
         }
         Ok(())
     }
@@ -193,7 +194,7 @@ impl UpgradeDrill {
         holders::put_canary(&self.session, "canary-of-format-1")?;
         let _ = self.load.take_slowest();
         let begun = clock::now();
-        let reply = cli(&self.testbed, new, ADMIN).run(&["admin", "finalize-format"])?;
+        let reply = cli(&self.testbed, new, ADMIN).finalize_format()?;
         ensure!(reply["format"] == 2 && reply["changed"] == true, "finalize-format: {reply}");
         report.metric("finalize_ms", ms(clock::now().since(begun)));
         self.testbed.until_progress(&self.load, PROGRESS)?;

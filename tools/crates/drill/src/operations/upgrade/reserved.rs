@@ -1,7 +1,7 @@
 //! Keys with the prefix that format 2 reserves. Only older servers can create them. They must
 //! survive the upgrade, and block the finalization until they are deleted.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use tandem_client::{Key, Session, block_on};
 use tandem_protocol::system::{
     LEASE_INDEX_PREFIX, RESERVED_PREFIX, RESIDENT_PREFIX, TTL_INDEX_PREFIX,
@@ -22,7 +22,7 @@ pub fn store(session: &Session) -> Result<()> {
 
 /// Checks that the finalization is refused because of the keys, and deletes them.
 pub fn check_and_delete(session: &Session, admin: &Cli) -> Result<()> {
-    let message = admin.run_failing(&["admin", "finalize-format"])?;
+    let message = admin.finalize_format().err().context("finalize-format succeeded")?.to_string();
     for key in keys() {
         let name = in_quotes(&key);
         ensure!(message.contains(&name), "finalize-format does not name {name}: {message}");
