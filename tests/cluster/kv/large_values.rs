@@ -12,15 +12,18 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tandem::client::{Client, Operation, ScanOptions, block_on};
-use tandem_local::{ClusterSpec, Load, Role};
+use tandem_local::{ClusterSpec, Load, Role, status};
 use tandem_protocol::types::{Epoch, KeySet, ServerId};
 
-use crate::cluster::harness::{TestCluster, busiest, client, until_healthy, until_progress};
+use crate::cluster::harness::{TestCluster, busiest, client, until_healthy, until_progress, wait};
 
 const LARGEST: usize = 64 << 20;
 
 /// The timeout of one operation on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The timeout of copying a server's large values on a busy machine.
+const RESYNC_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Each of these clusters needs a gigabyte of RAM and all CPUs.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
@@ -45,11 +48,13 @@ impl Harness {
             ClusterSpec { durable, key_sets: 8, settings: vec![limits], ..ClusterSpec::default() };
         let cluster = TestCluster::start(&plan);
         let (client, others) = (client(&cluster), client(&cluster));
-        let victim = busiest(&until_healthy(&client));
-        let epochs = epochs(&client);
+        until_healthy(&client);
         let mut load = Load::new();
         load.join(&others, "small", 2);
         until_progress(&load, 50);
+        let status = until_healthy(&client);
+        let epochs = status.sets.iter().map(|it| Some(it.configuration.as_ref()?.epoch)).collect();
+        let victim = busiest(&status);
         Harness { _alone: alone, cluster, client, others, load, victim, epochs }
     }
 
@@ -76,7 +81,9 @@ impl Harness {
     }
 
     fn run(&self, command: &[&str]) {
-        let output = self.cluster.client("ops").args(command).output();
+        let timeout = format!("{}s", TIMEOUT.as_secs());
+        let output =
+            self.cluster.client("ops").args(["--timeout", &timeout]).args(command).output();
         let output = output.expect("the binary runs");
         let errors = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{command:?}: {errors}");
@@ -85,14 +92,26 @@ impl Harness {
     /// Asserts that the load continues, and that no key set has a new epoch.
     fn check_epochs(&self) {
         until_progress(&self.load, 50);
-        assert_eq!(epochs(&self.client), self.epochs, "a server was taken for dead or stuck");
+        // The client's view can be older than the status at the start.
+        let (now, before) = (epochs(&self.client), &self.epochs);
+        assert!(
+            now.iter().zip(before).all(|(now, before)| now <= before),
+            "a server was taken for dead or stuck: {before:?} became {now:?}"
+        );
     }
 
     /// Kills a server, and waits until it has resynced.
     fn kill(&mut self) {
-        self.cluster.kill(Role::Server(self.victim)).expect("a running server");
+        let role = Role::Server(self.victim);
+        let pid = self.cluster.process(role).expect("a running server").pid.unsigned_abs();
+        self.cluster.kill(role).expect("a running server");
         until_progress(&self.load, 50);
-        until_healthy(&self.client);
+        wait::until("the resync of the killed server", RESYNC_TIMEOUT, || {
+            let status = block_on(status::fetch(&self.client)).map_err(|it| format!("{it:#}"))?;
+            let is_replaced = status.servers.iter().all(|it| it.process != pid);
+            let is_done = is_replaced && status::is_healthy(&status);
+            if is_done { Ok(()) } else { Err(format!("{status:?}")) }
+        });
     }
 
     /// Stops the load, and asserts that no write was lost and no request failed.
