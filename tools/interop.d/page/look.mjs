@@ -1,18 +1,19 @@
 // Opens the page, restarts server 1, pauses and kills the metaserver, and checks what the page shows.
 //
-//   node look.mjs URL TANDEM CHROMIUM METASERVER_PID [DIRECTORY]     screenshots go to DIRECTORY
+//   node look.mjs URL TANDEM CHROMIUM METASERVER_PID SERVER_1_PID [SCREENSHOT_DIRECTORY]
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
-import { once } from "node:events";
 import puppeteer from "puppeteer-core";
 
-const [url, tandem, chromium, metaserver, folder] = process.argv.slice(2);
-const start = () => spawn(tandem, ["--role", "server", "--id", "1"], { stdio: "ignore" });
-// Start it before the browser, which can be so slow that the cluster would be created without it.
-let server = start();
-process.on("exit", () => server.kill("SIGKILL"));
+// The limit of every wait, in milliseconds. A browser can be very slow on a busy machine.
+const TIMEOUT = 120_000;
+
+const [url, tandem, chromium, metaserver, firstServer, folder] = process.argv.slice(2);
+let restarted;
+process.on("exit", () => restarted?.kill("SIGKILL"));
 const browser = await puppeteer.launch({
   executablePath: chromium,
+  timeout: TIMEOUT,
   args: [
     // Chromium does not start as root with it.
     ...(process.getuid() === 0 ? ["--no-sandbox"] : []),
@@ -33,12 +34,20 @@ async function look(page, name) {
 
 try {
   const page = await browser.newPage();
+  page.setDefaultTimeout(TIMEOUT);
   const complaints = [];
   page.on("console", (message) => complaints.push(message.text()));
   page.on("pageerror", (error) => complaints.push(String(error)));
-  page.on("requestfailed", (request) => complaints.push(`${request.url()} failed`));
+  // A reload aborts the page's event stream, which the browser may report as a failure.
+  let stream, aborted;
+  page.on("request", (request) => {
+    if (request.url() === `${url}events`) stream = request;
+  });
+  page.on("requestfailed", (request) => {
+    if (request !== aborted) complaints.push(`${request.url()} failed`);
+  });
   const shows = async (words) => {
-    await page.waitForFunction((it) => document.body.innerText.includes(it), { timeout: 30000 }, words);
+    await page.waitForFunction((it) => document.body.innerText.includes(it), {}, words);
     console.log(`the page shows: ${words}`);
   };
   await page.setViewport({ width: 1000, height: 700 });
@@ -46,28 +55,28 @@ try {
   await shows("64 key sets available, with all copies in sync");
   await shows("None.");
 
-  server.kill("SIGKILL");
-  await once(server, "exit");
+  process.kill(Number(firstServer), "SIGKILL");
   await shows("server 1 failed");
   await shows("All key sets available;");
   const steps = () => page.$$eval(".recovery:first-child .steps > div", (all) => all.map((it) => it.className));
-  await page.waitForSelector(".recovery .steps > div:nth-child(2).now", { timeout: 30000 });
+  await page.waitForSelector(".recovery:first-child .steps > div:nth-child(2).now");
   assert.deepEqual(await steps(), ["done", "now", "", ""]);
   await look(page, "page");
 
   // A phone-sized viewport in dark mode.
+  aborted = stream;
   await page.setViewport({ width: 390, height: 800, isMobile: true, hasTouch: true });
   await page.emulateMediaFeatures([{ name: "prefers-color-scheme", value: "dark" }]);
   // Switching to mobile emulation reloads the page.
-  await page.waitForSelector("#sets button:nth-child(64)", { timeout: 30000 });
+  await page.waitForSelector("#sets button:nth-child(64)");
   await shows("server 1 failed");
   const width = await page.evaluate(() => document.documentElement.scrollWidth);
   assert.ok(width <= 390, `it is ${width} pixels wide on a phone of 390`);
   await page.tap("#sets button:nth-child(5)");
   await shows("Key set 4: available; primary on server");
 
-  server = start();
-  await page.waitForSelector(".recovery .steps > div:nth-child(4).done", { timeout: 30000 });
+  restarted = spawn(tandem, ["--role", "server", "--id", "1"], { stdio: "ignore" });
+  await page.waitForSelector(".recovery:first-child .steps > div:nth-child(4).done");
   await shows("64 key sets available, with all copies in sync");
   assert.deepEqual(await steps(), ["done", "done", "done", "done"]);
   assert.deepEqual(complaints, [], "the console is empty");
@@ -81,6 +90,6 @@ try {
   process.kill(Number(metaserver), "SIGKILL");
   await shows("The metaserver does not answer");
 } finally {
-  server.kill("SIGKILL");
+  restarted?.kill("SIGKILL");
   await browser.close();
 }
