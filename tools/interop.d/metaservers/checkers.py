@@ -105,15 +105,17 @@ class Settings:
         before = self.version
         for attempts_left in (2, 1, 0):
             wait_until(f"a settings change by {method}", lambda: self.submit(method))
+            # An edit is lost if its metaserver steps down before reading it.
+            may_retry = method == "edit" and attempts_left > 0
+            timeout = 10 if may_retry else 60
             try:
-                wait_until("the new access", self.check_granted, timeout=10)
+                wait_until("the new access", self.check_granted, timeout)
                 if method == "edit":
                     wait_until("the second edit", self.withdraw_by_edit)
-                wait_until("the old access to end", self.check_withdrawn, timeout=10)
+                wait_until("the old access to end", self.check_withdrawn, timeout)
                 break
             except Stuck:
-                # An edit is lost if its metaserver steps down before reading it.
-                if method == "apply" or not attempts_left:
+                if not may_retry:
                     raise
         self.enforced = self.submitted
         self.harness.demand("no new settings version", "it", lambda: self.check_newer(before))

@@ -50,13 +50,13 @@ class Etcd:
     def create(self) -> None:
         self.create_certificates()
         self.start()
-        self.control("user", "add", "root:root")
-        self.control("user", "grant-role", "root", "root")
-        self.control("user", "add", f"tandem:{self.password()}")
-        self.control("role", "add", "tandem")
-        self.control("role", "grant-permission", "tandem", "--prefix", "readwrite", "/tandem/")
-        self.control("user", "grant-role", "tandem", "tandem")
-        self.control("auth", "enable")
+        self.apply_once("already exists", "user", "add", "root:root")
+        self.insist("user", "grant-role", "root", "root")
+        self.apply_once("already exists", "user", "add", f"tandem:{self.password()}")
+        self.apply_once("already exists", "role", "add", "tandem")
+        self.insist("role", "grant-permission", "tandem", "--prefix", "readwrite", "/tandem/")
+        self.insist("user", "grant-role", "tandem", "tandem")
+        self.insist("auth", "enable")
         self.publish_password()
 
     def section(self, metaserver: str) -> str:
@@ -110,6 +110,18 @@ class Etcd:
         )
         return outputs[0]
 
+    def apply_once(self, duplicate_error: str, *arguments: str) -> None:
+        """Retries a command that fails with `duplicate_error` if an earlier attempt was applied."""
+
+        def attempt() -> None:
+            try:
+                self.control(*arguments)
+            except Pending as error:
+                if duplicate_error not in str(error):
+                    raise
+
+        wait_until(f"etcdctl {arguments[0]}", attempt)
+
     def wait_until_healthy(self) -> None:
         for name in MEMBERS:
             self.insist("put", "/health", name, at=(name,))
@@ -143,10 +155,17 @@ class Etcd:
     def free_space(self) -> None:
         self.insist("del", "/ballast")
         revision = max(it["revision"] for it in self.statuses().values())
-        self.control("compact", "--physical", str(revision))
-        for name in MEMBERS:
-            self.insist("defrag", at=(name,))
+        self.apply_once("has been compacted", "compact", "--physical", str(revision))
+        wait_until("etcd to shrink", self.defragment)
         self.insist("alarm", "disarm")
+
+    def defragment(self) -> None:
+        """Frees nothing on a member that is still compacting: `compact` waits for only one."""
+        for name in MEMBERS:
+            self.control("defrag", at=(name,))
+        sizes = [it["dbSize"] for it in self.statuses().values()]
+        if max(sizes) > QUOTA_BYTES // 2:
+            raise Pending(f"its members have {sizes} bytes")
 
     def save_snapshot(self) -> None:
         self.insist("snapshot", "save", "snapshot.db", at=(self.leader(),))

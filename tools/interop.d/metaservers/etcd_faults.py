@@ -85,6 +85,8 @@ class Run:
         if plan.fault == "restored":
             etcd.save_snapshot()
             self.settings.change(plan.method)
+        # A false suspicion may have left a key set with only the server that is killed next.
+        wait_until("all replicas", self.tandem.check_ready)
         found: list[str] = []
         wait_until("an active metaserver", lambda: found.append(self.tandem.active()))
         active = found[0]

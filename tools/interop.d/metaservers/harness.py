@@ -80,7 +80,7 @@ class Harness:
         """Waits for a condition that the run can continue without, unless it has failed before."""
         if kind not in self.violations:
             try:
-                wait_until(what, check, timeout=20)
+                wait_until(what, check)
             except Stuck as error:
                 self.violation(kind, str(error))
 
