@@ -48,12 +48,13 @@ pub fn scan(shared: &LoadState, session: &Session, set: KeySet, rng: &mut Rng) -
     known.retain(|it| it.starts_with(&*prefix));
     let begin = rng.below(known.len() as u64 + 1) as usize;
     let after = begin.checked_sub(1).map(|last| known[last].clone());
-    let recorded = known.into_iter().skip(begin).take(RECORDED_MAX);
-    // A short page that starts with the system rows takes several reads, so its position is only a
-    // lower bound (rule 47).
+    // The system rows include the pages of collections, so they can fill a read of any size. A page
+    // that starts with them then takes several reads, and its position is only a lower bound (rule
+    // 47). Its reads are recorded only by `scan_all`, after the writes have stopped.
     let skips_system_rows = prefix.is_empty() && after.is_none();
-    let items_max =
-        if skips_system_rows || rng.below(2) == 0 { 1_000 } else { rng.between(1, 8) as u32 };
+    let recorded_max = if skips_system_rows { 0 } else { RECORDED_MAX };
+    let recorded = known.into_iter().skip(begin).take(recorded_max);
+    let items_max = if rng.below(2) == 0 { 1_000 } else { rng.between(1, 8) as u32 };
     read(shared, session, &ScanRange { set, prefix, after }, recorded, items_max)
 }
 

@@ -26,7 +26,7 @@ pub fn request(line: &str) -> RedisRequest {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum CommandOutcome<T> {
     Applied(T),
-    /// `TRYAGAIN`, or a transaction that `WATCH` aborted.
+    /// `TRYAGAIN`, a transaction that `WATCH` aborted, or a pop that found nothing.
     NotApplied,
     /// `UNCERTAIN`: applied at most once, possibly after later commands.
     Uncertain,

@@ -1,7 +1,8 @@
 //! A job queue on real lists: `LPUSH` of jobs, and `BLMOVE`, `BRPOP` and `RPOP` from both sidecars.
 //!
 //! Every acknowledged job must be popped once, or remain in one of the lists. Only a pop with an
-//! unknown outcome may have taken a job that no client has received.
+//! unknown outcome may have taken a job that no client has received. A job must reach the second
+//! list if its move was acknowledged, and otherwise only by a move with an unknown outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -37,7 +38,9 @@ struct QueueHistory {
     pushes: BTreeMap<u64, CommandOutcome<()>>,
     /// The jobs that acknowledged commands have returned.
     moved: Vec<u64>,
-    popped: Vec<u64>,
+    popped_waiting: Vec<u64>,
+    popped_started: Vec<u64>,
+    uncertain_moves: usize,
     /// The most jobs that the pops with an unknown outcome have taken.
     uncertain_pops: u64,
 }
@@ -79,10 +82,14 @@ impl Workload for JobQueues {
         let history = queues.entry(generation).or_default();
         let pushed = counts.write(CommandOutcome::of(&replies[0], |it| integer(it).map(drop))?);
         history.pushes.extend(jobs.into_iter().map(|id| (id, pushed)));
-        let moved = counts.write(CommandOutcome::of(&moved[0], jobs_of)?);
+        let moved = counts.write(outcome_of(&moved[0])?);
+        history.uncertain_moves += usize::from(moved == CommandOutcome::Uncertain);
         history.moved.extend(moved.applied().unwrap_or_default());
-        match counts.write(CommandOutcome::of(&replies[1], jobs_of)?) {
-            CommandOutcome::Applied(jobs) => history.popped.extend(jobs),
+        let key = OwnedFrame::BulkString(started.into_bytes());
+        let is_started = matches!(&replies[1], OwnedFrame::Array(it) if it.first() == Some(&key));
+        match counts.write(outcome_of(&replies[1])?) {
+            CommandOutcome::Applied(jobs) if is_started => history.popped_started.extend(jobs),
+            CommandOutcome::Applied(jobs) => history.popped_waiting.extend(jobs),
             CommandOutcome::NotApplied => {}
             CommandOutcome::Uncertain => {
                 history.uncertain_pops += pop_count;
@@ -108,10 +115,17 @@ impl Workload for JobQueues {
     }
 }
 
+/// A pop or a move that finds nothing is not applied, so it does not count as progress.
+fn outcome_of(reply: &OwnedFrame) -> Result<CommandOutcome<Vec<u64>>> {
+    match reply {
+        OwnedFrame::Null => Ok(CommandOutcome::NotApplied),
+        _ => CommandOutcome::of(reply, jobs_of),
+    }
+}
+
 /// The jobs in the reply to a pop or a move. `BRPOP` also returns the key.
 fn jobs_of(reply: &OwnedFrame) -> Option<Vec<u64>> {
     match reply {
-        OwnedFrame::Null => Some(Vec::new()),
         OwnedFrame::Array(items) => match &items[..] {
             [key, job] if number::<u64>(key).is_none() => Some(vec![number(job)?]),
             jobs => jobs.iter().map(number).collect(),
@@ -123,8 +137,11 @@ fn jobs_of(reply: &OwnedFrame) -> Option<Vec<u64>> {
 impl QueueHistory {
     /// The failures, given the final contents of both lists.
     fn check(&self, waiting: &[u64], started: &[u64]) -> Vec<String> {
+        // A popped job counts for the list in which it was last.
+        let waiting = [waiting, &self.popped_waiting[..]].concat();
+        let started = [started, &self.popped_started[..]].concat();
         let (mut failures, mut found) = (Vec::new(), BTreeSet::new());
-        for &job in self.popped.iter().chain(waiting).chain(started) {
+        for &job in waiting.iter().chain(&started) {
             if !found.insert(job) {
                 failures.push(format!("duplicated: job {job} was popped or remains twice"));
             }
@@ -135,6 +152,13 @@ impl QueueHistory {
         let mut moved = BTreeSet::new();
         for job in self.moved.iter().filter(|it| !moved.insert(**it) || waiting.contains(it)) {
             failures.push(format!("duplicated: job {job} was still waiting after its move"));
+        }
+        let unexplained = Vec::from_iter(started.iter().filter(|it| !moved.contains(*it)));
+        if unexplained.len() > self.uncertain_moves {
+            failures.push(format!(
+                "the jobs {unexplained:?} were moved, but only {} moves were uncertain",
+                self.uncertain_moves
+            ));
         }
         let acknowledged = self.pushes.iter().filter(|it| *it.1 == CommandOutcome::Applied(()));
         let known: BTreeSet<u64> = acknowledged.map(|it| *it.0).chain(moved).collect();
@@ -152,15 +176,44 @@ impl QueueHistory {
 #[cfg(test)]
 mod tests {
     //! Goal: a lost or duplicated job is detected, and an uncertain command may have either effect.
-    //! Method: five pushes, one pop and one move, with several final states.
+    //! Method: five pushes, one pop and two moves, with several final states.
 
     use super::CommandOutcome::{Applied, NotApplied, Uncertain};
     use super::*;
 
-    fn check(uncertain_pops: u64, waiting: &[u64], started: &[u64]) -> String {
+    fn history() -> QueueHistory {
         let pushes = (1..).zip([Applied(()), Applied(()), Applied(()), Uncertain, NotApplied]);
-        let (pushes, popped, moved) = (pushes.collect(), vec![1], vec![2]);
-        QueueHistory { pushes, moved, popped, uncertain_pops }.check(waiting, started).concat()
+        QueueHistory {
+            pushes: pushes.collect(),
+            moved: vec![2],
+            popped_waiting: vec![1],
+            uncertain_moves: 1,
+            ..QueueHistory::default()
+        }
+    }
+
+    fn check(uncertain_pops: u64, waiting: &[u64], started: &[u64]) -> String {
+        QueueHistory { uncertain_pops, ..history() }.check(waiting, started).concat()
+    }
+
+    #[test]
+    fn a_job_changes_its_list_only_by_a_move() {
+        assert!(check(0, &[], &[2, 3, 4]).contains("the jobs [3, 4] were moved"));
+        let from_started = QueueHistory { popped_started: vec![2], ..history() };
+        assert_eq!(from_started.check(&[3], &[]).concat(), "");
+        let from_waiting = QueueHistory { popped_waiting: vec![1, 2], ..history() };
+        assert!(from_waiting.check(&[3], &[]).concat().contains("job 2 was still waiting"));
+    }
+
+    #[test]
+    fn a_reply_without_a_job_is_not_applied() {
+        let bulk = |text: &str| OwnedFrame::BulkString(text.as_bytes().to_vec());
+        let outcome = |reply: OwnedFrame| outcome_of(&reply).ok();
+        assert_eq!(outcome(OwnedFrame::Null), Some(NotApplied));
+        assert_eq!(outcome(bulk("007")), Some(Applied(vec![7])));
+        let array = |first: &str| outcome(OwnedFrame::Array(vec![bulk(first), bulk("007")]));
+        assert_eq!(array("key"), Some(Applied(vec![7])));
+        assert_eq!(array("006"), Some(Applied(vec![6, 7])));
     }
 
     #[test]

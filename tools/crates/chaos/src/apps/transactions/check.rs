@@ -1,6 +1,6 @@
 //! Checks the history of the transactional workloads, and restored states against it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use anyhow::{Result, anyhow, ensure};
@@ -32,16 +32,23 @@ impl TransactionHistory {
         })
     }
 
-    /// Checks that a restored state has the right total, and all or none of each transaction's
-    /// appends. `read` returns an empty value for a missing key.
+    /// Checks that a restored state has the right total, all or none of each transaction's appends,
+    /// and lists in the order that clients have read. `read` returns an empty value for a missing
+    /// key.
     ///
     /// # Errors
     /// The first violation.
     pub fn check_restored<'a>(&self, read: impl Fn(&str) -> &'a str) -> Result<()> {
         check_total((0..ACCOUNTS).map(|account| read(&account_key(account))))?;
-        let mut elements = BTreeSet::new();
+        let (mut elements, longest_reads) = (BTreeSet::new(), self.longest_reads());
         for list in self.lists() {
-            elements.extend(parse_list(read(&list_key(list)))?);
+            let restored = read(&list_key(list));
+            let longest = longest_reads.get(&list).copied().unwrap_or_default();
+            ensure!(
+                longest.starts_with(restored) || restored.starts_with(longest),
+                "list {list} is {restored:?}, but a client has read {longest:?}"
+            );
+            elements.extend(parse_list(restored)?);
         }
         for transaction in &self.transactions {
             let (present, absent): (Vec<_>, Vec<_>) =
@@ -53,6 +60,23 @@ impl TransactionHistory {
             );
         }
         Ok(())
+    }
+
+    /// The longest value of each list that a committed transaction has read.
+    fn longest_reads(&self) -> BTreeMap<u64, &str> {
+        let mut longest: BTreeMap<u64, &str> = BTreeMap::new();
+        for transaction in &self.transactions {
+            let Outcome::Committed(values) = &transaction.outcome else { continue };
+            let reads = transaction.invocation.operations.iter().filter(|it| it.is_read());
+            for (operation, value) in reads.zip(values) {
+                if let Operation::ReadList(list) = *operation
+                    && longest.get(&list).is_none_or(|it| it.len() < value.len())
+                {
+                    longest.insert(list, value.as_str());
+                }
+            }
+        }
+        longest
     }
 
     /// From the first invocation to the last.
@@ -119,8 +143,6 @@ mod tests {
     //! Goal: a torn transaction fails, whether a client reads it or a restore contains it.
     //! Method: one transaction that appends to two lists, and states with none, half or all of it.
 
-    use std::collections::BTreeMap;
-
     use super::*;
     use crate::apps::transactions::journal::{Invocation, Method};
 
@@ -150,6 +172,18 @@ mod tests {
         let bank = |values| history([0, 1].map(Operation::ReadAccount).into(), values).check();
         assert_eq!(bank(&["1005", "-5"]), [""; 0]);
         assert!(bank(&["1005", "0"])[0].contains("total is 1005"));
+    }
+
+    #[test]
+    fn a_restored_list_has_the_order_that_was_read() {
+        let passes = |list: &'static str| {
+            let state = [(list_key(1), list), (list_key(2), "2,")];
+            let state = BTreeMap::from(state);
+            let read = |key: &str| state.get(key).copied().unwrap_or("100");
+            history(vec![Operation::ReadList(1)], &["1,3,"]).check_restored(read).is_ok()
+        };
+        assert_eq!(["1,", "1,3,", "1,3,4,"].map(passes), [true; 3]);
+        assert_eq!(["3,1,", "1,1,3,"].map(passes), [false; 2]);
     }
 
     #[test]
