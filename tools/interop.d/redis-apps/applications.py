@@ -40,7 +40,7 @@ APPLICATIONS = {
         "system", "sidekiq", "ruby with_sidekiq.rb", "sidekiq -r ./with_sidekiq.rb"
     ),
     "bullmq": Application(
-        "npm", "bullmq ioredis", "node with_bullmq.mjs", "node with_bullmq.mjs worker"
+        "npm", "bullmq@6 ioredis@6", "node with_bullmq.mjs", "node with_bullmq.mjs worker"
     ),
     "bull": Application("npm", "bull", "node with_bull.mjs", "node with_bull.mjs worker"),
     "channels": Application("pip", "channels-redis", "python with_channels.py"),
