@@ -95,7 +95,12 @@ fn a_standby_completes_an_interrupted_recovery() {
     let mut waits = Vec::new();
     for step in STEPS.iter().cycle().take(rounds() * STEPS.len()) {
         start_metaservers(&mut cluster, &client, Some(step));
-        let status = until_healthy(&client);
+        // An earlier recovery would trigger the failpoint.
+        let status = wait::until("the end of earlier recoveries", RECOVERY_TIMEOUT, || {
+            let status = until_healthy(&client);
+            let is_over = status.recoveries.iter().all(|it| it.step == RecoveryStep::Done);
+            if is_over { Ok(status) } else { Err(format!("{:?}", status.recoveries)) }
+        });
         let server = busiest(&status);
         let victim = status.servers.iter().find(|it| it.id == server).expect("it is listed");
         let victim = Member { server, incarnation: victim.incarnation };
