@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+CLUSTER_PORT = 14900
 PORT = 14910
 SENTINEL_PORTS = [14913, 14914, 14915]
 VALKEY = ["valkey-server", "--bind", "127.0.0.1", "--save", ""]
@@ -70,8 +71,10 @@ def ask(command: bytes, port: int = PORT) -> bytes:
 
 
 @contextmanager
-def tandem(build: Path, engine: str = "durable") -> Iterator[Store]:
+def tandem(build: Path, engine: str = "durable", port_offset: int = 0) -> Iterator[Store]:
+    """Clusters that run at the same time need port offsets that are more than 10 apart."""
     binary = str(build.resolve() / "tandem")
+    cluster_port, port = CLUSTER_PORT + port_offset, PORT + port_offset
     with TemporaryDirectory() as name, ExitStack() as stack:
         folder = Path(name)
 
@@ -86,16 +89,16 @@ def tandem(build: Path, engine: str = "durable") -> Iterator[Store]:
             pids = servers()
             os.kill(pids[turn % len(pids)], signal.SIGKILL)
 
-        config = run(binary, "example-config", "--name", "redis-interop", "--port", "14900")
+        config = run(binary, "example-config", "--name", "redis-interop", "--port", str(cluster_port))
         (folder / "cluster.toml").write_text(config.replace('= "durable"', f'= "{engine}"'))
         run(f"{binary}-certs", "init")
         stack.enter_context(background([binary, "--role", "meta"], folder / "meta.log", folder))
         stack.callback(run, binary, "--timeout", "60s", "admin", "stop-cluster", "--accept-loss")
         run(binary, "--timeout", "60s", "wait", "--ready")
-        sidecar = [binary, "--resp", str(PORT), "--resp-flush"]
+        sidecar = [binary, "--resp", str(port), "--resp-flush"]
         stack.enter_context(background(sidecar, folder / "sidecar.log", folder))
-        until("the sidecar", 60, lambda: ask(b"PING"))
-        yield Store(servers, kill)
+        until("the sidecar", 60, lambda: ask(b"PING", port))
+        yield Store(servers, kill, lambda: port)
 
 
 def start_valkey(stack: ExitStack, folder: Path, port: int, primary: int) -> "subprocess.Popen[bytes]":

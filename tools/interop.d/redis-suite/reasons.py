@@ -1,22 +1,51 @@
-"""Why tests of Valkey's suite fail."""
+"""Why tests of Valkey's suite fail or are not run. docs/redis.md has the same reasons.
+
+Every test that runs and fails counts as a failure, whatever its reason.
+"""
 
 import re
 
-INTERNALS = "inspects Valkey's internals"
 UNEXPLAINED = "unexplained"
 
-# A pattern is searched in the test's name and in the first line of its message. The suite cuts off
-# the first ten characters of an error reply.
+# A pattern is searched in the test's name and in the first line of its message, which follows on a
+# new line. The suite cuts off the first ten characters of an error reply.
 REASONS = [
-    (INTERNALS, r"sanitize dump|of various encodings|increase dirty|number_of_cached_scripts"),
-    ("uses an unsupported command", r"not supported: |n command '|waitaof|CLUSTER RESET"),
-    ("changes a setting that Tandem does not have", r"SET failed \(possibly related"),
-    ("exceeds the size limit of a key or a value", r"exceeds maximum allowed size|is too large"),
-    ("exceeds a limit of scripts", r"ran for too long|recursive object|for Lua's stack"),
-    ("expects a blocked client to be served before the push returns", r"BRPOPLPUSH affect WATCH"),
-    ("expects an exact expiry time", r"PEXPIRETIME returns"),
+    (
+        "uses a command that Tandem does not have",
+        r"not supported: |n command '|block on waitaof|^CLUSTER RESET|\"dump\": no such variable",
+    ),
+    (
+        "needs a setting that Tandem does not have or ignores",
+        r"SET failed \(possibly related|^XADD with LIMIT consecutive|^XTRIM with LIMIT delete entries",
+    ),
+    (
+        "reads a field that INFO does not have",
+        r"should increase dirty|number_of_cached_scripts|total_blocking_keys_on_nokey",
+    ),
+    ("exceeds the size limit of a key or a value", r"exceeds maximum allowed size|keys must be 1 to"),
+    ("exceeds a limit of scripts", r"ran for too long|nested over 128 levels|for Lua's stack"),
+    ("calls WAIT or loadstring in a script", r"do not block on wait\n|global variable 'loadstring'"),
+    ("expects a reply that Valkey 9.1 no longer gives", r"'\*NOSUB\*'|Unexpected engine in script"),
+    (
+        "expects blocked clients to be served atomically with the push",
+        r"^PUSH resulting from BRPOPLPUSH affect WATCH|^BZMPOP with multiple blocked clients",
+    ),
+    ("expects the keyspace event `new`", r"^Keyspace notifications: new key test"),
+    ("expects an expiry time that is exact to the millisecond", r"^PEXPIRETIME returns absolute"),
+]
+
+# A pattern is searched in the suite's explanation.
+SKIPS = [
+    ("needs DEBUG", r"needs:debug denied"),
+    ("reads Valkey's replication stream or RDB files", r"needs:(repl|save) denied"),
+    ("starts or restarts servers, or needs a new one", r"on external server"),
+    ("needs gigabytes of memory", r"large memory flag"),
 ]
 
 
 def reason_of(failure: str) -> str:
     return next((reason for reason, it in REASONS if re.search(it, failure)), UNEXPLAINED)
+
+
+def reason_of_skip(explanation: str) -> str:
+    return next((reason for reason, it in SKIPS if re.search(it, explanation)), explanation)

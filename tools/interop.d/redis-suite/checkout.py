@@ -1,0 +1,28 @@
+"""Copies Valkey's tests, and adapts the copy to Tandem."""
+
+import re
+import shutil
+from pathlib import Path
+
+# The suite's own marks for tests that use DEBUG, the replication stream or RDB files.
+INTERNAL_TAGS = ["needs:debug", "needs:repl", "needs:save"]
+
+# The files, a pattern, and its replacement.
+EDITS = [
+    # The suite's database is 9, which is one key set. Its option --singledb would select database 0,
+    # but skip the tests of MOVE and SELECT.
+    ("**/*.tcl", rb"\b(select|set db) 9\b", rb"\1 0"),
+    # This unit runs most tests twice: with FCALL, which Tandem does not have, and with EVAL.
+    ("unit/scripting.tcl", rb"is_eval \{0 1\}", rb"is_eval {1}"),
+    # The first block of this unit needs no server of its own.
+    ("unit/pubsubshard.tcl", rb"\A(start_server .*) external:skip", rb"\1"),
+]
+
+
+def copy_tests(checkout: Path, suite: Path) -> None:
+    tests = shutil.copytree(checkout / "tests", suite / "tests")
+    with (tests / "support/test.tcl").open("a") as file:
+        file.write(Path(__file__).with_name("isolate.tcl").read_text())
+    for files, pattern, replacement in EDITS:
+        for path in tests.glob(files):
+            path.write_bytes(re.sub(pattern, replacement, path.read_bytes()))
