@@ -1,8 +1,9 @@
 """Templates of the commands on collections, in the syntax of generate.py.
 
 Further kinds of words: m member, s score, r score bound, l lexical bound, c count, d stream ID,
-e stream range bound, g group or consumer. `a+b` is two words. Random members are requested only in
-numbers that make the reply certain; the unit tests cover the others.
+e stream range bound, p start of XREAD, g group or consumer, w timeout. `a+b` is two words. Random
+members and approximate trimming are requested only in numbers that make the result certain; the unit
+tests cover the others.
 """
 
 MEMBERS = [b"", b"1", b"7", b"-3", b"y" * 600, *(b"m%d" % it for it in range(25))]
@@ -11,18 +12,22 @@ SCORE_BOUNDS = [b"-inf", b"+inf", b"0", b"(0", b"1", b"(1", b"(2.5", b"1000"]
 LEXICAL_BOUNDS = [b"-", b"+", b"[", b"[m1", b"(m1", b"[m2", b"(m20", b"(z", b"m"]
 COUNTS = [b"0", b"1", b"1", b"2", b"3", b"9", b"100", b"-1"]
 STREAM_BOUNDS = [b"-", b"+", b"0", b"3", b"(3-0", b"5-1", b"(9", b"20"]
+READ_STARTS = [b"$", b"+", b"0", b"5", b"30"]
 GROUPS = [b"g", b"g", b"h"]
+# Nothing wakes a blocked client, so a blocking command succeeds at once or times out.
+TIMEOUTS = [b"0.001", b"0.002", b"0.005", b".001", b"1e-3", b"-1", b"abc"]
 
 LISTS = """
 LPUSH k m ?m+m+m; RPUSH k m ?m+m+m; LPUSHX k m ?m; RPUSHX k m; LPOP k ?c; RPOP k ?c; LLEN k;
 LINDEX k n; LSET k n m; LINSERT k BEFORE|AFTER m m; LREM k n m; LRANGE k n n; LRANGE k i i;
 LTRIM k n n; LPOS k m ?RANK+n ?COUNT+c ?MAXLEN+c; LMOVE k k LEFT|RIGHT LEFT|RIGHT; RPOPLPUSH k k;
-LMPOP 2 k k LEFT|RIGHT ?COUNT+c
+LMPOP 2 k k LEFT|RIGHT ?COUNT+c; BLPOP|BRPOP k ?k w; BLMOVE k k LEFT|RIGHT LEFT|RIGHT w;
+BRPOPLPUSH k k w; BLMPOP w 2 k k LEFT|RIGHT ?COUNT+c
 """
 HASHES = """
 HSET k m v ?m+v+m+v; HSET k m n; HMSET k m v; HSETNX k m v; HGET k m; HMGET k m m ?m; HDEL k m ?m+m;
 HLEN k; HSTRLEN k m; HEXISTS k m; HKEYS k; HVALS k; HGETALL k; HINCRBY k m i; HINCRBY k m n;
-HINCRBYFLOAT k m f; HRANDFIELD k 0|100; HSCAN k 0 COUNT 1000 ?MATCH+m1* ?NOVALUES;
+HINCRBYFLOAT k m f; HRANDFIELD k 0|100 ?WITHVALUES; HSCAN k 0 COUNT 1000 ?MATCH+m1* ?NOVALUES;
 HGETDEL k FIELDS 2 m m
 """
 SETS = """
@@ -37,6 +42,7 @@ ZRANGE k n n ?REV ?WITHSCORES; ZRANGE k r r BYSCORE ?REV ?LIMIT+0|1|3+c ?WITHSCO
 ZREVRANGE k n n ?WITHSCORES; ZRANGEBYSCORE|ZREVRANGEBYSCORE k r r ?WITHSCORES ?LIMIT+0|1|3+c;
 ZRANGESTORE k k n n ?REV; ZRANGESTORE k k r r BYSCORE ?LIMIT+0|1|3+c; ZREMRANGEBYRANK k n n;
 ZREMRANGEBYSCORE k r r; ZPOPMIN|ZPOPMAX k ?c; ZMPOP 2 k k MIN|MAX ?COUNT+c; ZRANDMEMBER k 0|100;
+ZRANDMEMBER k 0|100 WITHSCORES; BZPOPMIN|BZPOPMAX k ?k w; BZMPOP w 2 k k MIN|MAX ?COUNT+c;
 ZSCAN k 0 COUNT 1000 ?MATCH+m1* ?NOSCORES; ZDIFF 2 k k ?WITHSCORES; ZDIFFSTORE k 2 k k;
 ZUNION|ZINTER 2 k k ?WEIGHTS+1|2+1|3 ?AGGREGATE+SUM|MIN|MAX ?WITHSCORES; ZINTERCARD 2 k k ?LIMIT+c;
 ZUNIONSTORE|ZINTERSTORE k 2 k k ?WEIGHTS+1|2+1|3 ?AGGREGATE+SUM|MIN|MAX
@@ -53,12 +59,14 @@ XREAD ?COUNT+c STREAMS k k d d; XGROUP CREATE k g 0|$|5 ?MKSTREAM; XGROUP SETID 
 XGROUP DESTROY k g; XGROUP CREATECONSUMER|DELCONSUMER k g g; XACK k g d ?d+d; XPENDING k g;
 XREADGROUP GROUP g g ?COUNT+c ?NOACK STREAMS k >; XREADGROUP GROUP g g ?COUNT+c STREAMS k >|0|5;
 XPENDING k g e e c ?g; XCLAIM k g g 0 d d ?FORCE ?JUSTID; XAUTOCLAIM k g g 0 d ?COUNT+c ?JUSTID;
-XINFO GROUPS k
+XINFO GROUPS k; XINFO CONSUMERS k g; XINFO STREAM k; XINFO STREAM k FULL ?COUNT+c; XADD k 3-*|25-* m v;
+XTRIM k MAXLEN ~ 0|100; XCLAIM k g g 0 d RETRYCOUNT c; XREAD BLOCK 1|2|-1 ?COUNT+c STREAMS k p;
+XREADGROUP GROUP g g BLOCK 1|2|-1 ?COUNT+c STREAMS k >|0
 """
-# These run in MULTI, where they do not block, unless an earlier command has ended it.
+# These also run in the transactions of the other families.
 BLOCKING = """
-BLPOP|BRPOP k k 0.01; BLMOVE k k LEFT|RIGHT LEFT|RIGHT 0.01; BRPOPLPUSH k k 0.01;
-BLMPOP 0.01 2 k k LEFT|RIGHT; BZPOPMIN|BZPOPMAX k k 0.01; BZMPOP 0.01 2 k k MIN|MAX ?COUNT+c
+BLPOP|BRPOP k k w; BLMOVE k k LEFT|RIGHT LEFT|RIGHT w; BRPOPLPUSH k k w;
+BLMPOP w 2 k k LEFT|RIGHT; BZPOPMIN|BZPOPMAX k k w; BZMPOP w 2 k k MIN|MAX ?COUNT+c
 """
 
 # For each family: its templates, and the command that fills a key, with the words of one element.
@@ -74,3 +82,8 @@ FAMILIES = [
 # The commands whose replies have no defined order.
 UNORDERED = b"SMEMBERS SPOP SRANDMEMBER SUNION SINTER SDIFF HRANDFIELD ZRANDMEMBER".split()
 UNORDERED += b"SSCAN HSCAN ZSCAN HKEYS HVALS HGETALL".split()
+
+# Commands with one of these words keep their arguments. Without its count, a command would return
+# one random member, and with another last argument, it could block forever. Valkey accepts any word
+# in place of HGETDEL's FIELDS.
+NEVER_MUTATED = {*UNORDERED, *b"BLPOP BRPOP BLMOVE BRPOPLPUSH BZPOPMIN BZPOPMAX HGETDEL ~".split()}

@@ -7,13 +7,10 @@ import hashlib
 import random
 import re
 from dataclasses import dataclass
+from functools import cache
 
 import collection_commands as collections
 from servers import Command
-
-# The keys of a tag share a key set. A batch uses three keys, of one tag or of any.
-TAGS = [[b"{%s}%s" % (tag, name) for name in (b"a", b"b", b"c \xff")] for tag in (b"x", b"y", b"z")]
-KEYS = [key for keys in TAGS for key in keys]
 
 MAX, MIN = b"9223372036854775807", b"-9223372036854775808"
 INTEGERS = [b"0", b"1", b"-1", b"2", b"7", b"-30", b"100", MAX, MIN, b"9223372036854775806"]
@@ -38,6 +35,7 @@ BITFIELD k ?OVERFLOW+WRAP|SAT|FAIL SET|INCRBY u8|i5|i64 n n ?GET+u4+n; BITFIELD_
 """
 
 
+@cache
 def templates(syntax: str) -> list[list[bytes]]:
     return [line.encode().split() for line in syntax.split(";")]
 
@@ -47,10 +45,15 @@ BLOCKING_TEMPLATES = templates(collections.BLOCKING)
 MULTI_KEY = (b"MGET", b"MSET", b"DEL", b"UNLINK", b"EXISTS", b"TOUCH")
 CONNECTION = """
 UNWATCH; CLIENT SETNAME hello|caf\xe9; CLIENT GETNAME; AUTH v; AUTH default v; AUTH other v; DISCARD; EXEC;
-SCRIPT EXISTS v; EVALSHA v b; EVAL v; EVAL return n
+SCRIPT EXISTS v; EVALSHA v b; EVAL v; EVAL return n; ROLE; MEMORY USAGE k ?SAMPLES+n; CLUSTER INFO;
+READONLY|READWRITE; LATENCY LATEST|RESET; SLOWLOG RESET; SLOWLOG GET 0|-2; CONFIG GET databases
 """
 CONNECTION_TEMPLATES = templates(CONNECTION)
-PATTERNS = [b"*", b"{x}*", b"{?}a", b"*[ab]", b"*[^a]", b"\\{y*", b"*[a-b]", b"{x}a", b"", b"[", b"*\\"]
+PATTERNS = [b"*", b"{x}*", b"{?}*a", b"*[ab]", b"*[^a]", b"\\{y*", b"*[a-b]", b"", b"[", b"*\\"]
+# These commands see the keys of other batches.
+KEYSPACE = (b"DBSIZE", b"KEYS", b"SCAN")
+# The sidecar does not group the commands of a step that runs alone, so such steps test other code.
+ALONE_SHARE = 0.05
 
 CALL = b"redis.call(unpack(ARGV))"
 PCALL = b"redis.pcall(unpack(ARGV))"
@@ -76,7 +79,9 @@ WORDS = {
     b"l": collections.LEXICAL_BOUNDS,
     b"c": collections.COUNTS,
     b"e": collections.STREAM_BOUNDS,
+    b"p": collections.READ_STARTS,
     b"g": collections.GROUPS,
+    b"w": collections.TIMEOUTS,
 }
 
 
@@ -86,14 +91,24 @@ class Step:
 
     client: int
     commands: list[Command]
+    # The published messages that precede the replies.
+    messages: int = 0
+    # No other batch may run a step at the same time.
+    is_alone: bool = False
 
 
 class Generator:
     def __init__(self, seed: int) -> None:
         self.random = random.Random(seed)
-        self.keys = self.random.choice(TAGS) if self.chance(0.3) else self.random.sample(KEYS, 3)
+        # Each batch has its own keys and channels. The keys of a tag share a key set.
+        names = [b"%d:%s" % (seed, name) for name in (b"a", b"b", b"c \xff")]
+        tags = [[b"{%s}%s" % (tag, name) for name in names] for tag in (b"x", b"y", b"z")]
+        self.all_keys = [key for keys in tags for key in keys]
+        self.channel_prefix = b"channel %d:" % seed
+        # A batch mainly uses three keys, of one tag or of any.
+        self.keys = self.random.choice(tags) if self.chance(0.3) else self.random.sample(self.all_keys, 3)
         # Different TTLs are at least 1,000 s apart, so no reply depends on timing.
-        self.ttls = self.random.sample(range(1_000, 1_000_000, 1_000), 400)
+        self.ttls = self.random.sample(range(1_000, 1_000_000, 1_000), 100)
         # Most batches use mainly one type of collection.
         self.family = self.random.choice(collections.FAMILIES) if self.chance(0.7) else None
 
@@ -131,7 +146,7 @@ class Generator:
 
     def mutate(self, words: list[bytes]) -> None:
         """Drops, replaces or inserts an argument. Keys stay valid and in their places."""
-        first = 1 + max((place for place, it in enumerate(words) if it in KEYS), default=0)
+        first = 1 + max((place for place, it in enumerate(words) if it in self.all_keys), default=0)
         if words[0].upper() in (*MULTI_KEY, b"MSETNX") or self.chance(0.25):
             del words[max(1, len(words) - 1) :]
             return
@@ -156,9 +171,7 @@ class Generator:
 
     def collection_command(self, syntax: str) -> list[bytes]:
         words = self.fill(self.random.choice(templates(syntax)), self.keys)
-        # Without its count, a command would return one random member. Valkey accepts any word in
-        # place of HGETDEL's FIELDS.
-        if self.chance(0.1) and words[0].upper() not in (*collections.UNORDERED, b"HGETDEL"):
+        if self.chance(0.1) and collections.NEVER_MUTATED.isdisjoint(it.upper() for it in words):
             self.mutate(words)
         return words
 
@@ -177,7 +190,7 @@ class Generator:
         if self.family is not None and self.chance(0.8):
             return self.collection_command(self.family[0])
         template = self.random.choice(TEMPLATES)
-        words = self.fill(template, KEYS if self.chance(0.2) else self.keys)
+        words = self.fill(template, self.all_keys if self.chance(0.2) else self.keys)
         if self.chance(0.2):
             self.mutate(words)
         self.fix_times(words, now)
@@ -206,7 +219,7 @@ class Generator:
                 templates = CONNECTION_TEMPLATES
                 commands.append(self.fill(self.random.choice(templates), self.keys))
             elif draw < 0.20 and not is_atomic:
-                pattern = self.random.choice(PATTERNS)
+                pattern = self.random.choice([*PATTERNS, self.keys[0]])
                 options = self.random.choice([b"", b"TYPE string", b"TYPE set", b"TYPE no", b"COUNT"])
                 scan = [b"SCAN", b"0", b"MATCH", pattern, b"COUNT", b"1000", *options.split()]
                 commands.append(self.random.choice([[b"DBSIZE"], [b"KEYS", pattern], scan]))
@@ -245,12 +258,43 @@ class Generator:
             ]
         )
 
+    def channel_steps(self) -> list[Step]:
+        """Client 1 has one subscription, because messages are ordered only within a channel."""
+        choice, prefix = self.random.choice, self.channel_prefix
+        channel, other, kind = prefix + b"a", prefix + b"b", choice([b"", b"P", b"S"])
+        name = prefix + choice([b"a*", b"[^b]"]) if kind == b"P" else channel
+        publishes: list[Command] = []
+        messages = 0
+        for _ in range(self.random.randint(1, 6)):
+            publish = [choice([b"PUBLISH", b"SPUBLISH"]), choice([channel, channel, other])]
+            messages += publish == [b"SPUBLISH" if kind == b"S" else b"PUBLISH", channel]
+            script = [b"EVAL", SCRIPTS[0], b"0"] if self.chance(0.2) else []
+            publishes.append([*script, *publish, self.word(b"v", [])])
+        if self.chance(0.4):
+            is_discarded = self.chance(0.2)
+            publishes = [[b"MULTI"], *publishes, [b"DISCARD" if is_discarded else b"EXEC"]]
+            messages *= not is_discarded
+        counts: list[Command] = [
+            [b"PUBSUB", choice([b"NUMSUB", b"SHARDNUMSUB"]), channel, other],
+            [b"PUBSUB", choice([b"CHANNELS", b"SHARDCHANNELS"]), prefix + b"*"],
+        ]
+        unsubscribe = [kind + b"UNSUBSCRIBE", *choice([[], [name], [other]])]
+        return [
+            Step(1, [[b"HELLO", choice([b"2", b"3"])], [kind + b"SUBSCRIBE", name]]),
+            Step(0, [*publishes, *counts]),
+            Step(1, [], messages),
+            Step(1, [[b"PING"], [b"EXISTS", self.keys[0]], unsubscribe, [b"RESET"]]),
+            Step(0, counts),
+        ]
+
     def batch(self, now: int) -> list[Step]:
         """A batch starts without keys, and gives some of them values first."""
-        steps = [Step(0, [[b"HELLO", self.random.choice([b"2", b"3"])]])]
+        steps = [Step(0, [[b"RESET"], [b"HELLO", self.random.choice([b"2", b"3"])]])]
         if self.chance(0.2):
             steps[0].commands.append([b"SELECT", b"1"])
-        for key in KEYS:
+        if self.chance(0.03):
+            return steps + self.channel_steps()
+        for key in self.all_keys:
             if self.chance(0.7 if key in self.keys else 0.1):
                 steps[0].commands += self.initial_commands(key)
                 if self.chance(0.3):
@@ -266,4 +310,6 @@ class Generator:
                 steps.append(Step(0, [self.fill([b"WATCH", b"k", b"?k"], self.keys)]))
                 steps.append(Step(self.random.randint(0, 1), self.interference()))
                 steps.append(Step(0, self.transaction(now)))
+        for step in steps[1:]:
+            step.is_alone = self.chance(ALONE_SHARE) or any(it[0] in KEYSPACE for it in step.commands)
         return steps

@@ -25,6 +25,10 @@ class Connection:
             raise
         self.file = self.socket.makefile("rb")
 
+    def close(self) -> None:
+        self.file.close()
+        self.socket.close()
+
     def send(self, commands: Sequence[Command]) -> None:
         parts = []
         for command in commands:
@@ -54,7 +58,7 @@ def running(command: list[str], folder: Path, name: str) -> Iterator[Path]:
         deadline = time.monotonic() + 60
         while True:
             try:
-                Connection(path).socket.close()
+                Connection(path).close()
                 break
             except OSError:
                 if process.poll() is not None or time.monotonic() > deadline:
@@ -88,7 +92,9 @@ def servers(build: Path) -> Iterator[tuple[Path, Path]]:
         run(tandem, "wait", "--ready")
         sidecar = [tandem, "--resp", "unix:sidecar.sock", "--resp-flush", "--timeout", "30s"]
         valkey = ["valkey-server", "--port", "0", "--unixsocket", "valkey.sock", "--save", ""]
+        # Valkey notices the timeout of a blocking command only `hz` times per second.
+        valkey += ["--databases", "16", "--hz", "200"]
         yield (
-            stack.enter_context(running([*valkey, "--databases", "16"], folder, "valkey")),
+            stack.enter_context(running(valkey, folder, "valkey")),
             stack.enter_context(running(sidecar, folder, "sidecar")),
         )
