@@ -18,6 +18,11 @@ pub(super) fn cluster(_: &[Bytes]) -> ParseResult {
     Err(RespReply::error("ERR This instance has cluster support disabled"))
 }
 
+/// `READONLY` and `READWRITE`, which a standalone Valkey server accepts and ignores.
+pub(super) fn read_mode(_: &[Bytes]) -> ParseResult {
+    Ok(ParsedCommand::Reply(RespReply::OK))
+}
+
 /// The replies of a server whose latency monitor is disabled.
 pub(super) fn latency(args: &[Bytes]) -> ParseResult {
     Ok(ParsedCommand::Reply(match (quoted(&args[1]).to_lowercase().as_str(), &args[2..]) {

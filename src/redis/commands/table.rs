@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tandem_client::{Action, Lifetime, Only, Update, When};
 
 use super::bits::{bitcount, bitpos, getbit, setbit};
-use super::diagnostics::{cluster, latency, module, role};
+use super::diagnostics::{cluster, latency, module, read_mode, role};
 use super::expiry::{expire, expiretime, getex, set, setex};
 use super::key_details::memory;
 use super::keys::{copy, delete, delete_if, delex, flush, object, rename, scan};
@@ -155,8 +155,8 @@ const GENERAL_COMMANDS: &[CommandSpec] = &[
     read("pttl", 2, ONE, |args| single_key(args, KeyOp::Stat, ReplyFormat::Ttl { seconds: false })),
     read("quit", -1, NO_KEYS, local!(Quit)),
     read("randomkey", 1, NO_KEYS, |_| Ok(ParsedCommand::Keyspace(KeyspaceCommand::Random))),
-    read("readonly", 1, NO_KEYS, cluster),
-    read("readwrite", 1, NO_KEYS, cluster),
+    read("readonly", 1, NO_KEYS, read_mode),
+    read("readwrite", 1, NO_KEYS, read_mode),
     write("rename", 3, TWO, |args| rename(args, false)),
     write("renamenx", 3, TWO, |args| rename(args, true)),
     read("reset", 1, NO_KEYS, local!(Reset)),

@@ -110,6 +110,7 @@ fn clients(info: &mut InfoWriter) {
     info.field("blocked_clients", clients.blocked);
     info.field("pubsub_clients", clients.subscribers);
     info.field("watching_clients", clients.watching);
+    info.field("total_blocking_keys", info.server.blocked.key_count());
     info.zeros(&["cluster_connections", "tracking_clients"]);
 }
 
@@ -197,7 +198,7 @@ fn errorstats(info: &mut InfoWriter) {
     }
 }
 
-/// Keys with a TTL are not counted, but tools require the fields.
+/// Servers do not count the keys with a TTL, but tools require the fields.
 fn keyspace(info: &mut InfoWriter) {
     for (database, keys) in info.usage.keys.into_iter().enumerate().filter(|it| it.1 > 0) {
         info.field(format_args!("db{database}"), format_args!("keys={keys},expires=0,avg_ttl=0"));

@@ -25,7 +25,7 @@ fn ask_text(redis: &mut Redis, arguments: &[&str]) -> String {
 #[test]
 fn tools_see_keys_clients_and_statistics() {
     let cluster = small_cluster(4);
-    let sidecar = Sidecar::start(&cluster, &[]);
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     let (mut admin, mut worker) = (sidecar.connect(), sidecar.connect());
     worker.pipeline(&["CLIENT SETNAME worker", "MSET a 1 b x", "MGET a c d", "INCR b", "GET"]);
     assert_eq!(worker.pipeline(&["SELECT 3", "SET a 1"]), [ok(), ok()]);
@@ -64,6 +64,14 @@ fn tools_see_keys_clients_and_statistics() {
     worker.stream.write_all(muted.as_bytes()).expect("the sidecar reads");
     assert_eq!((worker.receive(), worker.ask(&["INCR", "n"])), (ok(), OwnedFrame::Integer(3)));
 
+    worker.send(&["BLPOP", "one", "two", "0"]);
+    wait::until("the blocked client", TIMEOUT, || {
+        let info = ask_text(&mut admin, &["INFO", "clients"]);
+        if info.contains("total_blocking_keys:2\r") { Ok(()) } else { Err(info) }
+    });
+    assert_eq!(admin.pipeline(&["SELECT 3", "RPUSH two job"]), [ok(), OwnedFrame::Integer(1)]);
+    assert_eq!(worker.receive(), OwnedFrame::Array(vec![text("two"), text("job")]));
+
     assert!(ask_text(&mut admin, &["CLIENT", "LIST"]).contains(" name=worker "));
     assert_eq!(admin.ask(&["CLIENT", "KILL", "TYPE", "normal"]), OwnedFrame::Integer(1));
     assert_eq!(worker.stream.read(&mut [0]).ok(), Some(0));
@@ -79,6 +87,7 @@ fn a_tls_sidecar_checks_clients_and_reports_its_health() {
     let port = ports::consecutive(2).expect("free ports");
     let mut command = cluster.client("app");
     command.args(["--resp", &port.to_string(), "--resp-metrics", &(port + 1).to_string()]);
+    command.args(["--timeout", "30s"]);
     for (name, pem) in [
         ("resp-tls-cert", server.cert.pem()),
         ("resp-tls-key", server.signing_key.serialize_pem()),
