@@ -21,6 +21,10 @@ use tokio_rustls::server::TlsStream;
 use ureq::Agent;
 use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
 
+/// Before version 3.2, `openssl x509 -req` issues such certificates unless it is given extensions.
+const OLD_VERSION: &str = "the certificate is X.509 version 1, and only version 3 is supported; \
+                           issue it again with an extension, such as subjectAltName";
+
 /// Creates an HTTP client that trusts the CAs in the file `ca`, and presents the certificate and
 /// key in `own`. Each call times out after `timeout`. HTTP error statuses are returned as
 /// responses.
@@ -51,16 +55,46 @@ pub fn client(ca: &Path, own: Option<(&Path, &Path)>, timeout: Duration) -> Resu
 fn client_certificate(certificate: &Path, key: &Path) -> Result<ClientCert, String> {
     let (chain, private) = (certificates(certificate)?, private_key(key)?);
     let chain_der = chain.iter().map(|it| CertificateDer::from(it.der().to_vec())).collect();
-    let unusable = |error: &dyn std::fmt::Display| {
-        format!("cannot use {} with {}: {error}", certificate.display(), key.display())
-    };
-    let key_der = PrivateKeyDer::try_from(private.der().to_vec()).map_err(|it| unusable(&it))?;
-    CertifiedKey::from_der(chain_der, key_der, &crypto_provider()).map_err(|it| unusable(&it))?;
+    let key_der = PrivateKeyDer::try_from(private.der().to_vec())
+        .map_err(|error| format!("cannot use {}: {error}", key.display()))?;
+    CertifiedKey::from_der(chain_der, key_der, &crypto_provider())
+        .map_err(|error| unusable_pair(certificate, key, &error))?;
     Ok(ClientCert::new_with_certs(&chain, private))
+}
+
+fn unusable_pair(certificate: &Path, key: &Path, error: &rustls::Error) -> String {
+    let cause = match error {
+        rustls::Error::InconsistentKeys(_) => "the key does not match the certificate".to_owned(),
+        rustls::Error::NoCertificatesPresented => {
+            "there is no certificate in PEM format".to_owned()
+        }
+        _ if is_old_version(error) => OLD_VERSION.to_owned(),
+        _ => error.to_string(),
+    };
+    format!("cannot use {} with {}: {cause}", certificate.display(), key.display())
+}
+
+/// rustls reports this cause as an opaque error of webpki.
+fn is_old_version(error: &impl std::fmt::Debug) -> bool {
+    format!("{error:?}").contains("UnsupportedCertVersion")
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+}
+
+/// Reads a file with a private key. A PEM parser would skip an encrypted key, or call it malformed.
+fn read_key(path: &Path) -> Result<Vec<u8>, String> {
+    let bytes = read(path)?;
+    let text = String::from_utf8_lossy(&bytes);
+    if text.contains("BEGIN ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED") {
+        let file = path.display();
+        return Err(format!(
+            "cannot use {file}: the private key is encrypted; decrypt it with \
+             `openssl pkey -in {file} -out FILE`"
+        ));
+    }
+    Ok(bytes)
 }
 
 fn certificates(path: &Path) -> Result<Vec<Certificate<'static>>, String> {
@@ -77,7 +111,7 @@ fn certificates(path: &Path) -> Result<Vec<Certificate<'static>>, String> {
 }
 
 fn private_key(path: &Path) -> Result<PrivateKey<'static>, String> {
-    let text = read(path)?;
+    let text = read_key(path)?;
     PrivateKey::from_pem(&text).map_err(|error| {
         format!("{} contains no private key in PEM format: {error}", path.display())
     })
@@ -105,7 +139,7 @@ impl TlsIdentity {
         };
         let chain = CertificateDer::pem_slice_iter(&read(certificate)?).collect::<Result<_, _>>();
         let chain = chain.map_err(|error| wrong(certificate, &error))?;
-        let private = PrivateKeyDer::from_pem_slice(&read(key)?);
+        let private = PrivateKeyDer::from_pem_slice(&read_key(key)?);
         let private = private.map_err(|error| wrong(key, &error))?;
         let verifier = match client_ca {
             Some(ca) => client_verifier(ca)?,
@@ -114,7 +148,7 @@ impl TlsIdentity {
         let config = ServerConfig::builder_with_provider(Arc::new(crypto_provider()))
             .with_safe_default_protocol_versions()
             .and_then(|it| it.with_client_cert_verifier(verifier).with_single_cert(chain, private))
-            .map_err(|error| wrong(certificate, &error))?;
+            .map_err(|error| unusable_pair(certificate, key, &error))?;
         Ok(TlsAcceptor::from(Arc::new(config)))
     }
 }
@@ -163,7 +197,8 @@ impl ReloadingTlsAcceptor {
     /// # Errors
     /// The client does not speak TLS, or does not trust the certificate.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        self.acceptor().accept(stream).await
+        let result = self.acceptor().accept(stream).await;
+        result.map_err(|it| if is_old_version(&it) { io::Error::other(OLD_VERSION) } else { it })
     }
 
     fn acceptor(&self) -> TlsAcceptor {
@@ -193,12 +228,48 @@ impl ReloadingTlsAcceptor {
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a half-finished renewal changes nothing, and a finished one is always loaded.
+    //! Goal: a half-finished renewal changes nothing, and a finished one is always loaded. The
+    //! error for an unusable file names the cause.
     //! Method: replace the files one by one, preserving their modification time.
 
     use std::time::SystemTime;
 
+    use base64::Engine as _;
+    use base64::engine::general_purpose::STANDARD;
+
     use super::*;
+
+    #[test]
+    fn errors_name_the_cause() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let [certificate, key] = ["certificate", "key"].map(|it| directory.path().join(it));
+        let issue = |name: &str| rcgen::generate_simple_self_signed([name.to_owned()]);
+        let [own, other] = ["own", "other"].map(|it| issue(it).expect("a certificate"));
+        let pem = |label: &str, headers: &str, der: &[u8]| {
+            let body = STANDARD.encode(der);
+            format!("-----BEGIN {label}-----\n{headers}{body}\n-----END {label}-----\n")
+        };
+        // The field `version` has the value 2 in version 3.
+        let mut version_1 = own.cert.der().to_vec();
+        let field = version_1.windows(5).position(|it| it == [0xa0, 3, 2, 1, 2]);
+        version_1[field.expect("a version") + 4] = 0;
+        let headers = "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\n";
+        for (certificate_pem, key_pem, cause) in [
+            (pem("CERTIFICATE", "", &version_1), own.signing_key.serialize_pem(), "version 1"),
+            (own.cert.pem(), pem("ENCRYPTED PRIVATE KEY", "", b"secret"), "is encrypted"),
+            (own.cert.pem(), pem("RSA PRIVATE KEY", headers, b"secret"), "is encrypted"),
+            (own.cert.pem(), other.signing_key.serialize_pem(), "does not match"),
+            (String::new(), own.signing_key.serialize_pem(), "no certificate"),
+        ] {
+            fs::write(&certificate, certificate_pem).expect("a file");
+            fs::write(&key, key_pem).expect("a file");
+            let identity =
+                TlsIdentity { certificate: certificate.clone(), key: key.clone(), client_ca: None };
+            for error in [identity.load().err(), client_certificate(&certificate, &key).err()] {
+                assert!(error.as_ref().is_some_and(|it| it.contains(cause)), "{cause}: {error:?}");
+            }
+        }
+    }
 
     #[test]
     fn a_renewal_is_loaded_once_its_key_matches() {
