@@ -211,7 +211,7 @@ fn no_value(flag: &OsStr) -> String {
 
 /// The error for an unknown option. It suggests a similar option, and does not quote the word.
 fn unknown(command: &Command, word: &OsStr) -> String {
-    let name = command.get_name();
+    let name = full_name(command);
     let flags = command.get_arguments().filter_map(Arg::get_long);
     match text::nearest(flag_name(word).unwrap_or_default(), flags) {
         Some(near) => format!("unknown option for {name}; did you mean --{near}?"),
@@ -223,10 +223,24 @@ fn unknown(command: &Command, word: &OsStr) -> String {
 }
 
 fn too_many(command: &Command, values_max: usize) -> String {
-    let name = command.get_name();
+    let name = full_name(command);
     let names = command.get_positionals().filter_map(Arg::get_value_names).flatten();
     let names: Vec<&str> = names.map(|it| it.as_str()).collect();
-    let words = if values_max == 1 { "one argument" } else { "two arguments" };
-    let names = names.join(" and ");
+    let words = match values_max {
+        1 => "one argument".to_owned(),
+        2 => "two arguments".to_owned(),
+        3 => "three arguments".to_owned(),
+        count => format!("{count} arguments"),
+    };
+    let names = match names.split_last() {
+        Some((last, others)) if !others.is_empty() => format!("{} and {last}", others.join(", ")),
+        _ => names.concat(),
+    };
     format!("{name} takes {words}, {names}; quote an argument that contains spaces")
+}
+
+/// The name of a command after those of its parents, such as `zsets add`.
+fn full_name(command: &Command) -> &str {
+    let name = command.get_bin_name().and_then(|it| it.strip_prefix("tandem "));
+    name.unwrap_or(command.get_name())
 }

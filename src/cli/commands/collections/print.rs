@@ -37,7 +37,8 @@ impl ElementLine {
     /// JSON has no infinite numbers, so those are strings.
     fn with_score(mut self, score: f64) -> ElementLine {
         let number = if score.is_finite() { score.into() } else { score.to_string().into() };
-        self.columns.push(score.to_string());
+        let is_short = score == 0.0 || (1e-6..1e17).contains(&score.abs());
+        self.columns.push(if is_short { score.to_string() } else { format!("{score:e}") });
         self.object.insert("score".to_owned(), number);
         self
     }
@@ -137,6 +138,13 @@ mod tests {
         let mut out = Vec::new();
         reply(&mut out, format, replied.clone()).expect("it is a result");
         String::from_utf8(out).expect("it is text")
+    }
+
+    #[test]
+    fn extreme_scores_have_an_exponent() {
+        let scores = [0.0, 1_798_018_200_000.5, 1e300, -2.5e-300, f64::NEG_INFINITY];
+        let printed = scores.map(|it| ElementLine::default().with_score(it).columns.concat());
+        assert_eq!(printed, ["0", "1798018200000.5", "1e300", "-2.5e-300", "-inf"]);
     }
 
     #[test]

@@ -102,10 +102,11 @@ impl CliCommand for Args {
     }
 }
 
+/// As in Redis, the sequence number defaults to 0.
 fn id(text: &str) -> Result<StreamId, &'static str> {
-    let parts = text.split_once('-');
-    let id = parts.and_then(|(time, sequence)| {
-        Some(StreamId::new(time.parse().ok()?, sequence.parse().ok()?))
-    });
-    id.ok_or("expected an ID such as 1700000000000-0")
+    let (time, sequence) = text.split_once('-').unwrap_or((text, "0"));
+    match (time.parse(), sequence.parse()) {
+        (Ok(time), Ok(sequence)) => Ok(StreamId::new(time, sequence)),
+        _ => Err("expected an ID such as 1700000000000-0"),
+    }
 }
