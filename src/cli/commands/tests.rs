@@ -181,6 +181,10 @@ fn a_mistyped_flag_is_rejected_with_a_remedy() {
         ("put k --tll 5s v", "did you mean --ttl?"),
         ("put k --text", "tandem put -- KEY VALUE"),
         ("put k two words", "quote an argument that contains spaces"),
+        ("zsets add k 1 a 2 b", "zsets add takes three arguments, KEY, SCORE and MEMBER;"),
+        ("lists push k --text", "`tandem lists push --help`"),
+        ("import redis://a --cacert ca.pem", "needs a rediss:// URL"),
+        ("admin restore d --database 16", "from 1 to 15"),
         ("put k $'\\q'", "VALUE: invalid escape sequence"),
         ("get --z", "'-- --z'"),
         ("scan --keysonly", "'--keys-only'"),
@@ -270,6 +274,7 @@ fn etcdctl_and_redis_spellings_are_equivalent() {
         ("--role server export --id 1 --prefix u/", "--role server export --id 1 u/"),
         ("watch u/ --prefix", "watch --prefix u/"),
         ("delete --prefix -o", "delete --prefix=-o"),
+        ("streams get k --after 0", "streams get k --after 0-0"),
         ("lease grant web", "lease grant web --ttl 30s"),
     ];
     for (familiar, original) in table {

@@ -13,6 +13,8 @@ const TOPICS_MAX: usize = 20;
 pub enum ImportItem {
     Record(ImportRecord),
     Collection(Box<ImportCollection>),
+    /// Data that the user has chosen to omit.
+    Skipped,
     /// A warning that does not change the exit code.
     Note(String),
     /// Data that is not imported. The import continues, and fails at the end.

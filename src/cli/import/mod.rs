@@ -74,7 +74,7 @@ pub fn records(
     let items = items.unwrap_or_else(|message| Box::new(std::iter::once(Err(message))));
     items.filter_map(|item| match item {
         Ok(ImportItem::Record(ImportRecord { key, value, .. })) => Some(Ok((key, value))),
-        Ok(ImportItem::Collection(_) | ImportItem::Note(_) | ImportItem::Missing(_)) => None,
+        Ok(_) => None,
         Err(message) => Some(Err(message)),
     })
 }

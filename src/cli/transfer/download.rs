@@ -1,63 +1,181 @@
 //! Reads one version of a key of any type from the cluster.
 //!
-//! A large collection needs several reads. They must all find the same revision.
+//! A small collection is one read. The pages of a larger collection need several reads, which must
+//! all find the same revision. A turn (rule 37) keeps the writers of a busy key waiting meanwhile.
 
-use tandem_client::{BatchOutcome, Session};
+use std::collections::VecDeque;
+
+use tandem_client::{BatchOutcome, Error, ErrorKind, Session};
 use tandem_protocol::collections::raw::{RawCursor, RawOperation, RawReply};
-use tandem_protocol::collections::{Operation, OperationReply};
-use tandem_protocol::message::{Batch, Step, StepResult};
+use tandem_protocol::collections::{CollectionSummary, Operation, OperationReply, Subtree};
+use tandem_protocol::message::{
+    Batch, Command, Condition, KeyMetadata, Only, Step, StepAction, StepResult,
+};
 use tandem_protocol::text;
-use tandem_protocol::types::{Key, Revision};
+use tandem_protocol::types::{Key, Revision, Value};
 use tandem_server::Exit;
 
 use super::local::{LocalCollection, LocalCollectionError};
+use super::spool::PageSpool;
 use crate::backup::positions::unexpected_reply;
 use crate::failure::CommandError;
 
-/// The size of the entries in one read. The last entry may exceed it.
-const CHUNK_BYTES: u32 = 1 << 20;
+/// The size of a collection that one read returns. Its last entry may exceed it.
+const WHOLE_BYTES_MAX: u32 = 2 << 20;
+
+/// The pages in one read, and their expected size. A turn ends if no read arrives for 100 ms, so
+/// the reads are short, and several are in flight.
+const READ_PAGES_MAX: u64 = 256;
+const READ_BYTES: u64 = 512 << 10;
+const READS_IN_FLIGHT_MAX: usize = 4;
 
 pub enum Downloaded {
     Collection(Box<LocalCollection>, Revision),
+    String(Value, Revision),
     Absent,
-    String,
     /// The collection changed between two reads.
     Changed,
 }
 
+/// Reads a key without delaying its writers.
 pub async fn download(session: &Session, key: &Key) -> Result<Downloaded, CommandError> {
-    let failed = |cause: &dyn std::fmt::Display| CommandError {
-        exit: Exit::Refused,
-        message: format!("{} {cause}", text::in_quotes(key)),
-    };
-    let mut collection = Box::new(LocalCollection::new(usize::MAX));
-    let (mut from, mut first_revision) = (RawCursor::default(), None);
-    loop {
-        let read = Operation::Raw(RawOperation::Read { from, bytes_max: CHUNK_BYTES });
-        let steps = vec![Step::collection(key.clone(), &read)];
-        let outcome = session.execute_batch(Batch { conditions: Vec::new(), steps }).await?;
-        let BatchOutcome::Committed { results, .. } = outcome else {
-            return Err(unexpected_reply().into());
-        };
-        let (revision, reply) = match &results[..] {
-            [StepResult::Collection(reply, Some(revision))] => (*revision, reply.decode()),
-            [StepResult::Collection(_, None)] => return Ok(Downloaded::Absent),
-            [StepResult::WrongKind(_)] => return Ok(Downloaded::String),
-            [StepResult::Corrupt] => return Err(failed(&LocalCollectionError::Invalid)),
-            _ => return Err(unexpected_reply().into()),
-        };
-        if *first_revision.get_or_insert(revision) != revision {
-            return Ok(Downloaded::Changed);
-        }
-        let Some(OperationReply::Raw(RawReply::Chunk { chunk, next })) = reply else {
-            return Err(unexpected_reply().into());
-        };
-        match collection.execute(&Operation::Raw(RawOperation::Append(chunk))) {
-            Ok(OperationReply::Raw(RawReply::Appended)) => {}
-            Ok(_) => return Err(unexpected_reply().into()),
-            Err(error) => return Err(failed(&error)),
-        }
-        let Some(next) = next else { return Ok(Downloaded::Collection(collection, revision)) };
-        from = next;
+    match read_whole(session, key).await? {
+        Some(downloaded) => Ok(downloaded),
+        None => read_by_pages(session, key).await,
     }
+}
+
+/// Reads a key while its writers wait. They wait for at most 3 s, so it can still change.
+pub async fn download_in_turn(session: &Session, key: &Key) -> Result<Downloaded, CommandError> {
+    // The turn also starts if the reply is that the key is not a string.
+    if let Err(error) = session.execute(Command::GetForUpdate { key: key.clone() }).await
+        && error.kind() != ErrorKind::WrongType
+    {
+        return Err(error.into());
+    }
+    let downloaded = read_by_pages(session, key).await;
+    // A condition on the key ends the turn. If this fails, the turn times out.
+    let _ = read(session, key, Some(Only::Always), Vec::new()).await;
+    downloaded
+}
+
+/// Returns `None` for a string, and for a collection that needs several reads.
+async fn read_whole(session: &Session, key: &Key) -> Result<Option<Downloaded>, CommandError> {
+    let whole = RawOperation::Read { from: RawCursor::default(), bytes_max: WHOLE_BYTES_MAX };
+    let action = StepAction::Collection(Operation::Raw(whole).encode());
+    let results = match read(session, key, None, vec![action]).await {
+        Err(error) if error.kind() == ErrorKind::ValueTooLarge => return Ok(None),
+        results => results?,
+    };
+    let (reply, revision) = match results.as_deref() {
+        Some([StepResult::Collection(reply, Some(revision))]) => (reply.decode(), *revision),
+        Some([StepResult::Collection(_, None)]) => return Ok(Some(Downloaded::Absent)),
+        Some([StepResult::WrongKind(_)]) => return Ok(None),
+        Some([StepResult::Corrupt]) => return Err(failed(key, &LocalCollectionError::Invalid)),
+        _ => return Err(unexpected_reply().into()),
+    };
+    let Some(OperationReply::Raw(RawReply::Chunk { chunk, next })) = reply else {
+        return Err(unexpected_reply().into());
+    };
+    if next.is_some() {
+        return Ok(None);
+    }
+    let mut collection = Box::new(LocalCollection::new(usize::MAX));
+    match collection.execute(&Operation::Raw(RawOperation::Append(chunk))) {
+        Ok(OperationReply::Raw(RawReply::Appended)) => {
+            Ok(Some(Downloaded::Collection(collection, revision)))
+        }
+        Ok(_) => Err(unexpected_reply().into()),
+        Err(error) => Err(failed(key, &error)),
+    }
+}
+
+async fn read_by_pages(session: &Session, key: &Key) -> Result<Downloaded, CommandError> {
+    // A batch with a condition and a read of pages prolongs a turn.
+    let actions = vec![StepAction::Fetch, StepAction::Pages(Vec::new())];
+    let results = read(session, key, Some(Only::Always), actions).await?;
+    let (value, kind, revision) = match results.as_deref() {
+        Some([StepResult::Found(value, KeyMetadata { kind, revision: Some(at), .. }), _]) => {
+            (value.clone(), *kind, *at)
+        }
+        Some([StepResult::Absent, _]) => return Ok(Downloaded::Absent),
+        _ => return Err(unexpected_reply().into()),
+    };
+    if !kind.is_collection() {
+        return Ok(Downloaded::String(value, revision));
+    }
+    let summary = CollectionSummary::of(&value);
+    let summary = summary.ok_or_else(|| failed(key, &LocalCollectionError::Invalid))?;
+    let Some(pages) = read_pages(session, key, revision, &summary).await? else {
+        return Ok(Downloaded::Changed);
+    };
+    Ok(Downloaded::Collection(Box::new(LocalCollection::of(kind, value, pages)), revision))
+}
+
+/// Reads all pages below a header. Returns `None` if the key no longer has `revision`.
+async fn read_pages(
+    session: &Session,
+    key: &Key,
+    revision: Revision,
+    summary: &CollectionSummary,
+) -> Result<Option<PageSpool>, CommandError> {
+    // A large element has its own page.
+    let element_bytes = (summary.bytes / summary.len.max(1)).max(1);
+    let count = (READ_BYTES / element_bytes).clamp(1, READ_PAGES_MAX) as usize;
+    let mut wanted: Vec<Vec<Subtree>> =
+        summary.subtrees.chunks(count).map(<[Subtree]>::to_vec).collect();
+    let (mut spool, mut in_flight) = (PageSpool::default(), VecDeque::new());
+    loop {
+        while in_flight.len() < READS_IN_FLIGHT_MAX
+            && let Some(subtrees) = wanted.pop()
+        {
+            let action = StepAction::Pages(subtrees.iter().map(|it| it.page).collect());
+            let results = read(session, key, Some(Only::Revision(revision)), vec![action]);
+            in_flight.push_back((subtrees, results));
+        }
+        let Some((subtrees, results)) = in_flight.pop_front() else { return Ok(Some(spool)) };
+        let pages = match results.await.map(|it| it.map(|mut results| results.pop())) {
+            Ok(Some(Some(StepResult::Pages(pages)))) if pages.len() == subtrees.len() => pages,
+            Ok(Some(_)) => return Err(unexpected_reply().into()),
+            Ok(None) => return Ok(None),
+            Err(error) if error.kind() == ErrorKind::ValueTooLarge && subtrees.len() > 1 => {
+                wanted.extend(subtrees.chunks(subtrees.len().div_ceil(4)).map(<[Subtree]>::to_vec));
+                continue;
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let mut children = Vec::new();
+        for (subtree, page) in subtrees.iter().zip(pages) {
+            if subtree.height > 0 {
+                // Decreasing heights bound the traversal of an invalid tree.
+                let below = Subtree::below(&page).into_iter();
+                children.extend(below.filter(|it| it.height < subtree.height));
+            }
+            let stored = spool.set(summary.id.unwrap_or_default(), subtree.page, Some(page));
+            stored.map_err(|error| failed(key, &LocalCollectionError::Io(error)))?;
+        }
+        wanted.extend(children.chunks(count).map(<[Subtree]>::to_vec));
+    }
+}
+
+/// Sends a read-only batch on one key immediately. Its result is `None` if `only` does not hold.
+fn read(
+    session: &Session,
+    key: &Key,
+    only: Option<Only>,
+    actions: Vec<StepAction>,
+) -> impl Future<Output = Result<Option<Vec<StepResult>>, Error>> + use<> {
+    let conditions = only.into_iter().map(|only| Condition::new(key.clone(), only)).collect();
+    let steps = actions.into_iter().map(|action| Step { key: key.clone(), action }).collect();
+    let outcome = session.execute_batch(Batch { conditions, steps });
+    async move {
+        outcome.await.map(|outcome| match outcome {
+            BatchOutcome::Committed { results, .. } => Some(results),
+            BatchOutcome::ConditionFailed { .. } => None,
+        })
+    }
+}
+
+fn failed(key: &Key, cause: &LocalCollectionError) -> CommandError {
+    CommandError { exit: Exit::Refused, message: format!("{} {cause}", text::in_quotes(key)) }
 }

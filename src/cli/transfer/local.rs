@@ -65,6 +65,15 @@ impl CollectionDigest {
     }
 }
 
+/// How a collection relates to an original.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum CollectionMatch {
+    Equal,
+    /// It has exactly the first chunks of the original, as an interrupted upload leaves them.
+    Incomplete,
+    Different,
+}
+
 impl CollectionView<'_> {
     /// Executes an operation that changes nothing.
     pub fn read(&self, operation: &Operation) -> Result<OperationReply, LocalCollectionError> {
@@ -91,6 +100,23 @@ impl CollectionView<'_> {
         match self.read(&Operation::Raw(RawOperation::Read { from, bytes_max: CHUNK_BYTES }))? {
             OperationReply::Raw(RawReply::Chunk { chunk, next }) => Ok((chunk, next)),
             _ => Err(LocalCollectionError::Invalid),
+        }
+    }
+
+    /// The boundaries of chunks depend only on the entries, not on their pages.
+    pub fn compare(
+        &self,
+        original: &CollectionView<'_>,
+    ) -> Result<CollectionMatch, LocalCollectionError> {
+        let mut from = RawCursor::default();
+        loop {
+            let ((own, own_next), (other, other_next)) = (self.chunk(from)?, original.chunk(from)?);
+            from = match (own == other, own_next, other_next) {
+                (true, None, None) => return Ok(CollectionMatch::Equal),
+                (true, None, Some(_)) => return Ok(CollectionMatch::Incomplete),
+                (true, Some(next), _) if own_next == other_next => next,
+                _ => return Ok(CollectionMatch::Different),
+            };
         }
     }
 
@@ -132,6 +158,11 @@ impl LocalCollection {
         LocalCollection { header: None, pages: PageSpool::default(), limits }
     }
 
+    /// A copy of a stored collection.
+    pub fn of(kind: ValueKind, header: Bytes, pages: PageSpool) -> LocalCollection {
+        LocalCollection { header: Some((kind, header)), pages, limits: CollectionLimits::UNLIMITED }
+    }
+
     /// Pages that the operation detaches stay in the spool.
     pub fn execute(
         &mut self,
@@ -169,4 +200,41 @@ fn run(
         Stop::ElementTooLarge => LocalCollectionError::ElementTooLarge,
         _ => LocalCollectionError::Invalid,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: the remains of an upload are recognized, and no other collection is taken for them.
+    //! Method: compare the prefixes of a list of three chunks with that list.
+
+    use tandem_protocol::collections::list::{ListEnd, ListOperation};
+
+    use super::*;
+
+    fn list(length: usize) -> LocalCollection {
+        let elements = (0..length).map(|it| Bytes::from(format!("{it:01000}"))).collect();
+        let mut list = LocalCollection::new(usize::MAX);
+        let push = Operation::List(ListOperation::push(ListEnd::Right, elements));
+        list.execute(&push).expect("it is valid");
+        list
+    }
+
+    #[test]
+    fn only_whole_chunks_are_an_incomplete_upload() {
+        let original = list(600);
+        let original = original.view().expect("it has elements");
+        let chunk = original.chunk(RawCursor::default()).expect("it is valid").0.entries.len();
+        for (length, expected) in [
+            (1, CollectionMatch::Different),
+            (chunk, CollectionMatch::Incomplete),
+            (chunk + 1, CollectionMatch::Different),
+            (2 * chunk, CollectionMatch::Incomplete),
+            (600, CollectionMatch::Equal),
+            (601, CollectionMatch::Different),
+        ] {
+            let found = list(length);
+            let compared = found.view().expect("it has elements").compare(&original);
+            assert_eq!(compared.expect("both are valid"), expected, "{length}");
+        }
+    }
 }

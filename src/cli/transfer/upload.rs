@@ -1,18 +1,19 @@
 //! Writes a whole collection to a key, which replaces its value.
 //!
 //! ```text
-//!   if CONDITION: delete, append -> if unchanged: append -> ... -> if unchanged: append, set TTL
+//!   check -> if CONDITION: delete, append, set TTL -> if unchanged: append -> ...
 //! ```
 //!
 //! Most collections need one write, which is atomic. A larger one is visible while it is
-//! incomplete. Invariant: an incomplete collection has no TTL, so a restore with `--over` replaces
-//! it. An upload that fails deletes its incomplete collection, or says that it may remain.
+//! incomplete, and already has its TTL. An upload that fails deletes its incomplete collection, or
+//! says that it may remain.
 
 use tandem_client::{BatchOutcome, Session};
+use tandem_os::clock;
 use tandem_protocol::collections::raw::{RawChunk, RawCursor, RawOperation, RawReply};
 use tandem_protocol::collections::{Operation, OperationReply};
 use tandem_protocol::message::{
-    Action, Batch, Condition, Only, Step, StepResult, Ttl, Update, When,
+    Action, Batch, Command, Condition, Only, Reply, Step, StepResult, Ttl, Update, When,
 };
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision, Value};
@@ -21,11 +22,17 @@ use tandem_server::Exit;
 use super::local::CollectionView;
 use crate::failure::CommandError;
 
+/// How much earlier than this machine a primary may see a TTL end.
+const CLOCK_TOLERANCE_MS: u64 = 1_000;
+
+const MAY_BE_INCOMPLETE: &str = "may be incomplete";
+
 pub struct CollectionUpload<'a> {
     pub session: &'a Session,
     pub key: &'a Key,
     pub collection: &'a CollectionView<'a>,
-    pub ttl_ms: Option<u64>,
+    /// Returns the TTL. It is called when the first write is sent.
+    pub ttl_ms: &'a dyn Fn() -> Option<u64>,
     /// Called with the size of each write before it is sent. It may wait, or end the upload.
     pub before_write: &'a dyn Fn(usize) -> Result<(), CommandError>,
 }
@@ -34,73 +41,111 @@ impl CollectionUpload<'_> {
     /// Returns false, and writes nothing, if `only` does not hold.
     pub async fn run(&self, only: Only) -> Result<bool, CommandError> {
         let (chunk, next) = self.chunk(RawCursor::default())?;
-        let delete = (only != Only::Absent).then(|| self.update(Action::Delete));
-        let Some(mut revision) = self.write(only, delete, chunk, next.is_none()).await? else {
-            return Ok(false);
+        if next.is_some() {
+            self.check_elements().await?;
+        }
+        let delete = (only != Only::Absent).then(|| self.update(Action::Delete, Value::new()));
+        let append = self.append_step(chunk)?;
+        let (ttl_ms, sent_at) = ((self.ttl_ms)(), clock::now());
+        let expire = ttl_ms.map(|it| Action::Expire(Ttl::Milliseconds(it.max(1)), When::Always));
+        let expire = expire.map(|action| self.update(action, Value::new()));
+        let steps = delete.into_iter().chain([append]).chain(expire).collect();
+        let mut revision = match self.write(only, steps).await {
+            Ok(Some(revision)) => revision,
+            Ok(None) => return Ok(false),
+            Err(failure) if next.is_some() && failure.exit == Exit::Unknown => {
+                return Err(self.with_state(failure, MAY_BE_INCOMPLETE));
+            }
+            Err(failure) => return Err(failure),
         };
-        let Err(CommandError { exit, message }) = self.append(next, &mut revision).await else {
-            return Ok(true);
+        let failure = match self.append(next, &mut revision).await {
+            Ok(true) => return Ok(true),
+            Ok(false) => {
+                let age_ms = clock::now().since(sent_at).as_millis() + CLOCK_TOLERANCE_MS;
+                if ttl_ms.is_some_and(|it| it <= age_ms) && self.is_absent().await {
+                    // The key has expired, as the complete collection would have.
+                    return Ok(true);
+                }
+                self.refused("another client changed it")
+            }
+            Err(failure) => failure,
         };
-        let delete = self.batch(Only::Revision(revision), vec![self.update(Action::Delete)]);
+        // The condition preserves the acknowledged writes of other clients.
+        let delete = vec![self.update(Action::Delete, Value::new())];
+        let delete = self.batch(Only::Revision(revision), delete);
         let state = match self.session.execute_batch(delete).await {
             Ok(BatchOutcome::Committed { .. }) => "was incomplete, and has been deleted",
-            Ok(BatchOutcome::ConditionFailed { .. }) | Err(_) => "may be incomplete",
+            Ok(BatchOutcome::ConditionFailed { .. }) | Err(_) => MAY_BE_INCOMPLETE,
         };
-        Err(CommandError { exit, message: format!("{message}; {} {state}", self.name()) })
+        Err(self.with_state(failure, state))
+    }
+
+    /// Checks that all elements are readable, and that the servers accept the longest one. Their
+    /// limit may be lower than this client's, so it sends a write that cannot succeed: no key has
+    /// revision 0.0.
+    async fn check_elements(&self) -> Result<(), CommandError> {
+        let digest = self.collection.digest().map_err(|it| self.refused(&format!("it {it}")))?;
+        let put = self.update(Action::Put(Ttl::Endless), vec![0; digest.value_bytes()].into());
+        let probe = self.batch(Only::Revision(Revision::default()), vec![put]);
+        let Err(error) = self.session.execute_batch(probe).await else { return Ok(()) };
+        let CommandError { exit, message } = error.into();
+        let exit = if exit == Exit::Unknown { Exit::Unavailable } else { exit };
+        Err(CommandError { exit, message: format!("{message}; the key is unchanged") })
     }
 
     /// Writes the chunks from `cursor` on. `revision` is that of the last acknowledged write.
+    /// Returns false if the key no longer has that revision.
     async fn append(
         &self,
         mut cursor: Option<RawCursor>,
         revision: &mut Revision,
-    ) -> Result<(), CommandError> {
+    ) -> Result<bool, CommandError> {
         while let Some(from) = cursor {
             let (chunk, next) = self.chunk(from)?;
-            let written = self.write(Only::Revision(*revision), None, chunk, next.is_none());
-            *revision = written.await?.ok_or_else(|| self.refused("another client changed it"))?;
-            cursor = next;
+            let steps = vec![self.append_step(chunk)?];
+            let Some(written) = self.write(Only::Revision(*revision), steps).await? else {
+                return Ok(false);
+            };
+            (*revision, cursor) = (written, next);
         }
-        Ok(())
+        Ok(true)
     }
 
-    /// Returns the new revision of the key, or `None` if `only` does not hold.
-    async fn write(
-        &self,
-        only: Only,
-        delete: Option<Step>,
-        chunk: RawChunk,
-        is_last: bool,
-    ) -> Result<Option<Revision>, CommandError> {
+    /// Waits until `chunk` may be sent.
+    fn append_step(&self, chunk: RawChunk) -> Result<Step, CommandError> {
         (self.before_write)(chunk.entries.iter().map(|it| it.1.bytes() as usize).sum())?;
-        let index = usize::from(delete.is_some());
-        let append =
-            Step::collection(self.key.clone(), &Operation::Raw(RawOperation::Append(chunk)));
-        let ttl = self.ttl_ms.filter(|_| is_last).map(|it| Ttl::Milliseconds(it.max(1)));
-        let expire = ttl.map(|ttl| self.update(Action::Expire(ttl, When::Always)));
-        let steps = delete.into_iter().chain([append]).chain(expire).collect();
-        let outcome = self.session.execute_batch(self.batch(only, steps)).await?;
+        Ok(Step::collection(self.key.clone(), &Operation::Raw(RawOperation::Append(chunk))))
+    }
+
+    /// Applies all steps or none. Returns the new revision of the key, or `None` if `only` does not
+    /// hold.
+    async fn write(&self, only: Only, steps: Vec<Step>) -> Result<Option<Revision>, CommandError> {
+        let mut batch = self.batch(only, steps);
+        batch.conditions.push(Condition::steps_succeed(self.key.clone()));
+        let outcome = self.session.execute_batch(batch).await?;
         let BatchOutcome::Committed { results, position } = outcome else { return Ok(None) };
-        match (results.get(index..), position) {
-            (Some([StepResult::Collection(reply, _), expired @ ..]), Some(position))
-                if reply.decode() == Some(OperationReply::Raw(RawReply::Appended))
-                    && expired.iter().all(|it| matches!(it, StepResult::Written(_))) =>
-            {
-                Ok(Some(position.revision()))
-            }
-            (Some([StepResult::TooLong, ..]), _) => {
-                Err(self.refused("an element is longer than the cluster's value_bytes_max"))
-            }
+        let appended = Some(OperationReply::Raw(RawReply::Appended));
+        let is_appended = |it: &StepResult| match it {
+            StepResult::Collection(reply, _) => reply.decode() == appended,
+            _ => false,
+        };
+        match position {
+            Some(position) if results.iter().any(is_appended) => Ok(Some(position.revision())),
             _ => Err(self.refused("the cluster did not accept its elements")),
         }
+    }
+
+    async fn is_absent(&self) -> bool {
+        let stat = self.session.execute(Command::Stat { key: self.key.clone() }).await;
+        matches!(stat, Ok(Reply::Absent { .. }))
     }
 
     fn chunk(&self, from: RawCursor) -> Result<(RawChunk, Option<RawCursor>), CommandError> {
         self.collection.chunk(from).map_err(|error| self.refused(&format!("it {error}")))
     }
 
-    fn update(&self, action: Action) -> Step {
-        Step::update(self.key.clone(), Update { only: Only::Always, action }, Value::new())
+    fn update(&self, action: Action, operand: Value) -> Step {
+        Step::update(self.key.clone(), Update { only: Only::Always, action }, operand)
     }
 
     fn batch(&self, only: Only, steps: Vec<Step>) -> Batch {
@@ -110,6 +155,11 @@ impl CollectionUpload<'_> {
 
     fn name(&self) -> String {
         format!("the {} {}", self.collection.kind, text::in_quotes(self.key))
+    }
+
+    fn with_state(&self, failure: CommandError, state: &str) -> CommandError {
+        let CommandError { exit, message } = failure;
+        CommandError { exit, message: format!("{message}; {} {state}", self.name()) }
     }
 
     fn refused(&self, cause: &str) -> CommandError {

@@ -1,20 +1,24 @@
 //! Collections in backups, archives, imports and exports.
 //!
 //! Goal: collections of every type, with pages, arrive complete in another cluster, also after a
-//! restore that was killed, and nothing is written from a file with unsupported data.
+//! restore that was killed, or while they change. A failed or interrupted command leaves no
+//! incomplete key, and nothing is written from a file with unsupported data.
 //! Method: import a file that Valkey wrote, move the data, and compare the exports of both sides.
 
-use std::fs;
-use std::process::Stdio;
+use std::fs::{self, File};
+use std::process::Command;
 
 use redis_protocol::resp2::types::OwnedFrame;
+use rustix::process::Signal;
 use serde_json::{Value, json};
+use tandem::client::block_on;
 use tandem_local::ClusterSpec;
 
 use super::archive::{archiving_until, small_cluster, stop};
 use super::full_backups::{done, run, text};
+use crate::cluster::harness::background::Background;
 use crate::cluster::harness::sidecar::Sidecar;
-use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/cli/import/rdb/fixtures");
 
@@ -62,7 +66,7 @@ fn collections_are_restored_into_other_key_sets() {
     import_large(&source);
     done(&source, &["admin", "backup", text(&backup)]);
     let backed_up = content(&source);
-    let sidecar = Sidecar::start(&source, &[]);
+    let sidecar = Sidecar::start(&source, &["--timeout", "30s"]);
     let changes = ["LTRIM list 90 150", "HSET hash f1 new", "DEL set", "XADD stream 300-1 a b"];
     let replies = sidecar.connect().pipeline(&changes);
     assert!(!replies.iter().any(|it| matches!(it, OwnedFrame::Error(_))), "{replies:?}");
@@ -70,17 +74,26 @@ fn collections_are_restored_into_other_key_sets() {
 
     let plan = ClusterSpec { servers: 1, replicas: 1, key_sets: 7, ..ClusterSpec::default() };
     let target = TestCluster::start(&plan);
-    until_healthy(&client(&target));
+    let target_client = client(&target);
+    until_healthy(&target_client);
     let restore = ["admin", "restore", text(&backup)];
-    // The rate allows one write every five seconds.
-    let mut slow = target.client("ops");
-    slow.args(restore).args(["--prefix", "large", "--rate", "50KiB"]).stderr(Stdio::null());
-    let mut slow = slow.spawn().expect("the binary runs");
-    wait::until("an incomplete collection", RECOVERY_TIMEOUT, || {
-        let count = done(&target, &["count"]);
-        if count["keys"] == 1 { Ok(()) } else { Err(count.to_string()) }
-    });
-    slow.kill().and_then(|()| slow.wait()).expect("the process was running");
+    let session = target_client.session().with_timeout(RECOVERY_TIMEOUT);
+    let large = || block_on(session.describe("large")).expect("the cluster serves");
+    for signal in [Signal::TERM, Signal::KILL] {
+        // The rate allows one write every four minutes.
+        let mut slow = target.client("ops");
+        slow.args(restore).args(["--timeout", "20s", "--prefix", "large", "--rate", "1KiB"]);
+        let mut slow = Background::start(&mut slow);
+        let found = wait::until("an incomplete collection", RECOVERY_TIMEOUT, || {
+            large().ok_or_else(|| slow.stderr.text())
+        });
+        assert!(found.length < 300 && found.expires_in.is_some(), "{found:?}");
+        slow.signal(signal);
+        if slow.exit_code().is_some() {
+            slow.stderr.until("\"large\" was incomplete, and has been deleted");
+        }
+        assert_eq!(large().is_some(), signal == Signal::KILL);
+    }
     assert_eq!(run(&target, &restore).0, 5);
     let over = [&restore[..], &["--over"]].concat();
     let counts = done(&target, &over);
@@ -91,6 +104,11 @@ fn collections_are_restored_into_other_key_sets() {
     assert!(content(&target) == backed_up);
     // These two have their TTLs.
     assert_eq!(done(&target, &over)["unchanged"]["keys"], 2);
+
+    let in_database = [&over[..], &["--prefix", "queue"]].concat();
+    let (code, _, errors) = run(&target, &in_database);
+    assert!(code == 1 && errors.contains("use --database 1"), "{code}: {errors}");
+    assert_eq!(done(&target, &[&in_database[..], &["--database", "1"]].concat())["keys"], 1);
 
     done(&target, &["admin", "backup", text(&again)]);
     let digest = |path| done(&target, &["admin", "verify-backup", text(path)])["digest"].clone();
@@ -126,7 +144,7 @@ fn an_rdb_file_is_imported_and_its_export_is_imported_again() {
 
     import_fixture(&cluster);
     import_large(&cluster);
-    let sidecar = Sidecar::start(&cluster, &[]);
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
     let mut redis = sidecar.connect();
     let commands = [
         "LLEN list",
@@ -147,7 +165,9 @@ fn an_rdb_file_is_imported_and_its_export_is_imported_again() {
     assert!(content(&cluster) == before);
 
     let as_text = |options: &[&str]| {
-        cluster.client("ops").arg("export").args(options).output().expect("the binary runs")
+        let mut command = cluster.client("ops");
+        command.args(["--timeout", "20s", "export"]).args(options);
+        command.output().expect("the binary runs")
     };
     let refused = as_text(&["h"]);
     assert!(
@@ -155,5 +175,91 @@ fn an_rdb_file_is_imported_and_its_export_is_imported_again() {
             && String::from_utf8_lossy(&refused.stderr).contains("\"hash\"")
     );
     assert_eq!(String::from_utf8_lossy(&as_text(&["--strings-only"]).stdout).lines().count(), 1);
-    assert_eq!(done(&cluster, &["import", &unsupported, "--skip-unsupported"])["done"], 3);
+    let counts = done(&cluster, &["import", &unsupported, "--skip-unsupported"]);
+    assert_eq!(counts, json!({ "done": 3, "not_done": 0, "unknown": 0, "skipped": 5 }));
+}
+
+#[test]
+fn a_failed_or_interrupted_import_leaves_no_incomplete_key() {
+    const LIMIT: &str = "value_bytes_max = 2000";
+    const LENGTH: usize = 3_000;
+    let mut plan = ClusterSpec { servers: 1, replicas: 1, key_sets: 1, ..ClusterSpec::default() };
+    plan.settings.extend(["[limits]", LIMIT].map(str::to_owned));
+    let cluster = TestCluster::start(&plan);
+    let client = client(&cluster);
+    until_healthy(&client);
+    let session = client.session().with_timeout(RECOVERY_TIMEOUT);
+    // The importing client has a higher limit than the server.
+    let own = fs::read_to_string(cluster.config().path()).expect("it is readable");
+    let config = cluster.config().path().with_file_name("generous.toml");
+    fs::write(&config, own.replace(LIMIT, "value_bytes_max = 1048576")).expect("it is writable");
+    let import = |length: usize, last_bytes: usize| {
+        let mut elements = vec!["x".repeat(1_000); length - 1];
+        elements.push("x".repeat(last_bytes));
+        let line = json!({ "key": "list", "type": "list", "elements": elements, "ttl": 3_600 });
+        let path = cluster.directory().join("list.jsonl");
+        fs::write(&path, line.to_string()).expect("the directory is writable");
+        let mut command = Command::new(BINARY);
+        command.args(["--config", text(&config), "--as", "ops", "--timeout", "30s"]);
+        Background::start(command.args(["import", text(&path)]))
+    };
+
+    block_on(session.put("list", "old")).expect("the cluster serves");
+    // The long element is in the only write, and in the second write.
+    for length in [1, 300] {
+        let mut refused = import(length, 3_000);
+        assert_eq!(refused.exit_code(), Some(5), "{}", refused.stderr.text());
+        refused.stderr.until("too large");
+        let found = block_on(session.get("list")).expect("it is still a string").item;
+        assert_eq!(found.map(|it| it.value), Some("old".into()));
+    }
+
+    block_on(session.delete("list")).expect("the cluster serves");
+    let list = || block_on(session.describe("list")).expect("the cluster serves");
+    let mut interrupted = import(LENGTH, 1);
+    let first = wait::until("the first write", 2 * RECOVERY_TIMEOUT, || {
+        list().ok_or_else(|| interrupted.stderr.text())
+    });
+    assert!(first.expires_in.is_some(), "{first:?}");
+    interrupted.signal(Signal::TERM);
+    let code = interrupted.exit_code();
+    // The signal may have arrived after the last write.
+    if let Some(found) = list() {
+        assert_eq!(found.length, LENGTH as u64);
+    } else {
+        assert_eq!(code, Some(143));
+        interrupted.stderr.until("\"list\" was incomplete, and has been deleted");
+    }
+}
+
+#[test]
+fn a_busy_queue_is_exported_as_of_one_moment() {
+    // One read returns 8,192 elements.
+    const LENGTH: usize = 9_000;
+    let cluster = small_cluster();
+    let client = client(&cluster);
+    let queue = client.session().with_timeout(RECOVERY_TIMEOUT).list("queue");
+    block_on(queue.push_back((0..LENGTH).map(|it| it.to_string()))).expect("the cluster serves");
+    let path = cluster.directory().join("export.jsonl");
+    let mut command = cluster.client("ops");
+    command.args(["-o", "json", "--timeout", "120s", "export"]);
+    command.stdout(File::create(&path).expect("the directory is writable"));
+    let mut export = command.spawn().expect("the binary runs");
+    let mut next = LENGTH;
+    while export.try_wait().expect("it is a child").is_none() {
+        block_on(queue.push_back([next.to_string()])).expect("the cluster serves");
+        block_on(queue.pop_front()).expect("the cluster serves");
+        next += 1;
+    }
+    assert!(export.wait().expect("it has exited").success());
+
+    let mut jobs: Vec<usize> = Vec::new();
+    for line in fs::read_to_string(&path).expect("it is text").lines() {
+        let line: Value = serde_json::from_str(line).expect("a line is JSON");
+        for job in line["elements"].as_array().expect("a list has elements") {
+            jobs.push(job.as_str().and_then(|it| it.parse().ok()).expect("a job is a number"));
+        }
+    }
+    assert!((LENGTH..=LENGTH + 1).contains(&jobs.len()), "{} jobs", jobs.len());
+    assert!(jobs.is_sorted_by(|one, next| one + 1 == *next));
 }

@@ -15,7 +15,7 @@ use tandem::client::{
 use tandem_local::{CLIENT, ClusterSpec};
 use tandem_protocol::message::FEATURE_COMMANDS;
 
-use crate::cluster::harness::{TestCluster, client, until_healthy};
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy};
 
 fn start() -> (TestCluster, Client) {
     let spec =
@@ -95,9 +95,10 @@ async fn use_streams(session: &Session) -> anyhow::Result<()> {
 #[test]
 fn the_library_and_the_command_line_use_every_type() {
     let (cluster, client) = start();
-    run(use_lists_and_sets(&client.session()));
-    run(use_hashes_and_sorted_sets(&client.session()));
-    run(use_streams(&client.session()));
+    let session = client.session().with_timeout(RECOVERY_TIMEOUT);
+    run(use_lists_and_sets(&session));
+    run(use_hashes_and_sorted_sets(&session));
+    run(use_streams(&session));
     for (line, code, expected) in [
         ("lists push list -1 z", 0, "3\n"),
         ("lists get list -2 -1", 0, "-1\nz\n"),
@@ -112,7 +113,9 @@ fn the_library_and_the_command_line_use_every_type() {
         ("watch hash --state --limit 1", 0, "present\thash\t\t(hash)\n"),
         ("count", 0, "5\n"),
     ] {
-        let output = cluster.client(CLIENT).args(line.split(' ')).output().expect("it starts");
+        let mut command = cluster.client(CLIENT);
+        command.args(["--timeout", "30s"]).args(line.split(' '));
+        let output = command.output().expect("it starts");
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         assert!(output.status.code() == Some(code) && text.contains(expected), "{line}: {text}");
     }
@@ -123,7 +126,8 @@ fn a_reader_of_strings_never_gets_a_header() {
     let (cluster, client) = start();
     let builder = Client::builder(cluster.config(), CLIENT).expect("the client is listed");
     let old_client = builder.without_features(FEATURE_COMMANDS).connect().expect("it is valid");
-    let (session, old) = (client.session(), old_client.session());
+    let [session, old] =
+        [&client, &old_client].map(|it| it.session().with_timeout(RECOVERY_TIMEOUT));
     run(async {
         let [mut watch, mut old_watch] = [&session, &old].map(|it| it.watch("", WatchFrom::Now));
         watch.ready().await?;

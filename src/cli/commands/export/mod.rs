@@ -5,13 +5,15 @@ mod offline;
 
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
-use tandem_client::{ErrorKind, ScanOptions, Session, block_on};
+use tandem_client::{ScanOptions, Session, block_on};
+use tandem_os::clock;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, ServerId};
-use tandem_server::Exit;
+use tandem_server::{Exit, print_stderr};
 
 use self::collections::CollectionFilter;
 use self::offline::OfflineExportTask;
@@ -20,13 +22,10 @@ use crate::command::{
 };
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::output::{self, OutputFormat};
+use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::{GlobalOptions, ProcessRole};
 use crate::parser::options::KeyPrefixArgs;
-use crate::transfer::download::{Downloaded, download};
-
-/// How often a collection is read that changes while it is read.
-const ATTEMPTS_MAX: u32 = 10;
+use crate::transfer::download::{Downloaded, download, download_in_turn};
 
 const OFFLINE: &str = "Offline export options (with --role server)";
 
@@ -126,6 +125,7 @@ impl ExportTask {
         let mut scan = session.scan(self.prefix.clone(), ScanOptions::default());
         let mut filter = CollectionFilter::new(context.format, self.strings_only);
         let mut out = io::BufWriter::new(io::stdout().lock());
+        let mut missing = 0_u64;
         while let Some(record) = block_on(scan.next_key())? {
             if !record.kind.is_collection() {
                 output::record(
@@ -135,53 +135,54 @@ impl ExportTask {
                     Some(&record.value),
                     record.revision,
                 )?;
-            } else if filter.admits(&record.key, record.kind)? {
-                print_collection(&mut out, &session, &record.key)?;
+            } else if filter.admits(&record.key, record.kind)?
+                && !print_collection(&mut out, &session, &record.key, context.timeout)?
+            {
+                missing += 1;
+                let key = text::in_quotes(&record.key);
+                print_stderr(format_args!("tandem: omitted {key}: it changed during every read"));
             }
             progress.inc(1);
         }
         out.flush()?;
         filter.report();
+        if missing > 0 {
+            let message = format!(
+                "the export lacks {}; stop the writers, or use `tandem admin backup`",
+                counted(missing, "collection")
+            );
+            return Err(CommandError { exit: Exit::Unavailable, message });
+        }
         Ok(Exit::Success)
     }
 }
 
-/// Prints the current value of a key that was a collection when it was scanned.
+/// Prints the current value of a key that was a collection when it was scanned. Returns false if
+/// the key has changed during every read within `timeout`.
 fn print_collection(
     out: &mut impl Write,
     session: &Session,
     key: &Key,
-) -> Result<(), CommandError> {
-    for _ in 0..ATTEMPTS_MAX {
-        match block_on(download(session, key))? {
-            Downloaded::Collection(collection, revision) => {
-                let fields = output::record_object(key, None, revision);
-                return collection
-                    .view()
-                    .map_or(Ok(()), |it| collections::print(out, key, fields, &it));
-            }
-            Downloaded::Absent => return Ok(()),
-            Downloaded::String => match block_on(session.get(key.clone())).map(|it| it.item) {
-                Ok(None) => return Ok(()),
-                Ok(Some(item)) => {
-                    return Ok(output::record(
-                        out,
-                        OutputFormat::Json,
-                        key,
-                        Some(&item.value),
-                        item.revision,
-                    )?);
-                }
-                Err(error) if error.kind() == ErrorKind::WrongType => {}
-                Err(error) => return Err(error.into()),
-            },
-            Downloaded::Changed => {}
-        }
+    timeout: Duration,
+) -> Result<bool, CommandError> {
+    let mut downloaded = block_on(download(session, key))?;
+    let started = clock::now();
+    while matches!(downloaded, Downloaded::Changed)
+        && Duration::from(clock::now().since(started)) < timeout
+    {
+        downloaded = block_on(download_in_turn(session, key))?;
     }
-    let message = format!(
-        "the export is incomplete: {} changed during each of {ATTEMPTS_MAX} attempts to read it; \
-         stop its writers, or use `tandem admin backup`",
-        text::in_quotes(key)
-    );
-    Err(CommandError { exit: Exit::Unavailable, message })
+    match downloaded {
+        Downloaded::Collection(collection, revision) => {
+            if let Some(view) = collection.view() {
+                collections::print(out, key, output::record_object(key, None, revision), &view)?;
+            }
+        }
+        Downloaded::String(value, revision) => {
+            output::record(out, OutputFormat::Json, key, Some(&value), revision)?;
+        }
+        Downloaded::Absent => {}
+        Downloaded::Changed => return Ok(false),
+    }
+    Ok(true)
 }

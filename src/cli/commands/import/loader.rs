@@ -11,10 +11,12 @@ use tandem_client::{Operation, Session, block_on};
 use tandem_os::clock;
 use tandem_protocol::message::Only;
 use tandem_protocol::time::Time;
+use tandem_server::process::inherited::SignalCatchGuard;
 use tandem_server::{Exit, finish_logs, print_stderr};
 
 use crate::failure::CommandError;
 use crate::import::item::{ImportCollection, ImportRecord};
+use crate::transfer::local::CollectionView;
 use crate::transfer::upload::CollectionUpload;
 
 /// The maximum total size of the values in flight.
@@ -31,6 +33,8 @@ pub(super) struct ImportCounts {
     pub done: u64,
     pub not_done: u64,
     pub unknown: u64,
+    /// Omitted on request.
+    pub skipped: u64,
     /// The most severe exit code among the failures.
     pub exit: Option<Exit>,
     /// The time of the last successful write, or of the start.
@@ -39,7 +43,14 @@ pub(super) struct ImportCounts {
 
 impl ImportCounts {
     pub fn new() -> ImportCounts {
-        ImportCounts { done: 0, not_done: 0, unknown: 0, exit: None, last_success: clock::now() }
+        ImportCounts {
+            done: 0,
+            not_done: 0,
+            unknown: 0,
+            skipped: 0,
+            exit: None,
+            last_success: clock::now(),
+        }
     }
 
     fn count(&mut self, progress: &ProgressBar, result: Result<(), CommandError>) {
@@ -84,12 +95,33 @@ pub(super) fn warn(progress: &ProgressBar, message: &str) {
     });
 }
 
+/// When the TTL of an item starts.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum TtlStart {
+    /// The source has an expiry time, so the TTL runs while the write waits.
+    WhenRead,
+    WhenStored,
+}
+
+impl TtlStart {
+    /// Takes the TTL of an item that has just been read. The result computes the TTL to send.
+    fn remaining_ms(self, ttl: Option<Duration>) -> impl Fn() -> Option<u64> + use<> {
+        let read_at = (self == TtlStart::WhenRead).then(clock::now);
+        move || {
+            let waited = read_at.map_or(Duration::ZERO, |it| clock::now().since(it).into());
+            let ttl = ttl?.saturating_sub(waited);
+            Some(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1))
+        }
+    }
+}
+
 /// The writes in flight.
 pub(super) struct ImportWriter<'a> {
     session: Session,
     outstanding_max: usize,
     /// The import stops if no write succeeds for this long.
     stall_timeout: Duration,
+    ttl_start: TtlStart,
     progress: &'a ProgressBar,
     pub tally: ImportCounts,
     in_flight: VecDeque<(Bytes, usize, PendingWriteReply)>,
@@ -102,6 +134,7 @@ impl<'a> ImportWriter<'a> {
         session: Session,
         outstanding_max: usize,
         stall_timeout: Duration,
+        ttl_start: TtlStart,
         progress: &'a ProgressBar,
     ) -> ImportWriter<'a> {
         let (in_flight, keys) = (VecDeque::new(), HashSet::new());
@@ -110,6 +143,7 @@ impl<'a> ImportWriter<'a> {
             session,
             outstanding_max,
             stall_timeout,
+            ttl_start,
             progress,
             tally,
             in_flight,
@@ -119,9 +153,9 @@ impl<'a> ImportWriter<'a> {
     }
 
     pub fn put(&mut self, ImportRecord { key, value, ttl }: ImportRecord) {
-        let bytes = value.len();
+        let (bytes, ttl_ms) = (value.len(), self.ttl_start.remaining_ms(ttl));
         self.reserve(&key, bytes);
-        let operation = match ttl.map(milliseconds) {
+        let operation = match ttl_ms() {
             Some(lifetime_ms) => Operation::PutFor { key: key.clone(), value, lifetime_ms },
             None => Operation::Put { key: key.clone(), value },
         };
@@ -130,25 +164,63 @@ impl<'a> ImportWriter<'a> {
         self.in_flight.push_back((key, bytes, Box::pin(reply)));
     }
 
-    pub fn put_collection(&mut self, ImportCollection { key, content, ttl }: ImportCollection) {
-        let Some(view) = content.view() else { return };
-        let (bytes, is_large) = (view.bytes(), view.is_large());
+    /// # Errors
+    /// The import must stop, because of a signal.
+    pub fn put_collection(&mut self, collection: ImportCollection) -> Result<(), CommandError> {
+        let ImportCollection { key, content, ttl } = collection;
+        let ttl_ms = self.ttl_start.remaining_ms(ttl);
+        let Some(view) = content.view() else { return Ok(()) };
+        if view.is_large() {
+            return self.put_large_collection(&key, &view, &ttl_ms);
+        }
+        let bytes = view.bytes();
         self.reserve(&key, bytes);
         let (session, own_key) = (self.session.clone(), key.clone());
         let mut reply: PendingWriteReply = Box::pin(async move {
             let collection = &content.view().expect("the collection is not empty");
-            let (session, key, ttl_ms) = (&session, &own_key, ttl.map(milliseconds));
+            let (session, key, ttl_ms) = (&session, &own_key, &ttl_ms);
             let upload =
                 CollectionUpload { session, key, collection, ttl_ms, before_write: &|_| Ok(()) };
             upload.run(Only::Always).await.map(drop)
         });
-        // The first poll sends the first write.
+        // The first poll sends the write.
         if let Poll::Ready(result) = reply.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             reply = Box::pin(std::future::ready(result));
         }
         self.in_flight.push_back((key, bytes, reply));
-        // The other writes are sent only while it is awaited, and it is incomplete until then.
-        while is_large && self.complete_oldest() {}
+        Ok(())
+    }
+
+    /// Writes a collection that needs several writes. Signals are caught only meanwhile: at any
+    /// other time, no key is incomplete, and the import may be blocked on its input.
+    fn put_large_collection(
+        &mut self,
+        key: &Bytes,
+        collection: &CollectionView<'_>,
+        ttl_ms: &dyn Fn() -> Option<u64>,
+    ) -> Result<(), CommandError> {
+        while self.complete_oldest() {}
+        let interrupts = SignalCatchGuard::catch()
+            .map_err(|error| CommandError::usage(format!("cannot handle signals: {error}")))?;
+        let proceed = || match interrupts.caught() {
+            Some(signal) => Err(CommandError {
+                exit: Exit::Command(signal.exit_code),
+                message: format!("interrupted by {}", signal.name),
+            }),
+            None => Ok(()),
+        };
+        let session = &self.session;
+        let upload =
+            CollectionUpload { session, key, collection, ttl_ms, before_write: &|_| proceed() };
+        let result = block_on(upload.run(Only::Always)).map(drop);
+        // The message may name an incomplete key, so it is printed even after many failures.
+        if let Err(failure) = &result
+            && self.tally.not_done + self.tally.unknown >= REPORTED_MAX
+        {
+            warn(self.progress, &failure.message);
+        }
+        self.tally.count(self.progress, result);
+        proceed()
     }
 
     /// Waits until the window has space. Writes to the same key are serialized, so the last record
@@ -188,19 +260,23 @@ impl<'a> ImportWriter<'a> {
     }
 }
 
-fn milliseconds(ttl: Duration) -> u64 {
-    u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
-    //! Goal: the most severe outcome determines the exit code.
-    //! Method: count several kinds of failure.
+    //! Goal: the most severe outcome determines the exit code, and extreme TTLs stay valid.
+    //! Method: count several kinds of failure, and convert such TTLs.
 
     use tandem_client::Refusal;
     use tandem_client::{Error, NotDone, Unknown};
 
     use super::*;
+
+    #[test]
+    fn extreme_ttls_are_clamped() {
+        for start in [TtlStart::WhenRead, TtlStart::WhenStored] {
+            let ttls = [None, Some(Duration::ZERO), Some(Duration::MAX)];
+            assert_eq!(ttls.map(|it| start.remaining_ms(it)()), [None, Some(1), Some(u64::MAX)]);
+        }
+    }
 
     #[test]
     fn the_most_severe_outcome_determines_the_exit_code() {

@@ -18,7 +18,7 @@ use serde_json::json;
 use tandem_protocol::database::Database;
 use tandem_server::Exit;
 
-use self::loader::{ImportCounts, ImportWriter, warn};
+use self::loader::{ImportCounts, ImportWriter, TtlStart, warn};
 use crate::command::{CliCommand, ClientTask, TaskProfile, TaskWorkload, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
@@ -26,7 +26,7 @@ use crate::import::decoding::PeekedInput;
 use crate::import::detect::{self, ImportReadOptions};
 use crate::import::item::{ImportItem, ImportItems, ImportRecord};
 use crate::import::live::url::RedisUrl;
-use crate::import::live::{self, LiveCopyMethod};
+use crate::import::live::{self, LiveCopyMethod, SourceServer};
 use crate::import::{ImportTextFormat, LINE_OVERHEAD_BYTES, LeasedKeyPolicy, files, signature};
 use crate::output::{self, OutputFormat};
 use crate::parser::globals::GlobalOptions;
@@ -52,7 +52,7 @@ const TICK: Duration = Duration::from_millis(200);
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// File or directory to import, - for standard input, or the URL of a Redis or Valkey
-    /// server: `redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE]`.
+    /// server: `redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE]`, or `rediss://` for TLS.
     path: PathBuf,
     /// Prepend PREFIX to every key.
     #[arg(long, default_value = "")]
@@ -85,6 +85,9 @@ pub struct Args {
     /// snapshot.
     #[arg(long)]
     scan: bool,
+    /// PEM file with the CAs to trust for a `rediss://` URL [default: the system's CAs]
+    #[arg(long, value_name = "FILE")]
+    cacert: Option<PathBuf>,
 }
 
 const EXAMPLES: &str = "\
@@ -120,10 +123,14 @@ impl CliCommand for Args {
             leased,
             skip_unsupported,
             scan,
+            cacert,
         } = self;
         let method = if scan { LiveCopyMethod::Scan } else { LiveCopyMethod::Replication };
-        let server =
-            RedisUrl::parse(&path.to_string_lossy())?.map(|url| SourceServer { url, method });
+        let url = RedisUrl::parse(&path.to_string_lossy())?;
+        if cacert.is_some() && !url.as_ref().is_some_and(|it| it.uses_tls) {
+            return Err("--cacert needs a rediss:// URL".to_owned());
+        }
+        let server = url.map(|url| SourceServer { url, method, ca_file: cacert });
         if scan && server.is_none() {
             return Err("--scan needs the URL of a Redis server".to_owned());
         }
@@ -189,12 +196,6 @@ pub(super) struct ImportTask {
     pub(super) skips_unsupported: bool,
 }
 
-#[derive(Debug)]
-pub(super) struct SourceServer {
-    url: RedisUrl,
-    method: LiveCopyMethod,
-}
-
 /// An input that has been opened.
 enum ImportInput<'a> {
     Items(ImportItems<'a>),
@@ -216,30 +217,30 @@ impl ClientTask for ImportTask {
         let progress = ProgressBar::no_length();
         let input = open(self, context, &progress).map_err(|message| self.failure(&message))?;
         progress.enable_steady_tick(TICK);
-        let (items, prefix) = match input {
-            ImportInput::Items(items) => (items, &self.prefix[..]),
+        let (items, prefix, ttl_start) = match input {
+            ImportInput::Items(items) => (items, &self.prefix[..], TtlStart::WhenStored),
             ImportInput::Rdb(file) => {
-                (rdb::checked_items(self, context, &file, &progress)?, &[][..])
+                (rdb::checked_items(self, context, &file, &progress)?, &[][..], TtlStart::WhenRead)
             }
         };
         let session = context.session();
-        let mut loader = ImportWriter::new(session, self.outstanding, context.timeout, &progress);
-        // A key stays in its database.
-        let prefixed = |key: &[u8]| {
-            let (database, name) = Database::split(key);
-            bytes::Bytes::from([database.prefix(), prefix, name].concat())
-        };
+        let mut loader =
+            ImportWriter::new(session, self.outstanding, context.timeout, ttl_start, &progress);
         let mut stopped = None;
         for item in items {
             match item {
                 Ok(ImportItem::Record(record)) => {
-                    let key = prefixed(&record.key);
+                    let key = prefixed(prefix, &record.key);
                     loader.put(ImportRecord { key, ..record });
                 }
                 Ok(ImportItem::Collection(mut collection)) => {
-                    collection.key = prefixed(&collection.key);
-                    loader.put_collection(*collection);
+                    collection.key = prefixed(prefix, &collection.key);
+                    if let Err(failure) = loader.put_collection(*collection) {
+                        stopped = Some((failure.exit, failure.message));
+                        break;
+                    }
                 }
+                Ok(ImportItem::Skipped) => loader.tally.skipped += 1,
                 Ok(ImportItem::Note(message)) => warn(&progress, &message),
                 Ok(ImportItem::Missing(message)) => loader.tally.miss(&progress, &message),
                 Err(message) => {
@@ -267,20 +268,29 @@ impl ClientTask for ImportTask {
     }
 }
 
+/// A key stays in its database.
+fn prefixed(prefix: &[u8], key: &[u8]) -> Bytes {
+    let (database, name) = Database::split(key);
+    [database.prefix(), prefix, name].concat().into()
+}
+
 fn print_summary(
     context: &CommandContext,
     tally: &ImportCounts,
     stopped: Option<&str>,
 ) -> io::Result<()> {
-    let ImportCounts { done, not_done, unknown, .. } = tally;
+    let ImportCounts { done, not_done, unknown, skipped, .. } = tally;
     let keys = if *done == 1 { "key" } else { "keys" };
     match (context.format, stopped) {
-        (OutputFormat::Json, None) => {
-            output::json(&json!({ "done": done, "not_done": not_done, "unknown": unknown }))
+        (OutputFormat::Json, _) => {
+            let mut result = json!({
+                "done": done, "not_done": not_done, "unknown": unknown, "skipped": skipped,
+            });
+            if let Some(stopped) = stopped {
+                result["stopped"] = stopped.into();
+            }
+            output::json(&result)
         }
-        (OutputFormat::Json, Some(stopped)) => output::json(&json!({
-            "done": done, "not_done": not_done, "unknown": unknown, "stopped": stopped,
-        })),
         (OutputFormat::Table, None) if not_done + unknown == 0 => {
             output::line(format_args!("{done} {keys} stored"))
         }
@@ -314,9 +324,9 @@ fn open<'a>(
     context: &CommandContext,
     progress: &ProgressBar,
 ) -> Result<ImportInput<'a>, String> {
-    if let Some(SourceServer { url, method }) = &import.server {
+    if let Some(server) = &import.server {
         style(progress, "{spinner} {bytes} received, {elapsed}");
-        let file = live::copy(url, *method, context.timeout, progress);
+        let file = live::copy(server, context.timeout, progress);
         return file.map(ImportInput::Rdb).map_err(|error| error.to_string());
     }
     let limits = &context.limits;
@@ -371,5 +381,19 @@ fn style(progress: &ProgressBar, template: &str) {
     // If the template is invalid, the default style is good enough.
     if let Ok(style) = ProgressStyle::with_template(template) {
         progress.set_style(style);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: `--prefix` applies within the database of a key.
+    //! Method: the stored keys of two databases.
+
+    use super::*;
+
+    #[test]
+    fn a_prefixed_key_stays_in_its_database() {
+        assert_eq!(prefixed(b"copy/", b"a"), "copy/a");
+        assert_eq!(prefixed(b"copy/", b"\0tandem{db1}/a"), "\0tandem{db1}/copy/a");
     }
 }

@@ -54,17 +54,21 @@ pub fn checked_items(
         plan::items(progress.wrap_read(file), options.clone())
     };
 
-    let (mut unsupported, mut needs_format_2) = (0_u64, false);
+    let (mut unsupported, mut needs_format_2, mut is_empty) = (0_u64, false, true);
     for item in start_pass("{bar:30} {bytes}/{total_bytes} checked").map_err(unwritten)? {
+        is_empty = false;
         match item.map_err(unwritten)? {
             ImportItem::Record(record) => needs_format_2 |= Database::is_numbered(&record.key),
             ImportItem::Collection(_) => needs_format_2 = true,
-            ImportItem::Note(_) => {}
+            ImportItem::Skipped | ImportItem::Note(_) => {}
             ImportItem::Missing(what) => {
                 unsupported += 1;
                 warn(progress, &format!("cannot import {what}"));
             }
         }
+    }
+    if let Some(database) = options.database.filter(|_| is_empty) {
+        warn(progress, &format!("the server has no keys in database {database}"));
     }
     if unsupported > 0 && !import.skips_unsupported {
         return Err(unwritten(format!(
@@ -81,5 +85,8 @@ pub fn checked_items(
     let items = start_pass(super::BAR).map_err(unwritten)?;
     // Without the option, an item that is missing now, because the file has changed, is a failure.
     let skips = import.skips_unsupported;
-    Ok(Box::new(items.filter(move |it| !(skips && matches!(it, Ok(ImportItem::Missing(_)))))))
+    Ok(Box::new(items.map(move |item| match item {
+        Ok(ImportItem::Missing(_)) if skips => Ok(ImportItem::Skipped),
+        item => item,
+    })))
 }

@@ -31,9 +31,22 @@ pub struct CollectionLineParser {
 }
 
 /// A string may have other fields with these names, which are ignored.
-pub fn is_collection(JsonObject { fields, .. }: &JsonObject) -> bool {
-    fields.contains_key("elements")
-        && !["value", "value_hex"].iter().any(|it| fields.contains_key(*it))
+pub fn is_collection(object: &JsonObject) -> bool {
+    object.fields.contains_key("elements") && !has_value(object)
+}
+
+/// Whether an object without elements is a collection, as `scan -o json` prints it.
+pub fn is_listing(object: &JsonObject) -> bool {
+    kind_of(object).is_some() && !has_value(object)
+}
+
+fn has_value(object: &JsonObject) -> bool {
+    ["value", "value_hex"].iter().any(|it| object.fields.contains_key(*it))
+}
+
+fn kind_of(object: &JsonObject) -> Option<ValueKind> {
+    let name = object.fields.get("type")?.as_str()?;
+    ValueKind::ALL.into_iter().find(|it| it.is_collection() && it.name() == name)
 }
 
 impl CollectionLineParser {
@@ -51,11 +64,8 @@ impl CollectionLineParser {
     pub fn line(&mut self, object: &JsonObject, out: &mut ImportItemQueue) -> Result<(), String> {
         let field = |name: &str| object.fields.get(name).unwrap_or(&Value::Null);
         let (key, ttl) = (plain::field(&object.fields, "key")?, plain::ttl(object, &FIELDS, out)?);
-        let is_named =
-            |it: &ValueKind| it.is_collection() && field("type").as_str() == Some(it.name());
-        let kind = ValueKind::ALL.into_iter().find(is_named);
-        let kind =
-            kind.ok_or("has elements, but its type is not list, hash, set, zset or stream")?;
+        let kind = kind_of(object)
+            .ok_or("has elements, but its type is not list, hash, set, zset or stream")?;
         let part = field("part").as_u64().unwrap_or(0);
         let mut open = match self
             .open

@@ -79,6 +79,10 @@ impl<'a> JsonImportReader<'a> {
                  through `jq -c '.[]'`; for base64, through `jq 'map({key, value, flags: 0})'`"
                     .to_owned(),
             );
+        } else if collections::is_listing(object) {
+            return Err("lists a collection without its elements, as `scan` does: use `export -o \
+                        json`"
+                .to_owned());
         } else {
             let record = plain::record(object, out)?;
             out.push(ImportItem::Record(record));
@@ -102,6 +106,7 @@ impl<'a> JsonImportReader<'a> {
             }
             LeasedKeyPolicy::Skip => {
                 out.note_once("leased", || "keys with a lease or session are skipped".to_owned());
+                out.push(ImportItem::Skipped);
             }
             LeasedKeyPolicy::Refuse => out.push(ImportItem::Missing(format!(
                 "{} is not stored, because the TTL of its lease or session is not in the export: \

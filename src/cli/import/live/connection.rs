@@ -3,8 +3,10 @@
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::ffi::OsStringExt;
+use std::path::Path;
 use std::time::Duration;
 
+use super::tls;
 use super::url::RedisUrl;
 
 /// A server sends empty lines while it prepares a snapshot. This is its default `repl-timeout`.
@@ -18,24 +20,41 @@ const STRING_BYTES_MAX: u64 = 1 << 20;
 /// The variable from which redis-cli also takes a password.
 const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
 
+/// A TCP connection, with or without TLS.
+pub trait SourceStream: Read + Write {}
+
+impl<S: Read + Write> SourceStream for S {}
+
 pub struct SourceConnection {
-    stream: BufReader<TcpStream>,
+    stream: BufReader<Box<dyn SourceStream>>,
 }
 
 impl SourceConnection {
     /// Connects and authenticates.
-    pub fn open(url: &RedisUrl, timeout: Duration) -> io::Result<SourceConnection> {
+    pub fn open(
+        url: &RedisUrl,
+        ca_file: Option<&Path>,
+        timeout: Duration,
+    ) -> io::Result<SourceConnection> {
         let mut stream = Err(io::Error::other("the host has no address"));
-        for address in (url.host.trim_matches(['[', ']']), url.port).to_socket_addrs()? {
+        for address in (url.host_name(), url.port).to_socket_addrs()? {
             stream = stream.or_else(|_| TcpStream::connect_timeout(&address, timeout));
         }
         let stream = stream?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(timeout.max(SILENCE_MAX)))?;
         stream.set_write_timeout(Some(timeout.max(SILENCE_MAX)))?;
+        let stream: Box<dyn SourceStream> = if url.uses_tls {
+            Box::new(tls::connect(stream, url.host_name(), ca_file)?)
+        } else {
+            Box::new(stream)
+        };
         let mut server = SourceConnection { stream: BufReader::with_capacity(64 << 10, stream) };
         let from_variable = || std::env::var_os(PASSWORD_VARIABLE).map(OsStringExt::into_vec);
-        if let Some(password) = url.password.clone().or_else(from_variable) {
+        let password = url.password.clone().or_else(from_variable);
+        // A user with `nopass` must also authenticate, or the commands run as the default user.
+        if password.is_some() || url.user.is_some() {
+            let password = password.unwrap_or_default();
             let arguments = [Some(&b"AUTH"[..]), url.user.as_deref(), Some(&password[..])];
             server.send(&arguments.into_iter().flatten().collect::<Vec<_>>())?;
             server.reply('+')?;
@@ -51,7 +70,7 @@ impl SourceConnection {
         Ok(server)
     }
 
-    pub fn input(&mut self) -> &mut BufReader<TcpStream> {
+    pub fn input(&mut self) -> &mut BufReader<Box<dyn SourceStream>> {
         &mut self.stream
     }
 
@@ -62,7 +81,8 @@ impl SourceConnection {
             request.extend_from_slice(argument);
             request.extend_from_slice(b"\r\n");
         }
-        self.stream.get_mut().write_all(&request)
+        self.stream.get_mut().write_all(&request)?;
+        self.stream.get_mut().flush()
     }
 
     /// The next line that is not empty, without control characters.

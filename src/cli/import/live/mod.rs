@@ -7,10 +7,12 @@ mod connection;
 mod scan;
 #[cfg(test)]
 mod tests;
+mod tls;
 pub mod url;
 
 use std::fs::File;
 use std::io::{self, BufRead, BufWriter, Read, Write};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
@@ -28,14 +30,21 @@ pub enum LiveCopyMethod {
     Scan,
 }
 
+#[derive(Debug)]
+pub struct SourceServer {
+    pub url: RedisUrl,
+    pub method: LiveCopyMethod,
+    /// The CAs to trust instead of the system's.
+    pub ca_file: Option<PathBuf>,
+}
+
 pub fn copy(
-    url: &RedisUrl,
-    method: LiveCopyMethod,
+    SourceServer { url, method, ca_file }: &SourceServer,
     timeout: Duration,
     progress: &ProgressBar,
 ) -> io::Result<File> {
     let file = tempfile::tempfile().map_err(|error| temporary_file_error(&error))?;
-    let mut server = SourceConnection::open(url, timeout)?;
+    let mut server = SourceConnection::open(url, ca_file.as_deref(), timeout)?;
     let mut out = BufWriter::new(progress.wrap_write(&file));
     match method {
         LiveCopyMethod::Replication => replicate(&mut server, &mut out)?,

@@ -130,7 +130,10 @@ fn leased_keys_follow_the_option() {
     const LEASED: &[u8] = br#"{"kvs":[{"key":"YQ==","value":"MQ==","lease":"7"},{"key":"Yg=="}]}"#;
     let with = |leased| ImportReadOptions { leased, ..reading(ImportTextFormat::Detect, None) };
     check(with(LeasedKeyPolicy::Keep), &[(LEASED, &["note: etcd", "a=1", "b="])]);
-    check(with(LeasedKeyPolicy::Skip), &[(LEASED, &["note: etcd", "note: skipped", "b="])]);
+    check(
+        with(LeasedKeyPolicy::Skip),
+        &[(LEASED, &["note: etcd", "note: skipped", "skipped", "b="])],
+    );
     let minute = LeasedKeyPolicy::Expire(Duration::from_secs(60));
     check(with(minute), &[(LEASED, &["note: etcd", "a=1 for 60s", "b="])]);
 }
@@ -152,6 +155,7 @@ fn collections() {
             &["error: lacks part 1 of the set"],
         ),
         (br#"{"key":"a","type":"set","elements":[1],"part":1}"#, &["error: the earlier parts"]),
+        (br#"{"key":"a","revision":"0.1","type":"set"}"#, &["error: use `export -o json`"]),
         (br#"{"key":"a","type":"set","elements":[]}"#, &["error: has an empty set"]),
         (br#"{"key":"a","type":"zset","elements":[["a","nan"]]}"#, &["error: invalid element"]),
         (br#"{"key":"a","type":"string","elements":[1]}"#, &["error: its type is not"]),

@@ -56,6 +56,7 @@ pub(super) fn shown(item: Result<ImportItem, String>) -> String {
             let key = tandem_protocol::text::escaped(&collection.key);
             format!("{key}={}{ttl}", String::from_utf8_lossy(&lines).trim_end())
         }
+        Ok(ImportItem::Skipped) => "skipped".to_owned(),
         Ok(ImportItem::Note(message)) => format!("note: {message}"),
         Ok(ImportItem::Missing(message)) => format!("missing: {message}"),
         Err(message) => format!("error: {message}"),

@@ -6,17 +6,17 @@ use tandem_client::Session;
 use tandem_os::clock;
 use tandem_protocol::message::{Command, LeaseKind, Only, Outcome, Reply};
 use tandem_protocol::row::LeaseId;
+use tandem_protocol::text;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
 
 use super::key::{ATTEMPTS_MAX, RestoreOutcome, SkipReason};
 use super::writer::{POLL, SharedRestoreState};
-use crate::backup::collections;
 use crate::backup::positions::unexpected_reply;
 use crate::failure::CommandError;
 use crate::transfer::download::{Downloaded, download};
-use crate::transfer::local::CollectionView;
+use crate::transfer::local::{CollectionMatch, CollectionView};
 use crate::transfer::upload::CollectionUpload;
 
 /// The error of a write that was not sent, because of another failure or a signal.
@@ -34,6 +34,7 @@ impl CollectionRestore<'_> {
     pub(super) async fn run(&self) -> Result<RestoreOutcome, CommandError> {
         let CollectionRestore { session, shared, key, collection, ttl_ms } = *self;
         let before_write = &|bytes| self.wait_for_rate_limit(bytes);
+        let ttl_ms = &move || ttl_ms;
         let upload = CollectionUpload { session, key, collection, ttl_ms, before_write };
         for attempt in 0..if shared.policy.over { ATTEMPTS_MAX } else { 1 } {
             let inspects = shared.policy.expects_keys || attempt > 0;
@@ -64,7 +65,7 @@ impl CollectionRestore<'_> {
                 Err(RestoreOutcome::Skipped(SkipReason::Locked))
             }
             _ if over_ttl || ttl_ms.is_none() && lease.is_none() => Ok(Only::Revision(revision)),
-            _ if self.ttl_ms.is_some() && self.is_equal().await? => Err(RestoreOutcome::Unchanged),
+            _ if self.ttl_ms.is_some() => self.compare().await?,
             _ => Err(RestoreOutcome::Skipped(SkipReason::HasTtl)),
         })
     }
@@ -78,12 +79,24 @@ impl CollectionRestore<'_> {
         }
     }
 
-    async fn is_equal(&self) -> Result<bool, CommandError> {
-        let Downloaded::Collection(found, _) = download(self.session, self.key).await? else {
-            return Ok(false);
+    /// Like `inspect`, for a key that has a TTL in the cluster and in the backup. The remains of a
+    /// killed restore are replaced: they are too large to be a lock.
+    async fn compare(&self) -> Result<Result<Only, RestoreOutcome>, CommandError> {
+        let skipped = RestoreOutcome::Skipped(SkipReason::HasTtl);
+        let Downloaded::Collection(found, revision) = download(self.session, self.key).await?
+        else {
+            return Ok(Err(skipped));
         };
-        let saved = collections::check(self.key, self.collection)?;
-        Ok(found.view().is_some_and(|it| it.digest().is_ok_and(|it| it == saved)))
+        let compared = found.view().map(|it| it.compare(self.collection)).transpose();
+        let compared = compared.map_err(|error| CommandError {
+            exit: Exit::Refused,
+            message: format!("{} {error}", text::in_quotes(self.key)),
+        })?;
+        Ok(match compared {
+            Some(CollectionMatch::Equal) => Err(RestoreOutcome::Unchanged),
+            Some(CollectionMatch::Incomplete) => Ok(Only::Revision(revision)),
+            Some(CollectionMatch::Different) | None => Err(skipped),
+        })
     }
 
     /// Blocks the thread, whose other keys would have to wait for the same limit.

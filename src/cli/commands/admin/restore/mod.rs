@@ -25,6 +25,7 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 
 use tandem_client::{ErrorKind, ScanOptions, Session, block_on};
+use tandem_protocol::database::Database;
 use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
@@ -67,6 +68,10 @@ pub struct Args {
     /// Restore only keys that start with PREFIX. May be repeated [default: all keys]
     #[arg(long = "prefix", value_name = "PREFIX")]
     prefixes: Vec<OsString>,
+    /// Restore only keys of the Redis database N, from 1 to 15, and apply each --prefix within
+    /// it [default: all databases, or database 0 with --prefix]
+    #[arg(long, value_name = "N", value_parser = database)]
+    database: Option<Database>,
     /// Overwrite existing keys, except keys with a TTL or a lease, which may be held locks.
     /// Without this option, the cluster or each --prefix must be empty.
     #[arg(long)]
@@ -104,11 +109,23 @@ fn rate(text: &str) -> Result<u64, String> {
     bytes.ok_or_else(|| "expected a size such as 500KiB or 100MiB".to_owned())
 }
 
+fn database(text: &str) -> Result<Database, &'static str> {
+    let database = text.parse::<u8>().ok().and_then(Database::new);
+    database.filter(|it| *it != Database::DEFAULT).ok_or("expected a number from 1 to 15")
+}
+
 impl CliCommand for Args {
     fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
-        let Args { directory, prefixes, over, over_ttl, dry_run, at, rate } = self;
+        let Args { directory, prefixes, database, over, over_ttl, dry_run, at, rate } = self;
         let prefixes = prefixes.into_iter().map(|prefix| values::bytes("PREFIX", prefix));
-        let (prefixes, over) = (prefixes.collect::<Result<_, _>>()?, over || over_ttl);
+        let mut prefixes: Vec<Key> = prefixes.collect::<Result<_, _>>()?;
+        if let Some(database) = database {
+            if prefixes.is_empty() {
+                prefixes.push(Key::new());
+            }
+            prefixes = prefixes.iter().map(|prefix| database.key(prefix)).collect();
+        }
+        let over = over || over_ttl;
         Ok(ValidatedTask::client(RestoreTask {
             directory,
             prefixes,

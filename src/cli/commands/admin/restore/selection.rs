@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use tandem_protocol::database::Database;
 use tandem_protocol::row::ValueKind;
 use tandem_protocol::system::PageKey;
 use tandem_protocol::types::{Key, Value};
@@ -41,6 +42,15 @@ pub(super) type SelectedKeyIndex = BTreeMap<Key, LatestKeyVersion>;
 impl RestoreSelection<'_> {
     pub(super) fn contains(&self, key: &Key) -> bool {
         is_selected(self.prefixes, key)
+    }
+
+    /// The prefixes, and those that name no database in every numbered database.
+    pub(super) fn prefixes_in_all_databases(&self) -> Vec<Key> {
+        let mut all = self.prefixes.to_vec();
+        for prefix in self.prefixes.iter().filter(|it| !Database::is_numbered(it)) {
+            all.extend(Database::ALL[1..].iter().map(|database| database.key(prefix)));
+        }
+        all
     }
 
     /// Reads a key set once, without keeping its values.

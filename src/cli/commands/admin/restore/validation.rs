@@ -1,6 +1,7 @@
 //! The checks of a restore before its first write: prefixes that match, sizes that fit, and
 //! collections that are complete.
 
+use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use tandem_client::{Error, ErrorKind, Expect, Session, Unknown, block_on};
@@ -8,12 +9,13 @@ use tandem_protocol::database::Database;
 use tandem_protocol::system::is_reserved;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision};
-use tandem_server::Exit;
+use tandem_server::{Exit, print_stderr};
 
 use super::selection::{RestoreSelection, SelectedKeyIndex};
 use crate::backup::{collections, in_parallel, threads_under_load};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
+use crate::output::counted;
 use crate::transfer::local::CollectionView;
 
 /// An error message shows at most this many bytes of a key.
@@ -30,6 +32,8 @@ struct RestoreRequirements {
     largest_value: (Key, usize),
     /// A collection, or a key of a numbered database.
     needs_format_2: Option<Key>,
+    /// The number of unselected keys whose names in a numbered database have one of the prefixes.
+    omitted: BTreeMap<Database, u64>,
 }
 
 impl RestoreRequirements {
@@ -63,8 +67,14 @@ pub(super) fn check(
         ..RestoreRequirements::default()
     });
     let threads = threads_under_load(&context.limits);
+    let prefixes = selection.prefixes_in_all_databases();
+    let in_all_databases = RestoreSelection { point: selection.point, prefixes: &prefixes };
     in_parallel(threads, &selection.point.manifest.sets, |file| {
-        let mut index = selection.index(file)?;
+        let mut index = in_all_databases.index(file)?;
+        for (key, _) in index.extract_if(.., |key, _| !selection.contains(key)) {
+            let mut demand = demand.lock().unwrap_or_else(PoisonError::into_inner);
+            *demand.omitted.entry(Database::split(&key).0).or_default() += 1;
+        }
         let pages = &selection.pages(file, &index)?;
         for (key, version) in &mut index {
             if let Some(header) = version.paged_header.take() {
@@ -75,8 +85,21 @@ pub(super) fn check(
         demand.lock().unwrap_or_else(PoisonError::into_inner).add(&index);
         Ok::<(), CommandError>(())
     })?;
-    let RestoreRequirements { keys, unmatched, longest_key, largest_value, needs_format_2 } =
-        demand.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let RestoreRequirements {
+        keys,
+        unmatched,
+        longest_key,
+        largest_value,
+        needs_format_2,
+        omitted,
+    } = demand.into_inner().unwrap_or_else(PoisonError::into_inner);
+    for (database, count) in omitted {
+        print_stderr(format_args!(
+            "tandem: warning: --prefix omits {} of database {database} whose names match; to \
+             restore those, use --database {database}",
+            counted(count, "key")
+        ));
+    }
     if let Some(prefix) = unmatched.iter().find(|prefix| !prefix.is_empty()) {
         let at = selection.point.at().map(|at| format!(" as of {at}")).unwrap_or_default();
         let prefix = text::escaped(prefix);

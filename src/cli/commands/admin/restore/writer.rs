@@ -46,6 +46,9 @@ pub(super) const POLL: Span = Span::from_millis(50);
 /// How long requests in flight may take after a failure or a signal.
 const GRACE: Span = Span::from_millis(2_000);
 
+/// The same for a collection, which may have to be deleted after its write in flight.
+const COLLECTION_GRACE: Span = Span::from_millis(20_000);
+
 /// The state that the writers of all key sets share.
 pub(super) struct SharedRestoreState {
     pub(super) policy: ConflictPolicy,
@@ -159,8 +162,8 @@ impl<'a> RestoreWriter<'a> {
         let outcome = self
             .start_all(selection, file, progress)
             .and_then(|()| self.wait_while(|writer| writer.keys_in_flight() > 0));
-        let deadline = clock::now() + GRACE;
-        while self.keys_in_flight() > 0 && clock::now() < deadline {
+        let stopped_at = clock::now();
+        while self.keys_in_flight() > 0 && clock::now().since(stopped_at) < self.grace() {
             self.poll(POLL);
         }
         let unanswered = self.in_flight.values().filter(|it| it.is_writing() || it.is_in_doubt());
@@ -220,6 +223,10 @@ impl<'a> RestoreWriter<'a> {
             progress.inc(bytes);
         }
         Ok(())
+    }
+
+    fn grace(&self) -> Span {
+        if self.collections.is_empty() { GRACE } else { COLLECTION_GRACE }
     }
 
     fn keys_in_flight(&self) -> usize {

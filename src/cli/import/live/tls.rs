@@ -1,0 +1,67 @@
+//! TLS to a Redis server, whose certificate is always verified.
+
+use std::io;
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use tandem_net::crypto_provider;
+
+/// The variable from which OpenSSL also takes the path of the trusted CAs.
+const CA_FILE_VARIABLE: &str = "SSL_CERT_FILE";
+
+/// The bundles of trusted CAs of Debian, Red Hat, SUSE and Alpine.
+const SYSTEM_CA_FILES: [&str; 4] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
+
+/// Performs the handshake. Without `ca_file`, the system's CAs are trusted.
+pub fn connect(
+    mut socket: TcpStream,
+    host: &str,
+    ca_file: Option<&Path>,
+) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
+    let ca_file = ca_file.map(Path::to_path_buf).or_else(system_ca_file).ok_or_else(|| {
+        io::Error::other("this system has no trusted CAs; name a CA file with --cacert")
+    })?;
+    let config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?
+        .with_root_certificates(roots(&ca_file)?)
+        .with_no_client_auth();
+    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+    let mut connection = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
+    while connection.is_handshaking() {
+        connection.complete_io(&mut socket).map_err(|error| {
+            io::Error::other(format!(
+                "the TLS handshake failed: {error}; the server must use TLS, with a certificate \
+                 for {host} from a CA in {} (see --cacert)",
+                ca_file.display()
+            ))
+        })?;
+    }
+    Ok(StreamOwned::new(connection, socket))
+}
+
+fn system_ca_file() -> Option<PathBuf> {
+    let installed = || SYSTEM_CA_FILES.into_iter().map(PathBuf::from).find(|it| it.exists());
+    std::env::var_os(CA_FILE_VARIABLE).map(PathBuf::from).or_else(installed)
+}
+
+fn roots(ca_file: &Path) -> io::Result<RootCertStore> {
+    let name = ca_file.display();
+    let text = std::fs::read(ca_file)
+        .map_err(|error| io::Error::other(format!("cannot read {name}: {error}")))?;
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&text).map_while(Result::ok));
+    if roots.is_empty() {
+        return Err(io::Error::other(format!("{name} contains no certificate in PEM format")));
+    }
+    Ok(roots)
+}
