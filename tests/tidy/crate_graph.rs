@@ -46,7 +46,7 @@ const PURE_LIBRARIES: &[&str] =
 /// for `net`.
 const CONFINED: &[(&[&str], &[&str])] = &[
     (&["quinn", "quinn-proto", "socket2", "x509-parser"], &["src/net/"]),
-    (&["rustls"], &["src/net/", "src/server/"]),
+    (&["rustls"], &["src/net/", "src/server/", "src/cli/"]),
     (&["mlua"], &["src/redis/"]),
     (&["fjall", "lsm-tree", "redb"], &["src/disk/"]),
     (&["hyper", "ureq"], &["src/server/", "src/cli/"]),

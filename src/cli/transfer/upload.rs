@@ -120,9 +120,7 @@ impl CollectionUpload<'_> {
     /// Applies all steps or none. Returns the new revision of the key, or `None` if `only` does not
     /// hold.
     async fn write(&self, only: Only, steps: Vec<Step>) -> Result<Option<Revision>, CommandError> {
-        let mut batch = self.batch(only, steps);
-        batch.conditions.push(Condition::steps_succeed(self.key.clone()));
-        let outcome = self.session.execute_batch(batch).await?;
+        let outcome = self.session.execute_batch(self.batch(only, steps)).await?;
         let BatchOutcome::Committed { results, position } = outcome else { return Ok(None) };
         let appended = Some(OperationReply::Raw(RawReply::Appended));
         let is_appended = |it: &StepResult| match it {

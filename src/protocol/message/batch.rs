@@ -19,6 +19,9 @@ pub const BATCH_STEPS_MAX: usize = 16_384;
 /// The maximum number of pages that one step reads.
 pub const STEP_PAGES_MAX: usize = 1_024;
 
+/// The maximum number of events that one step names.
+pub const STEP_EVENTS_MAX: usize = 256;
+
 /// The size limit of a batch, unless the cluster allows larger writes.
 const BATCH_BYTES: u32 = 4 << 20;
 
@@ -98,7 +101,7 @@ pub enum StepAction {
         message: Value,
     },
     /// Replaces the events of the key's earlier changes in this batch, if there are any (rule 56).
-    Describe(KeyEvent),
+    Describe(#[serde(deserialize_with = "bounded::list::<_, _, STEP_EVENTS_MAX>")] Vec<KeyEvent>),
 }
 
 /// The result of a `Step`.
@@ -276,6 +279,7 @@ impl Step {
         let operation = match &self.action {
             StepAction::Collection(operation) => operation.bytes(),
             StepAction::Pages(numbers) => 10 * numbers.len(),
+            StepAction::Describe(events) => events.len(),
             _ => 0,
         };
         self.key.len() + operation + self.values().map(Value::len).sum::<usize>()

@@ -39,8 +39,8 @@ mod update;
 
 pub use access::{Access, DEFAULT_CLIENT, Grant};
 pub use batch::{
-    BATCH_STEPS_MAX, Batch, Condition, KeyMetadata, Requirement, STEP_PAGES_MAX, Step, StepAction,
-    StepResult,
+    BATCH_STEPS_MAX, Batch, Condition, KeyMetadata, Requirement, STEP_EVENTS_MAX, STEP_PAGES_MAX,
+    Step, StepAction, StepResult,
 };
 pub use causes::{CausesReport, PlannedWork};
 pub use command::{Command, Expect, KeyFootprint};

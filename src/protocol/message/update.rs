@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 pub use tandem_collections::number::canonical_integer;
 
 use super::Rejection;
+use crate::collections::KeyEvent;
 use crate::types::{Change, Expiry, Key, Revision, Value, Written};
 
 /// The maximum number of keys in a transaction.
@@ -275,6 +276,25 @@ impl Action {
             | Action::Increment(_)
             | Action::Check
             | Action::Get => true,
+        }
+    }
+
+    /// The events of an action that has changed its key (rule 56).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn events(&self) -> &'static [KeyEvent] {
+        match self {
+            Action::Delete | Action::Put(Ttl::EXPIRED) | Action::Expire(Ttl::EXPIRED, _) => {
+                &[KeyEvent::Delete]
+            }
+            Action::Put(Ttl::Milliseconds(_)) => &[KeyEvent::Set, KeyEvent::Expire],
+            Action::Expire(Ttl::Endless, _) => &[KeyEvent::Persist],
+            Action::Expire(..) => &[KeyEvent::Expire],
+            Action::Append => &[KeyEvent::Append],
+            Action::Overwrite(_) => &[KeyEvent::SetRange],
+            Action::SetBit(..) => &[KeyEvent::SetBit],
+            Action::Increment(_) => &[KeyEvent::Increment],
+            _ => &[KeyEvent::Set],
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use super::Cancellation;
 use crate::message::{Step, StepResult};
 use crate::placement::Partitioner;
-use crate::types::KeySet;
+use crate::types::{Key, KeySet};
 
 /// The size limits of a group. Even in one key set, such a group is within the limits of a batch.
 pub(super) const GROUP_STEPS_MAX: usize = 4_096;
@@ -213,6 +213,13 @@ impl<E: Clone> OrderedPipeline<E> {
             }
             _ => 1,
         }
+    }
+
+    /// The only key of the next batch, if that batch writes and may be shared.
+    pub(super) fn shared_key(&self, batch: Extent) -> Option<&Key> {
+        let key = &self.steps.front()?.key;
+        let may_share = batch.is_write && self.may_join_groups && self.cancellation.is_empty();
+        (may_share && self.steps().take(batch.steps).all(|it| it.key == key)).then_some(key)
     }
 
     /// The next `commands` commands were applied. Takes their results from `results`.

@@ -26,6 +26,7 @@ mod cancellation;
 mod commands;
 mod group_size;
 mod health;
+mod key_queues;
 mod scheduler;
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,6 @@
 //! Cuts the pipelines of all connections into transactions.
 //!
-//! Invariant: a pipeline is with its connection, waiting for a group, or in exactly one batch.
+//! Invariant: a pipeline is with its connection, waiting for a batch, or in exactly one batch.
 //! Order follows from that alone. Everything else here concerns speed and fault isolation.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -8,10 +8,12 @@ use std::collections::{BTreeMap, VecDeque};
 use super::commands::{BatchFailure, Extent, OrderedPipeline, fits_in_group};
 use super::group_size::GroupSizeLimit;
 use super::health::SuspectSets;
+use super::key_queues::KeyQueues;
 use crate::Machine;
 use crate::message::{Batch, StepResult};
 use crate::mutants::{Mutant, planted};
 use crate::time::{Span, Time, backoff};
+use crate::types::Key;
 
 /// The **patience** is how long a group may delay other connections. It is a multiple of the
 /// smoothed latency of writes, so that groups also succeed on slow disks and networks.
@@ -36,6 +38,8 @@ pub struct BatchId(u64);
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum BatchOwner {
     Connection(ConnectionId),
+    /// Several connections that write the same key.
+    SameKey,
     /// Any number of connections. The driver aborts the transaction if it has not sent the commit
     /// within `patience`.
     Group {
@@ -74,18 +78,29 @@ struct BatchMember<E> {
     extent: Extent,
 }
 
+impl<E: Clone> BatchMember<E> {
+    /// The next batch of sequential execution.
+    fn next_run(connection: ConnectionId, pipeline: OrderedPipeline<E>) -> BatchMember<E> {
+        let commands = pipeline.next_run();
+        BatchMember { connection, extent: pipeline.extent(commands), pipeline, commands }
+    }
+}
+
 #[derive(Debug)]
 struct RunningBatch<E> {
     owner: BatchOwner,
     members: Vec<BatchMember<E>>,
     extent: Extent,
     started_at: Time,
+    /// The key whose queue waits for this batch.
+    queue: Option<Key>,
 }
 
 /// The scheduler of one sidecar. `E` is the type of its errors.
 #[derive(Debug)]
 pub struct PipelineScheduler<E> {
     waiting: VecDeque<BatchMember<E>>,
+    key_queues: KeyQueues<BatchMember<E>>,
     running: BTreeMap<BatchId, RunningBatch<E>>,
     next_id: BatchId,
     /// The running batches before this one are overdue.
@@ -113,7 +128,7 @@ impl<E: Clone> Machine for PipelineScheduler<E> {
             }
             SchedulerInput::Executed { id, result } => self.on_executed(now, id, result, effects),
             SchedulerInput::Tick => {
-                self.note_overdue(now);
+                self.note_overdue(now, effects);
                 self.start_group(now, effects);
             }
         }
@@ -134,6 +149,7 @@ impl<E: Clone> PipelineScheduler<E> {
     pub fn new(seed: u64) -> PipelineScheduler<E> {
         PipelineScheduler {
             waiting: VecDeque::new(),
+            key_queues: KeyQueues::new(),
             running: BTreeMap::new(),
             next_id: BatchId::default(),
             first_on_time: BatchId::default(),
@@ -172,7 +188,38 @@ impl<E: Clone> PipelineScheduler<E> {
                 });
             }
         }
-        self.start_run(now, connection, pipeline, effects);
+        let member = BatchMember::next_run(connection, pipeline);
+        let is_suspect = self.suspects.contains_any([member.extent.highest].into_iter(), true);
+        let key = member.pipeline.shared_key(member.extent).filter(|_| !is_suspect).cloned();
+        let Some(key) = key else {
+            return self.start_run(now, connection, member.pipeline, effects);
+        };
+        let first = self.key_queues.join(&key, member.extent, member);
+        self.start_on_key(now, key, Vec::from_iter(first), effects);
+    }
+
+    /// Starts a batch for which later writes of `key` wait, unless there are no members.
+    fn start_on_key(
+        &mut self,
+        now: Time,
+        key: Key,
+        members: Vec<BatchMember<E>>,
+        effects: &mut Vec<SchedulerEffect<E>>,
+    ) {
+        let owner = match &members[..] {
+            [] => return,
+            [only] => BatchOwner::Connection(only.connection),
+            _ => BatchOwner::SameKey,
+        };
+        let id = self.start(now, owner, members, effects);
+        self.running.get_mut(&id).expect("it has just started").queue = Some(key);
+    }
+
+    /// Runs the writes that wait for a slow or failed batch on their own, each with its timeout.
+    fn release_queue(&mut self, now: Time, key: &Key, effects: &mut Vec<SchedulerEffect<E>>) {
+        for member in self.key_queues.close(key) {
+            self.start_run(now, member.connection, member.pipeline, effects);
+        }
     }
 
     /// Starts the next batch of sequential execution.
@@ -183,9 +230,7 @@ impl<E: Clone> PipelineScheduler<E> {
         pipeline: OrderedPipeline<E>,
         effects: &mut Vec<SchedulerEffect<E>>,
     ) {
-        let commands = pipeline.next_run();
-        let extent = pipeline.extent(commands);
-        let member = BatchMember { connection, pipeline, commands, extent };
+        let member = BatchMember::next_run(connection, pipeline);
         self.start(now, BatchOwner::Connection(connection), vec![member], effects);
     }
 
@@ -233,7 +278,8 @@ impl<E: Clone> PipelineScheduler<E> {
         }
         let id = self.next_id;
         self.next_id.0 += 1;
-        self.running.insert(id, RunningBatch { owner, members, extent, started_at: now });
+        self.running
+            .insert(id, RunningBatch { owner, members, extent, started_at: now, queue: None });
         let batch = Batch { conditions: Vec::new(), steps };
         effects.push(SchedulerEffect::Execute { id, batch, owner });
         id
@@ -248,6 +294,14 @@ impl<E: Clone> PipelineScheduler<E> {
     ) {
         let batch = self.running.remove(&id).expect("a batch is executed once");
         let is_current_group = self.group.take_if(|it| *it == id).is_some();
+        match batch.queue {
+            Some(key) if matches!(result, Ok(_) | Err(BatchFailure::Refused(_))) => {
+                let members = self.key_queues.next_batch(&key);
+                self.start_on_key(now, key, members, effects);
+            }
+            Some(key) => self.release_queue(now, &key, effects),
+            None => {}
+        }
         match result {
             Ok(results) => {
                 assert_eq!(results.len(), batch.extent.steps, "every step has a result");
@@ -290,8 +344,14 @@ impl<E: Clone> PipelineScheduler<E> {
         effects: &mut Vec<SchedulerEffect<E>>,
     ) {
         let BatchMember { connection, mut pipeline, commands, extent } = member;
-        let may_have_written = matches!(failure, BatchFailure::Unknown(_)) && extent.is_write;
-        if matches!(owner, BatchOwner::Connection(_)) || may_have_written {
+        let is_final = match owner {
+            BatchOwner::Connection(_) => true,
+            BatchOwner::SameKey => !matches!(failure, BatchFailure::Refused(_)),
+            BatchOwner::Group { .. } => {
+                matches!(failure, BatchFailure::Unknown(_)) && extent.is_write
+            }
+        };
+        if is_final {
             pipeline.fail(commands, failure);
             return self.schedule(now, connection, pipeline, effects);
         }
@@ -306,16 +366,21 @@ impl<E: Clone> PipelineScheduler<E> {
         self.start_run(now, connection, pipeline, effects);
     }
 
-    /// Suspects the key sets of slow batches, and stops waiting for a slow group.
-    fn note_overdue(&mut self, now: Time) {
-        while let Some((&id, batch)) = self.running.range(self.first_on_time..).next()
-            && batch.started_at + self.patience() <= now
+    /// Suspects the key sets of slow batches, and stops waiting for them.
+    fn note_overdue(&mut self, now: Time, effects: &mut Vec<SchedulerEffect<E>>) {
+        let patience = self.patience();
+        while let Some((&id, batch)) = self.running.range_mut(self.first_on_time..).next()
+            && batch.started_at + patience <= now
         {
+            let (extent, queue) = (batch.extent, batch.queue.take());
             self.first_on_time = BatchId(id.0 + 1);
-            self.suspects.suspect(batch.extent);
+            self.suspects.suspect(extent);
             if self.group.take_if(|it| *it == id).is_some() {
-                self.group_size.on_slow_group(batch.extent.steps);
+                self.group_size.on_slow_group(extent.steps);
                 self.suspend(now);
+            }
+            if let Some(key) = queue {
+                self.release_queue(now, &key, effects);
             }
         }
     }

@@ -1,5 +1,6 @@
-//! Goal: a long pipeline keeps using groups on a cluster that is too slow for the largest ones.
-//! Method: one connection, and a cluster whose latency grows with the size of a batch. The
+//! Goal: a long pipeline keeps using groups on a cluster that is too slow for the largest ones, and
+//! writes of one key share batches.
+//! Method: a scheduler whose batches the test completes, also slowly or with an error. The
 //! simulator's case `random-pipelines` checks order and failures.
 
 use super::*;
@@ -44,4 +45,39 @@ fn groups_shrink_on_a_slow_cluster_and_grow_again() {
     assert!(slow < COMMANDS / 4, "{slow} batches");
     count_batches(&mut scheduler, &mut now, 0);
     assert_eq!(count_batches(&mut scheduler, &mut now, 0), 1);
+}
+
+/// Handles inputs, and returns the batches that they start, with their numbers of steps.
+fn started(
+    scheduler: &mut PipelineScheduler<()>,
+    now: Time,
+    inputs: impl IntoIterator<Item = SchedulerInput<()>>,
+) -> (Vec<BatchId>, Vec<usize>) {
+    let mut effects = Vec::new();
+    inputs.into_iter().for_each(|it| scheduler.handle(now, it, &mut effects));
+    let batch = |effect| match effect {
+        SchedulerEffect::Execute { id, batch, .. } => Some((id, batch.steps.len())),
+        SchedulerEffect::Return { .. } => None,
+    };
+    effects.into_iter().filter_map(batch).unzip()
+}
+
+#[test]
+fn writes_of_one_key_share_a_batch_unless_it_is_refused_or_slow() {
+    let write = |connection| {
+        let mut pipeline = OrderedPipeline::new(Partitioner::from(64), 1);
+        pipeline.push([Step::publish("key".into(), "value".into())]);
+        SchedulerInput::Submit { connection: ConnectionId(connection), pipeline }
+    };
+    let (scheduler, now) = (&mut PipelineScheduler::new(1), Time(0));
+    let (first, steps) = started(scheduler, now, (0..4).map(write));
+    assert_eq!(steps, [1]);
+    let done = SchedulerInput::Executed { id: first[0], result: Ok(vec![StepResult::Unchanged]) };
+    let (shared, steps) = started(scheduler, now, [done, write(4), write(5)]);
+    assert_eq!(steps, [3]);
+    let result = Err(BatchFailure::Refused(()));
+    let refused = SchedulerInput::Executed { id: shared[0], result };
+    assert_eq!(started(scheduler, now, [refused, write(6), write(7)]).1, [2, 1, 1, 1]);
+    let late = now + Span::from_millis(3_000);
+    assert_eq!(started(scheduler, late, [SchedulerInput::Tick, write(8)]).1, [1, 1, 1]);
 }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use tandem_client::{Action, Lifetime, Only, Update};
+use tandem_protocol::collections::KeyEvent;
 
 use super::bitfield::{self, BitfieldOperation};
 use super::lcs::LcsOptions;
@@ -152,6 +153,7 @@ fn run_bitfield(
     if value != old {
         let action = Action::Overwrite(written.start as u32);
         keys.update(key, action, Bytes::copy_from_slice(&value[written]))?;
+        keys.describe(key, KeyEvent::SetBit)?;
     }
     Ok(RespReply::Array(replies))
 }

@@ -95,6 +95,7 @@ async fn drive(
                 SchedulerEffect::Execute { id, batch, owner } => {
                     let (session, patience) = match owner {
                         BatchOwner::Connection(it) => (&owners[&it].session, None),
+                        BatchOwner::SameKey => (&group_session, None),
                         BatchOwner::Group { patience } => (&group_session, Some(patience)),
                     };
                     let limits = TransactionLimits { patience, ..limits };

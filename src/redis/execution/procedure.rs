@@ -61,9 +61,9 @@ impl dyn StepExecutor + '_ {
         self.update(key, Action::UNCONDITIONAL_DELETE, Bytes::new())
     }
 
-    /// Reports the changes of a key as one event in keyspace notifications.
+    /// Reports the command's changes of a key as one event in keyspace notifications.
     pub fn describe(&mut self, key: &Bytes, event: KeyEvent) -> Result<(), Interrupted> {
-        self.step(Step { key: key.clone(), action: StepAction::Describe(event) }).map(drop)
+        self.step(Step { key: key.clone(), action: StepAction::Describe(vec![event]) }).map(drop)
     }
 
     pub fn update(

@@ -267,4 +267,10 @@ mod tests {
         );
         assert_eq!((first_bit(None, false, None), first_bit(None, true, None)), (0, -1));
     }
+
+    #[test]
+    fn the_largest_times_are_clamped() {
+        assert_eq!(time(u64::MAX, false), RespReply::Integer(i64::MAX));
+        assert!(matches!(time(u64::MAX, true), RespReply::Integer(1..)));
+    }
 }

@@ -1,7 +1,7 @@
 //! Runs one script to its end: its attempts, and the reads between them.
 //!
-//! Restarting for each undeclared key takes quadratic time. After a few restarts, a dry run
-//! therefore finds the remaining keys: it is suspended for each read, and its result is discarded.
+//! Restarting for each undeclared key takes quadratic time. Once the restarts become expensive, a
+//! dry run therefore finds the remaining keys: it is suspended for each read, and its result is discarded.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -18,7 +18,9 @@ use super::execution::{ScriptAttemptState, ScriptInitialState};
 use super::sandbox::LuaSandbox;
 use crate::resp::reply::RespReply;
 
-const RESTARTS_BEFORE_DRY_RUN: usize = 4;
+/// A dry run needs a new interpreter, which takes about this long. So it starts once the discarded
+/// attempts have cost as much.
+const TIME_BEFORE_DRY_RUN: Duration = Duration::from_millis(3);
 
 /// Each suspended dry run holds an interpreter. Further scripts make do with restarts.
 const DRY_RUNS_MAX: usize = 8;
@@ -87,7 +89,7 @@ impl ScriptRunner<'_> {
     async fn attempts(&mut self, base: &mut Transaction) -> Result<RespReply, ScriptAbortReason> {
         let script = self.script;
         let mut undeclared = UndeclaredKeyReads::default();
-        let (mut tier, mut restarts) = (ScriptHeapTier::SMALL, 0);
+        let (mut tier, mut needs_dry_run) = (ScriptHeapTier::SMALL, true);
         loop {
             let inputs = self.inputs.clone();
             let attempt = self.timed(|deadline| {
@@ -115,11 +117,12 @@ impl ScriptRunner<'_> {
                     return Err(ScriptAbortReason::Exceeded(limit));
                 }
                 ScriptStopReason::MissingKeys => {
-                    restarts += 1;
                     undeclared.read(&missing, base).await?;
-                    if restarts == RESTARTS_BEFORE_DRY_RUN
+                    if needs_dry_run
+                        && time_max() - self.time_left > TIME_BEFORE_DRY_RUN
                         && let Some(_permit) = DryRunPermit::take()
                     {
+                        needs_dry_run = false;
                         let mut execution =
                             ScriptAttemptState::new(base.clone(), self.inputs.for_dry_run());
                         let result;

@@ -1,11 +1,12 @@
 //! A Lua 5.1 interpreter with a budget and read-only globals.
 //!
 //! One interpreter is reused for most scripts. A script cannot leave anything behind in it: all
-//! tables that outlive an attempt are read-only (see `prelude.lua`), and the script's function is
-//! loaded from its bytecode for each attempt.
+//! tables that outlive an attempt are read-only (see `prelude.lua`), and the script's function,
+//! which the interpreter keeps, has no upvalues.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use mlua::{
 };
 
 use super::budget::{ScriptHeapTier, ScriptLimit, ScriptStopReason};
-use super::compile::CHUNK_NAME;
+use super::compile::{CHUNK_NAME, CompiledScript};
 use super::execution::ScriptAttemptState;
 use super::native::{LuaHostState, LuaLibraryBuilder};
 use super::{
@@ -30,6 +31,10 @@ const HEAP_RESERVE_BYTES: usize = 8 << 20;
 /// An interpreter whose heap has grown beyond this is not reused.
 const REUSED_HEAP_BYTES_MAX: usize = 2 << 20;
 
+/// The scripts that an interpreter keeps loaded. Loading one of BullMQ's takes longer than running
+/// it.
+const LOADED_SCRIPTS_MAX: usize = 32;
+
 thread_local! {
     static IDLE: Cell<Option<LuaSandbox>> = const { Cell::new(None) };
 }
@@ -38,6 +43,8 @@ pub struct LuaSandbox {
     /// The table that `prelude.lua` returns. A `Table` would occupy one of the 8,000 slots for
     /// values that Rust holds, which the arguments of a call need.
     prelude: RegistryKey,
+    /// The functions of recent scripts, oldest first.
+    loaded: RefCell<Vec<(Arc<CompiledScript>, RegistryKey)>>,
     host: Rc<LuaHostState>,
     lua: Lua,
 }
@@ -119,7 +126,7 @@ impl LuaSandbox {
         lua.set_global_hook(triggers, move |lua, _| {
             hooked.budget.check_bytes(lua.used_memory()).map(|()| VmState::Continue)
         })?;
-        Ok(LuaSandbox { prelude, host, lua })
+        Ok(LuaSandbox { prelude, loaded: RefCell::default(), host, lua })
     }
 
     fn run(&self, script: &ScriptInvocation) -> mlua::Result<RespReply> {
@@ -139,8 +146,7 @@ impl LuaSandbox {
         // The settings of the previous script end here.
         self.host.cjson.take();
         let prelude: Table = lua.registry_value(&self.prelude)?;
-        let chunk = lua.load(&script.program.bytecode[..]).set_mode(ChunkMode::Binary);
-        let chunk = chunk.set_name(CHUNK_NAME).set_environment(prelude.raw_get("globals")?);
+        let function = self.load(&script.program, &prelude)?;
         let list = |args: &[Bytes]| {
             let list = lua.create_table_with_capacity(args.len(), 0)?;
             for (index, arg) in args.iter().enumerate() {
@@ -148,8 +154,23 @@ impl LuaSandbox {
             }
             mlua::Result::Ok(list)
         };
-        let arguments = (chunk.into_function()?, list(&script.keys)?, list(&script.arguments)?);
+        let arguments = (function, list(&script.keys)?, list(&script.arguments)?);
         prelude.raw_get::<Function>(name)?.call(arguments)
+    }
+
+    fn load(&self, program: &Arc<CompiledScript>, prelude: &Table) -> mlua::Result<Function> {
+        let (lua, mut loaded) = (&self.lua, self.loaded.borrow_mut());
+        if let Some((_, function)) = loaded.iter().find(|it| Arc::ptr_eq(&it.0, program)) {
+            return lua.registry_value(function);
+        }
+        let chunk = lua.load(&program.bytecode[..]).set_mode(ChunkMode::Binary);
+        let chunk = chunk.set_name(CHUNK_NAME).set_environment(prelude.raw_get("globals")?);
+        let function = chunk.into_function()?;
+        if loaded.len() == LOADED_SCRIPTS_MAX {
+            lua.remove_registry_value(loaded.remove(0).1)?;
+        }
+        loaded.push((program.clone(), lua.create_registry_value(&function)?));
+        Ok(function)
     }
 }
 

@@ -118,7 +118,8 @@ fn an_oversized_operation_changes_nothing() {
         assert_eq!(node.call(standalone(steps)), refused);
     }
     let too_long = Value::from(vec![7; 2 * sizes.value_bytes_max as usize]);
-    let reply = node.call(on_list(push(vec!["fits".into(), too_long])));
-    assert_eq!(result(reply), StepResult::TooLong);
+    let steps = [pop(1), push(vec!["fits".into(), too_long])].map(|it| list_step(&list(), it));
+    let refused = Reply::Refused(Refusal::ValueTooLarge { bytes_max: sizes.value_bytes_max });
+    assert_eq!(node.call(standalone(steps.into())), refused);
     assert!(node.rows() == before);
 }

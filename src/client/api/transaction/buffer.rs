@@ -15,6 +15,7 @@ use tandem_protocol::message::{
 use tandem_protocol::row::{LeaseId, ValueKind};
 use tandem_protocol::types::{Change, Expiry, Position, Revision, Value};
 
+use super::events::BufferedEvents;
 use crate::api::answers::Item;
 
 /// The loss epoch in the IDs of collections that exist only in a transaction.
@@ -85,6 +86,8 @@ pub(super) struct BufferedKey {
     write: Option<BufferedWrite>,
     /// How the commit produces `write`, if that is not one put or delete.
     replay: Option<Box<CollectionReplay>>,
+    /// The events of the writes that were steps.
+    pub(super) events: BufferedEvents,
 }
 
 /// The steps that have changed a collection, and the pages that they have changed locally.
@@ -115,8 +118,6 @@ struct BufferedWrite {
     /// No write has replaced the stored TTL or lease. `expiry` cannot show this, because a key with
     /// a lease in another key set is read without a TTL.
     keeps_expiration: bool,
-    /// The event that reports the write, if it is not the default.
-    cause: Option<KeyEvent>,
 }
 
 /// The local monotonic time, on which a transaction computes expiry times.
@@ -130,7 +131,7 @@ fn remaining_ms(expiry: Expiry) -> u64 {
 
 impl From<KeyRead> for BufferedKey {
     fn from(read: KeyRead) -> BufferedKey {
-        BufferedKey { read: Some(read), write: None, replay: None }
+        BufferedKey { read: Some(read), ..BufferedKey::default() }
     }
 }
 
@@ -140,7 +141,7 @@ impl BufferedKey {
     }
 
     pub(super) fn discard_write(&mut self) {
-        (self.write, self.replay) = (None, None);
+        (self.write, self.replay, self.events) = Default::default();
     }
 
     /// Whether the commit sends operations on a collection.
@@ -183,19 +184,13 @@ impl BufferedKey {
                 StepAction::Update { update, operand }
                 | StepAction::UpdateString { update, operand },
                 _,
-            ) => match self.update(update, operand, bytes_max) {
-                UpdateOutcome::Changed(_, written) => StepResult::Written(written),
-                UpdateOutcome::Unchanged => StepResult::Unchanged,
-                UpdateOutcome::Unmet => StepResult::Unmet,
-                UpdateOutcome::TooLong => StepResult::TooLong,
-                UpdateOutcome::Rejected(reason) => StepResult::Rejected(reason),
-            },
+            ) => self.update_step(update, operand, bytes_max),
             (StepAction::Collection(operation), _) => return self.collection(operation, bytes_max),
-            (&StepAction::Describe(event), _) => {
-                match (&mut self.replay, &mut self.write) {
-                    (Some(replay), _) => replay.steps.push(action.clone()),
-                    (None, Some(write)) => write.cause = Some(event),
-                    (None, None) => {}
+            (StepAction::Describe(events), _) => {
+                if self.events.describe(events)
+                    && let Some(replay) = &mut self.replay
+                {
+                    replay.steps.push(StepAction::Describe(self.events.as_slice().to_vec()));
                 }
                 StepResult::Unchanged
             }
@@ -206,6 +201,22 @@ impl BufferedKey {
                 unreachable!("a transaction does not evaluate {action:?}")
             }
         })
+    }
+
+    fn update_step(&mut self, update: &Update, operand: &Value, bytes_max: usize) -> StepResult {
+        let was_absent = self.read.is_some() && self.current().is_none();
+        match self.update(update, operand, bytes_max) {
+            UpdateOutcome::Changed(change, written) => {
+                if !was_absent || change.value().is_some() {
+                    self.events.note(update.action.events().iter().copied());
+                }
+                StepResult::Written(written)
+            }
+            UpdateOutcome::Unchanged => StepResult::Unchanged,
+            UpdateOutcome::Unmet => StepResult::Unmet,
+            UpdateOutcome::TooLong => StepResult::TooLong,
+            UpdateOutcome::Rejected(reason) => StepResult::Rejected(reason),
+        }
     }
 
     fn collection(
@@ -241,7 +252,9 @@ impl BufferedKey {
             Err(Stop::ElementTooLarge | Stop::TooLarge) => return Ok(StepResult::TooLong),
             Err(Stop::WrongKind(_) | Stop::Corrupt) => return Ok(StepResult::Corrupt),
         };
-        if let Some(CollectionChange { header, id, pages, replay: cheaper, .. }) = executed.change {
+        if let Some(change) = executed.change {
+            let CollectionChange { header, id, pages, replay: cheaper, further_event, .. } = change;
+            let deleted = header.is_none().then_some(KeyEvent::Delete);
             let keeps_key = current.is_some() && header.is_some();
             let write = BufferedWrite {
                 kind: header.as_ref().map(|it| it.0).unwrap_or_default(),
@@ -249,14 +262,14 @@ impl BufferedKey {
                 expiry: current.and_then(|it| it.expiry).filter(|_| keeps_key),
                 keeps_expiration: keeps_key
                     && self.write.as_ref().is_none_or(|it| it.keeps_expiration),
-                cause: None,
             };
-            let operation = cheaper.map_or_else(|| encoded.clone(), |it| it.encode());
+            let replayed = cheaper.map_or_else(|| encoded.clone(), |it| it.encode());
             let replay = self.start_replay();
-            replay.bytes += operation.bytes();
-            replay.steps.push(StepAction::Collection(operation));
+            replay.bytes += replayed.bytes();
+            replay.steps.push(StepAction::Collection(replayed));
             replay.pages.extend(pages.into_iter().map(|(number, page)| ((id, number), page)));
             self.write = Some(write);
+            self.events.note(operation.events().chain(further_event).chain(deleted));
         }
         Ok(StepResult::Collection(executed.reply.encode(), None))
     }
@@ -277,8 +290,11 @@ impl BufferedKey {
         if let Some(replay) = &self.replay {
             return replay.steps.clone();
         }
-        let cause = self.write.as_ref().and_then(|it| it.cause).map(StepAction::Describe);
-        self.action().map_or(Vec::new(), |it| [update(it)].into_iter().chain(cause).collect())
+        let Some((action, operand)) = self.action() else { return Vec::new() };
+        let events = self.events.as_slice();
+        let is_implied = events.is_empty() || events == action.events();
+        let describe = (!is_implied).then(|| StepAction::Describe(events.to_vec()));
+        [update((action, operand))].into_iter().chain(describe).collect()
     }
 
     fn current(&self) -> Option<CurrentValue<'_>> {
@@ -326,7 +342,7 @@ impl BufferedKey {
                     ValueKind::String
                 }
             };
-            self.write = Some(BufferedWrite { value, kind, expiry, keeps_expiration, cause: None });
+            self.write = Some(BufferedWrite { value, kind, expiry, keeps_expiration });
         }
         outcome
     }
@@ -347,8 +363,11 @@ impl BufferedKey {
         let write = self.write.as_ref()?;
         let Some(value) = write.value.clone() else {
             let action = match &self.read {
-                None => Action::UNCONDITIONAL_DELETE,
-                Some(read) => read.item.as_ref().map(|_| Action::Delete)?,
+                Some(KeyRead { item: Some(_), .. }) => Action::Delete,
+                Some(_) if self.events.as_slice().is_empty() => return None,
+                // A key that was created and deleted again has changed, as far as `WATCH` is
+                // concerned.
+                Some(_) | None => Action::UNCONDITIONAL_DELETE,
             };
             return Some((action, Value::new()));
         };
@@ -405,6 +424,25 @@ mod tests {
         assert_eq!(committed(read(Some("7")), &delete), Some(Action::Delete));
         assert_eq!(committed(read(None), &delete), None);
         assert_eq!(committed(BufferedKey::default(), &delete), Some(Action::UNCONDITIONAL_DELETE));
+    }
+
+    fn apply(key: &mut BufferedKey, action: Action) {
+        let update = Update { only: Only::Always, action };
+        key.step(&StepAction::Update { update, operand: "1".into() }, 100).expect("it is a string");
+    }
+
+    #[test]
+    fn merged_writes_keep_their_events() {
+        let mut key = read(None);
+        apply(&mut key, Action::UNCONDITIONAL_DELETE);
+        assert_eq!(key.steps(), []);
+        apply(&mut key, Action::Increment(1));
+        key.events.start_command();
+        apply(&mut key, Action::Delete);
+        key.step(&StepAction::Describe(vec![KeyEvent::RenameFrom]), 100).expect("it is a string");
+        assert_eq!(key.action().map(|it| it.0), Some(Action::UNCONDITIONAL_DELETE));
+        let events = StepAction::Describe(vec![KeyEvent::Increment, KeyEvent::RenameFrom]);
+        assert_eq!(key.steps()[1..], [events]);
     }
 
     #[test]

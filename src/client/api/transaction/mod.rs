@@ -9,6 +9,7 @@
 //! application or `retry` runs it again.
 
 mod buffer;
+mod events;
 mod format1;
 mod reads;
 pub(crate) mod retry;

@@ -37,9 +37,13 @@ pub struct KeyCheckpoint {
 }
 
 impl Transaction {
+    /// Call this before a command with several steps first writes `key`.
     #[doc(hidden)]
     pub fn checkpoint(&mut self, key: &Key) -> KeyCheckpoint {
         self.adopt(key);
+        if let Some(buffered) = self.keys.get_mut(key) {
+            buffered.events.start_command();
+        }
         KeyCheckpoint { buffered: self.keys.get(key).cloned(), messages: self.messages.len() }
     }
 

@@ -174,7 +174,11 @@ impl StreamFormat {
             (Failure::EntriesAddedBelowLen, _) => {
                 "ERR The entries_added specified in XSETID is smaller than the target stream length"
             }
-            (Failure::NoGroup | Failure::NoConsumer | Failure::NoFields, _) => {
+            (Failure::NoConsumer, _) => {
+                "ERR the stream has too many consumers to create one implicitly; use XGROUP \
+                 DELCONSUMER or XGROUP CREATECONSUMER"
+            }
+            (Failure::NoGroup | Failure::NoFields, _) => {
                 return RespReply::Error(format!("ERR {failure}"));
             }
         })

@@ -101,7 +101,7 @@ fn collection_steps() -> Command {
         StepAction::Fetch,
         StepAction::Pages(vec![1, 300]),
         StepAction::Publish { is_sharded: true, message: bytes("m") },
-        StepAction::Describe(KeyEvent::RenameTo),
+        StepAction::Describe(vec![KeyEvent::RenameTo]),
     ];
     let steps = actions.map(|action| Step { key: bytes("key"), action }).into();
     let batch = Batch { conditions: Vec::new(), steps };

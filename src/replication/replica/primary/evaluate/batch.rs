@@ -223,8 +223,8 @@ impl Evaluator<'_> {
                 StepResult::Written(Written::Stored)
             }
             (StepAction::Collection(operation), _) => self.collection(operation, row, progress)?,
-            (&StepAction::Describe(event), _) => {
-                row.describe(event);
+            (StepAction::Describe(events), _) => {
+                row.describe(events);
                 StepResult::Unchanged
             }
             (StepAction::Publish { .. }, _) => unreachable!("a message has no key"),

@@ -60,7 +60,10 @@ impl Evaluator<'_> {
                 let state = row.state.as_ref().expect("only an existing key has a type");
                 return Ok(StepResult::WrongKind(self.metadata(state)));
             }
-            Err(Stop::ElementTooLarge) => return Ok(StepResult::TooLong),
+            // As for a string, because the other steps may depend on this one.
+            Err(Stop::ElementTooLarge) => {
+                return Err(Refusal::ValueTooLarge { bytes_max: sizes.value_bytes_max }.into());
+            }
             Err(Stop::Corrupt) => return Ok(StepResult::Corrupt),
             Err(Stop::TooLarge) => return Err(self.too_large().into()),
             Err(Stop::MissingPages(id, pages)) => return Err(missing(id, pages, *progress)),

@@ -2,8 +2,7 @@
 
 use tandem_protocol::collections::KeyEvent;
 use tandem_protocol::message::{
-    Action, Command, Expect, KeyUpdate, Only, Refusal, Rejection, StepResult, Ttl, Update,
-    UpdateOutcome,
+    Action, Command, Expect, KeyUpdate, Only, Refusal, Rejection, StepResult, Update, UpdateOutcome,
 };
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::{Expiration, RowChange};
@@ -182,7 +181,7 @@ impl Evaluator<'_> {
         if !(matches!(update.action, Action::Increment(_)) && old_length.is_some()) {
             self.check_space(old_length, row.length())?;
         }
-        row.note(events_of(&update.action).iter().copied());
+        row.note(update.action.events().iter().copied());
         Ok(StepResult::Written(written))
     }
 
@@ -259,23 +258,6 @@ impl Evaluator<'_> {
             return Err(Refusal::TransactionTooLarge { bytes_max }.into());
         }
         Err(outcome.into())
-    }
-}
-
-/// The events of an action that has changed its key (rule 56).
-fn events_of(action: &Action) -> &'static [KeyEvent] {
-    match action {
-        Action::Delete | Action::Put(Ttl::EXPIRED) | Action::Expire(Ttl::EXPIRED, _) => {
-            &[KeyEvent::Delete]
-        }
-        Action::Put(Ttl::Milliseconds(_)) => &[KeyEvent::Set, KeyEvent::Expire],
-        Action::Expire(Ttl::Endless, _) => &[KeyEvent::Persist],
-        Action::Expire(..) => &[KeyEvent::Expire],
-        Action::Append => &[KeyEvent::Append],
-        Action::Overwrite(_) => &[KeyEvent::SetRange],
-        Action::SetBit(..) => &[KeyEvent::SetBit],
-        Action::Increment(_) => &[KeyEvent::Increment],
-        _ => &[KeyEvent::Set],
     }
 }
 

@@ -221,9 +221,9 @@ impl TaskRow {
     }
 
     /// Replaces the causes of the changes so far.
-    pub fn describe(&mut self, event: KeyEvent) {
+    pub fn describe(&mut self, events: &[KeyEvent]) {
         if let Some(noted) = self.events.as_mut().filter(|_| self.is_changed) {
-            *noted = vec![event];
+            *noted = events.to_vec();
         }
     }
 
