@@ -9,6 +9,7 @@
 mod catalog;
 mod fingerprint;
 mod mutants;
+mod parallel;
 mod report;
 mod search;
 mod spec;
@@ -165,18 +166,17 @@ fn run_worlds(arguments: &Arguments) -> Result<bool, String> {
     if arguments.output == Format::Text {
         println!("{}", report::HEAD);
     }
-    for spec in specs {
-        let outcome = spec.explore(None, bounds);
+    parallel::explore_all(&specs, bounds, |spec, outcome| {
         states += outcome.states;
         steps += outcome.steps;
         exhausted += usize::from(outcome.end == SearchEnd::Exhausted);
         broken += usize::from(outcome.end == SearchEnd::Violated);
-        let mut text = report::line(&spec, &outcome);
+        let mut text = report::line(spec, &outcome);
         if let Some(it) = &outcome.counterexample {
             text = format!("{text}\n{}", report::format_counterexample(it));
         }
-        arguments.print(&text, &report::json(&spec, &outcome));
-    }
+        arguments.print(&text, &report::json(spec, &outcome));
+    });
     let text = format!(
         "model: {count} worlds, {exhausted} exhausted, {states} states, {steps} steps, {broken} \
         broken properties"
