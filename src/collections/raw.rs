@@ -77,25 +77,33 @@ fn read(
     bytes_max: u64,
 ) -> Result<RawReply, Stop> {
     let Some(kind) = collection.kind() else { return Ok(RawReply::Absent) };
-    let (mut entries, mut bytes, mut next) = (Vec::new(), 0, None);
+    // Each missing page restarts the operation, so no entry is read until all ranges are chosen.
+    let (mut ranges, mut count, mut bytes, mut next) = (Vec::new(), 0, 0_u64, None);
     let bytes_max = bytes_max.max(1);
-    'trees: for index in from.tree..TREES_MAX as u8 {
+    for index in from.tree..TREES_MAX as u8 {
         let mut tree = collection.tree(index.into());
-        let mut rank = if index == from.tree { from.rank } else { 0 };
+        let start = if index == from.tree { from.rank } else { 0 };
+        let mut rank = start;
         while rank < tree.len() {
-            if bytes >= bytes_max || entries.len() == CHUNK_ENTRIES_MAX {
+            if bytes >= bytes_max || count == CHUNK_ENTRIES_MAX as u64 {
                 next = Some(RawCursor { tree: index, rank });
-                break 'trees;
+                break;
             }
             // Reading ahead among large entries would exceed the limits of a primary.
-            let end = rank.saturating_add((CHUNK_ENTRIES_MAX - entries.len()) as u64);
+            let end = rank.saturating_add(CHUNK_ENTRIES_MAX as u64 - count);
             let ranks = tree.shorten(rank..end, bytes_max - bytes)?;
-            rank = ranks.end;
-            for entry in tree.range(ranks)? {
-                bytes += entry.bytes();
-                entries.push((index, entry));
-            }
+            (count, rank) = (count + (ranks.end - rank), ranks.end);
+            bytes = bytes.saturating_add(tree.range_bytes(ranks)?);
         }
+        ranges.push((index, start..rank));
+        if next.is_some() {
+            break;
+        }
+    }
+    let mut entries = Vec::new();
+    for (index, ranks) in ranges {
+        let read = collection.tree(index.into()).range(ranks)?;
+        entries.extend(read.into_iter().map(|entry| (index, entry)));
     }
     let metadata = collection.metadata().clone();
     Ok(RawReply::Chunk { chunk: RawChunk { kind, metadata, entries }, next })

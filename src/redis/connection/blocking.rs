@@ -35,7 +35,7 @@ pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3_600);
 const KEYS_MAX: usize = 16_384;
 
 /// The limit on the commands that are pipelined behind a blocked one.
-const PIPELINED_BYTES_MAX: usize = 64 << 20;
+pub(super) const PIPELINED_BYTES_MAX: usize = 64 << 20;
 
 /// The reply that ends a blocking command.
 struct BlockingReply {

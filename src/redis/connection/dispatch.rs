@@ -98,6 +98,9 @@ impl RespConnection {
                 Box::pin(self.change_subscriptions(local, &args[1..])).await;
             }
             parsed => {
+                if matches!(command.name, "quit" | "reset") && !self.subscriptions.is_empty() {
+                    Box::pin(self.deliver_published()).await;
+                }
                 // Boxed, so that idle connections do not hold the memory of this large future.
                 let reply = Box::pin(self.run(command, &args, parsed)).await;
                 self.reply(reply).await;

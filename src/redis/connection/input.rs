@@ -71,6 +71,12 @@ impl ConnectionReader {
         self.note_read(count.unwrap_or(0));
     }
 
+    /// Waits for more bytes, and drops them. Cancel safe.
+    pub async fn discard(&mut self, server: &RespServer) {
+        let count = server.read(&mut self.reader, &mut BytesMut::new()).await;
+        self.note_read(count.unwrap_or(0));
+    }
+
     /// Reads the available data without waiting.
     pub fn read_ahead(&mut self, server: &RespServer) {
         let bytes_max = AHEAD_BYTES_MAX.min(self.ahead_bytes + server.free_buffer_bytes());

@@ -19,6 +19,7 @@ mod yielding;
 
 use std::io;
 use std::rc::Rc;
+use std::time::Duration;
 
 use tandem_client::{CommandPipeline, Session};
 use tandem_os::clock;
@@ -43,6 +44,9 @@ use yielding::AwaitedKeys;
 
 /// Buffered replies are written to the socket once they reach this size.
 const WRITE_BYTES: usize = 64 << 10;
+
+/// While the sidecar drains, a socket is closed once its client has been silent for this long.
+const LINGER: Duration = Duration::from_secs(1);
 
 /// How often a long pipeline uses its socket and yields to other connections.
 pub const POLL_INTERVAL: Span = Span::from_millis(5);
@@ -130,8 +134,19 @@ impl RespConnection {
             }
             self.wait().await;
         }
+        if self.server.is_draining() && !self.subscriptions.is_empty() {
+            Box::pin(self.deliver_published()).await;
+        }
         self.output.write_all().await;
-        self.output.shutdown().await
+        self.output.shutdown().await?;
+        // Input that reaches a closed socket resets it, which drops the replies in transit.
+        while self.server.is_draining() && !self.output.is_broken() && !self.input.has_ended() {
+            let discard = self.input.discard(&self.server);
+            if Box::pin(tokio::time::timeout(LINGER, discard)).await.is_err() {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Runs all complete commands.

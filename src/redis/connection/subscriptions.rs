@@ -76,6 +76,19 @@ impl RespConnection {
         }
     }
 
+    /// Buffers the messages that are already published, before all subscriptions end.
+    pub(super) async fn deliver_published(&mut self) {
+        let all: Vec<_> = self.subscriptions.by_name.iter().flat_map(BTreeMap::values).collect();
+        Subscription::catch_up(&self.server, &self.session, &all).await;
+        self.buffer_all_messages();
+    }
+
+    fn buffer_all_messages(&mut self) {
+        while let Some(message) = self.subscriptions.next_message() {
+            self.output.push(&message, self.version);
+        }
+    }
+
     /// As `change_subscriptions`, within `EXEC`, where a command has exactly one reply.
     pub(super) async fn subscription_reply(
         &mut self,
@@ -148,9 +161,7 @@ impl RespConnection {
             confirmations.push(self.subscriptions.confirmation(kind, "unsubscribe", Some(name)));
         }
         // No message of a subscription may follow its last confirmation.
-        while let Some(message) = self.subscriptions.next_message() {
-            self.output.push(&message, self.version);
-        }
+        self.buffer_all_messages();
         if self.subscriptions.is_empty() {
             self.subscriptions.inbox = None;
         }

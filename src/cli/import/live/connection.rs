@@ -45,7 +45,10 @@ impl SourceConnection {
         stream.set_read_timeout(Some(timeout.max(SILENCE_MAX)))?;
         stream.set_write_timeout(Some(timeout.max(SILENCE_MAX)))?;
         let stream: Box<dyn SourceStream> = if url.uses_tls {
-            Box::new(tls::connect(stream, url.host_name(), ca_file)?)
+            stream.set_read_timeout(Some(timeout))?;
+            let secured = tls::connect(stream, url.host_name(), ca_file)?;
+            secured.sock.set_read_timeout(Some(timeout.max(SILENCE_MAX)))?;
+            Box::new(secured)
         } else {
             Box::new(stream)
         };

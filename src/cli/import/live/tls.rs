@@ -39,14 +39,37 @@ pub fn connect(
     let mut connection = ClientConnection::new(Arc::new(config), name).map_err(io::Error::other)?;
     while connection.is_handshaking() {
         connection.complete_io(&mut socket).map_err(|error| {
-            io::Error::other(format!(
-                "the TLS handshake failed: {error}; the server must use TLS, with a certificate \
-                 for {host} from a CA in {} (see --cacert)",
-                ca_file.display()
-            ))
+            io::Error::other(match obscure_cause(&error) {
+                Some(cause) => format!("the TLS handshake failed: {cause}"),
+                None => format!(
+                    "the TLS handshake failed: {error}; the server must use TLS, with a \
+                     certificate for {host} from a CA in {} (see --cacert)",
+                    ca_file.display()
+                ),
+            })
         })?;
     }
     Ok(StreamOwned::new(connection, socket))
+}
+
+/// Explains the errors that rustls only names.
+fn obscure_cause(error: &io::Error) -> Option<&'static str> {
+    let text = format!("{error:?}");
+    if text.contains("CaUsedAsEndEntity") {
+        Some(
+            "the server's certificate is a CA certificate; issue it with \
+             basicConstraints=CA:FALSE, or import the file from `redis-cli --tls --rdb`",
+        )
+    } else if text.contains("UnsupportedCertVersion") {
+        Some(
+            "the server's certificate is X.509 version 1; issue it with a subjectAltName, or \
+             import the file from `redis-cli --tls --rdb`",
+        )
+    } else if error.kind() == io::ErrorKind::WouldBlock {
+        Some("the server does not respond; if it has no TLS, use redis://")
+    } else {
+        None
+    }
 }
 
 fn system_ca_file() -> Option<PathBuf> {

@@ -35,7 +35,7 @@ use self::keep_alive::with_keep_alive;
 use self::key::ConflictPolicy;
 use self::leases::RestoredLeases;
 use self::rate_limit::RateLimit;
-use self::selection::RestoreSelection;
+use self::selection::{RestoreSelection, describe_prefix};
 use self::summary::RestoreSummary;
 use self::writer::{RestoreWriter, SharedRestoreState};
 use crate::backup::recovery_point::RecoveryPoint;
@@ -219,7 +219,7 @@ impl TargetClusterState {
 fn occupied(prefix: &Key) -> CommandError {
     let found = match prefix.is_empty() {
         true => "the cluster is not empty: restore into an empty cluster, or".to_owned(),
-        false => format!("the cluster already has keys with the prefix {}:", text::escaped(prefix)),
+        false => format!("the cluster already has keys {}:", describe_prefix(prefix)),
     };
     let message = format!(
         "{found} add --over, which overwrites the keys that are in the backup and keeps all others"

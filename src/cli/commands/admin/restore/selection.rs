@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use tandem_protocol::database::Database;
 use tandem_protocol::row::ValueKind;
 use tandem_protocol::system::PageKey;
+use tandem_protocol::text;
 use tandem_protocol::types::{Key, Value};
 
 use crate::backup::collections::{paged_id, spool_pages};
@@ -111,6 +112,17 @@ fn apply(index: &mut SelectedKeyIndex, prefixes: &[Key], block: BackupBlock, num
             key,
             LatestKeyVersion { block: number, kind, value_bytes, paged_header, expiration },
         );
+    }
+}
+
+/// The keys with a stored prefix, in the terms of `--prefix` and `--database`.
+pub(super) fn describe_prefix(prefix: &[u8]) -> String {
+    match Database::split(prefix) {
+        (Database::DEFAULT, _) => format!("with the prefix {}", text::escaped(prefix)),
+        (database, []) => format!("in database {database}"),
+        (database, name) => {
+            format!("with the prefix {} in database {database}", text::escaped(name))
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision};
 use tandem_server::{Exit, print_stderr};
 
-use super::selection::{RestoreSelection, SelectedKeyIndex};
+use super::selection::{RestoreSelection, SelectedKeyIndex, describe_prefix};
 use crate::backup::{collections, in_parallel, threads_under_load};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
@@ -102,9 +102,8 @@ pub(super) fn check(
     }
     if let Some(prefix) = unmatched.iter().find(|prefix| !prefix.is_empty()) {
         let at = selection.point.at().map(|at| format!(" as of {at}")).unwrap_or_default();
-        let prefix = text::escaped(prefix);
-        let message =
-            format!("the backup has no key with the prefix {prefix}{at}; nothing was written");
+        let range = describe_prefix(prefix);
+        let message = format!("the backup has no key {range}{at}; nothing was written");
         return Err(CommandError { exit: Exit::NotFound, message });
     }
     if let Some(key) = needs_format_2
