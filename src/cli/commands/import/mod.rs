@@ -43,7 +43,7 @@ const BAR: &str = "{bar:30} {bytes}/{total_bytes}, {msg} keys stored, {eta} left
 /// The interval at which the progress bar is redrawn.
 const TICK: Duration = Duration::from_millis(200);
 
-/// Load keys from a file, a directory, standard input or a Redis server.
+/// Load keys from a file, a directory, standard input or Redis.
 ///
 /// Reads TSV, CSV, JSON, Redis RDB files, and etcd or Consul exports. For a directory, each file
 /// is stored with its relative path as the key. An interrupted import reports how many keys it
