@@ -121,17 +121,15 @@ fn a_moved_disk_is_admitted_once_the_old_process_times_out() {
 
 #[test]
 fn a_moved_disk_is_admitted_after_its_stalled_process_was_reinstated() {
-    let mut cluster = pair();
-    let original = cluster.configuration(0).primary;
-    let (first, second) = (original.server.0, 3 - original.server.0);
-    cluster.fake(second).up = false;
-    cluster.until("it is the only member", |it| it.configuration(0).secondaries.is_empty());
-    let epoch = cluster.configuration(0).epoch;
-    cluster.fake(first).serves = false;
+    let mut cluster = MetaHarness::empty(MetaOptions { durable: true, ..settings(1, 1, 1) });
+    enroll(&mut cluster, 1, None, (HERE, 1), 0);
+    cluster.until("the key set is open", |it| it.status().sets.iter().all(|set| set.open));
+    let (original, epoch) = (cluster.member(1), cluster.configuration(0).epoch);
+    cluster.fake(1).serves = false;
     cluster.until("it is reinstated", |it| it.configuration(0).epoch > epoch);
-    cluster.fake(first).up = false;
-    enroll(&mut cluster, first, Some(original), (ELSEWHERE, 5), 0);
-    cluster.until("the moved disk is admitted", |it| is_registered(it, first));
+    cluster.fake(1).up = false;
+    enroll(&mut cluster, 1, Some(original), (ELSEWHERE, 1), 0);
+    cluster.until("the moved disk is admitted", |it| is_registered(it, 1));
 }
 
 #[test]

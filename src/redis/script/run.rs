@@ -1,7 +1,8 @@
 //! Runs one script to its end: its attempts, and the reads between them.
 //!
 //! Restarting for each undeclared key takes quadratic time. Once the restarts become expensive, a
-//! dry run therefore finds the remaining keys: it is suspended for each read, and its result is discarded.
+//! dry run therefore finds the remaining keys: it is suspended for each read, and its result is
+//! discarded.
 
 use std::cell::Cell;
 use std::time::Duration;
