@@ -26,7 +26,6 @@ use std::sync::atomic::AtomicBool;
 
 use tandem_client::{ErrorKind, ScanOptions, Session, block_on};
 use tandem_protocol::database::Database;
-use tandem_protocol::text;
 use tandem_protocol::types::Key;
 use tandem_server::Exit;
 use tandem_server::process::inherited::SignalCatchGuard;
