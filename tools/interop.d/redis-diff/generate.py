@@ -202,6 +202,9 @@ class Generator:
         # The second call would compare a TTL with itself.
         if source.count(PCALL) > 1 and b"EXPIRE" in command[0].upper():
             source = SCRIPTS[0]
+        # Only the reply shows whether the digits of a sum differ as documented.
+        if command[0].upper().endswith(b"INCRBYFLOAT") and (source.startswith(PCALL) or b"type(" in source):
+            source = SCRIPTS[1]
         arguments = [b"3", *self.keys, *command]
         suffix = b"_RO" if self.chance(0.2) else b""
         if self.chance(0.8):

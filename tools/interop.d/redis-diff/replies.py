@@ -29,6 +29,12 @@ def check_documented(command: Command, expected: Reply, actual: Reply) -> None:
         raise Undefined("size limit of a value")
     if actual[0] == "-" and b"the key is empty" in actual[1] and b"" in words:
         raise Undefined("empty key")
+    is_bound = actual[0] == "-" and b"min or max is not a float" in actual[1]
+    if is_bound and any(b"\0" in it for it in words):
+        raise Undefined("zero byte in a score bound")
+    is_huge = any(re.fullmatch(rb"-?[0-9]{10,}", it) for it in words)
+    if b"LSET" in words and is_huge and (expected[0], actual[0]) == ("+", "-"):
+        raise Undefined("index of LSET beyond 32 bits")
     if (b"INCRBYFLOAT" in words or b"HINCRBYFLOAT" in words) and expected[0] == actual[0] == "$":
         one, other = expected[1], actual[1]
         assert isinstance(one, bytes) and isinstance(other, bytes)
@@ -46,6 +52,10 @@ def is_equivalent(command: Command, expected: Reply, actual: Reply) -> bool:
             return kind == other_kind
         if name == b"HGETALL":
             return kind == other_kind and sorted(in_twos(one)) == sorted(in_twos(other))
+        # Lua visits a map in any order.
+        if name != b"LCS" and b"LCS" in command and ("$", b"matches") in one:
+            fields = [sorted(in_twos(it), key=repr) for it in (one, other)]
+            return kind == other_kind and fields[0] == fields[1]
         is_unordered = name in (b"KEYS", b"SCAN") or any(it.upper() in UNORDERED for it in command)
         if is_unordered and all(it[0] == "$" for it in one + other):
             return kind == other_kind and sorted(one) == sorted(other)
