@@ -23,7 +23,9 @@ const DRAIN_MAX: Span = Span::from_millis(30_000);
 
 impl RandomDriver<'_> {
     pub(super) fn check_wake_ups(&mut self) {
-        if !self.features.has(Feature::Collections) || self.world.violation.is_some() {
+        // The faults may have prevented the finalization, and format 1 has no collections.
+        let has_collections = self.features.has(Feature::Collections) && self.world.is_finalized();
+        if !has_collections || self.world.violation.is_some() {
             return;
         }
         let is_idle = |it: &World| (!it.is_sidecar_idle()).then(|| "a poll never ends".to_owned());
