@@ -20,7 +20,7 @@ REASONS = [
     ),
     (
         "reads a field that INFO does not have",
-        r"should increase dirty|number_of_cached_scripts|total_blocking_keys_on_nokey",
+        r"increase dirty|number_of_cached_scripts|total_blocking_keys_on_nokey",
     ),
     ("exceeds the size limit of a key or a value", r"exceeds maximum allowed size|keys must be 1 to"),
     ("exceeds a limit of scripts", r"ran for too long|nested over 128 levels|for Lua's stack"),
