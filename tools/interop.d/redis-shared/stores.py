@@ -158,6 +158,7 @@ def sentinel() -> Iterator[Store]:
             until("a failover", 60, lambda: primary() != port)
             running[port] = start_valkey(stack, folder, port, primary())
 
+        until("the Sentinels' ports", 60, lambda: all(ask(b"PING", it) for it in SENTINEL_PORTS))
         until_healthy()
         env = {"SENTINEL_PORTS": " ".join(map(str, SENTINEL_PORTS))}
         yield Store(lambda: [it.pid for it in running.values()], kill, primary, env)
