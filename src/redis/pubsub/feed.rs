@@ -147,7 +147,8 @@ impl Feed {
                 Ok(position)
             }
             Err(error) if error.kind() == ErrorKind::TimedOut => Ok(after),
-            Ok(_) | Err(Error::Rejected { .. }) => {
+            result @ (Ok(_) | Err(Error::Rejected { .. })) => {
+                tracing::warn!(set = set.0, ?after, ?result, "a subscription has missed messages");
                 Err(RespReply::error("ERR messages or notifications were missed; subscribe again"))
             }
             Err(error) => {
