@@ -29,13 +29,11 @@ fn tools_see_keys_clients_and_statistics() {
     let (mut admin, mut worker) = (sidecar.connect(), sidecar.connect());
     worker.pipeline(&["CLIENT SETNAME worker", "MSET a 1 b x", "MGET a c d", "INCR b", "GET"]);
     assert_eq!(worker.pipeline(&["SELECT 3", "SET a 1"]), [ok(), ok()]);
-    wait::until("the key count", TIMEOUT, || {
+    // A process that another test is starting can keep the probe of `Sidecar::start` connected.
+    wait::until("the counts of keys and clients", TIMEOUT, || {
         let info = ask_text(&mut admin, &["INFO"]);
-        if info.contains("db0:keys=2,") && info.contains("db3:keys=1,") {
-            Ok(())
-        } else {
-            Err(info)
-        }
+        let counts = ["db0:keys=2,", "db3:keys=1,", "connected_clients:2\r"];
+        if counts.into_iter().all(|it| info.contains(it)) { Ok(()) } else { Err(info) }
     });
     let info = ask_text(&mut admin, &["INFO", "all"]);
     for line in [
