@@ -95,6 +95,7 @@ fn a_standby_completes_an_interrupted_recovery() {
     let mut waits = Vec::new();
     for step in STEPS.iter().cycle().take(rounds() * STEPS.len()) {
         start_metaservers(&mut cluster, &client, Some(step));
+        until_progress(&load, 100);
         // An earlier recovery would trigger the failpoint.
         let status = wait::until("the end of earlier recoveries", RECOVERY_TIMEOUT, || {
             let status = until_healthy(&client);
@@ -107,7 +108,6 @@ fn a_standby_completes_an_interrupted_recovery() {
         // The restart of the metaserver may have caused an earlier recovery of the same process.
         let earlier = status.recoveries.last().map(|it| it.id);
         let is_expected = |it: &&Recovery| it.failed == victim && Some(it.id) > earlier;
-        until_progress(&load, 100);
         cluster.arm_meta_failpoint().expect("a mark for the metaserver");
         cluster.kill(Role::Server(server)).expect("a running server");
         // A server that returns with its disk before it is suspected needs no recovery steps.
