@@ -25,15 +25,9 @@ use crate::links::PeerMessageSource;
 
 /// The circumstances of a configuration change.
 struct ConfigChangeContext {
-    previous: Option<Configuration>,
+    previous_epoch: Epoch,
     /// The key set was created, or reopened after a loss, so all of its replicas start empty.
     is_reset: bool,
-}
-
-impl ConfigChangeContext {
-    fn previous_epoch(&self) -> Epoch {
-        self.previous.as_ref().map_or(Epoch(0), |it| it.epoch)
-    }
 }
 
 impl Replica {
@@ -52,7 +46,8 @@ impl Replica {
         let loss_epoch = Some(configuration.loss_epoch);
         let is_reset =
             previous.as_ref().map(|it| it.loss_epoch) < loss_epoch && sealed_for != loss_epoch;
-        let change = ConfigChangeContext { previous, is_reset };
+        let previous_epoch = previous.map_or(Epoch(0), |it| it.epoch);
+        let change = ConfigChangeContext { previous_epoch, is_reset };
 
         if let ReplicaRole::Secondary(secondary) = &mut role {
             secondary.redirect_reads(state, ctx);
@@ -264,7 +259,7 @@ impl ReplicaRole {
         change: &ConfigChangeContext,
     ) -> ReplicaRole {
         let is_next_epoch =
-            state.epoch() == change.previous_epoch().next() || planted(Mutant::MissedEpochIgnored);
+            state.epoch() == change.previous_epoch.next() || planted(Mutant::MissedEpochIgnored);
         let new = |set, now| Box::new(Primary::new(set, now));
         let (mut primary, is_uninterrupted) = match self {
             ReplicaRole::Primary(primary) if !change.is_reset => (primary, is_next_epoch),
@@ -285,7 +280,7 @@ impl ReplicaRole {
         if !is_uninterrupted || primary.has_resigned() {
             primary.start_reconciling(state, change.is_reset);
         }
-        primary.begin_epoch(state, ctx, change.previous.as_ref());
+        primary.begin_epoch(state, ctx);
         ReplicaRole::Primary(primary)
     }
 
@@ -300,7 +295,7 @@ impl ReplicaRole {
     ) -> ReplicaRole {
         let has_data = match self {
             ReplicaRole::Primary(primary) => {
-                primary.step_down(state, ctx, change.previous_epoch());
+                primary.step_down(state, ctx, change.previous_epoch);
                 true
             }
             ReplicaRole::Secondary(_) => true,
@@ -321,7 +316,7 @@ impl ReplicaRole {
         change: &ConfigChangeContext,
     ) -> ReplicaRole {
         match self {
-            ReplicaRole::Primary(primary) => primary.step_down(state, ctx, change.previous_epoch()),
+            ReplicaRole::Primary(primary) => primary.step_down(state, ctx, change.previous_epoch),
             // A resync continues across epochs of the same primary.
             ReplicaRole::Learner(learner) if state.primary() == Some(learner.primary()) => {
                 return ReplicaRole::Learner(learner);

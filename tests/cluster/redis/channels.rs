@@ -20,7 +20,9 @@ fn confirmation(kind: &str, name: &str, count: i64) -> OwnedFrame {
 
 #[test]
 fn messages_arrive_once_and_in_order_across_sidecars_and_a_failover() {
-    let mut cluster = TestCluster::start(&ClusterSpec::default());
+    // A wrongly suspected survivor would be a second failure, which can lose the watch history.
+    let settings = vec!["suspect = \"5s\"".to_owned()];
+    let mut cluster = TestCluster::start(&ClusterSpec { settings, ..ClusterSpec::default() });
     let sets = until_healthy(&client(&cluster)).sets;
     let set = &sets[usize::from(key_set(b"news", sets.len() as u16).0)];
     let victim = set.configuration.as_ref().expect("the key set is healthy").primary.server;

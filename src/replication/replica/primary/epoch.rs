@@ -2,7 +2,7 @@
 
 use tandem_protocol::message::{PeerMessage, ToMeta};
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::types::{Configuration, Epoch, KeySet, LinkId, LogEntryId, Member};
+use tandem_protocol::types::{Epoch, KeySet, LinkId, LogEntryId, Member};
 
 use super::progress::FollowerProgress;
 use super::watch::WatchBackfillProgress;
@@ -22,12 +22,7 @@ impl Primary {
     }
 
     /// Takes the followers from the new configuration, and sends them the epoch's first message.
-    pub fn begin_epoch(
-        &mut self,
-        state: &mut ReplicaState,
-        ctx: &mut ReplicaContext<'_>,
-        previous: Option<&Configuration>,
-    ) {
+    pub fn begin_epoch(&mut self, state: &mut ReplicaState, ctx: &mut ReplicaContext<'_>) {
         state.log.prepare_again(state.epoch());
         self.local_log.rewind(state.log.committed());
         self.membership.on_new_epoch(state.is_below_write_floor(ctx.limits));
@@ -37,16 +32,10 @@ impl Primary {
         let secondaries = state.configuration.as_ref().map_or(&[][..], |it| &it.secondaries);
         self.followers.retain(|member, it| secondaries.contains(&member) || it.is_learner());
         for &member in secondaries {
-            // A secondary that was neither a member nor a learner is a restarted process, which has
-            // no watch history.
-            let is_restarted = previous.is_some_and(|it| !it.contains(member));
             let follower = self.followers.get_or_insert_with(member, || {
                 let mut new = FollowerProgress::new(ctx.now, ctx.peers.outbound(member), None);
-                new.backfill = if is_restarted {
-                    WatchBackfillProgress::Needed
-                } else {
-                    WatchBackfillProgress::Done
-                };
+                // It may have restarted, or its previous primary may not have finished a backfill.
+                new.backfill = WatchBackfillProgress::Needed;
                 new
             });
             follower.resync = None;
@@ -103,10 +92,8 @@ impl Primary {
         let is_proposed = self.followers.is_proposed(peer);
         let Some(follower) = self.followers.get_mut(peer) else { return };
         follower.link = Some(link);
-        if follower.backfill != WatchBackfillProgress::Done {
-            // Pages may have been lost with the old link.
-            follower.backfill = WatchBackfillProgress::Needed;
-        }
+        // Pages, or the first `Watched`, may have been lost with the old link.
+        follower.backfill = WatchBackfillProgress::Needed;
         match &follower.resync {
             None => self.send_new_epoch(state, ctx, peer),
             Some(resync) if !resync.is_started() => self.start_resync(state, ctx, peer),
@@ -155,6 +142,7 @@ impl Primary {
         self.phase = PrimaryPhase::Open;
         self.load_tables(state, ctx);
         self.schedule_expiry(state, ctx);
+        self.start_backfills(state, ctx);
         ctx.note(WorkerEvent::Opened { set: state.set, epoch: state.epoch() });
         self.admit_queued(state, ctx);
     }

@@ -141,12 +141,19 @@ fn a_change_keeps_its_time_across_a_failover() {
 
 #[test]
 fn a_primary_that_returns_in_its_own_failover_is_sent_the_history() {
+    // It has committed its last write, which its successor may not have learned.
+    for known_commit_point in [1, 0] {
+        check_backfill_of_returning_primary(known_commit_point);
+    }
+}
+
+fn check_backfill_of_returning_primary(known_commit_point: u64) {
     let mut harness = WorkerHarness::new(limits());
     harness.learn(configuration(1, 9, &[1]), &[]);
     harness.accept(9, 20);
     let keep = Span::from_millis(60_000);
     let first = harness.new_epoch(configuration(1, 9, &[1]), 0, 0);
-    let write = harness.prepare(1, vec![entry(1, 1)], 1);
+    let write = harness.prepare(1, vec![entry(1, 1)], known_commit_point);
     for message in [first, PeerMessage::Watched { set: SET, keep }, write] {
         harness.peer(20, message);
     }
@@ -155,7 +162,33 @@ fn a_primary_that_returns_in_its_own_failover_is_sent_the_history() {
     harness.up(2, 10);
     let ack = harness.ack(2, 1);
     harness.peer(10, ack);
+    harness.settle();
     assert!(harness.sent().any(|it| matches!(it, PeerMessage::Backfill { through: Op(1), .. })));
+}
+
+#[test]
+fn the_history_is_sent_again_by_a_new_primary_and_on_a_new_link() {
+    let mut harness = WorkerHarness::new(limits());
+    harness.learn(configuration(1, 9, &[1, 2]), &[]);
+    harness.accept(9, 20);
+    let keep = Span::from_millis(60_000);
+    let first = harness.new_epoch(configuration(1, 9, &[1, 2]), 0, 0);
+    let write = harness.prepare(1, vec![entry(1, 1)], 1);
+    for message in [first, PeerMessage::Watched { set: SET, keep }, write] {
+        harness.peer(20, message);
+    }
+    harness.learn(configuration(2, 1, &[2]), &[9]);
+    let is_page = |it: &&PeerMessage| matches!(it, PeerMessage::Backfill { .. });
+    for (pages, link) in [(1, 10), (2, 11)] {
+        harness.up(2, link);
+        // The second acknowledgement completes the backfill.
+        for _ in 0..2 {
+            let ack = harness.ack(2, 1);
+            harness.peer(link, ack);
+            harness.settle();
+        }
+        assert_eq!(harness.sent().filter(is_page).count(), pages);
+    }
 }
 
 #[test]

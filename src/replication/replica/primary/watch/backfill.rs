@@ -46,7 +46,9 @@ impl Primary {
             follower.backfill = state.watch.as_ref().map_or(WatchBackfillProgress::Done, |watch| {
                 WatchBackfillProgress::Running {
                     sent: watch.start(),
-                    through: watch.end(),
+                    // A restarted primary may have committed entries that its successor has only
+                    // inherited, and it records nothing before its own commit point.
+                    through: watch.end().max(self.reconcile_to),
                     sent_at: ctx.now,
                 }
             });
@@ -54,6 +56,17 @@ impl Primary {
         send_retention(state, ctx, link);
         // The follower may become primary before it has the older positions.
         self.notify_progress(state, ctx, |_| true);
+    }
+
+    /// Sends the first pages of this epoch. The history now has the inherited entries.
+    pub(in crate::replica::primary) fn start_backfills(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+    ) {
+        for member in self.followers.select(|_, it| it.is_streaming()) {
+            self.continue_backfill(state, ctx, member, ctx.now);
+        }
     }
 
     /// Sends the next page if the follower has acknowledged a message that was sent at
@@ -65,6 +78,9 @@ impl Primary {
         member: Member,
         acknowledged: Time,
     ) {
+        if !self.is_open() {
+            return;
+        }
         let Some(follower) = self.followers.get_mut(member) else { return };
         let (WatchBackfillProgress::Running { sent, through, sent_at }, Some(link)) =
             (follower.backfill, follower.link)
