@@ -87,3 +87,5 @@ UNORDERED += b"SSCAN HSCAN ZSCAN HKEYS HVALS HGETALL".split()
 # one random member, and with another last argument, it could block forever. Valkey accepts any word
 # in place of HGETDEL's FIELDS.
 NEVER_MUTATED = {*UNORDERED, *b"BLPOP BRPOP BLMOVE BRPOPLPUSH BZPOPMIN BZPOPMAX HGETDEL ~".split()}
+# With a minimum idle time, the result of a claim would depend on timing.
+NEVER_MUTATED |= {b"XCLAIM", b"XAUTOCLAIM"}

@@ -16,7 +16,8 @@ if (isWorker) {
   await add("retried", { attempts: 2, backoff: { type: "fixed", delay: 500 } });
   await add("scheduled", { delay: 1000 });
   for (const name of plain) await retry(name);
-  const events = new QueueEvents("tandem", { connection }).on("error", report);
+  // The default, `$`, misses a job that completes before the first XREAD arrives.
+  const events = new QueueEvents("tandem", { connection, lastEventId: "0-0" }).on("error", report);
   await events.waitUntilReady();
   assert.equal(await (await add("result")).waitUntilFinished(events), "RESULT");
   process.exit(0);
