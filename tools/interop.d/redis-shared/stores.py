@@ -123,7 +123,10 @@ def valkey() -> Iterator[Store]:
 
 @contextmanager
 def sentinel() -> Iterator[Store]:
-    """Three such servers, and three Sentinels that suspect a server after one second."""
+    """Three such servers, and three Sentinels that suspect a server after five seconds.
+
+    With one second, Sentinel also deposes healthy primaries, which then lose many writes.
+    """
     with TemporaryDirectory() as name, ExitStack() as stack:
         folder, ports = Path(name), [PORT, PORT + 1, PORT + 2]
         running = {port: start_valkey(stack, folder, port, PORT) for port in ports}
@@ -131,7 +134,7 @@ def sentinel() -> Iterator[Store]:
         for port in SENTINEL_PORTS:
             (config := folder / f"{port}.conf").write_text(
                 f"bind 127.0.0.1\nport {port}\nsentinel monitor queue 127.0.0.1 {PORT} 2\n"
-                "sentinel down-after-milliseconds queue 1000\nsentinel failover-timeout queue 10000\n"
+                "sentinel down-after-milliseconds queue 5000\nsentinel failover-timeout queue 10000\n"
             )
             command = ["valkey-server", str(config), "--sentinel"]
             stack.enter_context(background(command, config.with_suffix(".log"), folder))
