@@ -303,8 +303,8 @@ pub enum StoreRead {
 /// A write to the store: to the records, the log or the persistent state.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub enum StoreEffect {
-    /// Append entries to the log, replacing everything from the first entry's op on. Completes as
-    /// `Appended`.
+    /// Store each entry at its op in the log. Later entries remain, unless an entry replaces a
+    /// different write. Completes as `Appended`.
     Append { set: KeySet, entries: Vec<Rc<ReplicationLogEntry>> },
     /// Truncate the log after `through`.
     Cut { set: KeySet, through: Op },

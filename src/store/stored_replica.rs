@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use tandem_protocol::message::DedupSnapshot;
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{Epoch, Expiry, Key, KeySet, Op, ReplicationLogEntry, Revision};
 use tandem_replication::dedup::DedupTable;
 use tandem_replication::expiries::ExpiryIndex;
@@ -43,12 +44,19 @@ impl StoredReplica {
         }
     }
 
-    /// Appends entries to the log, replacing any entries from the first one's op onwards.
+    /// Stores each entry at its op. An entry that replaces a different write also discards the
+    /// entries after it.
+    ///
+    /// A new primary sends the same writes again, possibly in several messages. The entries that it
+    /// has not sent yet may be acknowledged writes, so they must survive a crash (rule 6).
     pub fn append(&mut self, entries: Vec<Rc<ReplicationLogEntry>>) {
-        if let Some(first) = entries.first() {
-            self.log.split_off(&first.op);
+        for entry in entries {
+            let id = entry.id();
+            let replaced = self.log.insert(id.op, entry);
+            if replaced.is_some_and(|it| it.id() != id || planted(Mutant::AppendTruncates)) {
+                self.cut(id.op);
+            }
         }
-        self.log.extend(entries.into_iter().map(|entry| (entry.op, entry)));
     }
 
     /// Truncates the log after `through`.
@@ -129,5 +137,44 @@ impl StoredReplica {
             expiries: self.expiries.snapshot(),
             history: self.history.clone(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: an append discards later entries only if it replaces a different write.
+    //! Method: append one entry at op 1 of a log with three entries from epoch 1.
+
+    use tandem_protocol::types::{EntryChange, Written};
+
+    use super::*;
+
+    fn entry(first_epoch: u64, epoch: u64, op: u64) -> Rc<ReplicationLogEntry> {
+        Rc::new(ReplicationLogEntry {
+            epoch: Epoch(epoch),
+            first_epoch: Epoch(first_epoch),
+            op: Op(op),
+            origin: None,
+            key: Key::from_static(b"key"),
+            change: EntryChange::Delete,
+            written: Written::Deleted,
+        })
+    }
+
+    fn log_after(appended: Rc<ReplicationLogEntry>) -> Vec<Rc<ReplicationLogEntry>> {
+        let mut stored = StoredReplica::default();
+        stored.append((1..=3).map(|op| entry(1, 1, op)).collect());
+        stored.append(vec![appended]);
+        stored.log().cloned().collect()
+    }
+
+    #[test]
+    fn a_write_that_is_prepared_again_keeps_the_entries_after_it() {
+        assert_eq!(log_after(entry(1, 2, 1)), [entry(1, 2, 1), entry(1, 1, 2), entry(1, 1, 3)]);
+    }
+
+    #[test]
+    fn a_different_write_discards_the_entries_after_it() {
+        assert_eq!(log_after(entry(2, 2, 1)), [entry(2, 2, 1)]);
     }
 }

@@ -419,10 +419,12 @@ impl GroundTruth {
             Fact::Died { process } => self.forget(process),
             Fact::Appended { process, set, entries } => {
                 let replica = self.replica(process, set);
-                if let Some(first) = entries.first() {
-                    replica.log.split_off(&first.op);
+                for entry in entries {
+                    let write = fingerprint(entry);
+                    if replica.log.insert(entry.op, write).is_some_and(|old| old != write) {
+                        replica.log.split_off(&entry.op.next());
+                    }
                 }
-                replica.log.extend(entries.iter().map(|entry| (entry.op, fingerprint(entry))));
             }
             Fact::Cut { process, set, through } => {
                 self.replica(process, set).log.split_off(&through.next());

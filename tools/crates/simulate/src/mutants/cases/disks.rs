@@ -12,6 +12,7 @@ use tandem_protocol::types::{
 };
 use tandem_sim::clients::workload::keys_for;
 use tandem_sim::faults::Fault;
+use tandem_sim::storage::server_disk::ServerDisk;
 use tandem_sim::{Node, World, WorldSettings};
 
 use super::ensure;
@@ -111,6 +112,47 @@ pub fn the_shorter_log_was_primary() -> Result<(), String> {
     let decided = world.meta.running.as_ref().and_then(|it| it.machine.decided(SET).cloned());
     let leader = decided.map(|it| it.primary.server);
     ensure(leader == Some(second.server), "the primary lacks what its secondary has")
+}
+
+/// The power fails when some writes are on both disks, so they may have been acknowledged. The next
+/// primary sends them again, in one message each. No crash may remove one of them from a disk.
+pub fn the_window_is_sent_again() -> Result<(), String> {
+    let mut settings = WorldSettings { durable: true, ..WorldSettings::quiet(2, 2, 1) };
+    settings.limits.prepare_bytes_max = 64;
+    let mut world = start_cluster(settings)?;
+    let client = world.add_client(None, None);
+    for key in keys_for(1, 8) {
+        let put = Command::Put { key, value: Value::from(vec![1; 64]) };
+        world.submit(client, put, Span::from_millis(10_000));
+    }
+    let is_logged = |world: &World| {
+        disks(world).flat_map(ServerDisk::replicas).filter(|it| it.log.len() > 1).count() == 2
+    };
+    until(&mut world, "two uncommitted writes on both disks", is_logged)?;
+    let members: Vec<Member> = current_configuration(&world)?.members().collect();
+    world.inject(Fault::Power);
+
+    let replicated = disks(&world).map(shortest_log).min().ok_or("there are no disks")?;
+    world.start(Node::Meta);
+    members.into_iter().for_each(|it| world.start(node(it)));
+    let has_dropped = |world: &World| disks(world).any(|it| shortest_log(it) < replicated);
+    let has_dropped = world.run_until(Span::from_millis(10_000), has_dropped);
+    ensure(!has_dropped, "a crash would drop a replicated write from a disk")?;
+    verdict(&world)
+}
+
+fn disks(world: &World) -> impl Iterator<Item = &ServerDisk> {
+    world.servers.values().filter_map(|it| it.server_disk.as_ref())
+}
+
+/// The earliest op at which the log on `disk` can end after a crash.
+fn shortest_log(disk: &ServerDisk) -> Op {
+    let mut disk = disk.clone();
+    let ends = (0..=disk.written()).filter_map(|surviving| {
+        disk.sync(surviving);
+        disk.replicas().map(|it| it.log.last().map_or(it.applied, |last| last.0)).min()
+    });
+    ends.min().unwrap_or_default()
 }
 
 /// The metaserver starts from a backup of its state that lacks the last changes. The server that

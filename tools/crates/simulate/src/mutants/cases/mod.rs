@@ -181,6 +181,12 @@ pub const ALL: &[Case] = &[
         run: disks::the_shorter_log_was_primary,
     },
     Case {
+        name: "window-sent-again",
+        against: Mutant::AppendTruncates,
+        check: "acknowledged-kept",
+        run: disks::the_window_is_sent_again,
+    },
+    Case {
         name: "early-after-the-lease",
         against: Mutant::PrimaryOnlyWithoutLease,
         check: "write",
