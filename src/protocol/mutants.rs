@@ -150,6 +150,8 @@ mutants! {
         "a recovered primary has its role back, however much longer the logs of others are";
     AppendTruncates "append-truncates"
         "an entry that is prepared again discards the later entries from the stored log";
+    CutNotDurable "cut-not-durable"
+        "a secondary joins an epoch before the truncation of its log is durable";
     OldStateDecides "old-state-decides"
         "a metaserver goes on with a state that is older than what servers know";
     NumberProvesDeath "number-proves-death"

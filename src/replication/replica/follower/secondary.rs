@@ -60,6 +60,10 @@ impl Secondary {
                 if planted(Mutant::CutsToCommitPoint) { committed } else { start.prepared };
             if !planted(Mutant::NeverCuts) && state.log.truncate(through) {
                 ctx.effect(StoreEffect::Cut { set, through });
+                // Otherwise a crash after the acknowledgement could restore the dropped entries.
+                if !planted(Mutant::CutNotDurable) {
+                    state.sync(ctx);
+                }
             }
         }
         ctx.send_clock(link, set);

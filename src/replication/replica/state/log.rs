@@ -173,8 +173,9 @@ impl ReplicaLog {
         self.window.push_back(entry);
     }
 
-    /// Adds an entry at the end, or replaces the entry of an older epoch at its op. Committed
-    /// entries are never replaced. Returns false if the entry would leave a gap.
+    /// Adds an entry at the end, or replaces the entry of an older epoch at its op. As in the
+    /// store, replacing a different write drops the later entries. Committed entries are never
+    /// replaced. Returns false if the entry would leave a gap.
     pub(crate) fn insert(&mut self, entry: Rc<ReplicationLogEntry>) -> bool {
         if entry.op <= self.committed {
             return true;
@@ -187,6 +188,9 @@ impl ReplicaLog {
             return true;
         }
         let index = (entry.op.0 - self.committed.0 - 1) as usize;
+        if self.window[index].id() != entry.id() {
+            self.truncate(entry.op);
+        }
         self.add_bytes(&entry);
         self.appended = self.appended.min(Op(entry.op.0 - 1));
         let old = std::mem::replace(&mut self.window[index], entry);
@@ -234,5 +238,29 @@ impl ReplicaLog {
         let bytes = entry_bytes(entry);
         self.bytes -= bytes;
         self.large_bytes -= large_bytes(entry, bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: an insertion drops later entries only if it replaces a different write.
+    //! Method: insert an entry of epoch 2 at op 1 of a log with three entries from epoch 1.
+
+    use super::*;
+    use crate::worker::harness::entry;
+
+    fn prepared_after_inserting(first_epoch: u64) -> Op {
+        let mut log = ReplicaLog::default();
+        (1..=3).for_each(|op| log.push(entry(1, op)));
+        let mut inserted = entry(2, 1);
+        Rc::make_mut(&mut inserted).first_epoch = Epoch(first_epoch);
+        assert!(log.insert(inserted));
+        log.prepared()
+    }
+
+    #[test]
+    fn only_a_different_write_drops_the_later_entries() {
+        assert_eq!(prepared_after_inserting(1), Op(3));
+        assert_eq!(prepared_after_inserting(2), Op(1));
     }
 }

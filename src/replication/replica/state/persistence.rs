@@ -101,12 +101,18 @@ impl ReplicaState {
             persisted: self.promises.persisted(),
             complete_at: self.complete_at,
         };
-        if persistent_state == self.persistence.latest {
-            return;
+        if persistent_state != self.persistence.latest {
+            self.persistence.latest = persistent_state;
+            self.sync(ctx);
         }
+    }
+
+    /// Writes the persistent state. The store keeps the order of its effects, so `is_persisted`
+    /// is false until all earlier effects are durable too.
+    pub fn sync(&mut self, ctx: &mut ReplicaContext<'_>) {
         self.persistence.latest_version += 1;
-        self.persistence.latest = persistent_state.clone();
         let (set, number) = (self.set, self.persistence.latest_version);
+        let persistent_state = self.persistence.latest.clone();
         ctx.effect(StoreEffect::Persist { set, number, persistent_state });
     }
 

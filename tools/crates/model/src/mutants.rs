@@ -84,7 +84,7 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::StaleFileApplies | Mutant::SettingsNotRecovered => Out("no settings change here"),
         Mutant::ForbiddenJoins | Mutant::ScalesAtOnce => Out("the servers are fixed here"),
         Mutant::CrashCountsAsStop | Mutant::StopCountsAsFailure => Out("changes only the status"),
-        Mutant::AckBeforeSynced | Mutant::AppendTruncates => {
+        Mutant::AckBeforeSynced | Mutant::AppendTruncates | Mutant::CutNotDurable => {
             Out("what a member writes here is on its disk at once")
         }
         Mutant::OldDiskCounts

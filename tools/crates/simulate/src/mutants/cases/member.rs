@@ -96,6 +96,25 @@ pub fn longer_than_its_primary() -> Result<(), String> {
     ensure(prepared(&harness) == Op(1), "kept a write that its primary never had")
 }
 
+/// A secondary has persisted a new epoch. Its disk stalls before the primary's first message, which
+/// truncates its log.
+pub fn cut_on_a_slow_disk() -> Result<(), String> {
+    let mut harness = follower_of_2(&[1, 3]);
+    let writes = harness.prepare(1, vec![entry(1, 1), entry(1, 2)], 0);
+    harness.peer(20, writes);
+    harness.accept(3, 30);
+    harness.learn(configuration(2, 3, &[1]), &[]);
+    harness.settle();
+    harness.never_persists = true;
+    harness.effects.clear();
+    let first = harness.new_epoch(configuration(2, 3, &[1]), 0, 0);
+    harness.peer(30, first);
+    harness.settle();
+    let is_ack =
+        |it| matches!(it, &WorkerEffect::SendPeer { message: PeerMessage::Ack { .. }, .. });
+    ensure(!harness.effects.iter().any(is_ack), "joined although a crash would undo the cut")
+}
+
 /// The first message of an epoch arrives a second time, after writes of that epoch.
 pub fn first_message_again() -> Result<(), String> {
     let mut harness = follower_of_2(&[1]);

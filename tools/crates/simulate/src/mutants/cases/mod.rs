@@ -55,6 +55,12 @@ pub const ALL: &[Case] = &[
         run: member::longer_than_its_primary,
     },
     Case {
+        name: "cut-on-a-slow-disk",
+        against: Mutant::CutNotDurable,
+        check: "log",
+        run: member::cut_on_a_slow_disk,
+    },
+    Case {
         name: "first-message-again",
         against: Mutant::FirstMessageTwice,
         check: "log",
