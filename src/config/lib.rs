@@ -87,6 +87,7 @@ pub struct ClusterConfig {
     timing: Timing,
     replace_after: Span,
     idle_after: Span,
+    slow_request: Option<Span>,
     limits: Limits,
     thresholds: SpaceThresholds,
     meta: MetaConfig,
@@ -340,6 +341,12 @@ impl ClusterConfig {
     #[must_use]
     pub fn replace_after(&self) -> Span {
         self.replace_after
+    }
+
+    /// The latency from which a server logs a request. `None` if the log is off.
+    #[must_use]
+    pub fn slow_request(&self) -> Option<Span> {
+        self.slow_request
     }
 
     /// The time without requests after which a worker enters idle mode.

@@ -43,6 +43,9 @@ const WATCH_HISTORY_MAX: u32 = 3 << 30;
 /// The metaserver's default metrics port.
 const METRICS_PORT: u16 = 9_700;
 
+/// The default of `slow_request`.
+const SLOW_REQUEST: Span = Span::from_millis(100);
+
 /// The maximum of `replace_after` and `idle_after`, which effectively disables them.
 const NEVER: Duration = Duration::from_secs(10_000 * 3_600);
 
@@ -71,6 +74,7 @@ const CLUSTER: &[&str] = &[
     "stop_after",
     "replace_after",
     "idle_after",
+    "slow_request",
     "space_soft",
     "space_high",
     "space_hard",
@@ -142,6 +146,7 @@ pub(super) fn cluster(source: ConfigSource<'_>) -> Result<ClusterConfig, ConfigE
         idle_after: cluster
             .duration_within("idle_after", NEVER)?
             .map_or(IDLE_AFTER, Spanned::into_inner),
+        slow_request: slow_request(&cluster)?,
         limits,
         thresholds: thresholds(&cluster)?,
         meta,
@@ -158,6 +163,18 @@ pub(super) fn cluster(source: ConfigSource<'_>) -> Result<ClusterConfig, ConfigE
         elastic: elastic(&root, is_everywhere)?,
         warnings,
     })
+}
+
+fn slow_request(cluster: &TomlSection<'_>) -> Result<Option<Span>, ConfigError> {
+    const KEY: &str = "slow_request";
+    if cluster.is_keyword(KEY, "off") {
+        return Ok(None);
+    }
+    let threshold = cluster.duration(KEY).map_err(|_| {
+        let remedy = "use a duration from \"1ms\" to \"1h\", or \"off\"";
+        cluster.error(KEY, &cluster.span_of(KEY), "invalid threshold", remedy)
+    })?;
+    Ok(Some(threshold.map_or(SLOW_REQUEST, Spanned::into_inner)))
 }
 
 fn initial_format(cluster: &TomlSection<'_>) -> Result<FormatVersion, ConfigError> {

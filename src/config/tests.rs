@@ -74,6 +74,19 @@ fn replicas_all_and_zones_are_parsed() {
 }
 
 #[test]
+fn the_slow_request_threshold_is_a_duration_or_off() {
+    let with = |line: &str| parse(&VALID.replacen("lease =", &format!("{line}\nlease ="), 1));
+    let threshold = |line| with(line).expect("a valid file").slow_request();
+    assert_eq!(threshold(""), Some(ms(100)));
+    assert_eq!(threshold("slow_request = '2s'"), Some(ms(2_000)));
+    assert_eq!(threshold("slow_request = 'Off'"), None);
+    for value in ["0", "false", "'0s'", "'never'"] {
+        let error = with(&format!("slow_request = {value}")).expect_err("a mistake").to_string();
+        assert!(error.contains("to \"1h\", or \"off\""), "{error}");
+    }
+}
+
+#[test]
 fn a_valid_file_is_read_in_full() {
     let config = parse(VALID).expect("a valid file");
     assert_eq!(config.name(), "demo");

@@ -25,6 +25,9 @@ use tokio::sync::Notify;
 
 /// Performs a state machine's effects.
 pub trait EffectRuntime<M: Machine> {
+    /// Announces the time of the input whose effects follow, which saves a clock reading.
+    fn on_input(&mut self, _now: Time) {}
+
     /// Performs one effect. Synchronous completions are appended to `inputs`. Asynchronous ones
     /// arrive later through the `DriverHandle`.
     fn perform(&mut self, effect: M::Effect, inputs: &mut VecDeque<M::Input>);
@@ -85,6 +88,7 @@ impl<M: Tickable, S: EffectRuntime<M>> Driver<M, S> {
 
     fn handle(&mut self, input: M::Input) {
         self.now = clock::now();
+        self.runtime.on_input(self.now);
         self.machine.handle(self.now, input, &mut self.effects);
         for effect in self.effects.drain(..) {
             self.runtime.perform(effect, &mut self.inputs);

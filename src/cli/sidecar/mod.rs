@@ -86,6 +86,11 @@ pub struct Args {
     #[arg(long, value_name = "TIME", value_parser = script_time, help_heading = HEADING)]
     resp_script_time: Option<Duration>,
 
+    /// Add commands that take at least this long to SLOWLOG, or `off`.
+    #[arg(long, value_name = "TIME", default_value = "10ms", value_parser = slowlog_threshold)]
+    #[arg(help_heading = HEADING)]
+    resp_slowlog: SlowlogThreshold,
+
     /// Maximum number of Redis client connections.
     #[arg(long, value_name = "N", default_value_t = 10_000, help_heading = HEADING)]
     resp_clients: usize,
@@ -118,6 +123,7 @@ impl Args {
             is_unordered: self.resp_unordered,
             reply_bytes_max: self.resp_reply_buffer,
             script_time_max: self.resp_script_time.unwrap_or(DEFAULT_SCRIPT_TIME),
+            slowlog_threshold: self.resp_slowlog.0,
             clients_max: self.resp_clients,
         }))
     }
@@ -155,6 +161,18 @@ fn script_time(text: &str) -> Result<Duration, String> {
     Ok(time)
 }
 
+/// `None` if the log is off.
+#[derive(Clone, Copy, Debug)]
+struct SlowlogThreshold(Option<Duration>);
+
+fn slowlog_threshold(text: &str) -> Result<SlowlogThreshold, String> {
+    if text.trim().eq_ignore_ascii_case("off") {
+        return Ok(SlowlogThreshold(None));
+    }
+    let threshold = duration(text).map_err(|_| "expected a duration such as 10ms, or off")?;
+    Ok(SlowlogThreshold(Some(threshold)))
+}
+
 #[derive(Debug)]
 pub struct RunSidecarTask {
     listen: ListenAddress,
@@ -167,6 +185,7 @@ pub struct RunSidecarTask {
     is_unordered: bool,
     reply_bytes_max: usize,
     script_time_max: Duration,
+    slowlog_threshold: Option<Duration>,
     clients_max: usize,
 }
 
@@ -201,12 +220,13 @@ impl RunSidecarTask {
             is_unordered: self.is_unordered,
             reply_bytes_max: self.reply_bytes_max,
             script_time_max: self.script_time_max,
+            slowlog_threshold: self.slowlog_threshold,
             key_bytes_max: config.limits().key_bytes_max as usize,
             clients_max: self.clients_max,
             timeout,
             value_bytes_max: config.limits().value_bytes_max as usize,
         };
-        let listen = self.listen.clone();
+        let (listen, cluster) = (self.listen.clone(), config.name().to_owned());
         inherited::disable_default_termination();
         net::run_on_thread(async move {
             let (client, running) = builder.connect_local()?;
@@ -218,7 +238,7 @@ impl RunSidecarTask {
             tracing::info!(at = socket.address_text(), "listening for Redis clients");
             let port = RespServer::new(client.clone(), serving);
             let serve_metrics = |address| {
-                metrics::listen(address, None, SidecarMetricsSource::spawn(port.clone()))
+                metrics::listen(address, None, SidecarMetricsSource::spawn(port.clone(), cluster))
                     .with_context(|| format!("cannot serve metrics on {address}"))
             };
             let _metrics = metrics_address.map(serve_metrics).transpose()?;
@@ -327,6 +347,7 @@ mod tests {
             ("--resp 1 --resp-metrics unix:a", "not unix:a"),
             ("--resp 1 --resp-script-time 0s", "above 0 and at most 1h"),
             ("--resp 1 --resp-script-time 61m", "above 0 and at most 1h"),
+            ("--resp 1 --resp-slowlog 10", "such as 10ms, or off"),
             ("--resp 99999", "not 99999"),
             ("--resp 6379 get key", "no command"),
             ("--role meta --resp 6379", "no other --role"),

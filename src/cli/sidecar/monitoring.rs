@@ -15,27 +15,31 @@ use tokio::task::spawn_local;
 const QUEUED_REQUESTS_MAX: usize = 16;
 
 enum SidecarMonitorRequest {
-    Snapshot(oneshot::Sender<MetricsSnapshot>),
+    /// Adds the sidecar's metrics to those of the process.
+    Snapshot(Box<MetricsSnapshot>, oneshot::Sender<MetricsSnapshot>),
     Readiness(oneshot::Sender<Result<(), String>>),
 }
 
-pub struct SidecarMetricsSource(mpsc::Sender<SidecarMonitorRequest>);
+pub struct SidecarMetricsSource {
+    requests: mpsc::Sender<SidecarMonitorRequest>,
+    cluster: String,
+}
 
 impl SidecarMetricsSource {
     /// Starts the task that answers requests. Must be called on the sidecar's thread.
-    pub fn spawn(server: Rc<RespServer>) -> SidecarMetricsSource {
+    pub fn spawn(server: Rc<RespServer>, cluster: String) -> SidecarMetricsSource {
         let latencies = Rc::new(RefCell::new(BTreeMap::<_, LatencyHistogram>::new()));
         let observed = latencies.clone();
         server.observe_latencies(Box::new(move |command, latency| {
-            observed.borrow_mut().entry(command).or_default().note(latency.0 as f64 / 1e9);
+            observed.borrow_mut().entry(command).or_default().record(latency);
         }));
         let (sender, mut requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
         spawn_local(async move {
             // A reply is dropped if its HTTP client has disconnected.
             while let Some(request) = requests.recv().await {
                 match request {
-                    SidecarMonitorRequest::Snapshot(reply) => {
-                        drop(reply.send(snapshot(&server, &latencies.borrow())));
+                    SidecarMonitorRequest::Snapshot(metrics, reply) => {
+                        drop(reply.send(snapshot(*metrics, &server, &latencies.borrow())));
                     }
                     SidecarMonitorRequest::Readiness(_) if server.is_draining() => {}
                     SidecarMonitorRequest::Readiness(mut reply) => {
@@ -50,20 +54,25 @@ impl SidecarMetricsSource {
                 }
             }
         });
-        SidecarMetricsSource(sender)
+        SidecarMetricsSource { requests: sender, cluster }
     }
 
     /// None if the sidecar is stopping.
-    async fn ask<T>(&self, request: fn(oneshot::Sender<T>) -> SidecarMonitorRequest) -> Option<T> {
+    async fn ask<T>(
+        &self,
+        request: impl FnOnce(oneshot::Sender<T>) -> SidecarMonitorRequest,
+    ) -> Option<T> {
         let (reply, answer) = oneshot::channel();
-        self.0.send(request(reply)).await.ok()?;
+        self.requests.send(request(reply)).await.ok()?;
         answer.await.ok()
     }
 }
 
 impl MetricsSource for SidecarMetricsSource {
     async fn snapshot(&self) -> MetricsSnapshot {
-        self.ask(SidecarMonitorRequest::Snapshot).await.unwrap_or_default()
+        let of_process = || MetricsSnapshot::new(&self.cluster);
+        let request = |reply| SidecarMonitorRequest::Snapshot(Box::new(of_process()), reply);
+        self.ask(request).await.unwrap_or_else(of_process)
     }
 
     async fn readiness(&self) -> Result<(), String> {
@@ -73,10 +82,10 @@ impl MetricsSource for SidecarMetricsSource {
 }
 
 fn snapshot(
+    mut metrics: MetricsSnapshot,
     server: &RespServer,
     latencies: &BTreeMap<&'static str, LatencyHistogram>,
 ) -> MetricsSnapshot {
-    let mut metrics = MetricsSnapshot::default();
     let (clients, counters) = (server.client_counts(), server.counters());
     for (name, help, value) in [
         ("sidecar_connections", "Open Redis connections", clients.connected),
@@ -96,6 +105,11 @@ fn snapshot(
         ("sidecar_failed_handshakes", "Failed TLS handshakes", counters.failed_handshakes),
         ("sidecar_received_bytes", "Bytes received from Redis clients", counters.input_bytes),
         ("sidecar_sent_bytes", "Bytes sent to Redis clients", counters.output_bytes),
+        (
+            "sidecar_slow_commands",
+            "Commands at or above the SLOWLOG threshold",
+            counters.slow_commands,
+        ),
         ("sidecar_keyspace_hits", "Reads of keys that exist", counters.hits),
         ("sidecar_keyspace_misses", "Reads of keys that do not exist", counters.misses),
     ] {
@@ -110,6 +124,7 @@ fn snapshot(
     let errors = counters.errors.into_iter().map(|(code, count)| (vec![("code", code)], count));
     metrics.counters("sidecar_errors", "Error replies, by their first word", errors);
     let help = "Time from parsing a command to its reply";
-    metrics.waits("sidecar_command_seconds", help, "command", latencies);
+    let latencies = latencies.iter().map(|(command, it)| (*command, it.counts()));
+    metrics.histograms("sidecar_command_seconds", help, "command", latencies);
     metrics
 }

@@ -132,6 +132,7 @@ impl RespConnection {
                     WaiterSignal::End(RespReply::NullArray)
                 }
             };
+            self.unanswered.on_unblocked();
             let progress = match (signal, &mut plan.mode) {
                 (WaiterSignal::End(reply), _) => return Some(reply.into()),
                 (WaiterSignal::Attempt(key), BlockingMode::Pop(pop)) => {

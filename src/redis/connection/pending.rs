@@ -7,15 +7,18 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use tandem_os::clock;
-use tandem_protocol::time::Time;
+use tandem_protocol::time::{Span, Time};
 
 use super::RespConnection;
 use crate::commands::{CommandSpec, find};
-use crate::introspection::slowlog::SlowlogCommand;
+use crate::introspection::slowlog::WORDS_MAX;
 use crate::resp::reply::RespReply;
 
 /// An idle connection keeps room for this many commands.
 const IDLE_CAPACITY: usize = 16;
+
+/// The slow log shows this many commands of a transaction.
+const LOGGED_QUEUED_MAX: usize = 32;
 
 /// The argument of `CLIENT REPLY`.
 #[derive(Clone, Copy, Default, Eq, PartialEq)]
@@ -29,7 +32,9 @@ pub enum ClientReplyMode {
 
 struct UnansweredCommand {
     /// None if the command is refused before it runs.
-    admitted: Option<(&'static CommandSpec, SlowlogCommand)>,
+    admitted: Option<&'static CommandSpec>,
+    /// The number of its words, including the name.
+    word_count: usize,
     received_at: Time,
     is_muted: bool,
 }
@@ -37,6 +42,10 @@ struct UnansweredCommand {
 #[derive(Default)]
 pub struct UnansweredCommands {
     queue: VecDeque<UnansweredCommand>,
+    /// The first `WORDS_MAX` words of each admitted command in `queue`, for the slow log.
+    words: VecDeque<Bytes>,
+    /// Between the replies to `MULTI` and `EXEC`: the words and word counts of the queued commands.
+    queued: Option<Vec<(Vec<Bytes>, usize)>>,
     mode: ClientReplyMode,
 }
 
@@ -55,6 +64,15 @@ impl UnansweredCommands {
     pub fn release(&mut self) {
         self.queue.clear();
         self.queue.shrink_to(IDLE_CAPACITY);
+        self.words.clear();
+        self.words.shrink_to(IDLE_CAPACITY);
+    }
+
+    /// Excludes the time for which the running command was blocked from its duration.
+    pub fn on_unblocked(&mut self) {
+        if let Some(running) = self.queue.back_mut() {
+            running.received_at = clock::now();
+        }
     }
 }
 
@@ -69,6 +87,7 @@ impl RespConnection {
         }
         pending.queue.push_back(UnansweredCommand {
             admitted: None,
+            word_count: 0,
             received_at: clock::now(),
             is_muted,
         });
@@ -77,10 +96,9 @@ impl RespConnection {
     /// Identifies the command that was received last.
     pub(super) fn note_admitted(&mut self, command: &'static CommandSpec, args: &[Bytes]) {
         let Some(pending) = self.unanswered.queue.back_mut() else { return };
-        let key = command.keys_of(args).next().filter(|it| std::ptr::eq(*it, &args[1])).cloned();
-        let logged = SlowlogCommand { name: command.name, key, arguments: args.len() - 1 };
-        pending.admitted = Some((command, logged));
+        (pending.admitted, pending.word_count) = (Some(command), args.len());
         self.record.last_command.set((command.name, pending.received_at));
+        self.unanswered.words.extend(args.iter().take(WORDS_MAX).cloned());
     }
 
     pub(super) fn note_rejected(&self, name: &[u8]) {
@@ -96,14 +114,49 @@ impl RespConnection {
             stats.counters.count_error(message);
         }
         let Some(pending) = self.unanswered.queue.pop_front() else { return true };
-        if let Some((command, logged)) = pending.admitted {
-            let latency = (!may_block(command.name)).then(|| now.since(pending.received_at));
-            stats.count_call(command, latency, reply);
-            if let Some(latency) = latency {
-                self.server.slowlog.borrow_mut().observe(&logged, latency, &self.record);
-            }
+        if let Some(command) = pending.admitted {
+            let latency = now.since(pending.received_at);
+            stats.count_call(command, (!may_block(command.name)).then_some(latency), reply);
+            drop(stats);
+            self.log_if_slow(command.name, pending.word_count, latency, reply);
         }
         !pending.is_muted || matches!(reply, RespReply::Push(_))
+    }
+
+    /// Consumes the words of the oldest command. As in Redis, the slow log shows the commands of a
+    /// transaction instead of its `EXEC`.
+    fn log_if_slow(&mut self, name: &str, count: usize, latency: Span, reply: &RespReply) {
+        let UnansweredCommands { words, queued, .. } = &mut self.unanswered;
+        let words = words.drain(..count.min(WORDS_MAX));
+        let mut slowlog = self.server.slowlog.borrow_mut();
+        let is_slow = slowlog.is_slow(latency);
+        match (name, queued.as_mut()) {
+            ("exec", _) => {
+                let has_run = match reply {
+                    RespReply::Error(message) => !message.starts_with("EXECABORT"),
+                    reply => *reply != RespReply::NullArray,
+                };
+                for (words, count) in queued.take().iter().flatten().filter(|_| is_slow && has_run)
+                {
+                    slowlog.push(words, *count, latency, &self.record);
+                }
+            }
+            ("discard" | "reset" | "quit", _) | (_, None) => {
+                *queued = (name == "multi").then(Vec::new);
+                if is_slow {
+                    slowlog.push(&Vec::from_iter(words), count, latency, &self.record);
+                }
+            }
+            (_, Some(queued)) => {
+                if queued.len() < LOGGED_QUEUED_MAX {
+                    queued.push((words.collect(), count));
+                }
+                return;
+            }
+        }
+        if is_slow {
+            self.server.stats.borrow_mut().counters.slow_commands += 1;
+        }
     }
 }
 

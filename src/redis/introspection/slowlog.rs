@@ -1,7 +1,11 @@
-//! `SLOWLOG`: the latest commands that took long. An entry has the command's name and first key,
-//! but no values, so the log reveals no passwords.
+//! `SLOWLOG`: the latest commands that took long, with their arguments truncated as in Redis and
+//! without passwords.
+//!
+//! All clients of a sidecar have the same access to keys, so an entry reveals nothing that its
+//! reader could not have read.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tandem_os::clock;
@@ -12,17 +16,22 @@ use crate::commands::{is_keyword, unknown_subcommand};
 use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
 
-/// As in Redis, longer arguments are truncated.
-const KEY_BYTES_MAX: usize = 128;
+/// The limits on the words of an entry, which include the command's name.
+pub const WORDS_MAX: usize = 32;
+const WORD_BYTES_MAX: usize = 128;
 
-/// The part of a command that the log shows.
-pub struct SlowlogCommand {
-    pub name: &'static str,
-    /// The first argument, if it is a key.
-    pub key: Option<Bytes>,
-    /// The number of arguments after the name.
-    pub arguments: usize,
-}
+const HELP: &[&str] = &[
+    "SLOWLOG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "GET [<count>]",
+    "    List the newest <count> entries: 10 by default, or all with -1. An entry has an ID, a",
+    "    Unix time, a duration in microseconds, the command, and the client's address and name.",
+    "LEN",
+    "    Count the entries.",
+    "RESET",
+    "    Delete all entries.",
+    "HELP",
+    "    Print this help.",
+];
 
 pub struct Slowlog {
     /// In microseconds. A negative threshold disables the log.
@@ -33,13 +42,13 @@ pub struct Slowlog {
     next_id: i64,
 }
 
-impl Default for Slowlog {
-    fn default() -> Slowlog {
-        Slowlog { threshold: 10_000, length_max: 128, entries: VecDeque::new(), next_id: 0 }
-    }
-}
-
 impl Slowlog {
+    /// Without a threshold, the log is disabled.
+    pub fn new(threshold: Option<Duration>) -> Slowlog {
+        let threshold = threshold.map_or(-1, |it| it.as_micros().try_into().unwrap_or(i64::MAX));
+        Slowlog { threshold, length_max: 128, entries: VecDeque::new(), next_id: 0 }
+    }
+
     pub fn length_max(&self) -> usize {
         self.length_max
     }
@@ -49,26 +58,20 @@ impl Slowlog {
         self.entries.truncate(length_max);
     }
 
-    /// Logs a command if its latency reaches the threshold.
-    pub fn observe(&mut self, command: &SlowlogCommand, latency: Span, client: &ClientRecord) {
-        let microseconds = (latency.0 / 1_000) as i64;
-        if self.threshold < 0 || microseconds < self.threshold {
+    pub fn is_slow(&self, latency: Span) -> bool {
+        u64::try_from(self.threshold).is_ok_and(|threshold| latency.0 / 1_000 >= threshold)
+    }
+
+    /// Logs a command of `count` words, of which `words` has the first `WORDS_MAX`.
+    pub fn push(&mut self, words: &[Bytes], count: usize, latency: Span, client: &ClientRecord) {
+        if self.length_max == 0 {
             return;
-        }
-        let truncated = |it: &Bytes| {
-            RespReply::Bulk(Bytes::copy_from_slice(&it[..it.len().min(KEY_BYTES_MAX)]))
-        };
-        let mut words = vec![RespReply::bulk(command.name)];
-        words.extend(command.key.iter().map(truncated));
-        let omitted = command.arguments + 1 - words.len();
-        if omitted > 0 {
-            words.push(RespReply::bulk(format!("... ({omitted} more arguments)")));
         }
         self.entries.push_front(RespReply::Array(vec![
             RespReply::Integer(self.next_id),
             RespReply::Integer(clock::wall_clock().unix_timestamp()),
-            RespReply::Integer(microseconds),
-            RespReply::Array(words),
+            RespReply::Integer((latency.0 / 1_000) as i64),
+            RespReply::Array(logged_words(words, count)),
             RespReply::bulk(&client.addresses.peer),
             truncated(&client.labels.borrow().name),
         ]));
@@ -80,6 +83,9 @@ impl Slowlog {
     pub fn run(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
         match args {
             [arg] if is_keyword(arg, "len") => Ok(RespReply::Integer(self.entries.len() as i64)),
+            [arg] if is_keyword(arg, "help") => {
+                Ok(RespReply::Array(HELP.iter().copied().map(RespReply::Simple).collect()))
+            }
             [arg] if is_keyword(arg, "reset") => {
                 self.entries.clear();
                 Ok(RespReply::OK)
@@ -94,7 +100,40 @@ impl Slowlog {
                 };
                 Ok(RespReply::Array(self.entries.iter().take(count).cloned().collect()))
             }
-            _ => Err(unknown_subcommand("slowlog", &args[0], &["get", "len", "reset"])),
+            _ => Err(unknown_subcommand("slowlog", &args[0], &["get", "len", "reset", "help"])),
         }
+    }
+}
+
+fn logged_words(words: &[Bytes], count: usize) -> Vec<RespReply> {
+    let shown = if count > WORDS_MAX { WORDS_MAX - 1 } else { count };
+    let word = |index| match is_secret(words, index) {
+        true => RespReply::bulk("(redacted)"),
+        false => truncated(&words[index]),
+    };
+    let rest = (count > shown).then(|| format!("... ({} more arguments)", count - shown));
+    (0..shown).map(word).chain(rest.map(RespReply::bulk)).collect()
+}
+
+/// Copies a word, so that the log does not keep a connection's buffer alive.
+fn truncated(word: &[u8]) -> RespReply {
+    let (kept, rest) = word.split_at(word.len().min(WORD_BYTES_MAX));
+    let mut kept = kept.to_vec();
+    if !rest.is_empty() {
+        kept.extend(format!("... ({} more bytes)", rest.len()).bytes());
+    }
+    RespReply::Bulk(kept.into())
+}
+
+/// Whether a word may be a user name or a password, even if its command is invalid.
+fn is_secret(words: &[Bytes], index: usize) -> bool {
+    let [name, earlier @ ..] = &words[..index] else { return false };
+    if is_keyword(name, "hello") {
+        earlier.iter().rev().take(2).any(|it| is_keyword(it, "auth"))
+    } else if is_keyword(name, "config") {
+        let parameter = earlier.last().map(|it| it.to_ascii_lowercase()).unwrap_or_default();
+        [b"pass", b"auth", b"user"].iter().any(|end| parameter.ends_with(*end))
+    } else {
+        is_keyword(name, "auth")
     }
 }

@@ -39,6 +39,7 @@ pub struct SidecarCounters {
     pub rejected_connections: u64,
     pub failed_handshakes: u64,
     pub commands: u64,
+    pub slow_commands: u64,
     pub input_bytes: u64,
     pub output_bytes: u64,
     pub hits: u64,

@@ -57,6 +57,8 @@ pub struct SidecarOptions {
     pub reply_bytes_max: usize,
     /// The limit on a script's processor time.
     pub script_time_max: Duration,
+    /// The initial threshold of `SLOWLOG`. `None` disables the log.
+    pub slowlog_threshold: Option<Duration>,
     /// The connection limit.
     pub clients_max: usize,
     /// The timeout of an operation.
@@ -150,6 +152,7 @@ impl RespServer {
             blocked: BlockedClients::new(&session),
             pipelines: PipelineRunner::spawn(session.clone(), options.transaction_limits()),
             format: KnownFormat::new(session.clone()),
+            slowlog: RefCell::new(Slowlog::new(options.slowlog_threshold)),
             client,
             options,
             cursors: RefCell::new(ScanCursorTable::new(random_number())),
@@ -165,7 +168,6 @@ impl RespServer {
             port: Cell::new(0),
             registry: ClientRegistry::default(),
             stats: RefCell::default(),
-            slowlog: RefCell::default(),
             tuning: RefCell::default(),
             usage: ClusterUsageCache::default(),
             session,

@@ -175,6 +175,12 @@ impl Replica {
         }
     }
 
+    /// The number of watch requests that wait at this primary.
+    #[must_use]
+    pub fn waiting_watches(&self) -> usize {
+        self.role.as_primary().map_or(0, Primary::waiting_watches)
+    }
+
     /// The learner that this primary has proposed as a member, while the outcome is unknown.
     #[must_use]
     pub fn proposed(&self) -> Option<Member> {

@@ -17,6 +17,8 @@ use tandem_protocol::types::{KeySet, Op, Origin};
 use tandem_replication::effect::WorkerInput;
 use tandem_replication::worker::Worker;
 
+use super::client_usage::ClientSlot;
+use super::request_observer::RequestArrival;
 use super::runtime::WorkerRuntime;
 use super::thread::WorkerDriver;
 
@@ -37,6 +39,9 @@ pub struct InputBatch {
     inputs: Vec<Option<WorkerInput>>,
     /// The dispatch order.
     order: Vec<InputSortKey>,
+    arrival: RequestArrival,
+    /// The last dispatch has left inputs, which keep their arrival time.
+    is_continued: bool,
 }
 
 /// The group, key set and index of an input, packed into one integer for fast sorting.
@@ -68,6 +73,12 @@ impl InputSortKey {
 }
 
 impl InputBatch {
+    /// A batch for the requests of `client`.
+    pub fn of_client(client: ClientSlot) -> InputBatch {
+        let arrival = RequestArrival { client, ..RequestArrival::default() };
+        InputBatch { arrival, ..InputBatch::default() }
+    }
+
     pub fn push(&mut self, input: WorkerInput) {
         self.inputs.push(Some(input));
     }
@@ -80,6 +91,9 @@ impl InputBatch {
     /// Passes inputs to the driver until the time slice ends.
     pub fn dispatch(&mut self, driver: &WorkerDriver) {
         let started = clock::now();
+        if !self.is_continued {
+            self.arrival.at = started;
+        }
         driver.with(|machine, runtime| {
             self.sort(machine.view().spread());
             if self.inputs.len() > 1 {
@@ -89,8 +103,14 @@ impl InputBatch {
         let mut last = started;
         for key in self.order.drain(..) {
             if let Some(input) = self.inputs[key.index()].take() {
-                if let (Some(set), WorkerInput::Request { request, .. }) = (key.set(), &input) {
-                    driver.with(|_, runtime| runtime.load.add(set, 1, request.command.bytes()));
+                if let WorkerInput::Request { handle, request } = &input {
+                    driver.with(|_, runtime| {
+                        let command = &request.command;
+                        runtime.observer.on_dispatch(self.arrival, *handle, key.set(), command);
+                        if let Some(set) = key.set() {
+                            runtime.load.add(set, 1, command.bytes());
+                        }
+                    });
                 }
                 driver.input(input);
             }
@@ -101,6 +121,7 @@ impl InputBatch {
             last = now;
         }
         self.inputs.retain(Option::is_some);
+        self.is_continued = self.is_behind();
         driver.settle();
     }
 

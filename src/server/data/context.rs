@@ -17,9 +17,11 @@ use tandem_protocol::timing::Timing;
 use tandem_protocol::types::Epoch;
 
 use super::access::AccessControl;
+use super::client_usage::ClientLabels;
 use super::format::SharedFormat;
 use super::links::calls::CallInbox;
 use super::metrics::WorkerMetrics;
+use super::slow_log::SlowRequestLog;
 use super::storage::opening;
 use super::{files, settings, space};
 use crate::process::notify::Watchdog;
@@ -69,6 +71,10 @@ pub struct ServerContext {
     /// The address of the metrics endpoint, if it is enabled.
     pub metrics_address: Option<SocketAddr>,
     pub metrics: Vec<Arc<WorkerMetrics>>,
+    pub client_labels: ClientLabels,
+    /// The threshold of `slow_log`, unless the log is off.
+    pub slow_request: Option<Span>,
+    pub slow_log: SlowRequestLog,
     /// One for each worker.
     pub call_inboxes: Vec<CallInbox>,
 }
@@ -133,10 +139,10 @@ impl ServerContext {
             replicas: config.replicas(),
             call_inboxes: server.workers.iter().map(|_| CallInbox::default()).collect(),
             metrics_address: config.metrics(),
-            metrics: {
-                let latencies = Arc::default();
-                server.workers.iter().map(|_| Arc::new(WorkerMetrics::new(&latencies))).collect()
-            },
+            metrics: server.workers.iter().map(|_| Arc::default()).collect(),
+            client_labels: ClientLabels::default(),
+            slow_request: config.slow_request(),
+            slow_log: SlowRequestLog::default(),
         };
         context.format.raise(known.map(|it| it.format).unwrap_or_default());
         settings::load(&context, state);

@@ -9,44 +9,34 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tandem_os::clock;
-use tandem_protocol::message::{Command, LinkPurpose, Reply, Request, TransactionReport};
+use tandem_protocol::message::{Command, LinkPurpose, Reply, TransactionReport};
 use tandem_protocol::space::SpaceUsage;
-use tandem_protocol::time::{Span, Time};
-use tandem_protocol::types::RequestHandle;
+use tandem_protocol::time::Span;
 use tandem_protocol::types::{LinkId, WorkerId};
 use tandem_replication::replica::Replica;
 
+use super::client_usage::{self, ClientSlot, ClientUsage};
 use super::context::ServerContext;
 use super::thread::WorkerDriver;
 use super::transaction_stats;
 use super::warmup::{self, Warmup};
-use crate::metrics::{LatencyHistogram, MetricsSnapshot, MetricsSource};
-
-/// The latency of one in this many requests is sampled.
-const SAMPLE_EVERY: u64 = 64;
-
-/// A sample is abandoned if its request is not answered within this time.
-const SAMPLE_TIMEOUT: Span = Span::from_millis(30_000);
+use crate::metrics::{LatencyHistogram, MetricsSnapshot, MetricsSource, add_unshared as add};
 
 /// The interval at which a worker updates its gauges.
 const INTERVAL: Duration = Duration::from_secs(1);
-
-/// The latency histograms that all workers share.
-#[derive(Debug, Default)]
-pub struct SharedLatencyHistograms {
-    requests: [LatencyHistogram; Command::NAMES.len()],
-    /// The time from the first batch that waits for the disk until it is durable.
-    pub syncs: LatencyHistogram,
-}
 
 /// The counters and gauges of one worker.
 #[derive(Debug, Default)]
 pub struct WorkerMetrics {
     requests: [AtomicU64; Command::NAMES.len()],
     answers: [AtomicU64; Reply::NAMES.len()],
-    /// The request that is being sampled, its start time and its operation. Zero if there is none.
-    sample: [AtomicU64; 4],
-    latencies: Arc<SharedLatencyHistograms>,
+    latencies: [LatencyHistogram; Command::NAMES.len()],
+    slow_requests: [AtomicU64; Command::NAMES.len()],
+    pub usage: ClientUsage,
+    /// The time from the first batch that waits for the disk until it is durable. The worker's log
+    /// thread writes it.
+    syncs: LatencyHistogram,
+    watches: AtomicU64,
     replicated: AtomicU64,
     copied: AtomicU64,
     pauses: AtomicU64,
@@ -65,21 +55,11 @@ pub struct WorkerMetrics {
     transactions: Mutex<TransactionReport>,
 }
 
-/// Adds to a counter that only this thread writes.
-fn add(counter: &AtomicU64, more: u64) {
-    counter.store(counter.load(Relaxed) + more, Relaxed);
-}
-
 impl WorkerMetrics {
-    #[must_use]
-    pub fn new(latencies: &Arc<SharedLatencyHistograms>) -> WorkerMetrics {
-        WorkerMetrics { latencies: latencies.clone(), ..WorkerMetrics::default() }
-    }
-
     /// The histogram of sync latencies.
     #[must_use]
     pub fn syncs(&self) -> LatencyHistogram {
-        self.latencies.syncs.clone()
+        self.syncs.clone()
     }
 
     /// Counts bytes that were sent for resyncs.
@@ -88,34 +68,21 @@ impl WorkerMetrics {
     }
 
     /// Counts a client's request.
-    pub fn on_request(&self, handle: RequestHandle, request: &Request) {
-        let kind = request.command.name_index();
-        add(&self.requests[kind], 1);
-        if self.requests[kind].load(Relaxed).is_multiple_of(SAMPLE_EVERY) {
-            let [link, request, since, operation] = &self.sample;
-            let (now, begun) = (clock::now(), since.load(Relaxed));
-            if begun == 0 || now.since(Time(begun)) > SAMPLE_TIMEOUT {
-                link.store(handle.link.0, Relaxed);
-                request.store(handle.request, Relaxed);
-                operation.store(kind as u64, Relaxed);
-                since.store(now.0, Relaxed);
-            }
-        }
+    pub fn on_request(&self, client: ClientSlot, command: &Command) {
+        add(&self.requests[command.name_index()], 1);
+        self.usage.on_request(client, command.bytes());
     }
 
     /// Counts a reply.
-    pub fn on_answer(&self, handle: RequestHandle, answer: &Reply) {
-        let kind = answer.name_index();
-        add(&self.answers[kind], 1);
-        let [link, request, since, operation] = &self.sample;
-        let begun = since.load(Relaxed);
-        if begun > 0
-            && request.load(Relaxed) == handle.request
-            && link.load(Relaxed) == handle.link.0
-        {
-            since.store(0, Relaxed);
-            let latencies = &self.latencies.requests[operation.load(Relaxed) as usize];
-            latencies.note(clock::now().since(Time(begun)).0 as f64 / 1e9);
+    pub fn on_answer(&self, answer: &Reply) {
+        add(&self.answers[answer.name_index()], 1);
+    }
+
+    /// Records the latency of a request. `operation` is an index in `Command::NAMES`.
+    pub fn on_completed(&self, operation: usize, latency: Span, is_slow: bool) {
+        self.latencies[operation].record(latency);
+        if is_slow {
+            add(&self.slow_requests[operation], 1);
         }
     }
 
@@ -152,6 +119,8 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
             metrics.open.store(count(|it| it.base().is_some()), Relaxed);
             metrics.secondaries.store(count(|it| it.is_secondary()), Relaxed);
             metrics.learners.store(count(|it| it.is_learner()), Relaxed);
+            let watches: usize = replicas.iter().map(Replica::waiting_watches).sum();
+            metrics.watches.store(watches as u64, Relaxed);
             let purposes = runtime.clients.values().map(|it| it.hello().purpose);
             let clients = purposes.filter(|it| *it == LinkPurpose::Client).count();
             metrics.clients.store(clients as u64, Relaxed);
@@ -187,7 +156,7 @@ impl ServerMetrics {
 
 impl MetricsSource for ServerMetrics {
     async fn snapshot(&self) -> MetricsSnapshot {
-        let mut sheet = MetricsSnapshot::default();
+        let mut sheet = MetricsSnapshot::new(&self.0.cluster_name);
         let rows = |names: &[&'static str], label, of: &dyn Fn(usize) -> u64| {
             let row =
                 |(index, name): (usize, &&str)| (vec![(label, (*name).to_owned())], of(index));
@@ -198,13 +167,21 @@ impl MetricsSource for ServerMetrics {
         sheet.counters("requests", "Client requests by operation", requests);
         let answers = rows(&Reply::NAMES, "outcome", &|kind| self.sum(|it| &it.answers[kind]));
         sheet.counters("answers", "Responses to clients by outcome", answers);
-        let help = "Server-side request latency, sampled from 1 in 64 requests";
-        let latencies = &self.0.metrics[0].latencies;
-        let by_operation = Command::NAMES.iter().zip(&latencies.requests);
-        sheet.waits("request_seconds", help, "operation", by_operation);
+        let slow =
+            rows(&Command::NAMES, "operation", &|kind| self.sum(|it| &it.slow_requests[kind]));
+        sheet.counters("slow_requests", "Requests that took at least `slow_request`", slow);
+        let workers = || self.0.metrics.iter();
+        let help = "Server-side request latency, excluding long polls";
+        let latencies = |kind: usize| workers().map(|it| it.latencies[kind].counts()).sum();
+        let by_operation = Command::NAMES.into_iter().zip((0..).map(latencies));
+        sheet.histograms("request_seconds", help, "operation", by_operation);
         let help = "Disk commit latency, from the first write of a batch until the batch is \
             durable";
-        sheet.waits("sync_seconds", help, "of", [(&"log", &latencies.syncs)]);
+        let syncs = workers().map(|it| it.syncs.counts()).sum();
+        sheet.histograms("sync_seconds", help, "of", [("log", syncs)]);
+        client_usage::add_metrics(&mut sheet, &self.0.client_labels, workers().map(|it| &it.usage));
+        let help = "Watch requests that wait for a change, one for each watch and key set";
+        sheet.gauge("watches", help, self.sum(|it| &it.watches) as f64);
         let sent = [
             (vec![("for", "replication".to_owned())], self.sum(|it| &it.replicated)),
             (vec![("for", "copies".to_owned())], self.sum(|it| &it.copied)),

@@ -10,19 +10,23 @@
 
 mod access;
 mod batch;
+mod client_usage;
 mod codec;
 mod context;
 mod failovers;
 mod files;
 mod format;
+mod in_flight;
 mod links;
 mod load;
 mod metrics;
 mod nonces;
 mod quotas;
+mod request_observer;
 mod runtime;
 mod settings;
 mod sizes;
+mod slow_log;
 mod space;
 pub mod storage;
 mod thread;

@@ -12,6 +12,7 @@ use tandem_net::{self as net, CloseReason, QuicConnection, QuicEndpoint};
 use tandem_protocol::message::{
     ClusterAnswer, Command, PeerMessage, RegistrationDelayReason, Reply, ToMeta,
 };
+use tandem_protocol::time::Time;
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{Epoch, KeySet, LinkId, Member, WorkerId};
 use tandem_protocol::view::View;
@@ -32,6 +33,7 @@ use super::links::calls::{self, Callee, Caller, LocalCallMessage, OutboundCalls}
 use super::links::dial;
 use super::load::LoadCounters;
 use super::metrics::WorkerMetrics;
+use super::request_observer::RequestObserver;
 use super::storage::engine::WorkerStorage;
 use super::storage::usage::WorkerQuotaUsage;
 use super::storage::writer::DiskEvent;
@@ -57,6 +59,7 @@ const SLOW_PAGES: u8 = 16;
 pub struct WorkerRuntime {
     context: Arc<ServerContext>,
     pub metrics: Arc<WorkerMetrics>,
+    pub observer: RequestObserver,
     worker: WorkerId,
     pub endpoint: Rc<QuicEndpoint>,
     reports: WorkerReportSender,
@@ -102,6 +105,7 @@ impl WorkerRuntime {
     ) -> WorkerRuntime {
         WorkerRuntime {
             metrics: context.metrics[usize::from(worker.0)].clone(),
+            observer: RequestObserver::new(&context, worker),
             load: LoadCounters::new(context.key_sets),
             context,
             worker,
@@ -202,8 +206,9 @@ impl WorkerRuntime {
     }
 
     fn reply(&mut self, handle: RequestHandle, answer: &Reply) {
-        self.metrics.on_answer(handle, answer);
+        self.metrics.on_answer(answer);
         let Some(connection) = self.clients.get(&handle.link) else {
+            self.observer.on_reply(handle, answer, None);
             if let Some(worker) = calls::local_caller(handle.link) {
                 let message = LocalCallMessage::Reply { id: handle.request, reply: answer.clone() };
                 self.context.call_inboxes[usize::from(worker.0)].post(message);
@@ -213,6 +218,7 @@ impl WorkerRuntime {
         let substitute =
             answer.substitute().filter(|_| connection.queued_bytes() > ANSWERS_BYTES_MAX);
         let answer = substitute.as_ref().unwrap_or(answer);
+        self.observer.on_reply(handle, answer, Some(connection));
         let request = handle.request;
         tracing::debug!(
             request = connection.request_name(request),
@@ -387,6 +393,10 @@ impl WorkerRuntime {
 }
 
 impl EffectRuntime<Worker> for WorkerRuntime {
+    fn on_input(&mut self, now: Time) {
+        self.observer.now = now;
+    }
+
     fn perform(&mut self, effect: WorkerEffect, inputs: &mut VecDeque<WorkerInput>) {
         if self.failed {
             return;

@@ -152,7 +152,7 @@ async fn serve(thread: WorkerThread) -> Result<()> {
     if inherits.is_none() {
         stored_data = stored_data.discard_data(&context, worker)?;
     }
-    let (engine, recovered_replica, disk_events) = stored_data.start(&context)?;
+    let (engine, recovered_replica, disk_events) = stored_data.start(&context, worker)?;
     let settings = WorkerSettings {
         worker,
         workers: u16::try_from(context.server.workers.len()).unwrap_or(u16::MAX),

@@ -40,6 +40,7 @@ use crate::meta::runtime::MetaRuntime;
 use crate::meta::servers::exits::LastServerExits;
 use crate::meta::servers::{port_probe, supervisor};
 use crate::meta::settings::file_watcher::ConfigFileWatcher;
+use crate::meta::settings::quotas::QuotaMetrics;
 use crate::meta::state::writer::{JournalEvent, JournalThreadHandle};
 use crate::process::notify::Watchdog;
 use crate::process::{inherited, notify};
@@ -74,6 +75,7 @@ pub struct ControlThread {
     pub child_ended: Option<Signal>,
     /// Counts server heartbeat timeouts, for the metrics.
     pub heartbeat_timeouts: Arc<AtomicU64>,
+    pub quota_metrics: QuotaMetrics,
 }
 
 /// Why the control thread stopped.
@@ -127,8 +129,9 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
         // The whole state is durable, so clients need not wait for the first change.
         view.store(Arc::new(machine.view()));
     }
-    let runtime =
+    let mut runtime =
         MetaRuntime::new(view, batches, spawns, ends, control.heartbeat_timeouts, credentials);
+    runtime.quotas.metrics = control.quota_metrics;
     let driver: MetaDriver = DriverHandle::new(machine, runtime);
     let file = ConfigFileWatcher::start(driver.clone(), &config, &reset_seed, lists);
     driver.with(|machine, runtime| machine.cluster_settings().map(|it| runtime.enforce(it)));

@@ -54,6 +54,7 @@ use self::monitoring::cluster_metrics::ClusterMetrics;
 use self::monitoring::http::MetaMetricsSource;
 use self::monitoring::standbys::StandbyTracker;
 use self::servers::exits::LastServerExits;
+use self::settings::quotas::QuotaMetrics;
 use crate::finish_logs;
 use crate::process::notify::Watchdog;
 use crate::process::{self, inherited, open_files};
@@ -101,6 +102,7 @@ pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
         certificates: clients.facts.certificates.clone(),
         backups: clients.backups.clone(),
         heartbeat_timeouts: control.heartbeat_timeouts.clone(),
+        quotas: control.quota_metrics.clone(),
         own_space: clients.facts.own_space.clone(),
         standbys,
     };
@@ -229,6 +231,7 @@ fn parts(
         watchdog,
         child_ended: None,
         heartbeat_timeouts: Arc::default(),
+        quota_metrics: QuotaMetrics::default(),
     };
     (clients, control)
 }

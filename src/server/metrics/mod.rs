@@ -10,6 +10,8 @@
 
 mod connections;
 mod events;
+mod histogram;
+mod process_usage;
 mod snapshot;
 
 use std::convert::Infallible;
@@ -38,7 +40,9 @@ use self::connections::{ConnectionActivity, HttpConnections};
 use self::snapshot::MetricsTextFormat;
 use crate::https::{ReloadingTlsAcceptor, TlsIdentity};
 
-pub use snapshot::{LatencyHistogram, MetricLabelPairs, MetricsSnapshot};
+pub(crate) use histogram::add_unshared;
+pub use histogram::{LatencyCounts, LatencyHistogram};
+pub use snapshot::{MetricLabelPairs, MetricsSnapshot};
 
 /// The maximum number of live status pages. The remaining connections are left to scrapers.
 const VIEWERS_MAX: usize = 8;

@@ -3,13 +3,14 @@
 use std::fmt;
 use std::sync::atomic::AtomicU64;
 
-use prometheus_client::encoding::{EncodeMetric, MetricEncoder, prometheus_text, text};
+use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet, prometheus_text, text};
 use prometheus_client::metrics::MetricType;
-use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
-use prometheus_client::metrics::gauge::Gauge;
-use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
 use prometheus_client::registry::Registry;
+
+use super::{LatencyCounts, process_usage};
 
 /// The text format of a scrape.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -51,33 +52,21 @@ impl MetricsTextFormat {
 /// The labels of one time series.
 pub type MetricLabelPairs = Vec<(&'static str, String)>;
 
-/// The metrics of one scrape. Every name gets the prefix `tandem_`.
+/// The metrics of one scrape. Every series has the label `cluster`, and every name except the
+/// standard ones gets the prefix `tandem_`.
 pub struct MetricsSnapshot(Registry);
 
-/// A histogram of durations in seconds. Clones share the buckets.
-#[derive(Clone, Debug)]
-pub struct LatencyHistogram(Histogram);
-
-impl Default for LatencyHistogram {
-    /// Exponential buckets from 20 us to 10 s.
-    fn default() -> LatencyHistogram {
-        LatencyHistogram(Histogram::new(exponential_buckets(20e-6, 2.0, 20)))
-    }
-}
-
-impl LatencyHistogram {
-    pub fn note(&self, seconds: f64) {
-        self.0.observe(seconds);
-    }
-}
-
-/// Existing histograms under one metric name. The library's `Family` can only create new ones.
+/// Readings of histograms under one metric name.
 #[derive(Debug)]
-struct LabeledHistograms(Vec<([(&'static str, String); 1], Histogram)>);
+struct LabeledHistograms(Vec<([(&'static str, &'static str); 1], LatencyCounts)>);
 
 impl EncodeMetric for LabeledHistograms {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|(label, it)| it.encode(encoder.encode_family(label)?))
+        self.0.iter().try_for_each(|(label, it)| {
+            let (count, buckets) = (it.buckets.iter().sum(), it.with_bounds());
+            let mut series = encoder.encode_family(label)?;
+            series.encode_histogram::<NoLabelSet>(it.seconds, count, &buckets, None)
+        })
     }
 
     fn metric_type(&self) -> MetricType {
@@ -85,24 +74,27 @@ impl EncodeMetric for LabeledHistograms {
     }
 }
 
-impl Default for MetricsSnapshot {
-    /// Contains only `build_info`.
-    fn default() -> MetricsSnapshot {
-        let mut sheet = MetricsSnapshot(Registry::with_prefix("tandem"));
-        let version = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
-        sheet.gauges(
-            "build_info",
-            "Build information, with the Tandem version as a label",
-            [(version, 1.0)],
-        );
-        sheet
-    }
+fn prefixed(name: &str) -> String {
+    format!("tandem_{name}")
 }
 
 impl MetricsSnapshot {
+    /// Starts with the metrics that every process has. `cluster` is the cluster's name, which
+    /// survives restarts and is known to a standby.
+    #[must_use]
+    pub fn new(cluster: &str) -> MetricsSnapshot {
+        let label = ("cluster".into(), cluster.to_owned().into());
+        let mut sheet = MetricsSnapshot(Registry::with_labels([label].into_iter()));
+        let version = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
+        let help = "Build information, with the Tandem version as a label";
+        sheet.gauges("build_info", help, [(version, 1.0)]);
+        process_usage::add_metrics(&mut sheet);
+        sheet
+    }
+
     /// Adds a gauge without labels.
     pub fn gauge(&mut self, name: &str, help: &str, value: f64) {
-        self.gauges(name, help, [(Vec::new(), value)]);
+        self.standard_gauge(&prefixed(name), help, value);
     }
 
     pub fn gauges(
@@ -115,12 +107,12 @@ impl MetricsSnapshot {
         for (labels, value) in rows {
             family.get_or_create(&labels).set(value);
         }
-        self.0.register(name, help, family);
+        self.0.register(prefixed(name), help, family);
     }
 
     /// Adds a counter without labels. Its name gets the suffix `_total`.
     pub fn counter(&mut self, name: &str, help: &str, value: u64) {
-        self.counters(name, help, [(Vec::new(), value)]);
+        self.0.register(prefixed(name), help, ConstCounter::new(value));
     }
 
     pub fn counters(
@@ -133,21 +125,29 @@ impl MetricsSnapshot {
         for (labels, value) in rows {
             family.get_or_create(&labels).inc_by(value);
         }
-        self.0.register(name, help, family);
+        self.0.register(prefixed(name), help, family);
     }
 
     /// Adds one histogram for each value of `label`.
-    pub fn waits<'a>(
+    pub fn histograms(
         &mut self,
         name: &str,
         help: &str,
         label: &'static str,
-        rows: impl IntoIterator<Item = (&'a &'static str, &'a LatencyHistogram)>,
+        rows: impl IntoIterator<Item = (&'static str, LatencyCounts)>,
     ) {
-        let row = |(of, waits): (&&str, &LatencyHistogram)| {
-            ([(label, (*of).to_owned())], waits.0.clone())
-        };
-        self.0.register(name, help, LabeledHistograms(rows.into_iter().map(row).collect()));
+        let rows = rows.into_iter().map(|(value, counts)| ([(label, value)], counts));
+        self.0.register(prefixed(name), help, LabeledHistograms(rows.collect()));
+    }
+
+    /// Adds a gauge whose name gets no prefix.
+    pub(super) fn standard_gauge(&mut self, name: &str, help: &str, value: f64) {
+        self.0.register(name, help, ConstGauge::new(value));
+    }
+
+    /// Adds a counter whose name gets no prefix.
+    pub(super) fn standard_counter(&mut self, name: &str, help: &str, value: f64) {
+        self.0.register(name, help, ConstCounter::new(value));
     }
 
     #[must_use]
@@ -167,22 +167,25 @@ mod tests {
     //! Goal: metrics have the names, units and labels that Prometheus expects.
     //! Method: one metric of each type.
 
+    use tandem_protocol::time::Span;
+
     use super::*;
+    use crate::metrics::LatencyHistogram;
 
     #[test]
     fn metrics_are_encoded_as_prometheus_expects() {
-        let mut sheet = MetricsSnapshot::default();
+        let mut sheet = MetricsSnapshot::new("shop");
         sheet.counters("requests", "Requests", [(vec![("operation", "get".to_owned())], 7)]);
         sheet.gauge("clients", "Clients", 3.0);
         let waits = LatencyHistogram::default();
-        waits.note(0.001);
-        sheet.waits("request_seconds", "Waits", "operation", [(&"get", &waits)]);
+        waits.record(Span::from_millis(1));
+        sheet.histograms("request_seconds", "Waits", "operation", [("get", waits.counts())]);
         let text = sheet.text(MetricsTextFormat::OpenMetrics);
         for line in [
             "# TYPE tandem_requests counter",
-            "tandem_requests_total{operation=\"get\"} 7",
-            "tandem_clients 3.0",
-            "tandem_request_seconds_count{operation=\"get\"} 1",
+            "tandem_requests_total{cluster=\"shop\",operation=\"get\"} 7",
+            "tandem_clients{cluster=\"shop\"} 3.0",
+            "tandem_request_seconds_count{cluster=\"shop\",operation=\"get\"} 1",
             "# EOF",
         ] {
             assert!(text.lines().any(|it| it == line), "{line} in\n{text}");

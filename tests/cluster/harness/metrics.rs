@@ -32,12 +32,31 @@ pub fn http(port: u16, method: &str, path: &str) -> Result<(u16, String), String
     Ok((status, body.to_owned()))
 }
 
-/// The value of the time series `name`.
+/// The label that every series has.
+const CLUSTER_LABEL: &str = "cluster=\"local\"";
+
+/// The value of the time series `name`, which is given without the label `cluster`.
 pub fn metric(port: u16, name: &str) -> Result<f64, String> {
     let (status, text) = http(port, "GET", "/metrics")?;
     assert_eq!(status, 200, "{text}");
-    let line = text.lines().find_map(|it| it.strip_prefix(name)?.strip_prefix(' '));
-    line.and_then(|it| it.parse().ok()).ok_or_else(|| format!("no {name} in\n{text}"))
+    let series = match name.split_once('{') {
+        Some((name, labels)) => format!("{name}{{{CLUSTER_LABEL},{labels} "),
+        None => format!("{name}{{{CLUSTER_LABEL}}} "),
+    };
+    let line = text.lines().find_map(|it| it.strip_prefix(&series));
+    line.and_then(|it| it.parse().ok()).ok_or_else(|| format!("no {series}in\n{text}"))
+}
+
+/// Checks that every metric of a process is in the manual, and has the label `cluster`.
+pub fn assert_documented(port: u16) {
+    let (_, metrics) = http(port, "GET", "/metrics").expect("a response");
+    let manual = include_str!("../../../docs/metrics.md");
+    for line in metrics.lines() {
+        if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|it| it.split_once(' ')) {
+            assert!(manual.contains(&format!("| `{name}` | {kind} |")), "{name} is not documented");
+        }
+        assert!(line.starts_with('#') || line.contains(CLUSTER_LABEL), "{line}");
+    }
 }
 
 /// Opens the status page's event stream, and reads until it contains `end`.

@@ -11,7 +11,7 @@ use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healt
 
 /// The request IDs in the log lines that contain `operation`.
 fn requests(log: &str, operation: &str) -> Vec<String> {
-    let named = log.lines().filter(|it| it.contains(operation));
+    let named = log.lines().filter(|it| it.contains(operation) && !it.contains("slow request"));
     let names = named.filter_map(|it| it.split_once("\"request\":\"")?.1.split_once('"'));
     names.map(|(name, _)| name.to_owned()).collect()
 }

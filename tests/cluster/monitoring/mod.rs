@@ -2,3 +2,4 @@
 
 mod diagnostics;
 mod metrics;
+mod usage;

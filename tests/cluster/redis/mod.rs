@@ -14,6 +14,7 @@ mod pipelines;
 mod revocation;
 mod scan;
 mod scripts;
+mod slowlog;
 mod tools;
 mod transactions;
 

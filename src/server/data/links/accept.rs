@@ -18,6 +18,7 @@ use tandem_replication::effect::WorkerInput;
 
 use super::super::access::Authorizer;
 use super::super::batch::InputBatch;
+use super::super::client_usage::ClientSlot;
 use super::super::metrics::WorkerMetrics;
 use super::super::thread::WorkerDriver;
 use crate::data::{codec, nonces};
@@ -67,11 +68,12 @@ impl LinkAcceptor {
     fn on_client(&self, connection: QuicConnection) {
         let driver = self.driver.clone();
         tokio::task::spawn_local(async move {
-            let (link, metrics, authorizer) = driver.with(|_, runtime| {
+            let (link, client, metrics, authorizer) = driver.with(|_, runtime| {
                 let link = runtime.next_link();
                 runtime.clients.insert(link, connection.clone());
                 let authorizer = runtime.context().access.authorizer(connection.identity());
-                (link, runtime.metrics.clone(), authorizer)
+                let client = runtime.observer.on_connect(link, connection.identity());
+                (link, client, runtime.metrics.clone(), authorizer)
             });
             let party = connection.identity().to_string();
             let reader = ClientReader {
@@ -80,12 +82,14 @@ impl LinkAcceptor {
                 authorizer,
                 link,
                 connection: connection.clone(),
-                batch: InputBatch::default(),
+                client,
+                batch: InputBatch::of_client(client),
             };
             let reason = connection.run(reader).await;
             tracing::debug!(party, "client connection closed: {reason}");
             driver.with(|_, runtime| {
                 runtime.clients.remove(&link);
+                runtime.observer.on_disconnect(link);
                 runtime.failover_waiters.forget_link(link);
             });
             driver.submit(WorkerInput::ClientDisconnected { link });
@@ -223,6 +227,7 @@ struct ClientReader {
     authorizer: Authorizer,
     link: LinkId,
     connection: QuicConnection,
+    client: ClientSlot,
     batch: InputBatch,
 }
 
@@ -304,7 +309,7 @@ impl ClientReader {
     /// Refuses a request before it reaches a replica.
     fn refuse(&self, handle: RequestHandle, refusal: Refusal) {
         let reply = Reply::Refused(refusal);
-        self.metrics.on_answer(handle, &reply);
+        self.metrics.on_answer(&reply);
         self.send(handle.request, &reply);
     }
 }
@@ -333,7 +338,7 @@ impl FrameHandler for ClientReader {
         {
             request.ack_level = AckLevel::Primary;
         }
-        self.metrics.on_request(handle, &request);
+        self.metrics.on_request(self.client, &request.command);
         tracing::debug!(request = self.connection.request_name(frame.request),
             operation = request.command.name(), from = %self.connection.identity(), "received");
         let features = self.connection.hello().features;

@@ -26,6 +26,8 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
 
+use super::super::client_usage::ClientSlot;
+use super::super::request_observer::RequestArrival;
 use super::super::thread::WorkerDriver;
 use super::dial;
 
@@ -237,9 +239,14 @@ pub async fn serve_inbox(driver: WorkerDriver) {
         match message {
             LocalCallMessage::Call { from, id, command } => {
                 let handle = RequestHandle { link: local_link(from), request: id };
-                let request = Request::new(command);
-                metrics.on_request(handle, &request);
-                driver.input(WorkerInput::Request { handle, request });
+                let arrival = RequestArrival { client: ClientSlot::SERVERS, at: clock::now() };
+                metrics.on_request(arrival.client, &command);
+                driver.with(|machine, runtime| {
+                    let partitioner = machine.view().spread();
+                    let set = (partitioner.count > 0).then(|| command.set_in(partitioner));
+                    runtime.observer.on_dispatch(arrival, handle, set, &command);
+                });
+                driver.input(WorkerInput::Request { handle, request: Request::new(command) });
             }
             LocalCallMessage::Reply { id, reply } => complete(&driver, id, reply),
         }

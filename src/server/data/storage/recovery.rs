@@ -79,14 +79,14 @@ impl StartupData {
     }
 
     /// Starts the engine.
-    pub fn start(self, context: &ServerContext) -> Result<StartedStorage> {
+    pub fn start(self, context: &ServerContext, worker: WorkerId) -> Result<StartedStorage> {
         match self {
             StartupData::Empty(engine) => Ok((WorkerStorage::Memory(engine), Vec::new(), None)),
             StartupData::Found(found) => {
                 let RecoveredEngine { mut engine, log, recovered_replica, identity } = *found;
                 engine.set_lag_limit(context.log_lag_bytes);
                 let (events, heard) = queue::unbounded_channel();
-                let syncs = context.metrics[0].syncs();
+                let syncs = context.metrics[usize::from(worker.0)].syncs();
                 let hold = context.timing.hold().into();
                 let disk = DiskThreads::start(log, engine.base(), events, hold, syncs)?;
                 // A store that never had an incarnation has nothing to recover.

@@ -196,7 +196,7 @@ impl WalWriter {
             let events = match self.work() {
                 Ok(None) => continue,
                 Ok(Some(number)) => {
-                    self.syncs.note(clock::now().since(begun).0 as f64 / 1e9);
+                    self.syncs.record(clock::now().since(begun));
                     DiskEvent::Synced(number)
                 }
                 Err(error) => DiskEvent::Failed(error),

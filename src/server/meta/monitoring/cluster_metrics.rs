@@ -1,5 +1,6 @@
 //! The metaserver's metrics: servers, key sets and recoveries of the whole cluster.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -17,6 +18,7 @@ use crate::meta::clients::{MetaDiskMonitor, PendingClusterRequest};
 use crate::meta::monitoring::backups::LastBackup;
 use crate::meta::monitoring::certificates::CertificateExpiries;
 use crate::meta::monitoring::standbys::StandbyTracker;
+use crate::meta::settings::quotas::QuotaMetrics;
 use crate::metrics::{MetricsSnapshot, MetricsSource};
 use crate::{safety, status};
 
@@ -33,6 +35,7 @@ pub struct ClusterMetrics {
     pub backups: LastBackup,
     /// The number of server heartbeat timeouts.
     pub heartbeat_timeouts: Arc<AtomicU64>,
+    pub quotas: QuotaMetrics,
     pub standbys: StandbyTracker,
     pub own_space: MetaDiskMonitor,
 }
@@ -80,9 +83,26 @@ fn add_causes(sheet: &mut MetricsSnapshot, causes: &CausesReport) {
     sheet.gauge("servers_stopped", help, causes.stopped.len() as f64);
 }
 
+/// Adds the size of each server's replicas.
+fn add_server_sizes(sheet: &mut MetricsSnapshot, overview: &Overview) {
+    let status = &overview.status;
+    let mut sums: BTreeMap<_, _> =
+        status.servers.iter().map(|it| (it.id, DataSize::default())).collect();
+    for (set, size) in &overview.sizes {
+        let set = status.sets.get(usize::from(set.0));
+        for member in set.iter().flat_map(|it| &it.configuration).flat_map(|it| it.members()) {
+            sums.entry(member.server).and_modify(|sum| *sum = [*sum, *size].into_iter().sum());
+        }
+    }
+    let keys = sums.iter().map(|(id, it)| (label("server", id.0), it.keys as f64));
+    sheet.gauges("server_keys", "Keys in the server's replicas", keys);
+    let bytes = sums.iter().map(|(id, it)| (label("server", id.0), it.bytes as f64));
+    sheet.gauges("server_data_bytes", "Size of the data in the server's replicas", bytes);
+}
+
 impl MetricsSource for ClusterMetrics {
     async fn snapshot(&self) -> MetricsSnapshot {
-        let mut sheet = MetricsSnapshot::default();
+        let mut sheet = MetricsSnapshot::new(&self.name);
         let certificates = self.certificates.report();
         let processes =
             certificates.servers.iter().map(|(id, it)| (format!("server-{}", id.0), it.ends));
@@ -102,6 +122,7 @@ impl MetricsSource for ClusterMetrics {
         sheet.gauges("metaserver_up", help, metaservers);
         let help = "1 if the metaserver cannot write its state because its disk or etcd is full";
         sheet.gauge("metaserver_store_full", help, f64::from(self.own_space.is_full()));
+        self.quotas.add_to(&mut sheet);
         let Some(overview) = self.ask_overview().await else { return sheet };
         if let Some(settings) = &overview.settings {
             let help = "Version of the cluster settings";
@@ -167,6 +188,7 @@ impl MetricsSource for ClusterMetrics {
             let help = "Total size of all keys and values before replication; estimated for large \
                 key sets";
             sheet.gauge("data_bytes", help, size.bytes as f64);
+            add_server_sizes(&mut sheet, &overview);
         }
 
         let epochs = status.sets.iter().filter_map(|it| Some(it.configuration.as_ref()?.epoch.0));

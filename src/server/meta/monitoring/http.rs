@@ -25,13 +25,15 @@ const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Answers as a standby until `activate`. A metaserver that steps down restarts, so there is no way
 /// back. Clones share the state.
-#[derive(Clone, Default)]
-pub struct MetaMetricsSource(Arc<OnceLock<ClusterMetrics>>);
+#[derive(Clone)]
+pub struct MetaMetricsSource(Arc<OnceLock<ClusterMetrics>>, ClusterName);
+
+type ClusterName = Arc<str>;
 
 impl MetaMetricsSource {
     /// Starts to serve if this metaserver may have to stand by.
     pub fn start(config: &ClusterConfig) -> io::Result<MetaMetricsSource> {
-        let probes = MetaMetricsSource::default();
+        let probes = MetaMetricsSource(Arc::default(), config.name().into());
         if let Some(address) = config.metrics().filter(|_| config.is_meta_in_etcd()) {
             let claim = net::SocketAddr::from_abstract_name(format!("tandem/metrics/{address}"))?;
             let (source, tls) = (probes.clone(), process_config::metrics_tls(config));
@@ -91,7 +93,7 @@ impl MetricsSource for MetaMetricsSource {
         let active = self.0.get();
         let mut sheet = match active {
             Some(cluster) => cluster.snapshot().await,
-            None => MetricsSnapshot::default(),
+            None => MetricsSnapshot::new(&self.1),
         };
         let help = "1 if this metaserver is active, 0 if it is a standby";
         sheet.gauge("metaserver_active", help, f64::from(u8::from(active.is_some())));

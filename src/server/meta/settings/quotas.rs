@@ -2,16 +2,47 @@
 //! `[access]` (rule 25).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tandem_protocol::message::Access;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::LinkId;
 
+use crate::metrics::MetricsSnapshot;
+
 /// After a start or a disconnect, the sums are too low until the primaries have reported again.
 const REPORT_GRACE: Span = Span::from_millis(3_000);
 
+#[derive(Debug)]
+struct QuotaReading {
+    /// The name of the `[access]` entry.
+    client: String,
+    stored: u128,
+    quota: u64,
+}
+
+/// The latest complete sums, for the metrics thread. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct QuotaMetrics(Arc<Mutex<Vec<QuotaReading>>>);
+
+impl QuotaMetrics {
+    fn readings(&self) -> MutexGuard<'_, Vec<QuotaReading>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn add_to(&self, sheet: &mut MetricsSnapshot) {
+        let readings = self.readings();
+        let label = |it: &QuotaReading| vec![("client", it.client.clone())];
+        let stored = readings.iter().map(|it| (label(it), it.stored as f64));
+        sheet.gauges("client_stored_bytes", "Bytes that count towards a storage quota", stored);
+        let quotas = readings.iter().map(|it| (label(it), it.quota as f64));
+        sheet.gauges("client_quota_bytes", "The storage quota of an [access] entry", quotas);
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct QuotaTracker {
+    pub metrics: QuotaMetrics,
     /// The last report on each link.
     reports: BTreeMap<LinkId, BTreeMap<String, u64>>,
     /// The total for each `[access]` entry.
@@ -55,7 +86,14 @@ impl QuotaTracker {
     /// Updates `over`, and returns whether it changed.
     pub fn evaluate(&mut self, now: Time, access: &Access) -> bool {
         let is_incomplete = now < self.settled_at && access.quotas().next().is_some();
-        if is_incomplete && self.over.is_none() {
+        if !is_incomplete {
+            let readings = access.quotas().map(|(name, grant)| QuotaReading {
+                client: name.clone(),
+                stored: self.stored.get(name).copied().unwrap_or(0),
+                quota: grant.stored.unwrap_or(0),
+            });
+            *self.metrics.readings() = readings.collect();
+        } else if self.over.is_none() {
             // Servers keep the previous metaserver's decision.
             return false;
         }

@@ -47,6 +47,10 @@ const NOTIFICATIONS_PER_BUDGET: u64 = 4;
 const WAITING_MAX: usize = 65_536;
 
 impl Primary {
+    pub fn waiting_watches(&self) -> usize {
+        self.requests.watches.count()
+    }
+
     pub(super) fn on_watch(
         &mut self,
         state: &mut ReplicaState,
