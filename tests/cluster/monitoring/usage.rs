@@ -40,7 +40,7 @@ fn usage_is_reported_by_client_server_and_process() {
     let read = |name: &str| metric(server, name).expect("the metric exists");
     assert!(read(&of_client("requests_total")) >= 6.0);
     assert!(read(&of_client("received_bytes_total")) >= 1_002.0);
-    until_metric(server, &of_client("sent_bytes_total"), 1_998.0);
+    assert!(read(&of_client("sent_bytes_total")) >= 1_998.0, "the get and the watch count");
     until_metric(meta, &of_client("stored_bytes"), 1_000.0);
     until_metric(meta, &of_client("quota_bytes"), 1_048_576.0);
     until_metric(meta, "tandem_server_keys{server=\"1\"}", 1.0);
