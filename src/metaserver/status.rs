@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRequest, Overview, ReplicaActivity, ReplicaHeartbeat, ReplicaShortage,
-    ShortageAction,
+    ClusterAnswer, ClusterDetails, ClusterRequest, Overview, ReplicaActivity, ReplicaHeartbeat,
+    ReplicaShortage, ServerDetails, ShortageAction,
 };
 use tandem_protocol::records::SetRow;
 use tandem_protocol::status::{ServerState, ServerStatus, SetStatus, Status};
@@ -51,8 +51,12 @@ impl StatusReporter<'_> {
     /// The sections that the state machine knows. The process that drives it adds the others.
     pub(crate) fn overview(&self) -> Overview {
         let StatusReporter { state, placement, repair, settings, format } = *self;
+        let status = self.status();
+        let replicas = state.ledger.cluster().replicas;
         Overview {
-            status: self.status(),
+            server_details: status.servers.iter().map(|it| server_details(state, it.id)).collect(),
+            cluster_details: Some(ClusterDetails { replicas, ..ClusterDetails::default() }),
+            status,
             losses: repair.losses(state),
             lost_writes: repair.lost_writes(),
             shortages: self.shortages(),
@@ -144,6 +148,18 @@ fn server_status(state: ClusterStateRef, id: ServerId) -> ServerStatus {
     let is_learner = |it: &ReplicaHeartbeat| matches!(it.activity, ReplicaActivity::Learner { .. });
     status.learner_of = saturating_u16(state.detector.last_reports(id).filter(is_learner).count());
     status
+}
+
+fn server_details(state: ClusterStateRef, id: ServerId) -> ServerDetails {
+    let listed = state.ledger.current_settings().and_then(|it| it.settings.servers.get(&id));
+    ServerDetails {
+        id,
+        workers: state.ledger.server(id).map(|row| row.entry.workers.clone()).unwrap_or_default(),
+        zone: listed.cloned().flatten(),
+        downtime: state.downtime(id),
+        is_port_closed: state.detector.is_port_closed(id),
+        activity: None,
+    }
 }
 
 fn set_status(state: ClusterStateRef, set: KeySet) -> SetStatus {

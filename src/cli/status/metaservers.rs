@@ -1,9 +1,10 @@
 //! The section of the status about the active and standby metaservers.
 
-use tandem_protocol::message::{MetaserverState, MetaserverStatus};
+use tandem_protocol::message::{MetaserverState, MetaserverStatus, Overview};
 
 /// Empty if there are no entries.
-pub fn table(metaservers: &[MetaserverStatus]) -> String {
+pub fn table(overview: &Overview) -> String {
+    let metaservers = tandem_server::status::metaservers(overview);
     if metaservers.is_empty() {
         return String::new();
     }

@@ -4,12 +4,15 @@
 //! in the server crate, because the metaserver's web page uses it too.
 
 mod certificates;
+mod cluster;
+mod columns;
 mod data_size;
 mod fetch;
 pub mod format;
 pub mod losses;
 mod metaservers;
 mod planned;
+mod servers;
 pub mod settings;
 pub mod shortages;
 mod table;
@@ -26,7 +29,7 @@ pub use tandem_server::status::is_ready;
 pub use tandem_server::status::json::{self, overview as json};
 
 pub use self::fetch::fetch;
-pub use self::table::{summary, table};
+pub use self::table::{server_list, summary, table};
 
 /// The health of all key sets as an exit code.
 pub fn health(status: &Status) -> Exit {

@@ -11,13 +11,11 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 use tandem_protocol::view::SetState;
 use tandem_server::safety::ETCD_REMEDY;
-use tandem_server::status::{
-    CertificateStatusReport, is_in_etcd, of_server, resource, server_state, set_state, step,
-};
+use tandem_server::status::{CertificateStatusReport, is_in_etcd, resource, set_state, step};
 
 use super::{
-    certificates, data_size, format, losses, metaservers, planned, settings, shortages,
-    transactions,
+    certificates, cluster, data_size, format, losses, metaservers, planned, servers, settings,
+    shortages, transactions,
 };
 use crate::output::counted;
 
@@ -25,39 +23,23 @@ use crate::output::counted;
 pub fn table(overview: &Overview, all_sets: bool) -> String {
     let status = &overview.status;
     let mut text = format!("cluster {}, view {}\n\n", status.cluster, status.version);
-    text.push_str(
-        "server  incarnation  state      primary  secondary  learner  process  space used\n",
-    );
-    for it in &status.servers {
-        // Writing to a string does not fail.
-        let _ = writeln!(
-            text,
-            "{:<6}  {:<11}  {:<9}  {:>7}  {:>9}  {:>7}  {:>7}  {}",
-            it.id.to_string(),
-            it.incarnation.to_string(),
-            server_state(it.state),
-            it.primary_of,
-            it.secondary_of,
-            it.learner_of,
-            it.process,
-            of_server(&overview.spaces, it.id).as_ref().map_or("-".to_owned(), space)
-        );
-    }
-    text.push_str(&metaservers::table(&overview.metaservers));
+    text.push_str(&servers::replicas(overview));
+    text.push('\n');
+    text.push_str(&servers::details(overview, false));
+    text.push_str(&metaservers::table(overview));
     if let Some(own) = &overview.metaserver_space {
         text.push_str(&metaserver_space_line(own, is_in_etcd(overview)));
     }
     if let Some(certificates) = CertificateStatusReport::of(overview) {
         text.push_str(&certificates::table(&certificates));
     }
+    // Writing to a string does not fail.
     let _ = write!(text, "\n{}\n", summary(status));
     text.push_str(&data_size::line(overview));
-    text.extend(overview.format.as_ref().map(format::line));
+    text.push_str(&cluster::line(overview));
+    text.push_str(&format_line(overview));
     text.extend(overview.transactions.as_ref().map(transactions::lines));
-    for parts in overview.unknown.chunk_by(|a, b| a.reason == b.reason) {
-        let names: Vec<&str> = parts.iter().map(|it| it.name).collect();
-        let _ = writeln!(text, "UNKNOWN: {}: {}", names.join(", "), parts[0].reason);
-    }
+    unknown_lines(&mut text, overview);
     text.extend(overview.settings.as_ref().map(settings::table));
     timeout_lines(&mut text, &overview.failure_timeouts);
     elastic_lines(&mut text, &overview.elastic);
@@ -89,6 +71,30 @@ pub fn table(overview: &Overview, all_sets: bool) -> String {
     text
 }
 
+/// Renders the sections of `admin servers list`.
+pub fn server_list(overview: &Overview) -> String {
+    let mut text = servers::details(overview, true);
+    text.push_str(&metaservers::table(overview));
+    text.push('\n');
+    text.push_str(&cluster::line(overview));
+    text.push_str(&format_line(overview));
+    unknown_lines(&mut text, overview);
+    text
+}
+
+fn format_line(overview: &Overview) -> String {
+    overview.format.as_ref().map_or("format: unknown\n".to_owned(), format::line)
+}
+
+/// The sections that could not be fetched.
+fn unknown_lines(text: &mut String, overview: &Overview) {
+    for parts in overview.unknown.chunk_by(|a, b| a.reason == b.reason) {
+        let names: Vec<&str> = parts.iter().map(|it| it.name).collect();
+        // Writing to a string does not fail.
+        let _ = writeln!(text, "UNKNOWN: {}: {}", names.join(", "), parts[0].reason);
+    }
+}
+
 /// Counts the key sets by state, in one line.
 pub fn summary(status: &Status) -> String {
     let count = |wanted: fn(&SetStatus) -> bool| status.sets.iter().filter(|it| wanted(it)).count();
@@ -109,15 +115,12 @@ pub fn summary(status: &Status) -> String {
     line
 }
 
-/// The load of each server, the spare servers, and recent scaling decisions.
+/// The spare servers, and recent scaling decisions.
 fn elastic_lines(text: &mut String, report: &ElasticReport) {
-    let loads = report.loads.iter().map(|(server, load)| format!("{server} {load}")).collect();
     let spares: Vec<String> = report.spares.iter().map(ToString::to_string).collect();
     // Writing to a string does not fail.
-    for (name, parts) in [("load per second", loads), ("spares", spares)] {
-        if !parts.is_empty() {
-            let _ = writeln!(text, "{name}: {}", parts.join(", "));
-        }
+    if !spares.is_empty() {
+        let _ = writeln!(text, "spares: {}", spares.join(", "));
     }
     for (age, decision) in &report.decisions {
         let age = Duration::from_secs(age.as_millis() / 1_000);
@@ -125,10 +128,11 @@ fn elastic_lines(text: &mut String, report: &ElasticReport) {
     }
 }
 
-/// The servers whose failure timeout was raised because their heartbeats were late.
+/// The servers whose failure timeout has at least doubled because their heartbeats were late.
+/// Smaller changes are normal on a busy machine.
 fn timeout_lines(text: &mut String, timeouts: &[(ServerId, Span)]) {
     let usual = timeouts.iter().map(|(_, timeout)| *timeout).min().unwrap_or_default();
-    for (server, timeout) in timeouts.iter().filter(|(_, it)| *it > usual) {
+    for (server, timeout) in timeouts.iter().filter(|(_, it)| *it >= usual.scaled(2, 1)) {
         // Writing to a string does not fail.
         let _ = writeln!(
             text,
@@ -172,7 +176,7 @@ pub fn metaserver_space_line(own: &MetaserverSpace, is_in_etcd: bool) -> String 
 }
 
 /// The disk or memory usage of a server.
-fn space(it: &SpaceUsage) -> String {
+pub fn space(it: &SpaceUsage) -> String {
     let (of, share) = (resource(it.of), it.per_mille() / 10);
     let amount = format!("{share}% of {} {of}", bytes(it.capacity));
     match it.level {

@@ -227,6 +227,7 @@ impl MetaServer {
             ToMeta::Credentials(_)
             | ToMeta::QuotaUsage(_)
             | ToMeta::Transactions(_)
+            | ToMeta::Activity(_)
             | ToMeta::SizeLimits { .. } => false,
         }
     }

@@ -285,6 +285,11 @@ impl FailureDetector {
         }
     }
 
+    /// Whether the host of `server` has rejected the probes of its port since its last heartbeat.
+    pub(crate) fn is_port_closed(&self, server: ServerId) -> bool {
+        self.servers.get(&server).is_some_and(|health| health.is_refused())
+    }
+
     /// Whether more than half of the live servers were suspected within a short time. Servers whose
     /// replicas have since been reassigned do not count.
     pub(crate) fn is_mass_failure(&self, now: Time, ledger: &Ledger) -> bool {

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::TransactionReport;
 use super::{
     Access, CertificateValidity, KeyRules, KeySetLoad, StoredKeySetReport, WorkerStateReport,
 };
+use super::{ActivityReport, TransactionReport};
 use crate::settings::VersionedSettings;
 use crate::space::{DataSize, SpaceUsage};
 use crate::time::Span;
@@ -237,6 +237,9 @@ pub enum ToMeta {
     /// This worker's statistics, when they have changed and on a new link. Requires
     /// `FEATURE_FORMAT_2`.
     Transactions(Box<TransactionReport>),
+    /// This worker's version, uptime and requests: on a new link, and every second while it has
+    /// requests. Requires `FEATURE_ACTIVITY`.
+    Activity(Box<ActivityReport>),
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).

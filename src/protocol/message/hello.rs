@@ -127,6 +127,9 @@ pub const FEATURE_PING: u64 = 1 << 29;
 /// A process that supports format 2 (rule 35), and the commands and log entries that need it.
 pub const FEATURE_FORMAT_2: u64 = 1 << 30;
 
+/// A metaserver that accepts `ToMeta::Activity`.
+pub const FEATURE_ACTIVITY: u64 = 1 << 31;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -158,7 +161,8 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_STRICT_UPDATES
     | FEATURE_COMMANDS
     | FEATURE_PING
-    | FEATURE_FORMAT_2;
+    | FEATURE_FORMAT_2
+    | FEATURE_ACTIVITY;
 
 /// The dialler's first frame on every connection. The link is up once the other side has responded
 /// with `HelloAck`.

@@ -13,11 +13,13 @@
 //! variant.
 
 mod access;
+mod activity;
 mod batch;
 pub(crate) mod bounded;
 mod causes;
 mod command;
 mod control;
+mod details;
 mod elastic;
 mod format;
 mod hello;
@@ -38,6 +40,10 @@ mod two_phase;
 mod update;
 
 pub use access::{Access, DEFAULT_CLIENT, Grant};
+pub use activity::{
+    ActivityInterval, ActivityReport, HISTORY_INTERVAL, HISTORY_INTERVALS, HISTORY_LENGTH,
+    LATENCY_BUCKET_MIN, LATENCY_BUCKETS, RequestCounts,
+};
 pub use batch::{
     BATCH_STEPS_MAX, Batch, Condition, KeyMetadata, Requirement, STEP_EVENTS_MAX, STEP_PAGES_MAX,
     Step, StepAction, StepResult,
@@ -49,19 +55,21 @@ pub use control::{
     ReconfigurationRefusal, Registration, RegistrationDelayReason, RegistrationRefusal,
     ReplicaActivity, ReplicaHeartbeat, SizeLimits, StaleReplica, ToMeta, ToServer,
 };
+pub use details::{ClusterDetails, ServerActivity, ServerDetails};
 pub use elastic::{
     ElasticAction, ElasticDecision, ElasticReport, ElasticRequest, KeySetLoad, Membership, Move,
     MoveCommand, ScalingReason,
 };
 pub use format::{FormatBlocker, FormatStatus};
 pub use hello::{
-    FEATURE_ACCESS, FEATURE_CLOCK, FEATURE_CLOCK_RELAY, FEATURE_COMMANDS, FEATURE_CREDENTIALS,
-    FEATURE_DISKS, FEATURE_DRAIN, FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS,
-    FEATURE_FORMAT_2, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOSSES,
-    FEATURE_MEMBERSHIP, FEATURE_OVERVIEW, FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE,
-    FEATURE_READ_INDEX, FEATURE_RESTART, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES,
-    FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_TTLS,
-    FEATURE_WATCHES, FEATURES, Hello, HelloAck, LinkPurpose,
+    FEATURE_ACCESS, FEATURE_ACTIVITY, FEATURE_CLOCK, FEATURE_CLOCK_RELAY, FEATURE_COMMANDS,
+    FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_ELASTIC, FEATURE_FAILOVER_POLL,
+    FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEY_RULES,
+    FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OVERVIEW, FEATURE_PING,
+    FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX, FEATURE_RESTART,
+    FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS,
+    FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_TTLS, FEATURE_WATCHES, FEATURES, Hello,
+    HelloAck, LinkPurpose,
 };
 pub use keys::{KeyRules, LostWrites, OnPending};
 pub use lease::{LeaseAction, LeaseCommand, LeaseInfo, LeaseKind, LeaseState};

@@ -28,7 +28,7 @@ use super::{
     CausesReport, CredentialsReport, ElasticReport, LostWrites, MetaserverSpace, MetaserverStatus,
     ProcessExit, ReplicaShortage, SetLoss, TransactionReport,
 };
-use super::{FormatStatus, SettingsStatus};
+use super::{ClusterDetails, FormatStatus, KeySetLoad, ServerDetails, SettingsStatus};
 use crate::space::{DataSize, SpaceUsage};
 use crate::status::Status;
 use crate::time::Span;
@@ -100,6 +100,10 @@ sections! {
     40 "transactions" transactions: Option<TransactionReport>,
     28 "planned_work" causes: Option<CausesReport>,
     35 "format" format: Option<FormatStatus>,
+    45 "server_details" server_details: Vec<ServerDetails>,
+    46 "cluster_details" cluster_details: Option<ClusterDetails>,
+    /// The key sets with the most requests per second, in descending order.
+    47 "hottest" hottest: Vec<(KeySet, KeySetLoad)>,
 }
 
 /// A section that the reader could not get.

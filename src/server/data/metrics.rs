@@ -15,6 +15,7 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::{LinkId, WorkerId};
 use tandem_replication::replica::Replica;
 
+use super::activity::WorkerActivity;
 use super::client_usage::{self, ClientSlot, ClientUsage};
 use super::context::ServerContext;
 use super::thread::WorkerDriver;
@@ -53,6 +54,7 @@ pub struct WorkerMetrics {
     capacity: AtomicU64,
     /// Replaced once a second.
     transactions: Mutex<TransactionReport>,
+    pub activity: WorkerActivity,
 }
 
 impl WorkerMetrics {
@@ -71,16 +73,19 @@ impl WorkerMetrics {
     pub fn on_request(&self, client: ClientSlot, command: &Command) {
         add(&self.requests[command.name_index()], 1);
         self.usage.on_request(client, command.bytes());
+        self.activity.counters.on_request(command);
     }
 
     /// Counts a reply.
     pub fn on_answer(&self, answer: &Reply) {
         add(&self.answers[answer.name_index()], 1);
+        self.activity.counters.on_reply(answer);
     }
 
     /// Records the latency of a request. `operation` is an index in `Command::NAMES`.
     pub fn on_completed(&self, operation: usize, latency: Span, is_slow: bool) {
         self.latencies[operation].record(latency);
+        self.activity.counters.on_latency(latency);
         if is_slow {
             add(&self.slow_requests[operation], 1);
         }

@@ -9,6 +9,7 @@
 //! exits once every worker has stopped, or immediately if the metaserver refuses it.
 
 mod access;
+mod activity;
 mod batch;
 mod client_usage;
 mod codec;

@@ -24,8 +24,8 @@ use super::runtime::WorkerRuntime;
 use super::storage::recovery::StartupData;
 use super::storage::writer::DiskEvent;
 use super::{
-    WorkerReport, WorkerReportSender, access, load, metrics, quotas, settings, sizes, space,
-    transaction_stats,
+    WorkerReport, WorkerReportSender, access, activity, load, metrics, quotas, settings, sizes,
+    space, transaction_stats,
 };
 use crate::driver::{DriverHandle, Tickable};
 
@@ -226,6 +226,7 @@ fn spawn_tasks(
     spawn_local(settings::follow_key_rules(driver.clone(), context.access.clone()));
     spawn_local(sizes::watch(driver.clone()));
     spawn_local(load::report(driver.clone()));
+    spawn_local(activity::report(driver.clone()));
     spawn_local(transaction_stats::watch(driver.clone()));
     spawn_local(quotas::watch(driver.clone(), context.access.clone()));
     let (listener, acceptor) = (endpoint.clone(), Rc::new(LinkAcceptor::new(driver.clone())));

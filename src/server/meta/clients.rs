@@ -15,10 +15,11 @@ use tandem_net::{
     self as net, CloseReason, ConnectionHandler, EndpointOptions, FrameHandler, LiveCredentials,
     QuicConnection, QuicEndpoint, StreamLane,
 };
+use tandem_os::clock;
 use tandem_protocol::identity::{Identity, IdentityRole};
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, Hello, HelloAck, LinkPurpose, MetaserverSpace,
-    Overview,
+    MetaserverStatus, Overview,
 };
 use tandem_protocol::space::{Resource, SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::view::View;
@@ -28,6 +29,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_local;
 
 use super::SharedView;
+use crate::meta::monitoring::activity::ActivityTracker;
 use crate::meta::monitoring::backups::LastBackup;
 use crate::meta::monitoring::certificates::CertificateExpiries;
 use crate::meta::monitoring::standbys::StandbyTracker;
@@ -71,17 +73,26 @@ pub struct MetaStatusSources {
     pub endings: LastServerExits,
     pub standbys: StandbyTracker,
     pub transactions: TransactionReports,
+    pub activity: ActivityTracker,
+    pub backups: LastBackup,
+    /// This process, unless its state is in etcd.
+    pub sole_metaserver: Option<MetaserverStatus>,
 }
 
 impl MetaStatusSources {
     /// Completes the state machine's overview.
-    fn add_to(&self, overview: &mut Overview) {
+    pub fn add_to(&self, overview: &mut Overview) {
         overview.metaserver_space = Some(self.own_space.measure());
         overview.certificates = Some(self.certificates.report());
         overview.process_exits = self.endings.report();
         overview.metaservers = self.standbys.report();
         overview.transactions = self.transactions.total();
         overview.format.iter_mut().for_each(|it| self.standbys.add_format_blockers(it));
+        self.activity.add_to(clock::now(), overview);
+        if let Some(cluster) = &mut overview.cluster_details {
+            cluster.last_backup = self.backups.newest();
+            cluster.sole_metaserver.clone_from(&self.sole_metaserver);
+        }
     }
 }
 

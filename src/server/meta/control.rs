@@ -34,6 +34,7 @@ use super::SharedView;
 use super::clients::PendingClusterRequest;
 use super::restart::RestartHandler;
 use crate::driver::{DriverHandle, Tickable};
+use crate::meta::monitoring::activity::ActivityTracker;
 use crate::meta::monitoring::certificates::CertificateExpiries;
 use crate::meta::monitoring::transactions::TransactionReports;
 use crate::meta::runtime::MetaRuntime;
@@ -61,6 +62,7 @@ pub struct ControlThread {
     pub certificates: CertificateExpiries,
     pub endings: LastServerExits,
     pub transactions: TransactionReports,
+    pub activity: ActivityTracker,
     pub reset_seed: [u8; 32],
     pub settings: MetaOptions,
     pub records: Vec<MetaRecord>,
@@ -154,6 +156,7 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
         certificates,
         endings,
         transactions: control.transactions,
+        activity: control.activity,
     });
     let listener = endpoint.clone();
     spawn_local(async move { listener.serve(acceptor).await });
@@ -249,6 +252,7 @@ struct ServerAcceptor {
     certificates: CertificateExpiries,
     endings: LastServerExits,
     transactions: TransactionReports,
+    activity: ActivityTracker,
 }
 
 impl ConnectionHandler for ServerAcceptor {
@@ -274,7 +278,7 @@ impl ConnectionHandler for ServerAcceptor {
         self.endings.on_connect(member.server);
         self.file.on_connect(member.server);
         let (driver, certificates) = (self.driver.clone(), self.certificates.clone());
-        let transactions = self.transactions.clone();
+        let (transactions, activity) = (self.transactions.clone(), self.activity.clone());
         spawn_local(async move {
             // The format may have been raised since the handshake.
             let hello = connection.hello();
@@ -302,12 +306,15 @@ impl ConnectionHandler for ServerAcceptor {
                 driver: driver_here,
                 certificates: certificates_here,
                 transactions: transactions.clone(),
+                activity: activity.clone(),
                 server,
+                worker,
                 link,
             };
             let reason = connection.run(reader).await;
             certificates.on_disconnect(server, link);
             transactions.on_disconnect(link);
+            activity.on_disconnect(link);
             tracing::debug!(%member, "control connection closed: {reason}");
             driver.with(|_, runtime| {
                 runtime.servers.remove(&link);
@@ -324,7 +331,9 @@ struct ServerMessageReader {
     driver: MetaDriver,
     certificates: CertificateExpiries,
     transactions: TransactionReports,
+    activity: ActivityTracker,
     server: ServerId,
+    worker: WorkerId,
     link: LinkId,
 }
 
@@ -354,6 +363,13 @@ impl FrameHandler for ServerMessageReader {
         if let ToMeta::Transactions(report) = message {
             self.transactions.on_report(self.link, *report);
             return Ok(());
+        }
+        if let ToMeta::Activity(report) = message {
+            self.activity.on_report(clock::now(), self.link, (self.server, self.worker), &report);
+            return Ok(());
+        }
+        if let ToMeta::Load(loads) = &message {
+            self.activity.on_load(clock::now(), self.link, loads);
         }
         if let ToMeta::QuotaUsage(stored) = message {
             self.driver.with(|_, runtime| runtime.on_stored(self.link, stored));

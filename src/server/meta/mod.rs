@@ -48,6 +48,7 @@ use tandem_protocol::records::MetaRecord;
 use tandem_protocol::types::ClusterId;
 use tandem_protocol::view::View;
 
+use self::monitoring::activity::ActivityTracker;
 use self::monitoring::backups::LastBackup;
 use self::monitoring::certificates::CertificateExpiries;
 use self::monitoring::cluster_metrics::ClusterMetrics;
@@ -105,6 +106,7 @@ pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
         quotas: control.quota_metrics.clone(),
         own_space: clients.facts.own_space.clone(),
         standbys,
+        activity: clients.facts.activity.clone(),
     };
     probes.activate(config, cluster);
     clients.start().context("cannot listen for clients")?;
@@ -189,12 +191,13 @@ fn parts(
     let certificates = CertificateExpiries::new(credentials.clone());
     let endings = LastServerExits::default();
     let transactions = monitoring::transactions::TransactionReports::default();
+    let activity = ActivityTracker::new();
     let backups = LastBackup::load(&config.meta().state);
     backups.merge(&records, &requests);
     let clients = clients::ClientListener {
         address: config.meta().client_listen,
         credentials: credentials.clone(),
-        backups,
+        backups: backups.clone(),
         reset_seed,
         view: view.clone(),
         requests,
@@ -210,6 +213,9 @@ fn parts(
             certificates: certificates.clone(),
             endings: endings.clone(),
             transactions: transactions.clone(),
+            activity: activity.clone(),
+            backups,
+            sole_metaserver: monitoring::standbys::sole_metaserver(config),
             standbys: StandbyTracker::default(),
         },
     };
@@ -221,6 +227,7 @@ fn parts(
         certificates,
         endings,
         transactions,
+        activity,
         reset_seed,
         settings,
         records,

@@ -6,6 +6,7 @@
 //! | `/livez` | 200 while the process responds |
 //! | `/readyz` | 200 if the process is ready, otherwise 503 with the reason |
 //! | `/safe-to-stop` | metaserver: 200 if any one server can be stopped, otherwise 503 |
+//! | `/history.json` | metaserver: request rates and latencies of the last hour |
 //! | `/` | metaserver: the status page, which `/events` updates |
 
 mod connections;
@@ -68,6 +69,11 @@ pub trait MetricsSource: 'static {
     /// Whether any one server can be stopped now. `None` if this process cannot know that.
     fn stop_safety(&self) -> impl Future<Output = Option<Result<(), String>>> {
         async { None }
+    }
+
+    /// The cluster's requests in the last hour, as JSON. `None` if this process does not know them.
+    fn history(&self) -> Option<String> {
+        None
     }
 
     const HAS_PAGE: bool = false;
@@ -210,6 +216,17 @@ async fn answer<S: MetricsSource>(
             None => text(
                 StatusCode::NOT_FOUND,
                 "this probe is available only on the active metaserver\n",
+            ),
+        },
+        "/history.json" => match source.history() {
+            Some(history) => {
+                let mut response = with_content_type("application/json", history);
+                response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+                response
+            }
+            None => text(
+                StatusCode::NOT_FOUND,
+                "the history is available only on the active metaserver\n",
             ),
         },
         "/" if S::HAS_PAGE => {

@@ -11,8 +11,8 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, KeySet, Member, Op, ServerId};
 
 use super::{
-    CertificateStatusReport, is_in_etcd, is_ready, of_server, resource, server_state, set_state,
-    step, total_size,
+    CertificateStatusReport, ServerSummary, is_in_etcd, is_ready, last_backup, metaservers,
+    of_server, resource, server_state, set_state, step, timestamp, total_size,
 };
 
 /// All sections of the status.
@@ -36,8 +36,18 @@ pub fn overview(overview: &Overview) -> Value {
         .servers
         .iter()
         .map(|it| {
+            let summary = ServerSummary::of(overview, it);
+            let activity = summary.activity();
             json!({
                 "server": it.id.0,
+                "health": summary.health.name(),
+                "address": summary.address().map(|it| it.to_string()),
+                "zone": summary.zone(),
+                "version": activity.map(|it| &it.version),
+                "uptime_seconds": activity.map(|it| it.uptime.as_millis() / 1_000),
+                "keys": summary.size.map(|it| it.keys),
+                "bytes": summary.size.map(|it| it.bytes),
+                "requests_per_second": activity.map(|it| it.requests_per_second),
                 "incarnation": it.incarnation.0,
                 "state": server_state(it.state),
                 "primary_of": it.primary_of,
@@ -98,7 +108,14 @@ pub fn overview(overview: &Overview) -> Value {
             "etcd_full": own.waits && is_in_etcd(overview),
             "certificate": certificates.map(CertificateStatusReport::metaserver),
         })),
-        "metaservers": overview.metaservers.iter().map(metaserver).collect::<Vec<Value>>(),
+        "metaservers": metaservers(overview).iter().map(metaserver).collect::<Vec<Value>>(),
+        "replicas": overview.cluster_details.as_ref().map(|it| it.replicas),
+        "last_backup": last_backup(overview).map(timestamp),
+        "hottest": overview.hottest.iter().map(|(set, load)| json!({
+            "set": set.0,
+            "requests_per_second": load.requests,
+            "bytes_per_second": load.bytes,
+        })).collect::<Vec<_>>(),
         "data": data_size(overview),
         "transactions": overview.transactions.as_ref().map(transactions),
         "sets": sets,

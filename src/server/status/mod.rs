@@ -3,8 +3,9 @@
 
 mod certificates;
 pub mod json;
+mod servers;
 
-use tandem_protocol::message::Overview;
+use tandem_protocol::message::{MetaserverStatus, Overview};
 use tandem_protocol::records::RecoveryStep;
 use tandem_protocol::space::{DataSize, Resource};
 use tandem_protocol::status::{ServerState, SetStatus, Status};
@@ -13,6 +14,7 @@ use tandem_protocol::view::SetState;
 use time::OffsetDateTime;
 
 pub use self::certificates::{CertificateStatusReport, expiry_warning};
+pub use self::servers::{ServerCondition, ServerSummary};
 
 /// Whether every key set is available and fully replicated.
 pub fn is_ready(status: &Status) -> bool {
@@ -25,9 +27,21 @@ pub fn of_server<T: Copy>(section: &[(ServerId, T)], server: ServerId) -> Option
     section.iter().find(|(id, _)| *id == server).map(|(_, it)| *it)
 }
 
-/// Only a metaserver whose state is in etcd lists the metaservers.
+/// Only a metaserver whose state is in etcd fills `Overview::metaservers`.
 pub fn is_in_etcd(overview: &Overview) -> bool {
     !overview.metaservers.is_empty()
+}
+
+/// The active metaserver and its standbys. Empty if the metaserver is too old to report them.
+pub fn metaservers(overview: &Overview) -> &[MetaserverStatus] {
+    let sole = overview.cluster_details.as_ref().and_then(|it| it.sole_metaserver.as_ref());
+    sole.map_or(&overview.metaservers, std::slice::from_ref)
+}
+
+/// The time of the latest backup, if one is known.
+pub fn last_backup(overview: &Overview) -> Option<OffsetDateTime> {
+    let seconds = overview.cluster_details.as_ref()?.last_backup?;
+    OffsetDateTime::from_unix_timestamp(seconds.try_into().ok()?).ok()
 }
 
 /// The sum of the known sizes of key sets, and the number of unknown sizes. None if none is known.

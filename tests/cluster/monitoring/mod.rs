@@ -2,4 +2,5 @@
 
 mod diagnostics;
 mod metrics;
+mod servers;
 mod usage;

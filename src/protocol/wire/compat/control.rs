@@ -8,13 +8,14 @@ use std::borrow::Cow;
 use super::released::MetaRefusal;
 use super::replies::{downgrade_event, upgrade_events};
 use crate::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, FEATURE_ACCESS, FEATURE_CLOCK,
-    FEATURE_CLOCK_RELAY, FEATURE_COMMANDS, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN,
-    FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2,
-    FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOSSES, FEATURE_MEMBERSHIP,
-    FEATURE_OVERVIEW, FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX,
-    FEATURE_RESTART, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIZES,
-    FEATURE_STORED_SETS, FEATURE_TTLS, FEATURE_WATCHES, MoveCommand, PeerMessage, ToMeta, ToServer,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, FEATURE_ACCESS,
+    FEATURE_ACTIVITY, FEATURE_CLOCK, FEATURE_CLOCK_RELAY, FEATURE_COMMANDS, FEATURE_CREDENTIALS,
+    FEATURE_DISKS, FEATURE_DRAIN, FEATURE_ELASTIC, FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS,
+    FEATURE_FORMAT_2, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOSSES,
+    FEATURE_MEMBERSHIP, FEATURE_OVERVIEW, FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE,
+    FEATURE_READ_INDEX, FEATURE_RESTART, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES,
+    FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TTLS, FEATURE_WATCHES, MoveCommand, PeerMessage,
+    ToMeta, ToServer,
 };
 use crate::row::Row;
 use crate::types::Op;
@@ -41,6 +42,7 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
         ToMeta::Load(_) if features & FEATURE_ELASTIC == 0 => None,
         ToMeta::SetSizes(_) if features & FEATURE_SET_SIZES == 0 => None,
         ToMeta::Transactions(_) if features & FEATURE_FORMAT_2 == 0 => None,
+        ToMeta::Activity(_) if features & FEATURE_ACTIVITY == 0 => None,
         ToMeta::SizeLimits { .. } if features & FEATURE_SIZES == 0 => None,
         ToMeta::StaleReplicas { .. } | ToMeta::StaleReplicaKept { .. }
             if features & FEATURE_LOSSES == 0 =>
@@ -278,6 +280,13 @@ mod tests {
     use super::*;
     use crate::message::{FEATURES, KeySetSeal};
     use crate::types::{Epoch, Expiry, Incarnation, KeySet, LossEpoch, Op};
+
+    #[test]
+    fn activity_goes_only_to_metaservers_that_know_it() {
+        let message = ToMeta::Activity(Box::default());
+        assert!(for_metaserver(FEATURES & !FEATURE_ACTIVITY, &message).is_none());
+        assert!(for_metaserver(FEATURES, &message).is_some());
+    }
 
     #[test]
     fn clock_readings_and_seals_go_only_to_sides_that_know_them() {

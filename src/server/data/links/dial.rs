@@ -22,6 +22,7 @@ use tandem_replication::effect::WorkerInput;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use super::super::activity;
 use super::super::context::ServerContext;
 use super::super::runtime::WorkerRuntime;
 use super::super::settings;
@@ -124,6 +125,7 @@ pub async fn maintain_control_link(
                 settings::report(&driver);
                 driver.submit(WorkerInput::MetaUp);
                 transaction_stats::report_again(&driver);
+                activity::report_history(&driver);
                 let heard = Rc::new(Cell::new(clock::now()));
                 let (driver_here, heard_here) = (driver.clone(), heard.clone());
                 let reader = MetaserverMessageReader {

@@ -15,6 +15,7 @@ use tandem_protocol::view::SetState;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::meta::clients::{MetaDiskMonitor, PendingClusterRequest};
+use crate::meta::monitoring::activity::ActivityTracker;
 use crate::meta::monitoring::backups::LastBackup;
 use crate::meta::monitoring::certificates::CertificateExpiries;
 use crate::meta::monitoring::standbys::StandbyTracker;
@@ -38,6 +39,7 @@ pub struct ClusterMetrics {
     pub quotas: QuotaMetrics,
     pub standbys: StandbyTracker,
     pub own_space: MetaDiskMonitor,
+    pub activity: ActivityTracker,
 }
 
 impl ClusterMetrics {
@@ -227,6 +229,10 @@ impl MetricsSource for ClusterMetrics {
         let help = "Key sets that have lost acknowledged writes";
         sheet.gauge("key_sets_with_lost_writes", help, gone);
         sheet
+    }
+
+    fn history(&self) -> Option<String> {
+        Some(self.activity.history().to_string())
     }
 
     async fn stop_safety(&self) -> Option<Result<(), String>> {

@@ -108,6 +108,10 @@ impl MetricsSource for MetaMetricsSource {
         self.0.get()?.stop_safety().await
     }
 
+    fn history(&self) -> Option<String> {
+        self.0.get()?.history()
+    }
+
     const HAS_PAGE: bool = true;
 
     async fn overview(&self) -> Option<String> {

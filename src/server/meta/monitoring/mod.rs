@@ -1,8 +1,10 @@
 //! Data for `status`, the metrics and the health probes. No decision depends on these modules.
 
+pub(super) mod activity;
 pub(super) mod backups;
 pub(super) mod certificates;
 pub(super) mod cluster_metrics;
+mod history;
 pub(super) mod http;
 pub(super) mod standbys;
 pub(super) mod transactions;

@@ -137,6 +137,16 @@ impl StandbyTrackerState {
     }
 }
 
+/// This process, if its state is in a file and it is therefore the only metaserver.
+pub fn sole_metaserver(config: &ClusterConfig) -> Option<MetaserverStatus> {
+    (!config.is_meta_in_etcd()).then(|| MetaserverStatus {
+        id: 1,
+        address: listed(config).remove(&1),
+        state: MetaserverState::Active,
+        process: Some(std::process::id()),
+    })
+}
+
 fn stay_registered(
     registry: &mut StandbyRegistry,
     own: &StandbyRegistration,

@@ -156,6 +156,7 @@ impl RebuildReportCollector {
             | ToMeta::Load(_)
             | ToMeta::SetSizes(_)
             | ToMeta::Transactions(_)
+            | ToMeta::Activity(_)
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }
             | ToMeta::Idle { .. }

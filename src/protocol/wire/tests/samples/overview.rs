@@ -2,9 +2,10 @@
 
 use super::*;
 use crate::message::{
-    CausesReport, CertificateValidity, CredentialsReport, ElasticReport, LostWrites,
-    MetaserverSpace, MetaserverState, MetaserverStatus, Overview, PlannedWork, ProcessExit,
-    ReplicaShortage, SetLoss, ShortageAction, TransactionReport,
+    ActivityInterval, ActivityReport, CausesReport, CertificateValidity, ClusterDetails,
+    CredentialsReport, ElasticReport, KeySetLoad, LostWrites, MetaserverSpace, MetaserverState,
+    MetaserverStatus, Overview, PlannedWork, ProcessExit, ReplicaShortage, RequestCounts,
+    ServerActivity, ServerDetails, SetLoss, ShortageAction, TransactionReport,
 };
 use crate::records::PlannedCause;
 use crate::space::{Resource, SpaceLevel, SpaceUsage};
@@ -52,6 +53,23 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         leases: 7,
         blocked: [(SET, 8)].into(),
     };
+    let (version, uptime) = ("0.1.2".to_owned(), Span::from_millis(9));
+    let details = ServerDetails {
+        id: server,
+        workers: vec![([10, 0, 0, 2], 4710).into()],
+        zone: Some("b".to_owned()),
+        downtime: Span(3),
+        is_port_closed: true,
+        activity: Some(ServerActivity { version: version.clone(), uptime, requests_per_second: 4 }),
+    };
+    let sole_metaserver = Some(standby.clone());
+    let cluster = ClusterDetails { replicas: 3, last_backup: Some(9), sole_metaserver };
+    let load = KeySetLoad { requests: 5, bytes: 6 };
+    let latencies = std::array::from_fn(|bucket| bucket as u64);
+    let counts = RequestCounts { reads: 1, writes: 2, errors: 3, latencies };
+    let intervals = vec![ActivityInterval { sequence: 4, age: Span(5), duration: Span(6), counts }];
+    let activity =
+        ActivityReport { version, uptime, instance: 7, requests_per_second: 8, intervals };
     vec![
         ("meta_request.overview", Message::ClusterRequest(ClusterRequest::Overview)),
         ("overview.status", with(|it| it.status.version = ViewVersion(5))),
@@ -72,5 +90,9 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("overview.causes", with(|it| it.causes = Some(causes))),
         ("overview.transactions", with(|it| it.transactions = Some(transactions.clone()))),
         ("to_meta.transactions", Message::ToMeta(ToMeta::Transactions(Box::new(transactions)))),
+        ("overview.server_details", with(|it| it.server_details = vec![details])),
+        ("overview.cluster_details", with(|it| it.cluster_details = Some(cluster))),
+        ("overview.hottest", with(|it| it.hottest = vec![(SET, load)])),
+        ("to_meta.activity", Message::ToMeta(ToMeta::Activity(Box::new(activity)))),
     ]
 }

@@ -352,6 +352,7 @@ impl ModelWorld {
             | ToMeta::Load(_)
             | ToMeta::SetSizes(_)
             | ToMeta::Transactions(_)
+            | ToMeta::Activity(_)
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }
             | ToMeta::Sealed { .. }

@@ -62,6 +62,7 @@ fn of_message_to_meta(from: Node, message: &ToMeta) -> Option<Milestone> {
         | ToMeta::Load(_)
         | ToMeta::SetSizes(_)
         | ToMeta::Transactions(_)
+        | ToMeta::Activity(_)
         | ToMeta::LostWrite { .. }
         | ToMeta::Clock { .. }
         | ToMeta::Sealed { .. }

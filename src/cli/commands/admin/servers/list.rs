@@ -1,0 +1,48 @@
+//! `tandem admin servers list`: prints the servers and the metaservers.
+
+use serde_json::Value;
+use tandem_client::block_on;
+use tandem_server::Exit;
+
+use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat};
+use crate::parser::globals::GlobalOptions;
+use crate::status;
+
+/// The fields of the status that this command prints as JSON.
+const FIELDS: [&str; 7] =
+    ["cluster", "servers", "metaservers", "replicas", "format", "last_backup", "unknown"];
+
+/// List the servers with their address, version and load.
+///
+/// Also shows the metaservers, the replica count, the format version and the last backup. A client
+/// certificate is sufficient.
+#[derive(Debug, clap::Args)]
+pub struct Args {}
+
+impl CliCommand for Args {
+    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+        Ok(ValidatedTask::client(self))
+    }
+}
+
+impl ClientTask for Args {
+    fn profile(&self) -> TaskProfile {
+        TaskProfile::CLIENT
+    }
+
+    fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
+        let overview = block_on(status::fetch(context, context.timeout))?;
+        match context.format {
+            OutputFormat::Json => {
+                let mut all = status::json(&overview);
+                let fields = FIELDS.into_iter().map(|name| (name, all[name].take()));
+                output::json(&fields.collect::<Value>())?;
+            }
+            OutputFormat::Table => output::text(&status::server_list(&overview))?,
+        }
+        Ok(status::exit(&overview, false))
+    }
+}
