@@ -8,6 +8,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use clap::ArgMatches;
+use tandem_config::RequiredRole;
 use tandem_server::Exit;
 
 use crate::context::CommandContext;
@@ -107,8 +108,8 @@ pub trait LocalTask: Debug {
 /// How the runner sets up the process and the client for a [`ClientTask`].
 #[derive(Clone, Copy, Debug)]
 pub struct TaskProfile {
-    /// Without `--as`, the task runs as the first admin instead of the first client.
-    pub needs_admin: bool,
+    /// The default identity is the most preferred of these roles that has a certificate here.
+    pub role: RequiredRole,
     pub workload: TaskWorkload,
     /// Replaces the usual default of `--timeout`.
     pub default_timeout: Option<Duration>,
@@ -121,14 +122,18 @@ pub struct TaskProfile {
 
 impl TaskProfile {
     pub const CLIENT: TaskProfile = TaskProfile {
-        needs_admin: false,
+        role: RequiredRole::Client,
         workload: TaskWorkload::Brief,
         default_timeout: None,
         warns_if_unreachable: true,
         supervise: None,
     };
 
-    pub const ADMIN: TaskProfile = TaskProfile { needs_admin: true, ..TaskProfile::CLIENT };
+    pub const ADMIN: TaskProfile = TaskProfile { role: RequiredRole::Admin, ..TaskProfile::CLIENT };
+
+    /// Only reads the status, which the certificate of a node also permits.
+    pub const STATUS: TaskProfile =
+        TaskProfile { role: RequiredRole::Any, warns_if_unreachable: false, ..TaskProfile::CLIENT };
 
     pub const SUSTAINED: TaskProfile =
         TaskProfile { workload: TaskWorkload::Sustained, ..TaskProfile::CLIENT };

@@ -4,17 +4,17 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use serde_json::Value;
-use tandem_client::{Client, Session};
-use tandem_config::ClusterConfig;
+use tandem_client::{Client, ClientCredentials, Session};
+use tandem_config::ResolvedClientConfig;
 use tandem_protocol::limits::ServerLimits;
 
 use crate::output::{self, OutputFormat};
 
 pub struct CommandContext {
     pub client: Client,
-    pub config: ClusterConfig,
-    /// The name of the client or admin that runs the command.
-    pub identity: String,
+    pub config: ResolvedClientConfig,
+    /// The identity that runs the command. It includes the name of the cluster.
+    pub credentials: ClientCredentials,
     pub limits: ServerLimits,
     pub timeout: Duration,
     pub format: OutputFormat,

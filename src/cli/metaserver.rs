@@ -86,7 +86,7 @@ fn explain(refusal: ClusterRefusal) -> String {
     match refusal {
         ClusterRefusal::NotAdministrator => {
             "permission denied: only an administrator may run this command; use --as with the \
-             name of an [[admin]]"
+             name of an [[admin]], or --cert with an admin's certificate"
                 .to_owned()
         }
         ClusterRefusal::NotLost(set) => {

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use tandem_client::{Client, ConnectError, block_on};
-use tandem_config::ClusterConfig;
+use tandem_client::{Client, ClientBuilder, ClientCredentials, ConnectError, block_on};
+use tandem_config::ResolvedClientConfig;
+use tandem_protocol::limits::ServerLimits;
 use tandem_server::process::{inherited, memory, open_files};
 use tandem_server::{Exit, print_stderr, start_logs_if_requested};
 
@@ -32,8 +33,8 @@ pub fn run(task: &ValidatedTask, globals: &GlobalOptions) -> Result<Exit, Comman
                 return Ok(exit);
             }
             start_logs_if_requested();
-            let config = globals.load_config()?;
-            let connect = |identity: &str| connect(&config, identity, globals, profile.workload);
+            let config = globals.client_config()?;
+            let connect = || connect(&config, globals, &profile);
             let close = |client: Client| {
                 block_on(client.close());
             };
@@ -42,38 +43,66 @@ pub fn run(task: &ValidatedTask, globals: &GlobalOptions) -> Result<Exit, Comman
     }
 }
 
-/// Runs `task` with the client that `connect` returns for an identity, then passes the client to
-/// `release`. Prints any failure.
+/// A client, and the credentials with which it connects.
+#[derive(Clone)]
+pub struct AuthenticatedClient {
+    pub client: Client,
+    pub credentials: ClientCredentials,
+}
+
+/// Runs `task` with the client that `connect` returns, then passes the client to `release`. Prints
+/// any failure.
 pub fn run_client(
     task: &dyn ClientTask,
-    config: &ClusterConfig,
+    config: &ResolvedClientConfig,
     globals: &GlobalOptions,
-    connect: impl FnOnce(&str) -> Result<Client, ConnectError>,
+    connect: impl FnOnce() -> Result<AuthenticatedClient, ConnectError>,
     release: impl FnOnce(Client),
 ) -> Exit {
     let profile = task.profile();
     prepare_process(profile.workload);
-    let identity = identity(config, globals, &profile);
-    let client = match connect(&identity) {
-        Ok(client) => client,
-        Err(error) => {
-            print_stderr(format_args!("tandem: {error}"));
-            suggest_identities(config, &identity);
-            return Exit::Usage;
-        }
+    let AuthenticatedClient { client, credentials } = match connect() {
+        Ok(connected) => connected,
+        Err(error) => return CommandError::usage(error.to_string()).report(),
     };
-    let limits = config.server_limits();
-    let timeout = globals.timeout.or(profile.default_timeout);
-    let timeout =
-        timeout.unwrap_or(DEFAULT_TIMEOUT + Duration::from(limits.large_write_allowance()));
     let warning = profile.warns_if_unreachable.then(|| UnreachableWarning::start(config, &client));
-    let (config, format) = (config.clone(), globals.format);
-    let context = CommandContext { client, config, identity, limits, timeout, format };
-    let result = task.run(&context);
+    let timeout = globals.timeout.or(profile.default_timeout);
+    let limits = limits(config, &client, &profile, timeout.unwrap_or(DEFAULT_TIMEOUT));
+    let result = limits.and_then(|limits| {
+        let timeout =
+            timeout.unwrap_or(DEFAULT_TIMEOUT + Duration::from(limits.large_write_allowance()));
+        let (client, config, format) = (client.clone(), config.clone(), globals.format);
+        task.run(&CommandContext { client, config, credentials, limits, timeout, format })
+    });
     drop(warning);
-    let exit = result.unwrap_or_else(|failure| report_failure(&context.client, failure));
-    release(context.client);
+    let exit = result.unwrap_or_else(|failure| report_failure(&client, failure));
+    release(client);
     exit
+}
+
+/// The cluster's limits. Without `cluster.toml`, they arrive with the client's first view.
+fn limits(
+    config: &ResolvedClientConfig,
+    client: &Client,
+    profile: &TaskProfile,
+    timeout: Duration,
+) -> Result<ServerLimits, CommandError> {
+    if let Some(cluster) = config.cluster() {
+        return Ok(cluster.server_limits());
+    }
+    // Such a task reports an unreachable cluster itself, and transfers no values.
+    if !profile.warns_if_unreachable {
+        return Ok(ServerLimits::default());
+    }
+    // A longer task has its own policy for retries. It continues with the highest limits.
+    if let Err(reason) = block_on(client.view(timeout))
+        && profile.workload == TaskWorkload::Brief
+    {
+        let message = format!("cannot reach the cluster, so the command had no effect: {reason}");
+        return Err(CommandError { exit: Exit::Unavailable, message });
+    }
+    let tandem_client::Limits { key_bytes_max, value_bytes_max } = client.limits();
+    Ok(ServerLimits { key_bytes_max, value_bytes_max, ..ServerLimits::default() })
 }
 
 fn prepare_process(workload: TaskWorkload) {
@@ -86,31 +115,21 @@ fn prepare_process(workload: TaskWorkload) {
     }
 }
 
-/// The identity from `--as`, or else the first suitable identity in `cluster.toml`.
-pub fn identity(config: &ClusterConfig, globals: &GlobalOptions, profile: &TaskProfile) -> String {
-    let (role, names) = match profile.needs_admin {
-        true => ("admin", config.admins()),
-        false => ("client", config.clients()),
-    };
-    let name = globals.identity.as_ref().or(names.first());
-    name.cloned().unwrap_or_else(|| format!("(any {role})"))
-}
-
 pub fn connect(
-    config: &ClusterConfig,
-    identity: &str,
+    config: &ResolvedClientConfig,
     globals: &GlobalOptions,
-    workload: TaskWorkload,
-) -> Result<Client, ConnectError> {
-    let mut builder = Client::builder(config, identity)?;
+    profile: &TaskProfile,
+) -> Result<AuthenticatedClient, ConnectError> {
+    let credentials = ClientCredentials::select(config, profile.role)?;
+    let mut builder = ClientBuilder::resolved(config, &credentials);
     if let Some(timeout) = globals.timeout {
         builder = builder.timeout(timeout);
     }
-    if workload == TaskWorkload::Brief {
+    if profile.workload == TaskWorkload::Brief {
         memory::disable_huge_pages();
         builder = builder.short_lived();
     }
-    builder.connect()
+    Ok(AuthenticatedClient { client: builder.connect()?, credentials })
 }
 
 /// Prints `failure`, with its root cause if the client knows one.
@@ -131,27 +150,11 @@ fn report_failure(client: &Client, failure: CommandError) -> Exit {
         };
         return failure.report();
     }
+    let last_failure = client.last_failure().filter(|it| !failure.message.ends_with(it));
     let exit = failure.report();
     let is_unanswered = matches!(exit, Exit::Unavailable | Exit::Unknown);
-    if let Some(reason) = client.last_failure().filter(|_| is_unanswered) {
+    if let Some(reason) = last_failure.filter(|_| is_unanswered) {
         print_stderr(format_args!("tandem: last connection error: {reason}"));
     }
     exit
-}
-
-/// Names the identities that have a certificate on this machine, if `name` has none.
-fn suggest_identities(config: &ClusterConfig, name: &str) {
-    let is_present = |name: &str| {
-        let identity = config.client_or_admin(name);
-        identity.map(|it| config.credential_files(&it).certificate.exists())
-    };
-    let all = config.clients().iter().chain(config.admins()).map(String::as_str);
-    let present: Vec<&str> = all.filter(|it| is_present(it) == Some(true)).take(10).collect();
-    if is_present(name) == Some(false) && !present.is_empty() {
-        print_stderr(format_args!(
-            "tandem: the command ran as \"{name}\"; this machine has certificates for: {}. Select \
-             an identity with --as NAME",
-            present.join(", ")
-        ));
-    }
 }

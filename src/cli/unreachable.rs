@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use tandem_client::{Client, block_on};
-use tandem_config::ClusterConfig;
+use tandem_config::{ClusterLocation, ResolvedClientConfig};
 use tandem_server::print_stderr;
 
 /// A running cluster returns its view within this time.
@@ -19,13 +19,17 @@ const DELAY: Duration = Duration::from_millis(700);
 pub struct UnreachableWarning(Arc<AtomicBool>);
 
 impl UnreachableWarning {
-    pub fn start(config: &ClusterConfig, client: &Client) -> UnreachableWarning {
+    pub fn start(config: &ResolvedClientConfig, client: &Client) -> UnreachableWarning {
         let cancelled = Arc::new(AtomicBool::new(false));
         let session = client.session().with_timeout(DELAY);
-        let addresses = config.addresses();
-        let servers = addresses.servers.values().filter_map(|it| it.advertise.first());
-        let targets = servers.chain([&addresses.meta.client_advertise]);
-        let targets: Vec<String> = targets.map(ToString::to_string).collect();
+        let targets: Vec<String> = match &config.location {
+            ClusterLocation::Endpoints(all) => all.iter().map(ToString::to_string).collect(),
+            ClusterLocation::Listed(cluster) => {
+                let addresses = cluster.addresses();
+                let servers = addresses.servers.values().filter_map(|it| it.advertise.first());
+                servers.chain([&addresses.meta.client_advertise]).map(ToString::to_string).collect()
+            }
+        };
         let (is_cancelled, client) = (cancelled.clone(), client.clone());
         // If the thread cannot be spawned, only the warning is lost.
         let _ = thread::Builder::new().name("silence".to_owned()).spawn(move || {

@@ -1,17 +1,20 @@
 //! The Rust client for a Tandem cluster.
 //!
-//! Create one [`Client`] per process with [`Client::builder`], then run operations on a
+//! Create one [`Client`] per process with [`Client::from_config`], then run operations on a
 //! [`Session`]. The manual (`docs/rust.md` in the repository) has more examples.
 //!
 //! ```no_run
 //! use std::time::Duration;
 //!
-//! use tandem_client::{Client, ClusterConfig, block_on};
+//! use tandem_client::{Client, ClientConfig, block_on};
 //!
 //! fn main() -> Result<(), Box<dyn std::error::Error>> {
-//!     // "app" is the name of a [[client]] section in cluster.toml.
-//!     let config = ClusterConfig::load("cluster.toml")?;
-//!     let client = Client::builder(&config, "app")?.connect()?;
+//!     let config = ClientConfig::new()
+//!         .endpoints("meta-1:4701,meta-2:4701")
+//!         .cacert("certs/ca.pem")
+//!         .cert("certs/client-app.pem")
+//!         .key("certs/client-app.key");
+//!     let client = Client::from_config(&config)?.connect()?;
 //!     let session = client.session();
 //!
 //!     // The futures also run on Tokio or any other async runtime.
@@ -67,6 +70,8 @@ pub use api::atomic::BatchOutcome;
 pub use api::atomic::{WriteBatch, WriteBatchAnswer};
 pub use api::builder::ClientBuilder;
 pub use api::collections;
+#[doc(hidden)]
+pub use api::credentials::ClientCredentials;
 pub use api::error::{Error, ErrorKind, Result};
 pub use api::handle::{Client, ReadFrom, Session, WriteTo, block_on};
 pub use api::lease::{AttachAnswer, Lease};
@@ -127,7 +132,7 @@ pub use tandem_protocol::wire::Limits;
 #[doc(no_inline)]
 pub use {
     bytes::Bytes,
-    tandem_config::{self as config, ClusterConfig, ConfigError},
+    tandem_config::{self as config, ClientConfig, ClusterConfig, ConfigError},
 };
 
 /// The types inside a [`View`], a [`ClusterConfig`] and the responses to administrative requests.

@@ -3,10 +3,13 @@
 //! [`ClusterConfig::load`] returns either a fully validated configuration or an error with the
 //! file, line, column, key and remedy. The file bootstraps a cluster. Once the cluster exists, the
 //! state that the metaserver has stored takes precedence.
+//!
+//! A client does not need this file; see [`ClientConfig`].
 
 mod access;
 mod address;
 mod address_book;
+mod client;
 mod config_file;
 mod conflicts;
 mod elastic;
@@ -27,6 +30,11 @@ use std::path::{Path, PathBuf};
 
 pub use address::Address;
 pub use address_book::{AddressBook, Party};
+pub use client::ClientConfig;
+#[doc(hidden)]
+pub use client::{
+    CertificateDirectory, ClusterLocation, CredentialSource, RequiredRole, ResolvedClientConfig,
+};
 #[doc(hidden)]
 pub use config_file::{FileFingerprint, ReloadableConfig};
 pub use error::ConfigError;
@@ -124,6 +132,12 @@ pub struct Limits {
     pub value_bytes_max: u32,
 }
 
+impl Limits {
+    /// The highest limits that a cluster can have: a frame must fit in a connection's buffers.
+    #[doc(hidden)]
+    pub const MAX: Limits = Limits { key_bytes_max: 64 << 10, value_bytes_max: 64 << 20 };
+}
+
 impl Default for Limits {
     fn default() -> Limits {
         Limits { key_bytes_max: 1 << 10, value_bytes_max: 1 << 20 }
@@ -197,6 +211,37 @@ pub struct CredentialFiles {
     pub key: PathBuf,
 }
 
+impl CredentialFiles {
+    /// The files of `identity` in a certificate directory.
+    fn in_directory(directory: &Path, identity: &Identity) -> CredentialFiles {
+        let stem = identity.file_stem();
+        CredentialFiles {
+            certificate: directory.join(format!("{stem}.pem")),
+            key: directory.join(format!("{stem}.key")),
+        }
+    }
+}
+
+/// Reads a configuration file in UTF-8 or UTF-16.
+fn read_text(path: &Path) -> Result<String, ConfigError> {
+    let unreadable = |cause| ConfigError::Unreadable { path: path.to_path_buf(), cause };
+    let mut bytes = Vec::new();
+    let file = File::open(path).map_err(unreadable)?;
+    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        let message = format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20);
+        return Err(unreadable(io::Error::other(message)));
+    }
+    text::decode_file(bytes).map_err(|line| ConfigError::Wrong {
+        path: path.to_path_buf(),
+        line,
+        column: 1,
+        key: String::new(),
+        problem: "the file is not valid UTF-8 or UTF-16".to_owned(),
+        remedy: "save the file as UTF-8".to_owned(),
+    })
+}
+
 impl ClusterConfig {
     /// Reads and validates the file at `path`.
     ///
@@ -204,23 +249,7 @@ impl ClusterConfig {
     /// Fails if the file is unreadable or invalid. The error describes the first problem.
     pub fn load(path: impl AsRef<Path>) -> Result<ClusterConfig, ConfigError> {
         let path = path.as_ref();
-        let unreadable = |cause| ConfigError::Unreadable { path: path.to_path_buf(), cause };
-        let mut bytes = Vec::new();
-        let file = File::open(path).map_err(unreadable)?;
-        file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)?;
-        if bytes.len() as u64 > FILE_BYTES_MAX {
-            let message = format!("the file is larger than {} MiB", FILE_BYTES_MAX >> 20);
-            return Err(unreadable(io::Error::other(message)));
-        }
-        let text = text::decode_file(bytes).map_err(|line| ConfigError::Wrong {
-            path: path.to_path_buf(),
-            line,
-            column: 1,
-            key: String::new(),
-            problem: "the file is not valid UTF-8 or UTF-16".to_owned(),
-            remedy: "save the file as UTF-8".to_owned(),
-        })?;
-        ClusterConfig::parse(&text, path)
+        ClusterConfig::parse(&read_text(path)?, path)
     }
 
     /// Parses and validates `text`. `path` appears in error messages, and relative paths are
@@ -560,11 +589,7 @@ impl ClusterConfig {
     /// The paths of the certificate and private key of `identity`.
     #[must_use]
     pub fn credential_files(&self, identity: &Identity) -> CredentialFiles {
-        let stem = identity.file_stem();
-        CredentialFiles {
-            certificate: self.certs.join(format!("{stem}.pem")),
-            key: self.certs.join(format!("{stem}.key")),
-        }
+        CredentialFiles::in_directory(&self.certs, identity)
     }
 
     /// An identity in this cluster. `id` was validated when the file was parsed.

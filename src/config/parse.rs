@@ -28,10 +28,6 @@ use super::{
 };
 use crate::conflicts::{ProcessResources, check_conflicts};
 
-/// Upper bounds for `[limits]`: a frame must fit in a connection's buffers.
-const KEY_BYTES_BOUND: u32 = 64 << 10;
-const VALUE_BYTES_BOUND: u32 = 64 << 20;
-
 /// Bounds for `checkpoint_log`. A restart replays that much log.
 const CHECKPOINT_LOG_MIN: u32 = 16 << 10;
 const CHECKPOINT_LOG_MAX: u32 = 1 << 30;
@@ -52,11 +48,11 @@ const NEVER: Duration = Duration::from_secs(10_000 * 3_600);
 /// A grace period of at most this multiple of the lease is rejected.
 const GRACE_RATIO_MIN: (u64, u64) = (101, 99);
 
-const ROOT: &[&str] = &[
+pub(super) const ROOT: &[&str] = &[
     "cluster", "limits", "meta", "server", "certs", "client", "admin", "metrics", "etcd",
     "standby", "access", "elastic", "keys",
 ];
-const CLUSTER: &[&str] = &[
+pub(super) const CLUSTER: &[&str] = &[
     "name",
     "key_sets",
     "hash_tags",
@@ -80,7 +76,7 @@ const CLUSTER: &[&str] = &[
     "space_hard",
 ];
 const LIMITS: &[&str] = &["key_bytes_max", "value_bytes_max"];
-const META: &[&str] =
+pub(super) const META: &[&str] =
     &["listen", "advertise", "client_listen", "client_advertise", "state", "store"];
 const SERVER: &[&str] =
     &["id", "workers", "advertise", "spawn", "state", "disk_capacity", "memory_capacity", "zone"];
@@ -88,14 +84,19 @@ const CERTS: &[&str] = &["dir"];
 const METRICS: &[&str] = &["listen", "certificate", "key"];
 const NAMED: &[&str] = &["name"];
 
-/// Parses and validates the entire file.
-pub(super) fn cluster(source: ConfigSource<'_>) -> Result<ClusterConfig, ConfigError> {
-    let parsed = DeTable::parse(source.text).map_err(|error| {
+/// Parses the TOML syntax.
+pub(super) fn document(source: ConfigSource<'_>) -> Result<Spanned<DeTable<'_>>, ConfigError> {
+    DeTable::parse(source.text).map_err(|error| {
         let problem = error.message().trim().replace('\n', ", ");
         let span = error.span().unwrap_or(0..0);
         let remedy = source.lookalike_remedy(&span).unwrap_or("fix the TOML syntax");
         source.error(&span, "", problem, remedy)
-    })?;
+    })
+}
+
+/// Parses and validates the entire file.
+pub(super) fn cluster(source: ConfigSource<'_>) -> Result<ClusterConfig, ConfigError> {
+    let parsed = document(source)?;
     let root = TomlSection::new(source, "", ROOT, parsed.get_ref(), 0..0)?;
     let cluster = section(&root, "cluster", CLUSTER)?;
     let name = cluster.identity_name("name")?;
@@ -342,7 +343,7 @@ fn limits(root: &TomlSection<'_>, engine: Engine) -> Result<Limits, ConfigError>
     let default = Limits::default();
     let Some((table, span)) = root.table("limits")? else { return Ok(default) };
     let limits = TomlSection::new(root.source, "limits", LIMITS, table, span)?;
-    let key = limits.size("key_bytes_max", 1, KEY_BYTES_BOUND)?;
+    let key = limits.size("key_bytes_max", 1, Limits::MAX.key_bytes_max)?;
     if let Some(bytes) = key.filter(|&it| it > KEY_BYTES_MAX && engine == Engine::Durable) {
         return Err(limits.error(
             "key_bytes_max",
@@ -351,7 +352,7 @@ fn limits(root: &TomlSection<'_>, engine: Engine) -> Result<Limits, ConfigError>
             format!("set it to at most {KEY_BYTES_MAX}"),
         ));
     }
-    let value = limits.size("value_bytes_max", 1, VALUE_BYTES_BOUND)?;
+    let value = limits.size("value_bytes_max", 1, Limits::MAX.value_bytes_max)?;
     Ok(Limits {
         key_bytes_max: key.unwrap_or(default.key_bytes_max),
         value_bytes_max: value.unwrap_or(default.value_bytes_max),
@@ -421,7 +422,7 @@ pub(super) fn metaserver(
 }
 
 /// The advertised address, which defaults to `listen` and must not be a wildcard.
-fn advertised_address(
+pub(super) fn advertised_address(
     section: &TomlSection<'_>,
     listen_key: &'static str,
     listen: &Spanned<Address>,
@@ -551,7 +552,7 @@ fn dialled_workers(
         .collect()
 }
 
-fn certs(root: &TomlSection<'_>) -> Result<PathBuf, ConfigError> {
+pub(super) fn certs(root: &TomlSection<'_>) -> Result<PathBuf, ConfigError> {
     let empty = DeTable::new();
     let (table, span) = match root.table("certs")? {
         Some(found) => found,
@@ -562,7 +563,7 @@ fn certs(root: &TomlSection<'_>) -> Result<PathBuf, ConfigError> {
 }
 
 /// The `name` of each `[[kind]]` section.
-fn names<'a>(
+pub(super) fn names<'a>(
     root: &TomlSection<'a>,
     kind: &'static str,
 ) -> Result<Vec<Spanned<&'a str>>, ConfigError> {

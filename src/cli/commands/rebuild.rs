@@ -84,6 +84,8 @@ impl LocalTask for Args {
         let mut overrides = globals.overrides.clone();
         overrides.state = self.state.clone().or(overrides.state);
         let wait = self.wait.unwrap_or(REBUILD_WAIT);
+        // This explains to a client with only endpoints that the file is needed.
+        globals.load_config()?;
         Ok(startup::run_stateful(&globals.config, |config| {
             let config = process_config::for_metaserver(config, None, &overrides)?;
             meta::rebuild(&config, wait, &self.without, |it| print(&config, globals.format, it))

@@ -84,8 +84,7 @@ impl ClientTask for Args {
             } else {
                 TaskWorkload::Brief
             },
-            warns_if_unreachable: false,
-            ..TaskProfile::CLIENT
+            ..TaskProfile::STATUS
         }
     }
 

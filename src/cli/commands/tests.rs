@@ -99,13 +99,16 @@ fn each_role_requires_its_own_options() {
     assert!(parse_line("--role server --id 0").is_err());
     assert!(parse_line("--role meta get a").is_err());
     assert!(error("--role client").contains("command"));
+    assert!(error("--role meta --cert a").contains("options of clients"));
 }
 
 #[test]
 fn global_options_may_follow_the_command() {
-    let line = "--role client get a --as app --timeout 2s -o json --config x.toml";
+    let line = "--role client get a --as app --timeout 2s -o json --config x.toml --key k \
+                --endpoints a,b";
     let expected = GlobalOptions {
         config: "x.toml".into(),
+        connection: tandem_config::ClientConfig::new().endpoints("a,b").key("k"),
         identity: Some("app".to_owned()),
         timeout: Some(Duration::from_secs(2)),
         format: OutputFormat::Json,
@@ -183,7 +186,7 @@ fn a_mistyped_flag_is_rejected_with_a_remedy() {
         ("put k two words", "quote an argument that contains spaces"),
         ("zsets add k 1 a 2 b", "zsets add takes three arguments, KEY, SCORE and MEMBER;"),
         ("lists push k --text", "`tandem lists push --help`"),
-        ("import redis://a --cacert ca.pem", "needs a rediss:// URL"),
+        ("import redis://a --source-cacert ca.pem", "needs a rediss:// URL"),
         ("admin restore d --database 16", "from 1 to 15"),
         ("put k $'\\q'", "VALUE: invalid escape sequence"),
         ("get --z", "'-- --z'"),

@@ -49,11 +49,7 @@ impl CliCommand for Args {
 
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
-        TaskProfile {
-            default_timeout: Some(DEFAULT_TIMEOUT),
-            warns_if_unreachable: false,
-            ..TaskProfile::CLIENT
-        }
+        TaskProfile { default_timeout: Some(DEFAULT_TIMEOUT), ..TaskProfile::STATUS }
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use tandem_config::ClusterConfig;
+use tandem_config::{ClientConfig, ClusterConfig, ResolvedClientConfig};
 use tandem_server::process_config::ConfigOverrides;
 
 use super::values::{self, MaybeEmpty};
@@ -21,12 +21,33 @@ const DAEMON: &str = "Server and metaserver options";
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub struct Args {
-    /// Path of the cluster configuration file.
+    /// Path of cluster.toml, or of a client file.
     #[arg(long, global = true, default_value = DEFAULT_CONFIG, value_name = "FILE")]
     #[arg(env = "TANDEM_CONFIG", help_heading = GLOBAL)]
     config: OsString,
 
-    /// Client or admin identity to use [default: the first client, or the first admin if needed]
+    /// Client addresses of the metaservers, separated by commas. The default port is 4701
+    /// [default: from the --config file]
+    #[arg(long, global = true, value_name = "HOST[:PORT]", env = "TANDEM_ENDPOINTS")]
+    #[arg(help_heading = GLOBAL)]
+    endpoints: Option<String>,
+
+    /// PEM file with the cluster's CA certificate [default: from the --config file]
+    #[arg(long = "cacert", global = true, value_name = "FILE", env = "TANDEM_CACERT")]
+    #[arg(help_heading = GLOBAL)]
+    ca_file: Option<OsString>,
+
+    /// PEM file with the client's certificate [default: from the --config file]
+    #[arg(long = "cert", global = true, value_name = "FILE", env = "TANDEM_CERT")]
+    #[arg(help_heading = GLOBAL)]
+    certificate_file: Option<OsString>,
+
+    /// PEM file with the private key of --cert [default: from the --config file]
+    #[arg(long = "key", global = true, value_name = "FILE", env = "TANDEM_KEY")]
+    #[arg(help_heading = GLOBAL)]
+    key_file: Option<OsString>,
+
+    /// Client or admin identity to use [default: one whose certificate is on this machine]
     #[arg(long = "as", global = true, value_name = "NAME", env = "TANDEM_AS")]
     #[arg(help_heading = GLOBAL)]
     name: Option<String>,
@@ -73,6 +94,8 @@ pub enum ProcessRole {
 #[derive(Clone, Debug, PartialEq)]
 pub struct GlobalOptions {
     pub config: PathBuf,
+    /// The values of `--endpoints`, `--cacert`, `--cert` and `--key`.
+    pub connection: ClientConfig,
     /// The value of `--as`.
     pub identity: Option<String>,
     pub timeout: Option<Duration>,
@@ -81,8 +104,8 @@ pub struct GlobalOptions {
     pub id: Option<u16>,
     /// The values of `--advertise` and `--state`, which override `cluster.toml`.
     pub overrides: ConfigOverrides,
-    /// The file as the interactive shell loaded it at startup, which its commands keep using.
-    pub loaded_config: Option<ClusterConfig>,
+    /// The configuration that the interactive shell loaded at startup, which its commands use.
+    pub loaded_config: Option<ResolvedClientConfig>,
 }
 
 impl From<Args> for GlobalOptions {
@@ -91,6 +114,11 @@ impl From<Args> for GlobalOptions {
         let advertise = args.advertise.into_iter().filter(|it| !it.is_empty()).collect();
         GlobalOptions {
             config: path(args.config).unwrap_or_else(|| DEFAULT_CONFIG.into()),
+            connection: ClientConfig::new()
+                .endpoints(args.endpoints.unwrap_or_default())
+                .cacert(args.ca_file.unwrap_or_default())
+                .cert(args.certificate_file.unwrap_or_default())
+                .key(args.key_file.unwrap_or_default()),
             identity: args.name.filter(|it| !it.is_empty()),
             timeout: args.timeout.and_then(|it| it.0),
             format: args.output,
@@ -103,10 +131,26 @@ impl From<Args> for GlobalOptions {
 }
 
 impl GlobalOptions {
+    /// The addresses and credentials of a client.
+    pub fn client_config(&self) -> Result<ResolvedClientConfig, CommandError> {
+        let resolve = || self.connection.clone().file(&self.config).resolve();
+        let config = self.loaded_config.clone().map_or_else(resolve, Ok);
+        let config = config.map_err(CommandError::usage)?;
+        Ok(ResolvedClientConfig { identity: self.identity.clone(), ..config })
+    }
+
+    /// The complete `cluster.toml`, for a command that uses the settings of the nodes.
     pub fn load_config(&self) -> Result<ClusterConfig, CommandError> {
-        if let Some(config) = &self.loaded_config {
+        if let Some(config) = self.loaded_config.as_ref().and_then(ResolvedClientConfig::cluster) {
             return Ok(config.clone());
         }
-        ClusterConfig::load(&self.config).map_err(|error| CommandError::usage(error.to_string()))
+        ClusterConfig::load(&self.config).map_err(|error| {
+            CommandError::usage(match self.client_config() {
+                Ok(_) => format!(
+                    "this command needs the complete cluster.toml, not only endpoints: {error}"
+                ),
+                Err(_) => error.to_string(),
+            })
+        })
     }
 }

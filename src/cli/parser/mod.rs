@@ -19,6 +19,7 @@ use std::io::{self, IsTerminal};
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser};
+use tandem_config::ClientConfig;
 
 use self::globals::{GlobalOptions, ProcessRole};
 use crate::command::{CommandEntry, CommandSyntax, ValidatedTask};
@@ -56,6 +57,10 @@ Starting a cluster:
   tandem --role meta             # also starts servers with spawn = true
   tandem --role server --id 1
   tandem --resp 6379             # a sidecar for Redis clients
+
+Connecting without cluster.toml:
+  export TANDEM_CACERT=ca.pem TANDEM_CERT=app.pem TANDEM_KEY=app.key
+  tandem --endpoints meta-1:4701,meta-2:4701 status
 
 Keys and values:
   Keys and values are arbitrary bytes. Binary data is entered and printed in
@@ -96,6 +101,11 @@ pub fn parse(arguments: impl Iterator<Item = OsString>) -> Result<Invocation, cl
     let args = Args::from_arg_matches(&matches)?;
     let sidecar = args.sidecar.validate().map_err(usage_error)?;
     let globals = GlobalOptions::from(args.globals);
+    if globals.role != ProcessRole::Client && globals.connection != ClientConfig::new() {
+        let message = "--endpoints, --cacert, --cert and --key are options of clients; a server \
+                       or metaserver takes its addresses and certificates from cluster.toml";
+        return Err(usage_error(message.to_owned()));
+    }
     let selected = CommandEntry::selected(commands::COMMANDS, &matches);
     let rejected = |message: &str| Err(usage_error(message.to_owned()));
     let task = match (selected, sidecar) {

@@ -212,8 +212,11 @@ fn no_value(flag: &OsStr) -> String {
 /// The error for an unknown option. It suggests a similar option, and does not quote the word.
 fn unknown(command: &Command, word: &OsStr) -> String {
     let name = full_name(command);
-    let flags = command.get_arguments().filter_map(Arg::get_long);
-    match text::nearest(flag_name(word).unwrap_or_default(), flags) {
+    let typed = flag_name(word).unwrap_or_default();
+    // `--cert` and `--key` are so short that they resemble many values, such as `--text`.
+    let is_plausible = |it: &&str| !["cert", "key"].contains(it) || typed.starts_with(&it[..2]);
+    let flags = command.get_arguments().filter_map(Arg::get_long).filter(is_plausible);
+    match text::nearest(typed, flags) {
         Some(near) => format!("unknown option for {name}; did you mean --{near}?"),
         None => format!(
             "unknown option for {name} (see `tandem {name} --help`); if a key or value starts with \

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use rustyline::Editor;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
-use tandem_config::ClusterConfig;
+use tandem_config::ResolvedClientConfig;
 use tandem_os::clock;
 use tandem_server::{Exit, finish_logs, print_stderr};
 
@@ -36,15 +36,15 @@ pub struct ReplTask;
 
 impl LocalTask for ReplTask {
     fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
-        let config = globals.load_config()?;
+        let config = globals.client_config()?;
         let defaults = GlobalOptions { loaded_config: Some(config.clone()), ..globals.clone() };
         Ok(read_eval_print(&config, &defaults))
     }
 }
 
 /// Runs commands until `exit` or the end of the input.
-fn read_eval_print(config: &ClusterConfig, defaults: &GlobalOptions) -> Exit {
-    let connections = ClientsByIdentity::new(config, defaults.identity.clone());
+fn read_eval_print(config: &ResolvedClientConfig, defaults: &GlobalOptions) -> Exit {
+    let connections = ClientsByIdentity::new(config);
     let helper = EditorHelper { connections: &connections };
     let editor: Result<Editor<EditorHelper<'_, '_>, FileHistory>, _> = Editor::new();
     let mut editor = match editor {
@@ -65,8 +65,7 @@ fn read_eval_print(config: &ClusterConfig, defaults: &GlobalOptions) -> Exit {
     let exit = 'input: loop {
         // Another thread writes the messages, which must precede the prompt.
         finish_logs();
-        let prompt =
-            if is_discarding { DISCARDING.to_owned() } else { prompt(config, &connections) };
+        let prompt = if is_discarding { DISCARDING.to_owned() } else { prompt(&connections) };
         let input = match editor.readline(&prompt) {
             Ok(input) if !is_discarding => input,
             Ok(_) | Err(ReadlineError::Interrupted) => {
@@ -123,6 +122,9 @@ fn evaluate(connections: &ClientsByIdentity<'_>, defaults: &GlobalOptions, words
         return;
     }
     let program = [OsString::from("tandem"), "--config".into(), defaults.config.clone().into()];
+    // The variables of the environment apply to every line, so compare with a line without options.
+    let plain = parser::parse(program.clone().into_iter().chain(["version".into()]));
+    let plain = plain.map(|it| it.globals.connection).unwrap_or_default();
     let Invocation { mut globals, syntax, task } =
         match parser::parse(program.into_iter().chain(words)) {
             Ok(invocation) => invocation,
@@ -141,9 +143,10 @@ fn evaluate(connections: &ClientsByIdentity<'_>, defaults: &GlobalOptions, words
         ValidatedTask::Process(_) => {
             return print_stderr("tandem: this command is not available in the shell");
         }
-        _ if globals.config != defaults.config => {
+        _ if globals.config != defaults.config || globals.connection != plain => {
             return print_stderr(
-                "tandem: the shell is connected to one cluster; start a new shell to use --config",
+                "tandem: the shell is connected to one cluster; start a new shell to use --config, \
+                 --endpoints, --cacert, --cert or --key",
             );
         }
         _ if !syntax.is_in_repl => {
@@ -162,10 +165,11 @@ fn evaluate(connections: &ClientsByIdentity<'_>, defaults: &GlobalOptions, words
 }
 
 /// The name of the cluster, and its problem if it is not healthy.
-fn prompt(config: &ClusterConfig, connections: &ClientsByIdentity<'_>) -> String {
+fn prompt(connections: &ClientsByIdentity<'_>) -> String {
+    let name = connections.cluster_name().unwrap_or_else(|| "tandem".to_owned());
     match connections.problem() {
-        None => format!("{}> ", config.name()),
-        Some(problem) => format!("{} ({problem})> ", config.name()),
+        None => format!("{name}> "),
+        Some(problem) => format!("{name} ({problem})> "),
     }
 }
 

@@ -8,8 +8,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use tandem_client::Client;
-use tandem_config::ClusterConfig;
+use tandem_client::{Client, ClientBuilder, ClientCredentials};
+use tandem_config::{RequiredRole, ResolvedClientConfig};
 use tandem_net as net;
 use tandem_redis::{
     ClientStreamHalves, DEFAULT_SCRIPT_TIME, ListenAddress, ListeningSocket, RespServer,
@@ -17,7 +17,7 @@ use tandem_redis::{
 };
 use tandem_server::https::{ReloadingTlsAcceptor, TlsIdentity};
 use tandem_server::process::{inherited, notify, open_files};
-use tandem_server::{Exit, metrics, startup};
+use tandem_server::{Exit, metrics, start_logs};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::spawn_local;
 
@@ -30,6 +30,8 @@ use monitoring::SidecarMetricsSource;
 const HEADING: &str = "Redis sidecar options";
 
 const SCRIPT_TIME_MAX: Duration = Duration::from_secs(3_600);
+
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
@@ -191,21 +193,30 @@ pub struct RunSidecarTask {
 
 impl LocalTask for RunSidecarTask {
     fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
-        let serve = |config: &ClusterConfig| self.serve(config, globals).map(|()| Exit::Success);
-        Ok(startup::run_stateful(&globals.config, serve))
+        start_logs();
+        let config = globals.client_config()?;
+        let warnings = config.cluster().into_iter().flat_map(|it| it.warnings());
+        warnings.for_each(|warning| tracing::warn!("{warning}"));
+        let prepared = inherited::prepare_for_storage().map_err(anyhow::Error::msg);
+        match prepared.and_then(|()| self.serve(&config, globals)) {
+            Ok(()) => Ok(Exit::Success),
+            Err(error) => {
+                Err(CommandError { exit: Exit::Unavailable, message: format!("{error:#}") })
+            }
+        }
     }
 }
 
 impl RunSidecarTask {
     /// Serves until SIGTERM or SIGINT, and then drains the connections unless a second signal
     /// arrives. Fails if the cluster is re-created.
-    fn serve(&self, config: &ClusterConfig, globals: &GlobalOptions) -> anyhow::Result<()> {
+    fn serve(&self, config: &ResolvedClientConfig, globals: &GlobalOptions) -> anyhow::Result<()> {
         open_files::raise();
-        let first = config.clients().first().map(String::as_str);
-        let identity = globals.identity.as_deref().or(first).unwrap_or("(any client)");
+        let credentials = ClientCredentials::select(config, RequiredRole::Client)?;
         let timeout = globals.timeout.unwrap_or(tandem_client::TIMEOUT);
-        let builder =
-            Client::builder(config, identity)?.timeout(timeout).weaken_updates_for_old_servers();
+        let builder = ClientBuilder::resolved(config, &credentials)
+            .timeout(timeout)
+            .weaken_updates_for_old_servers();
         let password = self.password_file.as_deref().map(read_password).transpose()?;
         if password.is_none() && self.tls.as_ref().is_none_or(|it| it.client_ca.is_none()) {
             require_loopback(&self.listen)?;
@@ -221,21 +232,24 @@ impl RunSidecarTask {
             reply_bytes_max: self.reply_bytes_max,
             script_time_max: self.script_time_max,
             slowlog_threshold: self.slowlog_threshold,
-            key_bytes_max: config.limits().key_bytes_max as usize,
             clients_max: self.clients_max,
             timeout,
-            value_bytes_max: config.limits().value_bytes_max as usize,
         };
-        let (listen, cluster) = (self.listen.clone(), config.name().to_owned());
+        let (listen, cluster) = (self.listen.clone(), credentials.identity.cluster.clone());
+        let has_only_endpoints = config.cluster().is_none();
         inherited::disable_default_termination();
         net::run_on_thread(async move {
             let (client, running) = builder.connect_local()?;
             spawn_local(running);
+            if has_only_endpoints {
+                spawn_local(discover(client.clone()));
+            }
             let mut signals = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?];
             let socket = ListeningSocket::open(&listen)
                 .await
                 .with_context(|| format!("cannot listen on {}", describe(&listen)))?;
-            tracing::info!(at = socket.address_text(), "listening for Redis clients");
+            let identity = credentials.identity.holder();
+            tracing::info!(identity, at = socket.address_text(), "listening for Redis clients");
             let port = RespServer::new(client.clone(), serving);
             let serve_metrics = |address| {
                 metrics::listen(address, None, SidecarMetricsSource::spawn(port.clone(), cluster))
@@ -259,6 +273,22 @@ impl RunSidecarTask {
             client.close().await;
             failure.map_or(Ok(()), |reason| bail!(reason))
         })?
+    }
+}
+
+/// Learns the servers and the size limits at startup, so that the first Redis command does not
+/// depend on the metaserver.
+async fn discover(client: Client) {
+    let mut logged = String::new();
+    while let Err(reason) = client.view(tandem_client::TIMEOUT).await
+        && !client.has_stopped()
+    {
+        if reason != logged {
+            tracing::warn!("cannot reach the cluster yet: {reason}");
+            logged = reason;
+        }
+        // A revoked client fails without waiting for the timeout.
+        tokio::time::sleep(DISCOVERY_INTERVAL).await;
     }
 }
 

@@ -3,11 +3,14 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tandem_config::ClusterConfig;
+use tandem_config::{
+    ClientConfig, ClusterConfig, ClusterLocation, RequiredRole, ResolvedClientConfig,
+};
 use tandem_net::LiveCredentials;
 use tandem_protocol::message::FEATURES;
 use tandem_protocol::wire::compat::StrictUpdateFallback;
 
+use super::credentials::ClientCredentials;
 use super::handle::Client;
 use super::options::{ClientOptions, ConnectError};
 use super::start::draw;
@@ -15,7 +18,7 @@ use crate::connect::addresses::EndpointResolver;
 use crate::connect::quic::{QuicOptions, QuicTransport};
 use crate::connect::transport::Events;
 
-/// Configures a [`Client`]. Create a builder with [`Client::builder`].
+/// Configures a [`Client`]. Create a builder with [`Client::from_config`] or [`Client::builder`].
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -34,6 +37,26 @@ pub struct ClientBuilder {
 }
 
 impl Client {
+    /// Returns a builder for the endpoints and credentials in `config`. The client's identity and
+    /// the name of its cluster are those in its certificate.
+    ///
+    /// ```no_run
+    /// # use tandem_client::{Client, ClientConfig};
+    /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// // Reads TANDEM_ENDPOINTS, TANDEM_CACERT, TANDEM_CERT and TANDEM_KEY.
+    /// let client = Client::from_config(&ClientConfig::from_env())?.connect()?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// An option is missing or invalid, or the file or the credentials cannot be loaded.
+    pub fn from_config(config: &ClientConfig) -> Result<ClientBuilder, ConnectError> {
+        let config = config.resolve().map_err(|reason| ConnectError::NotStarted { reason })?;
+        let credentials = ClientCredentials::select(&config, RequiredRole::Client)?;
+        Ok(ClientBuilder::resolved(&config, &credentials))
+    }
+
     /// Returns a builder for the client or admin named `name` in `config`.
     ///
     /// The client resolves the host names in the configuration at every connection attempt, knows
@@ -49,8 +72,29 @@ impl Client {
 impl ClientBuilder {
     pub(crate) fn new(options: ClientOptions, resolver: EndpointResolver) -> ClientBuilder {
         let fallback = StrictUpdateFallback::Refuse;
-        let quic = QuicOptions { resolver, is_brief: false, features: FEATURES, fallback };
+        let (is_brief, learns_limits) = (false, false);
+        let quic = QuicOptions { resolver, is_brief, learns_limits, features: FEATURES, fallback };
         ClientBuilder { options, quic }
+    }
+
+    /// The last step of [`Client::from_config`], for a caller that selects the credentials itself.
+    #[doc(hidden)]
+    pub fn resolved(config: &ResolvedClientConfig, own: &ClientCredentials) -> ClientBuilder {
+        let (authority, files) = (config.ca_file.clone(), own.files.clone());
+        match &config.location {
+            ClusterLocation::Listed(cluster) => {
+                let options = ClientOptions::of_cluster(cluster, authority, files);
+                ClientBuilder::new(options, EndpointResolver::of(cluster))
+            }
+            ClusterLocation::Endpoints(all) => {
+                let cluster = config.cluster_name.as_ref().unwrap_or(&own.identity.cluster);
+                let options = ClientOptions::of_metaserver(cluster, &all[0], authority, files);
+                let resolver = EndpointResolver::of_metaservers(all.clone());
+                let mut builder = ClientBuilder::new(options, resolver);
+                builder.quic.learns_limits = true;
+                builder
+            }
+        }
     }
 
     /// Sets the timeout of each operation, including retries. Default: 5 s.

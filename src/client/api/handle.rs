@@ -20,6 +20,7 @@ use tandem_protocol::session::{NotDoneReason, SessionCallOutcome, SessionSetting
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{Key, KeySet, Position, SessionId, Value};
 use tandem_protocol::view::View;
+use tandem_protocol::wire::Limits;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::answers::{CasAnswer, Count, Deleted, ErrorContext, Read, Write};
@@ -57,7 +58,6 @@ pub(crate) struct SharedClientState {
     pub(crate) background_slot: OnceLock<SessionSlot>,
     pub(crate) timeout: Span,
     pub(crate) outstanding_max: usize,
-    pub(crate) value_bytes_max: u32,
 }
 
 impl Drop for SharedClientState {
@@ -99,6 +99,14 @@ impl Client {
         let batch_permits = Semaphore::new((self.shared.outstanding_max / 2).max(1));
         let open = Arc::new(SessionGuard { client: self.clone(), slot, batch_permits });
         Session { open, timeout: self.shared.timeout, terms: ConsistencyOptions::default() }
+    }
+
+    /// Returns the cluster's maximum key and value sizes. A client without a `cluster.toml` gets
+    /// them with its first [`view`](Self::view), and assumes the highest limits until then.
+    #[inline]
+    #[must_use]
+    pub fn limits(&self) -> Limits {
+        self.shared.mailbox.size_limits()
     }
 
     /// Returns the latest cluster topology known to the client, and fetches it if none is cached.
@@ -306,9 +314,11 @@ pub enum WriteTo {
 }
 
 impl Session {
-    /// The maximum value length in the client's options, in bytes.
-    pub(crate) fn value_bytes_max(&self) -> usize {
-        self.open.client.shared.value_bytes_max as usize
+    /// The maximum value length in `Client::limits`, in bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn value_bytes_max(&self) -> usize {
+        self.open.client.limits().value_bytes_max as usize
     }
 
     /// The limit of the session's operations in flight.

@@ -4,8 +4,8 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tandem_config::ClusterConfig;
-use tandem_protocol::identity::Identity;
+use tandem_config::{Address, ClusterConfig, CredentialFiles, Limits};
+use tandem_protocol::identity::{Identity, IdentityRole, META_ID};
 use tandem_protocol::wire;
 
 use crate::connect::addresses::listed_endpoints;
@@ -103,25 +103,51 @@ impl ClientOptions {
             let known = config.clients().iter().chain(config.admins()).cloned().collect();
             ConnectError::UnknownName { name: name.to_owned(), known }
         })?;
-        let files = config.credential_files(&identity);
-        let endpoints: Vec<Endpoint> =
-            listed_endpoints(config).map(|(endpoint, _)| endpoint).collect();
+        Ok(ClientOptions::of_cluster(config, config.ca_file(), config.credential_files(&identity)))
+    }
+
+    /// Returns the default options for the addresses and limits in `config`.
+    pub(crate) fn of_cluster(
+        config: &ClusterConfig,
+        authority: PathBuf,
+        files: CredentialFiles,
+    ) -> ClientOptions {
+        let endpoints = listed_endpoints(config).map(|(endpoint, _)| endpoint).collect();
+        ClientOptions::new(endpoints, config.limits(), authority, files)
+    }
+
+    /// Returns the default options for a client that knows only a metaserver. Its frames may be as
+    /// large as those of any cluster, because the limits can be raised while it runs.
+    pub(crate) fn of_metaserver(
+        cluster: &str,
+        address: &Address,
+        authority: PathBuf,
+        files: CredentialFiles,
+    ) -> ClientOptions {
+        let (cluster, id) = (cluster.to_owned(), META_ID.to_owned());
+        let identity = Identity { cluster, role: IdentityRole::Meta, id };
+        let metaserver = Endpoint { identity, address: address.or_unspecified() };
+        ClientOptions::new(vec![metaserver], Limits::MAX, authority, files)
+    }
+
+    fn new(
+        endpoints: Vec<Endpoint>,
+        Limits { key_bytes_max, value_bytes_max }: Limits,
+        authority: PathBuf,
+        CredentialFiles { certificate, key }: CredentialFiles,
+    ) -> ClientOptions {
         let metaserver = endpoints.last().expect("the metaserver is listed last").clone();
-        let limits = config.limits();
-        Ok(ClientOptions {
-            cluster: config.name().to_owned(),
+        ClientOptions {
+            cluster: metaserver.identity.cluster.clone(),
             endpoints,
             metaserver,
-            authority: config.ca_file(),
-            certificate: files.certificate,
-            key: files.key,
-            limits: wire::Limits {
-                key_bytes_max: limits.key_bytes_max,
-                value_bytes_max: limits.value_bytes_max,
-            },
+            authority,
+            certificate,
+            key,
+            limits: wire::Limits { key_bytes_max, value_bytes_max },
             timeout: TIMEOUT,
             outstanding_max: 4_096,
             connections: 1,
-        })
+        }
     }
 }

@@ -92,6 +92,7 @@ impl Client {
             return Err(ConnectError::NotStarted { reason });
         }
         let mailbox = Arc::new(EventLoopMailbox::default());
+        mailbox.set_size_limits(options.limits.key_bytes_max, options.limits.value_bytes_max);
         let inbox = MailboxCloseGuard(mailbox.clone());
         let shared = SharedClientState {
             mailbox,
@@ -100,7 +101,6 @@ impl Client {
             background_slot: OnceLock::new(),
             timeout: options.timeout.into(),
             outstanding_max: options.outstanding_max.min(tokio::sync::Semaphore::MAX_PERMITS),
-            value_bytes_max: options.limits.value_bytes_max,
         };
         Ok((Client { shared: Arc::new(shared) }, inbox))
     }

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use tandem_config::{Address, AddressBook, ClusterConfig, Party};
+use tandem_protocol::identity::IdentityRole;
 
 use super::transport::Endpoint;
 
@@ -17,6 +18,8 @@ pub(crate) struct EndpointResolver {
     pub(crate) book: Option<Arc<AddressBook>>,
     /// The endpoints that correspond to an entry of `book`.
     pub(crate) listed: Vec<(Endpoint, Party)>,
+    /// The metaservers of a client without a `book`.
+    metaservers: Vec<Address>,
 }
 
 /// Returns the first worker of each server of `config`, followed by the metaserver.
@@ -34,12 +37,20 @@ impl EndpointResolver {
     /// Returns a resolver for `listed_endpoints(config)`.
     pub(crate) fn of(config: &ClusterConfig) -> EndpointResolver {
         let book = Some(Arc::new(AddressBook::new(config)));
-        EndpointResolver { book, listed: listed_endpoints(config).collect() }
+        EndpointResolver { book, listed: listed_endpoints(config).collect(), metaservers: vec![] }
+    }
+
+    /// Returns a resolver that knows only the metaservers.
+    pub(crate) fn of_metaservers(metaservers: Vec<Address>) -> EndpointResolver {
+        EndpointResolver { metaservers, ..EndpointResolver::default() }
     }
 
     /// Returns the current address of `endpoint`. For a metaserver, returns the addresses of all
     /// metaservers.
     pub(crate) fn find(&self, endpoint: &Endpoint) -> Vec<Address> {
+        if endpoint.identity.role == IdentityRole::Meta && !self.metaservers.is_empty() {
+            return self.metaservers.clone();
+        }
         let entry = self.listed.iter().find(|(it, _)| it == endpoint).zip(self.book.as_ref());
         let found = entry.map(|(&(_, party), book)| book.find_all(party)).unwrap_or_default();
         if !found.is_empty() {

@@ -31,7 +31,7 @@ use crate::compat::{self, MetaRequest};
 use crate::connect::addresses::EndpointResolver;
 use crate::connect::dialler::SharedDialState;
 use crate::connect::keepalive::KeepaliveCounters;
-use crate::connect::request_ids::{FAILOVER_POLL_ID, PING_ID};
+use crate::connect::request_ids::{FAILOVER_POLL_ID, PING_ID, SIZE_LIMITS_ID};
 
 /// If a connection has more unsent bytes than this, further requests are refused as busy and
 /// retried.
@@ -61,6 +61,8 @@ pub(crate) struct QuicOptions {
     pub(crate) resolver: EndpointResolver,
     /// Uses small packets, which makes connections cheaper and slower.
     pub(crate) is_brief: bool,
+    /// Asks each metaserver for the size limits, which the client has no file for.
+    pub(crate) learns_limits: bool,
     /// The features to announce in the handshake.
     pub(crate) features: u64,
     pub(crate) fallback: StrictUpdateFallback,
@@ -168,6 +170,9 @@ impl Transport for QuicTransport {
                 Ok(connection) => {
                     if identity.role == IdentityRole::Meta {
                         events.metaserver_certificate.set(connection.certificate().map(|it| it.id));
+                        if options.learns_limits {
+                            request_size_limits(&connection);
+                        }
                     }
                     let ack = connection.ack();
                     let (from, bases) = (ack.from, ack.bases.clone());
@@ -299,6 +304,17 @@ impl Transport for QuicTransport {
     }
 }
 
+/// This is the first request on its link, so the limits arrive before the client's first view.
+fn request_size_limits(connection: &QuicConnection) {
+    let request = ClusterRequest::SizeLimits;
+    if let Some(request) = wire::compat::request_for(connection.ack().features, &request) {
+        // A closed connection is reported by its own task.
+        let _ = connection.send(StreamLane::Control, |buffer, limits| {
+            wire::encode_cluster_request(buffer, limits, SIZE_LIMITS_ID, &request)
+        });
+    }
+}
+
 /// Whether a registered server of another cluster than `known` has answered a dial.
 fn is_of_other_cluster(ack: &HelloAck, known: Option<ClusterId>) -> bool {
     ack.from.is_some() && known.is_some_and(|known| known != ack.cluster)
@@ -353,6 +369,13 @@ impl FrameHandler for ResponseHandler {
     fn on_frame(&mut self, _: StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         let (link, id) = (self.link, frame.request);
         if id == PING_ID {
+            return Ok(());
+        }
+        if id == SIZE_LIMITS_ID && frame.kind == Kind::ClusterAnswer {
+            let answer = wire::decode_cluster_answer(frame).map_err(CloseReason::Wire)?;
+            if let ClusterAnswer::SizeLimits(sizes) = answer {
+                self.events.size_limits.set(Some(sizes));
+            }
             return Ok(());
         }
         if id != FAILOVER_POLL_ID {

@@ -3,6 +3,9 @@
 /// Queries for the view.
 pub(crate) const VIEW_QUERY_ID: u64 = 0;
 
+/// Queries for the size limits.
+pub(crate) const SIZE_LIMITS_ID: u64 = u64::MAX - 2;
+
 /// Long polls for failovers.
 pub(crate) const FAILOVER_POLL_ID: u64 = u64::MAX - 1;
 

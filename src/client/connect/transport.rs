@@ -8,7 +8,9 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use tandem_protocol::identity::{Identity, IdentityRole};
-use tandem_protocol::message::{self, CertificateId, ClusterAnswer, ClusterRequest, Reply};
+use tandem_protocol::message::{
+    self, CertificateId, ClusterAnswer, ClusterRequest, Reply, SizeLimits,
+};
 use tandem_protocol::types::{ClusterId, KeySet, LinkId, Member, Revision, ServerId};
 use tokio::sync::Notify;
 
@@ -116,6 +118,8 @@ pub struct Events {
     revocation: Rc<RefCell<Option<String>>>,
     /// The metaserver's certificate on a new connection, until the event loop takes it.
     pub(crate) metaserver_certificate: Rc<Cell<Option<CertificateId>>>,
+    /// The size limits that a metaserver has reported, until the event loop takes them.
+    pub(crate) size_limits: Rc<Cell<Option<SizeLimits>>>,
     /// The cluster of the client's first view.
     pub(crate) cluster: Rc<Cell<Option<ClusterId>>>,
     /// The transport feeds these two, and the event loop reads them.

@@ -79,7 +79,9 @@ struct ViewQueryThrottle {
 /// Decides when and where a client asks for the view.
 #[derive(Debug)]
 pub(crate) struct ViewDiscovery {
+    /// The endpoints of the configuration, followed by those from views.
     endpoints: Vec<Endpoint>,
+    configured: usize,
     /// The index of the next endpoint, modulo their number.
     cursor: usize,
     /// `None` while idle.
@@ -98,6 +100,7 @@ impl ViewDiscovery {
     pub(crate) fn new(endpoints: Vec<Endpoint>, offset: usize) -> ViewDiscovery {
         assert!(!endpoints.is_empty(), "a cluster has a metaserver");
         ViewDiscovery {
+            configured: endpoints.len(),
             endpoints,
             cursor: offset,
             search: None,
@@ -119,10 +122,16 @@ impl ViewDiscovery {
         self.failure.as_deref()
     }
 
-    /// Adds an endpoint from a view, which the configuration may not list.
+    /// Adds an endpoint from a view, which the configuration may not list. It replaces the same
+    /// server's address from an earlier view: a pod gets a new address at every restart.
     pub(crate) fn add_endpoint(&mut self, endpoint: Endpoint) {
-        if !self.endpoints.contains(&endpoint) {
-            self.endpoints.push(endpoint);
+        if self.endpoints.contains(&endpoint) {
+            return;
+        }
+        let learned = &mut self.endpoints[self.configured..];
+        match learned.iter_mut().find(|it| it.identity == endpoint.identity) {
+            Some(earlier) => *earlier = endpoint,
+            None => self.endpoints.push(endpoint),
         }
     }
 
@@ -397,6 +406,14 @@ mod tests {
             harness.discovery.on_view(now, LAGGING, false);
             assert_eq!(harness.transport.dials, if ms < 3_000 { 1 } else { 2 }, "at {ms} ms");
         }
+    }
+
+    #[test]
+    fn a_server_that_moves_is_queried_only_at_its_latest_address() {
+        let moved = |port| Endpoint { address: ([127, 0, 0, 2], port).into(), ..endpoint(1) };
+        let mut discovery = ViewDiscovery::new(vec![endpoint(1)], 0);
+        (1..=3).for_each(|port| discovery.add_endpoint(moved(port)));
+        assert_eq!(discovery.endpoints, [endpoint(1), moved(3)]);
     }
 
     #[test]

@@ -206,6 +206,10 @@ impl<T: Transport> EventLoop<T> {
             if let Some(id) = events.metaserver_certificate.take() {
                 mailbox.set_metaserver_certificate(id);
             }
+            if let Some(sizes) = events.size_limits.take() {
+                self.sizes = sizes;
+                mailbox.set_size_limits(sizes.key_bytes_max, sizes.value_bytes_max);
+            }
             // Handle responses first, because an event may close their link.
             for (link, id, answer) in events.take_answers() {
                 self.on_answer(turn, link, id, answer);

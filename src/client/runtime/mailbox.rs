@@ -1,5 +1,6 @@
 //! The queue of commands from the API's handles, on any thread, to the event loop.
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use futures_util::future::BoxFuture;
@@ -12,6 +13,7 @@ use tandem_protocol::session::{SessionCallOutcome, SessionSettings};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::KeySet;
 use tandem_protocol::view::View;
+use tandem_protocol::wire::Limits;
 use tokio::sync::{Notify, oneshot};
 
 use crate::api::format::FormatCache;
@@ -151,6 +153,9 @@ pub(crate) struct EventLoopMailbox {
     /// From the first view. It never changes.
     pub(crate) partitioner: OnceLock<Partitioner>,
     pub(crate) format: FormatCache,
+    /// From the options, until a metaserver reports them.
+    key_bytes_max: AtomicU32,
+    value_bytes_max: AtomicU32,
 }
 
 impl Default for EventLoopMailbox {
@@ -164,6 +169,8 @@ impl Default for EventLoopMailbox {
             metaserver_certificate: Mutex::default(),
             partitioner: OnceLock::new(),
             format: FormatCache::default(),
+            key_bytes_max: AtomicU32::new(0),
+            value_bytes_max: AtomicU32::new(0),
         }
     }
 }
@@ -230,6 +237,19 @@ impl EventLoopMailbox {
 
     pub(crate) fn set_metaserver_certificate(&self, id: CertificateId) {
         *self.metaserver_certificate.lock().unwrap_or_else(PoisonError::into_inner) = Some(id);
+    }
+
+    #[inline]
+    pub(crate) fn size_limits(&self) -> Limits {
+        Limits {
+            key_bytes_max: self.key_bytes_max.load(Ordering::Relaxed),
+            value_bytes_max: self.value_bytes_max.load(Ordering::Relaxed),
+        }
+    }
+
+    pub(crate) fn set_size_limits(&self, key_bytes_max: u32, value_bytes_max: u32) {
+        self.key_bytes_max.store(key_bytes_max, Ordering::Relaxed);
+        self.value_bytes_max.store(value_bytes_max, Ordering::Relaxed);
     }
 
     /// Moves all commands, oldest first, into `into`, which must be empty.

@@ -97,11 +97,12 @@ impl MetaServer {
             ClusterRequest::LostWrites => {
                 (ClusterAnswer::LostWrites(self.repair.lost_writes()), false)
             }
-            // The driver knows its disk, its certificates and its child processes. Servers know
-            // their keys.
+            // The driver knows its disk, its certificates, its limits and its child processes.
+            // Servers know their keys.
             ClusterRequest::OwnSpace
             | ClusterRequest::Credentials
             | ClusterRequest::Endings
+            | ClusterRequest::SizeLimits
             | ClusterRequest::Restart { .. }
             | ClusterRequest::RestartSelf { .. }
             | ClusterRequest::Lifetimes { .. }

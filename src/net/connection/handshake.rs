@@ -124,8 +124,12 @@ impl Handshake<'_> {
             .await
             .map_err(|error| self.first_failure(&quinn, error))?;
         let hello = wire::decode_hello(&frame).map_err(|error| close_malformed(&quinn, error))?;
-        let decision =
-            check_identity(&peer.identity, &hello).and_then(|()| authorize(&peer.identity, &hello));
+        let own_role = self.credentials.identity().role;
+        let checked = match wire::is_status_link(&peer.identity, own_role, &hello) {
+            true => Ok(()),
+            false => check_identity(&peer.identity, &hello),
+        };
+        let decision = checked.and_then(|()| authorize(&peer.identity, &hello));
         if let Some(refusal) = decision.as_ref().err().filter(|it| it.is_unknown_to_dialler()) {
             let reason = CloseReason::Refused(refusal.clone());
             quinn.close(reason.code(), reason.to_string().as_bytes());

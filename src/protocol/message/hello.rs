@@ -130,6 +130,9 @@ pub const FEATURE_FORMAT_2: u64 = 1 << 30;
 /// A metaserver that accepts `ToMeta::Activity`.
 pub const FEATURE_ACTIVITY: u64 = 1 << 31;
 
+/// A metaserver that accepts `ClusterRequest::SizeLimits`.
+pub const FEATURE_CLIENT_LIMITS: u64 = 1 << 32;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -161,6 +164,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_STRICT_UPDATES
     | FEATURE_COMMANDS
     | FEATURE_PING
+    | FEATURE_CLIENT_LIMITS
     | FEATURE_FORMAT_2
     | FEATURE_ACTIVITY;
 

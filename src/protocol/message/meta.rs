@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ElasticReport, ElasticRequest, LostWrites, Membership, Move, Overview, StaleReplica};
-use super::{FormatStatus, SettingsReport, SettingsRequest};
+use super::{FormatStatus, SettingsReport, SettingsRequest, SizeLimits};
 use crate::records::LostOps;
 use crate::settings::SettingsError;
 use crate::space::SpaceUsage;
@@ -92,6 +92,8 @@ pub enum ClusterRequest {
     /// Raises the cluster to the latest format, unless the answer lists blockers (rule 35). Repeat
     /// the request until no server is pending. Administrators only.
     FinalizeFormat,
+    /// The maximum sizes of keys and values. Metaserver only.
+    SizeLimits,
 }
 
 /// The process that serves a `ClusterRequest`.
@@ -150,6 +152,7 @@ impl ClusterRequest {
             | ClusterRequest::Shortages
             | ClusterRequest::Endings
             | ClusterRequest::Patience
+            | ClusterRequest::SizeLimits
             | ClusterRequest::Lifetimes { .. }
             | ClusterRequest::Fate { .. }
             | ClusterRequest::AwaitFailover { .. }
@@ -227,6 +230,7 @@ pub enum ClusterAnswer {
     Overview(Box<Overview>),
     Settings(Box<SettingsReport>),
     Format(FormatStatus),
+    SizeLimits(SizeLimits),
 }
 
 /// The replication status of a write that was acknowledged by the primary only.

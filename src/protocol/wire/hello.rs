@@ -163,6 +163,17 @@ pub fn check_identity(party: &Identity, hello: &Hello) -> Result<(), HelloRefusa
     Ok(())
 }
 
+/// Whether `party` is a node that asks a metaserver for the status, as `tandem status` does on the
+/// node's machine. Such a link is exempt from `check_identity`. A metaserver has no data, and
+/// accepts changes only from admins.
+#[must_use]
+pub fn is_status_link(party: &Identity, acceptor: IdentityRole, hello: &Hello) -> bool {
+    acceptor == IdentityRole::Meta
+        && matches!(party.role, IdentityRole::Server | IdentityRole::Meta)
+        && hello.purpose == LinkPurpose::Client
+        && hello.from.is_none()
+}
+
 /// Checks that a server with these features may be part of a cluster at `format` (rule 35).
 ///
 /// # Errors

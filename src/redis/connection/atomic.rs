@@ -16,6 +16,7 @@ use crate::execution::key_command::{KeyCommand, KeyOp};
 use crate::execution::lease_ttls::LeaseTtlResolver;
 use crate::execution::reply_format::ReplyFormat;
 use crate::resp::reply::RespReply;
+use crate::server::transaction_limits;
 
 /// Two values of this size fit in every batch, with the longest key and its index rows.
 const EXCHANGED_VALUE_BYTES_MAX: usize = 3 << 19;
@@ -59,7 +60,7 @@ impl RespConnection {
     /// old and the new value (rule 48). An optimistic transaction holds only the new one.
     pub(super) fn may_exceed_batch(&self, parsed: &ParsedCommand) -> bool {
         matches!(parsed, ParsedCommand::Compound(_, ReplyAggregation::First))
-            && self.server.options.value_bytes_max > EXCHANGED_VALUE_BYTES_MAX
+            && self.server.value_bytes_max() > EXCHANGED_VALUE_BYTES_MAX
     }
 
     pub(super) async fn run_compound(&self, parsed: ParsedCommand) -> Result<RespReply, RespReply> {
@@ -107,7 +108,7 @@ impl RespConnection {
         }
         let batch =
             Batch { conditions, steps: commands.iter().flat_map(|it| it.steps()).collect() };
-        let limits = self.server.options.transaction_limits();
+        let limits = transaction_limits(&self.server.session, self.server.options.reply_bytes_max);
         Ok(match self.session.execute_batch_within(batch, limits).await? {
             BatchOutcome::Committed { mut results, .. } => {
                 let operations = commands.iter().flat_map(ParsedCommand::operations);

@@ -31,7 +31,7 @@ impl RespConnection {
         let args = match received {
             RespRequest::Command(args) => args,
             RespRequest::TooLong => {
-                let bytes_max = self.server.options.value_bytes_max;
+                let bytes_max = self.server.value_bytes_max();
                 let message = "ERR string exceeds maximum allowed size: the limit is";
                 return self.reject(RespReply::Error(format!("{message} {bytes_max} bytes"))).await;
             }
@@ -176,7 +176,11 @@ impl RespConnection {
         let options = &self.server.options;
         !self.coalesced.is_empty()
             && !key_command.op.is_collection()
-            && self.coalesced.accepts(key_command, options.is_unordered, options.value_bytes_max)
+            && self.coalesced.accepts(
+                key_command,
+                options.is_unordered,
+                self.server.value_bytes_max(),
+            )
             && !self.server.key_locks.blocks(parsed)
     }
 

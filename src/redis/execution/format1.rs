@@ -44,7 +44,7 @@ pub async fn run(
     let distinct: HashMap<&Bytes, &KeyCommand> =
         key_commands.iter().map(|it| (&it.key, it)).collect();
     let partitioner = server.spread().await?;
-    let groups = group(distinct.values().copied(), partitioner, server.options.value_bytes_max);
+    let groups = group(distinct.values().copied(), partitioner, server.value_bytes_max());
     let mut replies: HashMap<&Bytes, RespReply> = HashMap::with_capacity(distinct.len());
     let (mut rest, mut reply_bytes) = (&groups[..], 0);
     while !rest.is_empty() {

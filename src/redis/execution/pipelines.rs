@@ -20,6 +20,7 @@ use tokio::task::spawn_local;
 
 use super::errors::{error_reply, is_unavailable};
 use super::keyspace::random_number;
+use crate::server::transaction_limits;
 
 pub type RespPipeline = OrderedPipeline<Error>;
 
@@ -44,9 +45,9 @@ struct PipelineOwner {
 impl PipelineRunner {
     /// Starts the task. Groups run on `session`.
     #[must_use]
-    pub fn spawn(session: Session, limits: TransactionLimits) -> PipelineRunner {
+    pub fn spawn(session: Session, reply_bytes_max: usize) -> PipelineRunner {
         let (submissions, receiver) = mpsc::unbounded_channel();
-        spawn_local(drive(receiver, session, limits));
+        spawn_local(drive(receiver, session, reply_bytes_max));
         PipelineRunner { submissions }
     }
 
@@ -67,7 +68,7 @@ impl PipelineRunner {
 async fn drive(
     mut submissions: mpsc::UnboundedReceiver<PipelineSubmission>,
     group_session: Session,
-    limits: TransactionLimits,
+    reply_bytes_max: usize,
 ) {
     let mut scheduler = PipelineScheduler::new(random_number());
     let mut owners: HashMap<ConnectionId, PipelineOwner> = HashMap::new();
@@ -98,6 +99,7 @@ async fn drive(
                         BatchOwner::SameKey => (&group_session, None),
                         BatchOwner::Group { patience } => (&group_session, Some(patience)),
                     };
+                    let limits = transaction_limits(session, reply_bytes_max);
                     let limits = TransactionLimits { patience, ..limits };
                     running.push(execute(session.clone(), id, batch, limits));
                 }

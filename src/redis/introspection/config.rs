@@ -101,7 +101,7 @@ fn parameters(server: &RespServer) -> BTreeMap<String, String> {
         add(name, &tuning.get(name).map_or(*default, String::as_str));
     }
     add("maxclients", &server.options.clients_max);
-    add("proto-max-bulk-len", &server.options.value_bytes_max);
+    add("proto-max-bulk-len", &server.value_bytes_max());
     add(NOTIFICATIONS, &server.pubsub.notification_classes.get());
     add(SLOWLOG_THRESHOLD, &slowlog.threshold);
     add(SLOWLOG_LENGTH, &slowlog.length_max());

@@ -63,20 +63,12 @@ pub struct SidecarOptions {
     pub clients_max: usize,
     /// The timeout of an operation.
     pub timeout: Duration,
-    pub key_bytes_max: usize,
-    pub value_bytes_max: usize,
 }
 
-impl SidecarOptions {
-    /// The limit on the values in one reply. The largest value always fits.
-    fn reply_values_max(&self) -> usize {
-        self.reply_bytes_max.max(self.value_bytes_max)
-    }
-
-    /// The limits of a transaction that consists of steps.
-    pub(crate) fn transaction_limits(&self) -> TransactionLimits {
-        TransactionLimits { patience: None, read_bytes_max: Some(self.reply_values_max()) }
-    }
+/// The limits of a transaction that consists of steps. The largest value always fits in its reply.
+pub(crate) fn transaction_limits(session: &Session, reply_bytes_max: usize) -> TransactionLimits {
+    let read_bytes_max = Some(reply_bytes_max.max(session.value_bytes_max()));
+    TransactionLimits { patience: None, read_bytes_max }
 }
 
 /// Empty buffers that an idle connection has released.
@@ -150,7 +142,7 @@ impl RespServer {
         let session = client.session().with_timeout(options.timeout);
         Rc::new(RespServer {
             blocked: BlockedClients::new(&session),
-            pipelines: PipelineRunner::spawn(session.clone(), options.transaction_limits()),
+            pipelines: PipelineRunner::spawn(session.clone(), options.reply_bytes_max),
             format: KnownFormat::new(session.clone()),
             slowlog: RefCell::new(Slowlog::new(options.slowlog_threshold)),
             client,
@@ -217,9 +209,15 @@ impl RespServer {
         self.spares.borrow_mut().pop().unwrap_or_default()
     }
 
+    /// The cluster's limit, which a client without `cluster.toml` learns when it connects.
+    #[must_use]
+    pub fn value_bytes_max(&self) -> usize {
+        self.session.value_bytes_max()
+    }
+
     #[must_use]
     pub fn limits(&self) -> RequestLimits {
-        let arg_bytes_max = self.options.value_bytes_max;
+        let arg_bytes_max = self.value_bytes_max();
         RequestLimits { arg_bytes_max, command_bytes_max: 2 * arg_bytes_max + (16 << 20) }
     }
 
@@ -249,7 +247,8 @@ impl RespServer {
     /// The cluster cannot store this key in the database.
     pub fn check_key(&self, database: Database, key: &[u8]) -> Result<(), RespReply> {
         check_name(database, key)?;
-        let bytes_max = self.options.key_bytes_max.saturating_sub(database.prefix().len());
+        let key_bytes_max = self.client.limits().key_bytes_max as usize;
+        let bytes_max = key_bytes_max.saturating_sub(database.prefix().len());
         if (1..=bytes_max).contains(&key.len()) {
             return Ok(());
         }
@@ -262,7 +261,7 @@ impl RespServer {
     /// # Errors
     /// A reply with so many bytes of values cannot be buffered.
     pub fn check_reply_size(&self, bytes: usize) -> Result<(), RespReply> {
-        if bytes > self.options.reply_values_max() {
+        if bytes > self.options.reply_bytes_max.max(self.value_bytes_max()) {
             return Err(RespReply::error("ERR not applied: the reply exceeds --resp-reply-buffer"));
         }
         Ok(())

@@ -19,7 +19,7 @@ use tandem_os::clock;
 use tandem_protocol::identity::{Identity, IdentityRole};
 use tandem_protocol::message::{
     ClusterAnswer, ClusterRefusal, ClusterRequest, Hello, HelloAck, LinkPurpose, MetaserverSpace,
-    MetaserverStatus, Overview,
+    MetaserverStatus, Overview, SizeLimits,
 };
 use tandem_protocol::space::{Resource, SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::view::View;
@@ -59,6 +59,7 @@ pub struct ClientListener {
     pub credentials: LiveCredentials,
     pub facts: MetaStatusSources,
     pub backups: LastBackup,
+    pub size_limits: SizeLimits,
     pub reset_seed: [u8; 32],
     pub view: SharedView,
     pub requests: mpsc::Sender<PendingClusterRequest>,
@@ -183,6 +184,7 @@ impl ConnectionHandler for ClientListener {
             admin: connection.identity().role == IdentityRole::Admin,
             connection: connection.clone(),
             view: self.view.clone(),
+            size_limits: self.size_limits,
             requests: self.requests.clone(),
             facts: self.facts.clone(),
             backups: self.backups.clone(),
@@ -195,6 +197,7 @@ struct ClusterRequestReader {
     connection: QuicConnection,
     admin: bool,
     view: SharedView,
+    size_limits: SizeLimits,
     requests: mpsc::Sender<PendingClusterRequest>,
     facts: MetaStatusSources,
     backups: LastBackup,
@@ -222,6 +225,10 @@ impl FrameHandler for ClusterRequestReader {
         if request == ClusterRequest::View {
             let view = View::clone(&self.view.load());
             answer(&self.connection, id, ClusterAnswer::View(view));
+            return Ok(());
+        }
+        if request == ClusterRequest::SizeLimits {
+            answer(&self.connection, id, ClusterAnswer::SizeLimits(self.size_limits));
             return Ok(());
         }
         if request == ClusterRequest::OwnSpace {

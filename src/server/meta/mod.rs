@@ -198,6 +198,7 @@ fn parts(
         address: config.meta().client_listen,
         credentials: credentials.clone(),
         backups: backups.clone(),
+        size_limits: config.server_limits().sizes(),
         reset_seed,
         view: view.clone(),
         requests,

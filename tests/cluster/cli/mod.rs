@@ -1,6 +1,7 @@
 //! The command line: input handling, the shell and the documented sessions.
 
 mod documentation;
+mod endpoints;
 mod inputs;
 mod no_response;
 mod shell;

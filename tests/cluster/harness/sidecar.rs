@@ -35,9 +35,13 @@ impl Sidecar {
 
     /// The sidecars of one cluster need different names.
     pub fn start_named(cluster: &TestCluster, name: &str, options: &[&str]) -> Sidecar {
-        let socket = cluster.directory().join(format!("{name}.sock"));
-        let mut command: Command = cluster.client("app");
-        command.arg("--resp").arg(format!("unix:{}", socket.display())).args(options);
+        let mut command = cluster.client("app");
+        Sidecar::spawn(command.args(options), cluster.directory().join(format!("{name}.sock")))
+    }
+
+    /// Runs `command`, which has the options of a client, as a sidecar on `socket`.
+    pub fn spawn(command: &mut Command, socket: PathBuf) -> Sidecar {
+        command.arg("--resp").arg(format!("unix:{}", socket.display()));
         let log = File::create(socket.with_extension("log")).expect("the directory is writable");
         let process = command.stderr(log).spawn().expect("the binary starts");
         let sidecar = Sidecar { process, socket };

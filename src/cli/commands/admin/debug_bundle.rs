@@ -12,18 +12,20 @@ use std::time::Duration;
 
 use serde_json::json;
 use tandem_client::block_on;
-use tandem_config::ClusterConfig;
+use tandem_config::{ClusterConfig, ResolvedClientConfig};
 use tandem_os::clock;
+use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::types::ServerId;
 use tandem_server::process::log_in;
 use tandem_server::{Exit, https};
 
-use crate::command::{CliCommand, LocalTask, TaskProfile, TaskWorkload, ValidatedTask};
+use crate::command::{CliCommand, LocalTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::GlobalOptions;
-use crate::{runner, status};
+use crate::runner::{self, AuthenticatedClient};
+use crate::status;
 
 /// The default timeout of the requests to the metaserver.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,6 +39,8 @@ const LOG_BYTES_MAX: u64 = 4 << 20;
 /// Earlier versions logged the key of a denied request with this message, and their logs outlive an
 /// upgrade.
 const DENIED: &str = "refused: [access] does not allow it";
+
+const NEEDS_FILE: &str = "pass the complete file with --config to also collect metrics and logs";
 
 /// Collect diagnostics for a bug report.
 ///
@@ -57,7 +61,7 @@ impl CliCommand for Args {
 
 impl LocalTask for Args {
     fn run(&self, globals: &GlobalOptions) -> Result<Exit, CommandError> {
-        let (config, directory) = (&globals.load_config()?, &self.directory);
+        let (config, directory) = (&globals.client_config()?, &self.directory);
         fs::create_dir_all(directory)
             .map_err(|error| CommandError::unwritable(directory, &error))?;
         let is_empty = fs::read_dir(directory).map(|mut it| it.next().is_none());
@@ -77,7 +81,9 @@ impl LocalTask for Args {
             std::env::consts::ARCH
         );
         bundle.add("about.txt", Ok(about.into_bytes()))?;
-        let text = fs::read(config.path()).map_err(|error| error.to_string());
+        let cluster = config.cluster();
+        let path = cluster.map(ClusterConfig::path).ok_or_else(|| NEEDS_FILE.to_owned());
+        let text = path.and_then(|it| fs::read(it).map_err(|error| error.to_string()));
         bundle.add("cluster.toml", text)?;
         match overview(config, globals) {
             Ok((message, json)) => {
@@ -86,14 +92,8 @@ impl LocalTask for Args {
             }
             Err(reason) => bundle.add("status.txt", Err(reason))?,
         }
-        for (name, url) in metrics(config) {
-            bundle.add(&name, url.and_then(|url| fetch(config, &url)))?;
-        }
-        for server in config.servers() {
-            let log = log_in(&server.state);
-            let name = format!("server-{}.log", server.id.0);
-            let tail = tail(&log).map_err(|error| format!("{}: {error}", log.display()));
-            bundle.add(&name, tail.map(|it| redact(&String::from_utf8_lossy(&it)).into_bytes()))?;
+        if let Some(cluster) = cluster {
+            bundle.add_metrics_and_logs(cluster)?;
         }
         let DebugBundleWriter { written, missing, .. } = bundle;
         let path = directory.join("missing.txt");
@@ -132,6 +132,19 @@ struct DebugBundleWriter<'a> {
 }
 
 impl DebugBundleWriter<'_> {
+    fn add_metrics_and_logs(&mut self, config: &ClusterConfig) -> Result<(), CommandError> {
+        for (name, url) in metrics(config) {
+            self.add(&name, url.and_then(|url| fetch(config, &url)))?;
+        }
+        for server in config.servers() {
+            let log = log_in(&server.state);
+            let name = format!("server-{}.log", server.id.0);
+            let tail = tail(&log).map_err(|error| format!("{}: {error}", log.display()));
+            self.add(&name, tail.map(|it| redact(&String::from_utf8_lossy(&it)).into_bytes()))?;
+        }
+        Ok(())
+    }
+
     /// Writes a part of the bundle, or records why it is missing.
     fn add(&mut self, name: &str, content: Result<Vec<u8>, String>) -> Result<(), CommandError> {
         match content {
@@ -149,14 +162,17 @@ impl DebugBundleWriter<'_> {
 }
 
 /// The status as text and as JSON.
-fn overview(config: &ClusterConfig, globals: &GlobalOptions) -> Result<(String, String), String> {
-    let identity = runner::identity(config, globals, &TaskProfile::CLIENT);
-    let client = runner::connect(config, &identity, globals, TaskWorkload::Brief);
+fn overview(
+    config: &ResolvedClientConfig,
+    globals: &GlobalOptions,
+) -> Result<(String, String), String> {
+    let AuthenticatedClient { client, credentials } =
+        runner::connect(config, globals, &TaskProfile::STATUS).map_err(|it| it.to_string())?;
     let context = CommandContext {
-        client: client.map_err(|error| error.to_string())?,
+        client,
         config: config.clone(),
-        identity,
-        limits: config.server_limits(),
+        credentials,
+        limits: ServerLimits::default(),
         timeout: globals.timeout.unwrap_or(STATUS_TIMEOUT),
         format: globals.format,
     };

@@ -133,7 +133,10 @@ fn check_writable(context: &CommandContext, deadline: Time) -> Result<(), Comman
     poll(deadline, timeout_message, || {
         match block_on(context.client.request(ClusterRequest::OwnSpace, REQUEST_TIMEOUT)) {
             Ok(ClusterAnswer::OwnSpace(own)) if own.waits => {
-                let message = safety::cannot_write(context.config.is_meta_in_etcd());
+                let Some(config) = context.config.cluster() else {
+                    return Err(metaserver::refusal(ClusterRefusal::DiskFull));
+                };
+                let message = safety::cannot_write(config.is_meta_in_etcd());
                 Err(CommandError { exit: Exit::Refused, message })
             }
             Ok(ClusterAnswer::Refused(ClusterRefusal::Older)) => Ok(Some(())),

@@ -6,7 +6,6 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
-use tandem_config::ClusterConfig;
 use tandem_net::PeerCertificate;
 use tandem_protocol::message::{CertificateId, RevokedCertificate, SettingsRequest};
 use tandem_protocol::types::ServerId;
@@ -57,7 +56,7 @@ impl ClientTask for Args {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         match (&self.file, self.id) {
             (Some(file), _) => {
-                let (id, details) = describe(&context.config, file)?;
+                let (id, details) = describe(&context.credentials.identity.cluster, file)?;
                 revoke(context, id, details, self.force)
             }
             (None, Some(id)) => revoke_by_id(context, id, self.force),
@@ -71,10 +70,10 @@ fn revoke_by_id(
     id: CertificateId,
     force: bool,
 ) -> Result<Exit, CommandError> {
-    if certificates(&context.config.ca_file())?.iter().any(|it| it.id == id) {
+    if certificates(&context.config.ca_file)?.iter().any(|it| it.id == id) {
         return Err(CommandError::usage(format!("{id} is the ID of a CA; {RETIRE}")));
     }
-    let is_known = is_local_id(&context.config, id)?;
+    let is_known = is_local_id(context.config.certificate_directory(), id)?;
     let exit = revoke(context, id, RevokedCertificate::default(), force)?;
     if !is_known {
         print_stderr(format_args!(
@@ -102,9 +101,11 @@ fn certificates(file: &Path) -> Result<Vec<PeerCertificate>, CommandError> {
 
 /// Whether a certificate in the local directory has this ID. Fails if `id` is the fingerprint of
 /// one instead. Unreadable files are skipped: they may belong to other users.
-fn is_local_id(config: &ClusterConfig, id: CertificateId) -> Result<bool, CommandError> {
-    let files = fs::read_dir(config.certs()).into_iter().flatten().flatten().map(|it| it.path());
-    for file in files.filter(|it| it.extension().is_some_and(|it| it == "pem") && it.is_file()) {
+fn is_local_id(directory: &Path, id: CertificateId) -> Result<bool, CommandError> {
+    let files = fs::read_dir(directory).into_iter().flatten().flatten().map(|it| it.path());
+    for file in files
+        .filter(|it| it.extension().is_some_and(|it| it == "pem" || it == "crt") && it.is_file())
+    {
         for pem in sections(&file).unwrap_or_default() {
             let Some(certificate) = PeerCertificate::from_pem(pem.as_bytes()) else { continue };
             if certificate.id == id {
@@ -124,7 +125,7 @@ fn is_local_id(config: &ClusterConfig, id: CertificateId) -> Result<bool, Comman
 
 /// The first certificate in `file`, which must name a member of this cluster. Only CAs may follow.
 fn describe(
-    config: &ClusterConfig,
+    cluster: &str,
     file: &Path,
 ) -> Result<(CertificateId, RevokedCertificate), CommandError> {
     let invalid = |what: String| Err(CommandError::usage(format!("{} {what}", file.display())));
@@ -143,8 +144,8 @@ fn describe(
     };
     match certificate.identity() {
         None => invalid(format!("is not the certificate of a process or a client; {RETIRE}")),
-        Some(it) if it.cluster != config.name() => {
-            invalid(format!("belongs to the cluster '{}', not '{}'", it.cluster, config.name()))
+        Some(it) if it.cluster != cluster => {
+            invalid(format!("belongs to the cluster '{}', not '{cluster}'", it.cluster))
         }
         Some(it) => {
             let (holder, expires) = (Some(it.holder()), Some(certificate.valid_until));
@@ -155,9 +156,7 @@ fn describe(
 
 /// The certificate with which this command connects.
 fn own_certificate(context: &CommandContext) -> Result<Option<CertificateId>, CommandError> {
-    let Some(own) = context.config.client_or_admin(&context.identity) else { return Ok(None) };
-    let file = context.config.credential_files(&own).certificate;
-    Ok(certificates(&file)?.first().map(|it| it.id))
+    Ok(certificates(&context.credentials.files.certificate)?.first().map(|it| it.id))
 }
 
 /// `force` allows revoking the caller's and the metaserver's own certificates.

@@ -87,7 +87,7 @@ pub struct Args {
     scan: bool,
     /// PEM file with the CAs to trust for a `rediss://` URL [default: the system's CAs]
     #[arg(long, value_name = "FILE")]
-    cacert: Option<PathBuf>,
+    source_cacert: Option<PathBuf>,
 }
 
 const EXAMPLES: &str = "\
@@ -123,14 +123,14 @@ impl CliCommand for Args {
             leased,
             skip_unsupported,
             scan,
-            cacert,
+            source_cacert,
         } = self;
         let method = if scan { LiveCopyMethod::Scan } else { LiveCopyMethod::Replication };
         let url = RedisUrl::parse(&path.to_string_lossy())?;
-        if cacert.is_some() && !url.as_ref().is_some_and(|it| it.uses_tls) {
-            return Err("--cacert needs a rediss:// URL".to_owned());
+        if source_cacert.is_some() && !url.as_ref().is_some_and(|it| it.uses_tls) {
+            return Err("--source-cacert needs a rediss:// URL".to_owned());
         }
-        let server = url.map(|url| SourceServer { url, method, ca_file: cacert });
+        let server = url.map(|url| SourceServer { url, method, ca_file: source_cacert });
         if scan && server.is_none() {
             return Err("--scan needs the URL of a Redis server".to_owned());
         }

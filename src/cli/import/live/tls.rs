@@ -28,7 +28,7 @@ pub fn connect(
     ca_file: Option<&Path>,
 ) -> io::Result<StreamOwned<ClientConnection, TcpStream>> {
     let ca_file = ca_file.map(Path::to_path_buf).or_else(system_ca_file).ok_or_else(|| {
-        io::Error::other("this system has no trusted CAs; name a CA file with --cacert")
+        io::Error::other("this system has no trusted CAs; name a CA file with --source-cacert")
     })?;
     let config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_safe_default_protocol_versions()
@@ -43,7 +43,7 @@ pub fn connect(
                 Some(cause) => format!("the TLS handshake failed: {cause}"),
                 None => format!(
                     "the TLS handshake failed: {error}; the server must use TLS, with a \
-                     certificate for {host} from a CA in {} (see --cacert)",
+                     certificate for {host} from a CA in {} (see --source-cacert)",
                     ca_file.display()
                 ),
             })

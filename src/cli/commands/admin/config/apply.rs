@@ -39,10 +39,10 @@ impl ClientTask for Args {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let file = load(&context.config, self.file.as_deref())?;
+        let file = load(context, self.file.as_deref())?;
         let refuse = |message: String| Err(CommandError { exit: Exit::Refused, message });
         let before = metaserver::settings(context, SettingsRequest::Show)?.current;
-        let admin = &context.identity;
+        let admin = &context.credentials.identity.id;
         let own = Revocations::holder("admin", admin);
         if before.settings.identities.contains(&own) && !file.identities.contains(&own) {
             return refuse(format!(

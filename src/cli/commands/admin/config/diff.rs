@@ -33,7 +33,7 @@ impl ClientTask for Args {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let file = load(&context.config, self.file.as_deref())?;
+        let file = load(context, self.file.as_deref())?;
         let current = metaserver::settings(context, SettingsRequest::Show)?.current;
         let changes = current.settings.difference(&file);
         let summary = if changes.is_empty() { "the file matches" } else { "the file differs from" };

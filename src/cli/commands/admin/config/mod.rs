@@ -36,15 +36,19 @@ pub const COMMANDS: &[CommandEntry] = &[
 
 const SCOPE: &str = " (servers, zones, clients, access, keys and elastic)";
 
-/// Loads the settings in `file`, or in the client's own configuration file.
-fn load(config: &ClusterConfig, file: Option<&Path>) -> Result<ClusterSettings, CommandError> {
-    let path = file.unwrap_or(config.path());
+/// Loads the settings in `file`, or in the client's own `cluster.toml`.
+fn load(context: &CommandContext, file: Option<&Path>) -> Result<ClusterSettings, CommandError> {
+    let Some(path) = file.or(context.config.cluster().map(ClusterConfig::path)) else {
+        let message = "this command needs a complete cluster.toml; pass its path as FILE";
+        return Err(CommandError::usage(message.to_owned()));
+    };
     // The loader's remedy for a missing file is `--config`, which does not name this file.
     std::fs::File::open(path).map_err(|error| CommandError::unreadable(path.display(), &error))?;
     let loaded =
         ClusterConfig::load(path).map_err(|error| CommandError::usage(error.to_string()))?;
-    if loaded.name() != config.name() {
-        let (path, theirs, ours) = (path.display(), loaded.name(), config.name());
+    let (theirs, ours) = (loaded.name(), &context.credentials.identity.cluster);
+    if theirs != ours {
+        let path = path.display();
         return Err(CommandError::usage(format!(
             "{path} is for the cluster '{theirs}', not '{ours}'"
         )));

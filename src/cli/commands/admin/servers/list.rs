@@ -30,7 +30,7 @@ impl CliCommand for Args {
 
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
-        TaskProfile::CLIENT
+        TaskProfile::STATUS
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {

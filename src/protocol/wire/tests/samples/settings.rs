@@ -3,7 +3,7 @@
 use super::*;
 use crate::message::{
     Access, CertificateId, FormatBlocker, FormatStatus, Grant, OnPending, Overview,
-    RevokedCertificate, SettingsReport, SettingsRequest, SettingsStatus,
+    RevokedCertificate, SettingsReport, SettingsRequest, SettingsStatus, SizeLimits,
 };
 use crate::row::FormatVersion;
 use crate::settings::{ClusterSettings, SettingsError, VersionedSettings};
@@ -38,6 +38,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     let format = FormatStatus { version: FormatVersion::V1, blockers, pending: vec![ServerId(4)] };
     let overview = Box::new(Overview { format: Some(format.clone()), ..Overview::default() });
     let older = HelloRefusal::OlderServer { format: FormatVersion::V2 };
+    let sizes = SizeLimits { key_bytes_max: 1, value_bytes_max: 2 };
     vec![
         ("refused.older_server", Message::HelloRefused(older)),
         ("meta_request.finalize_format", Message::ClusterRequest(ClusterRequest::FinalizeFormat)),
@@ -46,6 +47,8 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
             "meta_answer.format_finalized",
             Message::ClusterAnswer(ClusterAnswer::Refused(ClusterRefusal::FormatFinalized)),
         ),
+        ("meta_request.size_limits", Message::ClusterRequest(ClusterRequest::SizeLimits)),
+        ("meta_answer.size_limits", Message::ClusterAnswer(ClusterAnswer::SizeLimits(sizes))),
         ("overview.format", Message::ClusterAnswer(ClusterAnswer::Overview(overview))),
         ("to_meta.settings", Message::ToMeta(ToMeta::Settings(Some(current.clone().into())))),
         ("to_server.settings", Message::ToServer(ToServer::Settings(current.into()))),

@@ -1,0 +1,185 @@
+//! Clients on machines that have only some of the cluster's files.
+//!
+//! Goal: endpoints and credentials suffice for the commands, the sidecar and the library, and the
+//! size limits come from the cluster. A node's certificate reads the status, and nothing else.
+//! Method: a directory for each machine, with copies of the files that it would have.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use tandem_client::{
+    Client, ClientConfig, ClusterAnswer, ClusterRefusal, ClusterRequest, block_on,
+};
+use tandem_local::{ClusterSpec, Role};
+use tandem_protocol::message::SettingsRequest;
+
+use crate::cluster::harness::sidecar::Sidecar;
+use crate::cluster::harness::{BINARY, RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+
+/// Above the default limit.
+const VALUE_BYTES: usize = 2_500_000;
+
+/// A directory that is the working directory of commands.
+struct Host {
+    directory: PathBuf,
+    variables: Vec<(&'static str, String)>,
+}
+
+impl Host {
+    fn new(cluster: &TestCluster, name: &str) -> Host {
+        let directory = cluster.directory().join(name);
+        fs::create_dir_all(directory.join("certs")).expect("the directory is writable");
+        Host { directory, variables: Vec::new() }
+    }
+
+    /// Has the file names of cert-manager, and the four variables.
+    fn pod(cluster: &TestCluster, stem: &str) -> Host {
+        let mut host = Host::new(cluster, &format!("pod-{stem}"));
+        for (variable, from, to) in [
+            ("TANDEM_CACERT", "ca.pem".to_owned(), "ca.crt"),
+            ("TANDEM_CERT", format!("{stem}.pem"), "tls.crt"),
+            ("TANDEM_KEY", format!("{stem}.key"), "tls.key"),
+        ] {
+            host.copy(&cluster.config().certs().join(from), to);
+            host.variables.push((variable, to.to_owned()));
+        }
+        // The first endpoint does not respond, like a standby.
+        let address = cluster.config().meta().client_advertise;
+        host.variables.push(("TANDEM_ENDPOINTS", format!("127.0.0.1:1,{address}")));
+        host
+    }
+
+    /// Has `cluster.toml`, the CA certificate and the files of one identity.
+    fn with_file(cluster: &TestCluster, stem: &str) -> Host {
+        let host = Host::new(cluster, &format!("host-{stem}"));
+        host.copy(cluster.config().path(), "cluster.toml");
+        for name in ["ca.pem".to_owned(), format!("{stem}.pem"), format!("{stem}.key")] {
+            host.copy(&cluster.config().certs().join(&name), &format!("certs/{name}"));
+        }
+        host
+    }
+
+    fn copy(&self, from: &Path, to: &str) {
+        fs::copy(from, self.directory.join(to)).expect("the file exists");
+    }
+
+    fn write(&self, name: &str, content: &str) {
+        fs::write(self.directory.join(name), content).expect("the directory is writable");
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new(BINARY);
+        command.current_dir(&self.directory).envs(self.variables.clone()).stdin(Stdio::null());
+        command.env("TANDEM_TIMEOUT", "60s");
+        command
+    }
+
+    /// Asserts the exit code and a part of the output of a command line, and returns its stdout.
+    #[track_caller]
+    fn expect(&self, line: &str, code: i32, part: &str) -> String {
+        let output = self.command().args(line.split(' ')).output().expect("the binary starts");
+        let [stdout, stderr] =
+            [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+        assert_eq!(output.status.code(), Some(code), "{line}: {stderr}");
+        assert!(stdout.contains(part) || stderr.contains(part), "{line}: {stdout}{stderr}");
+        stdout.into_owned()
+    }
+}
+
+fn spec() -> ClusterSpec {
+    ClusterSpec { key_sets: 4, ..ClusterSpec::in_memory() }
+}
+
+#[test]
+fn a_client_needs_only_endpoints_and_credentials() {
+    let mut cluster = TestCluster::create(&spec());
+    let text = fs::read_to_string(cluster.config().path()).expect("the file exists");
+    let raised = format!("{text}\n[limits]\nvalue_bytes_max = \"3MiB\"\n");
+    cluster.rewrite(&raised).expect("the file is valid");
+    let (app, admin) = (Host::pod(&cluster, "client-app"), Host::pod(&cluster, "admin-ops"));
+    app.expect("get a --timeout 100ms", 3, "cannot reach the cluster");
+    let sidecar = Sidecar::spawn(&mut app.command(), cluster.directory().join("redis.sock"));
+    cluster.start_all().expect("the cluster starts");
+    app.expect("wait --ready", 0, "");
+
+    let value = "x".repeat(VALUE_BYTES);
+    app.write("large.tsv", &format!("large\t{value}\n"));
+    app.expect("import large.tsv", 0, "");
+    assert_eq!(app.expect("get large", 0, "").trim_end().len(), VALUE_BYTES);
+    app.write("larger", &value.repeat(2));
+    app.expect("put larger --file larger", 5, "3145728");
+
+    app.expect("admin config show", 5, "only an administrator");
+    app.expect("get large --as ops", 2, "remove either --as or --cert");
+    app.expect("status --endpoints https://localhost:2379", 2, "not a URL");
+    app.expect("get large --cert missing.crt", 2, "missing.crt: cannot read");
+    admin.expect("admin config diff", 2, "needs a complete cluster.toml");
+    admin.expect("admin meta migrate --to etcd", 2, "needs the complete cluster.toml");
+    admin.expect("admin revoke tls.crt", 5, "your own certificate");
+    admin.expect("admin debug-bundle bundle", 0, "status.json");
+    // A flag overrides a variable.
+    app.write("other.toml", "endpoints = ['127.0.0.1:1']");
+    app.expect("--config other.toml status --timeout 100ms", 3, "");
+
+    let laptop = Host::with_file(&cluster, "admin-ops");
+    laptop.expect("stat large", 0, "");
+    laptop.expect("status --as app", 2, "this machine has certificates for: ops");
+    let address = cluster.config().meta().client_advertise;
+    laptop.write("cluster.toml", &format!("endpoints = ['{address}']"));
+    laptop.expect("stat large", 0, "");
+
+    let config = ClientConfig::new()
+        .endpoints(address.to_string())
+        .cacert(app.directory.join("ca.crt"))
+        .cert(app.directory.join("tls.crt"))
+        .key(app.directory.join("tls.key"));
+    let library = Client::from_config(&config).and_then(|it| it.connect()).expect("valid options");
+    let session = library.session().with_timeout(RECOVERY_TIMEOUT);
+    let read = block_on(session.get("large")).expect("the cluster is ready");
+    assert_eq!(read.item.map(|it| it.value.len()), Some(VALUE_BYTES));
+    assert_eq!(library.limits().value_bytes_max, 3 << 20);
+
+    // The sidecar learns the limits and the servers before its first command.
+    let mut redis = sidecar.connect();
+    wait::until("the sidecar's limit", RECOVERY_TIMEOUT, || {
+        let reply = redis.ask_raw(&["CONFIG", "GET", "proto-max-bulk-len"]);
+        let reply = String::from_utf8_lossy(&reply).into_owned();
+        if reply.contains("3145728") { Ok(()) } else { Err(reply) }
+    });
+    assert_eq!(redis.ask_raw(&["APPEND", "large", "x"]), b":2500001\r\n");
+    cluster.kill(Role::Meta).expect("the metaserver runs");
+    block_on(session.put("small", "1")).expect("the servers do not need the metaserver");
+}
+
+#[test]
+fn the_certificate_of_a_node_reads_only_the_status() {
+    let cluster = TestCluster::start(&spec());
+    until_healthy(&client(&cluster));
+    for stem in ["server-2", "meta"] {
+        let host = Host::with_file(&cluster, stem);
+        host.expect("wait --ready", 0, "");
+        host.expect("status -o json", 0, "servers");
+        host.expect("get a", 2, "only a node's certificate");
+        host.expect("admin drain 1", 2, "only a node's certificate");
+        let pod = Host::pod(&cluster, stem);
+        pod.expect("wait --ready", 0, "");
+        pod.expect("put a b", 2, "can only read the status");
+
+        // The cluster enforces this too.
+        let file = |extension| cluster.config().certs().join(stem).with_extension(extension);
+        let builder = Client::builder(cluster.config(), "ops").expect("the admin is listed");
+        let node = builder.credentials(file("pem"), file("key")).connect().expect("valid files");
+        let show = ClusterRequest::Settings(SettingsRequest::Show);
+        let refused = ClusterAnswer::Refused(ClusterRefusal::NotAdministrator);
+        for request in [show, ClusterRequest::QUERY_RUN] {
+            assert_eq!(block_on(node.request(request, RECOVERY_TIMEOUT)), Ok(refused.clone()));
+        }
+        let session = node.session().with_timeout(std::time::Duration::from_millis(100));
+        wait::until("a server's refusal", RECOVERY_TIMEOUT, || {
+            block_on(session.get("a")).expect_err("a node cannot read keys");
+            let failure = node.last_failure().unwrap_or_default();
+            if failure.contains("cannot open Client connections") { Ok(()) } else { Err(failure) }
+        });
+    }
+}
