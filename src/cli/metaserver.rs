@@ -153,7 +153,8 @@ fn explain(refusal: ClusterRefusal) -> String {
             )
         }
         ClusterRefusal::BelowFloor { floor } => format!(
-            "key sets with fewer than {replicas} reject writes; lower min_write_copies first",
+            "key sets with fewer than {replicas} reject writes; first lower the limit with `tandem \
+             admin set min_write_copies=N`",
             replicas = counted(floor, "replica")
         ),
         ClusterRefusal::Needed(server) => format!(
@@ -183,6 +184,21 @@ fn explain(refusal: ClusterRefusal) -> String {
         }
         ClusterRefusal::FormatFinalized => {
             "the cluster's format was finalized while the command ran; run it again".to_owned()
+        }
+        ClusterRefusal::AboveReplicas { replicas } => format!(
+            "key sets have {replicas}, so all writes would fail; first run `tandem admin set \
+             replicas=N`",
+            replicas = counted(replicas, "replica")
+        ),
+        ClusterRefusal::Autoscaling => {
+            "automatic scaling needs spare servers; first remove `high`, `low`, `min` and `max` \
+             from [elastic]"
+                .to_owned()
+        }
+        ClusterRefusal::FormatNotFinalized => {
+            "the cluster is at format 1; run `tandem admin finalize-format` first, or change the \
+             setting in cluster.toml and restart"
+                .to_owned()
         }
         ClusterRefusal::Settings(error) => error.to_string(),
         ClusterRefusal::NoProgram => {

@@ -72,6 +72,7 @@ pub fn row(record: &MetaRecord) -> (u8, u64) {
         MetaRecord::LastBackup(_) => (20, 0),
         MetaRecord::Settings(_) => (24, 0),
         MetaRecord::Causes(_) => (28, 0),
+        MetaRecord::Replication(_) => (32, 0),
     }
 }
 

@@ -34,6 +34,7 @@
 //! | `stop` | `ClusterStop` | a planned stop of the whole cluster |
 //!
 //! `announce` and `status` have no state: they turn the components' state into updates and replies.
+//! `replication` has the overrides of `admin set`, whose state is in the ledger.
 
 mod announce;
 mod catch_up;
@@ -51,6 +52,7 @@ mod raise;
 pub mod rebuild;
 mod registry;
 mod repair;
+mod replication;
 mod retry;
 mod scheduler;
 mod settings;

@@ -37,6 +37,7 @@ pub enum MetaRecord {
     /// Accompanies settings above format 1. Older versions ignore the settings, but cannot decode
     /// this row, and therefore refuse the state (rule 35).
     FormatGuard(FormatVersion),
+    Replication(ReplicationRow),
 }
 
 /// The primary key of a row. A record replaces the earlier record with the same key.
@@ -54,6 +55,7 @@ pub enum RowKey {
     LastBackup,
     Settings,
     FormatGuard,
+    Replication,
 }
 
 impl MetaRecord {
@@ -72,6 +74,7 @@ impl MetaRecord {
             MetaRecord::LastBackup(_) => RowKey::LastBackup,
             MetaRecord::Settings(_) => RowKey::Settings,
             MetaRecord::FormatGuard(_) => RowKey::FormatGuard,
+            MetaRecord::Replication(_) => RowKey::Replication,
             MetaRecord::Drain(row) => RowKey::Drain(row.server),
             MetaRecord::RecoveryForgotten(id) => RowKey::Recovery(*id),
         }
@@ -113,6 +116,23 @@ impl SettingsRow {
     pub fn baseline_settings(&self) -> Option<&ClusterSettings> {
         Some(self.baseline.as_ref()?.settings.as_ref().unwrap_or(&self.current.settings))
     }
+}
+
+/// The settings of `cluster.toml` that an administrator has overridden with `admin set`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct ReplicationRow {
+    pub cluster: ClusterId,
+    /// `replicas = "all"`.
+    pub is_everywhere: bool,
+    pub write_floor: Option<WriteFloorOverride>,
+}
+
+/// `min_write_copies` (rule 12).
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct WriteFloorOverride {
+    pub current: u16,
+    /// The lowest value that was ever set. A server may still enforce that value.
+    pub lowest: u16,
 }
 
 /// Whether an administrator has drained a server.

@@ -367,7 +367,7 @@ fn refused(f: &mut fmt::Formatter<'_>, refusal: &Refusal) -> fmt::Result {
         Refusal::BelowWriteFloor { copies, floor } => write!(
             f,
             "not enough replicas: the key set has {copies}, and writes require {floor} \
-             (`min_write_copies` in cluster.toml)"
+             (`min_write_copies`)"
         ),
         Refusal::Lost => f.write_str(
             "all replicas of the key set are lost; an administrator can recover it from an \

@@ -5,7 +5,8 @@
 //! the disk, and every other request is refused without effect.
 
 use tandem_protocol::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, Membership, SettingsRequest,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, Membership, ReplicationChange,
+    SettingsRequest,
 };
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::Time;
@@ -16,7 +17,7 @@ use crate::context::ClusterStateRef;
 use crate::effect::{MetaEffect, SettingsChangeSource};
 use crate::status::StatusReporter;
 use crate::stop::ClusterStop;
-use crate::{placement, repair};
+use crate::{placement, repair, replication};
 
 impl MetaServer {
     /// Replies to a request. Returns whether it needs a pass.
@@ -135,6 +136,17 @@ impl MetaServer {
                 (placement::drain(cx, server, drained), true)
             }
             ClusterRequest::SetCopies { copies } => (placement::set_replicas(cx, copies), true),
+            ClusterRequest::SetReplication { change: ReplicationChange::Everywhere, dry_run } => {
+                (self.placement.set_everywhere(cx, &self.repair, dry_run), true)
+            }
+            ClusterRequest::SetReplication {
+                change: ReplicationChange::MinWriteCopies(floor),
+                dry_run,
+            } => match replication::check_write_floor(cx.state(), floor.get()) {
+                Err(refusal) => refuse(refusal),
+                Ok(()) if dry_run => (ClusterAnswer::Plan(Vec::new()), false),
+                Ok(()) => (replication::set_write_floor(cx, floor.get()), true),
+            },
             ClusterRequest::ChoosePrimary { set, server } => {
                 (self.placement.choose_primary(cx.ledger, set, server), true)
             }

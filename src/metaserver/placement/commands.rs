@@ -4,19 +4,21 @@
 //! The client repeats it to poll for completion.
 
 use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, MoveCommand};
-use tandem_protocol::records::SetRow;
+use tandem_protocol::records::{ReplicationRow, SetRow};
 use tandem_protocol::types::{KeySet, ServerId};
 
 use super::Placement;
 use super::balance::BalanceGoal;
 use crate::context::{ClusterStateRef, MetaContext, saturating_u16};
 use crate::repair::Repair;
+use crate::replication;
 use crate::state::Ledger;
 
 /// Sets the replication factor.
 pub(crate) fn set_replicas(cx: &mut MetaContext, replicas: u16) -> ClusterAnswer {
     let eligible = cx.registry.listed().filter(|&id| cx.state().is_eligible(id));
-    let (servers, floor) = (saturating_u16(eligible.count()), cx.options.min_write_copies.max(1));
+    let (servers, floor) =
+        (saturating_u16(eligible.count()), replication::write_floor(cx.options, cx.ledger));
     if cx.options.everywhere {
         return ClusterAnswer::Refused(ClusterRefusal::Everywhere);
     }
@@ -26,6 +28,11 @@ pub(crate) fn set_replicas(cx: &mut MetaContext, replicas: u16) -> ClusterAnswer
     if replicas < floor {
         return ClusterAnswer::Refused(ClusterRefusal::BelowFloor { floor });
     }
+    store_replicas(cx, replicas, false)
+}
+
+fn store_replicas(cx: &mut MetaContext, replicas: u16, is_everywhere: bool) -> ClusterAnswer {
+    cx.ledger.put_replication(ReplicationRow { is_everywhere, ..cx.ledger.replication() });
     if cx.ledger.cluster().replicas != replicas {
         cx.ledger.cluster_mut().replicas = replicas;
     }
@@ -49,6 +56,27 @@ pub(crate) fn drain(cx: &mut MetaContext, server: ServerId, is_drained: bool) ->
 }
 
 impl Placement {
+    /// Places a replica of every key set on every server, including servers that join later.
+    pub(crate) fn set_everywhere(
+        &self,
+        cx: &mut MetaContext,
+        repair: &Repair,
+        is_dry_run: bool,
+    ) -> ClusterAnswer {
+        let copies = self.replicas_everywhere(cx.state());
+        if !cx.ledger.cluster().initialized {
+            ClusterAnswer::Refused(ClusterRefusal::Unborn)
+        } else if replication::is_autoscaling(cx.ledger) {
+            ClusterAnswer::Refused(ClusterRefusal::Autoscaling)
+        } else if !is_dry_run {
+            store_replicas(cx, copies, !cx.options.everywhere)
+        } else if cx.options.everywhere {
+            ClusterAnswer::Plan(Vec::new())
+        } else {
+            self.dry_run(cx.state(), repair, MoveCommand::SetCopies { copies })
+        }
+    }
+
     /// Makes `server` the preferred primary of `set`.
     pub(crate) fn choose_primary(
         &mut self,

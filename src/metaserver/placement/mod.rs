@@ -124,7 +124,7 @@ impl Placement {
 
     /// The target changes that do not wait for other moves to finish.
     fn make_required_changes(&self, pass: &mut PlacementPass) {
-        if pass.cx.options.everywhere {
+        if crate::replication::is_everywhere(pass.cx.options, pass.cx.ledger) {
             self.match_replicas_to_servers(pass);
         }
         self.grow_targets(pass);

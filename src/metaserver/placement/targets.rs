@@ -14,16 +14,21 @@ use tandem_protocol::types::{KeySet, ServerId};
 
 use super::shares::{ServerAllocation, ServerAllocations};
 use super::{Placement, PlacementPass};
-use crate::context::{MetaContext, saturating_u16};
+use crate::context::{ClusterStateRef, MetaContext, saturating_u16};
 use crate::effect::MetaEvent;
+use crate::replication;
 
 impl Placement {
-    /// With `everywhere`, sets the replication factor to the number of servers that hold replicas.
-    pub(super) fn match_replicas_to_servers(&self, pass: &mut PlacementPass) {
-        let state = pass.state();
+    /// The replication factor with `everywhere`: the number of servers that hold replicas.
+    pub(crate) fn replicas_everywhere(&self, state: ClusterStateRef) -> u16 {
         let known = state.registry.listed().filter(|&id| state.ledger.server(id).is_some());
         let servers = known.filter(|&id| !self.is_vacating(state, id)).count();
-        let replicas = saturating_u16(servers).max(state.options.min_write_copies.max(1));
+        saturating_u16(servers).max(replication::write_floor(state.options, state.ledger))
+    }
+
+    pub(super) fn match_replicas_to_servers(&self, pass: &mut PlacementPass) {
+        let state = pass.state();
+        let replicas = self.replicas_everywhere(state);
         if state.ledger.cluster().replicas != replicas {
             pass.cx.ledger.cluster_mut().replicas = replicas;
             pass.sweep();
@@ -128,7 +133,7 @@ impl Placement {
         let members: Vec<_> = members.map(|it| it.server).collect();
         let mut target = row.target.clone();
         let mut replaced = Vec::new();
-        if cx.options.everywhere {
+        if replication::is_everywhere(cx.options, cx.ledger) {
             // All other servers already have replicas.
             replaced.extend(target.extract_if(.., |it| vacating.contains(it)));
         }

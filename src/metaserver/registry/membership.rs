@@ -6,9 +6,9 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::ServerId;
 
 use super::Registry;
-use crate::MetaOptions;
 use crate::context::saturating_u16;
 use crate::state::Ledger;
+use crate::{MetaOptions, replication};
 
 impl Registry {
     /// Replaces the configured servers, each given with whether the metaserver spawns it.
@@ -114,8 +114,8 @@ impl Registry {
         server: ServerId,
     ) -> bool {
         let others = self.listed().filter(|&it| it != server && self.is_eligible(ledger, it));
-        let needed = match options.everywhere {
-            true => options.min_write_copies.max(1),
+        let needed = match replication::is_everywhere(options, ledger) {
+            true => replication::write_floor(options, ledger),
             false => ledger.cluster().replicas,
         };
         others.count() < usize::from(needed)

@@ -169,6 +169,7 @@ impl Repair {
         primary: Member,
         secondaries: Vec<Member>,
     ) -> Configuration {
+        let write_floor = crate::replication::guaranteed_write_floor(cx.options, cx.ledger);
         let row = cx.ledger.set_mut(set).expect("only created sets change");
         let old = row.configuration.as_ref().expect("a created set has a configuration");
         let (loss_epoch, epoch) = (old.loss_epoch, old.epoch.next());
@@ -178,7 +179,7 @@ impl Repair {
         row.configuration = Some(new.clone());
         row.state = SetState::Available;
         row.refused.clear();
-        if new.copies() >= usize::from(cx.options.min_write_copies) {
+        if new.copies() >= write_floor {
             row.ex_member = None;
         }
         self.set_mut(set).start_epoch();

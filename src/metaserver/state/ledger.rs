@@ -14,7 +14,7 @@ use tandem_protocol::message::Membership;
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{
     ClusterRow, DiskRow, DrainRow, ExitKind, LossRow, MetaRecord, PlannedCause, Recovery,
-    RecoveryCausesRow, RecoveryStep, RowKey, ServerRow, SetRow, SettingsRow,
+    RecoveryCausesRow, RecoveryStep, ReplicationRow, RowKey, ServerRow, SetRow, SettingsRow,
 };
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::settings::VersionedSettings;
@@ -45,6 +45,7 @@ pub(crate) struct Ledger {
     drained: BTreeSet<ServerId>,
     memberships: BTreeMap<ServerId, Membership>,
     last_backup: Option<u64>,
+    replication: Option<ReplicationRow>,
     settings: Option<Box<SettingsRow>>,
     /// Indexed by key set. Empty until the key sets are created.
     sets: Vec<SetRow>,
@@ -105,6 +106,7 @@ impl Ledger {
                 MetaRecord::LastBackup(at) => ledger.last_backup = Some(at),
                 MetaRecord::Settings(row) => ledger.settings = Some(row),
                 MetaRecord::FormatGuard(_) => {}
+                MetaRecord::Replication(row) => ledger.replication = Some(row),
                 MetaRecord::Drain(row) if row.drained => {
                     ledger.drained.insert(row.server);
                 }
@@ -115,6 +117,7 @@ impl Ledger {
         }
         // A rebuild, or an older version, leaves the row of an abandoned cluster in place.
         ledger.settings.take_if(|row| row.current.cluster != ledger.cluster.cluster);
+        ledger.replication.take_if(|row| row.cluster != ledger.cluster.cluster);
         ledger.causes.reconcile(&ledger.recoveries);
         ledger
     }
@@ -171,6 +174,7 @@ impl Ledger {
             RowKey::Loss(set) => self.losses.get(&set).cloned().map(MetaRecord::Loss),
             RowKey::Membership(id) => Some(MetaRecord::Membership(id, self.membership(id))),
             RowKey::LastBackup => self.last_backup.map(MetaRecord::LastBackup),
+            RowKey::Replication => self.replication.map(MetaRecord::Replication),
             RowKey::Settings => self.settings.clone().map(MetaRecord::Settings),
             RowKey::FormatGuard => Some(MetaRecord::FormatGuard(self.format())),
             RowKey::Drain(server) => {
@@ -276,6 +280,7 @@ impl Ledger {
             .chain(disks)
             .chain(losses)
             .chain(self.last_backup.map(MetaRecord::LastBackup))
+            .chain(self.replication.map(MetaRecord::Replication))
             .chain(drained.map(MetaRecord::Drain))
             .collect()
     }
@@ -297,6 +302,20 @@ impl Ledger {
         if self.last_backup < Some(at) {
             self.last_backup = Some(at);
             self.dirty.insert(RowKey::LastBackup);
+        }
+    }
+
+    /// The overrides of `admin set`; see `crate::replication`.
+    pub(crate) fn replication(&self) -> ReplicationRow {
+        let cluster = self.cluster.cluster;
+        let none = ReplicationRow { cluster, is_everywhere: false, write_floor: None };
+        self.replication.unwrap_or(none)
+    }
+
+    pub(crate) fn put_replication(&mut self, row: ReplicationRow) {
+        if row != self.replication() {
+            self.replication = Some(row);
+            self.dirty.insert(RowKey::Replication);
         }
     }
 

@@ -173,7 +173,7 @@ fn a_late_or_unexpected_confirmation_is_ignored() {
 }
 
 /// Server 1 complains about `member` for long enough.
-fn complain(cluster: &mut MetaHarness, member: Member) {
+pub(super) fn complain(cluster: &mut MetaHarness, member: Member) {
     for _ in 0..3 {
         cluster.send(1, ToMeta::FollowerUnresponsive { member, sets: vec![(KeySet(0), Epoch(1))] });
         cluster.run(cluster.settings.timing.complain);

@@ -37,7 +37,7 @@ fn current(cluster: &MetaHarness) -> VersionedSettings {
 }
 
 /// `server` reports that it has stored the current settings.
-fn confirm(cluster: &mut MetaHarness, server: u16) {
+pub(super) fn confirm(cluster: &mut MetaHarness, server: u16) {
     let held = current(cluster);
     cluster.send(server, ToMeta::Settings(Some(Box::new(held))));
 }

@@ -18,6 +18,7 @@ mod membership;
 mod offload;
 mod raise;
 mod registration;
+mod replication;
 mod settings;
 mod shutdown;
 mod sizes;

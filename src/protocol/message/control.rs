@@ -460,4 +460,7 @@ pub enum ToServer {
     /// The response to `ToMeta::Settings`, and every later version. It replaces `Access` and
     /// `Keys`.
     Settings(Box<VersionedSettings>),
+    /// The `min_write_copies` that an administrator has set, which replaces that of `cluster.toml`.
+    /// Sent on every link and after each change (rule 12). Requires `FEATURE_REPLICATION`.
+    WriteFloor(u16),
 }

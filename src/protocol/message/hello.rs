@@ -133,6 +133,10 @@ pub const FEATURE_ACTIVITY: u64 = 1 << 31;
 /// A metaserver that accepts `ClusterRequest::SizeLimits`.
 pub const FEATURE_CLIENT_LIMITS: u64 = 1 << 32;
 
+/// A metaserver that accepts `ClusterRequest::SetReplication`; a server that accepts
+/// `ToServer::WriteFloor`.
+pub const FEATURE_REPLICATION: u64 = 1 << 33;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -165,6 +169,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_COMMANDS
     | FEATURE_PING
     | FEATURE_CLIENT_LIMITS
+    | FEATURE_REPLICATION
     | FEATURE_FORMAT_2
     | FEATURE_ACTIVITY;
 

@@ -1,5 +1,7 @@
 //! Status and administrative requests, and their responses.
 
+use std::num::NonZeroU16;
+
 use serde::{Deserialize, Serialize};
 
 use super::{ElasticReport, ElasticRequest, LostWrites, Membership, Move, Overview, StaleReplica};
@@ -94,6 +96,17 @@ pub enum ClusterRequest {
     FinalizeFormat,
     /// The maximum sizes of keys and values. Metaserver only.
     SizeLimits,
+    /// Repeat the request until the answer is `Moving { left: 0 }`. The answer to a dry run is a
+    /// `Plan`. Administrators only.
+    SetReplication { change: ReplicationChange, dry_run: bool },
+}
+
+/// A change that overrides the `[cluster]` section of `cluster.toml`.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub enum ReplicationChange {
+    /// `replicas = "all"`, until the next `ClusterRequest::SetCopies`.
+    Everywhere,
+    MinWriteCopies(NonZeroU16),
 }
 
 /// The process that serves a `ClusterRequest`.
@@ -163,6 +176,7 @@ impl ClusterRequest {
             | ClusterRequest::Replace { .. }
             | ClusterRequest::Drain { .. }
             | ClusterRequest::SetCopies { .. }
+            | ClusterRequest::SetReplication { .. }
             | ClusterRequest::SetMembership { .. }
             | ClusterRequest::ChoosePrimary { .. }
             | ClusterRequest::RaiseRevisions { .. }
@@ -325,6 +339,14 @@ pub enum ClusterRefusal {
     TooLarge,
     /// The request is for format 1, and the cluster is at a later format.
     FormatFinalized,
+    /// `min_write_copies` cannot exceed this replication factor.
+    AboveReplicas {
+        replicas: u16,
+    },
+    /// Autoscaling needs spare servers, so not every server can hold every key set.
+    Autoscaling,
+    /// At format 1, a server may be too old to enforce the change.
+    FormatNotFinalized,
 }
 
 /// The missing replicas of one server.

@@ -66,10 +66,10 @@ pub use hello::{
     FEATURE_COMMANDS, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_ELASTIC,
     FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2, FEATURE_HISTORIES,
     FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OVERVIEW,
-    FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX, FEATURE_RESTART,
-    FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS,
-    FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_TTLS, FEATURE_WATCHES, FEATURES, Hello,
-    HelloAck, LinkPurpose,
+    FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX,
+    FEATURE_REPLICATION, FEATURE_RESTART, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES,
+    FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_TTLS,
+    FEATURE_WATCHES, FEATURES, Hello, HelloAck, LinkPurpose,
 };
 pub use keys::{KeyRules, LostWrites, OnPending};
 pub use lease::{LeaseAction, LeaseCommand, LeaseInfo, LeaseKind, LeaseState};
@@ -77,8 +77,8 @@ pub use lease::{LeaseAction, LeaseCommand, LeaseInfo, LeaseKind, LeaseState};
 pub use meta::WriteStatus as Fate;
 pub use meta::{
     CertificateValidity, ClusterAnswer, ClusterRefusal, ClusterRequest, ClusterRequestTarget,
-    CredentialsReport, KeyTtls, MetaserverSpace, ProcessExit, ReplicaShortage, SetLoss,
-    ShortageAction, StopPhase, StopReport, StopState, WriteStatus,
+    CredentialsReport, KeyTtls, MetaserverSpace, ProcessExit, ReplicaShortage, ReplicationChange,
+    SetLoss, ShortageAction, StopPhase, StopReport, StopState, WriteStatus,
 };
 pub use metaservers::{MetaserverState, MetaserverStatus};
 pub use outcome::Outcome;

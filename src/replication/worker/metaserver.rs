@@ -14,6 +14,9 @@ impl Worker {
     /// The control link is up: sends the registration, and everything that may have been lost.
     pub(super) fn on_meta_up(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
         self.meta.on_up(now);
+        // This metaserver may not know that the floor was lowered. If it does, it repeats that.
+        self.limits.min_write_copies =
+            self.limits.min_write_copies.max(self.configured_write_floor);
         if let Some(message) = self.startup.registration(self.storage.disk()) {
             effects.push(WorkerEffect::SendMeta { message });
         }
@@ -43,6 +46,7 @@ impl Worker {
             ToServer::Update(update) => self.on_view_update(now, &update, effects),
             ToServer::SizeLimits(sizes) => self.policy.sizes = sizes.smaller(self.limits.sizes()),
             ToServer::Keys(rules) => self.policy.key_rules = rules,
+            ToServer::WriteFloor(floor) => self.limits.min_write_copies = floor,
             ToServer::Clock { now: time, origin, source } => {
                 self.on_clock_reading(now, TtlClockReading { time, origin }, source, effects);
             }

@@ -105,6 +105,8 @@ pub struct Worker {
     id: WorkerId,
     timing: Timing,
     limits: ServerLimits,
+    /// `min_write_copies` in `cluster.toml`. The metaserver may replace that in `limits`.
+    configured_write_floor: u16,
     policy: KeyValueRules,
     /// `None` until the process is registered.
     me: Option<Member>,
@@ -134,6 +136,7 @@ impl Worker {
             id,
             timing,
             limits,
+            configured_write_floor: limits.min_write_copies,
             policy: KeyValueRules {
                 sizes: limits.sizes(),
                 key_rules: KeyRules::default(),

@@ -284,6 +284,16 @@ fn settings(config: &ClusterConfig, new_cluster: ClusterId) -> MetaOptions {
 fn report_differences(config: &ClusterConfig, records: &[MetaRecord]) -> Result<()> {
     let path = config.path().display();
     for record in records {
+        if let MetaRecord::Replication(row) = record
+            && let Some(floor) = row.write_floor.map(|it| usize::from(it.current))
+            && floor != config.min_write_copies()
+        {
+            tracing::warn!(
+                "ignoring min_write_copies = {} in {path}: `tandem admin set` has changed it to \
+                 {floor}",
+                config.min_write_copies()
+            );
+        }
         if let MetaRecord::Cluster(row) = record {
             ensure!(
                 row.sets == config.key_sets(),
@@ -303,8 +313,8 @@ fn report_differences(config: &ClusterConfig, records: &[MetaRecord]) -> Result<
             );
             if usize::from(row.replicas) != config.replicas() && !config.is_everywhere() {
                 tracing::warn!(
-                    "ignoring replicas = {} in {path}: the cluster was created with {} and the \
-                     value cannot be changed",
+                    "ignoring replicas = {} in {path}: the cluster has {}; change the number with \
+                     `tandem admin set`",
                     config.replicas(),
                     row.replicas
                 );

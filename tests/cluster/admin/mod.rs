@@ -6,6 +6,7 @@ mod immutable_settings;
 mod maintenance;
 mod membership;
 mod min_token;
+mod replication;
 mod rolling_restart;
 mod settings;
 mod stop_cluster;

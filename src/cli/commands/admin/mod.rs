@@ -114,6 +114,9 @@ mod tests {
     fn set_accepts_only_known_settings_with_valid_values() {
         assert!(task("admin set replicas=3").contains("Replicas(3)"));
         assert!(task("admin set min-token=18446744073709551615").contains("MinToken(1844"));
+        assert!(task("admin set replicas=ALL").contains("Everywhere"));
+        assert!(task("admin set min_write_copies=2").contains("MinWriteCopies(2)"));
+        assert!(error("admin set min-write-copies=0").contains("at least 1"));
         assert!(error("admin set replicas=0").contains("replicas=N with N at least 1"));
         assert!(error("admin set min-token=-1").contains("min-token=N"));
         assert!(error("admin set color=3").contains("replicas=N or min-token=N"));

@@ -36,7 +36,11 @@ pub fn profile(waits: bool) -> TaskProfile {
 
 /// Prints the moves that `command` would cause.
 pub fn dry_run(context: &CommandContext, command: MoveCommand) -> Result<Exit, CommandError> {
-    let request = ClusterRequest::Elastic(ElasticRequest::Plan(command));
+    print_plan(context, ClusterRequest::Elastic(ElasticRequest::Plan(command)))
+}
+
+/// Prints the moves with which the metaserver answers `request`.
+pub fn print_plan(context: &CommandContext, request: ClusterRequest) -> Result<Exit, CommandError> {
     let ClusterAnswer::Plan(moves) = metaserver::request(context, request, context.timeout)? else {
         return metaserver::unexpected_response();
     };

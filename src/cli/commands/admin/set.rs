@@ -1,9 +1,10 @@
-//! `tandem admin set`: changes the replication factor, or raises the fencing tokens.
+//! `tandem admin set`: changes the replication settings, or raises the fencing tokens.
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU16;
 
 use serde_json::json;
-use tandem_protocol::message::{ClusterRefusal, ClusterRequest, MoveCommand};
+use tandem_protocol::message::{ClusterRefusal, ClusterRequest, MoveCommand, ReplicationChange};
 use tandem_protocol::token;
 use tandem_protocol::types::LossEpoch;
 use tandem_server::Exit;
@@ -16,10 +17,14 @@ use crate::metaserver;
 use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::GlobalOptions;
 
-/// Change the replication factor, or raise the fencing tokens.
+/// Change the replication settings, or raise the fencing tokens.
 ///
 /// replicas=N waits until every key set has the new number of replicas. Client requests do not fail
-/// during the change. Update cluster.toml to match. The default timeout is 1h.
+/// during the change. Update cluster.toml to match. The default timeout is 1h. replicas=all places
+/// every key set on every server, including servers that are added later.
+///
+/// With `min_write_copies=N`, a key set with fewer than N replicas rejects writes. From then on,
+/// the value in cluster.toml is ignored.
 ///
 /// min-token=N makes all future fencing tokens exceed N, for example after a migration from etcd.
 /// It cannot be undone. It pauses each key set briefly, restarts watches, and leaves a gap in an
@@ -27,7 +32,7 @@ use crate::parser::globals::GlobalOptions;
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Setting to change: replicas=N or min-token=N.
+    /// Setting to change: replicas=N, replicas=all, `min_write_copies=N` or min-token=N.
     #[arg(value_name = "NAME=VALUE", value_parser = setting)]
     setting: ClusterSetting,
     /// Print the planned change without making it.
@@ -38,23 +43,32 @@ pub struct Args {
 const EXAMPLES: &str = "\
 Examples:
   tandem admin set replicas=3 --dry-run
+  tandem admin set min_write_copies=2 --dry-run
   tandem admin set min-token=5000000";
 
 #[derive(Clone, Copy, Debug)]
 enum ClusterSetting {
     Replicas(u16),
+    Everywhere,
+    MinWriteCopies(NonZeroU16),
     MinToken(u64),
 }
 
 fn setting(text: &str) -> Result<ClusterSetting, &'static str> {
     let (name, value) = text.split_once('=').unwrap_or((text, ""));
     let value = value.trim();
-    match name.trim() {
+    // cluster.toml spells names with underscores, and the command line with dashes.
+    match name.trim().replace('_', "-").as_str() {
+        "replicas" if value.trim_matches('"').eq_ignore_ascii_case("all") => {
+            Ok(ClusterSetting::Everywhere)
+        }
         "replicas" => (value.parse().ok().filter(|&it| it > 0).map(ClusterSetting::Replicas))
-            .ok_or("expected replicas=N with N at least 1, such as replicas=3"),
+            .ok_or("expected replicas=N with N at least 1, such as replicas=3, or replicas=all"),
+        "min-write-copies" => (value.parse().ok().map(ClusterSetting::MinWriteCopies))
+            .ok_or("expected min_write_copies=N with N at least 1, such as min_write_copies=2"),
         "min-token" => (value.parse().ok().map(ClusterSetting::MinToken))
             .ok_or("expected min-token=N with an unsigned 64-bit N, such as min-token=5000000"),
-        _ => Err("expected replicas=N or min-token=N"),
+        _ => Err("expected min_write_copies=N, replicas=all, replicas=N or min-token=N"),
     }
 }
 
@@ -66,12 +80,16 @@ impl CliCommand for Args {
 
 impl ClientTask for Args {
     fn profile(&self) -> TaskProfile {
-        moves::profile(matches!(self.setting, ClusterSetting::Replicas(_)) && !self.dry_run)
+        let moves =
+            matches!(self.setting, ClusterSetting::Replicas(_) | ClusterSetting::Everywhere);
+        moves::profile(moves && !self.dry_run)
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         match self.setting {
             ClusterSetting::Replicas(copies) => self.set_replicas(context, copies),
+            ClusterSetting::Everywhere => self.set_everywhere(context),
+            ClusterSetting::MinWriteCopies(floor) => self.set_write_floor(context, floor),
             ClusterSetting::MinToken(token) => self.set_min_token(context, token),
         }
     }
@@ -91,6 +109,37 @@ impl Args {
                 replicas = counted(copies, "replica")
             ))?,
         }
+        Ok(Exit::Success)
+    }
+
+    fn set_everywhere(&self, context: &CommandContext) -> Result<Exit, CommandError> {
+        let (change, dry_run) = (ReplicationChange::Everywhere, self.dry_run);
+        let request = ClusterRequest::SetReplication { change, dry_run };
+        if dry_run {
+            return moves::print_plan(context, request);
+        }
+        let changed = moves::complete(context, &request)?;
+        let text = format!("every server now has a replica of every key set ({changed} changed)");
+        context.print(|| json!({ "replicas": "all", "changed": changed }), &text)?;
+        Ok(Exit::Success)
+    }
+
+    fn set_write_floor(
+        &self,
+        context: &CommandContext,
+        floor: NonZeroU16,
+    ) -> Result<Exit, CommandError> {
+        let (change, dry_run) = (ReplicationChange::MinWriteCopies(floor), self.dry_run);
+        let request = ClusterRequest::SetReplication { change, dry_run };
+        metaserver::request(context, request, context.timeout)?;
+        let replicas = counted(floor.get(), "replica");
+        let text = match dry_run {
+            true => format!("dry run: writes would need {replicas}"),
+            false => format!(
+                "writes now need {replicas}; also set `min_write_copies = {floor}` in cluster.toml"
+            ),
+        };
+        context.print(|| json!({ "min_write_copies": floor, "dry_run": dry_run }), &text)?;
         Ok(Exit::Success)
     }
 

@@ -186,7 +186,7 @@ impl Repair {
         // epoch. Before that, an op number does not identify the removed member's data.
         let has_opened = self.epoch(set).has_opened;
         let new = self.install(cx, set, primary, secondaries);
-        if new.copies() < usize::from(cx.options.min_write_copies)
+        if new.copies() < crate::replication::guaranteed_write_floor(cx.options, cx.ledger)
             && has_opened
             && let (&[member], Some(op), Some(row)) = (members, prepared, cx.ledger.set_mut(set))
         {

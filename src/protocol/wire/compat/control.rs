@@ -13,9 +13,9 @@ use crate::message::{
     FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_ELASTIC, FEATURE_FAILOVER_POLL,
     FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEY_RULES,
     FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OVERVIEW, FEATURE_PING,
-    FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX, FEATURE_RESTART,
-    FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS,
-    FEATURE_TTLS, FEATURE_WATCHES, MoveCommand, PeerMessage, ToMeta, ToServer,
+    FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX, FEATURE_REPLICATION,
+    FEATURE_RESTART, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIZES,
+    FEATURE_STORED_SETS, FEATURE_TTLS, FEATURE_WATCHES, MoveCommand, PeerMessage, ToMeta, ToServer,
 };
 use crate::row::Row;
 use crate::types::Op;
@@ -177,6 +177,7 @@ pub fn is_for_server(features: u64, message: &ToServer) -> bool {
     match message {
         ToServer::Clock { .. } => features & FEATURE_CLOCK_RELAY != 0,
         ToServer::Settings(_) => features & FEATURE_SETTINGS != 0,
+        ToServer::WriteFloor(_) => features & FEATURE_REPLICATION != 0,
         ToServer::Seal { .. } => features & FEATURE_RAISE != 0,
         _ => true,
     }
@@ -208,6 +209,7 @@ pub fn request_for(features: u64, request: &ClusterRequest) -> Option<Cow<'_, Cl
         ClusterRequest::Settings(_) if features & FEATURE_SETTINGS == 0 => None,
         ClusterRequest::FinalizeFormat if features & FEATURE_FORMAT_2 == 0 => None,
         ClusterRequest::SizeLimits if features & FEATURE_CLIENT_LIMITS == 0 => None,
+        ClusterRequest::SetReplication { .. } if features & FEATURE_REPLICATION == 0 => None,
         ClusterRequest::Patience if features & FEATURE_FAILURE_TIMEOUTS == 0 => None,
         ClusterRequest::Drain { .. } | ClusterRequest::SetCopies { .. }
             if features & FEATURE_DRAIN == 0 =>

@@ -3,7 +3,8 @@
 use super::*;
 use crate::message::{
     Access, CertificateId, FormatBlocker, FormatStatus, Grant, OnPending, Overview,
-    RevokedCertificate, SettingsReport, SettingsRequest, SettingsStatus, SizeLimits,
+    ReplicationChange, RevokedCertificate, SettingsReport, SettingsRequest, SettingsStatus,
+    SizeLimits,
 };
 use crate::row::FormatVersion;
 use crate::settings::{ClusterSettings, SettingsError, VersionedSettings};
@@ -39,6 +40,10 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
     let overview = Box::new(Overview { format: Some(format.clone()), ..Overview::default() });
     let older = HelloRefusal::OlderServer { format: FormatVersion::V2 };
     let sizes = SizeLimits { key_bytes_max: 1, value_bytes_max: 2 };
+    let replication =
+        |change| Message::ClusterRequest(ClusterRequest::SetReplication { change, dry_run: false });
+    let refused = |it| Message::ClusterAnswer(ClusterAnswer::Refused(it));
+    let one = std::num::NonZeroU16::MIN;
     vec![
         ("refused.older_server", Message::HelloRefused(older)),
         ("meta_request.finalize_format", Message::ClusterRequest(ClusterRequest::FinalizeFormat)),
@@ -49,6 +54,12 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ),
         ("meta_request.size_limits", Message::ClusterRequest(ClusterRequest::SizeLimits)),
         ("meta_answer.size_limits", Message::ClusterAnswer(ClusterAnswer::SizeLimits(sizes))),
+        ("meta_request.set_everywhere", replication(ReplicationChange::Everywhere)),
+        ("meta_request.set_write_floor", replication(ReplicationChange::MinWriteCopies(one))),
+        ("meta_answer.above_replicas", refused(ClusterRefusal::AboveReplicas { replicas: 2 })),
+        ("meta_answer.autoscaling", refused(ClusterRefusal::Autoscaling)),
+        ("meta_answer.format_not_finalized", refused(ClusterRefusal::FormatNotFinalized)),
+        ("to_server.write_floor", Message::ToServer(ToServer::WriteFloor(2))),
         ("overview.format", Message::ClusterAnswer(ClusterAnswer::Overview(overview))),
         ("to_meta.settings", Message::ToMeta(ToMeta::Settings(Some(current.clone().into())))),
         ("to_server.settings", Message::ToServer(ToServer::Settings(current.into()))),

@@ -98,6 +98,7 @@ fn of_message_to_server(to: Node, message: &ToServer) -> Option<Milestone> {
         | ToServer::Access(_)
         | ToServer::OverQuota(_)
         | ToServer::Keys(_)
+        | ToServer::WriteFloor(_)
         | ToServer::Settings(_)
         | ToServer::Clock { .. }
         | ToServer::Seal { .. }

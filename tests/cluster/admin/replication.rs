@@ -1,0 +1,37 @@
+//! `admin set replicas=all` and `admin set min_write_copies`.
+//!
+//! Goal: both take effect without a restart, and a server that restarts gets the floor again.
+//! Method: two servers, of which one is stopped. The other then accepts or rejects writes.
+
+use tandem_client::block_on;
+use tandem_local::{ClusterSpec, Role};
+use tandem_protocol::types::ServerId;
+
+use crate::cluster::backup::archive::run;
+use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
+
+#[test]
+fn the_replica_count_and_the_write_floor_change_at_runtime() {
+    let spec = ClusterSpec { servers: 2, replicas: 1, key_sets: 2, ..ClusterSpec::default() };
+    let mut cluster = TestCluster::start(&ClusterSpec { spawn: false, ..spec });
+    let client = client(&cluster);
+    until_healthy(&client);
+    let set = |cluster: &TestCluster, setting| run(cluster, &["admin", "set", setting]);
+    let refused = set(&cluster, "min_write_copies=2").expect_err("there is one replica");
+    assert!(format!("{refused:?}").contains("all writes would fail"), "{refused:?}");
+    assert_eq!(set(&cluster, "replicas=all").expect("both servers are up")[0]["changed"], 2);
+    set(&cluster, "min_write_copies=2").expect("there are two replicas");
+
+    cluster.terminate(Role::Server(ServerId(1)), RECOVERY_TIMEOUT).expect("the server exits");
+    cluster.start_server(ServerId(1)).expect("the server starts");
+    until_healthy(&client);
+    cluster.kill(Role::Server(ServerId(2))).expect("the server runs");
+    let session = client.session();
+    let put = || block_on(session.put("key", "value")).map(drop).map_err(|it| it.to_string());
+    wait::until("a rejected write", RECOVERY_TIMEOUT, || match put() {
+        Err(message) if message.contains("not enough replicas") => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    set(&cluster, "min_write_copies=1").expect("the metaserver is up");
+    wait::until("an accepted write", RECOVERY_TIMEOUT, put);
+}
