@@ -24,7 +24,7 @@ use time::OffsetDateTime;
 use crate::authority::Pem;
 use crate::directory::{PairState, insecure_mode, pair_state, read};
 use crate::info::{CertificateInfo, format_time, sections};
-use crate::init::ca_files;
+use crate::scope::CheckScope;
 
 /// A certificate that expires within this time causes a warning.
 const WARN_DAYS: i64 = 30;
@@ -51,17 +51,23 @@ pub struct Finding {
 /// All findings about the certificates of `config`; empty if all are valid.
 #[must_use]
 pub fn check(config: &ClusterConfig, now: OffsetDateTime) -> Vec<Finding> {
-    let mut validator = Validator { config, now, findings: Vec::new() };
+    check_scope(&CheckScope::all(config), now)
+}
+
+/// All findings about the files in `scope`; empty if all are valid.
+#[must_use]
+pub fn check_scope(scope: &CheckScope, now: OffsetDateTime) -> Vec<Finding> {
+    let mut validator = Validator { scope, now, findings: Vec::new() };
     let authorities = validator.authorities();
-    for identity in config.identities() {
-        validator.check_leaf(&identity, &authorities);
+    for (identity, files) in &scope.leaves {
+        validator.check_leaf(identity, files, &authorities);
     }
     validator.findings
 }
 
 /// Collects the findings.
 struct Validator<'a> {
-    config: &'a ClusterConfig,
+    scope: &'a CheckScope,
     now: OffsetDateTime,
     findings: Vec<Finding>,
 }
@@ -74,7 +80,7 @@ impl Validator<'_> {
 
     /// Checks the CA file and returns the valid trust anchors: one, or two during a CA rotation.
     fn authorities(&mut self) -> Vec<CertificateDer<'static>> {
-        let files = ca_files(self.config);
+        let files = self.scope.ca.clone();
         let init = self.command("init");
         let ca_path = files.certificate.display();
         let renew =
@@ -82,7 +88,7 @@ impl Validator<'_> {
         let found = self.certificates(&files.certificate, &init);
         let retire = self.command("retire-ca");
         let remedy = if found.len() > 1 { &retire } else { &renew };
-        let name = self.config.name();
+        let name = self.scope.cluster.as_str();
         let mut good = Vec::new();
         for (info, certificate) in &found {
             if !info.ca {
@@ -109,10 +115,14 @@ impl Validator<'_> {
         good
     }
 
-    fn check_leaf(&mut self, identity: &Identity, authorities: &[CertificateDer<'static>]) {
-        let files = self.config.credential_files(identity);
+    fn check_leaf(
+        &mut self,
+        identity: &Identity,
+        files: &CredentialFiles,
+        authorities: &[CertificateDer<'static>],
+    ) {
         let renew = self.command(&format!("issue {} {} --force", identity.role, identity.id));
-        match pair_state(&files) {
+        match pair_state(files) {
             PairState::None => {
                 let init = self.command("init");
                 self.problem(
@@ -144,7 +154,7 @@ impl Validator<'_> {
             self.problem(&files.certificate, format!("{error:#}"), &renew);
         }
         if files.key.exists() {
-            self.check_key(&files, certificate, &renew);
+            self.check_key(files, certificate, &renew);
         }
     }
 
@@ -215,11 +225,9 @@ impl Validator<'_> {
 
     /// Formats a `tandem-certs` command line for this configuration.
     fn command(&self, arguments: &str) -> String {
-        let path = self.config.path();
-        if path == Path::new("cluster.toml") {
-            format!("tandem-certs {arguments}")
-        } else {
-            format!("tandem-certs {arguments} --config {}", path.display())
+        match self.scope.config.as_deref().filter(|it| *it != Path::new("cluster.toml")) {
+            None => format!("tandem-certs {arguments}"),
+            Some(path) => format!("tandem-certs {arguments} --config {}", path.display()),
         }
     }
 }

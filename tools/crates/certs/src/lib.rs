@@ -14,10 +14,12 @@ mod directory;
 mod info;
 mod init;
 mod rotation;
+mod scope;
 
 pub use authority::{Authority, Pem, Validity, issue_leaf, make_ca};
-pub use check::{Finding, Level, check};
+pub use check::{Finding, Level, check, check_scope};
 pub use directory::{LockedDirectory, PairState};
 pub use info::CertificateInfo;
 pub use init::{IssueOptions, Issued, init, issue};
 pub use rotation::{add_ca, retire_ca};
+pub use scope::CheckScope;

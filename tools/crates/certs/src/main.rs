@@ -11,8 +11,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use serde::Serialize;
-use tandem_certs::{CertificateInfo, IssueOptions, Level, add_ca, check, init, issue, retire_ca};
-use tandem_config::ClusterConfig;
+use tandem_certs::{
+    CertificateInfo, CheckScope, IssueOptions, Level, add_ca, check_scope, init, issue, retire_ca,
+};
+use tandem_config::{ClientConfig, ClusterConfig};
 use tandem_protocol::identity::{Identity, IdentityRole, META_ID};
 use time::macros::format_description;
 
@@ -44,7 +46,7 @@ Examples:
   tandem-certs issue server 4                Issue a certificate for a new server
   tandem-certs issue client app --force      Renew one certificate
   tandem-certs add-ca                        Start a CA rotation (see `add-ca --help`)
-  tandem-certs check                         Verify all certificates and keys
+  tandem-certs check                         Verify the certificates that this machine needs
   tandem-certs show --all                    List identities, expiry dates and certificate IDs
 
 Do not copy ca.key to the cluster's machines. Each machine needs only ca.pem and its own
@@ -107,11 +109,17 @@ enum Command {
         #[command(flatten)]
         cluster: ConfigArgs,
     },
-    /// Verify the CA and all certificates and keys.
+    /// Verify the CA, and the certificates and keys that this machine needs.
+    ///
+    /// The machine that has ca.key needs all certificates. Other machines need those that they have
+    /// a file of. A client file and the variables of a client select the files as in `tandem`.
     ///
     /// Prints each problem with a remedy, and exits with 1 if there is a problem. A certificate
     /// that expires within 30 days causes only a warning.
     Check {
+        /// Verify the certificates of all identities in cluster.toml.
+        #[arg(long)]
+        all: bool,
         #[command(flatten)]
         cluster: ConfigArgs,
         #[command(flatten)]
@@ -257,8 +265,12 @@ fn run(command: Command) -> Result<ExitCode> {
             )?;
             Ok(ExitCode::SUCCESS)
         }
-        Command::Check { cluster, output } => {
-            report(&ClusterConfig::load(&cluster.config)?, output.output)
+        Command::Check { all, cluster, output } => {
+            let scope = match all {
+                true => CheckScope::all(&ClusterConfig::load(&cluster.config)?),
+                false => CheckScope::local(&ClientConfig::from_env().file(&cluster.config))?,
+            };
+            report(&scope, output.output)
         }
         Command::Show { files, all, cluster, output } => {
             let files = if all { all_files(&cluster.config)? } else { files };
@@ -291,8 +303,8 @@ fn print_ids(out: &mut impl Write, file: &Path, before: &BTreeMap<PathBuf, Strin
 }
 
 /// Prints the findings.
-fn report(config: &ClusterConfig, format: Format) -> Result<ExitCode> {
-    let findings = check(config, tandem_os::clock::wall_clock());
+fn report(scope: &CheckScope, format: Format) -> Result<ExitCode> {
+    let findings = check_scope(scope, tandem_os::clock::wall_clock());
     let mut out = std::io::stdout().lock();
     match format {
         Format::Json => writeln!(out, "{}", serde_json::to_string_pretty(&findings)?)?,
@@ -305,13 +317,16 @@ fn report(config: &ClusterConfig, format: Format) -> Result<ExitCode> {
                 writeln!(out, "{level}: {}: {}", finding.file.display(), finding.problem)?;
                 writeln!(out, "  remedy: {}", finding.remedy)?;
             }
-            let count = config.identities().len() + 1;
-            if findings.is_empty() {
+            let (count, cluster) = (scope.leaves.len() + 1, &scope.cluster);
+            if findings.is_empty() && scope.is_partial {
+                let names: Vec<String> = scope.leaves.iter().map(|it| it.0.file_stem()).collect();
                 writeln!(
                     out,
-                    "All {count} certificates of cluster {:?} are valid.",
-                    config.name()
+                    "This machine's certificates of cluster {cluster:?} are valid: ca, {}.",
+                    names.join(", ")
                 )?;
+            } else if findings.is_empty() {
+                writeln!(out, "All {count} certificates of cluster {cluster:?} are valid.")?;
             }
         }
     }

@@ -237,6 +237,27 @@ fn check_finds_missing_files() {
 }
 
 #[test]
+fn check_needs_only_the_files_of_this_machine() {
+    let fixture = Fixture::initialized("check_local");
+    let remove = |names: &[&str]| {
+        names.iter().for_each(|it| fs::remove_file(fixture.certs(it)).expect("removed"));
+    };
+    remove(&["ca.key", "server-1.pem", "server-1.key", "admin-ops.pem", "admin-ops.key"]);
+    assert!(fixture.problems().contains("server-1.pem"), "the metaserver spawns this server");
+    remove(&["meta.pem", "meta.key"]);
+    let printed = fixture.success(&["check"]);
+    assert!(printed.ends_with("are valid: ca, server-2, client-app.\n"), "{printed}");
+    assert_eq!(fixture.run(&["check", "--all"]).status.code(), Some(1));
+    remove(&["server-2.key"]);
+    assert!(fixture.problems().contains("server-2.key: the file is missing"));
+
+    fs::write(fixture.directory.join("cluster.toml"), "endpoints = ['meta']").expect("written");
+    assert!(fixture.success(&["check"]).ends_with("are valid: ca, client-app.\n"));
+    fixture.put("ca", make_ca("demo", year()).expect("a CA").pem());
+    assert!(fixture.problems().contains("client-app.pem: not valid"));
+}
+
+#[test]
 fn check_finds_exposed_and_mismatched_keys() {
     let fixture = Fixture::initialized("check_keys");
     fs::set_permissions(fixture.certs("meta.key"), Permissions::from_mode(0o640)).expect("set");
