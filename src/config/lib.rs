@@ -19,6 +19,7 @@ mod example;
 mod keys;
 mod parse;
 mod section;
+mod settings_file;
 #[cfg(test)]
 mod tests;
 
@@ -42,6 +43,8 @@ pub use etcd::{Etcd, Standby};
 pub use example::loopback_example;
 #[doc(hidden)]
 pub use section::bytes_of;
+#[doc(hidden)]
+pub use settings_file::SettingsDocument;
 
 use tandem_protocol::identity::{Identity, IdentityRole, META_ID};
 use tandem_protocol::limits;

@@ -185,7 +185,7 @@ fn initial_format(cluster: &TomlSection<'_>) -> Result<FormatVersion, ConfigErro
 }
 
 /// The required section `[name]`.
-fn section<'a>(
+pub(super) fn section<'a>(
     root: &TomlSection<'a>,
     name: &'static str,
     known: &'static [&'static str],
@@ -576,7 +576,7 @@ pub(super) fn names<'a>(
 }
 
 /// Checks that all clients and admins have different names.
-fn check_names(
+pub(super) fn check_names(
     source: ConfigSource<'_>,
     clients: &[Spanned<&str>],
     admins: &[Spanned<&str>],

@@ -115,6 +115,9 @@ fn a_client_needs_only_endpoints_and_credentials() {
     app.expect("status --endpoints https://localhost:2379", 2, "not a URL");
     app.expect("get large --cert missing.crt", 2, "missing.crt: cannot read");
     admin.expect("admin config diff", 2, "needs a complete cluster.toml");
+    let settings = admin.expect("admin config show --toml", 0, "[[server]]");
+    admin.write("settings.toml", &format!("{settings}[[client]]\nname = 'new'\n"));
+    admin.expect("admin config apply settings.toml", 0, "+ client.new\napplied");
     admin.expect("admin meta migrate --to etcd", 2, "needs the complete cluster.toml");
     admin.expect("admin revoke tls.crt", 5, "your own certificate");
     admin.expect("admin debug-bundle bundle", 0, "status.json");

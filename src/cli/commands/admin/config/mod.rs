@@ -7,7 +7,7 @@ mod show;
 use std::path::Path;
 
 use serde_json::json;
-use tandem_config::ClusterConfig;
+use tandem_config::{ClusterConfig, SettingsDocument};
 use tandem_protocol::settings::{ClusterSettings, SettingsDiff};
 use tandem_server::print_stderr;
 
@@ -26,6 +26,7 @@ pub struct Args {}
 const EXAMPLES: &str = "\
 Examples:
   tandem admin config show
+  tandem admin config show --toml
   tandem admin config diff";
 
 pub const COMMANDS: &[CommandEntry] = &[
@@ -39,22 +40,23 @@ const SCOPE: &str = " (servers, zones, clients, access, keys and elastic)";
 /// Loads the settings in `file`, or in the client's own `cluster.toml`.
 fn load(context: &CommandContext, file: Option<&Path>) -> Result<ClusterSettings, CommandError> {
     let Some(path) = file.or(context.config.cluster().map(ClusterConfig::path)) else {
-        let message = "this command needs a complete cluster.toml; pass its path as FILE";
+        let message = "this command needs a complete cluster.toml, or the output of `tandem admin \
+                       config show --toml`; pass its path as FILE";
         return Err(CommandError::usage(message.to_owned()));
     };
     // The loader's remedy for a missing file is `--config`, which does not name this file.
     std::fs::File::open(path).map_err(|error| CommandError::unreadable(path.display(), &error))?;
     let loaded =
-        ClusterConfig::load(path).map_err(|error| CommandError::usage(error.to_string()))?;
-    let (theirs, ours) = (loaded.name(), &context.credentials.identity.cluster);
+        SettingsDocument::load(path).map_err(|error| CommandError::usage(error.to_string()))?;
+    let (theirs, ours) = (&loaded.cluster, &context.credentials.identity.cluster);
     if theirs != ours {
         let path = path.display();
         return Err(CommandError::usage(format!(
             "{path} is for the cluster '{theirs}', not '{ours}'"
         )));
     }
-    loaded.warnings().iter().for_each(|it| print_stderr(format_args!("tandem: warning: {it}")));
-    Ok(loaded.cluster_settings())
+    loaded.warnings.iter().for_each(|it| print_stderr(format_args!("tandem: warning: {it}")));
+    Ok(loaded.settings)
 }
 
 fn print_changes(

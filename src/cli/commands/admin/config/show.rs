@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use tandem_config::SettingsDocument;
 use tandem_protocol::message::{Grant, OnPending, Revocations, SettingsReport, SettingsRequest};
 use tandem_protocol::settings::ClusterSettings;
 use tandem_protocol::types::Key;
@@ -17,10 +18,17 @@ use crate::{metaserver, status};
 
 /// Print the current settings and their version.
 #[derive(Debug, clap::Args)]
-pub struct Args {}
+pub struct Args {
+    /// Print the settings as a file that `diff` and `apply` accept.
+    #[arg(long)]
+    toml: bool,
+}
 
 impl CliCommand for Args {
-    fn validate(self, _: &GlobalOptions) -> Result<ValidatedTask, String> {
+    fn validate(self, globals: &GlobalOptions) -> Result<ValidatedTask, String> {
+        if self.toml && globals.format == OutputFormat::Json {
+            return Err("--toml cannot be combined with -o json".to_owned());
+        }
         Ok(ValidatedTask::client(self))
     }
 }
@@ -33,6 +41,15 @@ impl ClientTask for Args {
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
         let SettingsReport { current, status: file, .. } =
             metaserver::settings(context, SettingsRequest::Show)?;
+        if self.toml {
+            let (cluster, version) =
+                (context.credentials.identity.cluster.clone(), current.version);
+            let file =
+                SettingsDocument { cluster, settings: current.settings, warnings: Vec::new() };
+            let header = format!("# tandem admin config apply FILE --if-version {version}");
+            output::text(&format!("{header}\n\n{}", file.to_toml()))?;
+            return Ok(Exit::Success);
+        }
         let Revocations { certificates, removed } = &current.revocations;
         if context.format == OutputFormat::Json {
             let mut shown = settings_json(&current.settings);
