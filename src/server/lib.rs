@@ -9,10 +9,12 @@
 //! | `process` | state directories, child processes, signals and the service manager |
 //! | `etcd` | the metaserver's state and leader election in etcd |
 //! | `metrics`, `https`, `safety` | the HTTP endpoint for metrics and health probes |
+//! | `console` | the metaserver's web console |
 //! | `logs`, `summary` | logging |
 
 use std::process::ExitCode;
 
+mod console;
 pub mod data;
 pub mod driver;
 pub mod etcd;

@@ -33,6 +33,7 @@ use tokio::task::spawn_local;
 use super::SharedView;
 use super::clients::PendingClusterRequest;
 use super::restart::RestartHandler;
+use crate::console::events::EventLog;
 use crate::driver::{DriverHandle, Tickable};
 use crate::meta::monitoring::activity::ActivityTracker;
 use crate::meta::monitoring::certificates::CertificateExpiries;
@@ -58,6 +59,7 @@ impl Tickable for MetaServer {
 /// The configuration, initial state and channels of the control thread.
 pub struct ControlThread {
     pub config: ClusterConfig,
+    pub event_log: EventLog,
     pub credentials: LiveCredentials,
     pub certificates: CertificateExpiries,
     pub endings: LastServerExits,
@@ -131,8 +133,15 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
         // The whole state is durable, so clients need not wait for the first change.
         view.store(Arc::new(machine.view()));
     }
-    let mut runtime =
-        MetaRuntime::new(view, batches, spawns, ends, control.heartbeat_timeouts, credentials);
+    let mut runtime = MetaRuntime::new(
+        view,
+        batches,
+        spawns,
+        ends,
+        control.heartbeat_timeouts,
+        control.event_log,
+        credentials,
+    );
     runtime.quotas.metrics = control.quota_metrics;
     let driver: MetaDriver = DriverHandle::new(machine, runtime);
     let file = ConfigFileWatcher::start(driver.clone(), &config, &reset_seed, lists);

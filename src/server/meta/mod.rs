@@ -52,10 +52,12 @@ use self::monitoring::activity::ActivityTracker;
 use self::monitoring::backups::LastBackup;
 use self::monitoring::certificates::CertificateExpiries;
 use self::monitoring::cluster_metrics::ClusterMetrics;
+use self::monitoring::console::ConsoleSource;
 use self::monitoring::http::MetaMetricsSource;
 use self::monitoring::standbys::StandbyTracker;
 use self::servers::exits::LastServerExits;
 use self::settings::quotas::QuotaMetrics;
+use crate::console::events::EventLog;
 use crate::finish_logs;
 use crate::process::notify::Watchdog;
 use crate::process::{self, inherited, open_files};
@@ -99,6 +101,11 @@ pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
     clients.facts.own_space.standbys = standbys.clone();
     let cluster = ClusterMetrics {
         name: config.name().to_owned(),
+        console: ConsoleSource::new(
+            config.name(),
+            clients.facts.clone(),
+            control.event_log.clone(),
+        ),
         requests: clients.requests.clone(),
         certificates: clients.facts.certificates.clone(),
         backups: clients.backups.clone(),
@@ -224,6 +231,7 @@ fn parts(
     let requests = inbox;
     let control = control::ControlThread {
         config,
+        event_log: EventLog::new(&records, clock::wall_clock().unix_timestamp()),
         credentials,
         certificates,
         endings,

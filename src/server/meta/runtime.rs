@@ -21,6 +21,7 @@ use tokio::sync::mpsc as queue;
 use super::SharedView;
 use super::clients::ReplySender;
 use super::event_log::log_note;
+use crate::console::events::EventLog;
 use crate::driver::EffectRuntime;
 use crate::meta::servers::older::OlderServerFilter;
 use crate::meta::settings::quotas::QuotaTracker;
@@ -48,6 +49,7 @@ pub struct MetaRuntime {
     pub waiting: BTreeMap<RequestHandle, ReplySender>,
     /// Counts server heartbeat timeouts.
     heartbeat_timeouts: Arc<AtomicU64>,
+    event_log: EventLog,
     links_last: u64,
 }
 
@@ -58,6 +60,7 @@ impl MetaRuntime {
         spawns: queue::UnboundedSender<ServerId>,
         ends: queue::UnboundedSender<Vec<ServerId>>,
         heartbeat_timeouts: Arc<AtomicU64>,
+        event_log: EventLog,
         credentials: LiveCredentials,
     ) -> MetaRuntime {
         MetaRuntime {
@@ -74,6 +77,7 @@ impl MetaRuntime {
             key_rules: KeyRules::default(),
             waiting: BTreeMap::new(),
             heartbeat_timeouts,
+            event_log,
             links_last: 0,
         }
     }
@@ -193,6 +197,7 @@ impl EffectRuntime<MetaServer> for MetaRuntime {
                 if let MetaEvent::Suspected { .. } = note {
                     self.heartbeat_timeouts.fetch_add(1, Ordering::Relaxed);
                 }
+                self.event_log.record(&note, clock::wall_clock().unix_timestamp());
                 log_note(note);
             }
         }

@@ -1,4 +1,4 @@
-//! Pushes updates to the status page with server-sent events.
+//! Streams the status as server-sent events. The console polls `/console.json` instead.
 
 use std::convert::Infallible;
 use std::rc::Rc;

@@ -7,7 +7,8 @@
 //! | `/readyz` | 200 if the process is ready, otherwise 503 with the reason |
 //! | `/safe-to-stop` | metaserver: 200 if any one server can be stopped, otherwise 503 |
 //! | `/history.json` | metaserver: request rates and latencies of the last hour |
-//! | `/` | metaserver: the status page, which `/events` updates |
+//! | `/`, `/console/*`, `/console.json` | metaserver: the console, its files and its data |
+//! | `/events` | metaserver: the status, as server-sent events |
 
 mod connections;
 mod events;
@@ -28,6 +29,7 @@ use http_body_util::{Either, Full};
 use hyper::body::Incoming;
 use hyper::header::{
     ACCEPT, CACHE_CONTROL, CONNECTION, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue,
+    X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -39,21 +41,15 @@ use tokio::sync::{Semaphore, oneshot};
 
 use self::connections::{ConnectionActivity, HttpConnections};
 use self::snapshot::MetricsTextFormat;
+use crate::console;
 use crate::https::{ReloadingTlsAcceptor, TlsIdentity};
 
 pub(crate) use histogram::add_unshared;
 pub use histogram::{LatencyCounts, LatencyHistogram};
 pub use snapshot::{MetricLabelPairs, MetricsSnapshot};
 
-/// The maximum number of live status pages. The remaining connections are left to scrapers.
+/// The maximum number of open event streams. The remaining connections are left to scrapers.
 const VIEWERS_MAX: usize = 8;
-
-const PAGE: &str = include_str!("page.html");
-
-/// The Content-Security-Policy: the page loads no external resources.
-const CONTENT_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; \
-                              script-src 'unsafe-inline'; connect-src 'self'; \
-                              img-src data:; frame-ancestors 'none'";
 
 /// The maximum age of a connection, so that a hung scraper frees its slot.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
@@ -76,9 +72,14 @@ pub trait MetricsSource: 'static {
         None
     }
 
+    /// The content of `/console.json`. `None` if the metaserver is too busy to provide it.
+    fn console(&self) -> impl Future<Output = Option<Bytes>> {
+        async { None }
+    }
+
     const HAS_PAGE: bool = false;
 
-    /// The data of the status page, as JSON.
+    /// The status that `/events` streams, as JSON.
     fn overview(&self) -> impl Future<Output = Option<String>> {
         async { None }
     }
@@ -229,13 +230,12 @@ async fn answer<S: MetricsSource>(
                 "the history is available only on the active metaserver\n",
             ),
         },
-        "/" if S::HAS_PAGE => {
-            let mut response = with_content_type("text/html; charset=utf-8", PAGE);
-            response
-                .headers_mut()
-                .insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(CONTENT_POLICY));
-            response
-        }
+        "/console.json" if S::HAS_PAGE => match source.console().await {
+            Some(body) => for_console("application/json", body),
+            None => {
+                text(StatusCode::SERVICE_UNAVAILABLE, "the metaserver is busy or shutting down\n")
+            }
+        },
         "/events" if S::HAS_PAGE => match viewers.clone().try_acquire_owned() {
             Ok(viewer) => {
                 let mut response =
@@ -251,8 +251,21 @@ async fn answer<S: MetricsSource>(
                 "too many status pages are open; close one and retry\n",
             ),
         },
-        _ => text(StatusCode::NOT_FOUND, "not found; try /metrics, /livez or /readyz\n"),
+        path => match console::asset(path).filter(|_| S::HAS_PAGE) {
+            Some(asset) => for_console(asset.content_type, asset.body),
+            None => text(StatusCode::NOT_FOUND, "not found; try /metrics, /livez or /readyz\n"),
+        },
     }
+}
+
+/// Browsers must not cache the console, because an upgrade changes its files and its data together.
+fn for_console(kind: &'static str, body: impl Into<Bytes>) -> Response<HttpResponseBody> {
+    let mut response = with_content_type(kind, body);
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(console::CONTENT_POLICY));
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
 }
 
 fn probe(outcome: Result<(), String>) -> Response<HttpResponseBody> {

@@ -1,4 +1,4 @@
-//! Metrics, health checks and the status page over HTTP.
+//! Metrics, health checks and the console over HTTP.
 //!
 //! Goal: every process reports its activity and readiness, and the metaserver reports a failed
 //! server.
@@ -62,12 +62,18 @@ fn processes_report_metrics_and_readiness() {
 }
 
 #[test]
-fn the_status_page_streams_updates_to_a_limited_number_of_viewers() {
+fn the_console_is_served_and_events_reach_a_limited_number_of_viewers() {
     let (_cluster, meta) = start(ClusterSpec { servers: 1, replicas: 1, ..ClusterSpec::default() });
     until_ready(meta);
     let (status, page) = http(meta, "GET", "/").expect("a response");
     assert_eq!(status, 200, "{page}");
     assert!(page.contains("<title>Tandem</title>"), "{page}");
+    for (path, expected) in [("/console/app.js", "console.json"), ("/console.json", "\"headline\"")]
+    {
+        let (status, body) = http(meta, "GET", path).expect("a response");
+        assert!(status == 200 && body.contains(expected), "{path}: {status} {body}");
+    }
+    assert_eq!(http(meta, "GET", "/console/../mod.rs").expect("a response").0, 404);
     let mut viewers = vec![events(meta, "event: heartbeat\n").0];
     viewers.extend((1..8).map(|_| events(meta, "\"name\":\"local\"").0));
     let (_, refusal) = events(meta, "too many status pages are open");

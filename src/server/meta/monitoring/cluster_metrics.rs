@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tandem_protocol::message::{
     CausesReport, ClusterAnswer, ClusterRequest, MetaserverState, Overview,
 };
@@ -18,6 +19,7 @@ use crate::meta::clients::{MetaDiskMonitor, PendingClusterRequest};
 use crate::meta::monitoring::activity::ActivityTracker;
 use crate::meta::monitoring::backups::LastBackup;
 use crate::meta::monitoring::certificates::CertificateExpiries;
+use crate::meta::monitoring::console::ConsoleSource;
 use crate::meta::monitoring::standbys::StandbyTracker;
 use crate::meta::settings::quotas::QuotaMetrics;
 use crate::metrics::{MetricsSnapshot, MetricsSource};
@@ -31,6 +33,7 @@ const NO_STATUS: &str = "the metaserver is busy or shutting down";
 /// The active metaserver's metrics source. It queries the control thread like a client.
 pub struct ClusterMetrics {
     pub name: String,
+    pub console: ConsoleSource,
     pub requests: mpsc::Sender<PendingClusterRequest>,
     pub certificates: CertificateExpiries,
     pub backups: LastBackup,
@@ -246,10 +249,13 @@ impl MetricsSource for ClusterMetrics {
     const HAS_PAGE: bool = true;
 
     async fn overview(&self) -> Option<String> {
-        // Without an overview, the page says that it is out of date.
         let mut shown = status::json::page(self.ask_overview().await?);
         shown["name"] = self.name.as_str().into();
         Some(shown.to_string())
+    }
+
+    async fn console(&self) -> Option<Bytes> {
+        self.console.json(self.ask_overview()).await
     }
 
     async fn readiness(&self) -> Result<(), String> {

@@ -13,8 +13,10 @@ use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tandem_config::ClusterConfig;
 
+use crate::console;
 use crate::https::TlsIdentity;
 use crate::meta::monitoring::cluster_metrics::ClusterMetrics;
 use crate::metrics::{self, MetricsSnapshot, MetricsSource};
@@ -102,6 +104,13 @@ impl MetricsSource for MetaMetricsSource {
 
     async fn readiness(&self) -> Result<(), String> {
         self.0.get().ok_or("this metaserver is a standby")?.readiness().await
+    }
+
+    async fn console(&self) -> Option<Bytes> {
+        match self.0.get() {
+            Some(cluster) => cluster.console().await,
+            None => Some(console::json::standby().to_string().into()),
+        }
     }
 
     async fn stop_safety(&self) -> Option<Result<(), String>> {

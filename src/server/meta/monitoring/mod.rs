@@ -4,6 +4,7 @@ pub(super) mod activity;
 pub(super) mod backups;
 pub(super) mod certificates;
 pub(super) mod cluster_metrics;
+pub(super) mod console;
 mod history;
 pub(super) mod http;
 pub(super) mod standbys;

@@ -1,0 +1,99 @@
+// Polls the metaserver, and shows whether the page is up to date.
+
+import { showHistory } from "./charts.js";
+import { byId, render } from "./dom.js";
+import { showEvents } from "./events.js";
+import { clock } from "./format.js";
+import { showHottest, showKeySets } from "./key-sets.js";
+import { showBanner, showOverview } from "./overview.js";
+import { showPlannedWork, showRecoveries } from "./recoveries.js";
+import { showServers, showStorage } from "./servers.js";
+
+const STATE_INTERVAL_MS = 1000;
+const HISTORY_INTERVAL_MS = 5000;
+const HIDDEN_INTERVAL_MS = 10_000;
+// Silence is the only sign of a frozen process or a partition.
+const SILENCE_MS = 4000;
+// A response may take longer than that on a slow link.
+const REQUEST_TIMEOUT_MS = 15_000;
+
+const SECTIONS = [
+  showOverview, showServers, showStorage, showHottest, showKeySets, showEvents, showRecoveries, showPlannedWork,
+];
+
+// The last response of an active metaserver.
+let latest = null;
+// The timer that runs from the first unanswered request.
+let silence = null;
+
+// Null if the metaserver does not answer.
+async function get(path) {
+  try {
+    const response = await fetch(path, { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
+    return response.ok ? await response.json() : null;
+  } catch {
+    return null;
+  }
+}
+
+function setConnection(name, tone, label) {
+  document.body.dataset.connection = name;
+  byId("connection").className = `state ${tone}`;
+  render(byId("connection"), label);
+}
+
+const lastKnown = () => (latest ? ` Below is the last known state, from ${clock(latest.now)}.` : "");
+
+function showUnreachable() {
+  setConnection("unreachable", "critical", "Unreachable");
+  showBanner("critical", "The metaserver does not answer", `The page keeps retrying.${lastKnown()}`,
+    "Running servers keep serving requests, but only an active metaserver repairs failures. Run `tandem status` to see " +
+    "whether a standby has taken over; otherwise start the metaserver.");
+}
+
+function showStandby() {
+  setConnection("standby", "neutral", "Standby");
+  showBanner("neutral", "This metaserver is a standby", `The cluster appears here if it takes over.${lastKnown()}`,
+    "Open the console of the active metaserver, which `tandem status` names.");
+}
+
+async function refreshState() {
+  silence ??= setTimeout(showUnreachable, SILENCE_MS);
+  const cluster = await get("console.json");
+  if (!cluster) return;
+  clearTimeout(silence);
+  silence = null;
+  if (cluster.standby) return showStandby();
+  // These scripts may not understand the data of an upgraded metaserver.
+  if (latest && latest.version !== cluster.version) return location.reload();
+  latest = cluster;
+  if (document.body.dataset.connection !== "live") {
+    setConnection("live", "ok", "Live");
+    byId("cluster").hidden = false;
+    refreshHistory();
+  }
+  for (const show of SECTIONS) show(cluster);
+}
+
+async function refreshHistory() {
+  if (document.body.dataset.connection !== "live") return;
+  const history = await get("history.json");
+  if (history) showHistory(history);
+}
+
+// Calls `refresh` after each interval, and at once when the user returns to the tab.
+async function poll(refresh, interval) {
+  for (;;) {
+    const waited = new AbortController();
+    await new Promise((resume) => {
+      setTimeout(resume, document.hidden ? HIDDEN_INTERVAL_MS : interval);
+      document.addEventListener("visibilitychange", resume, { signal: waited.signal });
+    });
+    waited.abort();
+    await refresh().catch(reportError);
+  }
+}
+
+poll(refreshHistory, HISTORY_INTERVAL_MS);
+await refreshState().catch(reportError);
+poll(refreshState, STATE_INTERVAL_MS);

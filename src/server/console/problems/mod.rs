@@ -1,0 +1,260 @@
+//! The cluster's problems, each with its remedy.
+//!
+//! Every alert in `tools/monitoring/alerts.yml` that the active metaserver can observe has a
+//! problem here, with the action from `docs/monitoring.md`. Commands are enclosed in backticks.
+
+mod servers;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use tandem_metaserver::rebuild::format_key_sets;
+use tandem_protocol::message::{MetaserverState, Overview, SetLoss, ShortageAction};
+use tandem_protocol::space::SpaceLevel;
+use tandem_protocol::types::KeySet;
+use tandem_protocol::view::SetState;
+
+use super::counted;
+use crate::safety::ETCD_REMEDY;
+use crate::status::{CertificateStatusReport, expiry_warning, is_in_etcd, last_backup};
+
+const DAY_SECONDS: i64 = 86_400;
+
+/// The threshold of the alert `TandemBackupOld`.
+const BACKUP_AGE_MAX_SECONDS: i64 = 2 * DAY_SECONDS;
+
+/// A longer list of key sets is replaced by their number.
+const LISTED_SETS_MAX: usize = 8;
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
+pub enum ProblemSeverity {
+    Warning,
+    /// Requests fail, data was lost, or failover is impossible.
+    Critical,
+}
+
+impl ProblemSeverity {
+    pub fn name(self) -> &'static str {
+        match self {
+            ProblemSeverity::Warning => "warning",
+            ProblemSeverity::Critical => "critical",
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct Problem {
+    /// Identifies the problem while its text changes.
+    pub id: String,
+    pub severity: ProblemSeverity,
+    pub summary: String,
+    /// Text from outside the console, such as an error message.
+    pub detail: Option<String>,
+    pub remedy: String,
+}
+
+impl Problem {
+    fn warning(id: impl Into<String>, summary: String, remedy: impl Into<String>) -> Problem {
+        let (id, severity, remedy) = (id.into(), ProblemSeverity::Warning, remedy.into());
+        Problem { id, severity, summary, detail: None, remedy }
+    }
+
+    fn critical(id: impl Into<String>, summary: String, remedy: impl Into<String>) -> Problem {
+        Problem { severity: ProblemSeverity::Critical, ..Problem::warning(id, summary, remedy) }
+    }
+}
+
+/// All problems, the most severe first. `now` is the Unix time in seconds.
+pub fn find(overview: &Overview, now: i64) -> Vec<Problem> {
+    let mut found = Vec::new();
+    found.extend(unavailable(overview));
+    found.extend(lost_key_sets(&overview.losses));
+    found.extend(lost_writes(&overview.losses));
+    found.extend(metaserver_space(overview));
+    found.extend(servers::find(overview));
+    found.extend(blocked_transactions(overview));
+    found.extend(standbys(overview));
+    found.extend(certificates(overview, now));
+    found.extend(settings(overview));
+    found.extend(old_backup(overview, now));
+    found.sort_by_key(|it| Reverse(it.severity));
+    found
+}
+
+/// The state of the key sets in one sentence.
+pub fn headline(overview: &Overview) -> String {
+    let sets = &overview.status.sets;
+    let all = counted(sets.len(), "key set");
+    let unavailable = sets.iter().filter(|it| !it.open).count();
+    let short = sets.iter().filter(|it| !it.redundant).count();
+    let with_losses = overview.losses.iter().filter(|it| it.gone.is_some()).count();
+    if sets.is_empty() {
+        "The cluster has no key sets yet".to_owned()
+    } else if unavailable > 0 {
+        format!("{unavailable} of {all} unavailable")
+    } else if with_losses > 0 {
+        format!("{} lost acknowledged writes", counted(with_losses, "key set"))
+    } else if short > 0 {
+        format!("All key sets available; {short} under-replicated")
+    } else {
+        format!("{all} available, with all copies in sync")
+    }
+}
+
+fn listed(sets: &[KeySet]) -> String {
+    if sets.len() > LISTED_SETS_MAX {
+        counted(sets.len(), "key set")
+    } else {
+        format_key_sets(sets)
+    }
+}
+
+fn unavailable(overview: &Overview) -> Option<Problem> {
+    let sets = &overview.status.sets;
+    if sets.iter().all(|it| it.state == SetState::Unborn) {
+        let remedy = "Start the servers. The metaserver creates the key sets when they register.";
+        return Some(Problem::warning("unborn", "The cluster is not initialized.".into(), remedy));
+    }
+    let closed = sets.iter().filter(|it| !it.open && it.state != SetState::Lost);
+    let closed: Vec<KeySet> = closed.map(|it| it.set).collect();
+    let awaited = overview.shortages.iter().filter(|it| it.next == ShortageAction::Waited);
+    let awaited: Vec<String> = awaited.map(|it| it.server.0.to_string()).collect();
+    let remedy = if awaited.is_empty() {
+        "Wait for the failover. If it does not complete, check that the servers can reach each \
+         other and the metaserver."
+            .to_owned()
+    } else {
+        format!("Start server {} with its state directory intact.", awaited.join(" or "))
+    };
+    let summary = format!("No primary serves {}.", listed(&closed));
+    (!closed.is_empty()).then(|| Problem::critical("unavailable", summary, remedy))
+}
+
+fn lost_key_sets(losses: &[SetLoss]) -> Option<Problem> {
+    let lost = || losses.iter().filter(|it| it.lost);
+    let sets: Vec<KeySet> = lost().map(|it| it.set).collect();
+    let holders: BTreeSet<u16> = lost().flat_map(|it| &it.copies).map(|it| it.0.0).collect();
+    let remedy = match holders.first() {
+        Some(server) => format!(
+            "Server {server} has a stale replica. To see its age, run `tandem admin recover --all \
+             --from {server}`. `tandem status` lists all stale replicas."
+        ),
+        None => "Start a server that has a replica on disk, or discard the data with `tandem \
+                 admin revive`."
+            .to_owned(),
+    };
+    let summary = format!("No current replica of {} is left.", listed(&sets));
+    (!sets.is_empty()).then(|| Problem::critical("lost", summary, remedy))
+}
+
+fn lost_writes(losses: &[SetLoss]) -> Option<Problem> {
+    let sets: Vec<KeySet> = losses.iter().filter(|it| it.gone.is_some()).map(|it| it.set).collect();
+    let summary = format!("Acknowledged writes to {} were lost.", listed(&sets));
+    let remedy = "`tandem status` lists the lost range. Restore the data if you can, then run \
+                  `tandem admin accept-loss --all`.";
+    (!sets.is_empty()).then(|| Problem::critical("lost-writes", summary, remedy))
+}
+
+fn metaserver_space(overview: &Overview) -> Option<Problem> {
+    let own = overview.metaserver_space.as_ref()?;
+    let (id, directory) = ("metaserver-space", &own.directory);
+    match (own.waits, is_in_etcd(overview)) {
+        (true, true) => Some(Problem::critical(
+            id,
+            "etcd is full, so no key set can fail over.".to_owned(),
+            format!("Do not stop any server. First {ETCD_REMEDY}."),
+        )),
+        (true, false) => Some(Problem::critical(
+            id,
+            "The metaserver's disk is full, so no key set can fail over.".to_owned(),
+            format!("Do not stop any server. Free space in {directory}."),
+        )),
+        (false, false) if own.space.level != SpaceLevel::Ok => Some(Problem::warning(
+            id,
+            format!("The metaserver's disk is {}% full.", own.space.per_mille() / 10),
+            format!("Free space in {directory}."),
+        )),
+        (false, _) => None,
+    }
+}
+
+fn blocked_transactions(overview: &Overview) -> Option<Problem> {
+    let sets: Vec<KeySet> = overview.transactions.as_ref()?.blocked.keys().copied().collect();
+    let summary = format!("Keys are locked by transactions that wait for {}.", listed(&sets));
+    let remedy = "Make the key sets available. The locks are then released automatically.";
+    (!sets.is_empty()).then(|| Problem::warning("transactions", summary, remedy))
+}
+
+fn standbys(overview: &Overview) -> Vec<Problem> {
+    let with = |state| overview.metaservers.iter().filter(move |it| it.state == state);
+    let missing = with(MetaserverState::Missing).map(|it| {
+        let id = it.id;
+        let summary = format!("Metaserver {id} is not registered in etcd, and cannot take over.");
+        let remedy = format!(
+            "Start it with `tandem --role meta --id {id}`, or check its log for etcd errors. If \
+             it is permanently gone, delete it from cluster.toml."
+        );
+        Problem::warning(format!("metaserver-{id}"), summary, remedy)
+    });
+    let unknown = with(MetaserverState::Unknown).next().map(|_| {
+        let summary = "The active metaserver cannot read the standbys from etcd.".to_owned();
+        Problem::warning("etcd", summary, "Check etcd's health, and the metaserver's log.")
+    });
+    missing.chain(unknown).collect()
+}
+
+/// One problem for each remedy, because certificates usually expire together.
+fn certificates(overview: &Overview, now: i64) -> Vec<Problem> {
+    let Some(report) = overview.certificates.clone() else { return Vec::new() };
+    let expiry = CertificateStatusReport { report, now };
+    let servers = expiry.report.servers.iter().map(|(_, it)| it);
+    let mut days_by_remedy: BTreeMap<&str, Vec<i64>> = BTreeMap::new();
+    for validity in servers.chain([&expiry.report.metaserver]) {
+        let (own, authority) = expiry.days(validity);
+        if let Some(remedy) = expiry_warning(own, authority) {
+            days_by_remedy.entry(remedy).or_default().push(own.min(authority.unwrap_or(own)));
+        }
+    }
+    let problem = |(remedy, days): (&str, Vec<i64>)| {
+        let (id, all) = (format!("certificate-{remedy}"), counted(days.len(), "certificate"));
+        let remedy = format!("{remedy}. `tandem status` names the processes.");
+        match usize::try_from(days.into_iter().min().unwrap_or(0)) {
+            Ok(left) => {
+                let left = counted(left, "day");
+                Problem::warning(id, format!("{all} will expire, starting in {left}."), remedy)
+            }
+            Err(_) => Problem::critical(id, "A certificate has expired.".to_owned(), remedy),
+        }
+    };
+    days_by_remedy.into_iter().map(problem).collect()
+}
+
+fn settings(overview: &Overview) -> Option<Problem> {
+    let status = overview.settings.as_ref()?;
+    let version = status.version;
+    if status.file_error.is_some() {
+        let summary = format!(
+            "The metaserver rejected its cluster.toml. Version {version} of the settings stays in \
+             effect."
+        );
+        let remedy = "Correct the file. The metaserver reloads it automatically.";
+        let detail = status.file_error.clone();
+        return Some(Problem { detail, ..Problem::warning("settings", summary, remedy) });
+    }
+    let summary = format!(
+        "The metaserver's cluster.toml differs from version {version} of the settings, which is \
+         in effect."
+    );
+    let remedy = "Replace that file with the one that was applied, or compare a copy of it with \
+                  `tandem admin config diff FILE`.";
+    (status.file_differences > 0).then(|| Problem::warning("settings", summary, remedy))
+}
+
+fn old_backup(overview: &Overview, now: i64) -> Option<Problem> {
+    let age = now - last_backup(overview)?.unix_timestamp();
+    let summary = format!("The last backup is {} days old.", age / DAY_SECONDS);
+    let remedy = "Run `tandem admin backup`, or check why the archive is not being written.";
+    (age > BACKUP_AGE_MAX_SECONDS).then(|| Problem::warning("backup", summary, remedy))
+}

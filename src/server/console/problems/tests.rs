@@ -1,0 +1,153 @@
+//! Goal: a healthy cluster has no problem, and each fault has one with the right remedy.
+//! Method: a healthy overview, with one fault at a time.
+
+use tandem_protocol::message::{
+    CertificateValidity, ClusterDetails, CredentialsReport, MetaserverSpace, MetaserverStatus,
+    ReplicaShortage, SettingsStatus, TransactionReport,
+};
+use tandem_protocol::records::LostOps;
+use tandem_protocol::space::{Resource, SpaceUsage};
+use tandem_protocol::status::{ServerState, ServerStatus, SetStatus, Status};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::{Incarnation, Op, ServerId};
+
+use super::ProblemSeverity::{Critical, Warning};
+use super::*;
+
+const NOW: i64 = 1_800_000_000;
+
+fn healthy() -> Overview {
+    let server = ServerStatus {
+        id: ServerId(2),
+        incarnation: Incarnation(1),
+        state: ServerState::Up,
+        primary_of: 1,
+        secondary_of: 0,
+        learner_of: 0,
+        process: 0,
+    };
+    let state = SetState::Available;
+    let set = SetStatus { set: KeySet(0), configuration: None, state, redundant: true, open: true };
+    let status = Status { servers: vec![server], sets: vec![set], ..Status::default() };
+    Overview { status, ..Overview::default() }
+}
+
+fn lack(overview: &mut Overview, next: ShortageAction) {
+    overview.shortages = vec![ReplicaShortage { server: ServerId(2), sets: vec![KeySet(0)], next }];
+}
+
+fn kill(overview: &mut Overview, next: ShortageAction) {
+    overview.status.servers[0].state = ServerState::Dead;
+    overview.status.sets[0].redundant = false;
+    overview.status.sets[0].open = next != ShortageAction::Waited;
+    lack(overview, next);
+}
+
+fn usage(level: SpaceLevel) -> SpaceUsage {
+    SpaceUsage { level, of: Resource::Disk, used: 96, capacity: 100 }
+}
+
+fn loss(lost: bool, gone: Option<LostOps>) -> Vec<SetLoss> {
+    vec![SetLoss { set: KeySet(0), lost, committed: Op(0), copies: Vec::new(), gone }]
+}
+
+fn certificate(days: i64) -> Option<CredentialsReport> {
+    let ends = NOW + days * 86_400;
+    let metaserver = CertificateValidity { ends, authority_ends: None, authorities: 1 };
+    Some(CredentialsReport { metaserver, servers: Vec::new() })
+}
+
+fn backup(days_ago: i64) -> Option<ClusterDetails> {
+    let last_backup = (NOW - days_ago * DAY_SECONDS).try_into().ok();
+    Some(ClusterDetails { replicas: 1, last_backup, sole_metaserver: None })
+}
+
+#[test]
+fn a_healthy_cluster_and_planned_moves_are_no_problem() {
+    let mut overview = healthy();
+    overview.certificates = certificate(300);
+    lack(&mut overview, ShortageAction::Copied);
+    overview.cluster_details = backup(1);
+    let found = find(&overview, NOW);
+    assert!(found.is_empty(), "{found:?}");
+    assert_eq!(headline(&overview), "1 key set available, with all copies in sync");
+}
+
+#[test]
+fn each_fault_has_its_remedy() {
+    type Fault = fn(&mut Overview);
+    let cases: [(Fault, ProblemSeverity, &str); 15] = [
+        (|it| it.status.sets.clear(), Warning, "Start the servers"),
+        (|it| kill(it, ShortageAction::Waited), Critical, "Start server 2 with its state"),
+        (|it| kill(it, ShortageAction::NoRoom), Warning, "add a server"),
+        (
+            |it| kill(it, ShortageAction::Replaced { within: Span::from_millis(500) }),
+            Warning,
+            "`tandem admin replace 2`",
+        ),
+        (
+            |it| {
+                it.status.sets[0].redundant = false;
+                lack(it, ShortageAction::Copied);
+            },
+            Warning,
+            "No action",
+        ),
+        (|it| it.losses = loss(true, None), Critical, "`tandem admin revive`"),
+        (
+            |it| it.losses = loss(false, Some(LostOps { after: Op(1), through: Op(2) })),
+            Critical,
+            "`tandem admin accept-loss --all`",
+        ),
+        (|it| it.spaces = vec![(ServerId(2), usage(SpaceLevel::Soft))], Warning, "disk space"),
+        (|it| it.spaces = vec![(ServerId(2), usage(SpaceLevel::Hard))], Critical, "disk space"),
+        (
+            |it| {
+                let (space, directory) = (usage(SpaceLevel::Hard), "/meta".to_owned());
+                it.metaserver_space = Some(MetaserverSpace { space, directory, waits: true });
+            },
+            Critical,
+            "Free space in /meta",
+        ),
+        (
+            |it| {
+                let state = MetaserverState::Missing;
+                it.metaservers =
+                    vec![MetaserverStatus { id: 3, address: None, state, process: None }];
+            },
+            Warning,
+            "`tandem --role meta --id 3`",
+        ),
+        (
+            |it| {
+                let blocked = [(KeySet(0), 1)].into();
+                it.transactions = Some(TransactionReport { blocked, ..Default::default() });
+            },
+            Warning,
+            "locks are then released",
+        ),
+        (|it| it.certificates = certificate(3), Warning, "tandem-certs"),
+        (|it| it.certificates = certificate(-3), Critical, "tandem-certs"),
+        (
+            |it| {
+                it.settings =
+                    Some(SettingsStatus { version: 1, file_differences: 1, file_error: None });
+            },
+            Warning,
+            "`tandem admin config diff FILE`",
+        ),
+    ];
+    for (fault, severity, remedy) in cases {
+        let mut overview = healthy();
+        fault(&mut overview);
+        let found = find(&overview, NOW);
+        let is_expected = |it: &Problem| it.severity == severity && it.remedy.contains(remedy);
+        assert!(found.first().is_some_and(is_expected), "{remedy}: {found:?}");
+    }
+}
+
+#[test]
+fn a_backup_is_old_after_two_days() {
+    let found = find(&Overview { cluster_details: backup(3), ..healthy() }, NOW);
+    assert_eq!(found[0].summary, "The last backup is 3 days old.");
+}

@@ -1,0 +1,115 @@
+// A cluster of three servers, two metaservers on etcd and a sidecar, in the current directory.
+import { execFile, spawn } from "node:child_process";
+import { once } from "node:events";
+import { openSync, readFileSync, writeFileSync } from "node:fs";
+import { connect } from "node:net";
+import { promisify } from "node:util";
+
+import { until } from "./browser.mjs";
+
+const ETCD = "http://127.0.0.1:14780";
+const ETCD_PEER = "http://127.0.0.1:14781";
+const SIDECAR_PORT = 14782;
+const METRICS_PORTS = { 1: 14770, 2: 14775 };
+
+// The load ends by itself after this long.
+const LOAD_MS_MAX = 600_000;
+
+export class Cluster {
+  #binaries;
+  #processes = new Map();
+  #load;
+
+  constructor(binaries) {
+    this.#binaries = binaries;
+    process.on("exit", () => this.#processes.forEach((child) => child.kill("SIGKILL")));
+  }
+
+  consoleOf(metaserver) {
+    return `http://127.0.0.1:${METRICS_PORTS[metaserver]}/`;
+  }
+
+  // `isPatient` raises the timeouts, which would cause further recoveries while Chromium keeps all CPUs busy.
+  async start(zones, isPatient) {
+    let config = (await this.run("example-config", "--name", "shop", "--port", "14760"))
+      .replace('"durable"', '"memory"')
+      .replace(/^\[meta\]$/m, '[meta]\nstore = "etcd"')
+      .replace(/^spawn = true.*/gm, () => `zone = '${zones.shift()}'\nmemory_capacity = "64MiB"`);
+    if (isPatient) {
+      config = config.replace(/^lease = .*/m, 'lease = "2s"')
+        .replace(/^grace = .*/m, 'grace = "3s"\nsuspect = "4s"\nreplace_after = "1h"');
+    }
+    config += `\n[etcd]\nendpoints = ["${ETCD}"]\n`;
+    config += '\n[[standby]]\nid = 2\nlisten = "127.0.0.1:14766"\nclient_listen = "127.0.0.1:14767"\n';
+    for (const [file, port] of [["cluster.toml", METRICS_PORTS[1]], ["standby.toml", METRICS_PORTS[2]]]) {
+      writeFileSync(file, `${config}\n[metrics]\nlisten = "127.0.0.1:${port}"\n`);
+    }
+    await promisify(execFile)(`${this.#binaries}/tandem-certs`, ["init"]);
+    this.#spawn("etcd", "etcd", "--data-dir", "etcd", "--listen-client-urls", ETCD, "--advertise-client-urls", ETCD,
+      "--listen-peer-urls", ETCD_PEER, "--initial-advertise-peer-urls", ETCD_PEER,
+      "--initial-cluster", `default=${ETCD_PEER}`);
+    // The metaserver starts last, because it creates the cluster without a server that is late.
+    for (const id of [1, 2, 3]) this.startServer(id);
+    await until("etcd", () => isOk(`${ETCD}/health`));
+    this.#spawnTandem("meta-1", "--role", "meta");
+    await this.run("--timeout", "2m", "wait", "--ready");
+    this.#spawnTandem("meta-2", "--role", "meta", "--id", "2", "--config", "standby.toml");
+    this.#spawnTandem("sidecar", "--resp", SIDECAR_PORT);
+    await until("the standby", () => isOk(`${this.consoleOf(2)}livez`));
+  }
+
+  startServer(id) {
+    this.#spawnTandem(`server-${id}`, "--role", "server", "--id", id);
+  }
+
+  signal(name, signal) {
+    this.#processes.get(name).kill(signal);
+  }
+
+  async run(...args) {
+    return (await promisify(execFile)(`${this.#binaries}/tandem`, args)).stdout;
+  }
+
+  // Appends `text` to the file of metaserver 1. Returns a function that restores the file.
+  appendToConfig(text) {
+    const before = readFileSync("cluster.toml", "utf8");
+    writeFileSync("cluster.toml", before + text);
+    return () => writeFileSync("cluster.toml", before);
+  }
+
+  // Sends up to 200 requests per second to the sidecar, one at a time. A fifth of them read `hotKey`.
+  async startLoad(hotKey) {
+    const dial = async () => {
+      const socket = connect(SIDECAR_PORT, "127.0.0.1");
+      return once(socket, "connect").then(() => socket, () => null);
+    };
+    const socket = await until("the sidecar", dial);
+    const command = (...words) => `*${words.length}\r\n${words.map((it) => `$${it.length}\r\n${it}\r\n`).join("")}`;
+    const deadline = Date.now() + LOAD_MS_MAX;
+    let [round, isAnswered] = [0, true];
+    socket.on("data", () => (isAnswered = true));
+    socket.write(command("SET", hotKey, "hot"));
+    this.#load = setInterval(() => {
+      if (!isAnswered || Date.now() > deadline) return;
+      isAnswered = false;
+      const key = `key-${++round % 5003}`;
+      const commands = [["SET", key, "v".repeat(4000)], ["GET", hotKey]];
+      socket.write(command(...(commands[round % 5] ?? ["GET", key])));
+    }, 5);
+  }
+
+  stopLoad() {
+    clearInterval(this.#load);
+  }
+
+  #spawnTandem(name, ...args) {
+    this.#spawn(name, `${this.#binaries}/tandem`, ...args);
+  }
+
+  #spawn(name, program, ...args) {
+    const log = openSync(`${name}.log`, "a");
+    this.#processes.set(name, spawn(program, args.map(String), { stdio: ["ignore", log, log] }));
+  }
+}
+
+const isOk = (url) => fetch(url).then((response) => response.ok, () => false);
