@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, SanType, date_time_ymd,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType, SignatureAlgorithm, date_time_ymd,
 };
 use tandem_protocol::identity::{Identity, NODE_NAME};
 use tandem_protocol::message::{Hello, HelloAck, LinkPurpose, PeerMessage};
@@ -73,6 +73,16 @@ impl TestCa {
 
     /// A leaf for `uri`, valid from 2020 to the end of year `until`.
     pub(super) fn leaf(&self, uri: &str, until: i32) -> TestLeaf {
+        self.leaf_with(&PKCS_ECDSA_P256_SHA256, uri, until)
+    }
+
+    /// Like `leaf`, with a key for `algorithm`.
+    pub(super) fn leaf_with(
+        &self,
+        algorithm: &'static SignatureAlgorithm,
+        uri: &str,
+        until: i32,
+    ) -> TestLeaf {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "a test's leaf");
         params.subject_alt_names = vec![
@@ -84,7 +94,7 @@ impl TestCa {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.not_before = date_time_ymd(2020, 1, 1);
         params.not_after = date_time_ymd(until, 12, 31);
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(algorithm).expect("a key");
         let certificate = params.signed_by(&key, &self.issuer).expect("a certificate").pem();
         TestLeaf { certificate, key: key.serialize_pem() }
     }

@@ -10,4 +10,5 @@ mod ip_versions;
 mod key_set_streams;
 mod reload;
 mod revocation;
+mod startup_cost;
 mod traffic;

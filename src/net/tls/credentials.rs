@@ -16,11 +16,13 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
-use rustls::{CipherSuite, ClientConfig, RootCertStore, ServerConfig};
+use rustls::{CipherSuite, ClientConfig, NamedGroup, RootCertStore, ServerConfig};
 use tandem_protocol::identity::{Identity, NODE_NAME};
 use tandem_protocol::message::CertificateValidity;
 
 use super::certificate::PeerCertificate;
+use super::key_exchange::HybridKeyExchange;
+use super::random::KernelRandom;
 use crate::tls::chain_cache::ChainCache;
 use crate::tls::pem_files::{CredentialsError, PemContents, PemFiles, fault};
 use crate::tls::verifier::{CertificateRefusalSlot, TlsClientVerifier, TlsServerVerifier};
@@ -217,12 +219,15 @@ impl TlsCredentials {
 }
 
 /// The aws-lc-rs provider, preferring AES-128-GCM-SHA256. Hashing is a large part of a handshake's
-/// cost, and CPUs have instructions for SHA-256.
+/// cost, and CPUs have instructions for SHA-256. Random numbers come from the kernel.
 #[must_use]
 pub fn provider() -> CryptoProvider {
     let mut provider = aws_lc_rs::default_provider();
     let first = CipherSuite::TLS13_AES_128_GCM_SHA256;
     provider.cipher_suites.sort_by_key(|it| it.suite() != first);
+    provider.secure_random = &KernelRandom;
+    provider.kx_groups.retain(|it| it.name() != NamedGroup::X25519MLKEM768);
+    provider.kx_groups.insert(0, &HybridKeyExchange);
     provider
 }
 
