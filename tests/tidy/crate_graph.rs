@@ -27,11 +27,15 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/os/", "protocol"),
     ("src/config/", "protocol"),
     ("src/net/", "protocol os"),
+    ("src/pki/", "protocol os config net"),
     ("src/disk/", "protocol replication store os"),
     ("src/client/", "protocol os config net"),
     ("src/redis/", "protocol os client"),
     ("src/server/", "protocol replication metaserver store os config net disk"),
-    ("src/cli/", "protocol replication metaserver store os config net disk client redis server"),
+    (
+        "src/cli/",
+        "protocol replication metaserver store os config net pki disk client redis server",
+    ),
     ("tools/crates/sim/", "protocol replication metaserver store"),
     ("tests/application/", "client"),
     ("tests/pure/", "protocol replication metaserver store sim"),
@@ -45,8 +49,10 @@ const PURE_LIBRARIES: &[&str] =
 /// Libraries that are confined to some crates. None of those is a dependency of the client, except
 /// for `net`.
 const CONFINED: &[(&[&str], &[&str])] = &[
-    (&["quinn", "quinn-proto", "socket2", "x509-parser"], &["src/net/"]),
-    (&["rustls"], &["src/net/", "src/server/", "src/cli/"]),
+    (&["quinn", "quinn-proto", "socket2"], &["src/net/"]),
+    (&["x509-parser"], &["src/net/", "src/pki/"]),
+    (&["rcgen"], &["src/pki/"]),
+    (&["rustls"], &["src/net/", "src/pki/", "src/server/", "src/cli/"]),
     (&["mlua"], &["src/redis/"]),
     (&["fjall", "lsm-tree", "redb"], &["src/disk/"]),
     (&["hyper", "ureq"], &["src/server/", "src/cli/"]),

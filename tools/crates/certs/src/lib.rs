@@ -1,20 +1,13 @@
-//! The PKI of a cluster: one CA, and a leaf certificate for each identity in `cluster.toml`.
-//!
-//! A leaf has its identity (`tandem://<cluster>/<role>/<id>`) as its only URI, and a constant DNS
-//! name that TLS clients expect. Metaserver and server certificates are valid for both server and
-//! client authentication; client and admin certificates only for client authentication. Keys are
-//! Ed25519: small, fast, and of fixed size.
+//! Checks the certificates of a cluster and rotates its CA. `tandem-pki` issues the certificates.
 //!
 //! Tests and tools create certificates with `make_ca` and `issue_leaf`, or populate a directory
 //! with `init`.
 
-mod authority;
 mod check;
-mod directory;
-mod info;
-mod init;
 mod rotation;
 mod scope;
+
+use tandem_pki::{authority, directory, info, init};
 
 pub use authority::{Authority, Pem, Validity, issue_leaf, make_ca};
 pub use check::{Finding, Level, check, check_scope};

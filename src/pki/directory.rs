@@ -79,16 +79,16 @@ impl LockedDirectory {
         self.write_certificate(&files.certificate, &pem.certificate)
     }
 
-    pub(crate) fn write_key(&self, path: &Path, text: &str) -> Result<()> {
+    pub fn write_key(&self, path: &Path, text: &str) -> Result<()> {
         self.write(path, text.as_bytes(), KEY_MODE)
     }
 
-    pub(crate) fn write_certificate(&self, path: &Path, text: &str) -> Result<()> {
+    pub fn write_certificate(&self, path: &Path, text: &str) -> Result<()> {
         self.write(path, text.as_bytes(), CERTIFICATE_MODE)
     }
 
     /// Removes a file if it exists.
-    pub(crate) fn remove(&self, path: &Path) -> Result<()> {
+    pub fn remove(&self, path: &Path) -> Result<()> {
         match fs::remove_file(path) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 Err(error).with_context(|| format!("cannot remove {}", path.display()))
@@ -119,7 +119,7 @@ impl LockedDirectory {
     }
 }
 
-pub(crate) fn pair_state(files: &CredentialFiles) -> PairState {
+pub fn pair_state(files: &CredentialFiles) -> PairState {
     match (files.certificate.exists(), files.key.exists()) {
         (true, true) => PairState::Both,
         (false, false) => PairState::None,
@@ -128,13 +128,13 @@ pub(crate) fn pair_state(files: &CredentialFiles) -> PairState {
 }
 
 /// The mode of the key at `path`, if it grants access to the group or to others.
-pub(crate) fn insecure_mode(path: &Path) -> Result<Option<u32>> {
+pub fn insecure_mode(path: &Path) -> Result<Option<u32>> {
     let metadata = fs::metadata(path)
         .with_context(|| format!("cannot read the permissions of {}", path.display()))?;
     let mode = metadata.permissions().mode() & 0o777;
     Ok((mode & 0o077 != 0).then_some(mode))
 }
 
-pub(crate) fn read(path: &Path) -> Result<String> {
+pub fn read(path: &Path) -> Result<String> {
     fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
 }

@@ -87,7 +87,7 @@ impl CertificateInfo {
 }
 
 /// Splits a PEM bundle into its certificates, skipping any text between them.
-pub(crate) fn sections(pem: &str) -> Vec<&str> {
+pub fn sections(pem: &str) -> Vec<&str> {
     const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
     const END: &str = "-----END CERTIFICATE-----";
     let ends = |at: usize| Some(at + pem[at..].find(END)? + END.len());
@@ -95,7 +95,7 @@ pub(crate) fn sections(pem: &str) -> Vec<&str> {
 }
 
 /// Formats a time for messages.
-pub(crate) fn format_time(time: OffsetDateTime) -> String {
+pub fn format_time(time: OffsetDateTime) -> String {
     let second = format_description!("[year]-[month]-[day] [hour]:[minute]:[second] UTC");
     // Cannot fail: every time has all parts of the format.
     time.to_offset(UtcOffset::UTC).format(second).unwrap_or_else(|_| time.to_string())

@@ -141,12 +141,12 @@ fn to_issue<'a>(
 }
 
 /// The files of the CA.
-pub(crate) fn ca_files(config: &ClusterConfig) -> CredentialFiles {
+pub fn ca_files(config: &ClusterConfig) -> CredentialFiles {
     CredentialFiles { certificate: config.ca_file(), key: config.ca_key_file() }
 }
 
 /// Checks that the existing CA belongs to this cluster.
-pub(crate) fn check_cluster(config: &ClusterConfig) -> Result<()> {
+pub fn check_cluster(config: &ClusterConfig) -> Result<()> {
     let path = config.ca_file();
     let text = read(&path).with_context(|| {
         format!("no CA certificate at {}; create a CA with: tandem-certs init", path.display())
@@ -163,7 +163,7 @@ pub(crate) fn check_cluster(config: &ClusterConfig) -> Result<()> {
     Ok(())
 }
 
-pub(crate) fn load_ca(config: &ClusterConfig) -> Result<Authority> {
+pub fn load_ca(config: &ClusterConfig) -> Result<Authority> {
     let files = ca_files(config);
     let key = read(&files.key)
         .with_context(|| format!("signing requires the CA key; restore {}", files.key.display()))?;
