@@ -76,8 +76,9 @@ pub fn run() -> ExitCode {
     }
     // clap prints a usage error itself, and exits with code 2.
     let invocation = parser::parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
-    let exit =
-        runner::run(&invocation.task, &invocation.globals).unwrap_or_else(CommandError::report);
+    let exit = commands::exit_with_demo()
+        .and_then(|()| runner::run(&invocation.task, &invocation.globals))
+        .unwrap_or_else(CommandError::report);
     finish_logs();
     exit.into()
 }

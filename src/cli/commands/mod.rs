@@ -9,6 +9,7 @@ mod collections;
 mod completions;
 mod count;
 mod delete;
+mod demo;
 mod elect;
 mod example_config;
 mod export;
@@ -32,6 +33,8 @@ mod wait;
 mod watch;
 
 use crate::command::CommandEntry;
+
+pub use self::demo::exit_with_demo;
 
 const KEYS: &str = "Keys";
 const COLLECTIONS: &str = "Collections";
@@ -67,6 +70,7 @@ pub const COMMANDS: &[CommandEntry] = &[
     CommandEntry::command::<wait::Args>("wait").under(CLUSTER),
     CommandEntry::group::<admin::Args>("admin", admin::COMMANDS).under(CLUSTER),
     CommandEntry::command::<rebuild::Args>("rebuild").under(CLUSTER),
+    CommandEntry::command::<demo::Args>("demo").under(SETUP),
     CommandEntry::command::<example_config::Args>("example-config").under(SETUP),
     CommandEntry::command::<completions::Args>("completions").under(SETUP),
     CommandEntry::command::<manual::Args>("manual").under(SETUP),

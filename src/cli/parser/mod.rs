@@ -54,6 +54,7 @@ Examples:
   tandem help put                # options and examples of one command
 
 Starting a cluster:
+  tandem demo                    # a complete cluster on this machine
   tandem --role meta             # also starts servers with spawn = true
   tandem --role server --id 1
   tandem --resp 6379             # a sidecar for Redis clients

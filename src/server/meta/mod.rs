@@ -64,6 +64,7 @@ use crate::process::{self, inherited, open_files};
 use state::MetaState;
 
 pub use rebuild::{WAIT as REBUILD_WAIT, run as rebuild};
+pub use servers::exits::last_log_line;
 pub use state::own_name;
 pub use state::writer::{JournalEvent, JournalThreadHandle, MetaRecordBatch};
 

@@ -1,5 +1,6 @@
 //! The command line: input handling, the shell and the documented sessions.
 
+mod demo;
 mod documentation;
 mod endpoints;
 mod inputs;
