@@ -6,6 +6,7 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use tandem_config::{Address, ClusterConfig, CredentialFiles, MetaConfig, ServerConfig};
@@ -20,6 +21,10 @@ pub struct ConfigOverrides {
     /// The advertised addresses: one per worker, or a single host for all workers.
     pub advertise: Vec<String>,
     pub state: Option<PathBuf>,
+    /// The metrics address, to whose port no server ID is added.
+    pub metrics: Option<Address>,
+    /// How long a server postpones its shutdown while the cluster cannot take over its key sets.
+    pub stop_wait: Duration,
 }
 
 /// The configuration of metaserver `id`, with its addresses resolved and `overrides` applied. `id`
@@ -43,7 +48,7 @@ pub fn for_metaserver(
         Some(standby) => (&standby.addresses, &standby.config),
         None => (&config.addresses().meta, config.meta()),
     };
-    let config = config.with_metrics(metrics(config, 0)?);
+    let config = config.with_metrics(metrics(config, 0, overrides)?);
     let resolver = OwnAddressResolver::new(&config);
     Ok(config.with_meta(MetaConfig {
         listen: resolver.listen(&addresses.listen)?,
@@ -68,7 +73,7 @@ pub fn for_server(
         return Ok(config.clone());
     };
     let advertise = advertised(&overrides.advertise, &addresses.advertise)?;
-    let config = config.with_metrics(metrics(config, id.0)?);
+    let config = config.with_metrics(metrics(config, id.0, overrides)?);
     let resolver = OwnAddressResolver::new(&config);
     let workers = addresses.workers.iter().map(|it| resolver.listen(it));
     let workers = workers.collect::<Result<Vec<_>>>()?;
@@ -89,8 +94,15 @@ pub fn metrics_tls(config: &ClusterConfig) -> Option<TlsIdentity> {
     Some(TlsIdentity { certificate, key, client_ca: None })
 }
 
-/// The process's metrics address: the configured port plus `offset`.
-fn metrics(config: &ClusterConfig, offset: u16) -> Result<Option<SocketAddr>> {
+/// The process's metrics address: the overriding one, or the configured port plus `offset`.
+fn metrics(
+    config: &ClusterConfig,
+    offset: u16,
+    overrides: &ConfigOverrides,
+) -> Result<Option<SocketAddr>> {
+    if let Some(address) = &overrides.metrics {
+        return look_up(address).map(Some);
+    }
     let Some(listen) = config.metrics_listen() else { return Ok(None) };
     let port = listen.port().checked_add(offset);
     let port =

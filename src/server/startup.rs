@@ -56,7 +56,8 @@ pub fn metaserver(
 #[must_use]
 pub fn server(path: &Path, id: ServerId, overrides: &process_config::ConfigOverrides) -> Exit {
     let run = |config: &ClusterConfig| {
-        server::run(&process_config::for_server(config, id, overrides)?, id).map(|()| Exit::Success)
+        let config = process_config::for_server(config, id, overrides)?;
+        server::run(&config, id, overrides.stop_wait).map(|()| Exit::Success)
     };
     let (file, overrides) = (path.to_owned(), overrides.clone());
     check_before_restart(move || {

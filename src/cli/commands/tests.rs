@@ -103,6 +103,19 @@ fn each_role_requires_its_own_options() {
 }
 
 #[test]
+fn a_pod_name_stands_for_its_ordinal() {
+    let line = "--role server --id db-7-server-12 --metrics-listen [::]:9700 --stop-wait 1m";
+    let globals = parse_line(line).expect(line).globals;
+    assert_eq!((globals.id, globals.overrides.stop_wait), (Some(12), Duration::from_secs(60)));
+    assert_eq!(globals.overrides.metrics.expect("an address").to_string(), "[::]:9700");
+    assert!(error("--role meta --id db-meta-0").contains("ordinals.start"));
+    for id in ["db", "db-", "-2", "db-65536", "db-7d4b9-x2k"] {
+        assert!(error(&format!("--role server --id={id}")).contains("pod name"), "{id}");
+    }
+    assert!(error("--role meta --metrics-listen 9700").contains("HOST:PORT"));
+}
+
+#[test]
 fn global_options_may_follow_the_command() {
     let line = "--role client get a --as app --timeout 2s -o json --config x.toml --key k \
                 --endpoints a,b";

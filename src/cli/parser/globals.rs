@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use tandem_config::{ClientConfig, ClusterConfig, ResolvedClientConfig};
+use tandem_config::{Address, ClientConfig, ClusterConfig, ResolvedClientConfig};
 use tandem_server::process_config::ConfigOverrides;
 
 use super::values::{self, MaybeEmpty};
@@ -66,9 +66,10 @@ pub struct Args {
     #[arg(long, value_enum, default_value = "client", help_heading = DAEMON)]
     role: ProcessRole,
 
-    /// ID of this server, or of this metaserver if there are several.
+    /// ID of this server, or of this metaserver if there are several. The name of a StatefulSet's
+    /// pod, such as tandem-server-2, stands for its ordinal.
     #[arg(long, value_name = "N", env = "TANDEM_ID")]
-    #[arg(value_parser = values::or_empty(str::parse::<u16>), help_heading = DAEMON)]
+    #[arg(value_parser = values::or_empty(values::id_or_pod_name), help_heading = DAEMON)]
     id: Option<MaybeEmpty<u16>>,
 
     /// Address at which other nodes reach this server: one host for all workers, or a
@@ -80,6 +81,18 @@ pub struct Args {
     /// State directory of this server or metaserver [default: from cluster.toml]
     #[arg(long, value_name = "DIR", env = "TANDEM_STATE", help_heading = DAEMON)]
     state: Option<OsString>,
+
+    /// Address of this process's metrics and probes, such as 0.0.0.0:9700. The server ID is not
+    /// added to the port [default: from cluster.toml]
+    #[arg(long, value_name = "ADDRESS", env = "TANDEM_METRICS_LISTEN")]
+    #[arg(value_parser = values::or_empty(values::host_and_port), help_heading = DAEMON)]
+    metrics_listen: Option<MaybeEmpty<Address>>,
+
+    /// After SIGTERM, a server keeps serving for up to this long, until the metaserver is reachable
+    /// and every key set has all its replicas [default: 0s]
+    #[arg(long, value_name = "TIME", env = "TANDEM_STOP_WAIT")]
+    #[arg(value_parser = values::or_empty(values::duration), help_heading = DAEMON)]
+    stop_wait: Option<MaybeEmpty<Duration>>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
@@ -102,7 +115,7 @@ pub struct GlobalOptions {
     pub format: OutputFormat,
     pub role: ProcessRole,
     pub id: Option<u16>,
-    /// The values of `--advertise` and `--state`, which override `cluster.toml`.
+    /// The options of a server or metaserver that override `cluster.toml`.
     pub overrides: ConfigOverrides,
     /// The configuration that the interactive shell loaded at startup, which its commands use.
     pub loaded_config: Option<ResolvedClientConfig>,
@@ -124,7 +137,12 @@ impl From<Args> for GlobalOptions {
             format: args.output,
             role: args.role,
             id: args.id.and_then(|it| it.0),
-            overrides: ConfigOverrides { advertise, state: args.state.and_then(path) },
+            overrides: ConfigOverrides {
+                advertise,
+                state: args.state.and_then(path),
+                metrics: args.metrics_listen.and_then(|it| it.0),
+                stop_wait: args.stop_wait.and_then(|it| it.0).unwrap_or_default(),
+            },
             loaded_config: None,
         }
     }

@@ -6,6 +6,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tandem_config::Address;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, ServerId};
 use tandem_server::print_stderr;
@@ -22,6 +23,22 @@ pub fn or_empty<T, E: Display>(
         "" => Ok(MaybeEmpty(None)),
         text => parse(text).map(|it| MaybeEmpty(Some(it))).map_err(|error| error.to_string()),
     }
+}
+
+/// Parses the ID of a server or metaserver: a number, or a pod name that ends in its ordinal.
+pub fn id_or_pod_name(text: &str) -> Result<u16, &'static str> {
+    let ordinal = text.rsplit_once('-').filter(|(name, _)| !name.is_empty()).map(|it| it.1);
+    match ordinal.unwrap_or(text).parse() {
+        Ok(0) if ordinal.is_some() => {
+            Err("IDs start at 1, so set spec.ordinals.start to 1 in the pod's StatefulSet")
+        }
+        Ok(id) => Ok(id),
+        Err(_) => Err("expected a number up to 65535, or a pod name such as tandem-server-2"),
+    }
+}
+
+pub fn host_and_port(text: &str) -> Result<Address, &'static str> {
+    Address::parse(text).ok_or("expected HOST:PORT, such as 0.0.0.0:9700")
 }
 
 /// Decodes a key or a value, which may use bash's ANSI-C quoting. An error names the argument but

@@ -21,6 +21,7 @@ use super::client_usage::ClientLabels;
 use super::format::SharedFormat;
 use super::links::calls::CallInbox;
 use super::metrics::WorkerMetrics;
+use super::redundancy::RedundancyMonitor;
 use super::slow_log::SlowRequestLog;
 use super::storage::opening;
 use super::{files, settings, space};
@@ -38,6 +39,7 @@ pub struct ServerContext {
     pub key_sets: u16,
     /// Replicas of each key set, according to `cluster.toml` at startup.
     pub replicas: usize,
+    pub redundancy: Arc<RedundancyMonitor>,
     pub engine: Engine,
     /// Size of a file of a durable engine's log.
     pub log_file_bytes: u64,
@@ -137,6 +139,7 @@ impl ServerContext {
             format: SharedFormat::default(),
             watchdog: Watchdog::new(server.workers.len()),
             replicas: config.replicas(),
+            redundancy: Arc::default(),
             call_inboxes: server.workers.iter().map(|_| CallInbox::default()).collect(),
             metrics_address: config.metrics(),
             metrics: server.workers.iter().map(|_| Arc::default()).collect(),

@@ -230,6 +230,11 @@ impl MetricsSource for ServerMetrics {
         sheet
     }
 
+    async fn rollout_readiness(&self) -> Result<(), String> {
+        self.0.redundancy.check_restored()?;
+        self.readiness().await
+    }
+
     async fn readiness(&self) -> Result<(), String> {
         if self.0.metrics.iter().any(|it| it.is_registered.load(Relaxed) == 0) {
             return Err("not registered with the metaserver yet".to_owned());

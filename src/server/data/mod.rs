@@ -23,6 +23,7 @@ mod load;
 mod metrics;
 mod nonces;
 mod quotas;
+mod redundancy;
 mod request_observer;
 mod runtime;
 mod settings;
@@ -36,6 +37,7 @@ mod warmup;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use tandem_config::ClusterConfig;
@@ -52,6 +54,7 @@ use tandem_protocol::view::View;
 use tokio::sync::mpsc;
 
 use self::context::ServerContext;
+use self::redundancy::RedundancyMonitor;
 pub use self::runtime::ANSWERS_BYTES_MAX;
 use crate::process::notify::Watchdog;
 use crate::process::{
@@ -118,11 +121,12 @@ pub(super) enum WorkerReport {
     },
 }
 
-/// Runs one server until it may exit.
+/// Runs one server until it may exit. After a signal, the handover starts once it is safe, or after
+/// `stop_wait`.
 ///
 /// # Errors
 /// The server cannot start, or the metaserver refuses it. The message includes the remedy.
-pub fn run(config: &ClusterConfig, id: ServerId) -> Result<()> {
+pub fn run(config: &ClusterConfig, id: ServerId, stop_wait: Duration) -> Result<()> {
     open_files::raise();
     process::record_executable();
     let (reports, mut inbox) = mpsc::unbounded_channel();
@@ -131,7 +135,7 @@ pub fn run(config: &ClusterConfig, id: ServerId) -> Result<()> {
         builder.spawn(move || thread.run()).context("cannot start a worker thread")?;
         Ok(())
     })?;
-    watch_signals(reports, main.watchdog.clone())?;
+    watch_signals(reports, main.watchdog.clone(), main.redundancy.clone(), stop_wait)?;
     tracing::info!(server = id.0, process = std::process::id(), "server starts");
     while let Some(report) = inbox.blocking_recv() {
         if main.on_report(report)? {
@@ -199,6 +203,7 @@ struct MainThread {
     /// The process restarts in place once all workers have exited.
     is_restarting: bool,
     watchdog: Watchdog,
+    redundancy: Arc<RedundancyMonitor>,
 }
 
 impl MainThread {
@@ -247,6 +252,7 @@ impl MainThread {
             stopping: false,
             is_restarting: false,
             watchdog,
+            redundancy: context.redundancy.clone(),
         })
     }
 
@@ -536,7 +542,12 @@ impl WorkerChannels {
 
 /// Reports SIGTERM and SIGINT to the main thread, and reads the certificates again on SIGHUP. Also
 /// reaps child processes that this process inherited, and feeds the watchdog.
-fn watch_signals(reports: WorkerReportSender, watchdog: Watchdog) -> Result<()> {
+fn watch_signals(
+    reports: WorkerReportSender,
+    watchdog: Watchdog,
+    redundancy: Arc<RedundancyMonitor>,
+    stop_wait: Duration,
+) -> Result<()> {
     use tokio::signal::unix::{SignalKind, signal};
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (mut term, mut int, mut hangup, mut child) = {
@@ -550,10 +561,13 @@ fn watch_signals(reports: WorkerReportSender, watchdog: Watchdog) -> Result<()> 
             // Some children may have exited before this thread listened for SIGCHLD.
             inherited::reap_children();
             let mut feeding = std::pin::pin!(watchdog.feed());
+            let mut safe = std::pin::pin!(redundancy.until_safe_to_stop(stop_wait));
+            let (mut may_wait, mut is_waiting) = (!stop_wait.is_zero(), false);
             loop {
                 tokio::select! {
                     _ = term.recv() => {}
                     _ = int.recv() => {}
+                    () = &mut safe, if is_waiting => {}
                     _ = hangup.recv() => {
                         net::reload_credentials();
                         continue;
@@ -564,7 +578,11 @@ fn watch_signals(reports: WorkerReportSender, watchdog: Watchdog) -> Result<()> 
                     }
                     () = &mut feeding => return,
                 }
-                if reports.send(WorkerReport::StopRequested).is_err() {
+                // Only the first signal waits. A second signal starts the handover.
+                is_waiting = std::mem::take(&mut may_wait);
+                if is_waiting {
+                    tracing::info!("shutdown requested: checking that the cluster can take over");
+                } else if reports.send(WorkerReport::StopRequested).is_err() {
                     return;
                 }
             }
@@ -601,6 +619,7 @@ mod tests {
             wants_final_disk_generation: false,
             stopping: false,
             is_restarting: false,
+            redundancy: Arc::default(),
             watchdog: Watchdog::new(3),
         };
         let mut report = |report| {

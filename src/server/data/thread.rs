@@ -24,8 +24,8 @@ use super::runtime::WorkerRuntime;
 use super::storage::recovery::StartupData;
 use super::storage::writer::DiskEvent;
 use super::{
-    WorkerReport, WorkerReportSender, access, activity, load, metrics, quotas, settings, sizes,
-    space, transaction_stats,
+    WorkerReport, WorkerReportSender, access, activity, load, metrics, quotas, redundancy,
+    settings, sizes, space, transaction_stats,
 };
 use crate::driver::{DriverHandle, Tickable};
 
@@ -220,6 +220,9 @@ fn spawn_tasks(
         worker,
     ));
     spawn_local(calls::serve_inbox(driver.clone()));
+    if worker == WorkerId(0) {
+        spawn_local(redundancy::watch(driver.clone(), context.clone()));
+    }
     spawn_local(space::watch(driver.clone(), context.clone(), worker));
     spawn_local(metrics::watch(driver.clone(), context.clone(), worker));
     spawn_local(access::watch(driver.clone(), context.access.clone()));

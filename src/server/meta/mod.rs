@@ -82,10 +82,10 @@ pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
     open_files::raise();
     let credentials = credentials(config)?;
     process::record_executable();
-    let probes =
-        MetaMetricsSource::start(config).context("cannot start the health probe listener")?;
     let (standbys, standing_by) =
         StandbyTracker::start(config, id).context("cannot register as a standby")?;
+    let probes = MetaMetricsSource::start(config, standbys.clone())
+        .context("cannot start the health probe listener")?;
     let MetaState { state, store, records, term } = MetaState::open(config)?;
     drop(standing_by);
     report_differences(config, &records)?;

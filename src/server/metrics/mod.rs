@@ -5,6 +5,7 @@
 //! | `/metrics` | all metrics, in the Prometheus or OpenMetrics text format |
 //! | `/livez` | 200 while the process responds |
 //! | `/readyz` | 200 if the process is ready, otherwise 503 with the reason |
+//! | `/rollout-ready` | 200 if a rolling update may continue with the next process |
 //! | `/safe-to-stop` | metaserver: 200 if any one server can be stopped, otherwise 503 |
 //! | `/history.json` | metaserver: request rates and latencies of the last hour |
 //! | `/`, `/console/*`, `/console.json` | metaserver: the console, its files and its data |
@@ -61,6 +62,11 @@ pub trait MetricsSource: 'static {
 
     /// Whether the process is ready. The error gives the reason.
     fn readiness(&self) -> impl Future<Output = Result<(), String>>;
+
+    /// Whether a rolling update that has restarted this process may stop the next one.
+    fn rollout_readiness(&self) -> impl Future<Output = Result<(), String>> {
+        self.readiness()
+    }
 
     /// Whether any one server can be stopped now. `None` if this process cannot know that.
     fn stop_safety(&self) -> impl Future<Output = Option<Result<(), String>>> {
@@ -212,6 +218,7 @@ async fn answer<S: MetricsSource>(
         }
         "/livez" => text(StatusCode::OK, "ok\n"),
         "/readyz" => probe(source.readiness().await),
+        "/rollout-ready" => probe(source.rollout_readiness().await),
         "/safe-to-stop" => match source.stop_safety().await {
             Some(outcome) => probe(outcome),
             None => text(

@@ -32,7 +32,8 @@ use super::{DeathUnproven, UniqueProcessId, notify, proof};
 pub(super) const LOG_BYTES_MAX: u64 = 16 << 20;
 
 /// Variables that configure this particular process. A spawned server must not inherit them.
-const PROCESS_OVERRIDES: [&str; 3] = ["TANDEM_ID", "TANDEM_ADVERTISE", "TANDEM_STATE"];
+const PROCESS_OVERRIDES: [&str; 4] =
+    ["TANDEM_ID", "TANDEM_ADVERTISE", "TANDEM_STATE", "TANDEM_METRICS_LISTEN"];
 
 /// How to start one server.
 #[derive(Clone, Debug)]

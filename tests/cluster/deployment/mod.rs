@@ -2,6 +2,7 @@
 
 mod containers;
 mod host_names;
+mod orchestrators;
 mod packaging;
 mod parent_process;
 mod recreated_cluster;

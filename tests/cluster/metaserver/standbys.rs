@@ -57,6 +57,10 @@ fn a_standby_serves_probes_and_metrics() {
         http(port, "GET", "/readyz"),
         Ok((503, "this metaserver is a standby\n".to_owned()))
     );
+    wait::until("a standby that can take over", RECOVERY_TIMEOUT, || {
+        http(port, "GET", "/rollout-ready")
+            .and_then(|it| if it.0 == 200 { Ok(()) } else { Err(it.1) })
+    });
     active.term().resign();
     until_metric(port, ACTIVE, 1.0);
 }

@@ -19,6 +19,7 @@ use tandem_config::ClusterConfig;
 use crate::console;
 use crate::https::TlsIdentity;
 use crate::meta::monitoring::cluster_metrics::ClusterMetrics;
+use crate::meta::monitoring::standbys::StandbyTracker;
 use crate::metrics::{self, MetricsSnapshot, MetricsSource};
 use crate::process_config;
 
@@ -28,14 +29,17 @@ const INTERVAL: Duration = Duration::from_millis(250);
 /// Answers as a standby until `activate`. A metaserver that steps down restarts, so there is no way
 /// back. Clones share the state.
 #[derive(Clone)]
-pub struct MetaMetricsSource(Arc<OnceLock<ClusterMetrics>>, ClusterName);
+pub struct MetaMetricsSource(Arc<OnceLock<ClusterMetrics>>, ClusterName, StandbyTracker);
 
 type ClusterName = Arc<str>;
 
 impl MetaMetricsSource {
     /// Starts to serve if this metaserver may have to stand by.
-    pub fn start(config: &ClusterConfig) -> io::Result<MetaMetricsSource> {
-        let probes = MetaMetricsSource(Arc::default(), config.name().into());
+    pub fn start(
+        config: &ClusterConfig,
+        standbys: StandbyTracker,
+    ) -> io::Result<MetaMetricsSource> {
+        let probes = MetaMetricsSource(Arc::default(), config.name().into(), standbys);
         if let Some(address) = config.metrics().filter(|_| config.is_meta_in_etcd()) {
             let claim = net::SocketAddr::from_abstract_name(format!("tandem/metrics/{address}"))?;
             let (source, tls) = (probes.clone(), process_config::metrics_tls(config));
@@ -111,6 +115,13 @@ impl MetricsSource for MetaMetricsSource {
             Some(cluster) => cluster.console().await,
             None => Some(console::json::standby().to_string().into()),
         }
+    }
+
+    async fn rollout_readiness(&self) -> Result<(), String> {
+        if self.0.get().is_some() || self.2.is_standing_by() {
+            return Ok(());
+        }
+        Err("neither active nor registered in etcd as a standby".to_owned())
     }
 
     async fn stop_safety(&self) -> Option<Result<(), String>> {

@@ -46,6 +46,8 @@ struct StandbyTrackerState {
     /// The last successful read of the registry, and its time.
     registered: Option<(Vec<StandbyRegistration>, Time)>,
     is_etcd_full: bool,
+    /// The last renewal of this process's registration succeeded.
+    is_standing_by: bool,
 }
 
 impl StandbyTracker {
@@ -65,6 +67,7 @@ impl StandbyTracker {
             listed,
             registered: None,
             is_etcd_full: false,
+            is_standing_by: false,
         }));
         let (registered, takeover) = mpsc::channel();
         let (shared, config) = (known.clone(), config.clone());
@@ -77,11 +80,16 @@ impl StandbyTracker {
                     Err(_) => thread::sleep(INTERVAL),
                 }
             };
-            stay_registered(&mut registry, &own, &takeover);
+            stay_registered(&mut registry, &own, &takeover, &shared);
             registry.withdraw();
             follow(&registry, &config, &shared);
         })?;
         Ok((StandbyTracker { known: Some(known) }, StandbyGuard { _registered: Some(registered) }))
+    }
+
+    /// Whether this process has registered as a standby, and could therefore take over.
+    pub fn is_standing_by(&self) -> bool {
+        self.known.as_ref().is_some_and(|it| lock(it).is_standing_by)
     }
 
     /// Whether etcd reports its NOSPACE alarm. An idle metaserver has no write that could fail.
@@ -151,6 +159,7 @@ fn stay_registered(
     registry: &mut StandbyRegistry,
     own: &StandbyRegistration,
     takeover: &mpsc::Receiver<()>,
+    known: &Mutex<StandbyTrackerState>,
 ) {
     let mut is_failing = false;
     loop {
@@ -159,6 +168,7 @@ fn stay_registered(
             tracing::warn!("cannot register as a standby: {error}; retrying");
         }
         is_failing = outcome.is_err();
+        lock(known).is_standing_by = !is_failing;
         if takeover.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout) {
             return;
         }
@@ -222,6 +232,7 @@ mod tests {
             listed: [1, 2, 3].map(|id| (id, format!("meta-{id}:4700"))).into(),
             registered: Some((vec![running(2), running(3), running(4)], read_at)),
             is_etcd_full: false,
+            is_standing_by: false,
         };
         let states = |now| known.report(now).iter().map(|it| (it.id, it.state)).collect::<Vec<_>>();
         assert_eq!(states(read_at), [(1, Missing), (2, Active), (3, Standby), (4, Standby)]);
