@@ -1,0 +1,9 @@
+apiVersion: v2
+name: tandem
+description: A linearizable, sharded key-value store with a Redis sidecar
+type: application
+version: 0.1.2
+appVersion: 0.1.2
+# For spec.ordinals.start and sidecar containers.
+kubeVersion: ">=1.29.0-0"
+keywords: [database, key-value, redis]

@@ -1,0 +1,133 @@
+{{/* The parts of cluster.toml. JSON's strings, numbers and arrays are also valid TOML. */}}
+
+{{- define "tandem.tomlKeys" -}}
+{{- range $key, $value := . }}
+{{ $key }} = {{ toJson $value }}
+{{- end }}
+{{- end }}
+
+{{/* The keys that a process reads at startup. A change restarts the pods. */}}
+{{- define "tandem.startupConfig" -}}
+[cluster]
+name = {{ include "tandem.clusterName" . | toJson }}
+{{- include "tandem.tomlKeys" (omit .Values.cluster "name") }}
+{{- with .Values.limits }}
+
+[limits]
+{{- include "tandem.tomlKeys" . }}
+{{- end }}
+{{- end }}
+
+{{/* Arguments: the metaserver's ID. */}}
+{{- define "tandem.metaKeys" -}}
+{{- $any := include "tandem.wildcard" (first .) -}}
+{{- $host := include "tandem.podHost" (list (first .) "meta" (last .)) -}}
+listen = "{{ $any }}:4700"
+advertise = "{{ $host }}:4700"
+client_listen = "{{ $any }}:4701"
+client_advertise = "{{ $host }}:4701"
+state = "/var/lib/tandem/state"
+{{- end }}
+
+{{/* A change restarts only the metaservers. */}}
+{{- define "tandem.metaConfig" -}}
+[meta]
+{{ include "tandem.metaKeys" (list . 1) }}
+{{- $etcd := .Values.meta.etcd }}
+{{- if $etcd.endpoints }}
+store = "etcd"
+
+[etcd]
+{{- include "tandem.tomlKeys" (pick $etcd "endpoints" "prefix") }}
+{{- with $etcd.user }}
+user = {{ toJson . }}
+{{- end }}
+{{- range $setting, $key := $etcd.secretKeys }}
+{{- if $key }}
+{{ $setting }} = "etcd/{{ $setting }}"
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The sections that running processes reload. */}}
+{{- define "tandem.reloadedConfig" -}}
+{{- range $id := untilStep 2 (int (add1 .Values.meta.count)) 1 }}
+
+[[standby]]
+id = {{ $id }}
+{{ include "tandem.metaKeys" (list $ $id) }}
+{{- end }}
+{{- range $index := until (int .Values.server.count) }}
+{{- $listen := list }}
+{{- $advertise := list }}
+{{- range $worker := until (int $.Values.server.workers) }}
+{{- $port := add 4702 $worker }}
+{{- $listen = append $listen (printf "%s:%d" (include "tandem.wildcard" $) $port) }}
+{{- $advertise = append $advertise (printf "%s:%d" (include "tandem.podHost" (list $ "server" (add1 $index))) $port) }}
+{{- end }}
+
+[[server]]
+id = {{ add1 $index }}
+workers = {{ toJson $listen }}
+advertise = {{ toJson $advertise }}
+state = "/var/lib/tandem/state"
+{{- if lt $index (len $.Values.server.zones) }}
+{{- with index $.Values.server.zones $index }}
+zone = {{ toJson . }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- range .Values.clients }}
+
+[[client]]
+name = {{ toJson . }}
+{{- end }}
+{{- range .Values.admins }}
+
+[[admin]]
+name = {{ toJson . }}
+{{- end }}
+{{- range $name, $rules := .Values.access }}
+
+[access.{{ toJson $name }}]
+{{- include "tandem.tomlKeys" $rules }}
+{{- end }}
+{{- with .Values.extraConfig }}
+
+{{ trim . }}
+{{- end }}
+{{- end }}
+
+{{- define "tandem.config" -}}
+{{ include "tandem.startupConfig" . }}
+
+{{ include "tandem.metaConfig" . }}
+{{- include "tandem.reloadedConfig" . }}
+{{- end }}
+
+{{/* Rejects combinations of values that values.schema.json cannot express. */}}
+{{- define "tandem.validate" -}}
+{{- $server := .Values.server }}
+{{- $etcd := .Values.meta.etcd }}
+{{- if gt (int .Values.cluster.replicas) (int $server.count) }}
+{{- fail "cluster.replicas exceeds server.count: add servers, or lower cluster.replicas" }}
+{{- end }}
+{{- if and (gt (int .Values.meta.count) 1) (not $etcd.endpoints) }}
+{{- fail "standby metaservers need etcd: set meta.etcd.endpoints, or meta.count=1" }}
+{{- end }}
+{{- if ne (empty $etcd.secretName) (empty (compact (values $etcd.secretKeys))) }}
+{{- fail "set both meta.etcd.secretName and meta.etcd.secretKeys, or neither" }}
+{{- end }}
+{{- if lt (int $server.terminationGracePeriodSeconds) (add $server.stopWaitSeconds 15) }}
+{{- fail "server.terminationGracePeriodSeconds must exceed server.stopWaitSeconds by at least 15, or a server could be killed before its handover" }}
+{{- end }}
+{{- if and .Values.admin.mountBackups (not (or .Values.backup.enabled .Values.backup.existingClaim)) }}
+{{- fail "admin.mountBackups needs a volume: set backup.enabled or backup.existingClaim" }}
+{{- end }}
+{{- range $name, $_ := .Values.access }}
+{{- if not (has $name (append $.Values.clients "*")) }}
+{{- fail (printf "access has an entry for %q: add that name to clients" $name) }}
+{{- end }}
+{{- end }}
+{{- end }}

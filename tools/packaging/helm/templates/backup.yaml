@@ -1,0 +1,67 @@
+{{- if .Values.backup.enabled }}
+{{- $identity := print "admin-" (first .Values.admins) }}
+{{- if not .Values.backup.existingClaim }}
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  {{- include "tandem.metadata" (list . "backup" "backup") | nindent 2 }}
+  annotations:
+    helm.sh/resource-policy: keep
+spec:
+  {{- include "tandem.claim" .Values.backup.storage | nindent 2 }}
+{{- end }}
+---
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  {{- include "tandem.metadata" (list . "backup" "backup") | nindent 2 }}
+spec:
+  schedule: {{ quote .Values.backup.schedule }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 2
+      template:
+        metadata:
+          labels:
+            {{- include "tandem.selector" (list . "backup") | nindent 12 }}
+        spec:
+          {{- include "tandem.podSettings" (list . .Values.backup) | nindent 10 }}
+          restartPolicy: Never
+          containers:
+            - name: backup
+              {{- include "tandem.container" (list . .Values.backup) | nindent 14 }}
+              command:
+                - sh
+                - -euc
+                - |
+                  # A backup gets its final name only once it is verified.
+                  cd /backup/
+                  name="$PREFIX-$(date -u +%Y%m%dT%H%M%SZ)"
+                  pattern="\./$PREFIX-[0-9]{8}T[0-9]{6}Z"
+                  find . -maxdepth 1 -regextype egrep -regex "$pattern\.partial" -mtime +0 -exec rm -r {} +
+                  mkdir "$name.partial"
+                  trap 'rm -rf "$name.partial"' EXIT
+                  tandem admin backup "$name.partial"
+                  tandem admin verify-backup "$name.partial"
+                  mv -T "$name.partial" "$name"
+                  sync .
+                  echo "stored /backup/$name"
+                  find . -maxdepth 1 -regextype egrep -regex "$pattern" | sort | head -n "-$KEEP" | xargs -r rm -r
+              env:
+                {{- include "tandem.clientEnv" (list . $identity) | nindent 16 }}
+                - {name: PREFIX, value: {{ include "tandem.fullname" . | quote }}}
+                - {name: KEEP, value: {{ int .Values.backup.keep | quote }}}
+              volumeMounts:
+                - {name: credentials, mountPath: /etc/tandem, readOnly: true}
+                - {name: backup, mountPath: /backup}
+                - {name: tmp, mountPath: /tmp}
+          volumes:
+            - name: credentials
+              projected:
+                defaultMode: 288  # 0440
+                sources:
+                  {{- include "tandem.credentials" (list . $identity) | trim | nindent 18 }}
+            - {name: backup, persistentVolumeClaim: {claimName: {{ include "tandem.backupClaim" . | quote }}}}
+            - {name: tmp, emptyDir: {}}
+{{- end }}

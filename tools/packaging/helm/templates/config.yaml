@@ -1,0 +1,8 @@
+{{- include "tandem.validate" . -}}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  {{- include "tandem.metadata" (list . "config" "config") | nindent 2 }}
+data:
+  cluster.toml: |
+    {{- include "tandem.config" . | nindent 4 }}
