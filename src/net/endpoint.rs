@@ -329,6 +329,11 @@ impl QuicEndpoint {
 
     /// Closes all connections, and waits briefly until the peers have been notified.
     pub async fn shutdown(&self) {
+        // A closed endpoint would refuse new dials, which a client takes for overload. The client
+        // would then wait for seconds at this address, so the dials are ignored instead.
+        let mut saturated = self.accepted.clone();
+        saturated.max_incoming(0);
+        self.quinn.set_server_config(Some(saturated));
         let reason = CloseReason::Shutdown;
         self.quinn.close(reason.code(), reason.to_string().as_bytes());
         // A peer that misses the notification runs into its idle timeout.

@@ -72,6 +72,19 @@ fn a_valid_peer_is_accepted() {
 }
 
 #[test]
+fn a_server_that_shuts_down_does_not_signal_overload() {
+    on_one_thread(async {
+        let authority = TestCa::new("demo");
+        let options = EndpointOptions::default();
+        let server = listen(authority.credentials(SERVER_1), options.clone());
+        server.endpoint.shutdown().await;
+        let dialler = dialler(authority.credentials(SERVER_2), options);
+        let error = dialler.dial(server.address, &identity(SERVER_1), hello()).await.err();
+        assert!(matches!(error, Some(HandshakeError::TimedOut)), "{error:?}");
+    });
+}
+
+#[test]
 fn the_hybrid_key_exchange_is_negotiated() {
     let authority = TestCa::new("demo");
     let credentials = authority.credentials(SERVER_1);
