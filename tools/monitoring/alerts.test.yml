@@ -29,32 +29,6 @@ tests:
               summary: "No metaserver is active: automatic failover is unavailable"
           - exp_labels: { job: pods, cluster: "y", severity: critical }
             exp_annotations: *down
-  - name: the label cluster can come from the process, from the target, or from neither
-    interval: 1m
-    input_series:
-      # From the process, so `up` does not have it. The metaserver of cluster b dies.
-      - { series: 'tandem_key_sets{job="own", instance="a", cluster="a", state="available"}', values: 64x20 }
-      - { series: 'up{job="own", instance="a"}', values: 1x20 }
-      - { series: 'tandem_key_sets{job="own", instance="b", cluster="b", state="available"}', values: 64 stale }
-      - { series: 'up{job="own", instance="b"}', values: 1 0x19 }
-      # From the target. An upgrade adds exported_cluster.
-      - { series: 'tandem_key_sets{job="eu", instance="c", cluster="eu", state="available"}', values: 64 stale }
-      - { series: 'tandem_key_sets{job="eu", instance="c", cluster="eu", exported_cluster="c", state="available"}', values: _ 64x19 }
-      - { series: 'up{job="eu", instance="c", cluster="eu"}', values: 1x20 }
-      # An upgrade adds the label.
-      - { series: 'tandem_key_sets{job="new", instance="d", state="available"}', values: 64 stale }
-      - { series: 'tandem_key_sets{job="new", instance="d", cluster="d", state="available"}', values: _ 64x19 }
-      - { series: 'up{job="new", instance="d"}', values: 1x20 }
-      # A rollback removes it.
-      - { series: 'tandem_key_sets{job="back", instance="e", cluster="e", state="available"}', values: 64 stale }
-      - { series: 'tandem_key_sets{job="back", instance="e", state="available"}', values: _ 64x19 }
-      - { series: 'up{job="back", instance="e"}', values: 1x20 }
-    alert_rule_test:
-      - alertname: TandemMetaserverDown
-        eval_time: 15m
-        exp_alerts:
-          - exp_labels: { job: own, cluster: b, severity: critical }
-            exp_annotations: *down
   - name: no metaserver was ever scraped
     interval: 1m
     alert_rule_test:

@@ -25,18 +25,15 @@ groups:
           summary: "The metaserver's disk or etcd is full: no key set can fail over"
       # Only an active metaserver exports tandem_key_sets. A cluster, identified by `job` and
       # `cluster`, should have one if a target exported the metric before, or if no server is
-      # connected to a metaserver. Versions before 0.1.2 export no `cluster`, so during an upgrade
-      # or a rollback, a series without that label matches any cluster of its job.
+      # connected to a metaserver.
       - alert: TandemMetaserverDown
         expr: |
           (
             group by (job, cluster) (
-              (last_over_time(tandem_key_sets{state="available"}[1d]) and on (job, instance) up)
+              (up and on (job, instance) last_over_time(tandem_key_sets{state="available"}[1d]))
               or max by (job, cluster) (tandem_metaserver_connected) == 0
             )
             unless on (job, cluster) tandem_key_sets
-            unless on (job, cluster) group by (job) (tandem_key_sets)
-            unless on (job) tandem_key_sets{cluster=""}
           )
           or on () absent(tandem_key_sets)
         for: 30s

@@ -15,6 +15,7 @@ mod connections;
 mod events;
 mod histogram;
 mod process_usage;
+mod released;
 mod snapshot;
 
 use std::convert::Infallible;

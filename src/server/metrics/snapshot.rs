@@ -8,8 +8,9 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::{ConstCounter, Counter};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::{ConstGauge, Gauge};
-use prometheus_client::registry::Registry;
+use prometheus_client::registry::{Metric, Registry};
 
+use super::released::WITHOUT_CLUSTER_LABEL;
 use super::{LatencyCounts, process_usage};
 
 /// The text format of a scrape.
@@ -52,9 +53,11 @@ impl MetricsTextFormat {
 /// The labels of one time series.
 pub type MetricLabelPairs = Vec<(&'static str, String)>;
 
-/// The metrics of one scrape. Every series has the label `cluster`, and every name except the
-/// standard ones gets the prefix `tandem_`.
-pub struct MetricsSnapshot(Registry);
+/// The metrics of one scrape. Every name except the standard ones gets the prefix `tandem_`.
+pub struct MetricsSnapshot {
+    registry: Registry,
+    cluster: String,
+}
 
 /// Readings of histograms under one metric name.
 #[derive(Debug)]
@@ -83,8 +86,8 @@ impl MetricsSnapshot {
     /// survives restarts and is known to a standby.
     #[must_use]
     pub fn new(cluster: &str) -> MetricsSnapshot {
-        let label = ("cluster".into(), cluster.to_owned().into());
-        let mut sheet = MetricsSnapshot(Registry::with_labels([label].into_iter()));
+        let mut sheet = MetricsSnapshot { registry: Registry::default(), cluster: cluster.into() };
+        sheet.gauge("cluster_info", "The cluster of this process, as a label", 1.0);
         let version = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
         let help = "Build information, with the Tandem version as a label";
         sheet.gauges("build_info", help, [(version, 1.0)]);
@@ -107,12 +110,12 @@ impl MetricsSnapshot {
         for (labels, value) in rows {
             family.get_or_create(&labels).set(value);
         }
-        self.0.register(prefixed(name), help, family);
+        self.register(&prefixed(name), help, family);
     }
 
     /// Adds a counter without labels. Its name gets the suffix `_total`.
     pub fn counter(&mut self, name: &str, help: &str, value: u64) {
-        self.0.register(prefixed(name), help, ConstCounter::new(value));
+        self.register(&prefixed(name), help, ConstCounter::new(value));
     }
 
     pub fn counters(
@@ -125,7 +128,7 @@ impl MetricsSnapshot {
         for (labels, value) in rows {
             family.get_or_create(&labels).inc_by(value);
         }
-        self.0.register(prefixed(name), help, family);
+        self.register(&prefixed(name), help, family);
     }
 
     /// Adds one histogram for each value of `label`.
@@ -137,17 +140,25 @@ impl MetricsSnapshot {
         rows: impl IntoIterator<Item = (&'static str, LatencyCounts)>,
     ) {
         let rows = rows.into_iter().map(|(value, counts)| ([(label, value)], counts));
-        self.0.register(prefixed(name), help, LabeledHistograms(rows.collect()));
+        self.register(&prefixed(name), help, LabeledHistograms(rows.collect()));
     }
 
     /// Adds a gauge whose name gets no prefix.
     pub(super) fn standard_gauge(&mut self, name: &str, help: &str, value: f64) {
-        self.0.register(name, help, ConstGauge::new(value));
+        self.register(name, help, ConstGauge::new(value));
     }
 
     /// Adds a counter whose name gets no prefix.
     pub(super) fn standard_counter(&mut self, name: &str, help: &str, value: f64) {
-        self.0.register(name, help, ConstCounter::new(value));
+        self.register(name, help, ConstCounter::new(value));
+    }
+
+    fn register(&mut self, name: &str, help: &str, metric: impl Metric) {
+        if WITHOUT_CLUSTER_LABEL.contains(&name) {
+            return self.registry.register(name, help, metric);
+        }
+        let label = ("cluster".into(), self.cluster.clone().into());
+        self.registry.sub_registry_with_label(label).register(name, help, metric);
     }
 
     #[must_use]
@@ -155,8 +166,8 @@ impl MetricsSnapshot {
         let mut encoded = String::new();
         // Writing to a string does not fail.
         let _ = match format {
-            MetricsTextFormat::Prometheus => prometheus_text::encode(&mut encoded, &self.0),
-            MetricsTextFormat::OpenMetrics => text::encode(&mut encoded, &self.0),
+            MetricsTextFormat::Prometheus => prometheus_text::encode(&mut encoded, &self.registry),
+            MetricsTextFormat::OpenMetrics => text::encode(&mut encoded, &self.registry),
         };
         encoded
     }
@@ -183,9 +194,10 @@ mod tests {
         let text = sheet.text(MetricsTextFormat::OpenMetrics);
         for line in [
             "# TYPE tandem_requests counter",
-            "tandem_requests_total{cluster=\"shop\",operation=\"get\"} 7",
-            "tandem_clients{cluster=\"shop\"} 3.0",
-            "tandem_request_seconds_count{cluster=\"shop\",operation=\"get\"} 1",
+            "tandem_requests_total{operation=\"get\"} 7",
+            "tandem_clients 3.0",
+            "tandem_cluster_info{cluster=\"shop\"} 1.0",
+            "tandem_request_seconds_count{operation=\"get\"} 1",
             "# EOF",
         ] {
             assert!(text.lines().any(|it| it == line), "{line} in\n{text}");

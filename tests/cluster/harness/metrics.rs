@@ -32,30 +32,42 @@ pub fn http(port: u16, method: &str, path: &str) -> Result<(u16, String), String
     Ok((status, body.to_owned()))
 }
 
-/// The label that every series has.
-const CLUSTER_LABEL: &str = "cluster=\"local\"";
+const MANUAL: &str = include_str!("../../../docs/metrics.md");
+
+/// The text of a series, with the label `cluster` unless the manual marks the metric as released.
+fn labelled(series: &str) -> String {
+    let (name, labels) = series.split_once('{').unwrap_or((series, ""));
+    let is_marked = |name: &str| MANUAL.contains(&format!("| `{name}` † |"));
+    let histogram = ["_bucket", "_count", "_sum"].iter().find_map(|it| name.strip_suffix(it));
+    if is_marked(name) || histogram.is_some_and(is_marked) {
+        series.to_owned()
+    } else if labels.is_empty() {
+        format!("{name}{{cluster=\"local\"}}")
+    } else {
+        format!("{name}{{cluster=\"local\",{labels}")
+    }
+}
 
 /// The value of the time series `name`, which is given without the label `cluster`.
 pub fn metric(port: u16, name: &str) -> Result<f64, String> {
     let (status, text) = http(port, "GET", "/metrics")?;
     assert_eq!(status, 200, "{text}");
-    let series = match name.split_once('{') {
-        Some((name, labels)) => format!("{name}{{{CLUSTER_LABEL},{labels} "),
-        None => format!("{name}{{{CLUSTER_LABEL}}} "),
-    };
-    let line = text.lines().find_map(|it| it.strip_prefix(&series));
-    line.and_then(|it| it.parse().ok()).ok_or_else(|| format!("no {series}in\n{text}"))
+    let series = labelled(name);
+    let line = text.lines().find_map(|it| it.strip_prefix(&series)?.strip_prefix(' '));
+    line.and_then(|it| it.parse().ok()).ok_or_else(|| format!("no {series} in\n{text}"))
 }
 
-/// Checks that every metric of a process is in the manual, and has the label `cluster`.
+/// Checks that every metric of a process is in the manual, and has the label `cluster` if the manual
+/// says so.
 pub fn assert_documented(port: u16) {
     let (_, metrics) = http(port, "GET", "/metrics").expect("a response");
-    let manual = include_str!("../../../docs/metrics.md");
+    let manual = MANUAL.replace(" †", "");
     for line in metrics.lines() {
         if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|it| it.split_once(' ')) {
             assert!(manual.contains(&format!("| `{name}` | {kind} |")), "{name} is not documented");
+        } else if let Some(name) = line.split(['{', ' ']).next().filter(|it| *it != "#") {
+            assert_eq!(line.contains("{cluster=\"local\""), labelled(name) != name, "{line}");
         }
-        assert!(line.starts_with('#') || line.contains(CLUSTER_LABEL), "{line}");
     }
 }
 

@@ -1,7 +1,7 @@
 //! Latency, slow requests, and the usage of resources in the metrics.
 //!
 //! Goal: every request is timed and attributed to its client, slow requests are logged without
-//! their data, and every metric is documented and has the label `cluster`.
+//! their data, and every metric is documented, and only new metrics have the label `cluster`.
 //! Method: one server, whose counters can be predicted exactly.
 
 use tandem::client::{WatchFrom, block_on};
