@@ -57,8 +57,8 @@ pub fn metric(port: u16, name: &str) -> Result<f64, String> {
     line.and_then(|it| it.parse().ok()).ok_or_else(|| format!("no {series} in\n{text}"))
 }
 
-/// Checks that every metric of a process is in the manual, and has the label `cluster` if the manual
-/// says so.
+/// Checks that every metric of a process is in the manual, and has the label `cluster` if the
+/// manual says so.
 pub fn assert_documented(port: u16) {
     let (_, metrics) = http(port, "GET", "/metrics").expect("a response");
     let manual = MANUAL.replace(" †", "");
