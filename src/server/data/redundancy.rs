@@ -43,6 +43,12 @@ impl RedundancyMonitor {
         self.latest.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// A shortage matters only to a server that has replicas to hand over.
+    fn reason_to_wait(&self) -> Option<String> {
+        let latest = self.latest();
+        latest.shortage.clone().filter(|_| latest.has_replicas)
+    }
+
     /// Succeeds once every key set has had all its replicas. A later failure of another server does
     /// not change that, so that an orchestrator reports only the failed server as unready.
     pub fn check_restored(&self) -> Result<(), String> {
@@ -57,9 +63,10 @@ impl RedundancyMonitor {
         self.stop_requested.notify_one();
         let wait = async {
             let (mut safe, mut is_logged) = (0, false);
-            while safe < SAFE_SAMPLES && self.latest().has_replicas {
+            while safe < SAFE_SAMPLES {
                 sleep(SAMPLE_INTERVAL).await;
-                let shortage = self.latest().shortage.clone();
+                // One sample without replicas proves nothing: it may predate their arrival.
+                let shortage = self.reason_to_wait();
                 safe = if shortage.is_none() { safe + 1 } else { 0 };
                 if let Some(shortage) = shortage.filter(|_| !is_logged) {
                     tracing::info!("shutdown postponed for up to {limit:?}: {shortage}");
@@ -68,7 +75,7 @@ impl RedundancyMonitor {
             }
         };
         if timeout(limit, wait).await.is_err()
-            && let Some(shortage) = &self.latest().shortage
+            && let Some(shortage) = self.reason_to_wait()
         {
             tracing::warn!("--stop-wait has elapsed, so the server stops although {shortage}");
         }
