@@ -5,6 +5,7 @@
 //! that any server may have: that of the file, or any that was ever set.
 
 use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ToServer};
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::records::{ReplicationRow, SetRow, WriteFloorOverride};
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::LinkId;
@@ -57,7 +58,7 @@ pub(crate) fn set_write_floor(cx: &mut MetaContext, floor: u16) -> ClusterAnswer
     // These key sets may now accept writes that their ex-members lack.
     let accepts_writes = |row: &&SetRow| {
         let members = row.configuration.as_ref().map_or(0, |it| it.copies());
-        row.ex_member.is_some() && members >= usize::from(floor)
+        row.ex_member.is_some() && members >= usize::from(floor) && !planted(Mutant::ExMemberKept)
     };
     let sets: Vec<_> = cx.ledger.sets().filter(accepts_writes).map(|row| row.set).collect();
     for set in sets {

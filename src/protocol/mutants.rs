@@ -316,6 +316,10 @@ mutants! {
         "a subscription continues past messages that were evicted from the history";
     MessagesNotBackfilled "messages-not-backfilled"
         "a new replica's watch history lacks the messages, so a failover loses them";
+    FloorNotRepeated "floor-not-repeated"
+        "a restarted server is not sent the min_write_copies that an administrator has set";
+    ExMemberKept "ex-member-kept"
+        "a removed member is promoted although a lower min_write_copies has let writes pass it";
 }
 
 #[cfg(feature = "mutants")]

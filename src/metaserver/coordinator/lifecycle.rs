@@ -22,7 +22,9 @@ impl MetaServer {
             stop.send_command(&mut self.outbox, link);
             return false;
         }
-        crate::replication::send_write_floor(&self.ledger, &mut self.outbox, link);
+        if !planted(Mutant::FloorNotRepeated) {
+            crate::replication::send_write_floor(&self.ledger, &mut self.outbox, link);
+        }
         if let Some(catch_up) = &self.catch_up {
             catch_up.request_report(&mut self.outbox, link, peer);
         }

@@ -197,6 +197,12 @@ impl Worker {
         &self.policy.key_rules
     }
 
+    /// The `min_write_copies` that this worker enforces.
+    #[must_use]
+    pub fn write_floor(&self) -> u16 {
+        self.limits.min_write_copies
+    }
+
     /// How full this server is, if that is measured.
     #[must_use]
     pub fn level(&self) -> Option<SpaceLevel> {

@@ -39,6 +39,8 @@ pub enum FaultKind {
     Join,
     /// Temporarily add one replica to each key set.
     Copies,
+    /// Require all replicas for writes, kill a server, and lower the requirement again.
+    Floor,
     /// Move all primaries to one server, then rebalance.
     Rebalance,
     /// Kill a server, pause another, kill the metaserver and degrade the network, all at once.
@@ -49,7 +51,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// The kinds that can be combined. Power cuts run alone, because they leave no running process.
-    pub const ALL: [FaultKind; 18] = [
+    pub const ALL: [FaultKind; 19] = [
         FaultKind::Cut,
         FaultKind::Flap,
         FaultKind::Isolate,
@@ -66,6 +68,7 @@ impl FaultKind {
         FaultKind::Drain,
         FaultKind::Join,
         FaultKind::Copies,
+        FaultKind::Floor,
         FaultKind::Rebalance,
         FaultKind::Storm,
     ];
@@ -80,6 +83,7 @@ impl FaultKind {
             | FaultKind::Isolate
             | FaultKind::Kill
             | FaultKind::Pause
+            | FaultKind::Floor
             | FaultKind::Storm => true,
             FaultKind::Power => true,
             FaultKind::Loss
@@ -115,6 +119,7 @@ impl FaultKind {
             FaultKind::Drain => "drain",
             FaultKind::Join => "join",
             FaultKind::Copies => "copies",
+            FaultKind::Floor => "floor",
             FaultKind::Rebalance => "rebalance",
             FaultKind::Storm => "storm",
             FaultKind::Power => "power",

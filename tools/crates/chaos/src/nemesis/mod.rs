@@ -12,6 +12,7 @@ mod kind;
 pub mod power;
 mod schedule;
 
+use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,7 +20,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use tandem_local::{Role, wait};
 use tandem_os::clock;
-use tandem_protocol::message::{ClusterRequest, ElasticRequest, Membership};
+use tandem_protocol::message::{ClusterRequest, ElasticRequest, Membership, ReplicationChange};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{KeySet, ServerId};
 
@@ -209,6 +210,12 @@ impl Nemesis {
             FaultKind::Copies => {
                 let copies = config.replicas() as u16 + u16::from(begins);
                 vec![ClusterRequest::SetCopies { copies }]
+            }
+            FaultKind::Floor => {
+                let floor = if begins { config.replicas() } else { config.min_write_copies() };
+                let floor = NonZeroU16::new(floor as u16).expect("the file allows no zero");
+                let change = ReplicationChange::MinWriteCopies(floor);
+                vec![ClusterRequest::SetReplication { change, dry_run: false }]
             }
             FaultKind::Rebalance if begins => {
                 let sets = (0..config.key_sets()).map(KeySet);

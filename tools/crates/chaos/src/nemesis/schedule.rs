@@ -106,9 +106,17 @@ impl Schedule {
         let faults = match kind {
             FaultKind::Storm => self.storm(),
             FaultKind::Kill => self.kills(),
+            FaultKind::Floor => self.kills_at_a_high_floor(),
             other => vec![self.one(other)],
         };
         FaultStep { faults, storm: kind == FaultKind::Storm, rest: self.span(200, 3_000) }
+    }
+
+    /// The floor is raised just before the kills, and lowered while the servers may be down.
+    fn kills_at_a_high_floor(&mut self) -> Vec<PlannedFault> {
+        let mut faults = vec![self.one(FaultKind::Floor)];
+        faults.extend(self.kills());
+        faults
     }
 
     fn span(&mut self, low_ms: u64, high_ms: u64) -> Span {
@@ -135,6 +143,10 @@ impl Schedule {
             }
             FaultKind::PauseMeta => self.pause(FaultKind::PauseMeta, Node::Meta),
             FaultKind::KillMeta => self.kill_meta(),
+            FaultKind::Floor => {
+                let action = FaultAction::Move { server: self.server() };
+                self.planned(kind, 500..=3_000, "all replicas".to_owned(), action)
+            }
             FaultKind::Drain | FaultKind::Join | FaultKind::Copies | FaultKind::Rebalance => {
                 let server = self.server();
                 let action = FaultAction::Move { server };
@@ -429,7 +441,8 @@ mod tests {
                 most_lost = most_lost.max(victims.len());
                 most_killed = most_killed.max(killed.iter().sum());
                 if !victims.is_empty() {
-                    let first = &step.faults[0];
+                    // A higher floor affects no replica.
+                    let first = &step.faults[usize::from(step.faults[0].kind == FaultKind::Floor)];
                     assert!(first.victim().is_some() && first.at == Span::ZERO, "{step:?}");
                 }
             }

@@ -179,6 +179,7 @@ fn colour(kind: FaultKind) -> &'static str {
         FaultKind::KillMeta => "#93212d",
         FaultKind::PauseMeta => "#c9653a",
         FaultKind::Restart => "#2a9d8f",
+        FaultKind::Floor => "#4f8a3c",
         FaultKind::Drain | FaultKind::Join | FaultKind::Copies | FaultKind::Rebalance => "#7fb069",
         FaultKind::Storm => "#333d4d",
         FaultKind::Power => "#111111",

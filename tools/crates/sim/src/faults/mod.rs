@@ -10,7 +10,7 @@ mod takeover;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_metaserver::effect::MetaInput;
-use tandem_protocol::message::ClusterRequest;
+use tandem_protocol::message::{ClusterRequest, ReplicationChange};
 use tandem_protocol::records::RecoveryStep;
 use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::{Span, Time};
@@ -63,6 +63,8 @@ pub enum Fault {
     Drain(ServerId, bool),
     /// An operator sets the number of replicas.
     Copies(u16),
+    /// An operator sets `min_write_copies` or `replicas=all`.
+    Replication(ReplicationChange),
     /// Scales to this many servers with replicas; none means all servers.
     Scale(Option<u16>),
     /// Erases the metaserver's state, so that its next process is a rebuild. `may_lose` allows that
@@ -153,7 +155,7 @@ impl Fault {
             Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => None,
             Fault::LoseState { .. } | Fault::Destroy(_) | Fault::Fence(_) => None,
             Fault::Recover(..) | Fault::Revive(_) | Fault::Raise(_) | Fault::Settings(_) => None,
-            Fault::FinalizeFormat => None,
+            Fault::FinalizeFormat | Fault::Replication(_) => None,
         }
     }
 
@@ -173,7 +175,7 @@ impl Fault {
             }
             Fault::Power | Fault::Start(_) | Fault::Mend(..) | Fault::MendAll => [None, None],
             Fault::Space(..) | Fault::TakeImage(_) | Fault::Clone(_) => [None, None],
-            Fault::FinalizeFormat => [None, None],
+            Fault::FinalizeFormat | Fault::Replication(_) => [None, None],
             Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => {
                 [None, None]
             }
@@ -218,6 +220,7 @@ impl FaultState {
                     | Fault::TakeOver(_)
                     | Fault::Drain(..)
                     | Fault::Copies(_)
+                    | Fault::Replication(ReplicationChange::Everywhere)
                     | Fault::Scale(_)
                     | Fault::LoseState { .. }
                     | Fault::Destroy(_)
@@ -305,6 +308,9 @@ impl World {
             Fault::FinalizeFormat => self.finalize_format(),
             Fault::Copies(copies) => {
                 self.ask_metaserver(ClusterRequest::SetCopies { copies });
+            }
+            Fault::Replication(change) => {
+                self.ask_metaserver(ClusterRequest::SetReplication { change, dry_run: false });
             }
             Fault::LoseState { .. } => self.lose_state(),
             Fault::Fence(member) => self.fence(member),

@@ -20,6 +20,7 @@ use super::moves::MoveFaults;
 use super::options::{SimulationOptions, Swarm};
 use super::power::PowerCuts;
 use super::raises::Raises;
+use super::replication::ReplicationEditor;
 use super::settings::SettingsEditor;
 use super::space::SpaceFaults;
 use super::standbys::Standbys;
@@ -61,6 +62,7 @@ pub(super) struct RandomDriver<'a> {
     pub(super) idle: Option<IdlePeriods>,
     pub(super) raises: Option<Raises>,
     pub(super) editor: Option<SettingsEditor>,
+    pub(super) replication: Option<ReplicationEditor>,
     /// For a run that ends at format 2.
     pub(super) finalization: Option<Finalization>,
     /// Timed faults that replace the random ones: all or some faults of an earlier run.
@@ -161,6 +163,7 @@ impl RandomDriver<'_> {
                     self.move_if_due();
                     self.raise_if_due();
                     self.edit_settings_if_due();
+                    self.edit_replication_if_due();
                     self.finalize_format_if_due();
                     self.take_over_if_due();
                     self.restore_image_if_due();

@@ -13,6 +13,9 @@ use crate::rng::Rng;
 /// them, and are faster without it.
 pub const FIRST_COLLECTION_SEED: u64 = 550;
 
+/// Lower seeds never draw `Feature::Replication`, so that the recorded runs stay valid.
+pub const FIRST_REPLICATION_SEED: u64 = 560;
+
 /// Something that a random world may contain in addition to reads, writes and the basic faults.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub enum Feature {
@@ -58,10 +61,12 @@ pub enum Feature {
     SlowReads,
     /// Clients use lists, hashes, sorted sets and streams, block on queues, and publish messages.
     Collections,
+    /// An operator changes `min_write_copies`, and replicates all key sets on all servers.
+    Replication,
 }
 
 impl Feature {
-    pub const ALL: [Feature; 21] = [
+    pub const ALL: [Feature; 22] = [
         Feature::Watches,
         Feature::Updates,
         Feature::Transactions,
@@ -83,6 +88,7 @@ impl Feature {
         Feature::Locks,
         Feature::SlowReads,
         Feature::Collections,
+        Feature::Replication,
     ];
 
     /// The name on the command line and in trace files.
@@ -110,6 +116,7 @@ impl Feature {
             Feature::Locks => "locks",
             Feature::SlowReads => "slow-reads",
             Feature::Collections => "collections",
+            Feature::Replication => "replication",
         }
     }
 }
@@ -147,7 +154,11 @@ impl Features {
         let share = [100_000, 500_000, 500_000, 900_000][rng.below(4) as usize];
         // Images force durable servers, and worlds with the in-memory engine need their share.
         let share_of = |feature| if feature == Feature::Images { share / 2 } else { share };
-        let may_draw = |it: &Feature| *it != Feature::Collections || seed >= FIRST_COLLECTION_SEED;
+        let may_draw = |it: &Feature| match it {
+            Feature::Collections => seed >= FIRST_COLLECTION_SEED,
+            Feature::Replication => seed >= FIRST_REPLICATION_SEED,
+            _ => true,
+        };
         Feature::ALL.into_iter().filter(may_draw).filter(|it| rng.chance(share_of(*it))).collect()
     }
 }
@@ -211,7 +222,7 @@ mod tests {
     fn every_pair_is_drawn_together_and_apart() {
         let mut rng = Rng::new(1);
         let drawn: Vec<Features> =
-            (0..200).map(|_| Features::draw(FIRST_COLLECTION_SEED, &mut rng)).collect();
+            (0..200).map(|_| Features::draw(FIRST_REPLICATION_SEED, &mut rng)).collect();
         for one in Feature::ALL {
             for other in Feature::ALL.into_iter().filter(|it| *it != one) {
                 assert!(drawn.iter().any(|it| it.has(one) && it.has(other)));

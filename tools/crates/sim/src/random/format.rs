@@ -4,7 +4,7 @@ use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
 
 use super::driver::RandomDriver;
-use super::features::Features;
+use super::features::{Feature, Features};
 use crate::faults::Fault;
 use crate::rng::Rng;
 
@@ -28,7 +28,9 @@ pub(super) fn draw(
     failovers: u64,
 ) -> (FormatVersion, Option<Finalization>) {
     let plan = |after_failovers| Some(Finalization { after_failovers, next_request: Time(0) });
-    if features.of_format_2() == Features::NONE && rng.chance(500_000) {
+    let needs_format_2 =
+        features.of_format_2() != Features::NONE || features.has(Feature::Replication);
+    if !needs_format_2 && rng.chance(500_000) {
         (FormatVersion::V1, None)
     } else if seed.is_multiple_of(3) {
         (FormatVersion::V1, plan(rng.below(failovers / 3)))

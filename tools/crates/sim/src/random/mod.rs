@@ -23,6 +23,7 @@ mod old_state;
 mod options;
 mod power;
 mod raises;
+mod replication;
 mod settings;
 mod space;
 mod standbys;
@@ -51,6 +52,7 @@ pub use options::SimulationOptions;
 use options::{Swarm, draw_settings};
 use power::PowerCuts;
 use raises::Raises;
+use replication::ReplicationEditor;
 use settings::SettingsEditor;
 use space::SpaceFaults;
 use standbys::Standbys;
@@ -143,7 +145,7 @@ pub fn simulate_with(
     (settings.format, finalization) = format::draw(seed, &mut rng, features, options.failovers);
     let mut world = World::new(settings, rng.next_u64(), Trace::new(options.hash, options.text));
     world.fault_state = Some(FaultState::default());
-    if has(Feature::Settings) || has(Feature::Moves) {
+    if has(Feature::Settings) || has(Feature::Moves) || has(Feature::Replication) {
         world.use_cluster_settings();
     }
     world.steps_max = options.steps_max;
@@ -163,6 +165,7 @@ pub fn simulate_with(
         idle: has(Feature::Idle).then(|| IdlePeriods::new(seed)),
         raises: has(Feature::Raises).then(|| Raises::new(seed)),
         editor: has(Feature::Settings).then(|| SettingsEditor::new(seed)),
+        replication: has(Feature::Replication).then(|| ReplicationEditor::new(seed)),
         finalization,
         script: script.map(Vec::into_iter),
         last_injected_at: Time(0),
@@ -221,6 +224,7 @@ impl RandomDriver<'_> {
         let settings = &mut self.world.network.settings;
         (settings.drop_ppm, settings.tail_ppm) = (quiet.drop_ppm, quiet.tail_ppm);
         settings.late_ppm = quiet.late_ppm;
+        self.revert_write_floor();
         self.revert_moves();
         self.settle();
         self.check_stability();

@@ -62,7 +62,7 @@ impl RandomDriver<'_> {
         // A rebuild during a move makes the operator raise the number of replicas, too.
         let copies = self.world.settings.copies;
         let is_raised = self.world.meta.disk.cluster().is_some_and(|it| it.replicas != copies);
-        if self.moves.is_none() && !is_raised {
+        if self.moves.is_none() && self.replication.is_none() && !is_raised {
             return;
         }
         for _ in 0..ASKED_MAX {

@@ -101,6 +101,15 @@ impl MetaDisk {
         }
     }
 
+    /// The `min_write_copies` that an operator has set.
+    #[must_use]
+    pub fn write_floor(&self) -> Option<u16> {
+        match self.rows.get(&RowKey::Replication) {
+            Some(MetaRecord::Replication(row)) => row.write_floor.map(|it| it.current),
+            _ => None,
+        }
+    }
+
     #[must_use]
     pub fn cluster(&self) -> Option<&ClusterRow> {
         match self.rows.get(&RowKey::Cluster) {

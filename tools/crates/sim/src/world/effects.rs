@@ -244,12 +244,10 @@ impl World {
         self.send(handle.link, Node::Server(server), Channel::Control, payload);
     }
 
-    /// Such a primary cannot delete an expired key, and keeps serving it (rule 43).
     /// A key set that cannot delete serves its expired keys (rule 43). Such a reply may then wait
     /// for a commit, until the key set has enough replicas again.
     fn forget_reads_below_write_floor(&mut self, server: ServerId) {
-        let Some(running) = self.running(server).filter(|_| self.settings.min_write_copies > 1)
-        else {
+        let Some(running) = self.running(server).filter(|it| it.worker.write_floor() > 1) else {
             return;
         };
         let is_exempt = |handle: &RequestHandle| {
@@ -264,9 +262,9 @@ impl World {
     }
 
     fn is_below_write_floor(&self, server: ServerId, set: KeySet) -> bool {
-        let replica = self.running(server).and_then(|it| it.worker.replica(set));
-        let copies = replica.and_then(Replica::configuration).map(|it| it.copies());
-        copies.is_some_and(|it| it < usize::from(self.settings.min_write_copies))
+        let Some(worker) = self.running(server).map(|it| &it.worker) else { return false };
+        let copies = worker.replica(set).and_then(Replica::configuration).map(|it| it.copies());
+        copies.is_some_and(|it| it < usize::from(worker.write_floor()))
     }
 
     fn is_secondary(&self, server: ServerId, set: KeySet) -> bool {

@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use tandem_os::clock;
 use tandem_protocol::mutants::{Mutant, plant};
 use tandem_protocol::time::Span;
-use tandem_sim::random::features::FIRST_COLLECTION_SEED;
+use tandem_sim::random::features::{FIRST_COLLECTION_SEED, FIRST_REPLICATION_SEED};
 use tandem_sim::{SimulationOptions, simulate};
 
 use crate::cases;
@@ -104,7 +104,11 @@ pub fn search(mutant: Mutant, limits: SearchLimits) -> MutantResult {
         }
     }
     let mut tried = 0;
-    let first = if NEED_COLLECTIONS.contains(&mutant) { FIRST_COLLECTION_SEED } else { 0 };
+    let first = match mutant {
+        Mutant::FloorNotRepeated => FIRST_REPLICATION_SEED,
+        _ if NEED_COLLECTIONS.contains(&mutant) => FIRST_COLLECTION_SEED,
+        _ => 0,
+    };
     for seed in limits.first.max(first).. {
         tried += 1;
         let run = || run_seed(seed, limits.power_cuts);

@@ -23,7 +23,7 @@ fn pair() -> Result<World, String> {
     start_cluster(WorldSettings { durable: true, ..WorldSettings::quiet(2, 2, 1) })
 }
 
-fn put(world: &mut World, value: &str) -> Result<(), String> {
+pub(super) fn put(world: &mut World, value: &str) -> Result<(), String> {
     let client = world.add_client(None, None);
     let key: Key = keys_for(1, 1).remove(0);
     let value = Value::copy_from_slice(value.as_bytes());
@@ -31,7 +31,7 @@ fn put(world: &mut World, value: &str) -> Result<(), String> {
     until(world, "the write", |world| world.clients[&client].running.outcomes.len() == 1)
 }
 
-fn verdict(world: &World) -> Result<(), String> {
+pub(super) fn verdict(world: &World) -> Result<(), String> {
     world.violation.as_ref().map_or(Ok(()), |it| Err(it.message.clone()))
 }
 

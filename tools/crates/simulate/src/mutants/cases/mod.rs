@@ -14,6 +14,7 @@ mod member;
 mod metaserver;
 mod moves;
 mod pipelines;
+mod replication;
 mod revisions;
 mod settings;
 mod transactions;
@@ -419,6 +420,12 @@ pub const ALL: &[Case] = &[
         against: Mutant::PopAbandoned,
         check: "wakes-up",
         run: blocking::client_leaves_during_its_attempt,
+    },
+    Case {
+        name: "floor-lowered-after-a-removal",
+        against: Mutant::ExMemberKept,
+        check: "acknowledged-kept",
+        run: replication::floor_lowered_after_a_removal,
     },
 ];
 
