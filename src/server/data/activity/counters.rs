@@ -19,9 +19,20 @@ pub struct RequestCounters {
 
 impl RequestCounters {
     pub fn on_request(&self, command: &Command) {
-        if is_counted(command) {
-            self.increment(if command.is_write() { &self.writes } else { &self.reads });
+        match command {
+            // The sidecar sends a pipeline of many commands as one batch.
+            Command::Batch(it) if !it.batch.steps.is_empty() => {
+                for step in &it.batch.steps {
+                    self.on_operation(step.is_write());
+                }
+            }
+            _ if is_counted(command) => self.on_operation(command.is_write()),
+            _ => {}
         }
+    }
+
+    fn on_operation(&self, is_write: bool) {
+        self.increment(if is_write { &self.writes } else { &self.reads });
     }
 
     pub fn on_reply(&self, reply: &Reply) {
@@ -89,6 +100,8 @@ mod tests {
     //! Goal: long polls are not requests, and retries are not errors.
     //! Method: one command or reply of each class.
 
+    use tandem_protocol::message::{Batch, BatchCommand, BatchRole, Step, StepAction};
+    use tandem_protocol::row::LeaseId;
     use tandem_protocol::types::{Key, KeySet, Position};
 
     use super::*;
@@ -105,6 +118,22 @@ mod tests {
         counters.on_reply(&Reply::Mismatch { position: Position::default(), found: None });
         assert!(!counters.has_changed.load(Relaxed));
         assert_eq!(counters.take(), RequestCounts::default());
+    }
+
+    #[test]
+    fn each_step_of_a_batch_counts() {
+        let step = |action| Step { key: Key::from("key"), action };
+        let write = StepAction::PutWithLease {
+            value: "x".into(),
+            lease: LeaseId { set: KeySet(0), nonce: 1 },
+        };
+        let steps = vec![step(StepAction::Get), step(write), step(StepAction::Stat)];
+        let batch = Batch { conditions: Vec::new(), steps };
+        let command = BatchCommand { batch, role: BatchRole::Standalone };
+        let counters = RequestCounters::default();
+        counters.on_request(&Command::Batch(Box::new(command)));
+        let RequestCounts { reads, writes, .. } = counters.take();
+        assert_eq!((reads, writes), (2, 1));
     }
 
     #[test]
