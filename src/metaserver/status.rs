@@ -53,9 +53,11 @@ impl StatusReporter<'_> {
         let StatusReporter { state, placement, repair, settings, format } = *self;
         let status = self.status();
         let replicas = state.ledger.cluster().replicas;
+        let min_write_copies = crate::replication::write_floor(state.options, state.ledger);
+        let cluster = ClusterDetails { replicas, min_write_copies, ..ClusterDetails::default() };
         Overview {
             server_details: status.servers.iter().map(|it| server_details(state, it.id)).collect(),
-            cluster_details: Some(ClusterDetails { replicas, ..ClusterDetails::default() }),
+            cluster_details: Some(cluster),
             status,
             losses: repair.losses(state),
             lost_writes: repair.lost_writes(),

@@ -5,9 +5,10 @@ use std::time::Duration;
 use tandem_os::clock;
 use tandem_protocol::message::Overview;
 use tandem_protocol::time::Span;
-use tandem_server::status::{last_backup, timestamp};
+use tandem_server::status::{READ_ONLY_REMEDY, last_backup, read_only_sets, timestamp};
 
 use super::servers::age;
+use crate::output::counted;
 
 pub fn line(overview: &Overview) -> String {
     let Some(cluster) = &overview.cluster_details else {
@@ -17,5 +18,15 @@ pub fn line(overview: &Overview) -> String {
         let elapsed = Duration::try_from(clock::wall_clock() - at).unwrap_or_default();
         format!("{} ({} ago)", timestamp(at), age(Span::from(elapsed)))
     });
-    format!("replicas: {}; last backup: {backup}\n", cluster.replicas)
+    let floor = match cluster.min_write_copies {
+        0 | 1 => String::new(),
+        floor => format!(" (writes need {floor})"),
+    };
+    let mut text = format!("replicas: {}{floor}; last backup: {backup}\n", cluster.replicas);
+    let read_only = read_only_sets(overview).len();
+    if read_only > 0 {
+        let sets = counted(read_only, "key set");
+        text += &format!("writes to {sets} are rejected; restore {READ_ONLY_REMEDY}\n");
+    }
+    text
 }

@@ -36,6 +36,8 @@ pub struct ServerActivity {
 pub struct ClusterDetails {
     /// The replication factor.
     pub replicas: u16,
+    /// A key set with fewer replicas rejects writes.
+    pub min_write_copies: u16,
     /// The Unix time in seconds of the latest backup, if there was one.
     pub last_backup: Option<u64>,
     /// The only metaserver, if its state is in a file. Otherwise see `Overview::metaservers`.

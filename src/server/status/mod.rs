@@ -9,7 +9,7 @@ use tandem_protocol::message::{MetaserverStatus, Overview};
 use tandem_protocol::records::RecoveryStep;
 use tandem_protocol::space::{DataSize, Resource};
 use tandem_protocol::status::{ServerState, SetStatus, Status};
-use tandem_protocol::types::ServerId;
+use tandem_protocol::types::{KeySet, ServerId};
 use tandem_protocol::view::SetState;
 use time::OffsetDateTime;
 
@@ -43,6 +43,18 @@ pub fn last_backup(overview: &Overview) -> Option<OffsetDateTime> {
     let seconds = overview.cluster_details.as_ref()?.last_backup?;
     OffsetDateTime::from_unix_timestamp(seconds.try_into().ok()?).ok()
 }
+
+/// The key sets that reject writes, because they have fewer replicas than `min_write_copies`.
+pub fn read_only_sets(overview: &Overview) -> Vec<KeySet> {
+    let floor = overview.cluster_details.as_ref().map_or(0, |it| it.min_write_copies.into());
+    let is_read_only =
+        |set: &&SetStatus| set.open && set.configuration.iter().any(|it| it.copies() < floor);
+    overview.status.sets.iter().filter(is_read_only).map(|it| it.set).collect()
+}
+
+/// How to make the `read_only_sets` writable.
+pub const READ_ONLY_REMEDY: &str = "the missing replicas, or accept writes without them with \
+                                    `tandem admin set min_write_copies=1`";
 
 /// The sum of the known sizes of key sets, and the number of unknown sizes. None if none is known.
 pub fn total_size(overview: &Overview) -> Option<(DataSize, usize)> {

@@ -21,6 +21,8 @@ fn the_replica_count_and_the_write_floor_change_at_runtime() {
     assert!(format!("{refused:?}").contains("all writes would fail"), "{refused:?}");
     assert_eq!(set(&cluster, "replicas=all").expect("both servers are up")[0]["changed"], 2);
     set(&cluster, "min_write_copies=2").expect("there are two replicas");
+    let status = run(&cluster, &["admin", "servers", "list"]).expect("the metaserver is up");
+    assert_eq!(status[0]["min_write_copies"], 2);
 
     cluster.terminate(Role::Server(ServerId(1)), RECOVERY_TIMEOUT).expect("the server exits");
     cluster.start_server(ServerId(1)).expect("the server starts");

@@ -18,7 +18,10 @@ use tandem_protocol::view::SetState;
 
 use super::counted;
 use crate::safety::ETCD_REMEDY;
-use crate::status::{CertificateStatusReport, expiry_warning, is_in_etcd, last_backup};
+use crate::status::{
+    CertificateStatusReport, READ_ONLY_REMEDY, expiry_warning, is_in_etcd, last_backup,
+    read_only_sets,
+};
 
 const DAY_SECONDS: i64 = 86_400;
 
@@ -70,6 +73,7 @@ impl Problem {
 pub fn find(overview: &Overview, now: i64) -> Vec<Problem> {
     let mut found = Vec::new();
     found.extend(unavailable(overview));
+    found.extend(read_only(overview));
     found.extend(lost_key_sets(&overview.losses));
     found.extend(lost_writes(&overview.losses));
     found.extend(metaserver_space(overview));
@@ -130,6 +134,13 @@ fn unavailable(overview: &Overview) -> Option<Problem> {
     };
     let summary = format!("No primary serves {}.", listed(&closed));
     (!closed.is_empty()).then(|| Problem::critical("unavailable", summary, remedy))
+}
+
+fn read_only(overview: &Overview) -> Option<Problem> {
+    let sets = read_only_sets(overview);
+    let summary = format!("Writes to {} are rejected: too few replicas are left.", listed(&sets));
+    let remedy = format!("Restore {READ_ONLY_REMEDY}.");
+    (!sets.is_empty()).then(|| Problem::critical("read-only", summary, remedy))
 }
 
 fn lost_key_sets(losses: &[SetLoss]) -> Option<Problem> {

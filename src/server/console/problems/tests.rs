@@ -12,6 +12,8 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::{Incarnation, Op, ServerId};
 
 use super::ProblemSeverity::{Critical, Warning};
+use tandem_replication::worker::harness::configuration;
+
 use super::*;
 
 const NOW: i64 = 1_800_000_000;
@@ -59,7 +61,7 @@ fn certificate(days: i64) -> Option<CredentialsReport> {
 
 fn backup(days_ago: i64) -> Option<ClusterDetails> {
     let last_backup = (NOW - days_ago * DAY_SECONDS).try_into().ok();
-    Some(ClusterDetails { replicas: 1, last_backup, sole_metaserver: None })
+    Some(ClusterDetails { replicas: 1, last_backup, ..ClusterDetails::default() })
 }
 
 #[test]
@@ -76,7 +78,16 @@ fn a_healthy_cluster_and_planned_moves_are_no_problem() {
 #[test]
 fn each_fault_has_its_remedy() {
     type Fault = fn(&mut Overview);
-    let cases: [(Fault, ProblemSeverity, &str); 15] = [
+    let cases: [(Fault, ProblemSeverity, &str); 16] = [
+        (
+            |it| {
+                it.status.sets[0].configuration = Some(configuration(1, 2, &[]));
+                it.cluster_details =
+                    Some(ClusterDetails { min_write_copies: 2, ..Default::default() });
+            },
+            Critical,
+            "`tandem admin set min_write_copies=1`",
+        ),
         (|it| it.status.sets.clear(), Warning, "Start the servers"),
         (|it| kill(it, ShortageAction::Waited), Critical, "Start server 2 with its state"),
         (|it| kill(it, ShortageAction::NoRoom), Warning, "add a server"),

@@ -12,8 +12,16 @@ use crate::parser::globals::GlobalOptions;
 use crate::status;
 
 /// The fields of the status that this command prints as JSON.
-const FIELDS: [&str; 7] =
-    ["cluster", "servers", "metaservers", "replicas", "format", "last_backup", "unknown"];
+const FIELDS: [&str; 8] = [
+    "cluster",
+    "servers",
+    "metaservers",
+    "replicas",
+    "min_write_copies",
+    "format",
+    "last_backup",
+    "unknown",
+];
 
 /// List the servers with their address, version and load.
 ///
