@@ -155,6 +155,12 @@ mod tests {
     }
 
     #[test]
+    fn the_settings_of_admin_set_are_shown_as_they_are_typed() {
+        let set = help("tandem admin set --help");
+        assert!(set.contains("min_write_copies=N") && !set.contains("`min_write"), "{set}");
+    }
+
+    #[test]
     fn every_command_line_in_the_help_parses() {
         let mut count = 0;
         for line in all_commands()

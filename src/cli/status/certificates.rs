@@ -1,10 +1,11 @@
 //! The section of the status about certificate expiry.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use tandem_protocol::message::CredentialsReport;
 use tandem_server::status::{CertificateStatusReport, expiry_warning};
+
+use super::columns::{self, Align};
 
 /// One line for each group of processes whose certificates expire on the same day.
 pub fn table(expiry: &CertificateStatusReport) -> String {
@@ -15,19 +16,15 @@ pub fn table(expiry: &CertificateStatusReport) -> String {
         let (own, authority) = expiry.days(facts);
         groups.entry((own, authority, facts.authorities)).or_default().push(name);
     }
-    let mut text = "\ncertificate  CA         trusted CAs  used by\n".to_owned();
-    for ((own, authority, authorities), names) in groups {
+    let rows = groups.into_iter().map(|((own, authority, authorities), names)| {
         let authority_days = authority.map_or("-".to_owned(), in_days);
-        let (own_days, names) = (in_days(own), names.join(" "));
         let trusts = if authorities == 0 { "-".to_owned() } else { authorities.to_string() };
-        // Writing to a string does not fail.
-        let _ = write!(text, "{own_days:<11}  {authority_days:<9}  {trusts:<11}  {names}");
-        if let Some(warning) = expiry_warning(own, authority) {
-            let _ = write!(text, ": {warning}");
-        }
-        text.push('\n');
-    }
-    text
+        let warning = expiry_warning(own, authority).map(|it| format!(": {it}"));
+        let users = format!("{}{}", names.join(" "), warning.unwrap_or_default());
+        vec![in_days(own), authority_days, trusts, users]
+    });
+    let header = ["certificate", "CA", "trusted CAs", "used by"].map(|it| (it, Align::Left));
+    format!("\n{}", columns::render(&header, rows))
 }
 
 fn in_days(days: i64) -> String {
@@ -73,6 +70,13 @@ mod tests {
             table.contains("364 days     3000 days  1            metaserver s1 s2\n"),
             "{table}"
         );
+    }
+
+    #[test]
+    fn columns_are_as_wide_as_their_contents() {
+        let table = table(&certificates(36_499, Some(36_499)));
+        assert!(table.contains("certificate  CA          trusted CAs  used by\n"), "{table}");
+        assert!(table.contains("36499 days   36499 days  1            s2\n"), "{table}");
     }
 
     #[test]

@@ -18,8 +18,9 @@ pub fn table(status: &SettingsStatus) -> String {
         let _ = writeln!(
             text,
             "WARNING: the metaserver's cluster.toml differs from version {version} of the \
-             settings, which is in effect. Replace that file with the one that was applied, or \
-             compare a copy of it with `tandem admin config diff FILE`"
+             settings, which is in effect. `tandem admin config diff FILE` lists the differences; \
+             apply the file with `tandem admin config apply FILE`, or make the same changes in the \
+             file"
         );
     }
     text

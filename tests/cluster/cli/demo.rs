@@ -81,14 +81,16 @@ fn the_instructions_work_and_ctrl_c_leaves_nothing() {
     let machine = Workstation::new();
     let mut demo = machine.demo(&[]);
     let text = demo.stdout.until("Press Ctrl-C");
-    assert!(text.contains("  unset TANDEM_AS\n"), "{text}");
     assert!(text.contains(&format!("http://127.0.0.1:{}/", machine.port)), "{text}");
     assert!(text.contains(&format!("redis-cli -p {} get", machine.redis_port)), "{text}");
     assert_eq!(metrics::http(machine.port, "GET", "/").expect("the console").0, 200);
 
-    let is_command = |it: &&str| ["  export ", "  tandem ", "  kill "].map(|c| it.starts_with(c));
+    let starts = ["  unset ", "  export ", "  tandem ", "  kill "];
+    let is_command = |it: &&str| starts.map(|start| it.starts_with(start));
     let commands: Vec<&str> = text.lines().filter(|it| is_command(it).contains(&true)).collect();
-    assert!(machine.shell(&commands.join("\n")).contains("hello"));
+    // The other terminal has variables that the demo's own environment lacks.
+    let other = "export TANDEM_ENDPOINTS=127.0.0.1:1 TANDEM_KEY=missing TANDEM_AS=nobody";
+    assert!(machine.shell(&format!("{other}\n{}", commands.join("\n"))).contains("hello"));
     let mut redis = TcpStream::connect((Ipv4Addr::LOCALHOST, machine.redis_port)).expect("open");
     redis.write_all(b"STRLEN greeting\r\n").expect("it reads");
     assert_eq!(BufReader::new(redis).lines().next().expect("a reply").expect("text"), ":5");

@@ -23,7 +23,7 @@ use crate::parser::globals::GlobalOptions;
 /// during the change. Update cluster.toml to match. The default timeout is 1h. replicas=all places
 /// every key set on every server, including servers that are added later.
 ///
-/// With `min_write_copies=N`, a key set with fewer than N replicas rejects writes. From then on,
+/// With min_write_copies=N, a key set with fewer than N replicas rejects writes. From then on,
 /// the value in cluster.toml is ignored.
 ///
 /// min-token=N makes all future fencing tokens exceed N, for example after a migration from etcd.
@@ -32,7 +32,7 @@ use crate::parser::globals::GlobalOptions;
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// Setting to change: replicas=N, replicas=all, `min_write_copies=N` or min-token=N.
+    /// Setting to change: replicas=N, replicas=all, min_write_copies=N or min-token=N.
     #[arg(value_name = "NAME=VALUE", value_parser = setting)]
     setting: ClusterSetting,
     /// Print the planned change without making it.

@@ -1,6 +1,5 @@
 //! Tells the user how to connect to the demo.
 
-use std::env;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
@@ -15,9 +14,9 @@ use super::supervisor::RESTART_DELAY;
 use super::{cluster_file, ports};
 use crate::output::{self, OutputFormat};
 
-/// Variables that would take precedence over the demo's `cluster.toml` in the user's shell.
-const OVERRIDES: [&str; 5] =
-    ["TANDEM_ENDPOINTS", "TANDEM_CACERT", "TANDEM_CERT", "TANDEM_KEY", "TANDEM_AS"];
+/// Variables that would take precedence over the demo's `cluster.toml` in the user's other
+/// terminal, whose environment the demo cannot see.
+const OVERRIDES: &str = "TANDEM_ENDPOINTS TANDEM_CACERT TANDEM_CERT TANDEM_KEY TANDEM_AS";
 
 pub struct DemoInstructions<'a> {
     pub directory: &'a DemoDirectory,
@@ -60,12 +59,6 @@ impl DemoInstructions<'_> {
         let config = self.directory.config();
         let servers = output::counted(config.servers().len(), "server");
         let (console, logs) = (self.console(), shell_word(&self.directory.logs()));
-        let overrides: Vec<_> =
-            OVERRIDES.into_iter().filter(|it| env::var_os(it).is_some()).collect();
-        let unset = match overrides.as_slice() {
-            [] => String::new(),
-            names => format!("  unset {}\n", names.join(" ")),
-        };
         let file = shell_word(config.path());
         let port = match self.redis_port {
             ports::REDIS => String::new(),
@@ -86,7 +79,8 @@ The demo cluster is ready: a metaserver, {servers} and a Redis sidecar.
 
 Connect from another terminal:
 
-{unset}  export TANDEM_CONFIG={file}
+  unset {OVERRIDES}
+  export TANDEM_CONFIG={file}
   tandem put greeting hello
   redis-cli{port} get greeting
 
