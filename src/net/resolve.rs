@@ -31,19 +31,20 @@ pub async fn look_up(address: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 /// Resolves all `names` concurrently, calls `dial` for their addresses, and returns the first
-/// connection.
+/// connection. `on_resolved` receives the number of addresses of each name.
 ///
 /// # Errors
 /// No name yields a connection. The error is that of the name that failed last. A revocation of
 /// this side's certificate ends all attempts, so that a silent standby does not hide it.
 pub async fn dial_names(
     names: &[String],
+    on_resolved: impl Fn(usize),
     dial: impl AsyncFn(SocketAddr) -> Result<QuicConnection, HandshakeError>,
 ) -> Result<QuicConnection, HandshakeError> {
-    let dial = &dial;
+    let (dial, on_resolved) = (&dial, &on_resolved);
     let attempts = names.iter().map(|name| {
         Box::pin(async move {
-            let found = look_up(name).await;
+            let found = look_up(name).await.inspect(|it| on_resolved(it.len()));
             let unresolved = |error| HandshakeError::NotStarted(format!("{name}: {error}"));
             match race(&found.map_err(unresolved)?, dial).await {
                 Err(error) if error.revocation().is_none() => Err(error),
@@ -105,7 +106,7 @@ impl QuicEndpoint {
         expected: &Identity,
         hello: Hello,
     ) -> Result<QuicConnection, HandshakeError> {
-        dial_names(addresses, async |it| self.dial(it, expected, hello.clone()).await).await
+        dial_names(addresses, |_| {}, async |it| self.dial(it, expected, hello.clone()).await).await
     }
 
     /// Connects to `expected` at `address`, which may be a name.
@@ -128,6 +129,8 @@ mod tests {
     //! failure is reported by its most informative error.
     //! Method: a mock dial function, whose outcome depends on the port.
 
+    use std::cell::Cell;
+
     use super::*;
 
     fn addresses(count: u16) -> Vec<SocketAddr> {
@@ -142,6 +145,18 @@ mod tests {
             _ => Err(HandshakeError::TimedOut),
         };
         assert_eq!(race(&addresses(9), dial).await.ok(), Some(9));
+    }
+
+    #[tokio::test]
+    async fn the_number_of_addresses_of_a_name_is_reported() {
+        let (reported, dialled) = (Cell::new(0), Cell::new(0));
+        let dial = async |_: SocketAddr| -> Result<QuicConnection, HandshakeError> {
+            dialled.update(|it| it + 1);
+            Err(HandshakeError::TimedOut)
+        };
+        let names = ["localhost:1".to_owned()];
+        assert!(dial_names(&names, |count| reported.set(count), dial).await.is_err());
+        assert_eq!(reported.get(), dialled.get());
     }
 
     #[tokio::test]

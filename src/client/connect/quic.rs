@@ -4,7 +4,7 @@
 //! The requests of one turn of the event loop accumulate in the connection's send queue, and are
 //! flushed in one write when the event loop yields.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::rc::Rc;
@@ -131,6 +131,13 @@ impl Transport for QuicTransport {
         let names: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         tokio::task::spawn_local(async move {
             let (identity, address) = (&endpoint.identity, endpoint.address);
+            // One name may resolve to several metaservers.
+            let has_standby = Cell::new(names.len() > 1);
+            let on_resolved = |count: usize| {
+                if count > 1 && identity.role == IdentityRole::Meta {
+                    has_standby.set(true);
+                }
+            };
             let dial = async |mode| {
                 let dial_address = async |to| {
                     // Accept any incarnation. The `HelloAck` names the incarnation that was
@@ -140,7 +147,7 @@ impl Transport for QuicTransport {
                 };
                 match addresses.as_slice() {
                     [address] if let Some(ip) = address.ip() => dial_address(ip).await,
-                    _ => net::dial_names(&names, dial_address).await,
+                    _ => net::dial_names(&names, on_resolved, dial_address).await,
                 }
             };
             let describe = |error: &dyn Display| {
@@ -197,7 +204,7 @@ impl Transport for QuicTransport {
                     let reason = tokio::select! {
                         biased;
                         reason = connection.clone().run(handler) => reason,
-                        () = until_unanswered(link, &unanswered), if names.len() > 1 => {
+                        () = until_unanswered(link, &unanswered), if has_standby.get() => {
                             CloseReason::TimedOut
                         }
                         () = keepalive.until_dead(&connection, &on_silence) => {
