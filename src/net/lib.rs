@@ -39,5 +39,5 @@ pub use socket::memory;
 pub use thread::run_on_thread;
 pub use tls::certificate::{CertificateFault, CertificateRefusal, PeerCertificate};
 pub use tls::credentials::{ALPN, TlsCredentials, provider as crypto_provider};
-pub use tls::pem_files::CredentialsError;
+pub use tls::pem_files::{CredentialsError, require_regular_file};
 pub use tls::reload::{LiveCredentials, reload_credentials};

@@ -320,3 +320,17 @@ fn an_ambiguous_prefix_is_rejected() {
         assert!(message.contains(part) && !message.contains("secret"), "{line}: {message}");
     }
 }
+
+#[test]
+fn pem_text_is_rejected_as_a_path_and_not_quoted() {
+    for line in [
+        "--resp 6379 --resp-password-file PEM",
+        "--resp 6379 --resp-tls-cert PEM --resp-tls-key k",
+        "--resp 6379 --resp-tls-cert c --resp-tls-key PEM",
+        "--resp 6379 --resp-tls-cert c --resp-tls-key k --resp-tls-client-ca PEM",
+        "import rediss://localhost --source-cacert PEM",
+    ] {
+        let message = error(&line.replace("PEM", "-----BEGIN\nSECRET"));
+        assert!(message.contains("not its contents") && !message.contains("SECRET"), "{message}");
+    }
+}

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use tandem_client::{Client, ClientBuilder, ClientCredentials};
-use tandem_config::{RequiredRole, ResolvedClientConfig};
+use tandem_config::{CredentialFiles, RequiredRole, ResolvedClientConfig};
 use tandem_net as net;
 use tandem_redis::{
     ClientStreamHalves, DEFAULT_SCRIPT_TIME, ListenAddress, ListeningSocket, RespServer,
@@ -105,6 +105,14 @@ impl Args {
             return Ok(None);
         };
         let listen = listen_address(address)?;
+        for (option, path) in [
+            ("--resp-password-file", &self.resp_password_file),
+            ("--resp-tls-cert", &self.resp_tls_cert),
+            ("--resp-tls-key", &self.resp_tls_key),
+            ("--resp-tls-client-ca", &self.resp_tls_client_ca),
+        ] {
+            path.iter().try_for_each(|it| CredentialFiles::check_path(option, it))?;
+        }
         let client_ca = self.resp_tls_client_ca;
         let tls = self.resp_tls_cert.zip(self.resp_tls_key);
         let tls = tls.map(|(certificate, key)| TlsIdentity { certificate, key, client_ca });
@@ -212,7 +220,7 @@ impl RunSidecarTask {
     /// arrives. Fails if the cluster is re-created.
     fn serve(&self, config: &ResolvedClientConfig, globals: &GlobalOptions) -> anyhow::Result<()> {
         open_files::raise();
-        let credentials = ClientCredentials::select(config, RequiredRole::Client)?;
+        let credentials = ClientCredentials::select(config, RequiredRole::ClientOnly)?;
         let timeout = globals.timeout.unwrap_or(tandem_client::TIMEOUT);
         let builder = ClientBuilder::resolved(config, &credentials)
             .timeout(timeout)
@@ -220,6 +228,11 @@ impl RunSidecarTask {
         let password = self.password_file.as_deref().map(read_password).transpose()?;
         if password.is_none() && self.tls.as_ref().is_none_or(|it| it.client_ca.is_none()) {
             require_loopback(&self.listen)?;
+        }
+        if let Some(TlsIdentity { certificate, key, client_ca }) = &self.tls {
+            for file in [certificate, key].into_iter().chain(client_ca) {
+                net::require_regular_file(file)?;
+            }
         }
         let acceptor = self.tls.clone().map(ReloadingTlsAcceptor::new).transpose();
         let acceptor = acceptor.map_err(anyhow::Error::msg)?;

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tandem_config::{
-    ClientConfig, ClusterConfig, ClusterLocation, RequiredRole, ResolvedClientConfig,
+    ClientConfig, ClusterConfig, ClusterLocation, CredentialFiles, RequiredRole,
+    ResolvedClientConfig,
 };
 use tandem_net::LiveCredentials;
 use tandem_protocol::message::FEATURES;
@@ -53,7 +54,7 @@ impl Client {
     /// An option is missing or invalid, or the file or the credentials cannot be loaded.
     pub fn from_config(config: &ClientConfig) -> Result<ClientBuilder, ConnectError> {
         let config = config.resolve().map_err(|reason| ConnectError::NotStarted { reason })?;
-        let credentials = ClientCredentials::select(&config, RequiredRole::Client)?;
+        let credentials = ClientCredentials::select(&config, RequiredRole::ClientOnly)?;
         Ok(ClientBuilder::resolved(&config, &credentials))
     }
 
@@ -187,6 +188,10 @@ impl ClientBuilder {
     ) -> Result<impl FnOnce(Events) -> Result<QuicTransport, String> + Send + use<>, ConnectError>
     {
         let ClientOptions { authority, certificate, key, limits, .. } = &self.options;
+        for (name, path) in [("authority", authority), ("certificate", certificate), ("key", key)] {
+            CredentialFiles::check_path(name, path)
+                .map_err(|reason| ConnectError::NotStarted { reason })?;
+        }
         let credentials = LiveCredentials::load(authority, certificate, key)
             .map_err(|error| ConnectError::NotStarted { reason: error.to_string() })?;
         let (limits, quic) = (*limits, self.quic.clone());

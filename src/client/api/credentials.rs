@@ -62,6 +62,15 @@ fn files(
         (Some(name), known) if !known.is_empty() => {
             ConnectError::UnknownName { name: name.clone(), known }
         }
+        (None, admins) if required == RequiredRole::ClientOnly && !admins.is_empty() => {
+            let reason = format!(
+                "found no client, and an admin is never the default identity of an application; \
+                 add a section [[client]] with a name and run `tandem-certs init`, or select an \
+                 admin with --as NAME ({})",
+                admins.join(", ")
+            );
+            ConnectError::NotStarted { reason }
+        }
         _ => {
             let (role, path) = (required.roles()[0], config.certificate_directory().display());
             let reason = format!(

@@ -14,8 +14,10 @@ const NAMES_MAX: usize = 10;
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum RequiredRole {
     Admin,
-    /// A client or an admin.
+    /// A client, or an admin on a machine that has no client's files.
     Client,
+    /// A client. An application runs as an admin only if the user selects that identity.
+    ClientOnly,
     /// Also a server or a metaserver, which may read the status of the cluster.
     Any,
 }
@@ -28,6 +30,7 @@ impl RequiredRole {
         match self {
             RequiredRole::Admin => &[Admin],
             RequiredRole::Client => &[Client, Admin],
+            RequiredRole::ClientOnly => &[Client],
             RequiredRole::Any => &[Client, Admin, Server, Meta],
         }
     }
@@ -76,6 +79,9 @@ impl CertificateDirectory {
 
     /// The files of the most preferred identity that this process can read. If there is none,
     /// returns the files of the most preferred identity, so that loading them explains the problem.
+    ///
+    /// A task that needs a client never skips a client with incomplete or unreadable files, because
+    /// the next identity has other permissions.
     #[must_use]
     pub fn default_for(&self, required: RequiredRole) -> Option<CredentialFiles> {
         let mut holders = self.users();
@@ -84,7 +90,16 @@ impl CertificateDirectory {
         }
         let with_role = |role| holders.iter().filter(move |it| it.role == role);
         let preferred = || required.roles().iter().copied().flat_map(with_role);
-        let holder = preferred().find(|it| self.is_readable(it)).or_else(|| preferred().next());
+        let needs_client = matches!(required, RequiredRole::Client | RequiredRole::ClientOnly);
+        let is_candidate = |it: &&CertificateHolder| {
+            if needs_client && it.role == IdentityRole::Client {
+                let files = self.files(it);
+                files.certificate.exists() || files.key.exists()
+            } else {
+                self.is_readable(it)
+            }
+        };
+        let holder = preferred().find(is_candidate).or_else(|| preferred().next());
         holder.map(|it| self.files(it))
     }
 

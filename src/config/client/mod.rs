@@ -9,6 +9,7 @@
 mod certificates;
 mod endpoints;
 mod file;
+mod paths;
 #[cfg(test)]
 mod tests;
 
@@ -32,6 +33,8 @@ use crate::{Address, ClusterConfig, ConfigError, CredentialFiles};
 #[must_use]
 pub struct ClientConfig {
     endpoints: Option<String>,
+    /// Whether `endpoints` is the value of `TANDEM_ENDPOINTS`, which `file` overrides.
+    has_endpoints_from_env: bool,
     cacert: Option<PathBuf>,
     cert: Option<PathBuf>,
     key: Option<PathBuf>,
@@ -86,19 +89,21 @@ impl ClientConfig {
     }
 
     fn from_variables(variable: impl Fn(&str) -> OsString) -> ClientConfig {
-        ClientConfig::new()
+        let config = ClientConfig::new()
             .endpoints(variable("TANDEM_ENDPOINTS").to_string_lossy())
             .cacert(variable("TANDEM_CACERT"))
             .cert(variable("TANDEM_CERT"))
             .key(variable("TANDEM_KEY"))
             .identity(variable("TANDEM_AS").to_string_lossy())
-            .file(variable("TANDEM_CONFIG"))
+            .file(variable("TANDEM_CONFIG"));
+        ClientConfig { has_endpoints_from_env: config.endpoints.is_some(), ..config }
     }
 
     /// Sets the client addresses of all metaservers, separated by commas, such as
     /// `"meta-1,10.0.0.2:4701,[fd00::3]"`. The default port is 4701.
     pub fn endpoints(self, list: impl Into<String>) -> ClientConfig {
-        ClientConfig { endpoints: Some(list.into()).filter(|it| !it.trim().is_empty()), ..self }
+        let endpoints = Some(list.into()).filter(|it| !it.trim().is_empty());
+        ClientConfig { endpoints, has_endpoints_from_env: false, ..self }
     }
 
     /// Sets the path of the cluster's CA certificate (PEM).
@@ -117,14 +122,26 @@ impl ClientConfig {
     }
 
     /// Selects a client or admin from the file's certificate directory, like `--as`. Default: the
-    /// first client, or else the first admin, whose certificate and key are readable.
+    /// first client whose certificate or key is in the directory, and never an admin.
     pub fn identity(self, name: impl Into<String>) -> ClientConfig {
         ClientConfig { identity: Some(name.into()).filter(|it| !it.is_empty()), ..self }
     }
 
-    /// Sets the path of a client file or a `cluster.toml`. The file is not read if the endpoints
-    /// and all credentials are set.
+    /// Sets the path of a client file or a `cluster.toml`. Like `--config`, this overrides
+    /// `TANDEM_ENDPOINTS`. The file is not read if [`endpoints`](Self::endpoints) and all
+    /// credentials are set.
     pub fn file(self, path: impl Into<PathBuf>) -> ClientConfig {
+        let config = self.fallback_file(path);
+        if config.has_endpoints_from_env && config.file.is_some() {
+            config.endpoints("")
+        } else {
+            config
+        }
+    }
+
+    /// Like `file`, but keeps `TANDEM_ENDPOINTS`. This is for a path that the user has not named.
+    #[doc(hidden)]
+    pub fn fallback_file(self, path: impl Into<PathBuf>) -> ClientConfig {
         ClientConfig { file: path_unless_empty(path), ..self }
     }
 
@@ -134,6 +151,13 @@ impl ClientConfig {
     /// An option or the file is invalid, or an option is missing. The message has a remedy.
     #[doc(hidden)]
     pub fn resolve(&self) -> Result<ResolvedClientConfig, String> {
+        for (option, path) in [
+            ("--cacert (TANDEM_CACERT)", &self.cacert),
+            ("--cert (TANDEM_CERT)", &self.cert),
+            ("--key (TANDEM_KEY)", &self.key),
+        ] {
+            path.iter().try_for_each(|it| CredentialFiles::check_path(option, it))?;
+        }
         let endpoints = self.endpoints.as_deref().map(endpoints::parse_list).transpose()?;
         let files = match (self.cert.clone(), self.key.clone()) {
             (Some(certificate), Some(key)) => Some(CredentialFiles { certificate, key }),

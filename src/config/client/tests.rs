@@ -87,7 +87,36 @@ fn variables_are_options_unless_they_are_empty() {
         "TANDEM_KEY" => "tls.key".into(),
         _ => OsString::new(),
     };
-    assert_eq!(ClientConfig::from_variables(variable), complete());
+    let expected = ClientConfig { has_endpoints_from_env: true, ..complete() };
+    assert_eq!(ClientConfig::from_variables(variable), expected);
+}
+
+#[test]
+fn a_named_file_overrides_the_endpoints_variable() {
+    let (directory, _) = machine("endpoints = ['file']", &[]);
+    let path = directory.path().join("c.toml");
+    let from_env = ClientConfig::from_variables(|name| match name {
+        "TANDEM_ENDPOINTS" => "variable".into(),
+        "TANDEM_CONFIG" => path.clone().into(),
+        _ => OsString::new(),
+    });
+    assert_eq!(endpoints_of(&from_env), "variable:4701");
+    assert_eq!(endpoints_of(&from_env.clone().fallback_file(&path)), "variable:4701");
+    assert_eq!(endpoints_of(&from_env.clone().file(&path)), "file:4701");
+    assert_eq!(endpoints_of(&from_env.endpoints("option").file(&path)), "option:4701");
+}
+
+#[test]
+fn the_contents_of_a_file_are_rejected_as_a_path_and_not_quoted() {
+    for text in ["-----BEGIN SECRET", "SECRET\nSECRET"] {
+        let (_directory, file) =
+            machine(&format!("endpoints = ['a']\ncert = 'a'\nkey = '''{text}'''"), &[]);
+        for config in [complete().cacert(text), complete().cert(text), complete().key(text), file] {
+            let message = endpoints_of(&config);
+            assert!(message.contains("not its contents"), "{message}");
+            assert!(!message.contains("SECRET"), "{message}");
+        }
+    }
 }
 
 #[test]
@@ -137,5 +166,26 @@ fn the_default_identity_is_present() {
             expected.map(|it| directory.path.join(format!("{it}.pem"))),
             "{stems:?}"
         );
+    }
+}
+
+#[test]
+fn missing_files_of_a_client_do_not_select_an_admin() {
+    let listed = "[[client]]\nname = 'a'\n[[admin]]\nname = 'ops'";
+    for (missing, expected) in [
+        (&["client-a.key"][..], ["client-a", "client-a", "admin-ops"]),
+        (&["client-a.pem"], ["client-a", "client-a", "admin-ops"]),
+        (&["client-a.key", "client-a.pem"], ["client-a", "admin-ops", "admin-ops"]),
+    ] {
+        let (_directory, config) = machine(listed, &["client-a", "admin-ops"]);
+        let credentials = config.endpoints("meta").resolve().map(|it| it.credentials);
+        let Ok(CredentialSource::Directory(directory)) = credentials else { panic!("{listed}") };
+        for name in missing {
+            fs::remove_file(directory.path.join(name)).expect("the file exists");
+        }
+        let chosen = [RequiredRole::ClientOnly, RequiredRole::Client, RequiredRole::Any]
+            .map(|it| directory.default_for(it).expect("an identity").certificate);
+        let expected = expected.map(|it| directory.path.join(format!("{it}.pem")));
+        assert_eq!(chosen, expected, "{missing:?}");
     }
 }

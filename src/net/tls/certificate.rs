@@ -152,8 +152,9 @@ impl fmt::Display for CertificateFault {
                 "the certificate is not valid yet; check the clocks of both machines"
             }
             CertificateFault::ForeignAuthority => {
-                "the certificate is not signed by this cluster's CA; reissue it from that CA \
-                 with `tandem-certs issue`"
+                "the certificate is not signed by this cluster's CA, or this process has the wrong \
+                 CA certificate; check the local CA file (--cacert or ca.pem), or reissue the \
+                 peer's certificate with `tandem-certs issue`"
             }
             CertificateFault::Revoked => {
                 "the certificate is revoked; issue a new certificate with `tandem-certs issue`"

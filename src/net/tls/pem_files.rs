@@ -36,6 +36,20 @@ pub(crate) fn fault(file: &Path, message: &str) -> CredentialsError {
     CredentialsError { file: file.to_owned(), message }
 }
 
+/// Rejects a pipe or a device, because credentials are read repeatedly to detect renewals. Other
+/// problems are left to the read.
+///
+/// # Errors
+/// `file` exists, and is neither a regular file nor a directory.
+pub fn require_regular_file(file: &Path) -> Result<(), CredentialsError> {
+    if fs::metadata(file).is_ok_and(|it| !it.is_file() && !it.is_dir()) {
+        let message = "must be a regular file, not a pipe or a device, because credentials are \
+                       reloaded when they change";
+        return Err(CredentialsError { file: file.to_owned(), message: message.to_owned() });
+    }
+    Ok(())
+}
+
 /// The paths of the credentials files.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct PemFiles {
@@ -60,6 +74,7 @@ impl PemFiles {
     /// A file cannot be read.
     pub(crate) fn read(&self) -> Result<PemContents, CredentialsError> {
         let read = |file: &Path| {
+            require_regular_file(file)?;
             fs::read(file).map_err(|error| fault(file, &format!("cannot read the file: {error}")))
         };
         Ok(PemContents {

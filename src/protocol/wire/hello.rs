@@ -100,6 +100,10 @@ impl fmt::Display for HelloRefusal {
                 MemberDisplay(*meant),
                 MemberDisplay(*ours)
             ),
+            HelloRefusal::WrongPurpose { purpose: LinkPurpose::Client } => f.write_str(
+                "this is the metaserver's port for servers; clients use the port of \
+                 `client_listen`, 4701 by default",
+            ),
             HelloRefusal::WrongPurpose { purpose } => {
                 write!(f, "this port does not accept {purpose:?} connections; check the address")
             }

@@ -156,6 +156,69 @@ fn a_client_needs_only_endpoints_and_credentials() {
 }
 
 #[test]
+fn an_admin_does_not_replace_a_client_whose_files_are_missing() {
+    let cluster = TestCluster::create(&spec());
+    let host = Host::with_file(&cluster, "admin-ops");
+    let config = ClientConfig::new().file(host.directory.join("cluster.toml"));
+    let error = Client::from_config(&config).expect_err("there is no client").to_string();
+    assert!(error.contains("this machine has certificates for: ops"), "{error}");
+    assert!(Client::from_config(&config.identity("ops")).is_ok());
+    host.expect("--resp unix:redis.sock", 3, "this machine has certificates for: ops");
+
+    host.copy(&cluster.config().certs().join("client-app.pem"), "certs/client-app.pem");
+    host.expect("get a", 2, "client-app.key: cannot read");
+
+    fs::remove_file(host.directory.join("certs/client-app.pem")).expect("the file exists");
+    host.write("cluster.toml", "endpoints = ['127.0.0.1:1']");
+    host.expect("--resp unix:redis.sock", 3, "an admin is never the default");
+}
+
+#[test]
+fn a_private_key_in_place_of_its_path_is_not_printed() {
+    let cluster = TestCluster::create(&spec());
+    let mut host = Host::pod(&cluster, "client-app");
+    let key = fs::read_to_string(host.directory.join("tls.key")).expect("the file exists");
+    let secret = key.lines().nth(1).expect("a line of Base64");
+    host.variables.push(("TANDEM_KEY", key.clone()));
+    host.expect("get a", 2, "--key (TANDEM_KEY): the value is PEM text");
+    for line in ["get a", "admin debug-bundle bundle", "--help", "get --help"] {
+        let output = host.command().args(line.split(' ')).output().expect("the binary starts");
+        assert!(!format!("{output:?}").contains(secret), "{line}");
+    }
+
+    let builder = Client::builder(cluster.config(), "app").expect("the client is listed");
+    let Err(error) = builder.credentials("tls.crt", &key).connect() else { panic!("connected") };
+    let error = error.to_string();
+    assert!(error.contains("not its contents") && !error.contains(secret), "{error}");
+
+    let host = Host::with_file(&cluster, "client-app");
+    let text = fs::read_to_string(cluster.config().path()).expect("the file exists");
+    host.write("cluster.toml", &format!("{text}\n# {}\n", key.replace('\n', " ")));
+    host.expect("admin debug-bundle bundle --timeout 100ms", 0, "cluster.toml: omitted");
+}
+
+#[test]
+fn a_wrong_port_or_ca_file_is_explained() {
+    let (cluster, other) = (TestCluster::start(&spec()), TestCluster::create(&spec()));
+    until_healthy(&client(&cluster));
+    let (host, meta) = (Host::pod(&cluster, "client-app"), cluster.config().meta());
+    // The standard input is /dev/null.
+    host.expect("get a --cacert /dev/stdin", 2, "must be a regular file");
+    host.copy(&other.config().ca_file(), "other.crt");
+    for (options, part) in [
+        (format!("--endpoints {}", meta.advertise), "clients use the port of `client_listen`"),
+        (format!("--endpoints {} --cacert other.crt", meta.client_advertise), "(--cacert or"),
+    ] {
+        wait::until("the explanation", RECOVERY_TIMEOUT, || {
+            let line = format!("get a --timeout 500ms {options}");
+            let output = host.command().args(line.split(' ')).output().expect("the binary starts");
+            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+            if stderr.contains(part) { Ok(()) } else { Err(stderr) }
+        });
+    }
+}
+
+#[test]
 fn the_certificate_of_a_node_reads_only_the_status() {
     let cluster = TestCluster::start(&spec());
     until_healthy(&client(&cluster));

@@ -147,7 +147,7 @@ impl DebugBundleWriter<'_> {
 
     /// Writes a part of the bundle, or records why it is missing.
     fn add(&mut self, name: &str, content: Result<Vec<u8>, String>) -> Result<(), CommandError> {
-        match content {
+        match content.and_then(without_private_key) {
             Ok(content) => {
                 let path = self.directory.join(name);
                 fs::write(&path, content)
@@ -159,6 +159,14 @@ impl DebugBundleWriter<'_> {
         }
         Ok(())
     }
+}
+
+/// Rejects a part with a private key, such as a `cluster.toml` that has one in place of a path.
+fn without_private_key(content: Vec<u8>) -> Result<Vec<u8>, String> {
+    if String::from_utf8_lossy(&content).contains("PRIVATE KEY-----") {
+        return Err("omitted, because it contains a private key".to_owned());
+    }
+    Ok(content)
 }
 
 /// The status as text and as JSON.

@@ -127,6 +127,9 @@ impl CliCommand for Args {
         } = self;
         let method = if scan { LiveCopyMethod::Scan } else { LiveCopyMethod::Replication };
         let url = RedisUrl::parse(&path.to_string_lossy())?;
+        if let Some(file) = &source_cacert {
+            tandem_config::CredentialFiles::check_path("--source-cacert", file)?;
+        }
         if source_cacert.is_some() && !url.as_ref().is_some_and(|it| it.uses_tls) {
             return Err("--source-cacert needs a rediss:// URL".to_owned());
         }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use tandem_config::CredentialFiles;
 use tandem_net::crypto_provider;
 
 /// The variable from which OpenSSL also takes the path of the trusted CAs.
@@ -30,6 +31,8 @@ pub fn connect(
     let ca_file = ca_file.map(Path::to_path_buf).or_else(system_ca_file).ok_or_else(|| {
         io::Error::other("this system has no trusted CAs; name a CA file with --source-cacert")
     })?;
+    // The parser has checked the value of `--source-cacert`.
+    CredentialFiles::check_path(CA_FILE_VARIABLE, &ca_file).map_err(io::Error::other)?;
     let config = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?
