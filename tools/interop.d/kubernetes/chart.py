@@ -11,7 +11,9 @@ CHART = Path(__file__).resolve().parents[2] / "packaging/helm"
 VALID = {
     "default": {},
     "trial": {
-        "cluster": {"replicas": 1, "engine": "memory"},
+        # YAML reads `slow_request: off` as false.
+        "cluster": {"replicas": "all", "engine": "memory", "slow_request": False},
+        "meta": {"rebuild": {"enabled": True, "without": [1]}},
         "server": {"count": 1, "workers": 1},
         "spread": {"nodes": "none", "zones": "none"},
         "podDisruptionBudgets": False,
@@ -20,7 +22,7 @@ VALID = {
         "podSecurityContext": {"runAsUser": None, "runAsGroup": None, "fsGroup": None},
     },
     "a-long-release-name-with-all-options-of-the-chart-set": {
-        "image": {"repository": "registry.example/tandem", "tag": "1", "pullSecrets": [{"name": "registry"}]},
+        "image": {"repository": "registry.example/tandem", "tag": "1", "pullSecrets": [{"name": "registry"}, "mirror"]},
         "ipFamily": "IPv6",
         "logFormat": "json",
         "cluster": {"replicas": 3, "key_sets": 4096, "replace_after": "5m"},
@@ -29,7 +31,12 @@ VALID = {
         "access": {"shop": {"write": ['a "b" <c>\n'], "stored": "5GiB"}, "*": {"read": [""], "requests": 1000000}},
         "extraConfig": '[elastic]\nhigh = 50000\n\n[[keys]]\nprefix = "cache/"\nack = "primary"\n',
         "certificates": {
-            "certManager": {"enabled": True, "issuerRef": {"name": "vault", "kind": "ClusterIssuer"}, "trustBundle": "cas"}
+            "certManager": {
+                "enabled": True,
+                "issuerRef": {"name": "vault", "kind": "ClusterIssuer"},
+                "trustBundle": "cas",
+                "duration": "90d",
+            }
         },
         "spread": {"nodes": "preferred", "zones": "required"},
         "server": {
@@ -69,7 +76,44 @@ INVALID = {
     "admin.mountBackups=true": "needs a volume",
     "access.other.requests=5": "add that name to clients",
     "clients={Shop_1}": "clients",
+    "cluster.replicas=many": "replicas",
+    "meta.rebuild.without={4}": "lists server 4",
+    "meta.rebuild.enabled=true,meta.count=2,meta.etcd.endpoints={http://etcd}": "no other metaserver",
+    "certificates.certManager.issuerRef.name=vault": "certManager.enabled",
+    "certificates.certManager.enabled=true,certificates.certManager.duration=30d": "shorter than duration",
+    "certificates.certManager.enabled=true,certificates.certManager.duration=1y": "write a duration",
 }
+
+# Each is valid for an installation, but not for an upgrade from the default values.
+IMMUTABLE = [
+    "fullnameOverride=other",
+    "cluster.name=other",
+    "cluster.key_sets=16",
+    "cluster.hash_tags=false",
+    "cluster.engine=memory",
+    "server.workers=1",
+    "server.storage.size=40Gi",
+    "meta.storage.storageClassName=ssd",
+]
+
+
+def rejection(*arguments):
+    """The error of a Helm command that must fail."""
+    done = subprocess.run(["helm", *arguments], capture_output=True, text=True, check=False)
+    assert done.returncode != 0, f"{arguments} succeeds"
+    return done.stderr
+
+
+def check_upgrades():
+    """Uses a release whose claims match no volume, so that no pod starts."""
+    options = ["tandem", CHART, "--namespace=chart", "--no-hooks", "--set=backup.enabled=true,admin.enabled=false"]
+    options += [f"--set={it}.storage.storageClassName=none" for it in ("meta", "server", "backup")]
+    run("helm", "install", *options)
+    error = rejection("upgrade", *options, *(f"--set={it}" for it in IMMUTABLE))
+    assert all(f"{it.partition('=')[0]} from" in error for it in IMMUTABLE), error
+    assert "cannot shrink" in rejection("upgrade", *options, "--set=backup.storage.size=50G")
+    error = rejection("upgrade", *options, "--set=backup.storage.size=0.5Ti,backup.storage.storageClassName=ssd")
+    assert 'cannot change backup.storage.storageClassName from "none" to "ssd":' in error, error
 
 
 def check(kubelet, say):
@@ -81,13 +125,15 @@ def check(kubelet, say):
         options = [CHART, "--namespace=chart", f"--values={directory}/values.json"]
         run("helm", "lint", "--strict", *options)
         manifests = run("helm", "template", release, *options)
+        assert 'duration: "90d"' not in manifests, "cert-manager accepts no days"
         create = ["kubectl", "create", "--dry-run=server", "--validate=strict", "--warnings-as-errors"]
         config = run(*create, "--filename=-", r"--output=jsonpath={.data.cluster\.toml}", input=manifests)
         (directory / "cluster.toml").write_text(config)
         run(kubelet.build / "tandem-certs", "init", cwd=directory)
     for setting, error in INVALID.items():
-        done = subprocess.run(["helm", "template", CHART, "--set", setting], capture_output=True, text=True, check=False)
-        assert done.returncode != 0 and error in done.stderr, f"{setting}: {done.stderr}"
+        assert error in (found := rejection("template", CHART, "--set", setting)), f"{setting}: {found}"
     version = run(kubelet.build / "tandem", "--version").split()[1]
     assert f"\nappVersion: {version}\n" in (CHART / "Chart.yaml").read_text(), f"set appVersion to {version}"
     say(f"helm lint and the API server accept {len(VALID)} sets of values; {len(INVALID)} wrong ones are rejected")
+    check_upgrades()
+    say("upgrades that change immutable values are rejected")

@@ -121,9 +121,11 @@ class ControlPlane:
 
     def request(self, method, path, body=None):
         """Returns the response and its text. Each thread keeps one connection."""
-        if not hasattr(self.connections, "api"):
+        # The API server closes a connection that is idle for 90 s.
+        if not hasattr(self.connections, "api") or time.monotonic() - self.connections.used > 30:
             trust = ssl.create_default_context(cafile=self.certificate)
             self.connections.api = http.client.HTTPSConnection("127.0.0.1", API_PORT, context=trust, timeout=60)
+        self.connections.used = time.monotonic()
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": kind}
         try:

@@ -99,6 +99,7 @@ class Release:
 def with_secret(kubelet, say, overrides):
     release = Release(kubelet, "secret", ["backup.enabled=true", "backup.keep=2", "spread.zones=required"], overrides)
     notes = release.apply()
+    assert release.pods("check"), "the installation has not checked its configuration"
     directory = kubelet.scratch / "workstation"
     directory.mkdir()
     commands = next(it for it in notes.split("\n\n") if "tandem-certs init" in it)
@@ -112,12 +113,12 @@ def with_secret(kubelet, say, overrides):
     addresses = {it.address for it in old}
     mistyped = ["helm", "upgrade", "tandem", CHART, "--namespace=secret", "--reuse-values", "--set=cluster.leese=1s"]
     assert subprocess.run(mistyped, capture_output=True, check=False).returncode != 0
-    assert "leese" in release.pods("check")[0].containers[0].log.read_text()
+    assert "leese" in release.pods("check")[-1].containers[0].log.read_text()
     assert all(it.grace_period is None for it in old), "an invalid configuration has stopped a pod"
     say("an upgrade with a mistyped setting changes nothing")
 
     kubelet.start_delays["secret", "tandem-meta-1"] = IMAGE_PULL_SECONDS
-    release.apply("cluster.replace_after=2m")
+    release.apply("cluster.replace_after=2m", "meta.rebuild.enabled=true")
     until("the disruption budget to block an eviction", lambda: not release.may_evict("tandem-server-1"))
     release.until_rolled_out()
     release.check_replaced(old, addresses)
@@ -133,6 +134,22 @@ def with_secret(kubelet, say, overrides):
     assert f"{KEYS} keys restored" in release.tandem("admin", "restore", backup, "--prefix=load:", "--over")
     release.check_keys()
     release.check_example()
+    check_rebuild(release)
+    say("rebuilt the state on an empty metaserver volume")
+
+
+def check_rebuild(release):
+    """Replaces the volume of a metaserver that has started with `meta.rebuild` and an intact state."""
+    (pod,) = release.running("meta")
+    log = pod.init_containers[0].log
+    assert "nothing was rebuilt" in log.read_text(), log.read_text()
+    volume = release.kubelet.claim(release.namespace, "data-tandem-meta-1")
+    volume.rename(volume.with_name("lost"))
+    release.kubelet.start_delays.clear()
+    release.api.call("DELETE", pod.path)
+    until("a new metaserver", lambda: any(it is not pod and it.is_ready for it in release.running("meta")))
+    assert "rebuilt the metaserver's state" in log.read_text(), log.read_text()
+    assert int(release.tandem("get", "load:0", "--timeout=60s")) > 0
 
 
 def check_backup(release):
@@ -140,7 +157,8 @@ def check_backup(release):
     volume = release.kubelet.claim(release.namespace, "tandem-backup")
     abandoned = "tandem-20200103T000000Z.partial"
     kept = ["lost+found", "tandem-2-20200101T000000Z", "tandem-20200102T000000Z"]
-    for name in [*kept, "tandem-20200101T000000Z", abandoned]:
+    surplus = "tandem-20190101T000000Z"
+    for name in [*kept, surplus, "tandem-20200101T000000Z", abandoned]:
         (volume / name).mkdir(parents=True)
     os.utime(volume / abandoned, (0, 0))
     run("kubectl", f"--namespace={release.namespace}", "create", "job", "now", "--from=cronjob/tandem-backup")
@@ -149,6 +167,7 @@ def check_backup(release):
     log = release.pods("backup")[0].containers[0].log.read_text()
     # The load's keys, and the example's counter.
     assert f"verified: {KEYS + 1} keys" in log, log
+    assert log.index(surplus) < log.index("verified") < log.index("tandem-20200101T000000Z"), log
     stored = re.search("stored (/backup/(.*))", log)
     assert sorted(os.listdir(volume)) == [*kept, stored[2]], os.listdir(volume)
     assert "\ntandem_last_backup_seconds" in http_get(release.running("meta")[0].address, 9700, "/metrics")[1]
@@ -156,7 +175,8 @@ def check_backup(release):
 
 
 def with_cert_manager(kubelet, say, overrides):
-    settings = ["certificates.certManager.enabled=true", "server.workers=1", "meta.count=2", f"meta.etcd.endpoints={{http://{GATEWAY}:2379}}"]
+    settings = ["certificates.certManager.enabled=true", "server.workers=1", "clients={app,old}"]
+    settings += ["meta.count=2", f"meta.etcd.endpoints={{http://{GATEWAY}:2379}}"]
     release = Release(kubelet, "cert-manager", settings, overrides)
     issued = kubelet.scratch / "issued"
     release.apply()
@@ -167,10 +187,14 @@ def with_cert_manager(kubelet, say, overrides):
 
     old = release.running("meta", "server")
     addresses = {it.address for it in old}
-    release.apply("logFormat=json")
+    # A kubelet can take longer to update a file than the rolling update takes.
+    for pod in old:
+        pod.update_volumes = lambda: True
+    release.apply("logFormat=json", "clients={app}")
     release.until_rolled_out()
     release.check_replaced(old, addresses)
-    say("rolling update of all pods")
+    assert "client.old" not in release.tandem("admin", "config", "show"), "the upgrade has lost its settings"
+    say("rolling update of all pods, which also removes a client")
 
     def expiry_times():
         pages = [http_get(it.address, 9700, "/metrics")[1] for it in release.running("server")]

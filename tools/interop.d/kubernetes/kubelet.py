@@ -133,8 +133,9 @@ class Pod:
         # Set when the pod is deleted.
         self.grace_period = None
         self.volumes, self.projected = {}, {}
-        self.sidecars = [Container(self, it) for it in self.spec.get("initContainers", [])]
-        assert all(it.spec.get("restartPolicy") == "Always" for it in self.sidecars)
+        initial = [Container(self, it) for it in self.spec.get("initContainers", [])]
+        self.sidecars = [it for it in initial if it.spec.get("restartPolicy") == "Always"]
+        self.init_containers = [it for it in initial if it not in self.sidecars]
         self.containers = [Container(self, it) for it in self.spec["containers"]]
 
     def execute(self, *command):
@@ -183,6 +184,11 @@ class Pod:
         while not self.update_volumes():
             time.sleep(0.25)
         self.create_sandbox()
+        for container in self.init_containers:
+            container.start()
+            while container.process.wait():
+                time.sleep(1)
+                container.start()
         for sidecar in self.sidecars:
             sidecar.start()
             while not sidecar.poll():

@@ -5,7 +5,7 @@ image:
   repository: tandem
   tag: ""  # default: the chart's appVersion
   pullPolicy: IfNotPresent
-  pullSecrets: []  # such as [{name: registry}]
+  pullSecrets: []  # such as [registry] or [{name: registry}]
 
 fullnameOverride: ""  # the prefix of all object names; default: derived from the release name
 clusterDomain: cluster.local
@@ -17,7 +17,7 @@ cluster:
   name: ""  # part of every certificate; default: the release name
   key_sets: 64  # cannot be changed later
   hash_tags: true  # cannot be changed later
-  replicas: 2  # replicas per key set; to change it later, see the manual
+  replicas: 2  # replicas per key set, or all; to change it later, see the manual
 
 limits: {}  # the [limits] section, such as {value_bytes_max: 4MiB}
 
@@ -34,8 +34,8 @@ certificates:
     enabled: false  # if true, cert-manager issues the certificates, and secretName is ignored
     # Such as {name: vault, kind: ClusterIssuer}. Default: a CA that the chart creates.
     issuerRef: {}
-    duration: 2160h
-    renewBefore: 840h  # more than 30 days, below which Tandem warns
+    duration: 2160h  # in days (90d), or in hours, minutes and seconds (1h30m)
+    renewBefore: 840h  # shorter than duration; Tandem warns 30 days before the expiry
     # A ConfigMap whose key ca.pem has the trusted CAs. Default: ca.crt of the issued Secrets.
     trustBundle: ""
 
@@ -46,7 +46,7 @@ spread:
 
 server:
   count: 3
-  workers: 2  # threads, each with a UDP port; changing it requires empty volumes
+  workers: 2  # threads, each with a UDP port; cannot be changed later
   zones: []  # the zone of each server's volume, in the order of their IDs
   stopWaitSeconds: 90  # --stop-wait
   terminationGracePeriodSeconds: 150  # stopWaitSeconds plus the time for the handover
@@ -72,6 +72,10 @@ meta:
     # A Secret that only the metaservers mount, and the names of its keys. Leave unused keys empty.
     secretName: ""
     secretKeys: {ca: "", certificate: "", key: "", password_file: ""}
+  # Rebuilds a lost state from the servers before the metaserver starts. See the manual.
+  rebuild:
+    enabled: false
+    without: []  # the IDs of the servers whose data is lost too
   storage:
     size: 1Gi
     storageClassName: ""
@@ -85,7 +89,7 @@ meta:
   env: []
 
 podDisruptionBudgets: true
-upgradeCheck: true  # a pre-upgrade hook that tries the new image and cluster.toml
+upgradeCheck: true  # a hook that tries the image and cluster.toml before an installation or upgrade
 
 # An idle pod with an administrator's certificate, for `kubectl exec`.
 admin:
@@ -99,7 +103,8 @@ admin:
 backup:
   enabled: false
   schedule: "17 3 * * *"
-  keep: 7  # older backups are deleted after a successful one
+  keep: 7  # older backups are deleted; the volume needs room for keep + 1
+  activeDeadlineSeconds: 43200  # ends a stuck job, which would block all later ones
   existingClaim: ""  # default: a new claim, which `helm uninstall` keeps
   storage:
     size: 50Gi

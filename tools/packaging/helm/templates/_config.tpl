@@ -2,7 +2,9 @@
 
 {{- define "tandem.tomlKeys" -}}
 {{- range $key, $value := . }}
-{{ $key }} = {{ toJson $value }}
+{{- /* YAML reads an unquoted `off` as false. */}}
+{{- $isOff := and (eq $key "slow_request") (eq (toJson $value) "false") }}
+{{ $key }} = {{ ternary "off" $value $isOff | toJson }}
 {{- end }}
 {{- end }}
 
@@ -104,30 +106,4 @@ name = {{ toJson . }}
 
 {{ include "tandem.metaConfig" . }}
 {{- include "tandem.reloadedConfig" . }}
-{{- end }}
-
-{{/* Rejects combinations of values that values.schema.json cannot express. */}}
-{{- define "tandem.validate" -}}
-{{- $server := .Values.server }}
-{{- $etcd := .Values.meta.etcd }}
-{{- if gt (int .Values.cluster.replicas) (int $server.count) }}
-{{- fail "cluster.replicas exceeds server.count: add servers, or lower cluster.replicas" }}
-{{- end }}
-{{- if and (gt (int .Values.meta.count) 1) (not $etcd.endpoints) }}
-{{- fail "standby metaservers need etcd: set meta.etcd.endpoints, or meta.count=1" }}
-{{- end }}
-{{- if ne (empty $etcd.secretName) (empty (compact (values $etcd.secretKeys))) }}
-{{- fail "set both meta.etcd.secretName and meta.etcd.secretKeys, or neither" }}
-{{- end }}
-{{- if lt (int $server.terminationGracePeriodSeconds) (add $server.stopWaitSeconds 15) }}
-{{- fail "server.terminationGracePeriodSeconds must exceed server.stopWaitSeconds by at least 15, or a server could be killed before its handover" }}
-{{- end }}
-{{- if and .Values.admin.mountBackups (not (or .Values.backup.enabled .Values.backup.existingClaim)) }}
-{{- fail "admin.mountBackups needs a volume: set backup.enabled or backup.existingClaim" }}
-{{- end }}
-{{- range $name, $_ := .Values.access }}
-{{- if not (has $name (append $.Values.clients "*")) }}
-{{- fail (printf "access has an entry for %q: add that name to clients" $name) }}
-{{- end }}
-{{- end }}
 {{- end }}

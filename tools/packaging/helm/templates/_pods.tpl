@@ -9,7 +9,9 @@ securityContext:
   {{- toYaml $root.Values.podSecurityContext | nindent 2 }}
 {{- with $root.Values.image.pullSecrets }}
 imagePullSecrets:
-  {{- toYaml . | nindent 2 }}
+  {{- range . }}
+  - {{ ternary (dict "name" .) . (kindIs "string" .) | toJson }}
+  {{- end }}
 {{- end }}
 {{- range $key, $value := pick (last .) "nodeSelector" "tolerations" "priorityClassName" }}
 {{- if $value }}

@@ -7,6 +7,7 @@ metadata:
   {{- include "tandem.metadata" (list . "backup" "backup") | nindent 2 }}
   annotations:
     helm.sh/resource-policy: keep
+    tandem/immutable-values: {{ include "tandem.immutableValues" (list . "backup") | quote }}
 spec:
   {{- include "tandem.claim" .Values.backup.storage | nindent 2 }}
 {{- end }}
@@ -21,6 +22,7 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 2
+      activeDeadlineSeconds: {{ int .Values.backup.activeDeadlineSeconds }}
       template:
         metadata:
           labels:
@@ -39,7 +41,13 @@ spec:
                   cd /backup/
                   name="$PREFIX-$(date -u +%Y%m%dT%H%M%SZ)"
                   pattern="\./$PREFIX-[0-9]{8}T[0-9]{6}Z"
-                  find . -maxdepth 1 -regextype egrep -regex "$pattern\.partial" -mtime +0 -exec rm -r {} +
+                  prune() {
+                    find . -maxdepth 1 -regextype egrep -regex "$pattern" | sort | head -n "-$KEEP" | xargs -rt rm -r
+                  }
+                  # Frees a full volume after KEEP was lowered.
+                  prune
+                  # A partial backup that is older than the deadline belongs to no running job.
+                  find . -maxdepth 1 -regextype egrep -regex "$pattern\.partial" -mmin "+$DEADLINE_MINUTES" -exec rm -r {} +
                   mkdir "$name.partial"
                   trap 'rm -rf "$name.partial"' EXIT
                   tandem admin backup "$name.partial"
@@ -47,11 +55,12 @@ spec:
                   mv -T "$name.partial" "$name"
                   sync .
                   echo "stored /backup/$name"
-                  find . -maxdepth 1 -regextype egrep -regex "$pattern" | sort | head -n "-$KEEP" | xargs -r rm -r
+                  prune
               env:
                 {{- include "tandem.clientEnv" (list . $identity) | nindent 16 }}
                 - {name: PREFIX, value: {{ include "tandem.fullname" . | quote }}}
                 - {name: KEEP, value: {{ int .Values.backup.keep | quote }}}
+                - {name: DEADLINE_MINUTES, value: {{ div .Values.backup.activeDeadlineSeconds 60 | add1 | quote }}}
               volumeMounts:
                 - {name: credentials, mountPath: /etc/tandem, readOnly: true}
                 - {name: backup, mountPath: /backup}

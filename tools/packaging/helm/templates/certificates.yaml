@@ -57,8 +57,8 @@ spec:
     {{- if has (dir $identity) (list "meta" "server") }}
     - server auth
     {{- end }}
-  duration: {{ quote $manager.duration }}
-  renewBefore: {{ quote $manager.renewBefore }}
+  duration: {{ include "tandem.duration" $manager.duration | quote }}
+  renewBefore: {{ include "tandem.duration" $manager.renewBefore | quote }}
   privateKey: {algorithm: ECDSA, size: 256, encoding: PKCS8, rotationPolicy: Always}
 {{- end }}
 {{- end }}

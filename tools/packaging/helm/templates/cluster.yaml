@@ -39,6 +39,8 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "tandem.metadata" (list $ $role $role) | nindent 2 }}
+  annotations:
+    tandem/immutable-values: {{ include "tandem.immutableValues" (list $ $role) | quote }}
 spec:
   serviceName: {{ $fullname }}-{{ $role }}
   replicas: {{ int $values.count }}
@@ -61,6 +63,27 @@ spec:
       {{- include "tandem.podSettings" (list $ $values) | nindent 6 }}
       {{- include "tandem.spread" (list $ $role) | trim | nindent 6 }}
       terminationGracePeriodSeconds: {{ $values.terminationGracePeriodSeconds | default 30 | int }}
+      {{- if and (eq $role "meta") $.Values.meta.rebuild.enabled }}
+      initContainers:
+        - name: rebuild
+          {{- include "tandem.container" (list $ $values) | nindent 10 }}
+          command:
+            - sh
+            - -uc
+            - |
+              # Only `rebuild` can tell whether there is a state: a failed attempt leaves files too.
+              output=$(tandem --role meta rebuild{{ range $values.rebuild.without }} --without {{ int . }}{{ end }} 2>&1)
+              code=$?
+              case $output in
+                *"already contains metaserver state"*) echo "the metaserver has a state; nothing was rebuilt" ;;
+                *) echo "$output"; exit $code ;;
+              esac
+          env:
+            - {name: TANDEM_CONFIG, value: /etc/tandem/cluster.toml}
+          volumeMounts:
+            - {name: config, mountPath: /etc/tandem, readOnly: true}
+            - {name: data, mountPath: /var/lib/tandem}
+      {{- end }}
       containers:
         - name: {{ $role }}
           {{- include "tandem.container" (list $ $values) | nindent 10 }}

@@ -1,4 +1,5 @@
 {{- include "tandem.validate" . -}}
+{{- include "tandem.validateUpgrade" . -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:

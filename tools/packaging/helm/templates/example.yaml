@@ -13,6 +13,9 @@ spec:
     metadata:
       labels:
         {{- include "tandem.selector" (list . "example") | nindent 8 }}
+      annotations:
+        prometheus.io/scrape: "true"
+        prometheus.io/port: "9121"
     spec:
       {{- include "tandem.podSettings" (list . dict) | nindent 6 }}
       # As PID 1, redis-cli ignores SIGTERM.

@@ -5,7 +5,7 @@ kind: Job
 metadata:
   {{- include "tandem.metadata" (list . "check" "check") | nindent 2 }}
   annotations:
-    helm.sh/hook: pre-upgrade
+    helm.sh/hook: pre-install,pre-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 0
