@@ -48,8 +48,8 @@ export class ConsoleWindow {
   #complaints = [];
   #screenshots;
 
-  // `screenshots` is the directory for screenshots, or empty for none.
-  static async open(browser, url, screenshots) {
+  // `screenshots` is the directory for screenshots, or empty for none. `language` replaces the browser's.
+  static async open(browser, url, screenshots, language) {
     const window = new ConsoleWindow();
     const page = await (await browser.createBrowserContext()).newPage();
     const complain = (text) => window.#complaints.push(text);
@@ -58,6 +58,8 @@ export class ConsoleWindow {
     page.on("console", (message) => isData(message.location().url) || complain(message.text()));
     page.on("pageerror", (error) => complain(String(error)));
     page.on("request", (request) => request.url().startsWith(url) || complain(`outside request: ${request.url()}`));
+    const setLanguage = (value) => void Object.defineProperty(Navigator.prototype, "language", { get: () => value });
+    if (language) await page.evaluateOnNewDocument(setLanguage, language);
     page.setDefaultTimeout(TIMEOUT);
     window.page = page;
     window.#screenshots = screenshots;

@@ -47,7 +47,8 @@ export async function checkLargeCluster(browser, files, screenshots) {
     response.writeHead(file.status, { "content-type": file.headers.get("content-type") }).end(await file.text());
   });
   await once(mock.listen(0, "127.0.0.1"), "listening");
-  const window = await ConsoleWindow.open(browser, `http://127.0.0.1:${mock.address().port}/`, screenshots);
+  // Chromium reports this language in the POSIX locale. It is not a valid tag, but the graphs must appear.
+  const window = await ConsoleWindow.open(browser, `http://127.0.0.1:${mock.address().port}/`, screenshots, "en-US@posix");
   for (const selector of ["#name", "#health", "#problems code", "#servers td", "#metaservers", "#events p", "#planned", "footer"]) {
     await window.shows(selector, HTML);
   }

@@ -2,6 +2,13 @@
 
 export const UNKNOWN = "–";
 
+// uPlot passes the browser's language to Intl as it loads, and Intl rejects tags such as en-US@posix.
+try {
+  new Intl.NumberFormat(navigator.language);
+} catch {
+  Object.defineProperty(navigator, "language", { value: "en" });
+}
+
 const orUnknown = (format) => (value) => (value == null ? UNKNOWN : format(value));
 const whole = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
 const threeDigits = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
