@@ -50,9 +50,9 @@ pub struct Args {
 
 const EXAMPLES: &str = "\
 Examples:
-  tandem demo
-  tandem demo --dir demo-data                  # keeps the data
-  tandem demo --port 4800 --redis-port 6380    # if the defaults are in use";
+  tandem demo                                  # runs until Ctrl-C
+  tandem demo --dir demo-data                  # keeps the data; runs until Ctrl-C
+  tandem demo --port 4800 --redis-port 6380    # uses other ports; runs until Ctrl-C";
 
 impl CliCommand for Args {
     const SYNTAX: CommandSyntax = CommandSyntax { is_in_repl: false, ..CommandSyntax::DEFAULT };

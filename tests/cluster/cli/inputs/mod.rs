@@ -34,7 +34,9 @@ exec 2>&1
 
 /// Runs a shell command with `tandem` on its `PATH` and `TANDEM_CONFIG` set.
 fn shell(cluster: &Cluster, line: &str) -> (i32, String) {
-    let mut command = Command::new("sh");
+    // A command that never ends fails with exit code 124, instead of blocking the test run.
+    let mut command = Command::new("timeout");
+    command.args(["--kill-after=10s", "3m", "sh"]);
     let directory = cluster.directory();
     let path = std::env::var("PATH").unwrap_or_default();
     let binaries = std::path::Path::new(BINARY).parent().expect("a file is in a directory");
