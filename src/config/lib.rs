@@ -18,6 +18,7 @@ mod etcd;
 mod example;
 mod keys;
 mod parse;
+mod paths;
 mod section;
 mod settings_file;
 #[cfg(test)]

@@ -15,7 +15,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 use super::error::{ConfigError, ConfigSource};
-use super::{Address, CredentialFiles};
+use super::{Address, CredentialFiles, paths};
 
 /// The shortest and the longest duration in `cluster.toml`.
 const DURATION_MIN: Duration = Duration::from_millis(1);
@@ -322,6 +322,9 @@ impl<'a> TomlSection<'a> {
     pub fn file(&self, key: &'static str) -> Result<Option<PathBuf>, ConfigError> {
         match self.text(key)? {
             None => Ok(None),
+            Some(text) if paths::is_file_contents(Path::new(text.get_ref())) => {
+                Err(self.error(key, &text.span(), paths::PROBLEM, paths::REMEDY))
+            }
             Some(_) => Ok(Some(self.directory(key, "")?.into_inner())),
         }
     }

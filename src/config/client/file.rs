@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use tandem_protocol::identity::IdentityRole;
 
 use super::certificates::{CertificateDirectory, CertificateHolder};
-use super::{ClusterLocation, CredentialSource, endpoints, paths};
+use super::{ClusterLocation, CredentialSource, endpoints};
 use crate::error::ConfigSource;
 use crate::etcd::STANDBY;
 use crate::parse::{self, CLUSTER, META, ROOT};
@@ -70,12 +70,12 @@ impl ClientFile {
             Ok(parse::names(root, kind)?.into_iter().map(|it| it.into_inner().into()).collect())
         };
         let (path, listed) = (parse::certs(root)?, holders(&names("client")?, &names("admin")?));
-        let ca_file = credential_path(root, "cacert")?.unwrap_or_else(|| path.join("ca.pem"));
+        let ca_file = root.file("cacert")?.unwrap_or_else(|| path.join("ca.pem"));
         let alone = |present, missing| {
             let (problem, remedy) = (format!("requires `{missing}`"), format!("add `{missing}`"));
             Err(root.error(present, &root.span_of(present), problem, remedy))
         };
-        let credentials = match (credential_path(root, "cert")?, credential_path(root, "key")?) {
+        let credentials = match (root.file("cert")?, root.file("key")?) {
             (Some(certificate), Some(key)) => {
                 CredentialSource::Files(CredentialFiles { certificate, key })
             }
@@ -87,17 +87,6 @@ impl ClientFile {
         let location = addresses.map(ClusterLocation::Endpoints);
         Ok(ClientFile { location, cluster_name, ca_file, credentials })
     }
-}
-
-fn credential_path(
-    root: &TomlSection<'_>,
-    key: &'static str,
-) -> Result<Option<PathBuf>, ConfigError> {
-    let path = root.file(key)?;
-    if path.as_deref().is_some_and(paths::is_file_contents) {
-        return Err(root.error(key, &root.span_of(key), paths::PROBLEM, paths::REMEDY));
-    }
-    Ok(path)
 }
 
 fn holders(clients: &[String], admins: &[String]) -> Vec<CertificateHolder> {

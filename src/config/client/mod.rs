@@ -9,7 +9,6 @@
 mod certificates;
 mod endpoints;
 mod file;
-mod paths;
 #[cfg(test)]
 mod tests;
 

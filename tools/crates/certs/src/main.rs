@@ -268,7 +268,9 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Check { all, cluster, output } => {
             let scope = match all {
                 true => CheckScope::all(&ClusterConfig::load(&cluster.config)?),
-                false => CheckScope::local(&ClientConfig::from_env().file(&cluster.config))?,
+                false => {
+                    CheckScope::local(&ClientConfig::from_env().fallback_file(&cluster.config))?
+                }
             };
             report(&scope, output.output)
         }
