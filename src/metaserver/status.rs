@@ -54,7 +54,14 @@ impl StatusReporter<'_> {
         let status = self.status();
         let replicas = state.ledger.cluster().replicas;
         let min_write_copies = crate::replication::write_floor(state.options, state.ledger);
-        let cluster = ClusterDetails { replicas, min_write_copies, ..ClusterDetails::default() };
+        let cluster = ClusterDetails {
+            replicas,
+            is_everywhere: crate::replication::is_everywhere(state.options, state.ledger),
+            is_state_lost: state.registry.has_refused_as_empty()
+                && !state.ledger.cluster().initialized,
+            min_write_copies,
+            ..ClusterDetails::default()
+        };
         Overview {
             server_details: status.servers.iter().map(|it| server_details(state, it.id)).collect(),
             cluster_details: Some(cluster),

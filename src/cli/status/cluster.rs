@@ -5,7 +5,9 @@ use std::time::Duration;
 use tandem_os::clock;
 use tandem_protocol::message::Overview;
 use tandem_protocol::time::Span;
-use tandem_server::status::{READ_ONLY_REMEDY, last_backup, read_only_sets, timestamp};
+use tandem_server::status::{
+    READ_ONLY_REMEDY, STATE_LOST, STATE_LOST_REMEDY, last_backup, read_only_sets, timestamp,
+};
 
 use super::servers::age;
 use crate::output::counted;
@@ -22,7 +24,11 @@ pub fn line(overview: &Overview) -> String {
         0 | 1 => String::new(),
         floor => format!(" (writes need {floor})"),
     };
-    let mut text = format!("replicas: {}{floor}; last backup: {backup}\n", cluster.replicas);
+    let all = if cluster.is_everywhere { ", on all servers" } else { "" };
+    let mut text = format!("replicas: {}{all}{floor}; last backup: {backup}\n", cluster.replicas);
+    if cluster.is_state_lost {
+        text += &format!("WARNING: {STATE_LOST}. {STATE_LOST_REMEDY}\n");
+    }
     let read_only = read_only_sets(overview).len();
     if read_only > 0 {
         let sets = counted(read_only, "key set");

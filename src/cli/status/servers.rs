@@ -166,12 +166,8 @@ mod tests {
         let metaserver = CertificateValidity { ends, authority_ends: Some(ends), authorities: 1 };
         overview.certificates = Some(CredentialsReport { metaserver, servers: Vec::new() });
         let last_backup = Some(1_700_000_000);
-        overview.cluster_details = Some(ClusterDetails {
-            replicas: 2,
-            min_write_copies: 1,
-            last_backup,
-            sole_metaserver: None,
-        });
+        overview.cluster_details =
+            Some(ClusterDetails { replicas: 2, last_backup, ..ClusterDetails::default() });
         overview
     }
 

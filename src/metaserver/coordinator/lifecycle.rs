@@ -143,6 +143,7 @@ impl MetaServer {
                 MetaEvent::NeverIssued { member: Member { server, incarnation } },
             );
         }
+        self.registry.on_refused(refusal);
         registry::refuse(&mut self.outbox, link, server, refusal);
         false
     }

@@ -196,7 +196,12 @@ impl MetaServer {
 
     fn apply_topology(&mut self, TopologySettings { servers, zones, elastic }: TopologySettings) {
         self.placement.configure(zones, elastic);
+        let listed: Vec<_> = self.registry.listed().collect();
         self.registry.configure(&mut self.ledger, servers);
+        // A server that is listed again later is a new server, which should receive replicas.
+        for server in listed.into_iter().filter(|&it| !self.registry.is_listed(it)) {
+            self.ledger.set_drained(server, false);
+        }
         self.on_server_list_changed();
         self.scheduler.wake_for_sweep();
     }

@@ -38,6 +38,12 @@ impl MetaServer {
         self.ledger.format()
     }
 
+    /// The replication factor.
+    #[must_use]
+    pub fn replicas(&self) -> u16 {
+        self.ledger.cluster().replicas
+    }
+
     /// The configuration of `set`, unless the key set is lost.
     #[must_use]
     pub fn decided(&self, set: KeySet) -> Option<&Configuration> {

@@ -134,8 +134,10 @@ impl Placement {
         let mut target = row.target.clone();
         let mut replaced = Vec::new();
         if replication::is_everywhere(cx.options, cx.ledger) {
-            // All other servers already have replicas.
-            replaced.extend(target.extract_if(.., |it| vacating.contains(it)));
+            // All other servers already have replicas. Writes would fail below the floor.
+            let floor = replication::write_floor(cx.options, cx.ledger);
+            let surplus = target.len().saturating_sub(floor.into());
+            replaced.extend(target.extract_if(.., |it| vacating.contains(it)).take(surplus));
         }
         for index in 0..target.len() {
             let from = target[index];

@@ -20,6 +20,7 @@ mod registration;
 
 use std::collections::BTreeMap;
 
+use tandem_protocol::message::RegistrationRefusal;
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{LinkId, ServerId, WorkerId};
 
@@ -45,6 +46,8 @@ pub(crate) struct Registry {
     pending: BTreeMap<LinkId, PendingRegistration>,
     /// When this process first knew of a registered server.
     first_registration: Option<Time>,
+    /// A server of an existing cluster was refused, because the ledger is empty.
+    has_refused_as_empty: bool,
 }
 
 impl Registry {
@@ -57,6 +60,7 @@ impl Registry {
             worker_links: ServerMap::default(),
             pending: BTreeMap::new(),
             first_registration: ledger.servers().next().map(|_| now),
+            has_refused_as_empty: false,
         }
     }
 
@@ -65,6 +69,14 @@ impl Registry {
     pub(crate) fn take_over(&mut self, previous: Registry) -> BTreeMap<LinkId, ControlLink> {
         self.pending = previous.pending;
         previous.links
+    }
+
+    pub(crate) fn on_refused(&mut self, refusal: RegistrationRefusal) {
+        self.has_refused_as_empty |= refusal == RegistrationRefusal::MetaserverEmpty;
+    }
+
+    pub(crate) fn has_refused_as_empty(&self) -> bool {
+        self.has_refused_as_empty
     }
 
     pub(crate) fn first_registration(&self) -> Option<Time> {

@@ -53,6 +53,29 @@ fn all_servers_hold_every_key_set_until_a_number_is_set() {
 }
 
 #[test]
+fn an_unlisted_server_keeps_the_replicas_that_writes_need() {
+    let mut cluster = finalized(settings(2, 2, 2));
+    assert_eq!(set(&mut cluster, ReplicationChange::Everywhere), ClusterAnswer::Moving { left: 0 });
+    assert_eq!(set_floor(&mut cluster, 2), ClusterAnswer::Moving { left: 0 });
+    cluster.read_file(cluster.file(&[1]));
+    cluster.run(Span::from_millis(5_000));
+    assert_eq!(share(&mut cluster, 2).1, 2);
+    set_floor(&mut cluster, 1);
+    cluster.until("server 2 is empty", |it| (0..2).all(|set| it.configuration(set).copies() == 1));
+}
+
+#[test]
+fn a_drain_ends_when_the_server_is_unlisted() {
+    let mut cluster = finalized(settings(2, 4, 1));
+    let drain = ClusterRequest::Drain { server: ServerId(2), drained: true };
+    cluster.until("it is empty", |it| it.ask(drain.clone()) == ClusterAnswer::Moving { left: 0 });
+    cluster.read_file(cluster.file(&[1]));
+    cluster.until("it is unlisted", |it| it.status().servers.len() == 1);
+    cluster.read_file(cluster.file(&[1, 2]));
+    cluster.until("it has replicas again", |it| share(it, 2).1 > 0);
+}
+
+#[test]
 fn the_write_floor_is_checked_and_sent_on_every_link() {
     let refused = ClusterAnswer::Refused;
     let mut cluster = MetaHarness::initialized(settings(2, 1, 2));

@@ -463,4 +463,7 @@ pub enum ToServer {
     /// The `min_write_copies` that an administrator has set, which replaces that of `cluster.toml`.
     /// Sent on every link and after each change (rule 12). Requires `FEATURE_REPLICATION`.
     WriteFloor(u16),
+    /// The replication factor, for the server's probes. Sent to worker 0 on every link and after
+    /// each change. Requires `FEATURE_REPLICATION`.
+    Replicas(u16),
 }

@@ -36,6 +36,10 @@ pub struct ServerActivity {
 pub struct ClusterDetails {
     /// The replication factor.
     pub replicas: u16,
+    /// `replicas = "all"`: the replication factor follows the number of servers.
+    pub is_everywhere: bool,
+    /// The metaserver has an empty state, but servers of an existing cluster have tried to register.
+    pub is_state_lost: bool,
     /// A key set with fewer replicas rejects writes.
     pub min_write_copies: u16,
     /// The Unix time in seconds of the latest backup, if there was one.

@@ -134,7 +134,7 @@ pub const FEATURE_ACTIVITY: u64 = 1 << 31;
 pub const FEATURE_CLIENT_LIMITS: u64 = 1 << 32;
 
 /// A metaserver that accepts `ClusterRequest::SetReplication`; a server that accepts
-/// `ToServer::WriteFloor`.
+/// `ToServer::WriteFloor` and `ToServer::Replicas`.
 pub const FEATURE_REPLICATION: u64 = 1 << 33;
 
 /// All features of this build.

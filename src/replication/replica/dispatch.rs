@@ -384,6 +384,11 @@ impl Replica {
         self.if_primary(|primary, state| primary.resend_change(state, ctx));
     }
 
+    /// Entries that waited for more replicas may now commit (rule 12).
+    pub(crate) fn on_write_floor_lowered(&mut self, ctx: &mut ReplicaContext<'_>) {
+        self.if_primary(|primary, state| primary.advance_commit_point(state, ctx));
+    }
+
     /// As of `epoch`, the key set is placed on other servers. A former member drops its data.
     /// Returns true for a secondary, which must request its removal first.
     pub(crate) fn on_not_in_target(&mut self, ctx: &mut ReplicaContext<'_>, epoch: Epoch) -> bool {

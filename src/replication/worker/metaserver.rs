@@ -46,7 +46,11 @@ impl Worker {
             ToServer::Update(update) => self.on_view_update(now, &update, effects),
             ToServer::SizeLimits(sizes) => self.policy.sizes = sizes.smaller(self.limits.sizes()),
             ToServer::Keys(rules) => self.policy.key_rules = rules,
-            ToServer::WriteFloor(floor) => self.limits.min_write_copies = floor,
+            ToServer::WriteFloor(floor) => {
+                if std::mem::replace(&mut self.limits.min_write_copies, floor) > floor {
+                    self.for_each_replica(now, effects, Replica::on_write_floor_lowered);
+                }
+            }
             ToServer::Clock { now: time, origin, source } => {
                 self.on_clock_reading(now, TtlClockReading { time, origin }, source, effects);
             }
@@ -56,6 +60,7 @@ impl Worker {
             ToServer::Access(_)
             | ToServer::Settings(_)
             | ToServer::OverQuota(_)
+            | ToServer::Replicas(_)
             | ToServer::Restart => {}
 
             ToServer::Probe { nonce, suspect, sets } => {

@@ -1,6 +1,7 @@
 //! The configuration and the shared state of a server process, set up before its workers start.
 
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Result, bail};
@@ -37,8 +38,8 @@ pub struct ServerContext {
     pub server: ServerConfig,
     pub cluster_name: String,
     pub key_sets: u16,
-    /// Replicas of each key set, according to `cluster.toml` at startup.
-    pub replicas: usize,
+    /// The replication factor: that of `cluster.toml`, until the metaserver has sent its own.
+    pub replicas: AtomicUsize,
     pub redundancy: Arc<RedundancyMonitor>,
     pub engine: Engine,
     /// Size of a file of a durable engine's log.
@@ -138,7 +139,7 @@ impl ServerContext {
             settings: Mutex::default(),
             format: SharedFormat::default(),
             watchdog: Watchdog::new(server.workers.len()),
-            replicas: config.replicas(),
+            replicas: config.replicas().into(),
             redundancy: Arc::default(),
             call_inboxes: server.workers.iter().map(|_| CallInbox::default()).collect(),
             metrics_address: config.metrics(),

@@ -140,7 +140,8 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
                 && worker == WorkerId(0)
                 && !warmup.is_over()
             {
-                let awaited = warmup::awaited(machine.view(), member, context.replicas);
+                let replicas = context.replicas.load(Relaxed);
+                let awaited = warmup::awaited(machine.view(), member, replicas);
                 let is_learning = context.metrics.iter().any(|it| it.learners.load(Relaxed) > 0);
                 warmup.sample(clock::now(), awaited, is_learning || runtime.meta.is_none());
                 metrics.is_warm.store(warmup.is_over(), Relaxed);

@@ -139,7 +139,7 @@ pub fn run(config: &ClusterConfig, id: ServerId, stop_wait: Duration) -> Result<
     tracing::info!(server = id.0, process = std::process::id(), "server starts");
     while let Some(report) = inbox.blocking_recv() {
         if main.on_report(report)? {
-            if !main.is_restarting {
+            if !main.is_restarting || main.redundancy.is_stop_pending() {
                 return Ok(());
             }
             // The next process must be able to lock the state directory.

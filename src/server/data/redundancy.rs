@@ -28,6 +28,9 @@ pub struct RedundancyMonitor {
     latest: Mutex<RedundancySample>,
     /// Some sample since the start had no shortage.
     was_complete: AtomicBool,
+    /// A message of the metaserver has arrived since the last sample.
+    has_heard_metaserver: AtomicBool,
+    is_stop_pending: AtomicBool,
     stop_requested: Notify,
 }
 
@@ -41,6 +44,15 @@ struct RedundancySample {
 impl RedundancyMonitor {
     fn latest(&self) -> MutexGuard<'_, RedundancySample> {
         self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn on_metaserver_message(&self) {
+        self.has_heard_metaserver.store(true, Relaxed);
+    }
+
+    /// Whether a signal has asked the server to stop, which `until_safe_to_stop` may postpone.
+    pub fn is_stop_pending(&self) -> bool {
+        self.is_stop_pending.load(Relaxed)
     }
 
     /// A shortage matters only to a server that has replicas to hand over.
@@ -60,11 +72,15 @@ impl RedundancyMonitor {
 
     /// Waits until this server can hand over its key sets, for at most `limit`.
     pub async fn until_safe_to_stop(&self, limit: Duration) {
+        self.is_stop_pending.store(true, Relaxed);
         self.stop_requested.notify_one();
         let wait = async {
-            let (mut safe, mut is_logged) = (0, false);
-            while safe < SAFE_SAMPLES {
+            let (mut safe, mut is_logged, mut is_answered) = (0, false, false);
+            while safe < SAFE_SAMPLES || !is_answered {
                 sleep(SAMPLE_INTERVAL).await;
+                // The link to a metaserver that has crashed stays open until it times out.
+                is_answered =
+                    self.has_heard_metaserver.swap(false, Relaxed) || !self.latest().has_replicas;
                 // One sample without replicas proves nothing: it may predate their arrival.
                 let shortage = self.reason_to_wait();
                 safe = if shortage.is_none() { safe + 1 } else { 0 };
@@ -89,7 +105,7 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>) {
         driver.with(|machine, runtime| {
             let (view, member) = (machine.view(), machine.member());
             let shortage = match member.and(runtime.meta.as_ref()) {
-                Some(_) => shortage(view, context.replicas),
+                Some(_) => shortage(view, context.replicas.load(Relaxed)),
                 None => Some("the metaserver is not connected".to_owned()),
             };
             RedundancySample { has_replicas: member.is_some_and(|it| holds(view, it)), shortage }
@@ -132,10 +148,7 @@ fn shortage(view: &View, replicas: usize) -> Option<String> {
     let short = view.sets.iter().filter(|it| it.state != SetState::Lost && !is_complete(it));
     let (short, all) = (short.count(), view.sets.len());
     (short > 0).then(|| {
-        format!(
-            "{short} of {all} key sets are unavailable or lack a replica (cluster.toml has \
-             replicas = {replicas})"
-        )
+        format!("{short} of {all} key sets are unavailable or have fewer than {replicas} replicas")
     })
 }
 

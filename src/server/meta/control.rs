@@ -143,6 +143,7 @@ pub async fn serve(control: ControlThread, stop: impl Future<Output = ()>) -> Re
         credentials,
     );
     runtime.quotas.metrics = control.quota_metrics;
+    runtime.replicas = machine.replicas();
     let driver: MetaDriver = DriverHandle::new(machine, runtime);
     let file = ConfigFileWatcher::start(driver.clone(), &config, &reset_seed, lists);
     driver.with(|machine, runtime| machine.cluster_settings().map(|it| runtime.enforce(it)));

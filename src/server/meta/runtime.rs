@@ -12,6 +12,7 @@ use tandem_os::clock;
 use tandem_protocol::message::{
     Access, FEATURE_ACCESS, FEATURE_KEY_RULES, FEATURE_SETTINGS, KeyRules, ToServer,
 };
+use tandem_protocol::records::MetaRecord;
 use tandem_protocol::settings::VersionedSettings;
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{LinkId, ServerId, WorkerId};
@@ -45,6 +46,8 @@ pub struct MetaRuntime {
     pub quotas: QuotaTracker,
     /// `[[keys]]` of the cluster settings, for older servers.
     key_rules: KeyRules,
+    /// The replication factor, for the probes of servers.
+    pub replicas: u16,
     /// The reply channels of pending client requests, by request handle.
     pub waiting: BTreeMap<RequestHandle, ReplySender>,
     /// Counts server heartbeat timeouts.
@@ -75,6 +78,7 @@ impl MetaRuntime {
             credentials,
             access: Access::default(),
             key_rules: KeyRules::default(),
+            replicas: 0,
             waiting: BTreeMap::new(),
             heartbeat_timeouts,
             event_log,
@@ -97,8 +101,8 @@ impl MetaRuntime {
         }
     }
 
-    /// Sends the quota state, and the parts of the settings that an older server knows. The state
-    /// machine sends the settings to current servers.
+    /// Sends the replication factor, the quota state, and the parts of the settings that an older
+    /// server knows. The state machine sends the settings to current servers.
     pub fn send_rules(&self, link: LinkId) {
         let Some(hello) = self.servers.get(&link).map(QuicConnection::hello) else { return };
         let has = |feature: u64| hello.features & feature != 0;
@@ -116,7 +120,22 @@ impl MetaRuntime {
                     [access]");
             }
         }
+        if is_first_worker {
+            self.send(link, &ToServer::Replicas(self.replicas), false);
+        }
         self.send_quotas(link);
+    }
+
+    /// Sends the servers a new replication factor, if `records` contain one.
+    fn announce_replicas(&mut self, records: &[MetaRecord]) {
+        let replicas = records.iter().rev().find_map(|record| match record {
+            MetaRecord::Cluster(row) => Some(row.replicas),
+            _ => None,
+        });
+        if let Some(replicas) = replicas.filter(|&it| it != self.replicas) {
+            self.replicas = replicas;
+            self.servers.keys().for_each(|link| self.send_rules(*link));
+        }
     }
 
     /// Sends a server the list of clients that are over quota.
@@ -170,8 +189,11 @@ impl MetaRuntime {
 impl EffectRuntime<MetaServer> for MetaRuntime {
     fn perform(&mut self, effect: MetaEffect, _: &mut VecDeque<MetaInput>) {
         match effect {
-            // The journal thread exits only after reporting its error.
-            MetaEffect::Persist { number, records } => drop(self.batches.send((number, records))),
+            MetaEffect::Persist { number, records } => {
+                self.announce_replicas(&records);
+                // The journal thread exits only after reporting its error.
+                drop(self.batches.send((number, records)));
+            }
             MetaEffect::Send { link, message } => self.send(link, &message, false),
             MetaEffect::SendDatagram { link, message } => self.send(link, &message, true),
             MetaEffect::CloseLink { link, reason } => {

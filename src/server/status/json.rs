@@ -110,6 +110,7 @@ pub fn overview(overview: &Overview) -> Value {
         })),
         "metaservers": metaservers(overview).iter().map(metaserver).collect::<Vec<Value>>(),
         "replicas": overview.cluster_details.as_ref().map(|it| it.replicas),
+        "replicas_on_all_servers": overview.cluster_details.as_ref().map(|it| it.is_everywhere),
         "min_write_copies": overview.cluster_details.as_ref().map(|it| it.min_write_copies),
         "last_backup": last_backup(overview).map(timestamp),
         "hottest": overview.hottest.iter().map(|(set, load)| json!({

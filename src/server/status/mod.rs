@@ -52,6 +52,17 @@ pub fn read_only_sets(overview: &Overview) -> Vec<KeySet> {
     overview.status.sets.iter().filter(is_read_only).map(|it| it.set).collect()
 }
 
+/// Whether the metaserver has an empty state, although the cluster exists.
+pub fn is_state_lost(overview: &Overview) -> bool {
+    overview.cluster_details.as_ref().is_some_and(|it| it.is_state_lost)
+}
+
+pub const STATE_LOST: &str = "the metaserver's state is empty, but its servers have data";
+
+/// Empty servers must not register first, because they would then belong to a new cluster.
+pub const STATE_LOST_REMEDY: &str = "Stop the metaserver, and start no empty server. Then restore \
+    the state, or delete the empty one and run `tandem --role meta rebuild`.";
+
 /// How to make the `read_only_sets` writable.
 pub const READ_ONLY_REMEDY: &str = "the missing replicas, or accept writes without them with \
                                     `tandem admin set min_write_copies=1`";

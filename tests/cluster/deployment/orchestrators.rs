@@ -6,10 +6,12 @@
 
 use std::fs;
 
-use tandem::client::block_on;
-use tandem_local::{ClusterSpec, Role, ports};
-use tandem_protocol::types::ServerId;
+use tandem::client::{Client, ClientOptions, block_on};
+use tandem_local::{ADMIN, ClusterSpec, Role, ports};
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
+use tandem_protocol::types::{Member, ServerId};
 
+use crate::cluster::backup::archive::run;
 use crate::cluster::harness::metrics::http;
 use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
 
@@ -77,13 +79,39 @@ fn a_restarted_server_is_not_rollout_ready_while_another_is_down() {
 }
 
 #[test]
+fn the_probe_uses_the_replica_count_of_the_cluster() {
+    let port = ports::consecutive(1).expect("a free port");
+    let address = format!("127.0.0.1:{port}");
+    let mut cluster = start(2, "TANDEM_METRICS_LISTEN", &address);
+    run(&cluster, &["admin", "set", "replicas=1"]).expect("both servers are up");
+    cluster.terminate(Role::Server(ServerId(1)), RECOVERY_TIMEOUT).expect("a graceful stop");
+    cluster.set_environment(vec![("TANDEM_METRICS_LISTEN".to_owned(), address.into())]);
+    cluster.start_server(ServerId(1)).expect("the binary starts");
+    until_probe(port, "/rollout-ready", 200, "ok");
+}
+
+#[test]
+fn a_metaserver_without_its_state_is_not_ready() {
+    let port = ports::consecutive(1).expect("a free port");
+    let mut cluster = start(2, "TANDEM_STOP_WAIT", "0s");
+    cluster.kill(Role::Meta).expect("a running metaserver");
+    fs::remove_dir_all(cluster.directory().join("state/meta")).expect("a state directory");
+    let address = format!("127.0.0.1:{port}");
+    cluster.set_environment(vec![("TANDEM_METRICS_LISTEN".to_owned(), address.into())]);
+    cluster.start_meta().expect("the binary starts");
+    until_probe(port, "/rollout-ready", 503, "rebuild");
+    until_probe(port, "/console.json", 200, "rebuild");
+}
+
+#[test]
 fn a_stop_waits_for_the_metaserver() {
     let mut cluster = start(3, "TANDEM_STOP_WAIT", "1h");
     let client = client(&cluster);
     until_healthy(&client);
     let session = client.session();
     block_on(session.put("key", "value")).expect("the cluster serves");
-    cluster.terminate(Role::Meta, RECOVERY_TIMEOUT).expect("a graceful stop");
+    // Unlike a graceful stop, a crash leaves the links open.
+    cluster.kill(Role::Meta).expect("a running metaserver");
     request_stop(&cluster);
     until_logged(&cluster, "shutdown postponed");
     for key in 0..16 {
@@ -94,6 +122,20 @@ fn a_stop_waits_for_the_metaserver() {
     for key in 0..16 {
         block_on(session.put(format!("key {key}"), "value")).expect("the others have taken over");
     }
+}
+
+#[test]
+fn a_restart_does_not_cancel_a_postponed_stop() {
+    let mut cluster = start(3, "TANDEM_STOP_WAIT", "1h");
+    let options = ClientOptions::from_config(cluster.config(), ADMIN).expect("it is listed");
+    let admin = Client::connect(options).expect("a client");
+    let incarnation = until_healthy(&admin).servers[0].incarnation;
+    let member = Member { server: ServerId(1), incarnation };
+    request_stop(&cluster);
+    until_logged(&cluster, "checking that the cluster can take over");
+    let answer = block_on(admin.request(ClusterRequest::Restart { member }, RECOVERY_TIMEOUT));
+    assert_eq!(answer.expect("the metaserver is up"), ClusterAnswer::Noted);
+    until_exit(&mut cluster);
 }
 
 #[test]

@@ -177,7 +177,7 @@ pub fn is_for_server(features: u64, message: &ToServer) -> bool {
     match message {
         ToServer::Clock { .. } => features & FEATURE_CLOCK_RELAY != 0,
         ToServer::Settings(_) => features & FEATURE_SETTINGS != 0,
-        ToServer::WriteFloor(_) => features & FEATURE_REPLICATION != 0,
+        ToServer::WriteFloor(_) | ToServer::Replicas(_) => features & FEATURE_REPLICATION != 0,
         ToServer::Seal { .. } => features & FEATURE_RAISE != 0,
         _ => true,
     }

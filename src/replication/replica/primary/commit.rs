@@ -91,7 +91,7 @@ impl Primary {
     }
 
     /// Commits all entries that are fully replicated, and takes the steps that waited for them.
-    pub(super) fn advance_commit_point(
+    pub(in crate::replica) fn advance_commit_point(
         &mut self,
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,

@@ -309,7 +309,11 @@ impl Primary {
         }
         let prepared = state.log.prepared();
         if state.member_count() <= usize::from(ctx.limits.min_write_copies) {
-            return Some(*self.membership.commit_cap.get_or_insert(prepared));
+            // Commits have passed an earlier cap if the floor was lowered since.
+            let cap =
+                self.membership.commit_cap.map_or(prepared, |it| it.max(state.log.committed()));
+            self.membership.commit_cap = Some(cap);
+            return Some(cap);
         }
         Some(prepared)
     }

@@ -19,8 +19,8 @@ use tandem_protocol::view::SetState;
 use super::counted;
 use crate::safety::ETCD_REMEDY;
 use crate::status::{
-    CertificateStatusReport, READ_ONLY_REMEDY, expiry_warning, is_in_etcd, last_backup,
-    read_only_sets,
+    CertificateStatusReport, READ_ONLY_REMEDY, STATE_LOST, STATE_LOST_REMEDY, expiry_warning,
+    is_in_etcd, is_state_lost, last_backup, read_only_sets,
 };
 
 const DAY_SECONDS: i64 = 86_400;
@@ -71,6 +71,11 @@ impl Problem {
 
 /// All problems, the most severe first. `now` is the Unix time in seconds.
 pub fn find(overview: &Overview, now: i64) -> Vec<Problem> {
+    if is_state_lost(overview) {
+        // Every other problem would be derived from the empty state.
+        let summary = format!("The cluster has no metaserver: {STATE_LOST}.");
+        return vec![Problem::critical("state-lost", summary, STATE_LOST_REMEDY)];
+    }
     let mut found = Vec::new();
     found.extend(unavailable(overview));
     found.extend(read_only(overview));
@@ -94,12 +99,15 @@ pub fn headline(overview: &Overview) -> String {
     let unavailable = sets.iter().filter(|it| !it.open).count();
     let short = sets.iter().filter(|it| !it.redundant).count();
     let with_losses = overview.losses.iter().filter(|it| it.gone.is_some()).count();
+    let read_only = read_only_sets(overview).len();
     if sets.is_empty() {
         "The cluster has no key sets yet".to_owned()
     } else if unavailable > 0 {
         format!("{unavailable} of {all} unavailable")
     } else if with_losses > 0 {
         format!("{} lost acknowledged writes", counted(with_losses, "key set"))
+    } else if read_only > 0 {
+        format!("{read_only} of {all} read-only")
     } else if short > 0 {
         format!("All key sets available; {short} under-replicated")
     } else {
@@ -258,8 +266,8 @@ fn settings(overview: &Overview) -> Option<Problem> {
         "The metaserver's cluster.toml differs from version {version} of the settings, which is \
          in effect."
     );
-    let remedy = "Replace that file with the one that was applied, or compare a copy of it with \
-                  `tandem admin config diff FILE`.";
+    let remedy = "List the differences with `tandem admin config diff FILE`. Then run `tandem \
+                  admin config apply FILE`, or make the same changes in the file.";
     (status.file_differences > 0).then(|| Problem::warning("settings", summary, remedy))
 }
 

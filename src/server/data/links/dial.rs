@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -341,6 +342,7 @@ struct MetaserverMessageReader {
 impl FrameHandler for MetaserverMessageReader {
     fn on_frame(&mut self, _: net::StreamLane, frame: Frame<'_>) -> Result<(), CloseReason> {
         self.heard.set(clock::now());
+        self.context.redundancy.on_metaserver_message();
         let message = wire::decode_to_server(frame).map_err(CloseReason::Wire)?;
         if let ToServer::Access(access) = message {
             self.context.access.set(access, None);
@@ -352,6 +354,10 @@ impl FrameHandler for MetaserverMessageReader {
         }
         if let ToServer::OverQuota(entries) = message {
             self.context.access.set_over_quota(entries);
+            return Ok(());
+        }
+        if let ToServer::Replicas(replicas) = message {
+            self.context.replicas.store(replicas.into(), Ordering::Relaxed);
             return Ok(());
         }
         if message == ToServer::Restart {

@@ -180,6 +180,10 @@ impl MetricsSource for ClusterMetrics {
             missing,
         );
 
+        let help =
+            "Key sets that reject writes, because they have fewer than min_write_copies replicas";
+        sheet.gauge("key_sets_read_only", help, status::read_only_sets(&overview).len() as f64);
+
         let unknown = status.sets.len().saturating_sub(overview.sizes.len()) as f64;
         let help = "Key sets of unknown size, which tandem_keys and tandem_data_bytes exclude";
         sheet.gauge("key_sets_size_unknown", help, unknown);
@@ -256,6 +260,13 @@ impl MetricsSource for ClusterMetrics {
 
     async fn console(&self) -> Option<Bytes> {
         self.console.json(self.ask_overview()).await
+    }
+
+    async fn rollout_readiness(&self) -> Result<(), String> {
+        match self.ask_overview().await.is_some_and(|it| status::is_state_lost(&it)) {
+            true => Err(format!("{}. {}", status::STATE_LOST, status::STATE_LOST_REMEDY)),
+            false => Ok(()),
+        }
     }
 
     async fn readiness(&self) -> Result<(), String> {

@@ -118,10 +118,11 @@ impl MetricsSource for MetaMetricsSource {
     }
 
     async fn rollout_readiness(&self) -> Result<(), String> {
-        if self.0.get().is_some() || self.2.is_standing_by() {
-            return Ok(());
+        match self.0.get() {
+            Some(cluster) => cluster.rollout_readiness().await,
+            None if self.2.is_standing_by() => Ok(()),
+            None => Err("neither active nor registered in etcd as a standby".to_owned()),
         }
-        Err("neither active nor registered in etcd as a standby".to_owned())
     }
 
     async fn stop_safety(&self) -> Option<Result<(), String>> {

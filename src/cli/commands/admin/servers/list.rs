@@ -12,11 +12,12 @@ use crate::parser::globals::GlobalOptions;
 use crate::status;
 
 /// The fields of the status that this command prints as JSON.
-const FIELDS: [&str; 8] = [
+const FIELDS: [&str; 9] = [
     "cluster",
     "servers",
     "metaservers",
     "replicas",
+    "replicas_on_all_servers",
     "min_write_copies",
     "format",
     "last_backup",

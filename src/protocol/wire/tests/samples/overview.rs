@@ -63,8 +63,14 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         activity: Some(ServerActivity { version: version.clone(), uptime, requests_per_second: 4 }),
     };
     let sole_metaserver = Some(standby.clone());
-    let cluster =
-        ClusterDetails { replicas: 3, min_write_copies: 2, last_backup: Some(9), sole_metaserver };
+    let cluster = ClusterDetails {
+        replicas: 3,
+        is_everywhere: true,
+        is_state_lost: false,
+        min_write_copies: 2,
+        last_backup: Some(9),
+        sole_metaserver,
+    };
     let load = KeySetLoad { requests: 5, bytes: 6 };
     let latencies = std::array::from_fn(|bucket| bucket as u64);
     let counts = RequestCounts { reads: 1, writes: 2, errors: 3, latencies };

@@ -60,6 +60,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("meta_answer.autoscaling", refused(ClusterRefusal::Autoscaling)),
         ("meta_answer.format_not_finalized", refused(ClusterRefusal::FormatNotFinalized)),
         ("to_server.write_floor", Message::ToServer(ToServer::WriteFloor(2))),
+        ("to_server.replicas", Message::ToServer(ToServer::Replicas(3))),
         ("overview.format", Message::ClusterAnswer(ClusterAnswer::Overview(overview))),
         ("to_meta.settings", Message::ToMeta(ToMeta::Settings(Some(current.clone().into())))),
         ("to_server.settings", Message::ToServer(ToServer::Settings(current.into()))),

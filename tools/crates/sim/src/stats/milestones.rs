@@ -99,6 +99,7 @@ fn of_message_to_server(to: Node, message: &ToServer) -> Option<Milestone> {
         | ToServer::OverQuota(_)
         | ToServer::Keys(_)
         | ToServer::WriteFloor(_)
+        | ToServer::Replicas(_)
         | ToServer::Settings(_)
         | ToServer::Clock { .. }
         | ToServer::Seal { .. }
