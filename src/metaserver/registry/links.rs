@@ -55,6 +55,7 @@ impl Registry {
             // The handshake is only a claim. The first message on the link will confirm it.
             return false;
         };
+        self.on_refused(refusal);
         refuse(outbox, link, member.server, refusal);
         false
     }
