@@ -197,8 +197,10 @@ fn a_completely_full_disk_loses_no_write() {
         assert_eq!(read.item.map(|it| it.value.len()), Some(VALUE_BYTES));
         // Free enough space for the log, but not for a checkpoint.
         wait::until("a deferred checkpoint", RECOVERY_TIMEOUT, || {
+            // A checkpoint may have been postponed earlier, so also wait for the blocked writes.
             if !overwrite() {
                 disk.give(11 << 20);
+                return Err("writes are blocked".to_owned());
             }
             let put_off = log_of_small(&cluster).contains("checkpoint postponed");
             put_off.then_some(()).ok_or_else(|| format!("{} bytes are foreign", disk.taken))
