@@ -38,7 +38,7 @@ pub struct ClusterDetails {
     pub replicas: u16,
     /// `replicas = "all"`: the replication factor follows the number of servers.
     pub is_everywhere: bool,
-    /// The metaserver has an empty state, but servers of an existing cluster have tried to register.
+    /// The metaserver has an empty state, but servers of an existing cluster have connected.
     pub is_state_lost: bool,
     /// A key set with fewer replicas rejects writes.
     pub min_write_copies: u16,

@@ -51,8 +51,8 @@ pub struct Args {
 const EXAMPLES: &str = "\
 Examples:
   tandem demo                                  # runs until Ctrl-C
-  tandem demo --dir demo-data                  # keeps the data; runs until Ctrl-C
-  tandem demo --port 4800 --redis-port 6380    # uses other ports; runs until Ctrl-C";
+  tandem demo --dir demo-data                  # keeps data; runs until Ctrl-C
+  tandem demo --port 4800 --redis-port 6380    # other ports; runs until Ctrl-C";
 
 impl CliCommand for Args {
     const SYNTAX: CommandSyntax = CommandSyntax { is_in_repl: false, ..CommandSyntax::DEFAULT };

@@ -10,10 +10,9 @@ use tandem_protocol::space::{Resource, SpaceUsage};
 use tandem_protocol::status::{ServerState, ServerStatus, SetStatus, Status};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Incarnation, Op, ServerId};
-
-use super::ProblemSeverity::{Critical, Warning};
 use tandem_replication::worker::harness::configuration;
 
+use super::ProblemSeverity::{Critical, Warning};
 use super::*;
 
 const NOW: i64 = 1_800_000_000;
