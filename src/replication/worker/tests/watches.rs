@@ -140,6 +140,18 @@ fn a_change_keeps_its_time_across_a_failover() {
 }
 
 #[test]
+fn an_inherited_change_without_a_known_time_is_not_delivered_as_new() {
+    let mut harness = successor_with_a_write();
+    harness.now += Span::from_millis(100);
+    let early = watch_from(&mut harness, SET, "", Some(0));
+    assert_eq!(harness.answer(early), Some(&Reply::Refused(Refusal::Busy)));
+    let ack = harness.ack(2, 1);
+    harness.peer(30, ack);
+    let retry = watch_from(&mut harness, SET, "", Some(0));
+    assert_eq!(delivered(&harness, retry), None);
+}
+
+#[test]
 fn a_primary_that_returns_in_its_own_failover_is_sent_the_history() {
     // It has committed its last write, which its successor may not have learned.
     for known_commit_point in [1, 0] {

@@ -66,6 +66,11 @@ impl Primary {
         };
         let handle = queued.handle;
         let is_first_watch = state.watch.is_none();
+        if is_first_watch && !self.is_open() {
+            // The inherited entries may have been acknowledged at an unknown time, for example
+            // before a restart. The history starts after them, so that it has no wrong ages.
+            return ctx.refuse(handle, Refusal::Busy);
+        }
         state.retain_watch_history(ctx, RETENTION);
         if let Some((NotificationKind::KeyEvents, _)) = NotificationKind::split(&prefix) {
             state.record_key_events();
