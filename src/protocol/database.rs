@@ -3,7 +3,11 @@
 //! A key of database N is stored as `\0tandem{dbN}/NAME`. Database 0 has no prefix.
 
 use std::fmt;
+use std::ops::AddAssign;
 
+use serde::{Deserialize, Serialize};
+
+use crate::system::is_system;
 use crate::types::Key;
 
 /// Indexed by the number of the database.
@@ -92,6 +96,61 @@ impl fmt::Display for Database {
     }
 }
 
+/// The exact number of keys in each database. System rows are not keys.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct KeyCounts([u64; Database::COUNT as usize]);
+
+impl KeyCounts {
+    /// Counts a row that did not exist before.
+    #[inline]
+    pub fn add(&mut self, key: &[u8]) {
+        if let Some(count) = self.count_of(key) {
+            *count = count.wrapping_add(1);
+        }
+    }
+
+    /// Stops counting a row. The arithmetic wraps, so a value can also hold the difference between
+    /// two counts, which `+=` applies.
+    #[inline]
+    pub fn remove(&mut self, key: &[u8]) {
+        if let Some(count) = self.count_of(key) {
+            *count = count.wrapping_sub(1);
+        }
+    }
+
+    #[must_use]
+    pub fn get(&self, database: Database) -> u64 {
+        self.0[usize::from(database.0)]
+    }
+
+    /// The number of keys in all databases.
+    #[must_use]
+    pub fn total(&self) -> u64 {
+        self.0.into_iter().fold(0, u64::wrapping_add)
+    }
+
+    #[inline]
+    fn count_of(&mut self, key: &[u8]) -> Option<&mut u64> {
+        (!is_system(key)).then(|| &mut self.0[usize::from(Database::split(key).0.0)])
+    }
+}
+
+impl AddAssign for KeyCounts {
+    fn add_assign(&mut self, other: KeyCounts) {
+        for (count, other) in self.0.iter_mut().zip(other.0) {
+            *count = count.wrapping_add(other);
+        }
+    }
+}
+
+impl<K: AsRef<[u8]>> FromIterator<K> for KeyCounts {
+    fn from_iter<I: IntoIterator<Item = K>>(keys: I) -> KeyCounts {
+        let mut counts = KeyCounts::default();
+        keys.into_iter().for_each(|key| counts.add(key.as_ref()));
+        counts
+    }
+}
+
 #[cfg(test)]
 mod tests {
     //! Goal: a stored key belongs to one database, which is one key set in every cluster.
@@ -114,6 +173,19 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn counts_are_per_database_and_ignore_system_rows() {
+        let keys = ["a", "b", "\0tandem{db15}/a", "\0tandem{db16}/a", "\0tandem{\0\x01a"];
+        let mut counts: KeyCounts = keys.into_iter().collect();
+        let last = Database(15);
+        assert_eq!((counts.get(Database::DEFAULT), counts.get(last), counts.total()), (3, 1, 4));
+
+        let mut difference = KeyCounts::default();
+        keys[1..].iter().for_each(|key| difference.remove(key.as_bytes()));
+        counts += difference;
+        assert_eq!(counts, ["a"].into_iter().collect());
     }
 
     #[test]

@@ -7,6 +7,7 @@
 use std::net::SocketAddr;
 use std::rc::Rc;
 
+use tandem_protocol::database::KeyCounts;
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::{
     Command, DedupSnapshot, PeerMessage, RegistrationDelayReason, RegistrationRefusal, Reply,
@@ -147,6 +148,12 @@ pub enum WorkerInput {
         set: KeySet,
         token: ReadToken,
         found: Option<ChangedKeys>,
+    },
+    /// A read of the key counts has completed.
+    CountDone {
+        set: KeySet,
+        token: ReadToken,
+        counts: Box<KeyCounts>,
     },
     /// All entries of `set` up to `through` are in the log, and are durable if the engine is.
     Appended {
@@ -298,6 +305,9 @@ pub enum StoreRead {
     /// ends before it exceeds a limit, but returns at least one key if there is any. Completes as
     /// `ChangesDone`.
     Changes { set: KeySet, token: ReadToken, span: (Op, Op), items_max: u32, bytes_max: u32 },
+    /// Count the records, after exactly the store effects that precede this read, even if the read
+    /// completes later. Completes as `CountDone`.
+    Count { set: KeySet, token: ReadToken },
 }
 
 /// A write to the store: to the records, the log or the persistent state.

@@ -10,7 +10,7 @@
 //! are shared with readers instead.
 //!
 //! Invariants: a key never has both a record and a tombstone. The table and the index contain the
-//! same slots. `stats` is the sum over all records, but system rows add only to its bytes.
+//! same slots. `bytes` is the sum over all records, and `counts` over all but the system rows.
 //! Tombstones have their own map, so that reads never scan them and dropping them does not touch
 //! the records.
 //!
@@ -29,9 +29,9 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use hashbrown::HashTable;
+use tandem_protocol::database::KeyCounts;
 use tandem_protocol::row::{Expiration, Row, StoredValue, ValueKind};
 use tandem_protocol::space::DataSize;
-use tandem_protocol::system::is_system;
 use tandem_protocol::types::{
     ChangedKeys, Key, KeyChange, KeySet, Op, ReplicationLogEntry, Revision, Value,
 };
@@ -57,7 +57,8 @@ struct InMemoryKeySet {
     slots: RecordSlab,
     tombstones: BTreeMap<Box<[u8]>, Revision>,
     change_log: ChangeLog,
-    stats: DataSize,
+    counts: KeyCounts,
+    bytes: u64,
 }
 
 /// A slab of records, with a free list.
@@ -164,6 +165,9 @@ impl MemoryEngine {
             StoreRead::Changes { set, token, span, items_max, bytes_max } => {
                 let found = self.changes(set, span, items_max, bytes_max);
                 WorkerInput::ChangesDone { set, token, found }
+            }
+            StoreRead::Count { set, token } => {
+                WorkerInput::CountDone { set, token, counts: Box::new(self.counts(set)) }
             }
         }
     }
@@ -373,20 +377,30 @@ impl MemoryEngine {
         self.contents_mut(set).change_log.restart(at);
     }
 
+    /// The number of keys of `set` in each database.
+    #[must_use]
+    pub fn counts(&self, set: KeySet) -> KeyCounts {
+        self.contents(set).counts
+    }
+
     /// The size of the content of `set`.
     #[must_use]
     pub fn set_stats(&self, set: KeySet) -> DataSize {
-        self.contents(set).stats
+        self.contents(set).stats()
     }
 
     /// The size of the content of all key sets together.
     #[must_use]
     pub fn stats(&self) -> DataSize {
-        self.sets.iter().map(|contents| contents.stats).sum()
+        self.sets.iter().map(InMemoryKeySet::stats).sum()
     }
 }
 
 impl InMemoryKeySet {
+    fn stats(&self) -> DataSize {
+        DataSize { keys: self.counts.total(), bytes: self.bytes }
+    }
+
     fn find(&self, key: &[u8]) -> Option<&StoredRecord> {
         let is_it = |&slot: &u32| self.slots.get(slot).key() == key;
         self.table.find(hash(key), is_it).map(|&slot| self.slots.get(slot))
@@ -414,14 +428,14 @@ impl InMemoryKeySet {
         if !self.tombstones.is_empty() {
             self.tombstones.remove(key);
         }
-        self.stats.bytes += (key.len() + value.len()) as u64;
+        self.bytes += (key.len() + value.len()) as u64;
         let slots = &mut self.slots;
         if let Some(&slot) = self.table.find(hash(key), |&slot| slots.get(slot).key() == key) {
             let present = &mut slots.slots[slot as usize];
-            self.stats.bytes -= present.length();
+            self.bytes -= present.length();
             return present.replace(key, value, revision, expiration, kind);
         }
-        self.stats.keys += u64::from(!is_system(key));
+        self.counts.add(key);
         let slot = slots.put(StoredRecord::new(key, value, revision, expiration, kind));
         self.table.insert_unique(hash(key), slot, |&slot| hash(slots.get(slot).key()));
         self.index.insert(slot, slots);
@@ -436,8 +450,8 @@ impl InMemoryKeySet {
             let (slot, _) = found.remove();
             self.index.remove(slot, &self.slots);
             let stored = self.slots.take(slot);
-            self.stats.keys -= u64::from(!is_system(key));
-            self.stats.bytes -= stored.length();
+            self.counts.remove(key);
+            self.bytes -= stored.length();
         }
     }
 
@@ -481,7 +495,7 @@ impl InMemoryKeySet {
 
 impl PartialEq for InMemoryKeySet {
     fn eq(&self, other: &InMemoryKeySet) -> bool {
-        self.stats == other.stats
+        self.stats() == other.stats()
             && self.tombstones == other.tombstones
             && self.stored().eq(other.stored())
     }
@@ -491,7 +505,7 @@ impl Eq for InMemoryKeySet {}
 
 impl Hash for InMemoryKeySet {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.stats.hash(state);
+        self.stats().hash(state);
         self.tombstones.hash(state);
         self.stored().for_each(|record| record.hash(state));
     }
