@@ -5,7 +5,8 @@
 use std::fmt;
 use std::ops::AddAssign;
 
-use serde::{Deserialize, Serialize};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::system::is_system;
 use crate::types::Key;
@@ -31,7 +32,7 @@ const PREFIXES: [&[u8]; Database::COUNT as usize] = [
 ];
 
 /// One of the databases 0 to 15.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash)]
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize)]
 pub struct Database(u8);
 
 impl Database {
@@ -87,6 +88,13 @@ impl Database {
     #[inline]
     pub fn is_numbered(key: &[u8]) -> bool {
         Database::split(key).0 != Database::DEFAULT
+    }
+}
+
+impl<'de> Deserialize<'de> for Database {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Database, D::Error> {
+        let index = u8::deserialize(deserializer)?;
+        Database::new(index).ok_or_else(|| D::Error::custom("no database has this number"))
     }
 }
 
@@ -186,6 +194,12 @@ mod tests {
         keys[1..].iter().for_each(|key| difference.remove(key.as_bytes()));
         counts += difference;
         assert_eq!(counts, ["a"].into_iter().collect());
+    }
+
+    #[test]
+    fn only_existing_databases_are_decoded() {
+        let decoded = [15, 16].map(|byte| postcard::from_bytes::<Database>(&[byte]).ok());
+        assert_eq!(decoded, [Some(Database(15)), None]);
     }
 
     #[test]

@@ -320,6 +320,10 @@ mutants! {
         "a restarted server is not sent the min_write_copies that an administrator has set";
     ExMemberKept "ex-member-kept"
         "a removed member is promoted although a lower min_write_copies has let writes pass it";
+    CountIncludesWindow "count-includes-window"
+        "a count includes the entries that have not committed";
+    CountPassesIntent "count-passes-intent"
+        "a count does not wait for intents";
 }
 
 #[cfg(feature = "mutants")]

@@ -1,8 +1,8 @@
-//! `tandem count`: counts the keys with a prefix by scanning them.
+//! `tandem count`: reads the number of all keys, or scans the keys with a prefix.
 
 use bytes::Bytes;
 use serde_json::json;
-use tandem_client::{ScanOptions, block_on};
+use tandem_client::{ScanOptions, Session, block_on};
 use tandem_server::Exit;
 
 use crate::command::{
@@ -43,13 +43,21 @@ impl ClientTask for CountTask {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let options = ScanOptions { page_items_max: 4_096, ..ScanOptions::default() };
-        let mut scan = context.session().scan_keys(self.prefix.clone(), options);
-        let mut keys = 0_u64;
-        while block_on(scan.next())?.is_some() {
-            keys += 1;
-        }
+        let keys = block_on(count(&context.session(), &self.prefix))?;
         context.print(|| json!({ "keys": keys }), &keys.to_string())?;
         Ok(Exit::Success)
     }
+}
+
+async fn count(session: &Session, prefix: &Bytes) -> tandem_client::Result<u64> {
+    if prefix.is_empty() {
+        return session.count_keys().await;
+    }
+    let options = ScanOptions { page_items_max: 4_096, ..ScanOptions::default() };
+    let mut scan = session.scan_keys(prefix.clone(), options);
+    let mut keys = 0;
+    while scan.next().await?.is_some() {
+        keys += 1;
+    }
+    Ok(keys)
 }

@@ -5,6 +5,7 @@ pub(crate) mod answers;
 pub(crate) mod atomic;
 pub(crate) mod builder;
 pub mod collections;
+pub(crate) mod count;
 pub(crate) mod credentials;
 pub(crate) mod error;
 pub(crate) mod format;

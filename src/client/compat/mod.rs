@@ -11,7 +11,7 @@
 //! | `errors.rs` | the causes inside `Error` |
 //! | `transport.rs` | requests and answers of a custom `Transport`, or of an old server |
 //! | `options.rs` | `ClientOptions::from_config` and `Client::connect` |
-//! | `format1/` | locks and leases at format 1 |
+//! | `format1/` | locks, leases and key counts at format 1 |
 //! | `ttl_list.rs` | `ClusterRequest::Lifetimes` at format 2 |
 //! | `aliases.rs` | renamed methods |
 

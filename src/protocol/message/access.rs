@@ -133,6 +133,19 @@ mod tests {
     use crate::message::{Action, Expect, Lifetime, Only, Update};
     use crate::types::{KeySet, Revision, Value};
 
+    #[test]
+    fn a_count_needs_permission_for_its_whole_database() {
+        let permitted = |prefix: &'static str| {
+            let grant =
+                Grant { read: vec![prefix.into()], write: Vec::new(), ..Grant::everything() };
+            [None, Some(Database::DEFAULT), Database::new(3), Database::new(4)]
+                .map(|database| grant.permits(&Command::Count { set: KeySet(0), database }))
+        };
+        assert_eq!(permitted(""), [true; 4]);
+        assert_eq!(permitted("user/"), [false; 4]);
+        assert_eq!(permitted("\0tandem{db3}/"), [false, false, true, false]);
+    }
+
     fn grant() -> Grant {
         let (read, write) =
             (vec![Key::from("shared/")], vec![Key::from("app/"), Key::from("exact")]);

@@ -10,6 +10,7 @@ use super::{
     Action, Batch, BatchCommand, BatchRole, KeyUpdate, LeaseAction, LeaseCommand, Only, Outcome,
     Reply, ResolveCommand, SetRevision, Step, TransactionId, Update,
 };
+use crate::database::Database;
 use crate::placement::Partitioner;
 use crate::row::LeaseId;
 use crate::types::{Key, KeySet, Position, Revision, Value, Written};
@@ -73,6 +74,8 @@ pub enum Command {
     /// Reads one page of the keys that `set` has in its index for `lease`, after the key `after`.
     /// The records have no values or revisions, and may include keys that have left the lease.
     LeaseKeys { set: KeySet, lease: LeaseId, after: Option<Key> },
+    /// Counts the keys that `set` has in `database`, or in all databases (rule 59).
+    Count { set: KeySet, database: Option<Database> },
     /// For backups: like a `Scan` of all keys, but includes expirations and resident system rows,
     /// and ignores locks (rule 42).
     ScanRows { set: KeySet, after: Option<Key>, items_max: u32, bytes_max: u32 },
@@ -196,7 +199,9 @@ impl Command {
             }
             Command::Update(_) => CommandLabel::Update,
             Command::Transaction { .. } => CommandLabel::Transaction,
-            Command::Scan { .. } | Command::ScanRows { .. } => CommandLabel::Scan,
+            Command::Scan { .. } | Command::ScanRows { .. } | Command::Count { .. } => {
+                CommandLabel::Scan
+            }
             Command::Changes { .. } => CommandLabel::Changes,
             Command::Watch { .. } | Command::WatchRows { .. } => CommandLabel::Watch,
             Command::Batch(it) => match it.role {
@@ -243,6 +248,9 @@ impl Command {
             Command::Changes { set, .. }
             | Command::ScanRows { set, .. }
             | Command::WatchRows { set, .. } => KeyFootprint::Range { set: *set, prefix: b"" },
+            Command::Count { set, database } => {
+                KeyFootprint::Range { set: *set, prefix: database.unwrap_or_default().prefix() }
+            }
             Command::Batch(it) => KeyFootprint::Batch(&it.batch),
             Command::Lease(it) => match &it.action {
                 LeaseAction::Acquire { value, ttl_ms, .. } => {
@@ -300,6 +308,7 @@ impl Command {
                 matches!(reply, Reply::Events { .. } | Rejected { .. })
             }
             Command::ScanRows { .. } => matches!(reply, Reply::Rows { .. }),
+            Command::Count { .. } => matches!(reply, Reply::Count { .. }),
             Command::Lease(_) | Command::FindLease { .. } => {
                 matches!(reply, Reply::Executed { outcome: Outcome::Lease(_), .. })
             }
@@ -336,6 +345,7 @@ impl Command {
                 | Command::Lease(_)
                 | Command::FindLease { .. }
                 | Command::LeaseKeys { .. }
+                | Command::Count { .. }
                 | Command::ScanRows { .. }
                 | Command::WatchRows { .. }
                 | Command::QueryTransaction { .. }

@@ -59,6 +59,8 @@ pub enum Reply {
     /// One page of `Command::ScanRows`: each row as the event that would create it. Intents and
     /// lease records contain deadlines, which refer to `ttl_clock`, the primary's current reading.
     Rows { position: Position, ttl_clock: Expiry, rows: Vec<ChangeEvent>, more: bool },
+    /// The number of keys at `position`.
+    Count { position: Position, keys: u64 },
     /// The server refused this attempt.
     Refused(Refusal),
     /// The retry is older than the deduplication records, so the outcome of the write is unknown.
@@ -184,6 +186,7 @@ impl Reply {
             | Reply::Page { .. }
             | Reply::Changes { .. }
             | Reply::Rows { .. }
+            | Reply::Count { .. }
             | Reply::Events { .. } => 0,
             Reply::Absent { .. } | Reply::Executed { outcome: Outcome::Lease(None), .. } => 1,
             Reply::Mismatch { .. } | Reply::Rejected { .. } => 2,
@@ -231,6 +234,7 @@ impl Reply {
             | Reply::Events { position, .. }
             | Reply::Executed { position, .. }
             | Reply::Rows { position, .. }
+            | Reply::Count { position, .. }
             | Reply::Forgotten { position } => Some(*position),
             Reply::Refused(_) | Reply::Moved { .. } => None,
         }
@@ -254,6 +258,7 @@ impl Reply {
                 outcome.values().next().map(|_| Reply::Moved { configuration: None })
             }
             Reply::Stat { .. }
+            | Reply::Count { .. }
             | Reply::Absent { .. }
             | Reply::Written { .. }
             | Reply::Unchanged { .. }

@@ -96,6 +96,10 @@ enum ReplyHeader<'a> {
         rows: Vec<ChangeEventHeader<'a>>,
         more: bool,
     },
+    Count {
+        position: Position,
+        keys: u64,
+    },
 }
 
 /// Appends the frame of the reply to request `id`.
@@ -199,6 +203,7 @@ fn header(reply: &Reply) -> ReplyHeader<'_> {
             rows: rows.iter().map(ChangeEventHeader::of).collect(),
             more,
         },
+        Reply::Count { position, keys } => Header::Count { position, keys },
         Reply::Refused(ref refusal) => Header::Refused(refusal.clone()),
         Reply::Forgotten { position } => Header::Forgotten { position },
         Reply::Moved { ref configuration } => {
@@ -255,6 +260,7 @@ pub fn decode_reply<'a>(frame: impl Into<Frame<'a>>) -> Result<Reply, WireError>
             rows: rows.into_iter().map(|it| it.share(frame)).collect(),
             more,
         },
+        Header::Count { position, keys } => Reply::Count { position, keys },
         Header::Refused(refusal) => Reply::Refused(refusal),
         Header::Forgotten { position } => Reply::Forgotten { position },
         Header::Moved { configuration } => Reply::Moved { configuration },

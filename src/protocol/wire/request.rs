@@ -15,6 +15,7 @@ use super::frame::{
 use super::limits::{Kind, Limits};
 use super::pieces::{VectoredBuffer, find};
 use super::raw::BorrowedBytes;
+use crate::database::Database;
 use crate::limits::LARGE_BYTES;
 use crate::message::{
     AckLevel, BatchCommand, Command, Expect, KeyFootprint, KeyUpdate, LeaseCommand,
@@ -136,6 +137,10 @@ enum CommandHeader<'a> {
         seen: Option<Revision>,
         timeout_ms: u32,
     },
+    Count {
+        set: KeySet,
+        database: Option<Database>,
+    },
 }
 
 /// Appends the frame of a request. `id` matches the reply to the request.
@@ -231,6 +236,7 @@ fn split(request: &Request) -> (RequestHeader<'_>, Option<&Value>) {
         Command::Batch(ref it) => (Header::Batch(Cow::Borrowed(it)), None),
         Command::Resolve(ref it) => (Header::Resolve(Cow::Borrowed(it)), None),
         Command::Lease(ref it) => (Header::Lease(Cow::Borrowed(it)), None),
+        Command::Count { set, database } => (Header::Count { set, database }, None),
         Command::FindLease { lease } => (Header::FindLease { lease }, None),
         Command::LeaseKeys { set, lease, ref after } => {
             (Header::LeaseKeys { set, lease, after: after.as_deref().map(BorrowedBytes) }, None)
@@ -302,6 +308,7 @@ pub fn decode_command<'a>(frame: impl Into<Frame<'a>>) -> Result<Request, WireEr
         Header::Batch(it) => Command::Batch(Box::new(it.into_owned())),
         Header::Resolve(it) => Command::Resolve(Box::new(it.into_owned())),
         Header::Lease(it) => Command::Lease(Box::new(it.into_owned())),
+        Header::Count { set, database } => Command::Count { set, database },
         Header::FindLease { lease } => Command::FindLease { lease },
         Header::LeaseKeys { set, lease, after } => {
             Command::LeaseKeys { set, lease, after: after.map(share) }

@@ -3,6 +3,7 @@
 //! Inputs can arrive after the role that they were meant for has ended. Such inputs are ignored,
 //! except that clients are redirected and a stale primary is fenced.
 
+use tandem_protocol::database::KeyCounts;
 use tandem_protocol::message::{
     LeaseRequest, PeerMessage, ReconfigurationId, ReconfigurationRefusal, Reply, Request,
 };
@@ -468,6 +469,15 @@ impl Replica {
         found: Option<ChangedKeys>,
     ) {
         self.if_primary(|primary, state| primary.on_changes_done(state, ctx, token, found));
+    }
+
+    pub(crate) fn on_count_done(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        token: ReadToken,
+        counts: &KeyCounts,
+    ) {
+        self.if_primary(|primary, state| primary.on_count_done(state, ctx, token, counts));
     }
 
     pub(crate) fn on_chunk_stored(

@@ -473,6 +473,11 @@ impl Machine for Worker {
                     it.on_changes_done(ctx, token, found);
                 });
             }
+            WorkerInput::CountDone { set, token, counts } => {
+                self.with_replica(set, now, effects, |it, ctx| {
+                    it.on_count_done(ctx, token, &counts);
+                });
+            }
             WorkerInput::Appended { set, through } => {
                 self.with_replica(set, now, effects, |it, ctx| it.on_appended(ctx, through));
             }

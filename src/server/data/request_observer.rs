@@ -120,6 +120,7 @@ fn data_bytes(reply: &Reply) -> usize {
         }
         Reply::Executed { outcome, .. } => outcome.bytes(),
         Reply::Stat { .. }
+        | Reply::Count { .. }
         | Reply::Absent { .. }
         | Reply::Written { .. }
         | Reply::Unchanged { .. }

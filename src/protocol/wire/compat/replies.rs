@@ -66,7 +66,7 @@ pub fn downgrade_reply(reply: Reply) -> Answer {
             page(position, events.into_iter().map(downgrade_event).collect())
         }
         // No command in the old encoding has these replies.
-        Reply::Executed { .. } | Reply::Rows { .. } => {
+        Reply::Executed { .. } | Reply::Rows { .. } | Reply::Count { .. } => {
             Answer::Refused(released::Refusal::Unsupported)
         }
         Reply::Refused(refusal) => Answer::Refused(downgrade_refusal(refusal)),

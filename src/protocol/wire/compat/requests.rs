@@ -105,6 +105,7 @@ fn downgrade_command(command: Command) -> Result<(Operation, Option<u64>), Refus
         | Command::Lease(_)
         | Command::FindLease { .. }
         | Command::LeaseKeys { .. }
+        | Command::Count { .. }
         | Command::ScanRows { .. }
         | Command::WatchRows { .. }
         | Command::QueryTransaction { .. }

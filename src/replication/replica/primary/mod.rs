@@ -29,6 +29,7 @@
 mod admission;
 mod calls;
 mod commit;
+mod count;
 mod epoch;
 mod evaluate;
 mod expiry;

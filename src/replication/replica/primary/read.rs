@@ -59,6 +59,7 @@ impl Primary {
             Command::Stat { key } => (PointRead::Stat, key),
             Command::AwaitChange { .. } => return self.on_await_change(state, ctx, queued),
             Command::GetForUpdate { .. } => return self.on_get_for_update(state, ctx, queued),
+            Command::Count { .. } => return self.start_count(state, ctx, queued),
             Command::Batch(_) => return self.submit(state, ctx, Job::Request(queued)),
             _ => return self.on_lease_read(state, ctx, queued),
         };

@@ -153,6 +153,7 @@ impl Primary {
             Some(PendingStoreRead::OrphanSearch) => self.on_lease_index_read(&records, through),
             Some(
                 PendingStoreRead::Point { .. }
+                | PendingStoreRead::Count { .. }
                 | PendingStoreRead::TaskRow { .. }
                 | PendingStoreRead::TaskPage { .. }
                 | PendingStoreRead::GarbagePage(_)
@@ -303,13 +304,17 @@ impl Primary {
     }
 }
 
-/// Whether a scan could miss a transaction whose intent had committed at the op `arrival` (rule
-/// 37).
-fn is_blocked(state: &ReplicaState, scan: &QueuedRequest, arrival: Op) -> bool {
+/// Whether a scan or a count could miss a transaction whose intent had committed at the op
+/// `arrival` (rule 37).
+pub(super) fn is_blocked(state: &ReplicaState, scan: &QueuedRequest, arrival: Op) -> bool {
     match &scan.request.command {
         Command::Scan { prefix, after, .. } => {
             state.resident.has_lock_in(prefix, after.as_deref(), arrival)
                 && !planted(Mutant::ScanMissesNewKey)
+        }
+        Command::Count { database, .. } => {
+            state.resident.has_lock_in(database.unwrap_or_default().prefix(), None, arrival)
+                && !planted(Mutant::CountPassesIntent)
         }
         Command::LeaseKeys { lease, .. } => {
             let prefix = IndexEntry::prefix(Expiration::WithLease(*lease));

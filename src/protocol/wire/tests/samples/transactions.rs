@@ -4,6 +4,7 @@ use super::*;
 use crate::collections::list::ListOperation;
 use crate::collections::raw::RawReply;
 use crate::collections::{KeyEvent, Operation, OperationReply};
+use crate::database::Database;
 use crate::message::{
     Batch, BatchCommand, BatchRole, Condition, Decision, KeyMetadata, LeaseAction, LeaseCommand,
     LeaseInfo, LeaseKind, LeaseState, Outcome, Requirement, Resolution, ResolveCommand,
@@ -66,6 +67,7 @@ fn requests() -> Vec<(&'static str, Request)> {
         ("command.lease.revoke", on_lease(LeaseAction::Revoke)),
         ("command.lease.await", on_lease(LeaseAction::Await { timeout_ms: 500 })),
         ("command.find_lease", Command::FindLease { lease }),
+        ("command.count", Command::Count { set, database: Database::new(3) }),
         ("command.lease_keys", Command::LeaseKeys { set, lease, after: Some(key()) }),
         (
             "command.scan_rows",
@@ -164,6 +166,7 @@ fn replies() -> Vec<(&'static str, Reply)> {
             "reply.lease_keys_deleted",
             executed(Outcome::LeaseKeysDeleted { resume_after: Some(bytes("key")) }),
         ),
+        ("reply.count", Reply::Count { position, keys: 9 }),
         ("reply.rows", Reply::Rows { position, ttl_clock: Expiry(9), rows: vec![row], more: true }),
         ("reply.too_many_steps", Reply::Refused(Refusal::TooManySteps { steps_max: 9 })),
         ("reply.format_not_finalized", Reply::Refused(Refusal::FormatNotFinalized)),

@@ -40,7 +40,7 @@ pub struct UnansweredRequests {
     pub queue: RequestQueue,
     pub reads: PendingStoreReads,
     pub tasks: Tasks,
-    /// The scans that wait for intents, by the commit point at their arrival.
+    /// The scans and counts that wait for intents, by the commit point at their arrival.
     pub blocked_scans: ParkedRequests<Op>,
     /// The long polls for a lease, by its nonce.
     pub lease_polls: ParkedRequests<u64>,

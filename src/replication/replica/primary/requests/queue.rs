@@ -38,7 +38,7 @@ pub enum ScanProgress {
 /// The queues, by the condition that their requests wait for.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub enum RequestQueueKind {
-    /// Point reads wait for leases.
+    /// Point reads and counts wait for leases.
     Reads,
     /// Confirmed reads wait for a round trip to the followers.
     UnconfirmedReads,
@@ -107,6 +107,9 @@ impl QueuedRequest {
     pub fn queue(&self) -> RequestQueueKind {
         let command = &self.request.command;
         match command.footprint() {
+            KeyFootprint::Range { .. } if matches!(command, Command::Count { .. }) => {
+                RequestQueueKind::Reads
+            }
             KeyFootprint::Range { .. } => RequestQueueKind::Scans,
             KeyFootprint::Write { .. } | KeyFootprint::Updates(_) => RequestQueueKind::Writes,
             KeyFootprint::Read(_) if self.request.consistency == ReadConsistency::Confirmed => {

@@ -21,6 +21,8 @@ pub enum PendingStoreRead {
     Point { handle: RequestHandle, kind: PointRead, deadline: Time, started_at: Op },
     /// A client's range read.
     Scan { queued: Box<QueuedRequest>, started_at: Op },
+    /// A client's count of the keys.
+    Count { queued: Box<QueuedRequest>, started_at: Op },
     /// The row with this index of a task.
     TaskRow { ticket: Ticket, row: usize },
     /// A page of a collection, for a task.
@@ -100,9 +102,9 @@ impl PendingStoreRead {
     fn handle(&self) -> Option<RequestHandle> {
         match self {
             PendingStoreRead::Point { handle, .. } => Some(*handle),
-            PendingStoreRead::Scan { queued, .. } | PendingStoreRead::RevokedKeys { queued } => {
-                Some(queued.handle)
-            }
+            PendingStoreRead::Scan { queued, .. }
+            | PendingStoreRead::Count { queued, .. }
+            | PendingStoreRead::RevokedKeys { queued } => Some(queued.handle),
             PendingStoreRead::TaskRow { .. }
             | PendingStoreRead::TaskPage { .. }
             | PendingStoreRead::GarbagePage(_)
