@@ -99,6 +99,23 @@ fn placement_that_ignores_reported_sizes_is_detected() {
 }
 
 #[test]
+fn wrong_counts_are_detected() {
+    use tandem_protocol::mutants::{Mutant, plant};
+
+    let options = SimulationOptions { hash: false, ..only([Feature::Counts, Feature::CrossShard]) };
+    run(3, options);
+    for (mutant, check) in [
+        (Mutant::CountIncludesWindow, "linearizable"),
+        (Mutant::CountPassesIntent, "commits-visible"),
+    ] {
+        plant(Some(mutant));
+        let violation = (1..=60).find_map(|seed| simulate(seed, options).violation);
+        plant(None);
+        assert_eq!(violation.map(|it| it.invariant), Some(check), "{}", mutant.name());
+    }
+}
+
+#[test]
 fn old_disk_images_violate_no_invariant() {
     let reports = run(6, only([Feature::Images]));
     let is_clone = |fault: &Fault| matches!(fault, Fault::Clone(_));

@@ -1,6 +1,7 @@
 //! Reads, writes, transactions, TTLs and watches.
 
 mod collections;
+mod counts;
 mod encodings;
 mod follower_reads;
 mod large_values;

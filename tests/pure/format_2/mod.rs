@@ -3,6 +3,7 @@
 //! store.
 
 mod collections;
+mod counts;
 mod key_polls;
 mod leases;
 mod limits;

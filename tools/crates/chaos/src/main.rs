@@ -11,6 +11,7 @@ mod audit;
 mod cluster;
 mod disks;
 mod failures;
+mod key_count;
 mod load;
 mod nemesis;
 mod nodes;

@@ -21,6 +21,7 @@ use crate::audit::{self, LogConsumers, Recording};
 use crate::cluster::{ChaosCluster, log_errors};
 use crate::disks::{self, Disks, SyncMode};
 use crate::failures::FailureLog;
+use crate::key_count;
 use crate::load::{Load, OpSample};
 use crate::nemesis::power::CHECKPOINT_LOG;
 use crate::nemesis::{
@@ -198,6 +199,12 @@ fn execute(
         let finished = consumers.finish(&cluster, load.take_other_writes());
         finished.inspect_err(|error| failure_log.record(format!("{error:#}"))).ok()
     });
+    if !failure_log.has_failures() {
+        let client = cluster.connect(Node::Client(1))?;
+        if let Err(error) = key_count::compare_with_scan(&client.session()) {
+            failure_log.record(format!("{error:#}"));
+        }
+    }
     stop.store(true, Ordering::Relaxed);
     cluster.stop()?;
     let trace = RunTrace {

@@ -1,8 +1,9 @@
-//! The part of the workload that needs format 2: batches, leases and locks.
+//! The part of the workload that needs format 2: batches, leases, locks and counts.
 //!
 //! A client remembers the leases that it has asked for, and acts on them at random. So it also
 //! renews leases that have ended, attaches keys to leases that are waiting, and abandons leases.
 
+use tandem_protocol::database::Database;
 use tandem_protocol::message::{
     Action, Batch, BatchCommand, BatchRole, Command, Condition, Expect, LeaseAction, LeaseCommand,
     LeaseKind, Only, Requirement, Step, StepAction, Ttl, Update,
@@ -39,6 +40,10 @@ impl Workload {
             return Some(operation);
         }
         let features = self.features;
+        if features.has(Feature::Counts) && rng.chance(50_000) {
+            let database = rng.chance(500_000).then_some(Database::DEFAULT);
+            return Some(Operation::Command(Command::Count { set: self.any_set(rng), database }));
+        }
         let batch = if features.has(Feature::CrossShard) && rng.chance(self.batches_ppm) {
             if rng.chance(150_000) {
                 return Some(Operation::Command(self.other_read(rng)));

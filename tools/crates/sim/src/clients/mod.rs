@@ -213,6 +213,7 @@ impl Pinned {
             | Reply::Page { .. }
             | Reply::Executed { .. }
             | Reply::Rows { .. }
+            | Reply::Count { .. }
             | Reply::Changes { .. } => {
                 self.finish(index, SessionCallOutcome::Done(answer), effects)
             }

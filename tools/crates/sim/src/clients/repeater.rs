@@ -65,6 +65,7 @@ impl RepeatedCall {
             | Command::Resolve(_)
             | Command::FindLease { .. }
             | Command::LeaseKeys { .. }
+            | Command::Count { .. }
             | Command::ScanRows { .. }
             | Command::WatchRows { .. }
             | Command::QueryTransaction { .. }
@@ -224,6 +225,7 @@ impl Repeater {
             | Reply::Page { .. }
             | Reply::Executed { .. }
             | Reply::Rows { .. }
+            | Reply::Count { .. }
             | Reply::Changes { .. } => {
                 // This attempt wrote nothing, but another attempt may be in flight and still write.
                 let outcome = if self.calls[index].open.len() == 1 {

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tandem_protocol::database::Database;
 use tandem_protocol::message::{Command, Outcome, Reply, TransactionNonce};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::DRIFT_PPM;
@@ -91,6 +92,9 @@ impl CommitsVisible {
         let is_read = |key: &Key| match command {
             Command::Scan { prefix, after, .. } => {
                 key.starts_with(prefix) && after.as_ref().is_none_or(|after| after < key)
+            }
+            Command::Count { database, .. } => {
+                database.is_none_or(|it| it == Database::split(key).0)
             }
             // Its reply describes the lease, and not the name key.
             Command::Lease(_) => false,

@@ -46,6 +46,7 @@ impl Invariant for ReadExclusion {
             | Reply::Events { .. }
             | Reply::Page { .. }
             | Reply::Rows { .. }
+            | Reply::Count { .. }
             | Reply::Changes { .. } => true,
             // The outcomes of recovery are final, so a deposed primary may report them.
             Reply::Executed { outcome, .. } => {

@@ -16,6 +16,9 @@ pub const FIRST_COLLECTION_SEED: u64 = 550;
 /// Lower seeds never draw `Feature::Replication`, so that the recorded runs stay valid.
 pub const FIRST_REPLICATION_SEED: u64 = 560;
 
+/// Lower seeds never draw `Feature::Counts`, for the same reason.
+pub const FIRST_COUNT_SEED: u64 = 570;
+
 /// Something that a random world may contain in addition to reads, writes and the basic faults.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub enum Feature {
@@ -63,10 +66,12 @@ pub enum Feature {
     Collections,
     /// An operator changes `min_write_copies`, and replicates all key sets on all servers.
     Replication,
+    /// Clients count the keys of key sets.
+    Counts,
 }
 
 impl Feature {
-    pub const ALL: [Feature; 22] = [
+    pub const ALL: [Feature; 23] = [
         Feature::Watches,
         Feature::Updates,
         Feature::Transactions,
@@ -89,6 +94,7 @@ impl Feature {
         Feature::SlowReads,
         Feature::Collections,
         Feature::Replication,
+        Feature::Counts,
     ];
 
     /// The name on the command line and in trace files.
@@ -117,6 +123,7 @@ impl Feature {
             Feature::SlowReads => "slow-reads",
             Feature::Collections => "collections",
             Feature::Replication => "replication",
+            Feature::Counts => "counts",
         }
     }
 }
@@ -146,8 +153,9 @@ impl Features {
     /// The subset that needs format 2.
     #[must_use]
     pub fn of_format_2(self) -> Features {
-        use Feature::{Collections, CrossShard, Leases, Locks};
-        self.iter().filter(|it| matches!(it, CrossShard | Leases | Locks | Collections)).collect()
+        use Feature::{Collections, Counts, CrossShard, Leases, Locks};
+        let needs = |it: &Feature| matches!(it, CrossShard | Leases | Locks | Collections | Counts);
+        self.iter().filter(needs).collect()
     }
 
     pub(crate) fn draw(seed: u64, rng: &mut Rng) -> Features {
@@ -157,6 +165,7 @@ impl Features {
         let may_draw = |it: &Feature| match it {
             Feature::Collections => seed >= FIRST_COLLECTION_SEED,
             Feature::Replication => seed >= FIRST_REPLICATION_SEED,
+            Feature::Counts => seed >= FIRST_COUNT_SEED,
             _ => true,
         };
         Feature::ALL.into_iter().filter(may_draw).filter(|it| rng.chance(share_of(*it))).collect()
@@ -222,7 +231,7 @@ mod tests {
     fn every_pair_is_drawn_together_and_apart() {
         let mut rng = Rng::new(1);
         let drawn: Vec<Features> =
-            (0..200).map(|_| Features::draw(FIRST_REPLICATION_SEED, &mut rng)).collect();
+            (0..200).map(|_| Features::draw(FIRST_COUNT_SEED, &mut rng)).collect();
         for one in Feature::ALL {
             for other in Feature::ALL.into_iter().filter(|it| *it != one) {
                 assert!(drawn.iter().any(|it| it.has(one) && it.has(other)));

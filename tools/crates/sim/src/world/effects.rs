@@ -176,7 +176,14 @@ impl World {
             WorkerEffect::Read(read) if self.rng.chance(self.settings.slow_reads_ppm) => {
                 let longest = SLOW_READ_MAX.scaled(1, 1 << self.rng.below(8));
                 let at = self.now() + self.rng.span(Span::ZERO, longest);
-                self.events.schedule(at, Event::SlowRead { server, process, read });
+                let event = match self.running(server) {
+                    // A slow count returns the state at its start.
+                    Some(it) if matches!(read, StoreRead::Count { .. }) => {
+                        Event::Input { server, process, input: Box::new(it.engine.read(read)) }
+                    }
+                    _ => Event::SlowRead { server, process, read },
+                };
+                self.events.schedule(at, event);
             }
             WorkerEffect::Read(read) => {
                 let done = self.running(server).map(|it| it.engine.read(read));

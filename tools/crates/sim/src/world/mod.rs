@@ -118,7 +118,7 @@ pub enum Event {
         request: Box<Request>,
         caller: Option<Caller>,
     },
-    /// The reply to a call arrives, or the format version.
+    /// The reply to a call arrives, the result of a slow count, or the format version.
     Input {
         server: ServerId,
         process: Process,

@@ -5,7 +5,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use tandem_os::clock;
 use tandem_protocol::mutants::{Mutant, plant};
 use tandem_protocol::time::Span;
-use tandem_sim::random::features::{FIRST_COLLECTION_SEED, FIRST_REPLICATION_SEED};
+use tandem_sim::random::features::{
+    FIRST_COLLECTION_SEED, FIRST_COUNT_SEED, FIRST_REPLICATION_SEED,
+};
 use tandem_sim::{SimulationOptions, simulate};
 
 use crate::cases;
@@ -106,6 +108,7 @@ pub fn search(mutant: Mutant, limits: SearchLimits) -> MutantResult {
     let mut tried = 0;
     let first = match mutant {
         Mutant::FloorNotRepeated => FIRST_REPLICATION_SEED,
+        Mutant::CountIncludesWindow | Mutant::CountPassesIntent => FIRST_COUNT_SEED,
         _ if NEED_COLLECTIONS.contains(&mutant) => FIRST_COLLECTION_SEED,
         _ => 0,
     };

@@ -6,6 +6,7 @@ pub mod batch;
 mod lease;
 mod step;
 
+use tandem_protocol::database::Database;
 use tandem_protocol::message::{
     Action, ChangeEvent, Command, CurrentValue, Expect, KeyUpdate, Only, Outcome, Rejection, Reply,
     Requirement, Update, UpdateOutcome,
@@ -84,6 +85,10 @@ pub fn fits(operation: &Command, answer: &Reply, entry: Option<&Committed>, stat
         }
         (Command::ScanRows { after: None, .. }, Reply::Rows { rows, more, .. }) => {
             are_first_rows(state, rows, *more)
+        }
+        (Command::Count { database, .. }, Reply::Count { keys, .. }) => {
+            let is_counted = |key: &&Key| database.is_none_or(|it| it == Database::split(key).0);
+            state.keys.keys().filter(is_counted).count() as u64 == *keys
         }
         // The index may have stale keys, but it lacks none.
         (Command::LeaseKeys { lease, after: None, .. }, Reply::Page { records, more, .. }) => {
@@ -231,6 +236,7 @@ fn evaluate(operation: &Command, state: &State, now: Expiry) -> Option<Evaluatio
         | Command::Lease(_)
         | Command::FindLease { .. }
         | Command::LeaseKeys { .. }
+        | Command::Count { .. }
         | Command::ScanRows { .. }
         | Command::WatchRows { .. }
         | Command::QueryTransaction { .. }
