@@ -58,7 +58,7 @@ fn import(path: &str, prefix: impl Into<Bytes>) -> String {
     client(ImportTask {
         path: path.into(),
         prefix: prefix.into(),
-        outstanding: 64,
+        outstanding: 1024,
         layout: ImportTextFormat::Detect,
         encoding: None,
         leased: LeasedKeyPolicy::Refuse,

@@ -14,12 +14,13 @@ use tandem_protocol::time::Time;
 use tandem_server::process::inherited::SignalCatchGuard;
 use tandem_server::{Exit, finish_logs, print_stderr};
 
+use super::window::ImportWindow;
 use crate::failure::CommandError;
 use crate::import::item::{ImportCollection, ImportRecord};
 use crate::transfer::local::CollectionView;
 use crate::transfer::upload::CollectionUpload;
 
-/// The maximum total size of the values in flight.
+/// The maximum total size of the keys and values in flight. A larger record is sent alone.
 const BYTES_MAX: usize = 8 << 20;
 
 /// Only this many failures are printed individually.
@@ -115,16 +116,23 @@ impl TtlStart {
     }
 }
 
+struct PendingImportWrite {
+    key: Bytes,
+    bytes: usize,
+    sent: Time,
+    reply: PendingWriteReply,
+}
+
 /// The writes in flight.
 pub(super) struct ImportWriter<'a> {
     session: Session,
-    outstanding_max: usize,
+    window: ImportWindow,
     /// The import stops if no write succeeds for this long.
     stall_timeout: Duration,
     ttl_start: TtlStart,
     progress: &'a ProgressBar,
     pub tally: ImportCounts,
-    in_flight: VecDeque<(Bytes, usize, PendingWriteReply)>,
+    in_flight: VecDeque<PendingImportWrite>,
     keys: HashSet<Bytes>,
     bytes: usize,
 }
@@ -141,7 +149,7 @@ impl<'a> ImportWriter<'a> {
         let tally = ImportCounts::new();
         ImportWriter {
             session,
-            outstanding_max,
+            window: ImportWindow::new(outstanding_max, stall_timeout),
             stall_timeout,
             ttl_start,
             progress,
@@ -153,7 +161,7 @@ impl<'a> ImportWriter<'a> {
     }
 
     pub fn put(&mut self, ImportRecord { key, value, ttl }: ImportRecord) {
-        let (bytes, ttl_ms) = (value.len(), self.ttl_start.remaining_ms(ttl));
+        let (bytes, ttl_ms) = (key.len() + value.len(), self.ttl_start.remaining_ms(ttl));
         self.reserve(&key, bytes);
         let operation = match ttl_ms() {
             Some(lifetime_ms) => Operation::PutFor { key: key.clone(), value, lifetime_ms },
@@ -161,7 +169,8 @@ impl<'a> ImportWriter<'a> {
         };
         let reply = self.session.begin(operation);
         let reply = async { reply.await.map(drop).map_err(CommandError::from) };
-        self.in_flight.push_back((key, bytes, Box::pin(reply)));
+        let (sent, reply) = (clock::now(), Box::pin(reply));
+        self.in_flight.push_back(PendingImportWrite { key, bytes, sent, reply });
     }
 
     /// # Errors
@@ -173,7 +182,7 @@ impl<'a> ImportWriter<'a> {
         if view.is_large() {
             return self.put_large_collection(&key, &view, &ttl_ms);
         }
-        let bytes = view.bytes();
+        let bytes = key.len() + view.bytes();
         self.reserve(&key, bytes);
         let (session, own_key) = (self.session.clone(), key.clone());
         let mut reply: PendingWriteReply = Box::pin(async move {
@@ -187,7 +196,7 @@ impl<'a> ImportWriter<'a> {
         if let Poll::Ready(result) = reply.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             reply = Box::pin(std::future::ready(result));
         }
-        self.in_flight.push_back((key, bytes, reply));
+        self.in_flight.push_back(PendingImportWrite { key, bytes, sent: clock::now(), reply });
         Ok(())
     }
 
@@ -226,7 +235,7 @@ impl<'a> ImportWriter<'a> {
     /// Waits until the window has space. Writes to the same key are serialized, so the last record
     /// of a key wins.
     fn reserve(&mut self, key: &Bytes, bytes: usize) {
-        while self.in_flight.len() >= self.outstanding_max
+        while self.in_flight.len() >= self.window.writes()
             || self.bytes + bytes > BYTES_MAX
             || self.keys.contains(key)
         {
@@ -240,8 +249,12 @@ impl<'a> ImportWriter<'a> {
 
     /// Waits for the oldest write. Returns false if no write is in flight.
     fn complete_oldest(&mut self) -> bool {
-        let Some((key, bytes, reply)) = self.in_flight.pop_front() else { return false };
+        let Some(PendingImportWrite { key, bytes, sent, reply }) = self.in_flight.pop_front()
+        else {
+            return false;
+        };
         self.tally.count(self.progress, block_on(reply));
+        self.window.on_completed(clock::now().since(sent).into());
         self.keys.remove(&key);
         self.bytes -= bytes;
         true

@@ -4,6 +4,7 @@
 
 mod loader;
 mod rdb;
+mod window;
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -57,8 +58,9 @@ pub struct Args {
     /// Prepend PREFIX to every key.
     #[arg(long, default_value = "")]
     prefix: OsString,
-    /// Maximum number of writes in flight, from 1 to 1024.
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    /// Maximum number of writes in flight, from 1 to 1024. At most 8 MiB are in flight, or one
+    /// larger value.
+    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u16).range(1..=1024))]
     #[arg(value_name = "N")]
     outstanding: u16,
     /// Parse the input as CSV, which is implied for files named *.csv [default: the separator
