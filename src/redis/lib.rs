@@ -4,11 +4,13 @@
 //!   application --RESP, on this machine--> sidecar --QUIC with mutual TLS--> primaries
 //! ```
 //!
-//! The sidecar runs on one thread, which it shares with the event loop of its cluster client.
+//! Each thread of the sidecar is a `RespServer`, which shares the thread with the event loop of its
+//! own cluster client. A connection stays on one thread. `SharedSidecar` accepts the connections,
+//! and has the state that all threads share.
 //!
 //! | Directory | Purpose |
 //! |---|---|
-//! | `server/` | the listener, and the state and limits that all connections share |
+//! | `server/` | the listener, the threads, and the state and limits that connections share |
 //! | `resp/` | the request parser and the reply encoder |
 //! | `connection/` | one client: buffers, command order, `MULTI`, `WATCH` and subscriptions |
 //! | `commands/` | the command table (`table.rs`) and the argument parsers |
@@ -27,9 +29,11 @@ mod script;
 mod server;
 
 pub use introspection::monitor::SidecarClientCounts;
-pub use introspection::stats::{RespCommandCounters, SidecarCounters};
+pub use introspection::stats::{CommandLatencyObserver, RespCommandCounters, SidecarCounters};
 pub use script::DEFAULT_SCRIPT_TIME;
 pub use server::listener::{ClientStreamHalves, ListenAddress, ListeningSocket, RespTlsHandshake};
+pub use server::shared::SharedSidecar;
+pub use server::threads::SidecarThreadInbox;
 pub use server::{RespServer, SidecarOptions};
 
 use tandem_protocol::collections::glob;

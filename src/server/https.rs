@@ -1,11 +1,10 @@
 //! HTTPS with rustls: a client for calling other services, and an acceptor that reloads its
 //! certificate, for the metrics endpoint and the Redis sidecar.
 
-use std::cell::RefCell;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use rustls::pki_types::pem::PemObject;
@@ -170,7 +169,7 @@ type TlsFileContents = [Option<Vec<u8>>; 3];
 /// A TLS acceptor that reloads its files when they change, and keeps the last valid pair.
 pub struct ReloadingTlsAcceptor {
     identity: TlsIdentity,
-    loaded: RefCell<LoadedTlsAcceptor>,
+    loaded: Mutex<LoadedTlsAcceptor>,
 }
 
 struct LoadedTlsAcceptor {
@@ -189,7 +188,7 @@ impl ReloadingTlsAcceptor {
             acceptor: identity.load()?,
             warned: None,
         };
-        Ok(ReloadingTlsAcceptor { identity, loaded: RefCell::new(loaded) })
+        Ok(ReloadingTlsAcceptor { identity, loaded: Mutex::new(loaded) })
     }
 
     /// Performs the TLS handshake.
@@ -202,7 +201,7 @@ impl ReloadingTlsAcceptor {
     }
 
     fn acceptor(&self) -> TlsAcceptor {
-        let mut loaded = self.loaded.borrow_mut();
+        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
         let contents = self.identity.contents();
         if contents != loaded.contents {
             let file = self.identity.certificate.display();

@@ -1,37 +1,44 @@
 //! `--resp`: runs the Redis sidecar, a client that serves the Redis protocol to applications.
 
 mod monitoring;
+mod threads;
 
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use tandem_client::{Client, ClientBuilder, ClientCredentials};
+use tandem_client::{ClientBuilder, ClientCredentials};
 use tandem_config::{CredentialFiles, RequiredRole, ResolvedClientConfig};
 use tandem_net as net;
 use tandem_redis::{
-    ClientStreamHalves, DEFAULT_SCRIPT_TIME, ListenAddress, ListeningSocket, RespServer,
-    RespTlsHandshake, SidecarOptions,
+    ClientStreamHalves, DEFAULT_SCRIPT_TIME, ListenAddress, ListeningSocket, RespTlsHandshake,
+    SharedSidecar, SidecarOptions,
 };
 use tandem_server::https::{ReloadingTlsAcceptor, TlsIdentity};
 use tandem_server::process::{inherited, notify, open_files};
 use tandem_server::{Exit, metrics, start_logs};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::task::spawn_local;
 
 use crate::command::LocalTask;
 use crate::failure::CommandError;
 use crate::parser::globals::GlobalOptions;
 use crate::parser::values::duration;
-use monitoring::SidecarMetricsSource;
+use monitoring::{CommandLatencies, SidecarMetricsSource};
+use threads::{ServingThreadPlan, ThreadGroup};
 
 const HEADING: &str = "Redis sidecar options";
 
 const SCRIPT_TIME_MAX: Duration = Duration::from_secs(3_600);
 
-const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
+const THREADS_MAX: usize = 64;
+
+/// A sidecar shares its host with the application, so by default it has one thread for so many
+/// cores. The default has a low limit, because each thread connects to every worker.
+const CORES_PER_THREAD: usize = 4;
+const DEFAULT_THREADS_MAX: usize = 4;
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
@@ -83,7 +90,7 @@ pub struct Args {
     #[arg(help_heading = HEADING)]
     resp_reply_buffer: usize,
 
-    /// Maximum CPU time of a Lua script. The sidecar serves no other client while a script runs
+    /// Maximum CPU time of a Lua script. The script's thread serves no other client meanwhile
     /// [default: 400ms]
     #[arg(long, value_name = "TIME", value_parser = script_time, help_heading = HEADING)]
     resp_script_time: Option<Duration>,
@@ -96,6 +103,11 @@ pub struct Args {
     /// Maximum number of Redis client connections.
     #[arg(long, value_name = "N", default_value_t = 10_000, help_heading = HEADING)]
     resp_clients: usize,
+
+    /// Number of threads that serve Redis connections, up to 64 [default: a quarter of the
+    /// available cores, from 1 to 4]
+    #[arg(long, value_name = "N", value_parser = thread_count, help_heading = HEADING)]
+    resp_threads: Option<NonZeroUsize>,
 }
 
 impl Args {
@@ -135,6 +147,9 @@ impl Args {
             script_time_max: self.resp_script_time.unwrap_or(DEFAULT_SCRIPT_TIME),
             slowlog_threshold: self.resp_slowlog.0,
             clients_max: self.resp_clients,
+            threads: self.resp_threads.unwrap_or_else(|| {
+                default_threads(std::thread::available_parallelism().map_or(1, NonZeroUsize::get))
+            }),
         }))
     }
 }
@@ -171,6 +186,16 @@ fn script_time(text: &str) -> Result<Duration, String> {
     Ok(time)
 }
 
+fn thread_count(text: &str) -> Result<NonZeroUsize, String> {
+    let count = text.trim().parse().ok().filter(|it: &NonZeroUsize| it.get() <= THREADS_MAX);
+    count.ok_or_else(|| format!("expected a number of threads from 1 to {THREADS_MAX}"))
+}
+
+fn default_threads(cores: usize) -> NonZeroUsize {
+    let count = (cores / CORES_PER_THREAD).min(DEFAULT_THREADS_MAX);
+    NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN)
+}
+
 /// `None` if the log is off.
 #[derive(Clone, Copy, Debug)]
 struct SlowlogThreshold(Option<Duration>);
@@ -197,6 +222,7 @@ pub struct RunSidecarTask {
     script_time_max: Duration,
     slowlog_threshold: Option<Duration>,
     clients_max: usize,
+    threads: NonZeroUsize,
 }
 
 impl LocalTask for RunSidecarTask {
@@ -217,7 +243,7 @@ impl LocalTask for RunSidecarTask {
 
 impl RunSidecarTask {
     /// Serves until SIGTERM or SIGINT, and then drains the connections unless a second signal
-    /// arrives. Fails if the cluster is re-created.
+    /// arrives. Fails if the cluster is re-created. This thread only accepts the connections.
     fn serve(&self, config: &ResolvedClientConfig, globals: &GlobalOptions) -> anyhow::Result<()> {
         open_files::raise();
         let credentials = ClientCredentials::select(config, RequiredRole::ClientOnly)?;
@@ -246,62 +272,61 @@ impl RunSidecarTask {
             script_time_max: self.script_time_max,
             slowlog_threshold: self.slowlog_threshold,
             clients_max: self.clients_max,
+            threads: self.threads,
             timeout,
         };
         let (listen, cluster) = (self.listen.clone(), credentials.identity.cluster.clone());
-        let has_only_endpoints = config.cluster().is_none();
+        let (sidecar, inboxes) = SharedSidecar::new(serving, acceptor.map(handshake));
+        let latencies = CommandLatencies::default();
+        let plan = ServingThreadPlan {
+            sidecar: sidecar.clone(),
+            builder,
+            has_only_endpoints: config.cluster().is_none(),
+            latencies: metrics_address.map(|_| latencies.clone()),
+        };
+        let mut threads = ThreadGroup::default();
+        for inbox in inboxes {
+            let plan = plan.clone();
+            threads.spawn(|stop| net::run_on_thread(plan.serve(inbox, stop))?)?;
+        }
+        let mut stop = threads.stop_signal();
         inherited::disable_default_termination();
-        net::run_on_thread(async move {
-            let (client, running) = builder.connect_local()?;
-            spawn_local(running);
-            if has_only_endpoints {
-                spawn_local(discover(client.clone()));
-            }
+        let accepted: std::io::Result<anyhow::Result<()>> = net::run_on_thread(async move {
             let mut signals = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?];
+            if !sidecar.until_started().await {
+                // `ThreadGroup::join` returns the cause.
+                return Ok(());
+            }
             let socket = ListeningSocket::open(&listen)
                 .await
                 .with_context(|| format!("cannot listen on {}", describe(&listen)))?;
-            let identity = credentials.identity.holder();
-            tracing::info!(identity, at = socket.address_text(), "listening for Redis clients");
-            let port = RespServer::new(client.clone(), serving);
+            let (identity, threads) = (credentials.identity.holder(), sidecar.options.threads);
+            let at = socket.address_text();
+            tracing::info!(identity, threads, at, "listening for Redis clients");
             let serve_metrics = |address| {
-                metrics::listen(address, None, SidecarMetricsSource::spawn(port.clone(), cluster))
+                let source = SidecarMetricsSource { sidecar: sidecar.clone(), latencies, cluster };
+                metrics::listen(address, None, source)
                     .with_context(|| format!("cannot serve metrics on {address}"))
             };
             let _metrics = metrics_address.map(serve_metrics).transpose()?;
             notify::ready();
-            let failure = tokio::select! {
-                () = port.clone().accept(socket, acceptor.map(handshake)) => None,
-                () = next_signal(&mut signals) => None,
-                reason = client.stopped() => Some(reason),
+            let has_failed = tokio::select! {
+                () = sidecar.accept(socket) => false,
+                () = next_signal(&mut signals) => false,
+                () = stop.wait() => true,
             };
             notify::stopping();
-            if failure.is_none() {
+            if !has_failed {
                 tracing::info!("draining the Redis connections; a second signal exits at once");
                 tokio::select! {
-                    () = port.drain() => {}
+                    () = sidecar.drain() => {}
                     () = next_signal(&mut signals) => {}
                 }
             }
-            client.close().await;
-            failure.map_or(Ok(()), |reason| bail!(reason))
-        })?
-    }
-}
-
-/// Learns the servers and the size limits at startup, so that the first Redis command does not
-/// depend on the metaserver.
-async fn discover(client: Client) {
-    let mut logged = String::new();
-    while let Err(reason) = client.view(tandem_client::TIMEOUT).await
-        && !client.has_stopped()
-    {
-        if reason != logged {
-            tracing::warn!("cannot reach the cluster yet: {reason}");
-            logged = reason;
-        }
-        // A revoked client fails without waiting for the timeout.
-        tokio::time::sleep(DISCOVERY_INTERVAL).await;
+            Ok(())
+        });
+        threads.join()?;
+        accepted?
     }
 }
 
@@ -313,8 +338,8 @@ async fn next_signal([terminate, interrupt]: &mut [Signal; 2]) {
 }
 
 fn handshake(acceptor: ReloadingTlsAcceptor) -> RespTlsHandshake {
-    let acceptor = Rc::new(acceptor);
-    Rc::new(move |stream| {
+    let acceptor = Arc::new(acceptor);
+    Arc::new(move |stream| {
         let acceptor = acceptor.clone();
         Box::pin(async move {
             let (reader, writer) = tokio::io::split(acceptor.accept(stream).await?);
@@ -370,6 +395,12 @@ mod tests {
     use crate::parser::testing::{error, task};
 
     #[test]
+    fn the_default_leaves_most_cores_to_the_application() {
+        assert_eq!([1, 7, 8, 16, 192].map(|it| default_threads(it).get()), [1, 1, 2, 4, 4]);
+        assert!(task("--resp 1 --resp-threads 64").contains("threads: 64"));
+    }
+
+    #[test]
     fn the_listen_address_has_three_forms() {
         let local = ListenAddress::Tcp("127.0.0.1:6379".to_owned());
         for (line, listen) in [
@@ -391,6 +422,8 @@ mod tests {
             ("--resp 1 --resp-script-time 0s", "above 0 and at most 1h"),
             ("--resp 1 --resp-script-time 61m", "above 0 and at most 1h"),
             ("--resp 1 --resp-slowlog 10", "such as 10ms, or off"),
+            ("--resp 1 --resp-threads 0", "from 1 to 64"),
+            ("--resp 1 --resp-threads 65", "from 1 to 64"),
             ("--resp 99999", "not 99999"),
             ("--resp 6379 get key", "no command"),
             ("--role meta --resp 6379", "no other --role"),

@@ -1,95 +1,62 @@
 //! The sidecar's metrics and readiness probe (`--resp-metrics`).
-//!
-//! The sidecar's state belongs to its thread, so the HTTP thread sends it each request.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use tandem_redis::{RespCommandCounters, RespServer};
-use tandem_server::metrics::{LatencyHistogram, MetricsSnapshot, MetricsSource};
-use tokio::sync::{mpsc, oneshot};
-use tokio::task::spawn_local;
+use tandem_redis::{CommandLatencyObserver, RespCommandCounters, SharedSidecar};
+use tandem_server::metrics::{LatencyCounts, LatencyHistogram, MetricsSnapshot, MetricsSource};
 
-/// Further requests wait on the HTTP thread.
-const QUEUED_REQUESTS_MAX: usize = 16;
+/// The latency histograms by command. Each thread has its own, because a histogram has one writer.
+#[derive(Clone, Default)]
+pub struct CommandLatencies(Arc<Mutex<BTreeMap<&'static str, Vec<LatencyHistogram>>>>);
 
-enum SidecarMonitorRequest {
-    /// Adds the sidecar's metrics to those of the process.
-    Snapshot(Box<MetricsSnapshot>, oneshot::Sender<MetricsSnapshot>),
-    Readiness(oneshot::Sender<Result<(), String>>),
+impl CommandLatencies {
+    /// The observer for one thread. It takes the mutex only at the first call of each command.
+    pub fn observer(self) -> CommandLatencyObserver {
+        let mut own = BTreeMap::new();
+        Box::new(move |command, latency| {
+            own.entry(command).or_insert_with(|| self.add_histogram(command)).record(latency);
+        })
+    }
+
+    fn add_histogram(&self, command: &'static str) -> LatencyHistogram {
+        let histogram = LatencyHistogram::default();
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.entry(command).or_default().push(histogram.clone());
+        histogram
+    }
+
+    fn counts(&self) -> Vec<(&'static str, LatencyCounts)> {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.iter()
+            .map(|(name, it)| (*name, it.iter().map(LatencyHistogram::counts).sum()))
+            .collect()
+    }
 }
 
 pub struct SidecarMetricsSource {
-    requests: mpsc::Sender<SidecarMonitorRequest>,
-    cluster: String,
-}
-
-impl SidecarMetricsSource {
-    /// Starts the task that answers requests. Must be called on the sidecar's thread.
-    pub fn spawn(server: Rc<RespServer>, cluster: String) -> SidecarMetricsSource {
-        let latencies = Rc::new(RefCell::new(BTreeMap::<_, LatencyHistogram>::new()));
-        let observed = latencies.clone();
-        server.observe_latencies(Box::new(move |command, latency| {
-            observed.borrow_mut().entry(command).or_default().record(latency);
-        }));
-        let (sender, mut requests) = mpsc::channel(QUEUED_REQUESTS_MAX);
-        spawn_local(async move {
-            // A reply is dropped if its HTTP client has disconnected.
-            while let Some(request) = requests.recv().await {
-                match request {
-                    SidecarMonitorRequest::Snapshot(metrics, reply) => {
-                        drop(reply.send(snapshot(*metrics, &server, &latencies.borrow())));
-                    }
-                    SidecarMonitorRequest::Readiness(_) if server.is_draining() => {}
-                    SidecarMonitorRequest::Readiness(mut reply) => {
-                        let server = server.clone();
-                        spawn_local(async move {
-                            tokio::select! {
-                                result = server.check_readiness() => drop(reply.send(result)),
-                                () = reply.closed() => {}
-                            }
-                        });
-                    }
-                }
-            }
-        });
-        SidecarMetricsSource { requests: sender, cluster }
-    }
-
-    /// None if the sidecar is stopping.
-    async fn ask<T>(
-        &self,
-        request: impl FnOnce(oneshot::Sender<T>) -> SidecarMonitorRequest,
-    ) -> Option<T> {
-        let (reply, answer) = oneshot::channel();
-        self.requests.send(request(reply)).await.ok()?;
-        answer.await.ok()
-    }
+    pub sidecar: Arc<SharedSidecar>,
+    pub latencies: CommandLatencies,
+    pub cluster: String,
 }
 
 impl MetricsSource for SidecarMetricsSource {
     async fn snapshot(&self) -> MetricsSnapshot {
-        let of_process = || MetricsSnapshot::new(&self.cluster);
-        let request = |reply| SidecarMonitorRequest::Snapshot(Box::new(of_process()), reply);
-        self.ask(request).await.unwrap_or_else(of_process)
+        snapshot(self).await
     }
 
     async fn readiness(&self) -> Result<(), String> {
-        let answer = self.ask(SidecarMonitorRequest::Readiness).await;
-        answer.unwrap_or_else(|| Err("the sidecar is stopping".to_owned()))
+        self.sidecar.check_readiness().await
     }
 }
 
-fn snapshot(
-    mut metrics: MetricsSnapshot,
-    server: &RespServer,
-    latencies: &BTreeMap<&'static str, LatencyHistogram>,
-) -> MetricsSnapshot {
-    let (clients, counters) = (server.client_counts(), server.counters());
+async fn snapshot(source: &SidecarMetricsSource) -> MetricsSnapshot {
+    let SidecarMetricsSource { sidecar, latencies, cluster } = source;
+    let (clients, counters) = tokio::join!(sidecar.client_counts(), sidecar.counters());
+    let mut metrics = MetricsSnapshot::new(cluster);
     for (name, help, value) in [
         ("sidecar_connections", "Open Redis connections", clients.connected),
-        ("sidecar_connections_max", "The connection limit", server.options.clients_max),
+        ("sidecar_connections_max", "The connection limit", sidecar.options.clients_max),
         ("sidecar_blocked_connections", "Connections in a blocking command", clients.blocked),
         ("sidecar_subscribed_connections", "Connections with a subscription", clients.subscribers),
     ] {
@@ -124,7 +91,6 @@ fn snapshot(
     let errors = counters.errors.into_iter().map(|(code, count)| (vec![("code", code)], count));
     metrics.counters("sidecar_errors", "Error replies, by their first word", errors);
     let help = "Time from parsing a command to its reply";
-    let latencies = latencies.iter().map(|(command, it)| (*command, it.counts()));
-    metrics.histograms("sidecar_command_seconds", help, "command", latencies);
+    metrics.histograms("sidecar_command_seconds", help, "command", latencies.counts());
     metrics
 }

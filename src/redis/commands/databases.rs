@@ -3,7 +3,7 @@
 //! Parsers, procedures and scripts see only the names that the client uses. `CommandScope::bind`
 //! turns a parsed command into one whose steps have the stored keys.
 
-use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tandem_protocol::collections::KeyEvent;
@@ -33,10 +33,17 @@ pub const COMMANDS: &[CommandSpec] = &[
 ];
 
 /// The state of the connection or script on which the meaning of a command depends.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub struct CommandScope {
     pub database: Database,
-    pub subscribers: Rc<SubscriberCounts>,
+    pub subscribers: Arc<SubscriberCounts>,
+}
+
+/// All scopes of a sidecar have the same subscribers.
+impl PartialEq for CommandScope {
+    fn eq(&self, other: &CommandScope) -> bool {
+        self.database == other.database
+    }
 }
 
 /// A procedure that depends on the database.

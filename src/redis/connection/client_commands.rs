@@ -1,6 +1,7 @@
 //! The subcommands of `CLIENT`. They concern the connections of this sidecar only.
 
-use std::rc::Rc;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -11,6 +12,7 @@ use crate::introspection::client_filter::ClientFilter;
 use crate::introspection::clients::{ClientActivity, ClientRecord};
 use crate::pubsub::SubscriptionKind;
 use crate::resp::reply::RespReply;
+use crate::server::RespServer;
 
 /// The longest name of a client or a library.
 const LABEL_BYTES_MAX: usize = 4 << 10;
@@ -37,7 +39,7 @@ impl RespConnection {
     }
 
     /// Runs `CLIENT` with the arguments after its name.
-    pub(super) fn client(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
+    pub(super) async fn client(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
         self.publish_activity();
         let labels = &self.record.labels;
         match (quoted(&args[0]).to_lowercase().as_str(), &args[1..]) {
@@ -49,18 +51,19 @@ impl RespConnection {
             }
             ("info", []) => return Ok(text(self.record.describe(false))),
             ("list", filters) => {
-                let clients = self.select_clients(filters, false)?;
-                let lines = clients.iter().map(|it| it.describe(self.server.is_blocked(it.id)));
-                return Ok(text(lines.collect()));
+                let describe =
+                    |server: &RespServer, it: &ClientRecord| it.describe(server.is_blocked(it.id));
+                let lines = self.visit_clients(filters, false, describe).await?;
+                return Ok(text(lines.into_values().collect()));
             }
             ("kill", [address]) => {
                 let filters = [Bytes::from_static(b"addr"), address.clone()];
-                if self.kill_clients(&filters, false)? == 0 {
+                if self.kill_clients(&filters, false).await? == 0 {
                     return Err(RespReply::error("ERR No such client"));
                 }
             }
             ("kill", filters @ [_, ..]) => {
-                return self.kill_clients(filters, true).map(RespReply::Integer);
+                return self.kill_clients(filters, true).await.map(RespReply::Integer);
             }
             ("unblock", [id, reason @ ..]) if reason.len() <= 1 => {
                 return self.unblock(id, reason.first());
@@ -97,32 +100,41 @@ impl RespConnection {
         Ok(RespReply::OK)
     }
 
-    /// `skips_caller` is the default of `SKIPME`.
-    fn select_clients(
+    /// Calls `visit` for each client that matches, on the client's thread, and returns the results
+    /// by ID. `skips_caller` is the default of `SKIPME`.
+    async fn visit_clients<T: Send + 'static>(
         &self,
         filters: &[Bytes],
         skips_caller: bool,
-    ) -> Result<Vec<Rc<ClientRecord>>, RespReply> {
-        let filter = ClientFilter::parse(filters)?;
+        visit: impl Fn(&RespServer, &ClientRecord) -> T + Clone + Send + 'static,
+    ) -> Result<BTreeMap<u64, T>, RespReply> {
+        let filter = Arc::new(ClientFilter::parse(filters)?);
         let skipped = filter.skips_caller.unwrap_or(skips_caller).then_some(self.id);
-        let mut clients = self.server.registry.all();
-        clients.retain(|it| {
-            Some(it.id) != skipped && filter.matches(it, self.server.is_blocked(it.id))
+        let results = self.server.shared.threads.call_all(move |server| {
+            let mut clients = server.registry.all();
+            clients.retain(|it| {
+                Some(it.id) != skipped && filter.matches(it, server.is_blocked(it.id))
+            });
+            Vec::from_iter(clients.iter().map(|it| (it.id, visit(server, it))))
         });
-        Ok(clients)
+        Ok(results.await.into_iter().flatten().collect())
     }
 
-    fn kill_clients(&mut self, filters: &[Bytes], skips_caller: bool) -> Result<i64, RespReply> {
-        let clients = self.select_clients(filters, skips_caller)?;
-        for client in &clients {
-            if client.id == self.id {
-                // The caller still gets the reply.
-                self.is_closing = true;
-            } else {
-                self.server.registry.kill(client);
+    async fn kill_clients(
+        &mut self,
+        filters: &[Bytes],
+        skips_caller: bool,
+    ) -> Result<i64, RespReply> {
+        let caller = self.id;
+        let kill = move |server: &RespServer, client: &ClientRecord| {
+            if client.id != caller {
+                server.registry.kill(client);
             }
-        }
-        Ok(clients.len() as i64)
+        };
+        let killed = self.visit_clients(filters, skips_caller, kill).await?;
+        // The caller still gets the reply.
+        self.is_closing |= killed.contains_key(&caller);
+        Ok(killed.len() as i64)
     }
 }
 

@@ -16,7 +16,6 @@ use tandem_protocol::database::Database;
 use super::RespConnection;
 use super::backlog::cancelled;
 use super::pipeline::PipelineQueue;
-use crate::commands::databases::CommandScope;
 use crate::commands::parsed::{KeyspaceCommand, LocalCommand, ParsedCommand};
 use crate::commands::{CommandSpec, blocking, find, is_keyword, unknown};
 use crate::execution::errors::is_unavailable;
@@ -38,7 +37,7 @@ impl RespConnection {
         };
         // A web page can make a browser post to this port, with commands in the request's body.
         if is_keyword(&args[0], "post") || is_keyword(&args[0], "host:") {
-            self.server.report_http_request();
+            self.server.shared.report_http_request();
             return self.abort();
         }
         let command = match self.admit(&args) {
@@ -164,8 +163,7 @@ impl RespConnection {
             ) {
                 command.keys_of(args).try_for_each(|key| self.server.check_key(database, key))?;
             }
-            let subscribers = self.server.pubsub.counts.clone();
-            CommandScope { database, subscribers }.bind(command, parsed, args)
+            self.server.scope(database).bind(command, parsed, args)
         });
         checked.unwrap_or_else(ParsedCommand::Reply)
     }
@@ -181,13 +179,13 @@ impl RespConnection {
                 options.is_unordered,
                 self.server.value_bytes_max(),
             )
-            && !self.server.key_locks.blocks(parsed)
+            && !self.server.shared.key_locks.blocks(parsed)
     }
 
     /// Lets a write wait for the optimistic transactions on its keys, which would otherwise never
     /// commit under a stream of writes.
     pub(super) async fn await_transactions(&self, parsed: &ParsedCommand) {
-        let locks = &self.server.key_locks;
+        let locks = &self.server.shared.key_locks;
         if locks.blocks(parsed) {
             // The write is correct without the locks, so it proceeds after a timeout too.
             let turn = locks.lock(locks.contended_keys(parsed).cloned().collect());
@@ -244,7 +242,8 @@ impl RespConnection {
             )),
             ParsedCommand::Keyspace(keys) => {
                 let reply =
-                    keyspace::run(&self.session, &self.server.cursors, self.database, &keys).await;
+                    keyspace::run(&self.session, &self.server.shared.cursors, self.database, &keys)
+                        .await;
                 reply.map(|it| self.server.limit_reply(it))
             }
             parsed => self.run_atomically(command, args, parsed).await,

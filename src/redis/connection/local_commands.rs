@@ -18,9 +18,9 @@ impl RespConnection {
     pub(super) async fn run_local(&mut self, command: LocalCommand, args: &[Bytes]) -> RespReply {
         let result = match command {
             LocalCommand::Auth => self.auth(&args[1..]),
-            LocalCommand::Client => self.client(&args[1..]),
+            LocalCommand::Client => self.client(&args[1..]).await,
             LocalCommand::Command => describe_commands(&args[1..]),
-            LocalCommand::Config => config::run(&self.server, &args[1..]),
+            LocalCommand::Config => config::run(&self.server, &args[1..]).await,
             LocalCommand::Discard => match self.multi.take() {
                 Some(_) => {
                     self.watched = WatchedKeys::default();
@@ -34,7 +34,7 @@ impl RespConnection {
                 self.multi = Some(MultiState::default());
                 Ok(RespReply::OK)
             }
-            LocalCommand::PubSub => self.server.pubsub.counts.describe(&args[1], &args[2..]),
+            LocalCommand::PubSub => self.server.shared.pubsub.counts.describe(&args[1], &args[2..]),
             LocalCommand::Select(database) => self.select(database).await,
             LocalCommand::Quit => {
                 self.is_closing = true;
@@ -44,7 +44,7 @@ impl RespConnection {
                 self.reset();
                 Ok(RespReply::Simple("RESET"))
             }
-            LocalCommand::Slowlog => self.server.slowlog.borrow_mut().run(&args[1..]),
+            LocalCommand::Slowlog => self.server.shared.slowlog.run(&args[1..]),
             LocalCommand::Unwatch => {
                 self.watched = WatchedKeys::default();
                 Ok(RespReply::OK)

@@ -72,7 +72,10 @@ impl RespConnection {
 
     pub(super) async fn lock_keys(&self, keys: BTreeSet<Bytes>) -> Result<HeldKeys<'_>, RespReply> {
         let deadline = clock::now() + Span::from(self.server.options.timeout);
-        Ok(HeldKeys { locks: until(deadline, self.server.key_locks.lock(keys)).await?, deadline })
+        Ok(HeldKeys {
+            locks: until(deadline, self.server.shared.key_locks.lock(keys)).await?,
+            deadline,
+        })
     }
 
     /// Commits what `apply` does to a transaction. Returns none if a guard does not hold.
@@ -112,7 +115,7 @@ impl RespConnection {
             keys.extend(held.locks.iter().map(|it| it.key().clone()));
             if held.locks.len() < keys.len() {
                 held.locks.clear();
-                held.locks = until(held.deadline, self.server.key_locks.lock(keys)).await?;
+                held.locks = until(held.deadline, self.server.shared.key_locks.lock(keys)).await?;
             }
             self.server.refresh_format();
         }

@@ -128,7 +128,7 @@ impl RespConnection {
     fn log_if_slow(&mut self, name: &str, count: usize, latency: Span, reply: &RespReply) {
         let UnansweredCommands { words, queued, .. } = &mut self.unanswered;
         let words = words.drain(..count.min(WORDS_MAX));
-        let mut slowlog = self.server.slowlog.borrow_mut();
+        let slowlog = &self.server.shared.slowlog;
         let is_slow = slowlog.is_slow(latency);
         match (name, queued.as_mut()) {
             ("exec", _) => {

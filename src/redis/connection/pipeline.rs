@@ -77,7 +77,7 @@ impl RespConnection {
     /// Appends a command that the queue accepts.
     pub(super) async fn push_to_pipeline(&mut self, mut command: ParsedCommand) {
         let size = CommandSize::of(&command);
-        let must_wait = self.server.key_locks.blocks(&command);
+        let must_wait = self.server.shared.key_locks.blocks(&command);
         let has_others = self.queue.is_empty() && self.has_buffered_commands();
         if must_wait || !self.queue.size.plus(size).fits() || has_others {
             self.flush().await;

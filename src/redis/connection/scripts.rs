@@ -70,17 +70,20 @@ impl RespConnection {
     async fn run_in_group(&self, own: OptimisticCommands) -> Vec<(RespReply, bool)> {
         let (timeout, count) = (self.server.options.timeout, own.commands.len());
         let deadline = clock::now() + Span::from(timeout);
-        let mut offer = self.server.waiting_scripts.offer(own.clone());
-        let locks = tokio::time::timeout(timeout, self.server.key_locks.lock(own.keys.clone()));
+        let mut offer = self.server.shared.waiting_scripts.offer(own.clone());
+        let locks =
+            tokio::time::timeout(timeout, self.server.shared.key_locks.lock(own.keys.clone()));
         let role = tokio::select! {
             biased;
             Ok(replies) = &mut offer.taken => Err(replies),
             locks = locks => Ok(locks),
         };
+        // Another thread may have taken the commands since the offer was checked.
+        let role = role.and_then(|locks| offer.withdraw().map_or(Ok(locks), Err));
         drop(offer);
         let results = match role {
             Ok(Ok(locks)) => {
-                let members = self.server.waiting_scripts.take_overlapping(&own);
+                let members = self.server.shared.waiting_scripts.take_overlapping(&own);
                 self.lead_group(own, members, HeldKeys { locks, deadline }).await
             }
             Ok(Err(_)) => vec![Err(contended()); count],

@@ -1,11 +1,16 @@
 //! The driver of `WaitQueues` (rule 55): it runs the long polls, and wakes the connections.
+//!
+//! All threads share the queues, so clients are served in FIFO order across threads. A poll runs on
+//! the thread whose input has caused it.
 
-use std::cell::{Cell, RefCell};
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tandem_client::Session;
 use tandem_os::clock;
 use tandem_protocol::Machine;
@@ -17,6 +22,7 @@ use tandem_protocol::collections::ValueKind;
 use tandem_protocol::message::Command;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::errors::{error_reply, is_unavailable};
 use crate::commands::blocking::{BlockingMode, BlockingPlan};
@@ -42,25 +48,58 @@ const YIELD_INTERVAL: Duration = Duration::from_millis(1);
 /// The longest delay of a key's first elements in favour of keys with a higher priority.
 const PRIORITY_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// The clients of this sidecar that wait in a blocking command.
+/// The number of counters in `AwaitedKeyFilter`.
+const FILTER_SLOTS: usize = 4_096;
+
+/// One thread's access to the clients of this sidecar that wait in a blocking command.
 pub struct BlockedClients {
     session: Session,
-    queues: RefCell<WaitQueues>,
-    mailboxes: RefCell<HashMap<WaiterId, Rc<WaiterMailbox>>>,
-    /// The same mailboxes, by the ID of their connection.
-    connections: RefCell<HashMap<u64, Rc<WaiterMailbox>>>,
-    last_id: Cell<u64>,
+    shared: Arc<SharedWaitQueues>,
+}
+
+/// The blocked clients of all threads.
+#[derive(Default)]
+pub struct SharedWaitQueues {
+    table: Mutex<WaiterTable>,
+    /// The number of clients in `table`.
+    clients: AtomicUsize,
+    filter: AwaitedKeyFilter,
+    last_id: AtomicU64,
     /// Keys that probably have elements, so that a pop need not read them first.
-    backlogs: RefCell<HashSet<Bytes>>,
+    backlogs: Mutex<HashSet<Bytes>>,
+}
+
+#[derive(Default)]
+struct WaiterTable {
+    queues: WaitQueues,
+    mailboxes: HashMap<WaiterId, Arc<WaiterMailbox>>,
+    /// The same mailboxes, by the ID of their connection.
+    connections: HashMap<u64, Arc<WaiterMailbox>>,
+}
+
+/// A counting Bloom filter of the keys that clients wait for, with one hash function. It lets the
+/// writes of other keys skip the mutex of the table.
+struct AwaitedKeyFilter(Box<[AtomicU32]>);
+
+impl Default for AwaitedKeyFilter {
+    fn default() -> AwaitedKeyFilter {
+        AwaitedKeyFilter((0..FILTER_SLOTS).map(|_| AtomicU32::new(0)).collect())
+    }
+}
+
+impl AwaitedKeyFilter {
+    fn counter(&self, key: &[u8]) -> &AtomicU32 {
+        &self.0[xxh3_64(key) as usize % FILTER_SLOTS]
+    }
 }
 
 struct WaiterMailbox {
     connection: u64,
-    /// The first keys of the command, in the order of their priority.
+    /// The keys of the command, in the order of their priority.
     keys: Vec<Bytes>,
     destination: Option<Bytes>,
-    attempt: Cell<Option<Bytes>>,
-    ending: Cell<Option<RespReply>>,
+    attempt: Mutex<Option<Bytes>>,
+    ending: Mutex<Option<RespReply>>,
     notify: Notify,
 }
 
@@ -76,63 +115,59 @@ pub enum WaiterSignal {
 pub struct BlockedClient {
     all: Rc<BlockedClients>,
     id: WaiterId,
-    mailbox: Rc<WaiterMailbox>,
+    mailbox: Arc<WaiterMailbox>,
 }
 
 impl BlockedClients {
     #[must_use]
-    pub fn new(session: &Session) -> Rc<BlockedClients> {
+    pub fn new(shared: Arc<SharedWaitQueues>, session: &Session) -> Rc<BlockedClients> {
         let timeout = Duration::from_millis(POLL_TIMEOUT_MS.into()) + POLL_SLACK;
-        Rc::new(BlockedClients {
-            session: session.for_background().with_timeout(timeout),
-            queues: RefCell::default(),
-            mailboxes: RefCell::default(),
-            connections: RefCell::default(),
-            last_id: Cell::new(0),
-            backlogs: RefCell::default(),
-        })
+        Rc::new(BlockedClients { session: session.for_background().with_timeout(timeout), shared })
+    }
+
+    fn table(&self) -> MutexGuard<'_, WaiterTable> {
+        self.shared.table.lock()
     }
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.queues.borrow().clients() == 0
+        self.shared.clients.load(Relaxed) == 0
     }
 
     /// The number of keys that clients wait for.
     #[must_use]
     pub fn key_count(&self) -> usize {
-        self.queues.borrow().key_count()
+        self.table().queues.key_count()
     }
 
     #[must_use]
     pub fn is_blocked(&self, connection: u64) -> bool {
-        self.connections.borrow().contains_key(&connection)
+        self.table().connections.contains_key(&connection)
     }
 
     /// Ends the wait of a connection with `reply`, unless an attempt in flight serves it. Returns
     /// false if the connection is not blocked.
     pub fn unblock(&self, connection: u64, reply: RespReply) -> bool {
-        self.connections.borrow().get(&connection).inspect(|it| it.end(reply)).is_some()
+        self.table().connections.get(&connection).inspect(|it| it.end(reply)).is_some()
     }
 
     /// The rank of a command that has just arrived.
     pub fn next_id(&self) -> WaiterId {
-        self.last_id.set(self.last_id.get() + 1);
-        WaiterId(self.last_id.get())
+        WaiterId(self.shared.last_id.fetch_add(1, Relaxed) + 1)
     }
 
     #[must_use]
     pub fn consumers(&self, key: &Bytes, kind: ValueKind) -> u64 {
-        self.queues.borrow().consumers(key, kind) as u64
+        self.table().queues.consumers(key, kind) as u64
     }
 
     #[must_use]
     pub fn has_backlog(&self, key: &Bytes) -> bool {
-        self.backlogs.borrow().contains(key)
+        self.shared.backlogs.lock().contains(key)
     }
 
     pub fn set_backlog(&self, key: &Bytes, has_backlog: bool) {
-        let mut backlogs = self.backlogs.borrow_mut();
+        let mut backlogs = self.shared.backlogs.lock();
         if !has_backlog {
             backlogs.remove(key);
         } else if !backlogs.contains(key) {
@@ -158,33 +193,34 @@ impl BlockedClients {
             BlockingMode::Read(_) => (WaitInterest::Changes, None),
         };
         let (attempt, ending, notify) = Default::default();
-        let keys: Vec<Bytes> = plan.keys.iter().take(YIELDED_KEYS_MAX).cloned().collect();
+        let keys = Vec::from_iter(plan.keys.iter().map(detached));
+        for key in &keys {
+            self.shared.filter.counter(key).fetch_add(1, Relaxed);
+        }
+        let join = WaitInput::Join { id, keys: keys.iter().cloned().collect(), interest };
         let mailbox =
-            Rc::new(WaiterMailbox { connection, keys, destination, attempt, ending, notify });
-        self.mailboxes.borrow_mut().insert(id, mailbox.clone());
-        self.connections.borrow_mut().insert(connection, mailbox.clone());
-        let keys = plan.keys.iter().map(detached).collect();
-        self.feed(WaitInput::Join { id, keys, interest });
+            Arc::new(WaiterMailbox { connection, keys, destination, attempt, ending, notify });
+        let mut table = self.table();
+        table.mailboxes.insert(id, mailbox.clone());
+        table.connections.insert(connection, mailbox.clone());
+        self.feed(table, join);
         BlockedClient { all: self.clone(), id, mailbox }
     }
 
     /// Adds a written key to `keys` if clients wait for it, and likewise the keys to which those
     /// clients move elements.
     pub fn note_write(&self, key: &Bytes, keys: &mut Vec<Bytes>) {
-        let (queues, mailboxes) = (self.queues.borrow(), self.mailboxes.borrow());
-        let mut waiters = queues.waiters(key).take(YIELDED_KEYS_MAX).peekable();
-        if waiters.peek().is_some() && keys.len() < YIELDED_KEYS_MAX && !keys.contains(key) {
-            keys.push(detached(key));
-            let destinations = waiters.filter_map(|id| mailboxes.get(&id)?.destination.as_ref());
-            destinations.for_each(|destination| self.note_write(destination, keys));
+        if self.shared.filter.counter(key).load(Relaxed) > 0 {
+            self.table().note_write(key, keys);
         }
     }
 
     /// Waits until each key in turn is empty, or all clients that wait for it now are served.
     pub async fn until_served(&self, keys: Vec<Bytes>) {
-        let newest = WaiterId(self.last_id.get());
+        let newest = WaiterId(self.shared.last_id.load(Relaxed));
         for key in keys {
-            while self.queues.borrow().waiters(&key).any(|id| id <= newest) {
+            let has_older = || self.table().queues.waiters(&key).any(|id| id <= newest);
+            while has_older() {
                 let reply = self.session.execute(observe(key.clone())).await;
                 let observation = reply.ok().as_ref().and_then(observation_of);
                 if observation.is_none_or(|it| self.consumers(&key, it.kind) == 0) {
@@ -195,17 +231,18 @@ impl BlockedClients {
         }
     }
 
-    fn feed(self: &Rc<BlockedClients>, input: WaitInput) {
+    fn feed(self: &Rc<BlockedClients>, mut table: MutexGuard<'_, WaiterTable>, input: WaitInput) {
         let mut effects = Vec::new();
-        self.queues.borrow_mut().handle(clock::now(), input, &mut effects);
+        table.queues.handle(clock::now(), input, &mut effects);
+        self.shared.clients.store(table.queues.clients(), Relaxed);
         for effect in effects {
             match effect {
                 WaitEffect::Poll { key, command } => {
                     spawn_local(self.clone().poll(key, command));
                 }
                 WaitEffect::Attempt { id, key } => {
-                    if let Some(mailbox) = self.mailboxes.borrow().get(&id) {
-                        mailbox.attempt.set(Some(key));
+                    if let Some(mailbox) = table.mailboxes.get(&id) {
+                        *mailbox.attempt.lock() = Some(key);
                         mailbox.notify.notify_one();
                     }
                 }
@@ -241,23 +278,33 @@ impl BlockedClients {
                 WaitInput::PollFailed { key }
             }
         };
-        self.feed(input);
+        self.feed(self.table(), input);
     }
 
     /// The keys that the oldest client that waits for `key` names before it.
     fn preferred_keys(&self, key: &Bytes) -> Vec<Bytes> {
-        let oldest = self.queues.borrow().waiters(key).next();
-        let mailbox = oldest.and_then(|id| self.mailboxes.borrow().get(&id).cloned());
-        let keys = mailbox.iter().flat_map(|it| &it.keys);
+        let table = self.table();
+        let oldest = table.queues.waiters(key).next().and_then(|id| table.mailboxes.get(&id));
+        let keys = oldest.iter().flat_map(|it| it.keys.iter().take(YIELDED_KEYS_MAX));
         keys.take_while(|it| *it != key).cloned().collect()
     }
 
     fn end_waits(&self, key: &Bytes, reply: &RespReply) {
-        let (queues, mailboxes) = (self.queues.borrow(), self.mailboxes.borrow());
-        queues
-            .waiters(key)
-            .filter_map(|id| mailboxes.get(&id))
-            .for_each(|it| it.end(reply.clone()));
+        let table = self.table();
+        let mailboxes = table.queues.waiters(key).filter_map(|id| table.mailboxes.get(&id));
+        mailboxes.for_each(|it| it.end(reply.clone()));
+    }
+}
+
+impl WaiterTable {
+    fn note_write(&self, key: &Bytes, keys: &mut Vec<Bytes>) {
+        let mut waiters = self.queues.waiters(key).take(YIELDED_KEYS_MAX).peekable();
+        if waiters.peek().is_some() && keys.len() < YIELDED_KEYS_MAX && !keys.contains(key) {
+            keys.push(detached(key));
+            let destinations =
+                waiters.filter_map(|id| self.mailboxes.get(&id)?.destination.as_ref());
+            destinations.for_each(|destination| self.note_write(destination, keys));
+        }
     }
 }
 
@@ -268,7 +315,7 @@ fn detached(key: &Bytes) -> Bytes {
 
 impl WaiterMailbox {
     fn end(&self, reply: RespReply) {
-        self.ending.set(Some(reply));
+        *self.ending.lock() = Some(reply);
         self.notify.notify_one();
     }
 }
@@ -277,10 +324,10 @@ impl BlockedClient {
     /// Cancel safe.
     pub async fn signal(&self) -> WaiterSignal {
         loop {
-            if let Some(reply) = self.mailbox.ending.take() {
+            if let Some(reply) = self.mailbox.ending.lock().take() {
                 return WaiterSignal::End(reply);
             }
-            if let Some(key) = self.mailbox.attempt.take() {
+            if let Some(key) = self.mailbox.attempt.lock().take() {
                 return WaiterSignal::Attempt(key);
             }
             self.mailbox.notify.notified().await;
@@ -288,15 +335,19 @@ impl BlockedClient {
     }
 
     pub fn report(&self, outcome: AttemptOutcome) {
-        self.all.feed(WaitInput::Attempted { id: self.id, outcome });
+        self.all.feed(self.all.table(), WaitInput::Attempted { id: self.id, outcome });
     }
 }
 
 impl Drop for BlockedClient {
     fn drop(&mut self) {
-        self.all.mailboxes.borrow_mut().remove(&self.id);
-        self.all.connections.borrow_mut().remove(&self.mailbox.connection);
+        for key in &self.mailbox.keys {
+            self.all.shared.filter.counter(key).fetch_sub(1, Relaxed);
+        }
+        let mut table = self.all.table();
+        table.mailboxes.remove(&self.id);
+        table.connections.remove(&self.mailbox.connection);
         // Leaving starts no poll, so it needs no runtime.
-        self.all.feed(WaitInput::Leave { id: self.id });
+        self.all.feed(table, WaitInput::Leave { id: self.id });
     }
 }

@@ -3,24 +3,35 @@
 //! Without it, n concurrent transactions on a hot key would run about n² / 2 times. With the queue,
 //! only those of different sidecars conflict. Correctness never depends on it.
 
-use std::cell::RefCell;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
-use tokio::sync::{Mutex, OwnedMutexGuard};
+use parking_lot::Mutex;
+use tokio::sync::OwnedMutexGuard;
 
 use crate::commands::parsed::ParsedCommand;
 
 /// Invariant: a key has an entry exactly while a `KeyLock` for it exists.
 #[derive(Debug, Default)]
-pub struct KeyLocks(RefCell<HashMap<Bytes, Arc<Mutex<()>>>>);
+pub struct KeyLocks {
+    queues: Mutex<HashMap<Bytes, KeyLockQueue>>,
+    /// Whether `queues` has an entry. Plain writes check this without taking the mutex.
+    is_in_use: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct KeyLockQueue {
+    turn: Arc<tokio::sync::Mutex<()>>,
+    /// The number of `KeyLock`s.
+    users: usize,
+}
 
 /// A lock that is held or awaited.
 pub struct KeyLock<'a> {
     locks: &'a KeyLocks,
     key: Bytes,
-    mutex: Arc<Mutex<()>>,
     guard: Option<OwnedMutexGuard<()>>,
 }
 
@@ -37,23 +48,31 @@ impl KeyLocks {
     /// Whether a command's steps write a locked key.
     #[must_use]
     pub fn blocks(&self, command: &ParsedCommand) -> bool {
-        !self.0.borrow().is_empty() && self.contended_keys(command).next().is_some()
+        self.is_in_use.load(Relaxed) && self.contended_keys(command).next().is_some()
     }
 
     fn is_locked(&self, key: &Bytes) -> bool {
-        self.0.borrow().contains_key(key)
+        self.queues.lock().contains_key(key)
     }
 
     /// Locks keys in ascending order, which prevents deadlocks.
     pub async fn lock(&self, keys: BTreeSet<Bytes>) -> Vec<KeyLock<'_>> {
         let mut held = Vec::with_capacity(keys.len());
         for key in keys {
-            let mutex = self.0.borrow_mut().entry(key.clone()).or_default().clone();
-            let mut lock = KeyLock { locks: self, key, mutex, guard: None };
-            lock.guard = Some(lock.mutex.clone().lock_owned().await);
+            let turn = self.enter(key.clone());
+            let mut lock = KeyLock { locks: self, key, guard: None };
+            lock.guard = Some(turn.lock_owned().await);
             held.push(lock);
         }
         held
+    }
+
+    fn enter(&self, key: Bytes) -> Arc<tokio::sync::Mutex<()>> {
+        let mut queues = self.queues.lock();
+        self.is_in_use.store(true, Relaxed);
+        let queue = queues.entry(key).or_default();
+        queue.users += 1;
+        queue.turn.clone()
     }
 }
 
@@ -67,9 +86,12 @@ impl KeyLock<'_> {
 impl Drop for KeyLock<'_> {
     fn drop(&mut self) {
         self.guard = None;
-        // The references of the table and of this lock.
-        if Arc::strong_count(&self.mutex) == 2 {
-            self.locks.0.borrow_mut().remove(&self.key);
+        let mut queues = self.locks.queues.lock();
+        let queue = queues.get_mut(&self.key).expect("a lock has an entry");
+        queue.users -= 1;
+        if queue.users == 0 {
+            queues.remove(&self.key);
+            self.locks.is_in_use.store(!queues.is_empty(), Relaxed);
         }
     }
 }
@@ -95,6 +117,6 @@ mod tests {
         drop(first);
         assert!(locks.is_locked(&"b".into()));
         drop(second.now_or_never().expect("it is next"));
-        assert!(locks.0.borrow().is_empty());
+        assert!(locks.queues.lock().is_empty() && !locks.is_in_use.load(Relaxed));
     }
 }

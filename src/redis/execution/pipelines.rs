@@ -1,5 +1,5 @@
-//! The driver of the pipeline scheduler (rule 44): one task that runs the transactions of all
-//! connections' ordered pipelines.
+//! The driver of the pipeline scheduler (rule 44): one task per thread, which runs the transactions
+//! of the ordered pipelines of the thread's connections.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -4,10 +4,11 @@
 //! would process one script per replicated write. The connection that gets the keys' locks
 //! therefore runs the scripts that wait for those keys too, in one transaction.
 
-use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::commands::parsed::ParsedCommand;
@@ -33,8 +34,8 @@ pub type GroupReplies = oneshot::Receiver<Vec<Result<RespReply, RespReply>>>;
 /// The commands of all connections that wait for locks, in order of arrival.
 #[derive(Default)]
 pub struct WaitingScripts {
-    waiting: RefCell<BTreeMap<u64, (OptimisticCommands, oneshot::Sender<GroupReplies>)>>,
-    next_ticket: Cell<u64>,
+    waiting: Mutex<BTreeMap<u64, (OptimisticCommands, oneshot::Sender<GroupReplies>)>>,
+    next_ticket: AtomicU64,
 }
 
 /// Offers commands to other connections until it is dropped.
@@ -53,15 +54,15 @@ pub struct GroupMember {
 
 impl WaitingScripts {
     pub fn offer(&self, commands: OptimisticCommands) -> ScriptOffer<'_> {
-        let (ticket, (sender, taken)) = (self.next_ticket.get(), oneshot::channel());
-        self.next_ticket.set(ticket + 1);
-        self.waiting.borrow_mut().insert(ticket, (commands, sender));
+        let (ticket, (sender, taken)) =
+            (self.next_ticket.fetch_add(1, Relaxed), oneshot::channel());
+        self.waiting.lock().insert(ticket, (commands, sender));
         ScriptOffer { all: self, ticket, taken }
     }
 
     /// Takes the oldest commands that share a key with `own`, as far as they fit in one group.
     pub fn take_overlapping(&self, own: &OptimisticCommands) -> Vec<GroupMember> {
-        let mut waiting = self.waiting.borrow_mut();
+        let mut waiting = self.waiting.lock();
         let mut size = own.commands.len();
         let overlapping =
             waiting.iter().take(CANDIDATES_MAX).filter(|(_, it)| !it.0.keys.is_disjoint(&own.keys));
@@ -79,9 +80,19 @@ impl WaitingScripts {
     }
 }
 
+impl ScriptOffer<'_> {
+    /// Ends the offer. If another connection has taken the commands, returns their replies. The
+    /// caller has not received them from `taken`.
+    pub fn withdraw(&mut self) -> Option<GroupReplies> {
+        // `take_overlapping` removes an offer and notifies it under one lock.
+        self.all.waiting.lock().remove(&self.ticket);
+        self.taken.try_recv().ok()
+    }
+}
+
 impl Drop for ScriptOffer<'_> {
     fn drop(&mut self) {
-        self.all.waiting.borrow_mut().remove(&self.ticket);
+        self.all.waiting.lock().remove(&self.ticket);
     }
 }
 
@@ -105,9 +116,7 @@ mod tests {
             .map(|(count, key)| waiting.offer(commands(count, key)));
         let members = waiting.take_overlapping(&commands(1, "a"));
         assert_eq!(Vec::from_iter(members.iter().map(|it| it.commands.commands.len())), [3, 60]);
-        assert_eq!(
-            offers.each_mut().map(|it| it.taken.try_recv().is_ok()),
-            [false, true, true, false]
-        );
+        assert_eq!(offers.each_mut().map(|it| it.withdraw().is_some()), [false, true, true, false]);
+        assert!(waiting.take_overlapping(&commands(1, "a")).is_empty());
     }
 }

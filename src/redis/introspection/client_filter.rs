@@ -149,8 +149,9 @@ mod tests {
     #[test]
     fn a_connection_must_match_every_filter() {
         let registry = ClientRegistry::default();
-        let [_, worker, subscriber] = ["10.0.0.1:1", "10.0.0.1:2", "[::1]:3"].map(|peer| {
-            registry.register(ClientSocketAddresses { peer: peer.into(), ..Default::default() })
+        let peers = [(1, "10.0.0.1:1"), (2, "10.0.0.1:2"), (3, "[::1]:3")];
+        let [_, worker, subscriber] = peers.map(|(id, peer)| {
+            registry.register(id, ClientSocketAddresses { peer: peer.into(), ..Default::default() })
         });
         worker.labels.borrow_mut().name = "worker".into();
         subscriber.activity.set(ClientActivity { database: 1, patterns: 1, ..Default::default() });

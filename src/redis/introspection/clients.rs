@@ -126,19 +126,17 @@ impl ClientRecord {
     }
 }
 
+/// The connections of one thread.
 #[derive(Default)]
 pub struct ClientRegistry {
     open: RefCell<BTreeMap<u64, Rc<ClientRecord>>>,
-    last_id: Cell<u64>,
 }
 
 impl ClientRegistry {
-    /// Registers a connection under a new ID.
-    pub fn register(&self, addresses: ClientSocketAddresses) -> Rc<ClientRecord> {
-        self.last_id.update(|it| it + 1);
+    pub fn register(&self, id: u64, addresses: ClientSocketAddresses) -> Rc<ClientRecord> {
         let now = clock::now();
         let record = Rc::new(ClientRecord {
-            id: self.last_id.get(),
+            id,
             addresses,
             connected_at: now,
             labels: RefCell::default(),

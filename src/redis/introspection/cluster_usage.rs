@@ -1,9 +1,9 @@
 //! The key counts and the data size that `INFO` reports.
 //!
 //! Libraries send `INFO` when they connect, so it must be fast on any cluster and must not fail
-//! during an outage. Keys are therefore counted only up to a limit, beyond which the metaserver's
-//! estimate is used. Results are cached, and a measurement that takes long finishes in the
-//! background.
+//! during an outage. At format 1, where a count is a scan, keys are therefore counted only up to a
+//! limit, beyond which the metaserver's estimate is used. Results are cached, and a measurement
+//! that takes long finishes in the background.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -23,7 +23,7 @@ use crate::server::RespServer;
 
 const DATABASES: usize = Database::COUNT as usize;
 
-/// The most keys that are counted in one database.
+/// The most keys that are scanned in one database.
 const COUNTED_KEYS_MAX: u64 = 10_000;
 
 /// How long exact counts are reused while this sidecar does not write.
@@ -82,9 +82,20 @@ fn is_future(time: Option<Time>) -> bool {
 }
 
 /// The current usage. Exact counts include every write that this sidecar has acknowledged.
-pub async fn current(server: &Rc<RespServer>) -> ClusterUsage {
+pub async fn current(server: &RespServer) -> ClusterUsage {
+    // One thread measures for all. It has no result only while the sidecar exits.
+    let usage = server.shared.threads.run(0, |first| async move { refreshed(&first).await });
+    usage.await.unwrap_or_default()
+}
+
+/// The number of writes of all threads.
+async fn count_writes(server: &RespServer) -> u64 {
+    server.shared.threads.call_all(|it| it.stats.borrow().writes).await.into_iter().sum()
+}
+
+async fn refreshed(server: &Rc<RespServer>) -> ClusterUsage {
     let cache = &server.usage;
-    let writes = server.stats.borrow().writes;
+    let writes = count_writes(server).await;
     // The first measurement has no previous one to fall back on, and may have to connect first.
     let is_first = cache.counts_valid_until.get().is_none();
     let patience = if is_first { PATIENCE.max(server.options.timeout) } else { PATIENCE };
@@ -107,23 +118,26 @@ pub async fn current(server: &Rc<RespServer>) -> ClusterUsage {
 async fn measure(server: &RespServer) {
     let cache = &server.usage;
     cache.measuring_since.set(Some(clock::now()));
-    let writes = server.stats.borrow().writes;
+    let writes = count_writes(server).await;
     let counts = join_all(Database::ALL.map(|it| count_keys(&server.session, it)));
     let (results, ()) = tokio::join!(counts, refresh_totals(server));
     let ClusterUsage { keys: mut counts, totals } = cache.usage.get();
-    let mut is_exact = true;
+    let (mut is_exact, mut needs_estimate) = (true, false);
     for (count, result) in counts.iter_mut().zip(results) {
         match result {
-            Ok(counted) => *count = counted,
+            Ok(DatabaseCount::Exact(keys)) => *count = keys,
+            Ok(DatabaseCount::AtLeast(keys)) => {
+                (*count, is_exact, needs_estimate) = (keys, false, true);
+            }
             Err(error) if error.kind() == ErrorKind::PermissionDenied => *count = 0,
             Err(error) => {
                 tracing::debug!("cannot count the keys for INFO: {error}");
                 is_exact = false;
             }
         }
-        is_exact &= *count <= COUNTED_KEYS_MAX;
     }
-    cache.usage.set(ClusterUsage { keys: estimate(counts, &totals), totals });
+    let keys = if needs_estimate { estimate(counts, &totals) } else { counts };
+    cache.usage.set(ClusterUsage { keys, totals });
     let lifetime = if is_exact { EXACT_LIFETIME } else { ESTIMATE_LIFETIME };
     cache.counts_valid_until.set(Some(clock::now() + lifetime));
     cache.counted_after_writes.set(is_exact.then_some(writes));
@@ -155,16 +169,25 @@ async fn refresh_totals(server: &RespServer) {
     cache.totals_valid_until.set(Some(clock::now() + ESTIMATE_LIFETIME));
 }
 
-/// The count stops once it exceeds `COUNTED_KEYS_MAX`.
-async fn count_keys(session: &Session, database: Database) -> Result<u64, Error> {
+enum DatabaseCount {
+    Exact(u64),
+    /// The scan stopped because it exceeded `COUNTED_KEYS_MAX`.
+    AtLeast(u64),
+}
+
+async fn count_keys(session: &Session, database: Database) -> Result<DatabaseCount, Error> {
+    if let Some(keys) = session.count_keys_without_scan(Some(database)).await? {
+        return Ok(DatabaseCount::Exact(keys));
+    }
     let mut scan = DatabaseRange::new(session, database, b"").await?.scan();
     let mut count = 0;
-    while count <= COUNTED_KEYS_MAX
-        && let Some(keys) = scan.next(session).await?
-    {
+    while let Some(keys) = scan.next(session).await? {
         count += keys.len() as u64;
+        if count > COUNTED_KEYS_MAX {
+            return Ok(DatabaseCount::AtLeast(count));
+        }
     }
-    Ok(count)
+    Ok(DatabaseCount::Exact(count))
 }
 
 /// Divides the remaining keys among the databases above the limit, in proportion to the keys in

@@ -4,6 +4,7 @@
 //! changes behaviour can only be set to the value that describes Tandem.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 
@@ -66,18 +67,21 @@ enum ConfigChange {
 }
 
 /// Runs `CONFIG` with the arguments after its name.
-pub fn run(server: &RespServer, args: &[Bytes]) -> Result<RespReply, RespReply> {
+pub async fn run(server: &RespServer, args: &[Bytes]) -> Result<RespReply, RespReply> {
     match args {
         [arg, patterns @ ..] if is_keyword(arg, "get") && !patterns.is_empty() => {
             let patterns = Vec::from_iter(patterns.iter().map(|it| it.to_ascii_lowercase()));
-            let mut found = parameters(server);
+            let mut found = parameters(server, &server.shared.tuning.lock());
             found.retain(|name, _| patterns.iter().any(|it| glob::matches(it, name.as_bytes())));
             let pair = |(name, value)| (RespReply::bulk(name), RespReply::bulk(value));
             Ok(RespReply::Map(found.into_iter().map(pair).collect()))
         }
         [arg, pairs @ ..] if is_keyword(arg, "set") && pairs.len() >= 2 => set(server, pairs),
         [arg] if is_keyword(arg, "resetstat") => {
-            server.stats.borrow_mut().counters = SidecarCounters::default();
+            let threads = &server.shared.threads;
+            threads
+                .call_all(|it| it.stats.borrow_mut().counters = SidecarCounters::default())
+                .await;
             Ok(RespReply::OK)
         }
         [arg] if is_keyword(arg, "rewrite") => {
@@ -87,8 +91,8 @@ pub fn run(server: &RespServer, args: &[Bytes]) -> Result<RespReply, RespReply> 
     }
 }
 
-fn parameters(server: &RespServer) -> BTreeMap<String, String> {
-    let (tuning, slowlog) = (server.tuning.borrow(), server.slowlog.borrow());
+fn parameters(server: &RespServer, tuning: &TuningParameters) -> BTreeMap<String, String> {
+    let slowlog = &server.shared.slowlog;
     let mut all = BTreeMap::new();
     let mut add = |name: &str, value: &dyn ToString| {
         // Redis still knows the names from before version 7.
@@ -102,8 +106,8 @@ fn parameters(server: &RespServer) -> BTreeMap<String, String> {
     }
     add("maxclients", &server.options.clients_max);
     add("proto-max-bulk-len", &server.value_bytes_max());
-    add(NOTIFICATIONS, &server.pubsub.notification_classes.get());
-    add(SLOWLOG_THRESHOLD, &slowlog.threshold);
+    add(NOTIFICATIONS, &*server.shared.pubsub.notification_classes.lock());
+    add(SLOWLOG_THRESHOLD, &slowlog.threshold.load(Relaxed));
     add(SLOWLOG_LENGTH, &slowlog.length_max());
     all
 }
@@ -111,17 +115,20 @@ fn parameters(server: &RespServer) -> BTreeMap<String, String> {
 /// Applies all assignments or none.
 fn set(server: &RespServer, pairs: &[Bytes]) -> Result<RespReply, RespReply> {
     let (pairs, []) = pairs.as_chunks::<2>() else { return Err(syntax_error()) };
-    let current = parameters(server);
+    let shared = &server.shared;
+    // The lock also makes the other assignments atomic for `CONFIG` on other threads.
+    let mut tuning = shared.tuning.lock();
+    let current = parameters(server, &tuning);
     let changes = pairs.iter().map(|[name, value]| validate(&current, name, value));
     for change in changes.collect::<Result<Vec<_>, _>>()? {
         match change {
             ConfigChange::None => {}
-            ConfigChange::Notifications(it) => server.pubsub.notification_classes.set(it),
+            ConfigChange::Notifications(it) => *shared.pubsub.notification_classes.lock() = it,
             ConfigChange::Tuning(name, value) => {
-                server.tuning.borrow_mut().insert(name, value);
+                tuning.insert(name, value);
             }
-            ConfigChange::SlowlogThreshold(it) => server.slowlog.borrow_mut().threshold = it,
-            ConfigChange::SlowlogLength(it) => server.slowlog.borrow_mut().set_length_max(it),
+            ConfigChange::SlowlogThreshold(it) => shared.slowlog.threshold.store(it, Relaxed),
+            ConfigChange::SlowlogLength(it) => shared.slowlog.set_length_max(it),
         }
     }
     Ok(RespReply::OK)

@@ -1,13 +1,15 @@
 //! `INFO`. Memory and keys describe the cluster, and all other fields describe this sidecar.
 
 use std::fmt::{Display, Write as _};
-use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use tandem_os::clock;
 
 use super::REDIS_VERSION;
 use super::cluster_usage::{self, ClusterTotals, ClusterUsage};
+use super::monitor::SidecarClientCounts;
+use super::stats::SidecarCounters;
 use crate::commands::is_keyword;
 use crate::pubsub::SubscriptionKind;
 use crate::resp::reply::RespReply;
@@ -42,7 +44,7 @@ const SECTIONS: &[InfoSection] = &[
 ];
 
 /// Runs `INFO` with the names of sections.
-pub async fn run(server: &Rc<RespServer>, wanted: &[Bytes]) -> RespReply {
+pub async fn run(server: &RespServer, wanted: &[Bytes]) -> RespReply {
     let has = |name: &str| wanted.iter().any(|it| is_keyword(it, name));
     let (has_all, has_default) =
         (has("all") || has("everything"), wanted.is_empty() || has("default"));
@@ -52,7 +54,8 @@ pub async fn run(server: &Rc<RespServer>, wanted: &[Bytes]) -> RespReply {
         true => cluster_usage::current(server).await,
         false => ClusterUsage::default(),
     };
-    let mut info = InfoWriter { server, usage, text: String::new() };
+    let (clients, counters) = tokio::join!(server.shared.client_counts(), server.shared.counters());
+    let mut info = InfoWriter { server, usage, clients, counters: &counters, text: String::new() };
     for section in sections {
         let separator = if info.text.is_empty() { "" } else { "\r\n" };
         info.text += &format!("{separator}# {}\r\n", section.title);
@@ -64,6 +67,8 @@ pub async fn run(server: &Rc<RespServer>, wanted: &[Bytes]) -> RespReply {
 struct InfoWriter<'a> {
     server: &'a RespServer,
     usage: ClusterUsage,
+    clients: SidecarClientCounts,
+    counters: &'a SidecarCounters,
     text: String,
 }
 
@@ -89,22 +94,22 @@ impl InfoWriter<'_> {
 }
 
 fn server(info: &mut InfoWriter) {
-    let uptime = clock::now().since(info.server.since).as_millis() / 1_000;
+    let uptime = clock::now().since(info.server.shared.since).as_millis() / 1_000;
     info.field("redis_version", REDIS_VERSION);
     info.field("redis_mode", "standalone");
     info.field("tandem_version", env!("CARGO_PKG_VERSION"));
     info.field("os", format_args!("Linux {}", std::env::consts::ARCH));
     info.field("arch_bits", usize::BITS);
     info.field("process_id", std::process::id());
-    info.field("run_id", format_args!("{:040x}", info.server.run_id));
-    info.field("tcp_port", info.server.port.get());
+    info.field("run_id", format_args!("{:040x}", info.server.shared.run_id));
+    info.field("tcp_port", info.server.shared.port.load(Relaxed));
     info.field("server_time_usec", clock::wall_clock().unix_timestamp_nanos() / 1_000);
     info.field("uptime_in_seconds", uptime);
     info.field("uptime_in_days", uptime / 86_400);
 }
 
 fn clients(info: &mut InfoWriter) {
-    let clients = info.server.client_counts();
+    let clients = info.clients;
     info.field("connected_clients", clients.connected);
     info.field("maxclients", info.server.options.clients_max);
     info.field("blocked_clients", clients.blocked);
@@ -140,9 +145,8 @@ fn persistence(info: &mut InfoWriter) {
 }
 
 fn stats(info: &mut InfoWriter) {
-    let mut stats = info.server.stats.borrow_mut();
-    let rate = stats.rate(clock::now());
-    let counters = &stats.counters;
+    let counters = info.counters;
+    let rate = info.server.shared.command_rate.lock().measure(clock::now(), counters.commands);
     info.field("total_connections_received", counters.connections);
     info.field("total_commands_processed", counters.commands);
     info.field("instantaneous_ops_per_sec", rate);
@@ -151,7 +155,7 @@ fn stats(info: &mut InfoWriter) {
     info.field("rejected_connections", counters.rejected_connections);
     info.field("expired_keys", info.usage.totals.expired_keys);
     info.zeros(&["evicted_keys"]);
-    let subscribers = &info.server.pubsub.counts;
+    let subscribers = &info.server.shared.pubsub.counts;
     info.field("pubsub_channels", subscribers.names(SubscriptionKind::Channel));
     info.field("pubsub_patterns", subscribers.names(SubscriptionKind::Pattern));
     info.field("pubsubshard_channels", subscribers.names(SubscriptionKind::ShardChannel));
@@ -176,8 +180,7 @@ fn cpu(info: &mut InfoWriter) {
 }
 
 fn commandstats(info: &mut InfoWriter) {
-    let commands = info.server.stats.borrow().counters.by_command();
-    for it in commands {
+    for it in info.counters.by_command() {
         let (calls, usec, rejected, failed) =
             (it.calls, it.nanoseconds / 1_000, it.rejected, it.failed);
         let mean = usec as f64 / calls.max(1) as f64;
@@ -192,8 +195,7 @@ fn commandstats(info: &mut InfoWriter) {
 }
 
 fn errorstats(info: &mut InfoWriter) {
-    let stats = info.server.stats.borrow();
-    for (code, count) in &stats.counters.errors {
+    for (code, count) in &info.counters.errors {
         info.field(format_args!("errorstat_{code}"), format_args!("count={count}"));
     }
 }

@@ -1,5 +1,6 @@
 //! What the process that runs a sidecar needs for its metrics and its readiness probe.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,6 +9,7 @@ use tandem_protocol::message::Command;
 
 use super::stats::{CommandLatencyObserver, SidecarCounters};
 use crate::server::RespServer;
+use crate::server::shared::SharedSidecar;
 
 /// The readiness probe reads several keys, so that one unavailable key set does not fail it.
 const PROBED_KEYS: usize = 8;
@@ -16,7 +18,7 @@ const PROBED_KEYS: usize = 8;
 const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The numbers of open connections.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct SidecarClientCounts {
     pub connected: usize,
     pub blocked: usize,
@@ -24,14 +26,42 @@ pub struct SidecarClientCounts {
     pub watching: usize,
 }
 
-impl RespServer {
-    #[must_use]
-    pub fn counters(&self) -> SidecarCounters {
-        self.stats.borrow().counters.clone()
+impl SharedSidecar {
+    /// The sums over all threads.
+    pub async fn counters(&self) -> SidecarCounters {
+        let all = self.threads.call_all(|server| server.stats.borrow().counters.clone()).await;
+        all.into_iter().fold(SidecarCounters::default(), SidecarCounters::merge)
     }
 
-    #[must_use]
-    pub fn client_counts(&self) -> SidecarClientCounts {
+    /// The sums over all threads.
+    pub async fn client_counts(&self) -> SidecarClientCounts {
+        let all = self.threads.call_all(|server| server.client_counts()).await;
+        all.into_iter().fold(SidecarClientCounts::default(), |sum, it| SidecarClientCounts {
+            connected: sum.connected + it.connected,
+            blocked: sum.blocked + it.blocked,
+            subscribers: sum.subscribers + it.subscribers,
+            watching: sum.watching + it.watching,
+        })
+    }
+
+    /// Checks that a primary responds to every thread.
+    ///
+    /// # Errors
+    /// The reason why the sidecar cannot serve commands.
+    pub async fn check_readiness(&self) -> Result<(), String> {
+        if !self.is_draining.load(Relaxed) {
+            let results =
+                self.threads.run_all(|it| async move { it.check_readiness().await }).await;
+            if results.len() == self.threads.count() {
+                return results.into_iter().collect();
+            }
+        }
+        Err("the sidecar is stopping".to_owned())
+    }
+}
+
+impl RespServer {
+    fn client_counts(&self) -> SidecarClientCounts {
         let clients = self.registry.all();
         SidecarClientCounts {
             connected: clients.len(),
@@ -50,11 +80,7 @@ impl RespServer {
         self.stats.borrow_mut().observer = Some(observer);
     }
 
-    /// Checks that a primary responds.
-    ///
-    /// # Errors
-    /// The reason why the sidecar cannot serve commands.
-    pub async fn check_readiness(&self) -> Result<(), String> {
+    async fn check_readiness(&self) -> Result<(), String> {
         if let Some(reason) = self.client.revocation() {
             return Err(format!("access denied: {reason}"));
         }

@@ -5,9 +5,11 @@
 //! reader could not have read.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
@@ -33,9 +35,14 @@ const HELP: &[&str] = &[
     "    Print this help.",
 ];
 
+/// The log of all threads. Only a slow command takes its mutex.
 pub struct Slowlog {
     /// In microseconds. A negative threshold disables the log.
-    pub threshold: i64,
+    pub threshold: AtomicI64,
+    log: Mutex<SlowlogEntries>,
+}
+
+struct SlowlogEntries {
     length_max: usize,
     /// The newest entry first.
     entries: VecDeque<RespReply>,
@@ -46,48 +53,53 @@ impl Slowlog {
     /// Without a threshold, the log is disabled.
     pub fn new(threshold: Option<Duration>) -> Slowlog {
         let threshold = threshold.map_or(-1, |it| it.as_micros().try_into().unwrap_or(i64::MAX));
-        Slowlog { threshold, length_max: 128, entries: VecDeque::new(), next_id: 0 }
+        let log = SlowlogEntries { length_max: 128, entries: VecDeque::new(), next_id: 0 };
+        Slowlog { threshold: AtomicI64::new(threshold), log: Mutex::new(log) }
     }
 
     pub fn length_max(&self) -> usize {
-        self.length_max
+        self.log.lock().length_max
     }
 
-    pub fn set_length_max(&mut self, length_max: usize) {
-        self.length_max = length_max;
-        self.entries.truncate(length_max);
+    pub fn set_length_max(&self, length_max: usize) {
+        let mut log = self.log.lock();
+        log.length_max = length_max;
+        log.entries.truncate(length_max);
     }
 
     pub fn is_slow(&self, latency: Span) -> bool {
-        u64::try_from(self.threshold).is_ok_and(|threshold| latency.0 / 1_000 >= threshold)
+        let threshold = self.threshold.load(Relaxed);
+        u64::try_from(threshold).is_ok_and(|threshold| latency.0 / 1_000 >= threshold)
     }
 
     /// Logs a command of `count` words, of which `words` has the first `WORDS_MAX`.
-    pub fn push(&mut self, words: &[Bytes], count: usize, latency: Span, client: &ClientRecord) {
-        if self.length_max == 0 {
+    pub fn push(&self, words: &[Bytes], count: usize, latency: Span, client: &ClientRecord) {
+        let log = &mut *self.log.lock();
+        if log.length_max == 0 {
             return;
         }
-        self.entries.push_front(RespReply::Array(vec![
-            RespReply::Integer(self.next_id),
+        log.entries.push_front(RespReply::Array(vec![
+            RespReply::Integer(log.next_id),
             RespReply::Integer(clock::wall_clock().unix_timestamp()),
             RespReply::Integer((latency.0 / 1_000) as i64),
             RespReply::Array(logged_words(words, count)),
             RespReply::bulk(&client.addresses.peer),
             truncated(&client.labels.borrow().name),
         ]));
-        self.entries.truncate(self.length_max);
-        self.next_id += 1;
+        log.entries.truncate(log.length_max);
+        log.next_id += 1;
     }
 
     /// Runs `SLOWLOG` with the arguments after its name.
-    pub fn run(&mut self, args: &[Bytes]) -> Result<RespReply, RespReply> {
+    pub fn run(&self, args: &[Bytes]) -> Result<RespReply, RespReply> {
+        let mut log = self.log.lock();
         match args {
-            [arg] if is_keyword(arg, "len") => Ok(RespReply::Integer(self.entries.len() as i64)),
+            [arg] if is_keyword(arg, "len") => Ok(RespReply::Integer(log.entries.len() as i64)),
             [arg] if is_keyword(arg, "help") => {
                 Ok(RespReply::Array(HELP.iter().copied().map(RespReply::Simple).collect()))
             }
             [arg] if is_keyword(arg, "reset") => {
-                self.entries.clear();
+                log.entries.clear();
                 Ok(RespReply::OK)
             }
             [arg] | [arg, _] if is_keyword(arg, "get") => {
@@ -98,7 +110,7 @@ impl Slowlog {
                         return Err(RespReply::error(message));
                     }
                 };
-                Ok(RespReply::Array(self.entries.iter().take(count).cloned().collect()))
+                Ok(RespReply::Array(log.entries.iter().take(count).cloned().collect()))
             }
             _ => Err(unknown_subcommand("slowlog", &args[0], &["get", "len", "reset", "help"])),
         }

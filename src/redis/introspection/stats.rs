@@ -1,4 +1,5 @@
-//! The sidecar's counters, for `INFO` and the metrics.
+//! The sidecar's counters, for `INFO` and the metrics. Each thread has its own, and readers add
+//! them up.
 
 use std::collections::BTreeMap;
 
@@ -59,6 +60,29 @@ impl SidecarCounters {
         all
     }
 
+    /// Adds the counters of another thread.
+    pub(crate) fn merge(mut self, other: SidecarCounters) -> SidecarCounters {
+        self.connections += other.connections;
+        self.rejected_connections += other.rejected_connections;
+        self.failed_handshakes += other.failed_handshakes;
+        self.commands += other.commands;
+        self.slow_commands += other.slow_commands;
+        self.input_bytes += other.input_bytes;
+        self.output_bytes += other.output_bytes;
+        self.hits += other.hits;
+        self.misses += other.misses;
+        self.error_replies += other.error_replies;
+        other.errors.iter().for_each(|(code, count)| self.count_code(code, *count));
+        for RespCommandCounters { name, calls, nanoseconds, rejected, failed } in other.by_command {
+            let sum = self.command(name);
+            sum.calls += calls;
+            sum.nanoseconds += nanoseconds;
+            sum.rejected += rejected;
+            sum.failed += failed;
+        }
+        self
+    }
+
     pub(crate) fn command(&mut self, name: &'static str) -> &mut RespCommandCounters {
         let hash = |name: &str| xxh3_64(name.as_bytes());
         let entry = self.by_command.entry(hash(name), |it| it.name == name, |it| hash(it.name));
@@ -71,11 +95,14 @@ impl SidecarCounters {
             (1..=ERROR_CODE_BYTES_MAX).contains(&it.len())
                 && it.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'_')
         };
-        let code = message.split(' ').next().filter(is_code).unwrap_or("ERR");
+        self.count_code(message.split(' ').next().filter(is_code).unwrap_or("ERR"), 1);
+    }
+
+    fn count_code(&mut self, code: &str, more: u64) {
         if let Some(count) = self.errors.get_mut(code) {
-            *count += 1;
+            *count += more;
         } else if self.errors.len() < ERROR_CODES_MAX {
-            self.errors.insert(code.to_owned(), 1);
+            self.errors.insert(code.to_owned(), more);
         }
     }
 
@@ -102,9 +129,6 @@ pub struct SidecarStats {
     /// The number of replies to commands that may have written. It is never reset.
     pub writes: u64,
     pub observer: Option<CommandLatencyObserver>,
-    /// When the rate was last measured, and the number of commands then.
-    rate_sample: Option<(Time, u64)>,
-    rate: u64,
 }
 
 impl SidecarStats {
@@ -120,14 +144,23 @@ impl SidecarStats {
             observer(command.name, latency);
         }
     }
+}
 
-    /// Commands per second, averaged since an earlier call.
-    pub fn rate(&mut self, now: Time) -> u64 {
-        let commands = self.counters.commands;
-        let (since, before) = *self.rate_sample.get_or_insert((now, commands));
+/// The commands per second of all threads.
+#[derive(Default)]
+pub struct CommandRate {
+    /// When the rate was last measured, and the number of commands then.
+    sample: Option<(Time, u64)>,
+    rate: u64,
+}
+
+impl CommandRate {
+    /// The average since an earlier call, given the number of commands so far.
+    pub fn measure(&mut self, now: Time, commands: u64) -> u64 {
+        let (since, before) = *self.sample.get_or_insert((now, commands));
         if now.since(since) >= RATE_INTERVAL {
             self.rate = commands.saturating_sub(before) * 1_000 / now.since(since).as_millis();
-            self.rate_sample = Some((now, commands));
+            self.sample = Some((now, commands));
         }
         self.rate
     }

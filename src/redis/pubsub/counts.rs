@@ -1,9 +1,9 @@
 //! The numbers of the sidecar's own subscribers, for the replies to `PUBLISH` and `PUBSUB`.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 
 use super::topic::{SubscriptionKind, Topic};
 use crate::commands::{is_keyword, quoted, wrong_arity};
@@ -20,16 +20,16 @@ const HELP: &[&str] = &[
 ];
 
 /// The subscribers of each name, indexed by `SubscriptionKind`.
-#[derive(Debug, Default, PartialEq)]
-pub struct SubscriberCounts([RefCell<BTreeMap<Bytes, u64>>; 3]);
+#[derive(Debug, Default)]
+pub struct SubscriberCounts([RwLock<BTreeMap<Bytes, u64>>; 3]);
 
 impl SubscriberCounts {
     pub(super) fn add(&self, topic: &Topic) {
-        *self.0[topic.kind as usize].borrow_mut().entry(topic.name.clone()).or_default() += 1;
+        *self.0[topic.kind as usize].write().entry(topic.name.clone()).or_default() += 1;
     }
 
     pub(super) fn remove(&self, topic: &Topic) {
-        let mut names = self.0[topic.kind as usize].borrow_mut();
+        let mut names = self.0[topic.kind as usize].write();
         match names.get_mut(&topic.name) {
             Some(count @ 2..) => *count -= 1,
             _ => drop(names.remove(&topic.name)),
@@ -39,11 +39,11 @@ impl SubscriberCounts {
     /// The number of channels or patterns that have subscribers.
     #[must_use]
     pub fn names(&self, kind: SubscriptionKind) -> usize {
-        self.0[kind as usize].borrow().len()
+        self.0[kind as usize].read().len()
     }
 
     fn subscribers(&self, kind: SubscriptionKind, name: &[u8]) -> u64 {
-        self.0[kind as usize].borrow().get(name).copied().unwrap_or(0)
+        self.0[kind as usize].read().get(name).copied().unwrap_or(0)
     }
 
     /// The subscriptions that a message matches.
@@ -52,9 +52,10 @@ impl SubscriberCounts {
         if is_sharded {
             return self.subscribers(SubscriptionKind::ShardChannel, channel);
         }
-        let patterns = self.0[SubscriptionKind::Pattern as usize].borrow();
+        let subscribers = self.subscribers(SubscriptionKind::Channel, channel);
+        let patterns = self.0[SubscriptionKind::Pattern as usize].read();
         let matching = patterns.iter().filter(|it| glob::matches(it.0, channel));
-        self.subscribers(SubscriptionKind::Channel, channel) + matching.map(|it| it.1).sum::<u64>()
+        subscribers + matching.map(|it| it.1).sum::<u64>()
     }
 
     /// Runs `PUBSUB`.
@@ -82,7 +83,7 @@ impl SubscriberCounts {
     }
 
     fn matching(&self, kind: SubscriptionKind, pattern: Option<&Bytes>) -> RespReply {
-        let names = self.0[kind as usize].borrow();
+        let names = self.0[kind as usize].read();
         let matching = names.keys().filter(|name| pattern.is_none_or(|it| glob::matches(it, name)));
         RespReply::Array(matching.cloned().map(RespReply::Bulk).collect())
     }

@@ -178,7 +178,7 @@ impl Feed {
         for entry in events.chunk_by(|one, next| one.revision == next.revision) {
             let revision = entry[0].revision;
             if self.scope.has_key_events() {
-                let classes = server.pubsub.notification_classes.get();
+                let classes = *server.shared.pubsub.notification_classes.lock();
                 for (channel, message) in notifications(entry, classes) {
                     self.deliver(set, revision, &channel, &message);
                 }

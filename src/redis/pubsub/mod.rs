@@ -18,11 +18,14 @@ mod inbox;
 mod key_events;
 mod topic;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tandem_client::{Error, ErrorKind, Session};
 use tandem_protocol::message::Command;
 use tandem_protocol::types::{KeySet, Position};
@@ -39,7 +42,7 @@ pub use inbox::SubscriberInbox;
 pub use key_events::NotificationClasses;
 pub use topic::{SubscriptionKind, Topic};
 
-/// The limit on the feeds of a sidecar. Each has a session, and a poll for each of its key sets.
+/// The limit on the feeds of a thread. Each has a session, and a poll for each of its key sets.
 const FEEDS_MAX: usize = 1_000;
 
 /// The limit on the memory of all subscriptions, and an estimate for one without its name.
@@ -49,14 +52,19 @@ const SUBSCRIPTION_BYTES: usize = 512;
 /// The longest name of a channel or pattern.
 const NAME_BYTES_MAX: usize = 4 << 10;
 
-/// The subscriptions of all connections.
+/// The feeds of one thread's subscriptions.
 #[derive(Default)]
 pub struct PubSub {
-    pub counts: Rc<SubscriberCounts>,
-    /// The setting `notify-keyspace-events`.
-    pub notification_classes: Cell<NotificationClasses>,
     feeds: RefCell<BTreeMap<FeedScope, Rc<Feed>>>,
-    bytes: Cell<usize>,
+}
+
+/// The subscriptions of all threads.
+#[derive(Default)]
+pub struct SharedPubSub {
+    pub counts: Arc<SubscriberCounts>,
+    /// The setting `notify-keyspace-events`.
+    pub notification_classes: Mutex<NotificationClasses>,
+    bytes: AtomicUsize,
 }
 
 /// A subscription that the cluster has permitted, and that has not started.
@@ -122,18 +130,18 @@ impl PreparedSubscription {
         server: &Rc<RespServer>,
         inbox: &Rc<SubscriberInbox>,
     ) -> Result<Subscription, RespReply> {
-        let (PreparedSubscription { topic, starts }, pubsub) = (self, &server.pubsub);
+        let (PreparedSubscription { topic, starts }, shared) = (self, &server.shared.pubsub);
         let positions: usize = starts.iter().map(|it| size_of_val(&it.1[..])).sum();
         let bytes = SUBSCRIPTION_BYTES + topic.name.len() + positions;
-        if pubsub.bytes.get() + bytes > SUBSCRIPTIONS_BYTES_MAX {
+        if shared.bytes.fetch_add(bytes, Relaxed) + bytes > SUBSCRIPTIONS_BYTES_MAX {
+            shared.bytes.fetch_sub(bytes, Relaxed);
             return Err(too_many(&format!("{SUBSCRIPTIONS_BYTES_MAX} bytes of subscriptions")));
         }
-        pubsub.bytes.update(|it| it + bytes);
-        pubsub.counts.add(&topic);
+        shared.counts.add(&topic);
         let mut subscription =
             Subscription { server: server.clone(), topic, listeners: Vec::new(), bytes };
         for (scope, start) in starts {
-            let feed = pubsub.feed(server, scope)?;
+            let feed = server.pubsub.feed(server, scope)?;
             let listener = feed.listen(subscription.topic.clone(), inbox.clone(), start);
             subscription.listeners.push((feed, listener));
         }
@@ -156,8 +164,8 @@ impl Subscription {
 impl Drop for Subscription {
     fn drop(&mut self) {
         self.listeners.iter().for_each(|(feed, listener)| feed.remove(listener));
-        self.server.pubsub.counts.remove(&self.topic);
-        self.server.pubsub.bytes.update(|it| it - self.bytes);
+        self.server.shared.pubsub.counts.remove(&self.topic);
+        self.server.shared.pubsub.bytes.fetch_sub(self.bytes, Relaxed);
     }
 }
 

@@ -1,9 +1,9 @@
 //! The commands `EVAL`, `EVALSHA`, their read-only forms, and `SCRIPT`.
 
-use std::cell::RefCell;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::ScriptInvocation;
 use super::cache::{CachedScriptOrigin, ScriptCache};
@@ -33,10 +33,8 @@ const HELP: &[&str] = &[
     "    Print this help.",
 ];
 
-thread_local! {
-    /// All connections are on one thread.
-    static CACHE: RefCell<ScriptCache> = RefCell::default();
-}
+/// The scripts of all threads.
+static CACHE: LazyLock<Mutex<ScriptCache>> = LazyLock::new(Mutex::default);
 
 /// `EVAL`, `EVALSHA`, `EVAL_RO` and `EVALSHA_RO`.
 ///
@@ -77,12 +75,13 @@ pub fn manage(args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
     let reply = match (name.to_ascii_lowercase().as_str(), &args[2..]) {
         ("load", [source]) => RespReply::bulk(load(source, CachedScriptOrigin::Load)?.0),
         ("show", [digest]) => RespReply::Bulk(cached(digest)?.source.clone()),
-        ("exists", digests @ [_, ..]) => CACHE.with_borrow(|cache| {
+        ("exists", digests @ [_, ..]) => {
+            let cache = CACHE.lock();
             let exists = |it: &Bytes| normalized(it).is_some_and(|it| cache.contains(&it));
             RespReply::Array(
                 digests.iter().map(|it| RespReply::Integer(exists(it).into())).collect(),
             )
-        }),
+        }
         ("flush", []) => flush(),
         ("flush", [mode]) if is_keyword(mode, "sync") || is_keyword(mode, "async") => flush(),
         ("flush", _) => RespReply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"),
@@ -105,7 +104,7 @@ pub fn manage(args: &[Bytes]) -> Result<ParsedCommand, RespReply> {
 }
 
 fn flush() -> RespReply {
-    CACHE.take();
+    *CACHE.lock() = ScriptCache::default();
     RespReply::OK
 }
 
@@ -120,24 +119,28 @@ fn load(
         )));
     }
     let digest = sha1_smol::Sha1::from(source).digest().to_string();
-    CACHE.with_borrow_mut(|cache| {
-        // SHA-1 collisions are practical, and must not run another client's script.
-        match cache.get(&digest, origin) {
-            Some(program) if program.source == source => Ok((digest, program)),
-            Some(_) => Err(RespReply::error("ERR another script has the same SHA-1 digest")),
-            None => {
-                let program = Arc::new(compile(source)?);
+    let found = CACHE.lock().get(&digest, origin);
+    let program = match found {
+        Some(program) => program,
+        None => {
+            // Compiling can take long, so the cache is unlocked, and another thread may be faster.
+            let program = Arc::new(compile(source)?);
+            let mut cache = CACHE.lock();
+            cache.get(&digest, origin).unwrap_or_else(|| {
                 cache.insert(&digest, program.clone(), origin);
-                Ok((digest, program))
-            }
+                program
+            })
         }
-    })
+    };
+    // SHA-1 collisions are practical, and must not run another client's script.
+    if program.source != source {
+        return Err(RespReply::error("ERR another script has the same SHA-1 digest"));
+    }
+    Ok((digest, program))
 }
 
 fn cached(digest: &[u8]) -> Result<Arc<CompiledScript>, RespReply> {
-    let find = |digest: String| {
-        CACHE.with_borrow_mut(|cache| cache.get(&digest, CachedScriptOrigin::Eval))
-    };
+    let find = |digest: String| CACHE.lock().get(&digest, CachedScriptOrigin::Eval);
     normalized(digest).and_then(find).ok_or_else(no_script)
 }
 

@@ -7,7 +7,7 @@ use tandem_client::{MissingData, Transaction};
 use tandem_os::clock;
 
 use super::budget::{BYTES_MAX, ScriptLimit, ScriptStopReason};
-use super::math::{Lrand48Generator, SHARED_RANDOM};
+use super::math::{AttemptRandom, Lrand48Generator};
 use crate::commands::databases::{CommandScope, check_name};
 use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::commands::{find, unknown};
@@ -38,14 +38,12 @@ impl ScriptInitialState {
     /// Accounts for the random numbers of an attempt that has just ended. No other script may
     /// draw the same numbers while this one waits for a read.
     pub fn on_attempt(&mut self, attempt: &ScriptAttemptState, is_complete: bool) {
-        let start = SHARED_RANDOM.get();
-        if self.random.is_none() && attempt.random != start {
-            self.random = Some(start);
-            SHARED_RANDOM.set(if is_complete {
-                attempt.random
-            } else {
-                Lrand48Generator::unpredictable()
-            });
+        if let (None, AttemptRandom { first, current: Some(last) }) = (self.random, attempt.random)
+        {
+            self.random = Some(first.unwrap_or_else(Lrand48Generator::unpredictable));
+            if is_complete {
+                last.share();
+            }
         }
     }
 
@@ -62,7 +60,7 @@ pub struct ScriptAttemptState {
     pub missing: Vec<MissingData>,
     /// The protocol in which the script sees replies (`redis.setresp`).
     pub version: RespVersion,
-    pub random: Lrand48Generator,
+    pub random: AttemptRandom,
     inputs: ScriptInitialState,
     /// The current length of each value that the script wrote, and their sum.
     written: HashMap<Bytes, usize>,
@@ -75,7 +73,7 @@ impl ScriptAttemptState {
             transaction,
             missing: Vec::new(),
             version: RespVersion::Resp2,
-            random: inputs.random.unwrap_or_else(|| SHARED_RANDOM.get()),
+            random: AttemptRandom { first: inputs.random, current: inputs.random },
             inputs,
             written: HashMap::new(),
             written_bytes: 0,

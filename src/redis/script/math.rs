@@ -1,7 +1,8 @@
 //! Functions of Lua's `math` library: Redis's random numbers, and bounded `min` and `max`.
 
-use std::cell::Cell;
 use std::hash::{BuildHasher, RandomState};
+
+use parking_lot::Mutex;
 
 use super::native::{LuaLibraryBuilder, NativeLuaCall};
 
@@ -9,14 +10,37 @@ use super::native::{LuaLibraryBuilder, NativeLuaCall};
 #[derive(Clone, Copy, Eq, PartialEq)]
 pub struct Lrand48Generator(u64);
 
-thread_local! {
-    /// The sequence that all scripts continue, as in Redis.
-    pub static SHARED_RANDOM: Cell<Lrand48Generator> = Cell::new(Lrand48Generator::unpredictable());
+/// The sequence that all scripts continue, as in Redis. An attempt takes it at its first draw, so
+/// that no script on another thread draws the same numbers.
+static SHARED_RANDOM: Mutex<Option<Lrand48Generator>> = Mutex::new(None);
+
+/// The random numbers of one attempt.
+#[derive(Clone, Copy)]
+pub struct AttemptRandom {
+    /// The state before the first draw, unless the script has seeded the generator before that.
+    pub first: Option<Lrand48Generator>,
+    /// None until the attempt has a generator.
+    pub current: Option<Lrand48Generator>,
+}
+
+impl AttemptRandom {
+    fn next(&mut self) -> f64 {
+        let take_shared = || {
+            let shared = SHARED_RANDOM.lock().take();
+            *self.first.insert(shared.unwrap_or_else(Lrand48Generator::unpredictable))
+        };
+        self.current.get_or_insert_with(take_shared).next()
+    }
 }
 
 impl Lrand48Generator {
     pub fn unpredictable() -> Lrand48Generator {
         Lrand48Generator(RandomState::new().hash_one(()))
+    }
+
+    /// Lets the next script continue this sequence.
+    pub fn share(self) {
+        *SHARED_RANDOM.lock() = Some(self);
     }
 
     /// The state after `srand48`.
@@ -35,7 +59,7 @@ impl Lrand48Generator {
 pub fn define(math: &LuaLibraryBuilder) -> mlua::Result<()> {
     math.define("random", random)?;
     math.define("randomseed", |call| {
-        call.host.execution().random = Lrand48Generator::seeded(call.int(1)? as u32);
+        call.host.execution().random.current = Some(Lrand48Generator::seeded(call.int(1)? as u32));
         Ok(())
     })?;
     // Lua's own versions could convert thousands of long strings without a check of the budget.

@@ -1,17 +1,20 @@
-//! The accept loop: TLS handshakes, the connection limit, and the lifetime of a connection.
+//! The accept loop, which assigns connections to the threads in turn, and what a thread does with a
+//! connection: the TLS handshake, the connection limit, and the lifetime of the connection.
 
 use std::io;
 use std::os::fd::AsRawFd as _;
 use std::rc::Rc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::task::spawn_local;
 
 use super::RespServer;
 use super::listener::{ClientStreamHalves, ListeningSocket, RespTlsHandshake};
+use super::shared::SharedSidecar;
 use crate::connection::RespConnection;
 use crate::introspection::clients::ClientSocketAddresses;
 use crate::introspection::tracked_stream::TrackedStream;
@@ -22,59 +25,86 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl RespServer {
-    /// Accepts connections forever. With `tls`, every TCP connection starts with that handshake.
-    pub async fn accept(
-        self: Rc<RespServer>,
-        socket: ListeningSocket,
-        tls: Option<RespTlsHandshake>,
-    ) {
-        self.refresh_format();
+/// A connection that is not registered with the runtime of any thread.
+enum AcceptedStream {
+    Tcp(std::net::TcpStream),
+    Unix(std::os::unix::net::UnixStream),
+}
+
+impl SharedSidecar {
+    /// Accepts connections forever.
+    pub async fn accept(&self, socket: ListeningSocket) {
         if let ListeningSocket::Tcp(socket) = &socket {
-            self.port.set(socket.local_addr().map_or(0, |it| it.port()));
+            self.port.store(socket.local_addr().map_or(0, |it| it.port()), Relaxed);
         }
-        loop {
-            if let Err(error) = self.accept_one(&socket, tls.as_ref()).await {
-                tracing::warn!("cannot accept a Redis connection: {error}");
-                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+        for thread in (0..self.threads.count()).cycle() {
+            match accept_one(&socket).await {
+                Ok((stream, addresses)) => {
+                    let adopt = |server: &Rc<RespServer>| {
+                        if let Err(error) = server.adopt(stream, addresses) {
+                            tracing::warn!("cannot accept a Redis connection: {error}");
+                        }
+                    };
+                    self.threads.post(thread, adopt).await;
+                }
+                Err(error) => {
+                    tracing::warn!("cannot accept a Redis connection: {error}");
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+                }
             }
         }
     }
+}
 
-    async fn accept_one(
-        self: &Rc<RespServer>,
-        socket: &ListeningSocket,
-        tls: Option<&RespTlsHandshake>,
-    ) -> io::Result<()> {
-        match socket {
-            ListeningSocket::Tcp(socket) => {
-                let (stream, peer) = socket.accept().await?;
-                // Replies are already coalesced, so Nagle's algorithm would only add latency.
-                let _ = stream.set_nodelay(true);
-                let addresses = ClientSocketAddresses {
-                    peer: peer.to_string(),
-                    local: stream.local_addr().map(|it| it.to_string()).unwrap_or_default(),
-                    descriptor: stream.as_raw_fd(),
-                    is_unix: false,
-                };
-                if let Some(tls) = tls {
-                    spawn_local(self.clone().serve_tls(stream, addresses, tls.clone()));
-                } else {
-                    let (reader, writer) = stream.into_split();
-                    spawn_local(
-                        self.clone().serve((Box::new(reader), Box::new(writer)), addresses),
-                    );
-                }
-            }
-            ListeningSocket::Unix(file) => {
-                let (stream, _) = file.listener.accept().await?;
-                let peer = format!("{}:0", file.path.display());
-                let (local, descriptor) = (peer.clone(), stream.as_raw_fd());
-                let addresses = ClientSocketAddresses { peer, local, descriptor, is_unix: true };
-                let (reader, writer) = stream.into_split();
-                spawn_local(self.clone().serve((Box::new(reader), Box::new(writer)), addresses));
-            }
+async fn accept_one(
+    socket: &ListeningSocket,
+) -> io::Result<(AcceptedStream, ClientSocketAddresses)> {
+    match socket {
+        ListeningSocket::Tcp(socket) => {
+            let (stream, peer) = socket.accept().await?;
+            // Replies are already coalesced, so Nagle's algorithm would only add latency.
+            let _ = stream.set_nodelay(true);
+            let addresses = ClientSocketAddresses {
+                peer: peer.to_string(),
+                local: stream.local_addr().map(|it| it.to_string()).unwrap_or_default(),
+                descriptor: stream.as_raw_fd(),
+                is_unix: false,
+            };
+            Ok((AcceptedStream::Tcp(stream.into_std()?), addresses))
         }
+        ListeningSocket::Unix(file) => {
+            let (stream, _) = file.listener.accept().await?;
+            let peer = format!("{}:0", file.path.display());
+            let (local, descriptor) = (peer.clone(), stream.as_raw_fd());
+            let addresses = ClientSocketAddresses { peer, local, descriptor, is_unix: true };
+            Ok((AcceptedStream::Unix(stream.into_std()?), addresses))
+        }
+    }
+}
+
+impl RespServer {
+    /// Starts to serve a connection on this thread.
+    fn adopt(
+        self: &Rc<RespServer>,
+        stream: AcceptedStream,
+        addresses: ClientSocketAddresses,
+    ) -> io::Result<()> {
+        let halves: ClientStreamHalves = match (stream, &self.shared.tls) {
+            (AcceptedStream::Tcp(stream), Some(tls)) => {
+                let stream = TcpStream::from_std(stream)?;
+                spawn_local(self.clone().serve_tls(stream, addresses, tls.clone()));
+                return Ok(());
+            }
+            (AcceptedStream::Tcp(stream), None) => {
+                let (reader, writer) = TcpStream::from_std(stream)?.into_split();
+                (Box::new(reader), Box::new(writer))
+            }
+            (AcceptedStream::Unix(stream), _) => {
+                let (reader, writer) = UnixStream::from_std(stream)?.into_split();
+                (Box::new(reader), Box::new(writer))
+            }
+        };
+        spawn_local(self.clone().serve(halves, addresses));
         Ok(())
     }
 
@@ -86,13 +116,12 @@ impl RespServer {
         addresses: ClientSocketAddresses,
         handshake: RespTlsHandshake,
     ) {
-        if self.handshakes.get() >= self.options.clients_max {
+        let Ok(permit) = self.shared.handshake_permits.try_acquire() else {
             self.stats.borrow_mut().counters.rejected_connections += 1;
             return;
-        }
-        self.handshakes.update(|it| it + 1);
+        };
         let result = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake(stream)).await;
-        self.handshakes.update(|it| it - 1);
+        drop(permit);
         match result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(halves) => self.serve(halves, addresses).await,
             Err(error) => {
@@ -111,17 +140,18 @@ impl RespServer {
         addresses: ClientSocketAddresses,
     ) {
         let (reader, mut writer) = halves;
-        if self.clients.get() >= self.options.clients_max {
+        let Ok(permit) = self.shared.connection_permits.try_acquire() else {
             self.stats.borrow_mut().counters.rejected_connections += 1;
             let mut out = BytesMut::new();
             RespReply::error("ERR max number of clients reached")
                 .write(RespVersion::Resp2, &mut out);
             let _ = writer.write_all(&out).await;
             return;
-        }
+        };
         self.stats.borrow_mut().counters.connections += 1;
         self.clients.update(|it| it + 1);
-        let record = self.registry.register(addresses);
+        let id = self.shared.last_client_id.fetch_add(1, Relaxed) + 1;
+        let record = self.registry.register(id, addresses);
         let reader = TrackedStream { stream: reader, client: record.clone(), server: self.clone() };
         let writer = TrackedStream { stream: writer, client: record.clone(), server: self.clone() };
         let session = self.sessions.borrow_mut().pop();
@@ -133,6 +163,7 @@ impl RespServer {
         if let Err(error) = connection.serve().await {
             tracing::debug!(client = connection.id, "a Redis connection failed: {error}");
         }
+        drop(permit);
         drop(connection);
         self.registry.remove(&record);
         self.sessions.borrow_mut().push(session);

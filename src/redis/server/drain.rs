@@ -3,10 +3,12 @@
 //! A command that has not started never runs, so a client misses no reply to an applied command.
 
 use std::cell::Cell;
+use std::sync::atomic::Ordering::Relaxed;
 
 use tokio::sync::Notify;
 
 use super::RespServer;
+use super::shared::SharedSidecar;
 
 #[derive(Default)]
 pub(super) struct DrainState {
@@ -15,10 +17,27 @@ pub(super) struct DrainState {
     pub connection_closed: Notify,
 }
 
-impl RespServer {
+impl SharedSidecar {
     /// Waits until all connections have closed, for at most the timeout of an operation. The caller
-    /// has stopped accepting connections.
+    /// has stopped accepting connections, and keeps all threads running until the end: a thread may
+    /// be running the scripts or the polls of another thread's connections.
     pub async fn drain(&self) {
+        self.is_draining.store(true, Relaxed);
+        let open = self.threads.run_all(|server| async move { server.drain().await }).await;
+        let connections: usize = open.into_iter().sum();
+        if connections > 0 {
+            tracing::warn!(
+                connections,
+                "closing Redis connections whose commands or replies did not finish within \
+                 --timeout"
+            );
+        }
+    }
+}
+
+impl RespServer {
+    /// Returns the number of connections that are still open at the timeout.
+    async fn drain(&self) -> usize {
         self.drain.has_started.set(true);
         self.drain.started.notify_waiters();
         let all_closed = async {
@@ -26,13 +45,8 @@ impl RespServer {
                 self.drain.connection_closed.notified().await;
             }
         };
-        if tokio::time::timeout(self.options.timeout, all_closed).await.is_err() {
-            tracing::warn!(
-                connections = self.clients.get(),
-                "closing Redis connections whose commands or replies did not finish within \
-                 --timeout"
-            );
-        }
+        let _ = tokio::time::timeout(self.options.timeout, all_closed).await;
+        self.clients.get()
     }
 
     #[must_use]

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::rc::Rc;
+use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -15,7 +15,7 @@ pub type ClientStreamHalves = (Box<dyn AsyncRead + Unpin>, Box<dyn AsyncWrite + 
 
 /// Performs the server's side of a TLS handshake. This crate does not depend on a TLS library.
 pub type RespTlsHandshake =
-    Rc<dyn Fn(TcpStream) -> LocalBoxFuture<'static, io::Result<ClientStreamHalves>>>;
+    Arc<dyn Fn(TcpStream) -> LocalBoxFuture<'static, io::Result<ClientStreamHalves>> + Send + Sync>;
 
 /// The address to listen on.
 #[derive(Clone, Debug, Eq, PartialEq)]

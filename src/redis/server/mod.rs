@@ -1,46 +1,44 @@
-//! The state and limits that all connections share.
+//! The state and limits that the connections of one thread share.
 
 mod accept;
 mod drain;
 mod format;
 pub mod listener;
+pub mod shared;
 mod socket_file;
+pub mod threads;
 
 use std::cell::{Cell, RefCell};
 use std::io;
+use std::num::NonZeroUsize;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use tandem_client::{Client, Session};
-use tandem_os::clock;
 use tandem_protocol::coordinator::TransactionLimits;
 use tandem_protocol::database::Database;
 use tandem_protocol::placement::Partitioner;
-use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, ReadBuf};
 
-use crate::commands::databases::check_name;
+use crate::commands::databases::{CommandScope, check_name};
 use crate::connection::PipelineQueue;
 use crate::execution::blocked_clients::BlockedClients;
 use crate::execution::coalescing::CoalescedCommands;
-use crate::execution::cursors::ScanCursorTable;
-use crate::execution::key_locks::KeyLocks;
-use crate::execution::keyspace::random_number;
 use crate::execution::pipelines::PipelineRunner;
-use crate::execution::script_groups::WaitingScripts;
 use crate::introspection::clients::ClientRegistry;
 use crate::introspection::cluster_usage::ClusterUsageCache;
-use crate::introspection::config::TuningParameters;
-use crate::introspection::slowlog::Slowlog;
 use crate::introspection::stats::SidecarStats;
 use crate::pubsub::PubSub;
 use crate::resp::parser::RequestLimits;
 use crate::resp::reply::{RespReply, value_bytes};
 use drain::DrainState;
 use format::KnownFormat;
+use shared::SharedSidecar;
 
 /// The sidecar's options.
 #[derive(Clone, Debug)]
@@ -61,6 +59,8 @@ pub struct SidecarOptions {
     pub slowlog_threshold: Option<Duration>,
     /// The connection limit.
     pub clients_max: usize,
+    /// The number of threads that serve connections.
+    pub threads: NonZeroUsize,
     /// The timeout of an operation.
     pub timeout: Duration,
 }
@@ -85,6 +85,10 @@ const BUFFERED_BYTES_MAX: usize = 1 << 30;
 /// A connection that buffers at most this much is exempt from the shared limit.
 const EXEMPT_BYTES: usize = 64 << 10;
 
+/// Reservations are rounded down to a multiple of this size, so that small commands and messages
+/// do not change the sum that all threads share.
+const RESERVATION_UNIT: usize = 4 << 10;
+
 /// The size of the shared read buffer.
 const READ_BYTES: usize = 64 << 10;
 
@@ -92,36 +96,24 @@ const READ_BYTES: usize = 64 << 10;
 const SPARES_MAX: usize = 128;
 const SPARE_COMMANDS_MAX: usize = 256;
 
-/// How often an HTTP request is logged.
-const HTTP_REPORT_INTERVAL: Span = Span::from_millis(60_000);
-
-/// The RESP server: the state that all connections share.
+/// One thread of the RESP server: the state that its connections share.
 pub struct RespServer {
+    pub shared: Arc<SharedSidecar>,
     pub client: Client,
     pub options: SidecarOptions,
-    pub cursors: RefCell<ScanCursorTable>,
-    pub key_locks: KeyLocks,
-    pub waiting_scripts: WaitingScripts,
     pub blocked: Rc<BlockedClients>,
     pub pipelines: PipelineRunner,
     format: KnownFormat,
     /// The cluster's mapping of keys to key sets, which never changes.
     partitioner: Cell<Option<Partitioner>>,
-    http_reported_at: Cell<Option<Time>>,
-    pub since: Time,
-    /// Identifies this process in `INFO`.
-    pub(crate) run_id: u64,
-    /// The TCP port, or 0.
-    pub(crate) port: Cell<u16>,
+    /// By database.
+    scopes: [CommandScope; Database::COUNT as usize],
     /// The connections, including those that were killed and have not ended yet.
     clients: Cell<usize>,
-    /// The TLS handshakes in progress.
-    handshakes: Cell<usize>,
     drain: DrainState,
     pub(crate) registry: ClientRegistry,
     pub(crate) stats: RefCell<SidecarStats>,
-    pub(crate) slowlog: RefCell<Slowlog>,
-    pub(crate) tuning: RefCell<TuningParameters>,
+    /// Only the first thread's cache is used.
     pub(crate) usage: ClusterUsageCache,
     /// For requests that belong to no connection.
     pub(crate) session: Session,
@@ -129,7 +121,6 @@ pub struct RespServer {
     /// Sessions of closed connections, reused because a cluster client can open only a limited
     /// number.
     sessions: RefCell<Vec<Session>>,
-    buffered_bytes: Cell<usize>,
     buffer: RefCell<Box<[u8]>>,
     spares: RefCell<Vec<SpareBuffers>>,
 }
@@ -137,35 +128,28 @@ pub struct RespServer {
 impl RespServer {
     /// Must run on a thread of `net::run_on_thread`.
     #[must_use]
-    pub fn new(client: Client, options: SidecarOptions) -> Rc<RespServer> {
+    pub fn new(shared: Arc<SharedSidecar>, client: Client) -> Rc<RespServer> {
+        let options = shared.options.clone();
         crate::script::set_time_max(options.script_time_max);
         let session = client.session().with_timeout(options.timeout);
+        let scope = |database| CommandScope { database, subscribers: shared.pubsub.counts.clone() };
         Rc::new(RespServer {
-            blocked: BlockedClients::new(&session),
+            blocked: BlockedClients::new(shared.wait_queues.clone(), &session),
             pipelines: PipelineRunner::spawn(session.clone(), options.reply_bytes_max),
             format: KnownFormat::new(session.clone()),
-            slowlog: RefCell::new(Slowlog::new(options.slowlog_threshold)),
+            scopes: Database::ALL.map(scope),
+            shared,
             client,
             options,
-            cursors: RefCell::new(ScanCursorTable::new(random_number())),
-            key_locks: KeyLocks::default(),
-            waiting_scripts: WaitingScripts::default(),
             partitioner: Cell::new(None),
-            http_reported_at: Cell::new(None),
-            since: clock::now(),
             clients: Cell::new(0),
-            handshakes: Cell::new(0),
             drain: DrainState::default(),
-            run_id: random_number(),
-            port: Cell::new(0),
             registry: ClientRegistry::default(),
             stats: RefCell::default(),
-            tuning: RefCell::default(),
             usage: ClusterUsageCache::default(),
             session,
             sessions: RefCell::default(),
             pubsub: PubSub::default(),
-            buffered_bytes: Cell::new(0),
             spares: RefCell::default(),
             buffer: RefCell::new(vec![0; READ_BYTES].into()),
         })
@@ -207,6 +191,10 @@ impl RespServer {
 
     pub(super) fn take_spare(&self) -> SpareBuffers {
         self.spares.borrow_mut().pop().unwrap_or_default()
+    }
+
+    pub(crate) fn scope(&self, database: Database) -> &CommandScope {
+        &self.scopes[usize::from(database.index())]
     }
 
     /// The cluster's limit, which a client without `cluster.toml` learns when it connects.
@@ -273,23 +261,12 @@ impl RespServer {
         self.check_reply_size(value_bytes(&reply)).err().unwrap_or(reply)
     }
 
-    pub fn report_http_request(&self) {
-        let now = clock::now();
-        if self.http_reported_at.get().is_none_or(|it| now.since(it) >= HTTP_REPORT_INTERVAL) {
-            self.http_reported_at.set(Some(now));
-            tracing::warn!(
-                "closing a Redis connection that sent an HTTP request (POST or Host:); this may \
-                 be a cross-protocol scripting attack"
-            );
-        }
-    }
-
     /// The bytes that connections may still buffer.
     #[must_use]
     pub fn free_buffer_bytes(&self) -> usize {
         BUFFERED_BYTES_MAX
             .saturating_add(self.options.reply_bytes_max)
-            .saturating_sub(self.buffered_bytes.get())
+            .saturating_sub(self.shared.buffered_bytes.load(Relaxed))
     }
 
     /// An empty reservation for a new connection.
@@ -308,15 +285,18 @@ pub struct BufferReservation {
 impl BufferReservation {
     /// Sets the size of the reservation. Returns false if the shared limit is exceeded.
     pub fn resize(&mut self, bytes: usize) -> bool {
-        let buffered_bytes = self.server.buffered_bytes.get() - self.bytes + bytes;
-        self.server.buffered_bytes.set(buffered_bytes);
-        self.bytes = bytes;
-        self.server.free_buffer_bytes() > 0 || bytes <= EXEMPT_BYTES
+        let reserved = bytes - bytes % RESERVATION_UNIT;
+        if reserved != self.bytes {
+            // The addition wraps around, so it also subtracts.
+            self.server.shared.buffered_bytes.fetch_add(reserved.wrapping_sub(self.bytes), Relaxed);
+            self.bytes = reserved;
+        }
+        bytes <= EXEMPT_BYTES || self.server.free_buffer_bytes() > 0
     }
 }
 
 impl Drop for BufferReservation {
     fn drop(&mut self) {
-        self.server.buffered_bytes.set(self.server.buffered_bytes.get() - self.bytes);
+        self.resize(0);
     }
 }

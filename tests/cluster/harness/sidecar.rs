@@ -39,8 +39,12 @@ impl Sidecar {
         Sidecar::spawn(command.args(options), cluster.directory().join(format!("{name}.sock")))
     }
 
-    /// Runs `command`, which has the options of a client, as a sidecar on `socket`.
+    /// Runs `command`, which has the options of a client, as a sidecar on `socket`. Unless the
+    /// options say otherwise, it has two threads, so that consecutive connections use both.
     pub fn spawn(command: &mut Command, socket: PathBuf) -> Sidecar {
+        if !command.get_args().any(|it| it == "--resp-threads") {
+            command.args(["--resp-threads", "2"]);
+        }
         command.arg("--resp").arg(format!("unix:{}", socket.display()));
         let log = File::create(socket.with_extension("log")).expect("the directory is writable");
         let process = command.stderr(log).spawn().expect("the binary starts");

@@ -15,6 +15,7 @@ mod revocation;
 mod scan;
 mod scripts;
 mod slowlog;
+mod threads;
 mod tools;
 mod transactions;
 

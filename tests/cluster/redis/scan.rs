@@ -12,7 +12,12 @@ use super::{Redis, Sidecar, TIMEOUT, small_cluster};
 use crate::cluster::harness::wait;
 
 /// Adds a page to `keys`, and returns the next cursor.
-fn page(redis: &mut Redis, cursor: &str, options: &str, keys: &mut BTreeSet<Vec<u8>>) -> String {
+pub fn page(
+    redis: &mut Redis,
+    cursor: &str,
+    options: &str,
+    keys: &mut BTreeSet<Vec<u8>>,
+) -> String {
     let reply = redis.pipeline(&[&format!("SCAN {cursor} {options}")]).remove(0);
     let Array(parts) = &reply else { panic!("{reply:?}") };
     let [BulkString(next), Array(found)] = &parts[..] else { panic!("{reply:?}") };

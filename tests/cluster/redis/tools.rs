@@ -83,7 +83,7 @@ fn a_tls_sidecar_checks_clients_and_reports_its_health() {
     let port = ports::consecutive(2).expect("free ports");
     let mut command = cluster.client("app");
     command.args(["--resp", &port.to_string(), "--resp-metrics", &(port + 1).to_string()]);
-    command.args(["--timeout", "30s"]);
+    command.args(["--timeout", "30s", "--resp-threads", "2"]);
     for (name, pem) in [
         ("resp-tls-cert", server.cert.pem()),
         ("resp-tls-key", server.signing_key.serialize_pem()),
@@ -130,6 +130,16 @@ fn a_tls_sidecar_checks_clients_and_reports_its_health() {
     assert_eq!(metric(port + 1, "tandem_sidecar_commands_total{command=\"get\"}"), Ok(100.0));
     assert_eq!(metric(port + 1, "tandem_sidecar_failed_handshakes_total"), Ok(1.0));
     assert_documented(port + 1);
+
+    // One thread loads a renewed file, and both keep it when the file becomes invalid.
+    let authority = cluster.directory().join("resp-tls-client-ca");
+    fs::write(&authority, stranger.cert.pem()).expect("the directory is writable");
+    assert!(exchange(&stranger).expect("the new certificate is trusted"));
+    fs::remove_file(&authority).expect("the file exists");
+    for _ in 0..2 {
+        assert!(exchange(&stranger).expect("the certificate is still trusted"));
+    }
+
     let is_serving = |role| matches!(role, Role::Meta | Role::Server(_));
     cluster.kill_matching(is_serving).expect("the processes run");
     until_probe(503);

@@ -64,7 +64,7 @@ impl Sidecars {
         let start = |number| {
             let mut command = context.cluster.client_command();
             command.args(["--timeout", &format!("{}ms", TIMEOUT.as_millis())]);
-            command.args(["--resp", &PORT.to_string()]).process_group(0);
+            command.args(["--resp", &PORT.to_string(), "--resp-threads", "2"]).process_group(0);
             context.spawn(Node::Sidecar(number), &mut command)
         };
         Ok(Sidecars((1..=SIDECARS).map(start).collect::<Result<_>>()?))

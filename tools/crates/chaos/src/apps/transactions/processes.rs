@@ -107,6 +107,7 @@ impl Processes {
             Program::Sidecar => {
                 let mut command = self.context.cluster.client_command();
                 command.args(["--timeout", "1s", "--resp", &SIDECAR_PORT.to_string()]);
+                command.args(["--resp-threads", "2"]);
                 command
             }
         };

@@ -1,0 +1,110 @@
+//! The state that makes several threads one Redis server.
+//!
+//! State that every command changes, such as the counters and the connections, belongs to one
+//! thread (`RespServer`), and is read by a call to that thread (`threads.rs`). The state here is
+//! shared instead. `GET` and `SET` only read atomic variables of it, which rarely change.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize};
+
+use parking_lot::Mutex;
+use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
+use tokio::sync::Semaphore;
+
+use super::SidecarOptions;
+use super::listener::RespTlsHandshake;
+use super::threads::{SidecarThreadInbox, SidecarThreads};
+use crate::execution::blocked_clients::SharedWaitQueues;
+use crate::execution::cursors::ScanCursorTable;
+use crate::execution::key_locks::KeyLocks;
+use crate::execution::keyspace::random_number;
+use crate::execution::script_groups::WaitingScripts;
+use crate::introspection::config::TuningParameters;
+use crate::introspection::slowlog::Slowlog;
+use crate::introspection::stats::CommandRate;
+use crate::pubsub::SharedPubSub;
+
+/// How often an HTTP request is logged.
+const HTTP_REPORT_INTERVAL: Span = Span::from_millis(60_000);
+
+/// The state that all threads of a sidecar share.
+pub struct SharedSidecar {
+    pub options: SidecarOptions,
+    pub(crate) threads: SidecarThreads,
+    pub(super) tls: Option<RespTlsHandshake>,
+    pub(crate) since: Time,
+    /// Identifies this process in `INFO`.
+    pub(crate) run_id: u64,
+    /// The TCP port, or 0.
+    pub(crate) port: AtomicU16,
+    pub(super) last_client_id: AtomicU64,
+    /// Each connection holds a permit, also after it was killed and until it has ended.
+    pub(super) connection_permits: Semaphore,
+    /// Each TLS handshake in progress holds a permit.
+    pub(super) handshake_permits: Semaphore,
+    /// The sum of all `BufferReservation`s.
+    pub(super) buffered_bytes: AtomicUsize,
+    pub(crate) is_draining: AtomicBool,
+    pub(crate) cursors: Mutex<ScanCursorTable>,
+    pub(crate) key_locks: KeyLocks,
+    pub(crate) waiting_scripts: WaitingScripts,
+    pub(super) wait_queues: Arc<SharedWaitQueues>,
+    pub(crate) pubsub: SharedPubSub,
+    pub(crate) slowlog: Slowlog,
+    pub(crate) tuning: Mutex<TuningParameters>,
+    pub(crate) command_rate: Mutex<CommandRate>,
+    http_reported_at: Mutex<Option<Time>>,
+}
+
+impl SharedSidecar {
+    /// Also returns an inbox for each thread, which passes it to `RespServer::run`. With `tls`,
+    /// every TCP connection starts with that handshake.
+    #[must_use]
+    pub fn new(
+        options: SidecarOptions,
+        tls: Option<RespTlsHandshake>,
+    ) -> (Arc<SharedSidecar>, Vec<SidecarThreadInbox>) {
+        let (threads, inboxes) = SidecarThreads::new(options.threads);
+        let permits = options.clients_max.min(Semaphore::MAX_PERMITS);
+        let shared = SharedSidecar {
+            threads,
+            tls,
+            since: clock::now(),
+            run_id: random_number(),
+            port: AtomicU16::new(0),
+            last_client_id: AtomicU64::new(0),
+            connection_permits: Semaphore::new(permits),
+            handshake_permits: Semaphore::new(permits),
+            buffered_bytes: AtomicUsize::new(0),
+            is_draining: AtomicBool::new(false),
+            cursors: Mutex::new(ScanCursorTable::new(random_number())),
+            key_locks: KeyLocks::default(),
+            waiting_scripts: WaitingScripts::default(),
+            wait_queues: Arc::default(),
+            pubsub: SharedPubSub::default(),
+            slowlog: Slowlog::new(options.slowlog_threshold),
+            tuning: Mutex::default(),
+            command_rate: Mutex::default(),
+            http_reported_at: Mutex::default(),
+            options,
+        };
+        (Arc::new(shared), inboxes)
+    }
+
+    /// Waits until every thread serves its inbox. Returns false if a thread has ended instead.
+    pub async fn until_started(&self) -> bool {
+        self.threads.call_all(|_| ()).await.len() == self.threads.count()
+    }
+
+    pub(crate) fn report_http_request(&self) {
+        let (mut reported_at, now) = (self.http_reported_at.lock(), clock::now());
+        if reported_at.is_none_or(|it| now.since(it) >= HTTP_REPORT_INTERVAL) {
+            *reported_at = Some(now);
+            tracing::warn!(
+                "closing a Redis connection that sent an HTTP request (POST or Host:); this may \
+                 be a cross-protocol scripting attack"
+            );
+        }
+    }
+}
