@@ -5,6 +5,7 @@
 //! reader could not have read.
 
 use std::collections::VecDeque;
+use std::io::Write as _;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -45,8 +46,21 @@ pub struct Slowlog {
 struct SlowlogEntries {
     length_max: usize,
     /// The newest entry first.
-    entries: VecDeque<RespReply>,
+    entries: VecDeque<SlowlogEntry>,
     next_id: i64,
+}
+
+/// Under overload every command is slow, so a new entry reuses the buffers of the oldest one.
+/// Building a reply for each entry took a tenth of the time of a saturated sidecar.
+#[derive(Default)]
+struct SlowlogEntry {
+    id: i64,
+    unix_seconds: i64,
+    latency: Span,
+    /// Copies of the words, the client's address and the client's name.
+    texts: Vec<u8>,
+    /// The end of each text.
+    ends: Vec<usize>,
 }
 
 impl Slowlog {
@@ -78,15 +92,12 @@ impl Slowlog {
         if log.length_max == 0 {
             return;
         }
-        log.entries.push_front(RespReply::Array(vec![
-            RespReply::Integer(log.next_id),
-            RespReply::Integer(clock::wall_clock().unix_timestamp()),
-            RespReply::Integer((latency.0 / 1_000) as i64),
-            RespReply::Array(logged_words(words, count)),
-            RespReply::bulk(&client.addresses.peer),
-            truncated(&client.labels.borrow().name),
-        ]));
-        log.entries.truncate(log.length_max);
+        let is_full = log.entries.len() >= log.length_max;
+        let mut entry = is_full.then(|| log.entries.pop_back()).flatten().unwrap_or_default();
+        (entry.id, entry.latency) = (log.next_id, latency);
+        entry.unix_seconds = clock::wall_clock().unix_timestamp();
+        entry.set_texts(words, count, client);
+        log.entries.push_front(entry);
         log.next_id += 1;
     }
 
@@ -110,31 +121,49 @@ impl Slowlog {
                         return Err(RespReply::error(message));
                     }
                 };
-                Ok(RespReply::Array(log.entries.iter().take(count).cloned().collect()))
+                Ok(RespReply::Array(
+                    log.entries.iter().take(count).map(SlowlogEntry::reply).collect(),
+                ))
             }
             _ => Err(unknown_subcommand("slowlog", &args[0], &["get", "len", "reset", "help"])),
         }
     }
 }
 
-fn logged_words(words: &[Bytes], count: usize) -> Vec<RespReply> {
-    let shown = if count > WORDS_MAX { WORDS_MAX - 1 } else { count };
-    let word = |index| match is_secret(words, index) {
-        true => RespReply::bulk("(redacted)"),
-        false => truncated(&words[index]),
-    };
-    let rest = (count > shown).then(|| format!("... ({} more arguments)", count - shown));
-    (0..shown).map(word).chain(rest.map(RespReply::bulk)).collect()
-}
-
-/// Copies a word, so that the log does not keep a connection's buffer alive.
-fn truncated(word: &[u8]) -> RespReply {
-    let (kept, rest) = word.split_at(word.len().min(WORD_BYTES_MAX));
-    let mut kept = kept.to_vec();
-    if !rest.is_empty() {
-        kept.extend(format!("... ({} more bytes)", rest.len()).bytes());
+impl SlowlogEntry {
+    fn set_texts(&mut self, words: &[Bytes], count: usize, client: &ClientRecord) {
+        self.texts.clear();
+        self.ends.clear();
+        let shown = if count > WORDS_MAX { WORDS_MAX - 1 } else { count };
+        for (index, word) in words.iter().enumerate().take(shown) {
+            self.add_text(if is_secret(words, index) { b"(redacted)" } else { word });
+        }
+        if count > shown {
+            self.add_text(format!("... ({} more arguments)", count - shown).as_bytes());
+        }
+        self.add_text(client.addresses.peer.as_bytes());
+        self.add_text(&client.labels.borrow().name);
     }
-    RespReply::Bulk(kept.into())
+
+    fn add_text(&mut self, text: &[u8]) {
+        let (kept, rest) = text.split_at(text.len().min(WORD_BYTES_MAX));
+        self.texts.extend_from_slice(kept);
+        if !rest.is_empty() {
+            // Writing to a vector does not fail.
+            let _ = write!(self.texts, "... ({} more bytes)", rest.len());
+        }
+        self.ends.push(self.texts.len());
+    }
+
+    fn reply(&self) -> RespReply {
+        let (texts, mut start) = (Bytes::copy_from_slice(&self.texts), 0);
+        let text = |&end| RespReply::Bulk(texts.slice(std::mem::replace(&mut start, end)..end));
+        let mut words = Vec::from_iter(self.ends.iter().map(text));
+        let client = words.split_off(words.len() - 2);
+        let numbers = [self.id, self.unix_seconds, (self.latency.0 / 1_000) as i64];
+        let fields = numbers.into_iter().map(RespReply::Integer);
+        RespReply::Array(fields.chain([RespReply::Array(words)]).chain(client).collect())
+    }
 }
 
 /// Whether a word may be a user name or a password, even if its command is invalid.
