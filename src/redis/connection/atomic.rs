@@ -48,7 +48,7 @@ impl RespConnection {
             }
             _ => {
                 let commands =
-                    [QueuedCommand { command, args: args.to_vec(), database: self.database }];
+                    [QueuedCommand { command, args: args.into(), database: self.database }];
                 let results = self.run_optimistically(&commands, BTreeMap::new()).await?;
                 let result = results.and_then(|mut it| it.pop()).expect("no key is watched");
                 Ok(result.reply(&mut std::iter::empty()))

@@ -21,6 +21,7 @@ use crate::commands::parsed::{LocalCommand, ParsedCommand};
 use crate::execution::errors::error_reply;
 use crate::execution::key_command::KeyOp;
 use crate::execution::reads::{RevisionAtPosition, submit_all};
+use crate::resp::parser::Args;
 use crate::resp::reply::RespReply;
 
 /// The maximum number of commands in a transaction.
@@ -29,7 +30,7 @@ const COMMANDS_MAX: usize = 1 << 16;
 /// A queued command. It is parsed when it runs, because Redis checks its arguments only then.
 pub(super) struct QueuedCommand {
     pub command: &'static CommandSpec,
-    pub args: Vec<Bytes>,
+    pub args: Args,
     pub database: Database,
 }
 
@@ -73,7 +74,7 @@ impl RespConnection {
     pub(super) fn enqueue(
         &mut self,
         command: &'static CommandSpec,
-        args: Vec<Bytes>,
+        args: Args,
     ) -> Result<(), RespReply> {
         let (name, bytes_max) = (command.name, self.server.limits().command_bytes_max);
         let multi = self.multi.as_mut().expect("the client is in MULTI");

@@ -5,13 +5,12 @@
 
 use std::collections::VecDeque;
 
-use bytes::Bytes;
 use tandem_os::clock;
 use tandem_protocol::time::{Span, Time};
 
 use super::RespConnection;
 use crate::commands::{CommandSpec, find};
-use crate::introspection::slowlog::WORDS_MAX;
+use crate::resp::parser::Args;
 use crate::resp::reply::RespReply;
 
 /// An idle connection keeps room for this many commands.
@@ -32,9 +31,7 @@ pub enum ClientReplyMode {
 
 struct UnansweredCommand {
     /// None if the command is refused before it runs.
-    admitted: Option<&'static CommandSpec>,
-    /// The number of its words, including the name.
-    word_count: usize,
+    admitted: Option<(&'static CommandSpec, Args)>,
     received_at: Time,
     is_muted: bool,
 }
@@ -42,10 +39,8 @@ struct UnansweredCommand {
 #[derive(Default)]
 pub struct UnansweredCommands {
     queue: VecDeque<UnansweredCommand>,
-    /// The first `WORDS_MAX` words of each admitted command in `queue`, for the slow log.
-    words: VecDeque<Bytes>,
-    /// Between the replies to `MULTI` and `EXEC`: the words and word counts of the queued commands.
-    queued: Option<Vec<(Vec<Bytes>, usize)>>,
+    /// Between the replies to `MULTI` and `EXEC`: the first queued commands, for the slow log.
+    queued: Option<Vec<Args>>,
     mode: ClientReplyMode,
 }
 
@@ -64,8 +59,6 @@ impl UnansweredCommands {
     pub fn release(&mut self) {
         self.queue.clear();
         self.queue.shrink_to(IDLE_CAPACITY);
-        self.words.clear();
-        self.words.shrink_to(IDLE_CAPACITY);
     }
 
     /// Excludes the time for which the running command was blocked from its duration.
@@ -87,18 +80,16 @@ impl RespConnection {
         }
         pending.queue.push_back(UnansweredCommand {
             admitted: None,
-            word_count: 0,
             received_at: clock::now(),
             is_muted,
         });
     }
 
     /// Identifies the command that was received last.
-    pub(super) fn note_admitted(&mut self, command: &'static CommandSpec, args: &[Bytes]) {
+    pub(super) fn note_admitted(&mut self, command: &'static CommandSpec, args: &Args) {
         let Some(pending) = self.unanswered.queue.back_mut() else { return };
-        (pending.admitted, pending.word_count) = (Some(command), args.len());
+        pending.admitted = Some((command, args.clone()));
         self.record.last_command.set((command.name, pending.received_at));
-        self.unanswered.words.extend(args.iter().take(WORDS_MAX).cloned());
     }
 
     pub(super) fn note_rejected(&self, name: &[u8]) {
@@ -114,20 +105,18 @@ impl RespConnection {
             stats.counters.count_error(message);
         }
         let Some(pending) = self.unanswered.queue.pop_front() else { return true };
-        if let Some(command) = pending.admitted {
+        if let Some((command, args)) = pending.admitted {
             let latency = now.since(pending.received_at);
             stats.count_call(command, (!may_block(command.name)).then_some(latency), reply);
             drop(stats);
-            self.log_if_slow(command.name, pending.word_count, latency, reply);
+            self.log_if_slow(command.name, args, latency, reply);
         }
         !pending.is_muted || matches!(reply, RespReply::Push(_))
     }
 
-    /// Consumes the words of the oldest command. As in Redis, the slow log shows the commands of a
-    /// transaction instead of its `EXEC`.
-    fn log_if_slow(&mut self, name: &str, count: usize, latency: Span, reply: &RespReply) {
-        let UnansweredCommands { words, queued, .. } = &mut self.unanswered;
-        let words = words.drain(..count.min(WORDS_MAX));
+    /// As in Redis, the slow log shows the commands of a transaction instead of its `EXEC`.
+    fn log_if_slow(&mut self, name: &str, args: Args, latency: Span, reply: &RespReply) {
+        let queued = &mut self.unanswered.queued;
         let slowlog = &self.server.shared.slowlog;
         let is_slow = slowlog.is_slow(latency);
         match (name, queued.as_mut()) {
@@ -136,20 +125,19 @@ impl RespConnection {
                     RespReply::Error(message) => !message.starts_with("EXECABORT"),
                     reply => *reply != RespReply::NullArray,
                 };
-                for (words, count) in queued.take().iter().flatten().filter(|_| is_slow && has_run)
-                {
-                    slowlog.push(words, *count, latency, &self.record);
+                for args in queued.take().iter().flatten().filter(|_| is_slow && has_run) {
+                    slowlog.push(args, latency, &self.record);
                 }
             }
             ("discard" | "reset" | "quit", _) | (_, None) => {
                 *queued = (name == "multi").then(Vec::new);
                 if is_slow {
-                    slowlog.push(&Vec::from_iter(words), count, latency, &self.record);
+                    slowlog.push(&args, latency, &self.record);
                 }
             }
             (_, Some(queued)) => {
                 if queued.len() < LOGGED_QUEUED_MAX {
-                    queued.push((words.collect(), count));
+                    queued.push(args);
                 }
                 return;
             }

@@ -20,6 +20,7 @@ use crate::commands::CommandSpec;
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
 use crate::execution::errors::{contended, is_unavailable};
 use crate::execution::script_groups::{GROUP_COMMANDS_MAX, GroupMember, OptimisticCommands};
+use crate::resp::parser::Args;
 use crate::resp::reply::RespReply;
 
 /// A command with more bytes of arguments runs alone, so that a group's commit usually fits in a
@@ -39,7 +40,7 @@ impl RespConnection {
     pub(super) async fn push_script(
         &mut self,
         command: &'static CommandSpec,
-        args: Vec<Bytes>,
+        args: Args,
         parsed: ParsedCommand,
     ) {
         if self.scripts.commands.len().is_multiple_of(GROUP_COMMANDS_MAX) {

@@ -20,7 +20,7 @@ use crate::resp::number::integer;
 use crate::resp::reply::RespReply;
 
 /// The limits on the words of an entry, which include the command's name.
-pub const WORDS_MAX: usize = 32;
+const WORDS_MAX: usize = 32;
 const WORD_BYTES_MAX: usize = 128;
 
 const HELP: &[&str] = &[
@@ -86,8 +86,7 @@ impl Slowlog {
         u64::try_from(threshold).is_ok_and(|threshold| latency.0 / 1_000 >= threshold)
     }
 
-    /// Logs a command of `count` words, of which `words` has the first `WORDS_MAX`.
-    pub fn push(&self, words: &[Bytes], count: usize, latency: Span, client: &ClientRecord) {
+    pub fn push(&self, words: &[Bytes], latency: Span, client: &ClientRecord) {
         let log = &mut *self.log.lock();
         if log.length_max == 0 {
             return;
@@ -96,7 +95,7 @@ impl Slowlog {
         let mut entry = is_full.then(|| log.entries.pop_back()).flatten().unwrap_or_default();
         (entry.id, entry.latency) = (log.next_id, latency);
         entry.unix_seconds = clock::wall_clock().unix_timestamp();
-        entry.set_texts(words, count, client);
+        entry.set_texts(words, client);
         log.entries.push_front(entry);
         log.next_id += 1;
     }
@@ -131,9 +130,10 @@ impl Slowlog {
 }
 
 impl SlowlogEntry {
-    fn set_texts(&mut self, words: &[Bytes], count: usize, client: &ClientRecord) {
+    fn set_texts(&mut self, words: &[Bytes], client: &ClientRecord) {
         self.texts.clear();
         self.ends.clear();
+        let count = words.len();
         let shown = if count > WORDS_MAX { WORDS_MAX - 1 } else { count };
         for (index, word) in words.iter().enumerate().take(shown) {
             self.add_text(if is_secret(words, index) { b"(redacted)" } else { word });

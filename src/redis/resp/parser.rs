@@ -3,10 +3,13 @@
 //! General RESP parsers do not fit: they reject inline commands, allow unlimited nesting, and
 //! restart whenever another fragment arrives. The tests use one as a reference.
 
+use std::rc::Rc;
+
 use bytes::{Buf, Bytes, BytesMut};
 
-/// A command: its name and its arguments, never empty.
-pub type Args = Vec<Bytes>;
+/// A command: its name and its arguments, never empty. A clone changes none of the arguments'
+/// atomic reference counts.
+pub type Args = Rc<[Bytes]>;
 
 /// A parsed request.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -110,7 +113,7 @@ impl RequestParser {
                 Some(_) => match self.line()? {
                     None => return Ok(None),
                     Some(command) if command.is_empty() => {}
-                    Some(command) => return Ok(Some(RespRequest::Command(command))),
+                    Some(command) => return Ok(Some(RespRequest::Command(command.into()))),
                 },
             }
         }
@@ -206,7 +209,7 @@ impl RequestParser {
     }
 
     /// Parses an inline command.
-    fn line(&mut self) -> Result<Option<Args>, ProtocolError> {
+    fn line(&mut self) -> Result<Option<Vec<Bytes>>, ProtocolError> {
         let window = &self.received[..self.received.len().min(LINE_BYTES_MAX)];
         let Some(end) = window.iter().position(|&it| it == b'\n') else {
             let is_long = window.len() == LINE_BYTES_MAX;
@@ -225,7 +228,7 @@ fn protocol_error(message: &str) -> ProtocolError {
 /// Splits an inline command into arguments, like Redis's `sdssplitargs`. Double quotes allow
 /// escapes such as `\n` and `\xHH`. Returns `None` if the quotes are unbalanced.
 #[must_use]
-pub fn split_inline(line: &[u8]) -> Option<Args> {
+pub fn split_inline(line: &[u8]) -> Option<Vec<Bytes>> {
     let mut args = Vec::new();
     let mut rest = line;
     loop {
