@@ -11,6 +11,7 @@
 //! At most one of the three buffers has commands.
 
 use bytes::Bytes;
+use tandem_os::clock;
 use tandem_protocol::database::Database;
 
 use super::RespConnection;
@@ -212,8 +213,9 @@ impl RespConnection {
         if let Some((key, is_write)) = self.coalesced.unavailable() {
             Box::pin(self.note_failure(Some(&key).filter(|_| !is_write))).await;
         }
+        self.now = clock::now();
         while let Some(reply) = self.coalesced.next_reply() {
-            self.reply(reply).await;
+            self.reply_in_batch(reply).await;
         }
     }
 

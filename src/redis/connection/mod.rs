@@ -82,6 +82,9 @@ pub struct RespConnection {
     /// The connection's share of the memory for buffers.
     reservation: BufferReservation,
     polled_at: Time,
+    /// The latest reading of the clock. Commands that are parsed together share one reading, and so
+    /// do replies that arrive together.
+    now: Time,
 }
 
 impl RespConnection {
@@ -93,7 +96,7 @@ impl RespConnection {
         reader: Box<dyn AsyncRead + Unpin>,
         writer: Box<dyn AsyncWrite + Unpin>,
     ) -> RespConnection {
-        let needs_auth = server.options.password.is_some();
+        let (needs_auth, now) = (server.options.password.is_some(), clock::now());
         RespConnection {
             id: record.id,
             requests: session.command_pipeline(),
@@ -116,7 +119,8 @@ impl RespConnection {
             input: ConnectionReader::new(reader, RequestParser::new(server.limits(), needs_auth)),
             output: ConnectionWriter::new(writer),
             reservation: server.reserve_buffer(),
-            polled_at: clock::now(),
+            polled_at: now,
+            now,
             server,
         }
     }
@@ -151,7 +155,8 @@ impl RespConnection {
 
     /// Runs all complete commands.
     async fn run_received(&mut self) {
-        self.polled_at = clock::now();
+        self.now = clock::now();
+        self.polled_at = self.now;
         while !self.is_closing {
             match self.input.next(self.needs_auth) {
                 _ if self.record.is_killed() => self.abort(),
@@ -212,10 +217,15 @@ impl RespConnection {
 
     /// Buffers a reply. At the buffer's limit, waits until the client reads.
     pub(super) async fn reply(&mut self, reply: RespReply) {
+        self.now = clock::now();
+        self.reply_in_batch(reply).await;
+    }
+
+    /// Like `reply`, for a caller that has updated `now` since it last waited.
+    async fn reply_in_batch(&mut self, reply: RespReply) {
         // A client without the password must not be able to take much memory.
         let limit = if self.needs_auth { WRITE_BYTES } else { self.server.options.reply_bytes_max };
-        let now = clock::now();
-        if self.note_reply(&reply, now) {
+        if self.note_reply(&reply, self.now) {
             self.output.push(&self.explain_denial(reply), self.version);
         }
         if self.output.buffer.len() >= WRITE_BYTES.min(limit) {
@@ -225,13 +235,15 @@ impl RespConnection {
             {
                 self.write_or_close().await;
             }
+            self.now = clock::now();
         }
-        if now.since(self.polled_at) >= POLL_INTERVAL && self.input.buffered_bytes() > 0 {
+        if self.now.since(self.polled_at) >= POLL_INTERVAL && self.input.buffered_bytes() > 0 {
             self.output.try_write();
             self.input.read_ahead(&self.server);
             self.update_reservation();
             tokio::task::yield_now().await;
-            self.polled_at = clock::now();
+            self.now = clock::now();
+            self.polled_at = self.now;
         }
     }
 

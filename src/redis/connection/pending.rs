@@ -80,7 +80,7 @@ impl RespConnection {
         }
         pending.queue.push_back(UnansweredCommand {
             admitted: None,
-            received_at: clock::now(),
+            received_at: self.now,
             is_muted,
         });
     }

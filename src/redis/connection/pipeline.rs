@@ -1,6 +1,7 @@
 //! Collects a connection's commands, and runs them as an ordered pipeline (rule 44).
 
 use tandem_client::Error;
+use tandem_os::clock;
 use tandem_protocol::pipeline::{CommandOutcome, ConnectionId, fits_in_group};
 
 use super::RespConnection;
@@ -135,7 +136,7 @@ impl RespConnection {
                 let Some(returned) = self.server.pipelines.run(id, session, pipeline).await else {
                     return self.abort();
                 };
-                pipeline = returned;
+                (pipeline, self.now) = (returned, clock::now());
                 self.cancel_backlog(pipeline.cancellation());
                 outcome = pipeline.next_outcome();
             }
@@ -146,6 +147,7 @@ impl RespConnection {
                     let reply = if command.operations().any(|it| it.format.reports_ttl()) {
                         let mut own = Vec::from_iter(results.take(command.operations().count()));
                         lease_ttls.resolve(&self.session, command.operations(), &mut own).await;
+                        self.now = clock::now();
                         command.reply(&mut own.into_iter())
                     } else {
                         command.reply(&mut results)
@@ -154,6 +156,7 @@ impl RespConnection {
                 }
                 CommandOutcome::Failed(error) if command.is_oversized(&error) => {
                     let result = Box::pin(self.run_oversized(command)).await;
+                    self.now = clock::now();
                     if result.as_ref().is_err_and(is_unavailable) {
                         pipeline.cancel_rest();
                         self.cancel_backlog(pipeline.cancellation());
@@ -163,7 +166,7 @@ impl RespConnection {
                 CommandOutcome::Failed(error) => self.failure_reply(&error, is_write),
                 CommandOutcome::Cancelled => cancelled(),
             };
-            self.reply(reply).await;
+            self.reply_in_batch(reply).await;
             if self.is_closing {
                 return;
             }

@@ -57,7 +57,8 @@ impl RespConnection {
     pub(super) async fn reply_or_push_back(&mut self, reply: RespReply, push_back: PushBack) {
         self.input.read_ahead(&self.server);
         if self.input.has_ended() {
-            if self.note_reply(&reply, clock::now()) {
+            self.now = clock::now();
+            if self.note_reply(&reply, self.now) {
                 self.output.push(&reply, self.version);
             }
             self.output.write_all_with_probe().await;
@@ -66,6 +67,7 @@ impl RespConnection {
             self.output.try_write();
             Box::pin(self.write_while_reading()).await;
         }
+        self.now = clock::now();
         if self.output.is_broken() {
             self.is_closing = true;
             self.session = self.session.with_timeout(ATTEMPT_TIMEOUT);
