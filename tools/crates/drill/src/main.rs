@@ -8,10 +8,12 @@
 mod attack;
 mod failures;
 mod fixture;
+mod large_data;
 mod operations;
 mod report;
 mod stress;
 mod ttl;
+mod usage;
 mod watch;
 
 use std::path::PathBuf;
@@ -25,7 +27,9 @@ use tandem_local::{ClusterPaths, Output, supervise};
 use crate::failures::{kill, meta_outage, pairs, primary_only, shrink};
 use crate::operations::{autoscale, elastic, grow, halt, stop, upgrade};
 use crate::report::DrillReport;
-use crate::stress::{churn, compaction, flood, key_sets, leases, reconnect_storm, throughput};
+use crate::stress::{
+    churn, compaction, flood, key_sets, leases, light_load, reconnect_storm, throughput,
+};
 
 /// Tests and measures a local Tandem cluster under load, failures, floods and attacks.
 #[derive(Debug, Parser)]
@@ -104,6 +108,12 @@ enum Drill {
     /// Let many keys expire at the same time: other requests keep a p99 under 50 ms. Measures
     /// memory and disk space per key, and how late a single key expires.
     Ttl(ttl::Options),
+    /// Load durable clusters with data sets of several sizes: values and counts are exact. Measures
+    /// import, random reads, restart, drain, failover and memory.
+    LargeData(large_data::Options),
+    /// Measure the CPU usage of a cluster without load, with one request per second, and with one
+    /// idle watch.
+    LightLoad(light_load::Options),
     /// Measure read and write throughput.
     Load(throughput::Options),
 }
@@ -132,6 +142,8 @@ impl Drill {
             Drill::Autoscale(_) => as_invoked("autoscale", "tide"),
             Drill::PrimaryOnly(_) => as_invoked("primary-only", "early"),
             Drill::Ttl(_) => "ttl",
+            Drill::LargeData(_) => "large-data",
+            Drill::LightLoad(_) => "light-load",
             Drill::Load(_) => "load",
         }
     }
@@ -159,7 +171,18 @@ impl Drill {
             | Drill::Autoscale(_)
             | Drill::PrimaryOnly(_)
             | Drill::Ttl(_)
+            | Drill::LargeData(_)
+            | Drill::LightLoad(_)
             | Drill::Load(_) => None,
+        }
+    }
+
+    /// The directories of the drill's clusters.
+    fn clusters(&self, paths: &ClusterPaths) -> Vec<ClusterPaths> {
+        if let Drill::LargeData(options) = self {
+            options.clusters(paths)
+        } else {
+            vec![paths.clone()]
         }
     }
 
@@ -187,6 +210,8 @@ impl Drill {
             Drill::Autoscale(options) => MINUTE + options.time_max(),
             Drill::PrimaryOnly(options) => MINUTE + options.time_max(),
             Drill::Ttl(options) => MINUTE + options.time_max(),
+            Drill::LargeData(options) => MINUTE + options.time_max(),
+            Drill::LightLoad(options) => MINUTE + options.time_max(),
             Drill::Load(options) => MINUTE * 2 + options.length() * 2,
         }
     }
@@ -213,6 +238,8 @@ impl Drill {
             Drill::Autoscale(options) => autoscale::run(paths, options),
             Drill::PrimaryOnly(options) => primary_only::run(paths, options),
             Drill::Ttl(options) => ttl::run(paths, options),
+            Drill::LargeData(options) => large_data::run(paths, options),
+            Drill::LightLoad(options) => light_load::run(paths, options),
             Drill::Load(options) => throughput::run(paths, options),
         }
     }
@@ -229,11 +256,12 @@ fn main() -> ExitCode {
     let name = drill.name();
     let folder = drill.folder().unwrap_or(folder);
     let paths = ClusterPaths { binary, folder: folder.join(name) };
-    let (held, time_max) = (paths.clone(), drill.time_max());
-    let ended = supervise(time_max, move || held.clear(), {
-        let paths = paths.clone();
-        move || drill.run(&paths)
-    });
+    let (clusters, time_max) = (drill.clusters(&paths), drill.time_max());
+    let held = clusters.clone();
+    // A cluster that cannot be stopped must not keep the others running.
+    let clear =
+        move || held.iter().map(ClusterPaths::clear).collect::<Vec<_>>().into_iter().collect();
+    let ended = supervise(time_max, clear, move || drill.run(&paths));
     match ended {
         Ok(report) => {
             report.print(name, output == Output::Json);
@@ -241,7 +269,9 @@ fn main() -> ExitCode {
         }
         Err(error) => {
             eprintln!("The drill '{name}' failed: {error:#}");
-            eprintln!("logs: {}/logs and {0}/state/*", paths.folder.display());
+            for cluster in &clusters {
+                eprintln!("logs: {}/logs and {0}/state/*", cluster.folder.display());
+            }
             if output == Output::Json {
                 println!("{}", DrillReport::failed(name, &error));
             }

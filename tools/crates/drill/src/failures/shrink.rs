@@ -81,7 +81,7 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
 }
 
 /// Whether any key set has a replica on `server`.
-fn has_replica_on(status: &Status, server: ServerId) -> bool {
+pub fn has_replica_on(status: &Status, server: ServerId) -> bool {
     let configurations = status.sets.iter().filter_map(|it| it.configuration.as_ref());
     configurations.flat_map(|it| it.members()).any(|it| it.server == server)
 }

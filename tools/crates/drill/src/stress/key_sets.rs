@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use clap::Args;
 use serde_json::json;
 use tandem_local::stats::{hundredth, median, ms};
 use tandem_local::testbed::{HEALTH_TIMEOUT, member};
 use tandem_local::{ClusterPaths, ClusterSpec, Role, Testbed};
 use tandem_os::clock;
-use tandem_protocol::time::Span;
 
 use crate::report::DrillReport;
+use crate::usage::CpuMeter;
 
 /// The delay before the measurement, in addition to `idle_after`, and the length of the
 /// measurement.
@@ -74,27 +74,13 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
 /// The idle CPU usage of the metaserver and of the median server, in percent of a core.
 fn idle_cpu(testbed: &Testbed) -> Result<(f64, f64)> {
     std::thread::sleep(SETTLE + Duration::from(testbed.cluster.config().idle_after()));
-    let processes = testbed.cluster.processes()?;
-    let times = || processes.iter().map(|it| cpu_time(it.pid)).collect::<Result<Vec<_>>>();
-    let (before, begun) = (times()?, clock::now());
+    let meter = CpuMeter::start(&testbed.cluster.processes()?)?;
     std::thread::sleep(MEASUREMENT);
-    let (after, span) = (times()?, clock::now().since(begun));
+    let usage = meter.percent()?;
     let percent = |of_servers: bool| {
-        let all = processes.iter().zip(before.iter().zip(&after));
-        let chosen = all.filter(|(it, _)| matches!(it.role, Role::Server(_)) == of_servers);
-        let spent = chosen.map(|(_, (before, after))| after.0.saturating_sub(before.0) as f64);
-        hundredth(100.0 * median(spent.collect()) / span.0 as f64)
+        let chosen =
+            usage.iter().filter(|(it, _)| matches!(it.role, Role::Server(_)) == of_servers);
+        hundredth(median(chosen.map(|it| it.1).collect()))
     };
     Ok((percent(false), percent(true)))
-}
-
-/// The CPU time of all threads of a process.
-fn cpu_time(pid: i32) -> Result<Span> {
-    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).context("listing threads")?;
-    let mut sum = 0;
-    for thread in threads {
-        let text = std::fs::read_to_string(thread?.path().join("schedstat"))?;
-        sum += text.split(' ').next().unwrap_or_default().parse::<u64>()?;
-    }
-    Ok(Span(sum))
 }

@@ -5,6 +5,7 @@ pub mod compaction;
 pub mod flood;
 pub mod key_sets;
 pub mod leases;
+pub mod light_load;
 pub mod partition;
 pub mod reconnect_storm;
 pub mod throughput;

@@ -1,0 +1,167 @@
+//! The cluster of one size: its data, the checks of that data, and its figures.
+
+use std::io::BufWriter;
+use std::process::Stdio;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use futures_util::future::try_join_all;
+use tandem_client::block_on;
+use tandem_local::stats::{hundredth, ms};
+use tandem_local::throughput::{self, KEY_BYTES};
+use tandem_local::{CLIENT, ClusterPaths, ClusterSpec, Testbed, wait};
+use tandem_os::clock;
+use tandem_protocol::time::Span;
+
+use super::data_set::{DataSet, VALUE_BYTES};
+use super::peak_memory::PeakMemory;
+use super::step_timeout;
+use super::table::{Column, Figure};
+use crate::usage::CpuMeter;
+
+pub const KEY_SETS: u16 = 64;
+
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The number of keys whose values a check compares.
+const SAMPLE_KEYS: usize = 2_000;
+
+/// A cluster is quiet if its processes together use less than this share of a core for a second.
+const QUIET_PERCENT: f64 = 20.0;
+
+const MIB: f64 = (1 << 20) as f64;
+
+pub struct LoadedCluster {
+    pub testbed: Testbed,
+    pub data: DataSet,
+    plan: ClusterSpec,
+    memory: PeakMemory,
+    figures: Vec<Figure>,
+}
+
+impl LoadedCluster {
+    /// Starts three empty servers with two replicas of each key set.
+    pub fn start(paths: &ClusterPaths, keys: u64, budget: Option<u64>) -> Result<LoadedCluster> {
+        let settings = Vec::from_iter(budget.map(|it| format!("memory_budget = \"{it}B\"")));
+        let plan =
+            ClusterSpec { settings, key_sets: KEY_SETS, spawn: false, ..ClusterSpec::default() };
+        let testbed = Testbed::start(paths, &plan)?;
+        let memory = PeakMemory::start(&testbed.cluster);
+        let data = DataSet::new(keys);
+        let mut cluster = LoadedCluster { testbed, data, plan, memory, figures: Vec::new() };
+        let data_mib = (cluster.bytes_per_server() / MIB).round();
+        cluster.record("data_per_server_mib", "Keys and values per server (MiB)", data_mib);
+        Ok(cluster)
+    }
+
+    fn bytes_per_server(&self) -> f64 {
+        let bytes = self.data.keys as f64 * (KEY_BYTES + VALUE_BYTES) as f64;
+        bytes * f64::from(self.plan.replicas) / f64::from(self.plan.servers)
+    }
+
+    /// Adds a figure, and prints it at once because a run can take hours.
+    pub fn record(&mut self, name: &str, label: &str, value: f64) {
+        println!("  {} keys: {label}: {value}", self.data.keys);
+        self.figures.push(Figure { name: name.to_owned(), label: label.to_owned(), value });
+    }
+
+    pub fn record_seconds(&mut self, name: &str, label: &str, took: Span) {
+        self.record(&format!("{name}_s"), &format!("{label} (s)"), hundredth(ms(took) / 1e3));
+    }
+
+    /// Pipes the data set into `tandem import`.
+    pub fn import(&mut self, shuffle: bool) -> Result<()> {
+        let mut command = self.testbed.cluster.client(CLIENT);
+        command.args(["import", "-"]).stdin(Stdio::piped());
+        let begun = clock::now();
+        let mut import = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+        let input = BufWriter::with_capacity(1 << 16, import.stdin.take().context("a pipe")?);
+        let data = &self.data;
+        let (written, output) = std::thread::scope(|scope| {
+            let writer = scope.spawn(|| data.write_tsv(shuffle, input));
+            let output = import.wait_with_output();
+            (writer.join().expect("writing does not panic"), output)
+        });
+        let (took, output) = (clock::now().since(begun), output?);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "tandem import: {}: {stderr}", output.status);
+        written.context("writing to tandem import")?;
+        self.record_seconds("import", "`import`", took);
+        let rate = (self.data.keys as f64 * 1e3 / ms(took)).round();
+        self.record("import_keys_per_s", "`import` (keys per second)", rate);
+        Ok(())
+    }
+
+    /// Runs `tandem count`, checks that it is exact, and returns its duration.
+    pub fn count(&self) -> Result<Span> {
+        let begun = clock::now();
+        let output = self.testbed.cluster.client(CLIENT).arg("count").output()?;
+        let took = clock::now().since(begun);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "tandem count: {}: {stderr}", output.status);
+        let counted = String::from_utf8_lossy(&output.stdout);
+        let (counted, keys) = (counted.trim(), self.data.keys);
+        ensure!(counted == keys.to_string(), "tandem count printed {counted} for {keys} keys");
+        Ok(took)
+    }
+
+    /// Compares the values of the last key, and of keys from the whole range, with the data set.
+    pub fn check_sample(&self) -> Result<()> {
+        let session = self.testbed.client.session().with_timeout(REQUEST_TIMEOUT);
+        let check = async |number: u64| {
+            let key = throughput::key(number);
+            let value = session.get(key.clone()).await?.item.map(|it| it.value);
+            ensure!(value.as_deref() == Some(self.data.value(number)), "{key:?} is {value:?}");
+            Ok(())
+        };
+        let last = self.data.keys - 1;
+        let sample: Vec<u64> = self.data.scattered().take(SAMPLE_KEYS).chain([last]).collect();
+        for numbers in sample.chunks(100) {
+            block_on(try_join_all(numbers.iter().map(|&number| check(number))))?;
+        }
+        Ok(())
+    }
+
+    /// Waits for the end of checkpoints and compactions, which would disturb the next measurement.
+    pub fn until_quiet(&self) -> Result<()> {
+        let usage = || {
+            let meter = CpuMeter::start(&self.testbed.cluster.processes()?)?;
+            std::thread::sleep(Duration::from_secs(1));
+            anyhow::Ok(meter.percent()?.iter().map(|it| it.1).sum::<f64>())
+        };
+        wait::until("the end of background work", step_timeout(self.data.keys), || match usage() {
+            Ok(percent) if percent < QUIET_PERCENT => Ok(()),
+            Ok(percent) => Err(format!("the cluster uses {percent:.0} % of a core")),
+            Err(error) => Err(format!("{error:#}")),
+        })
+    }
+
+    /// Adds the figures of memory, stops the cluster, and deletes its data.
+    pub fn finish(self, budget: Option<u64>) -> Result<Column> {
+        let data_bytes = self.bytes_per_server();
+        let LoadedCluster { mut testbed, data, memory, mut figures, .. } = self;
+        let mut add = |name: String, label: String, value| {
+            figures.push(Figure { name, label, value });
+        };
+        let peaks = memory.finish()?;
+        for server in testbed.cluster.config().servers() {
+            let id = server.id.0;
+            let peak = peaks.get(&server.id).context("a server's memory was never sampled")?;
+            let label = format!("Peak anonymous RSS of server {id} (MiB)");
+            add(format!("server_{id}_peak_mib"), label, (*peak as f64 / MIB).round());
+        }
+        if let Some(budget) = budget {
+            let highest = peaks.values().copied().max().unwrap_or_default() as f64;
+            for (name, label, bytes) in
+                [("data", "Keys and values", data_bytes), ("peak", "Highest peak", highest)]
+            {
+                let label = format!("{label} / budget of {:.0} MiB", budget as f64 / MIB);
+                add(format!("{name}_to_budget"), label, hundredth(bytes / budget as f64));
+            }
+        }
+        testbed.cluster.stop()?;
+        let state = testbed.cluster.directory().join("state");
+        std::fs::remove_dir_all(&state).with_context(|| format!("removing {}", state.display()))?;
+        Ok(Column { keys: data.keys, figures })
+    }
+}
