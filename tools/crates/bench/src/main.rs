@@ -10,6 +10,7 @@ mod interference;
 mod overhead;
 mod pipelines;
 mod recovery;
+mod report;
 mod run;
 mod scan;
 mod sidecar;
@@ -36,7 +37,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// Benchmarks a local Tandem cluster, alone and against Redis and the bare network.
 ///
 /// Results depend on the machine and its other load. Ratios from alternating runs are more
-/// meaningful than absolute numbers.
+/// meaningful than absolute numbers. "Redis" is Valkey if valkey-server is installed.
 #[derive(Debug, Parser)]
 #[command(name = "tools/bench")]
 struct Arguments {
@@ -57,6 +58,8 @@ struct Arguments {
 enum Task {
     /// Run one workload on a new cluster.
     Run(run::Options),
+    /// Compare Tandem with Valkey and etcd in matching topologies, as Markdown tables.
+    Report(report::Options),
     /// Compare Tandem, Redis, etcd and a bare QUIC echo under the same load.
     Compare(compare::Options),
     /// Compare gets and puts with another build of Tandem.
@@ -106,6 +109,7 @@ impl Task {
     fn name(&self) -> &'static str {
         match self {
             Task::Run(_) => "run",
+            Task::Report(_) => "report",
             Task::Compare(_) => "compare",
             Task::Against(_) => "against",
             Task::Streams(_) => "streams",
@@ -130,6 +134,7 @@ impl Task {
     fn time_max(&self) -> Duration {
         match self {
             Task::Run(options) => options.time_max(),
+            Task::Report(options) => options.time_max(),
             Task::Compare(options) => options.time_max(),
             Task::Against(options) => options.time_max(),
             Task::Streams(options) => options.time_max(),
@@ -154,6 +159,7 @@ impl Task {
     fn run(&self, bench: &BenchContext) -> anyhow::Result<()> {
         match self {
             Task::Run(options) => run::run(bench, options),
+            Task::Report(options) => report::run(bench, options),
             Task::Compare(options) => compare::run(bench, options),
             Task::Against(options) => against::run(bench, options),
             Task::Streams(options) => streams::run(bench, options),

@@ -52,6 +52,7 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
         SystemsUnderTest::start(bench, &plan, options.keys, options.value_bytes, Peers::Redis)?;
     sut.start_sidecar(bench)?;
     sut.fill()?;
+    let peer = sut.redis.as_ref().map(|it| it.name.clone()).unwrap_or_default();
     for (name, work) in [("get", WorkloadKind::Get), ("put", WorkloadKind::Put)] {
         for &shape in &options.load {
             let run_settings = RunSettings {
@@ -82,13 +83,13 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
             let ratio = hundredth(tandem / redis);
             match bench.output {
                 Output::Text => println!(
-                    "{name} {shape:<8} Tandem {tandem:>9.0} per second, Redis {redis:>9.0}: \
+                    "{name} {shape:<8} Tandem {tandem:>9.0} per second, {peer} {redis:>9.0}: \
                      {ratio}"
                 ),
                 Output::Json => println!(
                     "{}",
                     json!({ "op": name, "load": shape.to_string(), "tandem": hundredth(tandem),
-                            "peer": hundredth(redis), "ratio": ratio })
+                            "peer": hundredth(redis), "peer_name": peer, "ratio": ratio })
                 ),
             }
         }

@@ -260,9 +260,9 @@ fn with_peers(bench: &BenchContext, options: &Options) -> Result<()> {
     let peers = Peers::All { etcd: !options.no_etcd, durable: options.durable };
     let sut = SystemsUnderTest::start(bench, &options.plan(), options.keys, options.value, peers)?;
     sut.fill()?;
-    let version = sut.redis.as_ref().map(|it| it.version.clone()).unwrap_or_default();
+    let name = sut.redis.as_ref().map(|it| it.name.clone()).unwrap_or_default();
     let synced = if options.durable { " appendfsync always" } else { "" };
-    let peer = format!("Redis {version} TLS{synced}");
+    let peer = format!("{name} TLS{synced}");
     let etcd = sut.etcd.as_ref().map(|it| format!("etcd {} TLS gRPC", it.version));
     if etcd.is_none() && !options.no_etcd {
         eprintln!("etcd is not installed (apt install {}): skipping it", etcd::PACKAGE);

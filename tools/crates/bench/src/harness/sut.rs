@@ -4,20 +4,22 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use tandem_client::{ReadFrom, Session, WriteTo};
 use tandem_local::throughput::{
-    self, KeyDistribution, OpGenerator, RunSettings, RunStats, WorkloadKind,
+    self, KeyDistribution, OpGenerator, Pipeline, RunSettings, RunStats, WorkloadKind,
 };
 use tandem_local::{CLIENT, ClusterSpec, Role, Testbed, on_this_thread, ports, wait};
 use tandem_os::clock;
+use tokio::sync::Notify;
 
 use crate::BenchContext;
+use crate::harness::cpu::{CpuMeter, CpuUsage};
 use crate::systems::disk;
 use crate::systems::echo::Echo;
 use crate::systems::etcd::Etcd;
-use crate::systems::redis::{Redis, connect_sidecar};
+use crate::systems::redis::{Redis, RedisCluster, connect_sidecar, programs};
 
 /// The sessions, and the operations in flight of each, during preloading.
 const FILL_SESSIONS: usize = 8;
@@ -87,6 +89,8 @@ pub enum System {
     /// Tandem through its sidecar, with one Redis connection per session.
     Sidecar,
     Redis,
+    /// The sharded peer, with a connection to each primary for every session.
+    RedisCluster,
     Etcd,
     /// The raw echo with as many connections as the shared sessions use.
     Echo,
@@ -109,10 +113,31 @@ pub enum Peers {
     },
 }
 
+/// One run of the load generator.
+#[derive(Clone, Copy, Debug)]
+pub struct Measurement {
+    pub system: System,
+    pub shape: LoadShape,
+    pub work: WorkloadKind,
+    pub choice: KeyDistribution,
+    pub run_settings: RunSettings,
+    pub seed: u64,
+}
+
+/// A running sidecar.
+#[derive(Clone, Copy, Debug)]
+pub struct Sidecar {
+    /// The port on 127.0.0.1.
+    pub port: u16,
+    pub pid: u32,
+}
+
 /// All running systems of a run.
 pub struct SystemsUnderTest {
     pub testbed: Testbed,
     pub redis: Option<Redis>,
+    /// The sharded peer, if the benchmark has started one.
+    pub redis_cluster: Option<RedisCluster>,
     pub etcd: Option<Etcd>,
     pub echo: Option<Echo>,
     /// The port of the sidecar, once it has been started.
@@ -136,7 +161,7 @@ impl SystemsUnderTest {
     ) -> Result<SystemsUnderTest> {
         if matches!(peers, Peers::Redis | Peers::All { .. }) {
             // Checked first, so that a missing binary is reported before anything starts.
-            Redis::version()?;
+            programs::server()?;
         }
         let testbed = Testbed::start(&bench.paths, plan)?;
         let config = testbed.cluster.config().clone();
@@ -158,8 +183,17 @@ impl SystemsUnderTest {
         };
         let etcd = version.map(|it| Etcd::start(children, &folder.join("etcd"), it)).transpose()?;
         let servers = usize::from(plan.servers) * usize::from(plan.workers);
-        let sidecar = None;
-        Ok(SystemsUnderTest { testbed, redis, etcd, echo, sidecar, keys, value_bytes, servers })
+        Ok(SystemsUnderTest {
+            testbed,
+            redis,
+            redis_cluster: None,
+            etcd,
+            echo,
+            sidecar: None,
+            keys,
+            value_bytes,
+            servers,
+        })
     }
 
     /// Starts the sidecar of `System::Sidecar`.
@@ -167,23 +201,23 @@ impl SystemsUnderTest {
     /// # Errors
     /// The sidecar does not listen in time.
     pub fn start_sidecar(&mut self, bench: &BenchContext) -> Result<()> {
-        self.sidecar = Some(self.spawn_sidecar(bench, &["--resp-unordered"])?);
+        self.sidecar = Some(self.spawn_sidecar(bench, &["--resp-unordered"])?.port);
         Ok(())
     }
 
-    /// Starts a sidecar for the cluster, and returns its port.
+    /// Starts a sidecar for the cluster.
     ///
     /// # Errors
     /// The sidecar does not listen in time.
-    pub fn spawn_sidecar(&self, bench: &BenchContext, options: &[&str]) -> Result<u16> {
+    pub fn spawn_sidecar(&self, bench: &BenchContext, options: &[&str]) -> Result<Sidecar> {
         let port = ports::free(1)?[0];
         let mut command = self.testbed.cluster.client(CLIENT);
         command.args(["--resp", &port.to_string()]).args(options).stderr(Stdio::null());
-        bench.children.start(&mut command)?;
+        let pid = bench.children.start(&mut command)?;
         wait::until("the sidecar", STARTUP_TIMEOUT, || {
             TcpStream::connect((Ipv4Addr::LOCALHOST, port)).map_err(|error| error.to_string())
         })?;
-        Ok(port)
+        Ok(Sidecar { port, pid })
     }
 
     /// Stops all systems.
@@ -203,6 +237,33 @@ impl SystemsUnderTest {
         let all = self.testbed.cluster.processes()?.into_iter();
         let servers = all.filter(|it| matches!(it.role, Role::Server(_)));
         Ok(servers.filter_map(|it| u32::try_from(it.pid).ok()).collect())
+    }
+
+    /// The PIDs of the servers and the metaserver.
+    ///
+    /// # Errors
+    /// The kernel's list of processes cannot be read.
+    pub fn cluster_processes(&self) -> Result<Vec<u32>> {
+        let all = self.testbed.cluster.processes()?.into_iter();
+        let cluster = all.filter(|it| it.role != Role::Client);
+        Ok(cluster.filter_map(|it| u32::try_from(it.pid).ok()).collect())
+    }
+
+    /// The PIDs of all server-side processes of `system`.
+    fn processes_of(&self, system: System) -> Result<Vec<u32>> {
+        let processes = match system {
+            System::Tandem
+            | System::TandemDedicated
+            | System::TandemFollowerReads(_)
+            | System::TandemPrimaryOnly => Some(self.cluster_processes()?),
+            System::Redis => self.redis.as_ref().map(|it| it.processes.to_vec()),
+            System::RedisCluster => self.redis_cluster.as_ref().map(|it| it.processes.clone()),
+            System::Etcd => self.etcd.as_ref().map(|it| it.processes.clone()),
+            System::Sidecar | System::Echo | System::EchoDedicated => {
+                bail!("the processes of {system:?} are not tracked")
+            }
+        };
+        processes.with_context(|| format!("{system:?} was not started"))
     }
 
     /// The number of failovers since the start. In a run without failures, all are false positives.
@@ -227,6 +288,10 @@ impl SystemsUnderTest {
             client.close().await;
             if let Some(redis) = &self.redis {
                 let pipelines = redis.connect(FILL_SESSIONS, self.value_bytes).await?;
+                throughput::fill(pipelines, self.keys, &value, FILL_OUTSTANDING).await?;
+            }
+            if let Some(cluster) = &self.redis_cluster {
+                let pipelines = cluster.connect(FILL_SESSIONS, self.value_bytes).await?;
                 throughput::fill(pipelines, self.keys, &value, FILL_OUTSTANDING).await?;
             }
             if let Some(etcd) = &self.etcd {
@@ -279,10 +344,28 @@ impl SystemsUnderTest {
         seed: u64,
     ) -> Result<RunStats> {
         let (before, begun) = (disk::syncs(), clock::now());
-        let found = on_this_thread(self.drive(system, shape, work, choice, run_settings, seed));
+        let measurement = Measurement { system, shape, work, choice, run_settings, seed };
+        let found = on_this_thread(self.drive(measurement, &Notify::new()));
         let seconds = clock::now().since(begun).0 as f64 / 1e9;
         let syncs = disk::syncs().saturating_sub(before) as f64 / seconds;
         found.map(|found| found.with_syncs(syncs))
+    }
+
+    /// Measures a system once, and the CPU time that is used after the warm-up. This excludes the
+    /// handshakes.
+    ///
+    /// # Errors
+    /// An operation failed, or a process has exited.
+    pub fn measure_with_cpu(&self, measurement: Measurement) -> Result<(RunStats, CpuUsage)> {
+        let (processes, connected) = (self.processes_of(measurement.system)?, Notify::new());
+        let cpu = async {
+            connected.notified().await;
+            tokio::time::sleep(measurement.run_settings.warm_up).await;
+            let meter = CpuMeter::start(&processes)?;
+            tokio::time::sleep(measurement.run_settings.length).await;
+            meter.stop()
+        };
+        on_this_thread(async { tokio::try_join!(self.drive(measurement, &connected), cpu) })
     }
 
     /// Measures two systems concurrently; each may fail independently.
@@ -299,22 +382,17 @@ impl SystemsUnderTest {
         seed: u64,
     ) -> Result<[Result<RunStats>; 2]> {
         on_this_thread(async {
-            let one = self.drive(one, shape, work, choice, run_settings, seed);
-            let other = self.drive(other, shape, work, choice, run_settings, seed);
+            let of = |system| Measurement { system, shape, work, choice, run_settings, seed };
+            let connected = Notify::new();
+            let (one, other) = (self.drive(of(one), &connected), self.drive(of(other), &connected));
             let (one, other) = tokio::join!(one, other);
             Ok([one, other])
         })
     }
 
-    async fn drive(
-        &self,
-        system: System,
-        shape: LoadShape,
-        work: WorkloadKind,
-        choice: KeyDistribution,
-        run_settings: RunSettings,
-        seed: u64,
-    ) -> Result<RunStats> {
+    /// Connects the sessions, notifies `connected`, and runs the load.
+    async fn drive(&self, measurement: Measurement, connected: &Notify) -> Result<RunStats> {
+        let Measurement { system, shape, work, choice, run_settings, seed } = measurement;
         let in_flight =
             run_settings.rate.map_or(run_settings.outstanding, |_| throughput::IN_FLIGHT_MAX);
         let all = OpGenerator::new(work, choice, self.keys, self.value()).with_in_flight(in_flight);
@@ -348,24 +426,30 @@ impl SystemsUnderTest {
                 self.warm_up_connections(&sessions).await?;
                 let sessions = sessions.into_iter();
                 let pipelines = sessions.map(|it| throughput::pipeline(it, bytes)).collect();
-                let found = throughput::drive(pipelines, of, run_settings).await;
+                let found = run_load(pipelines, of, run_settings, connected).await;
                 client.close().await;
                 found
             }
             System::Sidecar => {
                 let port = self.sidecar.context("the sidecar was not started")?;
                 let pipelines = connect_sidecar(port, shape.sessions, bytes).await?;
-                throughput::drive(pipelines, of, run_settings).await
+                run_load(pipelines, of, run_settings, connected).await
             }
             System::Redis => {
                 let redis = self.redis.as_ref().context("Redis was not started")?;
-                throughput::drive(redis.connect(shape.sessions, bytes).await?, of, run_settings)
-                    .await
+                let pipelines = redis.connect(shape.sessions, bytes).await?;
+                run_load(pipelines, of, run_settings, connected).await
+            }
+            System::RedisCluster => {
+                let cluster =
+                    self.redis_cluster.as_ref().context("no Redis cluster was started")?;
+                let pipelines = cluster.connect(shape.sessions, bytes).await?;
+                run_load(pipelines, of, run_settings, connected).await
             }
             System::Etcd => {
                 let etcd = self.etcd.as_ref().context("etcd was not started")?;
-                throughput::drive(etcd.connect(shape.sessions, bytes).await?, of, run_settings)
-                    .await
+                let pipelines = etcd.connect(shape.sessions, bytes).await?;
+                run_load(pipelines, of, run_settings, connected).await
             }
             System::Echo | System::EchoDedicated => {
                 let echo = self.echo.as_ref().context("the echo was not started")?;
@@ -377,10 +461,20 @@ impl SystemsUnderTest {
                 let pipelines = echo.connect(count, bytes).await?;
                 let run_settings =
                     RunSettings { outstanding: total.div_ceil(count), ..run_settings };
-                throughput::drive(pipelines, source(count), run_settings).await
+                run_load(pipelines, source(count), run_settings, connected).await
             }
         }
     }
+}
+
+async fn run_load<P: Pipeline + 'static>(
+    pipelines: Vec<P>,
+    source: impl Fn(usize) -> OpGenerator,
+    run_settings: RunSettings,
+    connected: &Notify,
+) -> Result<RunStats> {
+    connected.notify_one();
+    throughput::drive(pipelines, source, run_settings).await
 }
 
 #[cfg(test)]

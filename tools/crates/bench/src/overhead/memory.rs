@@ -75,19 +75,19 @@ pub fn run(bench: &BenchContext, options: &Options) -> Result<()> {
         "{} keys of {KEY_BYTES} bytes, values of {}, {replicas} replicas",
         options.keys, options.value
     );
-    let version = redis.version.clone();
+    let name = &redis.name;
     let to_result = BenchResult {
         op: "memory",
         load,
         unit: "bytes over key and value, a copy",
         tandem,
-        peer: Some((format!("Redis {version} TLS"), peer)),
+        peer: Some((format!("{name} TLS"), peer)),
         limit: Some(0.0),
         share_of_limit: None,
         extra: vec![("resident_empty_bytes", json!(empty)), ("resident_full_bytes", json!(full))],
         text: format!(
-            "  overhead per key and replica: Tandem {tandem:.1} bytes, Redis {version} {peer:.1} \
-             bytes\n  resident memory of all replicas: Tandem {} MiB, Redis {} MiB",
+            "  overhead per key and replica: Tandem {tandem:.1} bytes, {name} {peer:.1} \
+             bytes\n  resident memory of all replicas: Tandem {} MiB, {name} {} MiB",
             full[0] >> 20,
             full[1] >> 20
         ),

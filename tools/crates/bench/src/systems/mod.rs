@@ -1,4 +1,4 @@
-//! The systems that Tandem is compared with: Redis, etcd and the raw network.
+//! The systems that Tandem is compared with: Valkey or Redis, etcd and the raw network.
 
 mod certificates;
 pub mod children;
