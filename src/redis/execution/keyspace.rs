@@ -1,9 +1,9 @@
 //! Commands on all keys: `SCAN`, `KEYS`, `DBSIZE`, `RANDOMKEY`, `FLUSHDB` and `FLUSHALL`.
 
-use std::cell::RefCell;
 use std::hash::{BuildHasher, RandomState};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tandem_client::{Error, Operation, Session};
 use tandem_protocol::database::Database;
 use tandem_protocol::types::Key;
@@ -22,20 +22,20 @@ const KEYS_MAX: usize = 1 << 20;
 /// The cluster did not serve a read or a delete.
 pub async fn run(
     session: &Session,
-    cursors: &RefCell<ScanCursorTable>,
+    cursors: &Mutex<ScanCursorTable>,
     database: Database,
     keys: &KeyspaceCommand,
 ) -> Result<RespReply, RespReply> {
     let result = match keys {
         KeyspaceCommand::Matching(pattern) => matching(session, database, pattern).await,
         KeyspaceCommand::Scan { cursor, pattern, count, kind } => {
-            let start = cursors.borrow().find(*cursor);
+            let start = cursors.lock().find(*cursor);
             page(session, database, pattern, start, *count).await.map(|(found, next)| {
                 let found = found.iter().filter(|it| kind.is_none_or(|kind| kind == it.kind));
                 let names = found.map(|it| name_of(&it.key));
                 let found = names.filter(|it| glob::matches(pattern, it));
                 let found = found.map(RespReply::Bulk).collect();
-                let next = next.map_or(0, |position| cursors.borrow_mut().issue(position));
+                let next = next.map_or(0, |position| cursors.lock().issue(position));
                 RespReply::Array(vec![RespReply::bulk(next.to_string()), RespReply::Array(found)])
             })
         }
@@ -70,12 +70,8 @@ async fn matching(
 }
 
 async fn count(session: &Session, database: Database) -> Result<i64, Error> {
-    let mut scan = DatabaseRange::new(session, database, b"").await?.scan();
-    let mut count = 0;
-    while let Some(keys) = scan.next(session).await? {
-        count += keys.len() as i64;
-    }
-    Ok(count)
+    let keys = session.count_keys_in(Some(database)).await?;
+    Ok(i64::try_from(keys).unwrap_or(i64::MAX))
 }
 
 /// Servers filter by the pattern's prefix, which is also all that `[access]` has to allow.
