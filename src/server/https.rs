@@ -293,11 +293,11 @@ mod tests {
         assert!(is_first());
         write(&certificate, new.cert.pem());
         assert!(is_first(), "the key does not match yet");
-        assert!(acceptor.loaded.borrow().warned.is_some());
+        assert!(acceptor.loaded.lock().expect("no thread has panicked").warned.is_some());
         fs::remove_file(&key).expect("a file");
         assert!(is_first(), "the key is missing");
         write(&key, new.signing_key.serialize_pem());
         assert!(!is_first());
-        assert_eq!(acceptor.loaded.borrow().warned, None);
+        assert_eq!(acceptor.loaded.lock().expect("no thread has panicked").warned, None);
     }
 }
