@@ -17,6 +17,7 @@ mod error;
 mod etcd;
 mod example;
 mod keys;
+mod memory;
 mod parse;
 mod paths;
 mod section;
@@ -42,6 +43,8 @@ pub use config_file::{FileFingerprint, ReloadableConfig};
 pub use error::ConfigError;
 pub use etcd::{Etcd, Standby};
 pub use example::loopback_example;
+#[doc(hidden)]
+pub use memory::WorkerMemory;
 #[doc(hidden)]
 pub use section::bytes_of;
 #[doc(hidden)]
@@ -94,7 +97,8 @@ pub struct ClusterConfig {
     replicas: usize,
     min_write_copies: usize,
     engine: Engine,
-    checkpoint_log: u32,
+    checkpoint_log: Option<u32>,
+    memory_budget: Option<u64>,
     watch_history: Option<u32>,
     timing: Timing,
     replace_after: Span,
@@ -356,10 +360,10 @@ impl ClusterConfig {
     }
 
     /// The number of bytes that a worker writes to its log between checkpoints (durable engine
-    /// only).
+    /// only). A server's memory budget may lower it.
     #[must_use]
     pub fn checkpoint_log(&self) -> u32 {
-        self.checkpoint_log
+        self.checkpoint_log.unwrap_or(CHECKPOINT_LOG)
     }
 
     /// The heartbeat interval, lease duration and timeouts.

@@ -20,11 +20,11 @@ use super::elastic::elastic;
 use super::error::{ConfigError, ConfigSource};
 use super::etcd::metaservers;
 use super::keys::key_rules;
+use super::memory::memory_budget;
 use super::section::{TomlSection, size_text};
 use super::{
-    Address, Addresses, CHECKPOINT_LOG, ClusterConfig, CredentialFiles, Engine, IDLE_AFTER,
-    KEY_SETS, KEY_SETS_MAX, Limits, MetaAddresses, MetaConfig, REPLACE_AFTER, ServerAddresses,
-    ServerConfig, WORKERS_MAX,
+    Address, Addresses, ClusterConfig, CredentialFiles, Engine, IDLE_AFTER, KEY_SETS, KEY_SETS_MAX,
+    Limits, MetaAddresses, MetaConfig, REPLACE_AFTER, ServerAddresses, ServerConfig, WORKERS_MAX,
 };
 use crate::conflicts::{ProcessResources, check_conflicts};
 
@@ -60,6 +60,7 @@ pub(super) const CLUSTER: &[&str] = &[
     "replicas",
     "min_write_copies",
     "engine",
+    "memory_budget",
     "checkpoint_log",
     "watch_history",
     "heartbeat",
@@ -136,9 +137,8 @@ pub(super) fn cluster(source: ConfigSource<'_>) -> Result<ClusterConfig, ConfigE
         replicas,
         min_write_copies,
         engine,
-        checkpoint_log: cluster
-            .size("checkpoint_log", CHECKPOINT_LOG_MIN, CHECKPOINT_LOG_MAX)?
-            .unwrap_or(CHECKPOINT_LOG),
+        checkpoint_log: cluster.size("checkpoint_log", CHECKPOINT_LOG_MIN, CHECKPOINT_LOG_MAX)?,
+        memory_budget: memory_budget(&cluster, engine, &servers)?,
         watch_history: cluster.size("watch_history", WATCH_HISTORY_MIN, WATCH_HISTORY_MAX)?,
         timing,
         replace_after: cluster
