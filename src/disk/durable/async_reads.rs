@@ -1,55 +1,64 @@
-//! Asynchronous reads, used if large values are allowed, so that the disk never blocks the worker.
+//! Decides which thread reads the base store, so that the disk does not block the worker.
 //!
-//! A slow disk may need a second to read an SSTable block that contains a large value, and small
-//! records may share that block. A read therefore first runs against memory only. On a miss,
-//! another thread reads the missing rows and the read is retried. The retry sees the worker's state
-//! at that later time, which is equally correct.
+//! A read from the block cache or the page cache costs less than a hand-over to another thread, so
+//! the worker reads inline until a read waits for the disk. It then offloads reads, until they stop
+//! reaching the disk. If large values are allowed, it always offloads: a slow disk may need a
+//! second to read a block that contains a large value, and small records may share that block.
 //!
 //! ```text
 //!   read --attempt--> answer
 //!         \--miss--> DiskRead ~~thread~~> DiskReadResult --retry--> answer, or another DiskRead
 //! ```
 //!
-//! Only one disk read is in flight at a time, which bounds the number of large values in memory.
+//! An attempt uses only the overlays and the rows that were fetched for this read. A read thus
+//! returns the worker's state at its completion, and reads complete in any order.
 
-use std::collections::VecDeque;
+use std::cell::Cell;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tandem_protocol::row::StoredValue;
-use tandem_protocol::types::{Key, KeySet, Record};
+use tandem_protocol::time::Span;
+use tandem_protocol::types::KeySet;
 use tandem_replication::effect::{StoreRead, WorkerInput};
 use tandem_store::RangeReadPage;
 
-use super::base::{BaseStore, BaseStoreError, CheckpointMeta, ScanLimit};
+use super::base::{BaseStore, BaseStoreError, RowSource, ScanLimit};
+use super::fetch::{FetchedRows, StoreQuery};
+use super::io_probe::IoProbe;
 use super::layers::LayeredStore;
-use super::overlay::Overlay;
+
+/// The most disk reads in flight, and so the number of threads that they need. With large values
+/// the limit is one, which bounds the number of such values in memory.
+pub const READS_IN_FLIGHT_MAX: usize = 16;
 
 /// With this many reads queued, the next read blocks the worker, which applies backpressure to its
 /// clients.
 const WAITING_MAX: usize = 4_096;
 
-/// A point or range query on the base store.
-#[derive(Clone, Debug, Eq, PartialEq)]
-enum StoreQuery {
-    Get(KeySet, Key),
-    Range(KeySet, Bound<Key>, ScanLimit),
-}
+/// A faster inline read is not worth the system call that tells whether it reached the disk.
+const SLOW_READ: Span = Span::from_micros(50);
 
-#[derive(Clone)]
-enum QueryResult {
-    Found(Option<StoredValue>),
-    Page(RangeReadPage),
-}
+/// The worker reads inline again after this many consecutive disk reads were served from a cache.
+/// So at most one in this many reads blocks the worker.
+pub const CACHED_STREAK: u32 = 256;
 
 /// A query that runs outside the worker's thread.
 pub struct DiskRead {
     base: Arc<dyn BaseStore>,
+    probe: IoProbe,
+    id: u64,
     query: StoreQuery,
+    rows: FetchedRows,
 }
 
-/// A query and its result.
-pub struct DiskReadResult(StoreQuery, QueryResult);
+/// The rows that have been fetched for a read.
+pub struct DiskReadResult {
+    id: u64,
+    rows: FetchedRows,
+    reached_disk: bool,
+}
 
 impl DiskRead {
     /// Runs the query. Blocks on disk I/O.
@@ -57,67 +66,48 @@ impl DiskRead {
     /// # Errors
     /// The store cannot be read.
     pub fn read(self) -> Result<DiskReadResult, BaseStoreError> {
-        let answer = match &self.query {
-            StoreQuery::Get(set, key) => QueryResult::Found(self.base.get(*set, key)?),
-            StoreQuery::Range(set, from, limit) => {
-                let from = from.as_ref().map(|key| &key[..]);
-                QueryResult::Page(self.base.range(*set, from, *limit)?)
-            }
-        };
-        Ok(DiskReadResult(self.query, answer))
+        let DiskRead { base, probe, id, query, mut rows } = self;
+        let before = (probe.disk_bytes)();
+        rows.fetch(&*base, query)?;
+        Ok(DiskReadResult { id, rows, reached_disk: (probe.disk_bytes)() > before })
     }
 }
 
-/// A wrapper around the base store. In non-blocking mode it answers from cached query results, and
-/// records a miss instead of reading the disk.
-struct NonBlockingStore {
-    base: Arc<dyn BaseStore>,
-    state: Mutex<NonBlockingStoreState>,
-}
-
-#[derive(Default)]
-struct NonBlockingStoreState {
-    is_non_blocking: bool,
-    cached: Vec<(StoreQuery, QueryResult)>,
-    miss: Option<StoreQuery>,
-}
-
-impl NonBlockingStore {
-    fn state(&self) -> MutexGuard<'_, NonBlockingStoreState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// The cached result of `query`, or `None` in blocking mode. A miss is recorded and returned as
-    /// an error, which aborts the attempt.
-    fn cached(&self, query: StoreQuery) -> Result<Option<QueryResult>, BaseStoreError> {
-        let mut state = self.state();
-        if !state.is_non_blocking {
-            return Ok(None);
-        }
-        if let Some((_, answer)) = state.cached.iter().find(|(it, _)| *it == query) {
-            return Ok(Some(answer.clone()));
-        }
-        state.miss = Some(query);
-        Err(BaseStoreError::Io("a read is still in progress".to_owned()))
-    }
-}
-
-/// The queue of reads that wait for the disk. The disk read in flight belongs to the first one.
-pub struct DiskReadQueue {
-    store: Arc<NonBlockingStore>,
-    waiting: VecDeque<StoreRead>,
-    /// The next disk read, until `next_lookup` hands it out.
-    lookup: Option<DiskRead>,
-    /// The disk read in flight started before the last checkpoint completed.
+/// A read whose `DiskRead` is in flight.
+struct RunningRead {
+    read: StoreRead,
+    /// A checkpoint has completed since the disk read started.
     is_stale: bool,
 }
 
+/// The reads that wait for the base store.
+pub struct DiskReadQueue {
+    probe: IoProbe,
+    allows_large: bool,
+    /// The number of cached disk reads after which the worker reads inline again.
+    offloaded_for: Cell<u32>,
+    /// The latest reading of `IoProbe::disk_bytes` on the worker's thread.
+    disk_bytes: Cell<u64>,
+    running: BTreeMap<u64, RunningRead>,
+    next_id: u64,
+    /// The reads that wait for a place in `running`.
+    waiting: VecDeque<StoreRead>,
+    /// The disk reads that `next_lookup` has yet to hand out.
+    lookups: VecDeque<DiskRead>,
+}
+
 impl DiskReadQueue {
-    /// Also returns the wrapped store, which the engine must use instead of `base`.
-    pub fn new(base: Arc<dyn BaseStore>) -> (DiskReadQueue, Arc<dyn BaseStore>) {
-        let store = Arc::new(NonBlockingStore { base, state: Mutex::default() });
-        let (waiting, lookup, is_stale) = (VecDeque::new(), None, false);
-        (DiskReadQueue { store: store.clone(), waiting, lookup, is_stale }, store)
+    pub fn new(allows_large: bool, probe: IoProbe) -> DiskReadQueue {
+        DiskReadQueue {
+            probe,
+            allows_large,
+            offloaded_for: Cell::new(0),
+            disk_bytes: Cell::new((probe.disk_bytes)()),
+            running: BTreeMap::new(),
+            next_id: 0,
+            waiting: VecDeque::new(),
+            lookups: VecDeque::new(),
+        }
     }
 
     /// Answers a read, or queues it.
@@ -129,16 +119,13 @@ impl DiskReadQueue {
         layers: &LayeredStore,
         read: StoreRead,
     ) -> Result<Option<WorkerInput>, BaseStoreError> {
-        if self.waiting.len() >= WAITING_MAX {
-            return layers.answer(&read).map(Some);
+        let is_inline = !self.allows_large && self.offloaded_for.get() == 0;
+        if is_inline || self.waiting.len() >= WAITING_MAX {
+            return layers
+                .answer(&InlineReader { queue: self, base: &*layers.base }, &read)
+                .map(Some);
         }
-        match self.attempt(layers, &read)? {
-            Ok(answer) => return Ok(Some(answer)),
-            Err(query) if self.waiting.is_empty() => self.look_up(query),
-            Err(_) => {}
-        }
-        self.waiting.push_back(read);
-        Ok(None)
+        self.attempt(layers, read, FetchedRows::default())
     }
 
     /// Handles the result of a disk read, and returns the reads that are now complete.
@@ -150,102 +137,90 @@ impl DiskReadQueue {
         layers: &LayeredStore,
         result: DiskReadResult,
     ) -> Result<Vec<WorkerInput>, BaseStoreError> {
-        if !std::mem::take(&mut self.is_stale) {
-            self.store.state().cached.push((result.0, result.1));
-        }
-        let mut answers = Vec::new();
-        while let Some(read) = self.waiting.front() {
-            match self.attempt(layers, read)? {
-                Ok(answer) => answers.push(answer),
-                Err(query) => {
-                    self.look_up(query);
-                    break;
-                }
-            }
-            self.waiting.pop_front();
-            self.store.state().cached.clear();
+        let DiskReadResult { id, rows, reached_disk } = result;
+        let left = self.offloaded_for.get().saturating_sub(1);
+        self.offloaded_for.set(if reached_disk { CACHED_STREAK } else { left });
+        let running = self.running.remove(&id).expect("a disk read completes once");
+        let rows = if running.is_stale { FetchedRows::default() } else { rows };
+        let mut answers = Vec::from_iter(self.attempt(layers, running.read, rows)?);
+        while self.has_place()
+            && let Some(read) = self.waiting.pop_front()
+        {
+            answers.extend(self.attempt(layers, read, FetchedRows::default())?);
         }
         Ok(answers)
     }
 
-    /// Invalidates earlier query results, which lack the changes that a checkpoint has just moved
-    /// from memory to the base store.
+    /// Invalidates the rows fetched so far, which may lack the changes that a checkpoint has just
+    /// moved from memory to the base store.
     pub fn invalidate(&mut self) {
-        self.is_stale = !self.waiting.is_empty();
-        self.store.state().cached.clear();
+        self.running.values_mut().for_each(|it| it.is_stale = true);
     }
 
     /// Takes the next disk read to run, if any.
     pub fn next_lookup(&mut self) -> Option<DiskRead> {
-        self.lookup.take()
+        self.lookups.pop_front()
     }
 
-    fn look_up(&mut self, query: StoreQuery) {
-        self.lookup = Some(DiskRead { base: self.store.base.clone(), query });
+    fn has_place(&self) -> bool {
+        self.running.len() < if self.allows_large { 1 } else { READS_IN_FLIGHT_MAX }
     }
 
-    /// Runs a read without blocking. Returns its result, or the query that missed.
+    /// Answers a read without blocking, or starts or queues its next disk read.
     fn attempt(
-        &self,
+        &mut self,
         layers: &LayeredStore,
-        read: &StoreRead,
-    ) -> Result<Result<WorkerInput, StoreQuery>, BaseStoreError> {
-        self.store.state().is_non_blocking = true;
-        let answer = layers.answer(read);
-        let mut state = self.store.state();
-        state.is_non_blocking = false;
-        match state.miss.take() {
-            Some(query) => Ok(Err(query)),
-            None => answer.map(Ok),
+        read: StoreRead,
+        rows: FetchedRows,
+    ) -> Result<Option<WorkerInput>, BaseStoreError> {
+        let query = match rows.attempt(layers, &read)? {
+            Ok(answer) => return Ok(Some(answer)),
+            Err(query) => query,
+        };
+        if self.has_place() {
+            let (base, probe, id) = (layers.base.clone(), self.probe, self.next_id);
+            self.next_id += 1;
+            self.running.insert(id, RunningRead { read, is_stale: false });
+            self.lookups.push_back(DiskRead { base, probe, id, query, rows });
+        } else {
+            self.waiting.push_back(read);
         }
+        Ok(None)
     }
 }
 
-impl BaseStore for NonBlockingStore {
-    fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<StoredValue>, BaseStoreError> {
-        match self.cached(StoreQuery::Get(set, Key::copy_from_slice(key)))? {
-            Some(QueryResult::Found(found)) => Ok(found),
-            Some(QueryResult::Page(_)) | None => self.base.get(set, key),
+/// Reads the base store on the worker's thread, and starts offloading if that reaches the disk.
+struct InlineReader<'a> {
+    queue: &'a DiskReadQueue,
+    base: &'a dyn BaseStore,
+}
+
+impl InlineReader<'_> {
+    fn measure<R>(&self, read: impl FnOnce() -> R) -> R {
+        let DiskReadQueue { probe, disk_bytes, offloaded_for, .. } = self.queue;
+        let begun = (probe.now)();
+        let found = read();
+        if (probe.now)().since(begun) >= SLOW_READ {
+            let bytes = (probe.disk_bytes)();
+            if bytes > disk_bytes.replace(bytes) {
+                offloaded_for.set(CACHED_STREAK);
+            }
         }
+        found
+    }
+}
+
+impl RowSource for InlineReader<'_> {
+    fn row(&self, set: KeySet, key: &[u8]) -> Result<Option<StoredValue>, BaseStoreError> {
+        self.measure(|| self.base.get(set, key))
     }
 
-    fn range(
+    fn page(
         &self,
         set: KeySet,
         from: Bound<&[u8]>,
         limit: ScanLimit,
     ) -> Result<RangeReadPage, BaseStoreError> {
-        match self.cached(StoreQuery::Range(set, from.map(Key::copy_from_slice), limit))? {
-            Some(QueryResult::Page(page)) => Ok(page),
-            Some(QueryResult::Found(_)) | None => self.base.range(set, from, limit),
-        }
-    }
-
-    fn oversized(&self) -> Result<Vec<(KeySet, Record)>, BaseStoreError> {
-        self.base.oversized()
-    }
-
-    fn meta(&self) -> Result<CheckpointMeta, BaseStoreError> {
-        self.base.meta()
-    }
-
-    fn checkpoint(&self, changes: &Overlay, meta: &CheckpointMeta) -> Result<(), BaseStoreError> {
-        self.base.checkpoint(changes, meta)
-    }
-
-    fn count(&self) -> u64 {
-        self.base.count()
-    }
-
-    fn merge(&self) -> Result<(), BaseStoreError> {
-        self.base.merge()
-    }
-
-    fn runs(&self) -> usize {
-        self.base.runs()
-    }
-
-    fn reclaim(&self) -> Result<(), BaseStoreError> {
-        self.base.reclaim()
+        self.measure(|| self.base.range(set, from, limit))
     }
 }

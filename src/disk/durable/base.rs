@@ -2,7 +2,9 @@
 
 use std::fmt;
 use std::ops::Bound;
+use std::sync::Arc;
 
+use tandem_protocol::database::KeyCounts;
 use tandem_protocol::row::StoredValue;
 use tandem_protocol::types::{Incarnation, KeySet, Record};
 use tandem_store::RangeReadPage;
@@ -53,7 +55,13 @@ pub struct CheckpointMeta {
     pub identity: Option<Incarnation>,
     /// The encoded replica state of each key set.
     pub sets: Vec<(KeySet, Vec<u8>)>,
+    /// `None` if the version that wrote the checkpoint did not count keys.
+    pub counts: Option<StoredCounts>,
 }
+
+/// The key counts of a checkpoint, or `None` for a key set whose counts are unknown. Key sets
+/// without keys are omitted, and oversized keys are not counted.
+pub type StoredCounts = Vec<(KeySet, Option<KeyCounts>)>;
 
 /// The limits of one range read, which stops after the row that reaches either limit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -67,6 +75,35 @@ pub struct ScanLimit {
 #[cfg(test)]
 impl ScanLimit {
     pub const ALL: ScanLimit = ScanLimit { rows: usize::MAX, bytes: usize::MAX };
+}
+
+/// Where a read gets the rows of the base store from.
+pub trait RowSource {
+    /// As `BaseStore::get`.
+    fn row(&self, set: KeySet, key: &[u8]) -> Result<Option<StoredValue>, BaseStoreError>;
+
+    /// As `BaseStore::range`.
+    fn page(
+        &self,
+        set: KeySet,
+        from: Bound<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<RangeReadPage, BaseStoreError>;
+}
+
+impl RowSource for Arc<dyn BaseStore> {
+    fn row(&self, set: KeySet, key: &[u8]) -> Result<Option<StoredValue>, BaseStoreError> {
+        self.get(set, key)
+    }
+
+    fn page(
+        &self,
+        set: KeySet,
+        from: Bound<&[u8]>,
+        limit: ScanLimit,
+    ) -> Result<RangeReadPage, BaseStoreError> {
+        self.range(set, from, limit)
+    }
 }
 
 /// The records as of the last checkpoint.

@@ -14,9 +14,9 @@ use tandem_replication::history::EpochHistory;
 use tandem_replication::recovered_replica::{RecoveredReplica, ReplicaSnapshots};
 
 use super::base::{BaseStore, BaseStoreError, CheckpointMeta};
+use super::counts::CountTask;
 use super::layers::Tombstones;
 use super::{DurableEngine, GroupCommitBatch, Overlay};
-use crate::durable::async_reads::DiskReadQueue;
 
 /// On a nearly full disk, a checkpoint starts once one in this many records has been deleted.
 const RECLAIM_DELETED_DIVISOR: u64 = 64;
@@ -26,6 +26,7 @@ pub struct PreparedCheckpoint {
     changes: Arc<Overlay>,
     meta: CheckpointMeta,
     base: Arc<dyn BaseStore>,
+    counts: CountTask,
     reclaims: bool,
 }
 
@@ -105,9 +106,10 @@ impl DurableEngine {
         if reclaims {
             self.pending_deletes = UnreclaimedDeletes::default();
         }
-        let meta = CheckpointMeta { log_from: 0, identity: self.identity, sets };
+        let meta = CheckpointMeta { log_from: 0, identity: self.identity, sets, counts: None };
         let (changes, base) = (self.layers.freeze(), self.layers.base.clone());
-        (batch, PreparedCheckpoint { changes, meta, base, reclaims })
+        let counts = self.counter.seal(&mut self.layers, changes.clone());
+        (batch, PreparedCheckpoint { changes, meta, base, counts, reclaims })
     }
 
     /// The changes of the checkpoint in progress. Freeing them is slow, so the last reference
@@ -123,7 +125,7 @@ impl DurableEngine {
     pub fn end_checkpoint(&mut self, log_from: u64) -> u64 {
         self.layers.frozen = None;
         self.layers.sizes.invalidate_pages();
-        self.reads.iter_mut().for_each(DiskReadQueue::invalidate);
+        self.reads.invalidate();
         std::mem::replace(&mut self.log_from, log_from)
     }
 }
@@ -137,6 +139,7 @@ impl PreparedCheckpoint {
     /// full.
     pub fn write(&mut self, log_from: u64) -> Result<(), BaseStoreError> {
         self.meta.log_from = log_from;
+        self.meta.counts = Some(self.counts.sealed_counts()?);
         self.base.checkpoint(&self.changes, &self.meta)
     }
 

@@ -14,13 +14,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tandem_protocol::row::{Row, StoredValue};
 use tandem_protocol::types::{
-    ChangedKeys, Key, KeyChange, KeySet, Op, Record, ReplicationLogEntry, Revision, Value,
+    Key, KeyChange, KeySet, Op, Record, ReplicationLogEntry, Revision, Value,
 };
 use tandem_replication::effect::{PageLimits, StoreRead, WorkerInput};
 use tandem_store::change_log::ChangeLog;
 use tandem_store::{ChunkRange, RangeReadPage, detach_value};
 
-use super::base::{BaseStore, BaseStoreError, ScanLimit};
+use super::base::{BaseStore, BaseStoreError, RowSource, ScanLimit};
+use super::counts::tally::MemtableTally;
 use super::overlay::{ChangeRange, KeyVersion, Overlay};
 use super::sizes::KeySetSizeEstimator;
 use crate::durable::store::rows::KEY_MAX;
@@ -46,6 +47,8 @@ pub struct LayeredStore {
     /// The change log of each key set.
     change_logs: Vec<ChangeLog>,
     pub(super) sizes: KeySetSizeEstimator,
+    /// The effect of `recent` on the key counts, by key set.
+    pub(super) tallies: Vec<MemtableTally>,
 }
 
 impl LayeredStore {
@@ -62,12 +65,15 @@ impl LayeredStore {
             tombstones,
             change_logs,
             sizes,
+            tallies: vec![MemtableTally::default(); count],
         }
     }
 
     fn write(&mut self, set: KeySet, key: &[u8], version: KeyVersion) {
         self.sizes.record_write(set, key, version.value.as_ref().map(Value::len));
-        self.recent.insert(set, key, version);
+        let is_live = version.value.is_some();
+        let was_live = self.recent.insert(set, key, version).map(|it| it.value.is_some());
+        self.tallies[usize::from(set.0)].record(key, was_live, is_live);
     }
 
     /// Loads the records whose keys exceed the base store's limit. They are always kept in memory.
@@ -91,25 +97,32 @@ impl LayeredStore {
         frozen
     }
 
-    /// Runs a read and returns its completion.
+    /// Runs a read of records and returns its completion.
     ///
     /// # Errors
-    /// The base store cannot be read.
-    pub fn answer(&self, read: &StoreRead) -> Result<WorkerInput, BaseStoreError> {
+    /// `source` cannot be read.
+    pub fn answer(
+        &self,
+        source: &dyn RowSource,
+        read: &StoreRead,
+    ) -> Result<WorkerInput, BaseStoreError> {
         Ok(match *read {
             StoreRead::Get { set, token, ref key } => {
-                let found = self.get(set, key)?;
+                let found = self.get_from(source, set, key)?;
                 WorkerInput::ReadDone { set, token, key: key.clone(), found }
             }
             StoreRead::Range { set, token, ref prefix, ref after, size } => {
-                let page = self.range(set, prefix, after.as_deref(), size)?;
+                let page = self.range_from(source, set, prefix, after.as_deref(), size)?;
                 let (records, through) = (page.records, page.through);
                 WorkerInput::RangeDone { set, token, records, through }
             }
             StoreRead::Changes { set, token, span, items_max, bytes_max } => {
-                let found = self.changes(set, span, items_max, bytes_max)?;
+                let change_log = &self.change_logs[usize::from(set.0)];
+                let get = |key: &[u8]| self.get_from(source, set, key);
+                let found = change_log.changes(span.0, span.1, items_max, bytes_max, get)?;
                 WorkerInput::ChangesDone { set, token, found }
             }
+            StoreRead::Count { .. } => unreachable!("the engine passes counts to `KeyCounter`"),
         })
     }
 
@@ -118,6 +131,15 @@ impl LayeredStore {
     /// # Errors
     /// The base store cannot be read.
     pub fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<StoredValue>, BaseStoreError> {
+        self.get_from(&self.base, set, key)
+    }
+
+    fn get_from(
+        &self,
+        source: &dyn RowSource,
+        set: KeySet,
+        key: &[u8],
+    ) -> Result<Option<StoredValue>, BaseStoreError> {
         for overlay in [Some(&self.recent), self.frozen.as_deref()].into_iter().flatten() {
             let changes = overlay.set(set);
             if let Some(changed) = changes.get(key) {
@@ -127,7 +149,7 @@ impl LayeredStore {
                 return Ok(None);
             }
         }
-        self.base.get(set, key)
+        source.row(set, key)
     }
 
     /// As `MemoryEngine::range`.
@@ -136,6 +158,17 @@ impl LayeredStore {
     /// The base cannot be read.
     pub fn range(
         &self,
+        set: KeySet,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        size: PageLimits,
+    ) -> Result<RangeReadPage, BaseStoreError> {
+        self.range_from(&self.base, set, prefix, after, size)
+    }
+
+    fn range_from(
+        &self,
+        source: &dyn RowSource,
         set: KeySet,
         prefix: &[u8],
         after: Option<&[u8]>,
@@ -154,7 +187,7 @@ impl LayeredStore {
         let scanned_max = SCANNED_BYTES_MAX.max(size.bytes_max as usize);
         let mut page = RangeReadPage::default();
         let (mut bytes, mut scanned, mut deleted) = (0, 0, 0);
-        let mut scan = self.scan(set, from, limit);
+        let mut scan = self.scan(source, set, from, limit);
         while let Some(item) = scan.next()?.filter(|item| item.key().starts_with(prefix)) {
             match item {
                 ScanItem::Record(mut record) => {
@@ -185,21 +218,6 @@ impl LayeredStore {
             }
         }
         Ok(page)
-    }
-
-    /// As `MemoryEngine::changes`.
-    ///
-    /// # Errors
-    /// The base cannot be read.
-    pub fn changes(
-        &self,
-        set: KeySet,
-        span: (Op, Op),
-        items_max: u32,
-        bytes_max: u32,
-    ) -> Result<Option<ChangedKeys>, BaseStoreError> {
-        let change_log = &self.change_logs[usize::from(set.0)];
-        change_log.changes(span.0, span.1, items_max, bytes_max, |key| self.get(set, key))
     }
 
     /// As `MemoryEngine::apply`.
@@ -302,6 +320,7 @@ impl LayeredStore {
         self.drop_tombstones(set);
         self.recent.clear(set);
         self.sizes.clear(set);
+        self.tallies[usize::from(set.0)] = MemtableTally::default();
         self.rebase(set, at);
     }
 
@@ -331,7 +350,7 @@ impl LayeredStore {
         }
         let from = range.after.map_or(Bound::Unbounded, Bound::Excluded);
         let through = range.through.map_or(Bound::Unbounded, Bound::Included);
-        let mut scan = self.scan(set, from, BASE_READ_LIMIT);
+        let mut scan = self.scan(&self.base, set, from, BASE_READ_LIMIT);
         while let Some(item) = scan.next()?.filter(|item| range.contains(item.key())) {
             if let ScanItem::Record(record) = item
                 && record.revision <= read_at
@@ -347,7 +366,13 @@ impl LayeredStore {
 
     /// Iterates over the records in key order, starting at `from`. `limit` applies to each read of
     /// the base store.
-    fn scan<'a>(&'a self, set: KeySet, from: Bound<&[u8]>, limit: ScanLimit) -> MergeIterator<'a> {
+    fn scan<'a>(
+        &'a self,
+        source: &'a dyn RowSource,
+        set: KeySet,
+        from: Bound<&[u8]>,
+        limit: ScanLimit,
+    ) -> MergeIterator<'a> {
         let recent = self.recent.set(set);
         let frozen = self.frozen.as_deref().map(|overlay| overlay.set(set));
         let frozen = frozen.filter(|_| !recent.cleared);
@@ -356,7 +381,7 @@ impl LayeredStore {
         MergeIterator {
             overlays: over.map(|changes| changes.range(from).peekable()).collect(),
             base: (!cleared).then(|| BaseCursor {
-                base: &*self.base,
+                base: source,
                 set,
                 from: Some(from.map(Bytes::copy_from_slice)),
                 limit,
@@ -401,7 +426,7 @@ struct MergeIterator<'a> {
 
 /// A cursor that reads the base store in batches.
 struct BaseCursor<'a> {
-    base: &'a dyn BaseStore,
+    base: &'a dyn RowSource,
     set: KeySet,
     /// The start of the next batch, or `None` after the last batch.
     from: Option<Bound<Key>>,
@@ -415,7 +440,7 @@ impl BaseCursor<'_> {
             && let Some(from) = self.from.take()
         {
             let from = from.as_ref().map(|key| &key[..]);
-            let RangeReadPage { records, through } = self.base.range(self.set, from, self.limit)?;
+            let RangeReadPage { records, through } = self.base.page(self.set, from, self.limit)?;
             let last = records.last().map(|it| it.key.clone());
             let mut found: Vec<ScanItem> = records.into_iter().map(ScanItem::Record).collect();
             if let Some(key) = through {

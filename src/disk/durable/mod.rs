@@ -15,13 +15,16 @@
 //! Effects that accumulate during one sync form the next batch. A commit needs no sync: a recovered
 //! replica finds the entry above its commit point and commits it again.
 //!
-//! This module has no threads and no clock. The server passes batches to its writer thread, and
-//! reports completed syncs.
+//! This module has no threads. The server passes batches, disk reads and counts to its threads,
+//! and reports their completion.
 
 mod async_reads;
 pub mod base;
 mod checkpoint;
+mod counts;
+mod fetch;
 pub mod files;
+mod io_probe;
 mod layers;
 pub mod log;
 mod overlay;
@@ -36,11 +39,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use self::async_reads::DiskReadQueue;
-pub use self::async_reads::{DiskRead, DiskReadResult};
+pub use self::async_reads::{DiskRead, DiskReadResult, READS_IN_FLIGHT_MAX};
 use self::base::{BaseStore, BaseStoreError};
 pub use self::checkpoint::PreparedCheckpoint;
 use self::checkpoint::{UnreclaimedDeletes, decode_row};
+use self::counts::KeyCounter;
+pub use self::counts::{CountAnswer, CountTask};
 use self::files::LogDirectory;
+use self::io_probe::IoProbe;
 use self::layers::LayeredStore;
 use self::log::{LogError, ReplayError, WriteAheadLog};
 pub use self::overlay::Overlay;
@@ -61,10 +67,10 @@ use tandem_store::{ChunkRange, RangeReadPage};
 /// A checkpoint is due once the log has grown by this many files since the last one.
 pub const CHECKPOINT_FILES: u64 = 2;
 
-/// Each row of a format 2 entry brings a checkpoint this much closer, in addition to its bytes in
-/// the log. A deleted index row takes about 30 bytes in the log, but five times that in the
-/// memtable. This is about the size of an entry's header, so the memtable gets no more rows than it
-/// would from single-key writes.
+/// Each row of a format 2 entry or of a resync brings a checkpoint this much closer, in addition to
+/// its bytes in the log. A deleted index row takes about 30 bytes in the log, but five times that
+/// in the memtable. This is about the size of an entry's header, so the memtable gets no more rows
+/// than it would from single-key writes.
 const ROW_CHECKPOINT_BYTES: u64 = 48;
 
 /// An error from opening a worker's durable state.
@@ -149,8 +155,8 @@ pub struct GroupCommitBatch {
 /// The durable engine of one worker.
 pub struct DurableEngine {
     layers: LayeredStore,
-    /// Present if large values are allowed.
-    reads: Option<DiskReadQueue>,
+    reads: DiskReadQueue,
+    counter: KeyCounter,
     identity: Option<Incarnation>,
     /// The encoded records of the next batch.
     batch: VectoredBuffer,
@@ -187,12 +193,7 @@ impl DurableEngine {
         file_bytes: u64,
     ) -> Result<RecoveredEngine, EngineOpenError> {
         let meta = base.meta()?;
-        let (reads, base) = if limits.allow_large() {
-            let (reads, base) = DiskReadQueue::new(base);
-            (Some(reads), base)
-        } else {
-            (None, base)
-        };
+        let counter = KeyCounter::new(base.clone(), key_sets, meta.counts, IoProbe::SYSTEM);
         let mut replay = LogReplay {
             layers: LayeredStore::new(key_sets, base),
             stored: vec![StoredReplica::default(); usize::from(key_sets)],
@@ -253,7 +254,8 @@ impl DurableEngine {
         let found = recovered_replica.iter().filter(is_known).map(|it| it.set).collect();
         let engine = DurableEngine {
             layers,
-            reads,
+            reads: DiskReadQueue::new(limits.allow_large(), IoProbe::SYSTEM),
+            counter,
             identity,
             batch: VectoredBuffer::default(),
             urgent: false,
@@ -291,15 +293,15 @@ impl DurableEngine {
         LogRecord::Identity(incarnation).encode(&mut self.batch);
     }
 
-    /// Serves a read if that needs no asynchronous disk read. Otherwise the result comes from
-    /// `on_disk_read`.
+    /// Serves a read if that needs no other thread. Otherwise the caller runs the work that
+    /// `next_lookup` and `next_count` return.
     ///
     /// # Errors
     /// The base store cannot be read, and must not serve further requests.
     pub fn read(&mut self, read: StoreRead) -> Result<Option<WorkerInput>, BaseStoreError> {
-        match &mut self.reads {
-            Some(reads) => reads.begin(&self.layers, read),
-            None => self.layers.answer(&read).map(Some),
+        match read {
+            StoreRead::Count { set, token } => Ok(self.counter.count(&mut self.layers, set, token)),
+            read => self.reads.begin(&self.layers, read),
         }
     }
 
@@ -346,10 +348,13 @@ impl DurableEngine {
             StoreEffect::StoreChunk { set, run, after, through, read_at, records } => {
                 let range = ChunkRange { after: after.as_deref(), through: through.as_deref() };
                 layers.store_chunk(set, range, read_at, &records)?;
+                self.since_checkpoint += ROW_CHECKPOINT_BYTES * records.len() as u64;
                 self.wait(WorkerInput::ChunkStored { set, run, through });
             }
             StoreEffect::StoreChanges { set, run, through, read_at, records, deleted } => {
                 layers.store_changes(set, read_at, &records, &deleted)?;
+                let rows = records.len() + deleted.len();
+                self.since_checkpoint += ROW_CHECKPOINT_BYTES * rows as u64;
                 self.wait(WorkerInput::ChunkStored { set, run, through });
             }
             StoreEffect::DropTombstones { set } => layers.drop_tombstones(set),
@@ -370,7 +375,13 @@ impl DurableEngine {
 
     /// Takes the next disk read, which the caller runs outside the worker's thread.
     pub fn next_lookup(&mut self) -> Option<DiskRead> {
-        self.reads.as_mut().and_then(DiskReadQueue::next_lookup)
+        self.reads.next_lookup()
+    }
+
+    /// Takes the task that answers the waiting counts, which the caller runs outside the worker's
+    /// thread.
+    pub fn next_count(&mut self) -> Option<CountTask> {
+        self.counter.next_task()
     }
 
     /// Handles the result of a disk read, and returns the completions of the reads that it
@@ -382,9 +393,7 @@ impl DurableEngine {
         &mut self,
         result: DiskReadResult,
     ) -> Result<Vec<WorkerInput>, BaseStoreError> {
-        self.reads
-            .as_mut()
-            .map_or_else(|| Ok(Vec::new()), |it| it.on_disk_read(&self.layers, result))
+        self.reads.on_disk_read(&self.layers, result)
     }
 
     fn wait(&mut self, completion: WorkerInput) {

@@ -105,14 +105,14 @@ impl Overlay {
         self.insert(set, key, KeyVersion::plain(value.map(Value::copy_from_slice), revision));
     }
 
-    /// Records a new version of a key.
-    pub fn insert(&mut self, set: KeySet, key: &[u8], changed: KeyVersion) {
+    /// Records a new version of a key, and returns the version that it replaces in this overlay.
+    pub fn insert(&mut self, set: KeySet, key: &[u8], changed: KeyVersion) -> Option<KeyVersion> {
         self.key_bytes = self.key_bytes.max(key.len());
         let changes = &mut self.sets[usize::from(set.0)].keys;
         if let Some(existing) = changes.get_mut(key) {
-            *existing = changed;
+            Some(std::mem::replace(existing, changed))
         } else {
-            changes.insert(Box::from(key), changed);
+            changes.insert(Box::from(key), changed)
         }
     }
 

@@ -5,10 +5,11 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Result, bail};
-use tandem_config::{AddressBook, ClusterConfig, Engine, ServerConfig};
-use tandem_disk::durable::CHECKPOINT_FILES;
+use tandem_config::{AddressBook, ClusterConfig, Engine, ServerConfig, WorkerMemory};
 use tandem_disk::durable::log::is_full;
+use tandem_disk::durable::{CHECKPOINT_FILES, StoreResourceLimits};
 use tandem_net::LiveCredentials;
+use tandem_os::memory;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{DiskIdentity, Registration, SizeLimits};
@@ -29,10 +30,6 @@ use super::{files, settings, space};
 use crate::process::notify::Watchdog;
 use crate::process::{StateDir, StateDirError, StoredIdentity, open_files};
 
-/// The allowed lag of checkpoints is computed as if the log's files had at least this size, so that
-/// small checkpoints do not slow writes down.
-const LAG_FILE_BYTES: u64 = 32 << 20;
-
 /// The state that all workers of a process share.
 pub struct ServerContext {
     pub server: ServerConfig,
@@ -46,8 +43,8 @@ pub struct ServerContext {
     pub log_file_bytes: u64,
     /// How far the log may grow past the checkpoint threshold while a checkpoint is in progress.
     pub log_lag_bytes: u64,
-    /// Tables that the store of a worker may keep open.
-    pub store_files: usize,
+    /// The block cache and the open tables of each worker's store.
+    pub store_resources: StoreResourceLimits,
     pub gauge: space::SpaceGauge,
     pub timing: Timing,
     pub idle_after: Span,
@@ -113,20 +110,23 @@ impl ServerContext {
             Engine::Memory => None,
         };
         let gauge = space::SpaceGauge::new(config, server);
-        let file_bytes = u64::from(config.checkpoint_log()) / CHECKPOINT_FILES;
-        let store_files = files::tables(server.id, server.workers.len(), open_files::allowed())?;
+        let memory = worker_memory(config, server);
+        let file_bytes = |log_bytes| gauge.log_file_bytes(log_bytes / CHECKPOINT_FILES);
+        let (log_file_bytes, lag_file_bytes) =
+            (file_bytes(memory.checkpoint_log), file_bytes(memory.checkpoint_lag));
+        let files = files::tables(server.id, server.workers.len(), open_files::allowed())?;
         let context = ServerContext {
             server: server.clone(),
             cluster_name: config.name().to_owned(),
             key_sets: config.key_sets(),
             engine: config.engine(),
-            log_file_bytes: gauge.log_file_bytes(file_bytes),
-            log_lag_bytes: CHECKPOINT_FILES * gauge.log_file_bytes(LAG_FILE_BYTES.max(file_bytes)),
-            store_files,
+            log_file_bytes,
+            log_lag_bytes: CHECKPOINT_FILES * lag_file_bytes,
+            store_resources: StoreResourceLimits { cache_bytes: memory.cache, files },
             gauge,
             timing: config.timing(),
             idle_after: config.idle_after(),
-            limits: server_limits(config),
+            limits: server_limits(config, &memory),
             book: AddressBook::new(config),
             meta_identity: config.meta_identity(),
             credentials,
@@ -221,9 +221,24 @@ fn check_stored_layout(
     }
 }
 
+/// Divides the server's memory budget, and logs the result.
+fn worker_memory(config: &ClusterConfig, server: &ServerConfig) -> WorkerMemory {
+    let memory = config.worker_memory(server, memory::limit());
+    if config.engine() == Engine::Durable {
+        tracing::info!(
+            budget_mib = memory.budget >> 20,
+            block_cache_mib = memory.cache >> 20,
+            checkpoint_log_kib = memory.checkpoint_log >> 10,
+            "memory budget of each worker"
+        );
+    }
+    memory
+}
+
 /// In test builds, `TANDEM_PAGE_ENTRIES` makes the pages of collections tiny.
-fn server_limits(config: &ClusterConfig) -> ServerLimits {
-    let limits = config.server_limits();
+fn server_limits(config: &ClusterConfig, memory: &WorkerMemory) -> ServerLimits {
+    let watch_history_bytes_max = memory.watch_history as usize;
+    let limits = ServerLimits { watch_history_bytes_max, ..config.server_limits() };
     #[cfg(feature = "hooks")]
     if let Some(entries) = std::env::var("TANDEM_PAGE_ENTRIES").ok().and_then(|it| it.parse().ok())
     {

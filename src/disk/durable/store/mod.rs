@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   key set (u16, big-endian), key                loss epoch, op, value
+//!   fffe                                          first log file to replay, key counts
 //!   ffff 00                                       format, first log file to replay, incarnation
 //!   ffff 01, key set                              replica state of a key set
 //!   ffff 02                                       records with oversized keys

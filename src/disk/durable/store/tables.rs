@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use fjall::compaction::filter::Factory;
+use fjall::config::PartitioningPolicy;
 use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, PersistMode, SeqNo};
 use serde::{Deserialize, Serialize};
 use tandem_protocol::limits::KEY_SETS_MAX;
@@ -11,7 +12,7 @@ use tandem_protocol::types::{Incarnation, KeySet, Record};
 
 use super::rows::{KEY_MAX, ingest, row_key};
 use super::view::KeyspaceSnapshot;
-use crate::durable::base::{BaseStoreError, CheckpointMeta};
+use crate::durable::base::{BaseStoreError, CheckpointMeta, StoredCounts};
 use crate::durable::overlay::Overlay;
 use crate::durable::store::error::{from_fjall, storage};
 use crate::durable::store::incremental_sync::{self, IncrementalSync, IncrementalSyncFactory};
@@ -20,19 +21,29 @@ use crate::durable::store::{manifest, recovery};
 /// The version of the row encoding. Other versions are rejected.
 const FORMAT: u8 = 1;
 
+/// Outside the prefix `ffff`, in which older versions refuse unknown rows.
+const COUNTS_KEY: [u8; 2] = [0xff, 0xfe];
 const HEAD_KEY: [u8; 3] = [0xff, 0xff, 0];
 const SET_STATE_PREFIX: [u8; 3] = [0xff, 0xff, 1];
 const OVERSIZED_KEY: [u8; 3] = [0xff, 0xff, 2];
 
-/// An ingestion aborts the process unless keys ascend. The order is: records, the head row, key set
-/// states, and oversized records.
-const _: () = assert!(KEY_SETS_MAX < 0xffff && HEAD_KEY[2] < SET_STATE_PREFIX[2]);
+/// An ingestion aborts the process unless keys ascend. The order is: records, key counts, the head
+/// row, key set states, and oversized records.
+const _: () = assert!(KEY_SETS_MAX < 0xfffe && HEAD_KEY[2] < SET_STATE_PREFIX[2]);
 const _: () = assert!(SET_STATE_PREFIX[2] < OVERSIZED_KEY[2]);
 
 #[derive(Serialize, Deserialize)]
 struct CheckpointHeaderRow {
     log_from: u64,
     identity: Option<Incarnation>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct KeyCountsRow {
+    /// That of the checkpoint. Versions that do not count keys leave this row unchanged, so after
+    /// their checkpoints it differs from the head row.
+    log_from: u64,
+    counts: StoredCounts,
 }
 
 /// The memory and file descriptors that a store may use.
@@ -101,7 +112,7 @@ impl FjallDatabase {
             }
             error => error,
         })?;
-        let rows = database.keyspace("rows", KeyspaceCreateOptions::default).map_err(from_fjall)?;
+        let rows = database.keyspace("rows", table_options).map_err(from_fjall)?;
         Ok(FjallDatabase { database, rows, directory, writing: Mutex::default() })
     }
 
@@ -147,7 +158,17 @@ impl FjallDatabase {
             };
             sets.push((set, state.to_vec()));
         }
-        Ok(CheckpointMeta { log_from, identity, sets })
+        Ok(CheckpointMeta { log_from, identity, sets, counts: self.counts(log_from)? })
+    }
+
+    /// The key counts, if they belong to the checkpoint at `log_from`. Counts in the encoding of a
+    /// later version are ignored too, because a scan rebuilds them.
+    fn counts(&self, log_from: u64) -> Result<Option<StoredCounts>, BaseStoreError> {
+        let Some(stored) = self.rows.get(COUNTS_KEY).map_err(from_fjall)? else { return Ok(None) };
+        Ok(match postcard::take_from_bytes::<KeyCountsRow>(&stored) {
+            Ok((row, [])) if row.log_from == log_from => Some(row.counts),
+            Ok(_) | Err(_) => None,
+        })
     }
 
     pub fn checkpoint(
@@ -169,6 +190,10 @@ impl FjallDatabase {
         let before = self.view()?;
         for (set, changes) in changes.sets().filter(|(_, changes)| !changes.is_empty()) {
             ingest(&before, &mut write, set, changes)?;
+        }
+        if let Some(counts) = meta.counts.clone() {
+            let encoded = postcard::to_stdvec(&KeyCountsRow { log_from: meta.log_from, counts });
+            rows.write(COUNTS_KEY, encoded.expect("counts always encode")).map_err(from_fjall)?;
         }
         let head = CheckpointHeaderRow { log_from: meta.log_from, identity: meta.identity };
         let encoded = postcard::to_extend(&head, vec![FORMAT]);
@@ -205,6 +230,19 @@ impl FjallDatabase {
         };
         from_fjall(met.unwrap_or(error))
     }
+}
+
+/// The layout of a new store's tables. `fjall` persists it, and cannot change it later.
+///
+/// By default, a table of the upper levels has one index block and one filter block, each of about
+/// 600 KB, which a cache miss reads and verifies in full. Partitions have 4 KiB.
+///
+/// `expect_point_read_hits` must stay off. It omits the filters of every ingested table, so a read
+/// would search each run of level 0.
+fn table_options() -> KeyspaceCreateOptions {
+    KeyspaceCreateOptions::default()
+        .index_block_partitioning_policy(PartitioningPolicy::all(true))
+        .filter_block_partitioning_policy(PartitioningPolicy::all(true))
 }
 
 /// Reads the records whose keys are too long for a row.

@@ -8,7 +8,9 @@
 //! it here, and `store_and_model_agree` compares the real one with the model.
 
 mod async_reads;
+mod counts;
 mod crash_cycles;
+mod fake_disk;
 mod golden;
 mod interrupted_creation;
 mod limits;
@@ -17,6 +19,7 @@ mod model;
 mod sim_disk;
 mod sim_store;
 mod sizes;
+mod table_layout;
 
 use std::cell::Cell;
 use std::ops::Bound;

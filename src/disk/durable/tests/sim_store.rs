@@ -10,7 +10,7 @@ use tandem_protocol::row::{Expiration, Row, StoredValue, ValueKind};
 use tandem_protocol::types::{Incarnation, KeySet, LossEpoch, Op, Revision, Value};
 use tandem_store::RangeReadPage;
 
-use super::super::base::{BaseStore, BaseStoreError, CheckpointMeta, ScanLimit};
+use super::super::base::{BaseStore, BaseStoreError, CheckpointMeta, ScanLimit, StoredCounts};
 use super::super::files::LogDirectory;
 use super::super::overlay::Overlay;
 use crate::durable::tests::sim_disk::SimDisk;
@@ -19,7 +19,7 @@ const NAME: &str = "store";
 const NAME_NEW: &str = "store.new";
 
 type Records = BTreeMap<(u16, Vec<u8>), (Vec<u8>, u64, Expiration)>;
-type Encoded = (Records, u64, Option<Incarnation>, Vec<(KeySet, Vec<u8>)>);
+type Encoded = (Records, u64, Option<Incarnation>, Vec<(KeySet, Vec<u8>)>, Option<StoredCounts>);
 
 pub struct SimStore {
     disk: SimDisk,
@@ -37,8 +37,8 @@ impl SimStore {
                 return Err(wrong());
             }
             let decoded: Encoded = postcard::from_bytes(encoded).map_err(|_| wrong())?;
-            let (records, log_from, identity, sets) = decoded;
-            state = (records, CheckpointMeta { log_from, identity, sets });
+            let (records, log_from, identity, sets, counts) = decoded;
+            state = (records, CheckpointMeta { log_from, identity, sets, counts });
             // Like the real store, rewrite the file, which may exist only in the page cache.
             let renew = || {
                 let mut file = disk.open(NAME)?;
@@ -114,7 +114,7 @@ impl BaseStore for SimStore {
                 }
             }
         }
-        let encoded = (&*records, meta.log_from, meta.identity, &meta.sets);
+        let encoded = (&*records, meta.log_from, meta.identity, &meta.sets, &meta.counts);
         let encoded = postcard::to_stdvec(&encoded).expect("encoding into memory cannot fail");
         let sum = xxhash_rust::xxh3::xxh3_64(&encoded).to_le_bytes();
         let bytes = [&sum[..], &encoded].concat();

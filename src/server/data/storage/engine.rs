@@ -43,10 +43,10 @@ impl WorkerStorage {
     pub fn read(&mut self, read: StoreRead, inputs: &mut VecDeque<WorkerInput>) -> Result<()> {
         match self {
             WorkerStorage::Memory(engine) => inputs.push_back(engine.read(read)),
-            WorkerStorage::Durable(engine, disk) => {
-                inputs.extend(engine.read(read)?);
-                disk.look_up(engine.next_lookup())?;
-            }
+            WorkerStorage::Durable(engine, disk) => match engine.read(read)? {
+                Some(done) => inputs.push_back(done),
+                None => disk.start_reads(engine)?,
+            },
         }
         Ok(())
     }
@@ -178,9 +178,10 @@ impl WorkerStorage {
             }
             DiskEvent::Found(rows) => {
                 let done = engine.on_disk_read(rows)?;
-                disk.look_up(engine.next_lookup())?;
+                disk.start_reads(engine)?;
                 Ok(done)
             }
+            DiskEvent::Counted(answers) => Ok(answers.into_iter().map(WorkerInput::from).collect()),
             DiskEvent::Failed(error) => Err(error),
         }
     }
@@ -195,7 +196,7 @@ mod tests {
     use std::rc::Rc;
     use std::time::Duration;
 
-    use tandem_disk::durable::RecoveredEngine;
+    use tandem_disk::durable::{RecoveredEngine, StoreResourceLimits};
     use tandem_protocol::limits::ServerLimits;
     use tandem_protocol::message::Registration;
     use tandem_protocol::time::Time;
@@ -217,7 +218,9 @@ mod tests {
     const FILE_BYTES: u64 = 4 << 10;
 
     fn open(directory: &std::path::Path) -> RecoveredEngine {
-        let opened = opening::open(directory, KEY_SETS, &ServerLimits::default(), FILE_BYTES, 32);
+        let resources = StoreResourceLimits { cache_bytes: 1 << 20, files: 32 };
+        let limits = ServerLimits::default();
+        let opened = opening::open(directory, KEY_SETS, &limits, FILE_BYTES, resources);
         opened.expect("a private directory")
     }
 

@@ -5,11 +5,13 @@
 //!   recovery  holds that data until the process knows whether it may recover from it
 //!   engine    performs the worker's store effects
 //!   writer    the threads that append to the log, write checkpoints and compact tables
+//!   pool      the threads that read the disk and count keys
 //!   usage     counts stored bytes for quotas
 //! ```
 
 pub mod engine;
 pub mod opening;
+mod pool;
 pub mod recovery;
 pub mod usage;
 pub mod writer;

@@ -14,14 +14,10 @@ use tandem_protocol::limits::ServerLimits;
 
 use super::writer::FULL_RETRY;
 
-/// Size of the store's cache of blocks.
-const CACHE_BYTES: u64 = 128 << 20;
-
 /// The file that marks a directory in which a read found corruption.
 const CORRUPT_MARKER: &str = "damaged";
 
-/// Opens a worker's data in `directory`. The log has files of `file_bytes`, and the store keeps up
-/// to `files` tables open.
+/// Opens a worker's data in `directory`. The log has files of `file_bytes`.
 ///
 /// Corrupt data is quarantined, and the worker starts empty, so its key sets are resynced from the
 /// other members. If the disk is too full even to start, this function waits for space.
@@ -33,7 +29,7 @@ pub fn open(
     key_sets: u16,
     limits: &ServerLimits,
     file_bytes: u64,
-    files: usize,
+    resources: StoreResourceLimits,
 ) -> Result<RecoveredEngine> {
     if directory.join(CORRUPT_MARKER).exists() {
         tracing::error!(
@@ -42,7 +38,7 @@ pub fn open(
         );
         discard(directory)?;
     }
-    let mut opened = open_once(directory, key_sets, limits, file_bytes, files);
+    let mut opened = open_once(directory, key_sets, limits, file_bytes, resources);
     let mut space_wait = DiskSpaceWait::default();
     while let Err(error) = &opened
         && error.is_full()
@@ -50,13 +46,13 @@ pub fn open(
         if !release_reserve(directory)? {
             space_wait.wait(directory, error);
         }
-        opened = open_once(directory, key_sets, limits, file_bytes, files);
+        opened = open_once(directory, key_sets, limits, file_bytes, resources);
     }
     match opened {
         Err(error) if error.is_damage() => {
             tracing::error!("{error}; quarantining the data and resyncing from other replicas");
             discard(directory)?;
-            open_once(directory, key_sets, limits, file_bytes, files).map_err(Error::from)
+            open_once(directory, key_sets, limits, file_bytes, resources).map_err(Error::from)
         }
         opened => opened.map_err(Error::from),
     }
@@ -92,7 +88,7 @@ pub fn open_once(
     key_sets: u16,
     limits: &ServerLimits,
     file_bytes: u64,
-    files: usize,
+    resources: StoreResourceLimits,
 ) -> Result<RecoveredEngine, EngineOpenError> {
     let log_folder = directory.join("log");
     let log = FsLogDirectory::open(&log_folder).map_err(|error| {
@@ -103,10 +99,7 @@ pub fn open_once(
             LogError::Io { file, error }
         }
     })?;
-    let store = Arc::new(FjallStore::open(
-        &directory.join("store"),
-        StoreResourceLimits { cache_bytes: CACHE_BYTES, files },
-    )?);
+    let store = Arc::new(FjallStore::open(&directory.join("store"), resources)?);
     DurableEngine::open(Box::new(log), store, key_sets, limits, file_bytes)
 }
 

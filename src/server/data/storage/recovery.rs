@@ -34,13 +34,12 @@ impl StartupData {
             config::Engine::Memory => Ok(StartupData::Empty(MemoryEngine::new(context.key_sets))),
             config::Engine::Durable => {
                 let (directory, file_bytes) = (directory(context, worker), context.log_file_bytes);
-                let files = context.store_files;
                 let found = opening::open(
                     &directory,
                     context.key_sets,
                     &context.limits,
                     file_bytes,
-                    files,
+                    context.store_resources,
                 )?;
                 Ok(StartupData::Found(Box::new(found)))
             }

@@ -22,11 +22,13 @@ use anyhow::{Context, Error, Result};
 use tandem_disk::durable::base::{BaseStore, BaseStoreError};
 use tandem_disk::durable::log::{LogError, WriteAheadLog};
 use tandem_disk::durable::{
-    DiskRead, DiskReadResult, GroupCommitBatch, Overlay, PreparedCheckpoint,
+    CountAnswer, DiskReadResult, DurableEngine, GroupCommitBatch, Overlay, PreparedCheckpoint,
+    READS_IN_FLIGHT_MAX,
 };
 use tandem_os::clock;
 use tokio::sync::mpsc as queue;
 
+use super::pool::ThreadPool;
 use crate::metrics::LatencyHistogram;
 
 /// The delay before retrying work that failed on a full disk.
@@ -52,6 +54,8 @@ pub enum DiskEvent {
     Checkpointed(u64),
     /// The result of an asynchronous read.
     Found(DiskReadResult),
+    /// The results of key counts.
+    Counted(Vec<CountAnswer>),
     /// The state of the disk is unknown, so the process must exit.
     Failed(Error),
 }
@@ -59,7 +63,9 @@ pub enum DiskEvent {
 /// The disk threads of one worker. They exit when this handle is dropped.
 pub struct DiskThreads {
     work: mpsc::Sender<LogWriterTask>,
-    events: queue::UnboundedSender<DiskEvent>,
+    readers: ThreadPool<DiskEvent>,
+    /// Separate from `readers`, because a count may have to scan a key set.
+    counter: ThreadPool<DiskEvent>,
     /// The longest delay of a sync.
     hold_max: Duration,
 }
@@ -82,13 +88,14 @@ impl DiskThreads {
             .spawn(move || merge(&*base, &awaited, &merger))
             .context("cannot start the compaction thread")?;
         let thread = std::thread::Builder::new().name("log".to_owned());
-        let teller = events.clone();
+        let readers = ThreadPool::new("read", READS_IN_FLIGHT_MAX, events.clone());
+        let counter = ThreadPool::new("count", 1, events.clone());
         let writer =
             WalWriter { log, events, merges, waiting: VecDeque::new(), full: false, syncs };
         thread
             .spawn(move || writer.run(&inbox))
             .context("cannot start the storage writer thread")?;
-        Ok(DiskThreads { work, events: teller, hold_max })
+        Ok(DiskThreads { work, readers, counter, hold_max })
     }
 
     /// Queues a batch. `strain` sets the delay of its sync, from 0 (no delay) to 1 (`hold_max`).
@@ -105,21 +112,15 @@ impl DiskThreads {
         self.ask(LogWriterTask::Forget(file, written));
     }
 
-    /// Runs a read on its own thread, so that the worker does not wait for it.
-    pub fn look_up(&self, lookup: Option<DiskRead>) -> Result<()> {
-        let Some(lookup) = lookup else { return Ok(()) };
-        let events = self.events.clone();
-        let read = move || {
-            let found = lookup
-                .read()
-                .map_or_else(|error| DiskEvent::Failed(error.into()), DiskEvent::Found);
-            // The receiver is dropped only when the process exits.
-            let _ = events.send(found);
-        };
-        std::thread::Builder::new()
-            .name("read".to_owned())
-            .spawn(read)
-            .context("cannot start a storage reader thread")?;
+    /// Starts the disk reads and counts that `engine` is waiting for.
+    pub fn start_reads(&mut self, engine: &mut DurableEngine) -> Result<()> {
+        let failed = |error: BaseStoreError| DiskEvent::Failed(error.into());
+        while let Some(lookup) = engine.next_lookup() {
+            self.readers.run(move || lookup.read().map_or_else(failed, DiskEvent::Found))?;
+        }
+        if let Some(task) = engine.next_count() {
+            self.counter.run(move || task.answers().map_or_else(failed, DiskEvent::Counted))?;
+        }
         Ok(())
     }
 

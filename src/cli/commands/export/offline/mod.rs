@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use tandem_config::KEY_SETS_MAX;
+use tandem_disk::durable::StoreResourceLimits;
 use tandem_metaserver::rebuild::format_key_sets;
 use tandem_os::clock;
 use tandem_protocol::limits::ServerLimits;
@@ -35,8 +36,8 @@ use crate::output::{self, OutputFormat};
 use crate::parser::globals::GlobalOptions;
 use crate::transfer::local::CollectionView;
 
-/// The maximum number of open tables.
-const FILES: usize = 64;
+/// The block cache, and the maximum number of open tables.
+const RESOURCES: StoreResourceLimits = StoreResourceLimits { cache_bytes: 128 << 20, files: 64 };
 
 /// Size of the log's next file, which stays empty.
 const FILE_BYTES: u64 = 1 << 20;
@@ -167,7 +168,7 @@ fn for_each_replica(
     for directory in workers {
         // No other request waits behind a large value here, so all values are read in place.
         let limits = ServerLimits { value_bytes_max: 1, ..ServerLimits::default() };
-        let recovered = opening::open_once(directory, KEY_SETS_MAX, &limits, FILE_BYTES, FILES)
+        let recovered = opening::open_once(directory, KEY_SETS_MAX, &limits, FILE_BYTES, RESOURCES)
             .with_context(|| format!("cannot read {}", directory.display()))?;
         for replica in &recovered.recovered_replica {
             let first = || recovered.engine.range(replica.set, b"", None, PageLimits::new(1, 1));

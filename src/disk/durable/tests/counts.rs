@@ -1,0 +1,191 @@
+//! Goal: a count is exact as of its start, whenever it completes, across checkpoints, clears,
+//! resyncs, restarts and rollbacks. It scans only if the stored counts are unknown.
+//! Method: random effects, with counts that complete late, are compared with a scan of the model.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use tandem_protocol::database::{Database, KeyCounts};
+use tandem_protocol::limits::ServerLimits;
+use tandem_protocol::types::{
+    EntryChange, Epoch, Key, KeySet, Op, ReplicationLogEntry, Revision, Value, Written,
+};
+use tandem_replication::effect::{PageLimits, ReadToken, StoreEffect, StoreRead, WorkerInput};
+use tempfile::tempdir;
+
+use super::crash_cycles::{WorkerRun, open};
+use super::fake_disk::{BYTES_PER_READ, PROBE};
+use super::model::{EffectGenerator, KINDS, Model};
+use super::sim_disk::SimDisk;
+use super::{FILE_BYTES, KEY_SETS, RESOURCES, TestRng};
+use crate::durable::base::{CheckpointMeta, StoredCounts};
+use crate::durable::counts::{KeyCounter, SEAL_DISK_BYTES_MAX};
+use crate::durable::files::FsLogDirectory;
+use crate::durable::store::FjallStore;
+use crate::durable::store::rows::KEY_MAX;
+use crate::durable::{DurableEngine, RecoveredEngine};
+
+const SET: KeySet = KeySet(0);
+
+fn open_on_disk(directory: &Path) -> RecoveredEngine {
+    let store = FjallStore::open(&directory.join("store"), RESOURCES).expect("a usable directory");
+    let log = FsLogDirectory::open(&directory.join("log")).expect("a usable directory");
+    let limits = ServerLimits::default();
+    let found = DurableEngine::open(Box::new(log), Arc::new(store), KEY_SETS, &limits, FILE_BYTES);
+    found.expect("the data is intact")
+}
+
+/// Runs the waiting counts.
+fn finish(engine: &mut DurableEngine) -> Vec<WorkerInput> {
+    let answers = engine.next_count().map(|it| it.answers().expect("the store is readable"));
+    answers.into_iter().flatten().map(WorkerInput::from).collect()
+}
+
+/// Makes the counts of all key sets unknown, as after a checkpoint of an older version.
+fn forget_counts(engine: &mut DurableEngine) {
+    let unknown = (0..KEY_SETS).map(|set| (KeySet(set), None)).collect();
+    engine.counter = KeyCounter::new(engine.base(), KEY_SETS, Some(unknown), PROBE);
+}
+
+/// Runs random effects and counts through several restarts.
+fn compare_with_model(seed: u64, open: impl Fn() -> RecoveredEngine) {
+    let (mut rng, mut model) = (TestRng(seed), Model::new(KEY_SETS));
+    for _ in 0..4 {
+        let RecoveredEngine { mut engine, log, .. } = open();
+        if rng.below(3) == 0 {
+            forget_counts(&mut engine);
+        }
+        model.restart();
+        let mut generator = EffectGenerator::of(&model, KINDS);
+        let mut run = WorkerRun::of(engine, log);
+        let (mut expected, mut answers) = (BTreeMap::new(), Vec::new());
+        let period = 1 + rng.below(40);
+        for token in (0..300).map(ReadToken) {
+            assert!(run.step(&mut rng, &mut generator, &mut model).is_ok(), "the disk is healthy");
+            if rng.below(period) == 0 {
+                let set = KeySet(rng.below(KEY_SETS.into()) as u16);
+                let rows = model.store.records().range(set, b"", None, PageLimits::ALL).records;
+                expected.insert(token, rows.iter().map(|it| &it.key).collect::<KeyCounts>());
+                answers.extend(run.engine.read(StoreRead::Count { set, token }).expect("a count"));
+            }
+            if rng.below(20) == 0 {
+                answers.extend(finish(&mut run.engine));
+            }
+        }
+        answers.extend(finish(&mut run.engine));
+        for answer in answers {
+            let WorkerInput::CountDone { token, counts, .. } = answer else { panic!("{answer:?}") };
+            assert_eq!(Some(*counts), expected.remove(&token), "seed {seed}, {token:?}");
+        }
+        assert!(expected.is_empty(), "seed {seed}: unanswered counts");
+        let batch = run.engine.take_batch();
+        assert!(run.write_batch(batch).is_ok(), "the disk is healthy");
+        run.log.sync().expect("the disk is healthy");
+    }
+}
+
+#[test]
+fn counts_agree_with_the_model() {
+    for seed in 0..100 {
+        let disk = SimDisk::default();
+        compare_with_model(seed, || open(&disk).expect("the disk is healthy"));
+    }
+}
+
+#[test]
+fn counts_of_the_real_store_agree_with_the_model() {
+    let directory = tempdir().expect("a temporary directory");
+    compare_with_model(7, || open_on_disk(directory.path()));
+}
+
+/// Applies a put or a delete without logging it, so that only a checkpoint preserves it.
+fn write(engine: &mut DurableEngine, key: impl Into<Key>, is_put: bool) {
+    let entry = ReplicationLogEntry {
+        epoch: Epoch(1),
+        first_epoch: Epoch(1),
+        op: Op(1),
+        origin: None,
+        key: key.into(),
+        change: if is_put { EntryChange::Put(Value::from("v")) } else { EntryChange::Delete },
+        written: Written::Stored,
+    };
+    let (revision, entry) = (Revision::default(), Rc::new(entry));
+    let effect = StoreEffect::Apply { set: SET, revision, entry, keep_tombstone: false };
+    engine.perform(effect).expect("the store is readable");
+}
+
+/// Writes a checkpoint, and returns its counts.
+fn checkpoint(RecoveredEngine { engine, log, .. }: &mut RecoveredEngine) -> Option<StoredCounts> {
+    let (_, mut checkpoint) = engine.begin_checkpoint(Model::new(KEY_SETS).holdings());
+    let from = log.cut().expect("the disk has space");
+    checkpoint.write(from).expect("the disk has space");
+    engine.end_checkpoint(from);
+    engine.base().meta().expect("the store is readable").counts
+}
+
+fn count(engine: &mut DurableEngine) -> KeyCounts {
+    let inline = engine.read(StoreRead::Count { set: SET, token: ReadToken(0) }).expect("a count");
+    match inline.or_else(|| finish(engine).pop()) {
+        Some(WorkerInput::CountDone { counts, .. }) => *counts,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn stored_counts_are_ignored_after_a_checkpoint_of_an_older_version() {
+    let directory = tempdir().expect("a temporary directory");
+    let numbered = Database::ALL[3].key(&Key::from("a"));
+    let mut found = open_on_disk(directory.path());
+    write(&mut found.engine, "a", true);
+    write(&mut found.engine, numbered.clone(), true);
+    let both = KeyCounts::from_iter([&b"a"[..], &numbered[..]]);
+    assert_eq!(checkpoint(&mut found), Some(vec![(SET, Some(both))]));
+
+    write(&mut found.engine, "a", false);
+    let log_from = found.log.cut().expect("the disk has space");
+    let older = CheckpointMeta { log_from, ..CheckpointMeta::default() };
+    let changes = found.engine.layers.freeze();
+    found.engine.base().checkpoint(&changes, &older).expect("the disk has space");
+    drop(found);
+
+    let mut found = open_on_disk(directory.path());
+    assert_eq!(found.engine.base().meta().expect("the store is readable").counts, None);
+    let one = KeyCounts::from_iter([&numbered]);
+    assert_eq!(count(&mut found.engine), one);
+    assert!(checkpoint(&mut found).is_some_and(|it| it.contains(&(SET, Some(one)))));
+}
+
+#[test]
+fn a_checkpoint_stops_counting_if_that_reads_too_much() {
+    let mut found = open(&SimDisk::default()).expect("an empty disk");
+    found.engine.counter = KeyCounter::new(found.engine.base(), KEY_SETS, None, PROBE);
+    BYTES_PER_READ.set(SEAL_DISK_BYTES_MAX / 2);
+    for number in 0..1_000 {
+        write(&mut found.engine, number.to_string(), true);
+    }
+    assert_eq!(checkpoint(&mut found), Some(vec![(SET, None)]));
+    write(&mut found.engine, "0", false);
+    let counts = count(&mut found.engine);
+    assert_eq!(counts.total(), 999);
+    assert_eq!(checkpoint(&mut found), Some(vec![(SET, Some(counts))]));
+    BYTES_PER_READ.set(0);
+}
+
+#[test]
+fn an_oversized_key_is_counted_once() {
+    let directory = tempdir().expect("a temporary directory");
+    let long = Key::from(vec![b'k'; KEY_MAX + 1]);
+    let mut found = open_on_disk(directory.path());
+    for _ in 0..2 {
+        write(&mut found.engine, long.clone(), true);
+        checkpoint(&mut found);
+        assert_eq!(count(&mut found.engine).total(), 1);
+    }
+    drop(found);
+    let mut found = open_on_disk(directory.path());
+    assert_eq!(count(&mut found.engine).total(), 1);
+    write(&mut found.engine, long, false);
+    assert_eq!(count(&mut found.engine).total(), 0);
+}
