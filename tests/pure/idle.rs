@@ -5,6 +5,8 @@ use tandem_protocol::message::{Command, Reply};
 use tandem_protocol::session::SessionCallOutcome;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, ServerId};
+use tandem_protocol::watch::{WatchScope, WatchStart};
+use tandem_sim::clients::watchers::Consumer;
 use tandem_sim::invariants::healed;
 use tandem_sim::trace::Trace;
 use tandem_sim::{Node, World, WorldSettings};
@@ -17,13 +19,35 @@ fn is_idle(world: &World) -> bool {
     (1..=3).all(|id| world.running(ServerId(id)).is_some_and(|it| it.worker.is_idle()))
 }
 
-fn idle_world() -> World {
-    let settings = WorldSettings { idle_after: Some(SECOND), ..WorldSettings::quiet(3, 2, 6) };
+fn running_world(idle_after: Option<Span>) -> World {
+    let settings = WorldSettings { idle_after, ..WorldSettings::quiet(3, 2, 6) };
     let mut world = World::new(settings, 1, Trace::default());
     world.start_all();
     world.run(LONG);
+    world
+}
+
+fn idle_world() -> World {
+    let world = running_world(Some(SECOND));
     assert!(is_idle(&world));
     world
+}
+
+/// A world in which every key set has a waiting watch.
+fn watched_world(idle_after: Option<Span>) -> World {
+    let mut world = running_world(idle_after);
+    let consumer = Consumer { pause_max: Span::ZERO, resume_ppm: 0, timeout: LONG.scaled(4, 1) };
+    world.add_watcher(WatchScope::Prefix("".into()), WatchStart::Now, consumer);
+    world.run(LONG);
+    world
+}
+
+/// The number of steps that `world` takes during `work`.
+fn steps(mut world: World, work: impl Fn(&mut World)) -> u64 {
+    let (before, steps) = (configurations(&world), world.trace.steps());
+    work(&mut world);
+    assert_eq!(configurations(&world), before);
+    world.trace.steps() - steps
 }
 
 fn configurations(world: &World) -> Vec<Configuration> {
@@ -96,4 +120,52 @@ fn lost_and_reordered_heartbeats_cause_no_failover() {
     network.delay_max = Span::from_millis(10);
     world.run(LONG.scaled(30, 1));
     assert_eq!(configurations(&world), before);
+}
+
+#[test]
+fn a_watched_cluster_takes_about_half_the_steps_of_an_active_one() {
+    let wait = |world: &mut World| world.run(LONG.scaled(6, 1));
+    let [active, watched] = [None, Some(SECOND)].map(|it| steps(watched_world(it), wait));
+    assert!(watched * 5 < active * 3, "{watched} steps instead of {active}");
+}
+
+#[test]
+fn a_cluster_is_idle_between_occasional_reads() {
+    let mut world = running_world(Some(SECOND.scaled(5, 1)));
+    let before = configurations(&world);
+    for _ in 0..20 {
+        let answer = execute(&mut world, Command::Get { key: "k".into() });
+        assert!(matches!(answer, Reply::Absent { .. }), "{answer:?}");
+        assert!(!is_idle(&world) && world.run_until(Span::from_millis(500), is_idle));
+        world.run(Span::from_millis(400));
+    }
+    assert_eq!(configurations(&world), before);
+}
+
+#[test]
+fn short_idle_periods_do_not_delay_a_failover() {
+    let failover = |idle_after, tenths| {
+        let mut world = watched_world(idle_after);
+        world.run(SECOND.scaled(tenths, 10));
+        let start = world.now();
+        world.kill(FIRST);
+        assert!(world.run_until(LONG, |world| healed::unavailable(world).is_none()));
+        world.now().since(start)
+    };
+    let worst = |idle_after| (0..10).map(|it| failover(idle_after, it)).max().expect("ten runs");
+    let (active, idle) = (worst(None), worst(Some(SECOND)));
+    // The phase of the heartbeats differs.
+    assert!(idle <= active + Span::from_millis(50), "{idle:?} instead of {active:?}");
+}
+
+#[test]
+fn a_partition_between_servers_is_detected_between_short_idle_periods() {
+    let mut world = watched_world(Some(SECOND));
+    let before = configurations(&world);
+    assert!(world.run_until(LONG, is_idle));
+    for other in [2, 3].map(|id| Node::Server(ServerId(id))) {
+        world.cut(FIRST, other);
+        world.cut(other, FIRST);
+    }
+    assert!(world.run_until(Span::from_millis(2_000), |world| configurations(world) != before));
 }

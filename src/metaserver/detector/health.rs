@@ -107,8 +107,9 @@ impl ServerHealth {
         }
     }
 
-    pub(super) fn is_paused(&self, worker: WorkerId) -> bool {
-        self.workers.get(&worker).is_some_and(|it| it.started_pause)
+    /// Whether `worker` is in a pause that has not ended at `now`.
+    pub(super) fn is_paused(&self, now: Time, worker: WorkerId) -> bool {
+        self.workers.get(&worker).is_some_and(|it| it.started_pause && it.at > now)
     }
 
     pub(super) fn has_paused_worker(&self) -> bool {

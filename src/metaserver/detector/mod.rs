@@ -130,7 +130,7 @@ impl FailureDetector {
         let Some(health) = health.filter(|it| !it.predates_pause(heartbeat)) else {
             return HeartbeatOutcome::Ignored;
         };
-        let was_paused = health.is_paused(worker);
+        let was_paused = health.is_paused(now, worker);
         health.record(now, heartbeat, self.timing.heartbeat);
         if was_paused { HeartbeatOutcome::EndedPause } else { HeartbeatOutcome::Recorded }
     }

@@ -132,14 +132,19 @@ impl Replica {
         }
     }
 
-    /// Whether housekeeping would only renew leases until the TTL clock reaches `until` (rule 27).
+    /// Whether housekeeping has nothing urgent to do until the TTL clock reaches `until`.
     pub(crate) fn is_quiescent(&self, until: Expiry) -> bool {
         let is_settled = match &self.role {
             ReplicaRole::Primary(primary) => primary.is_quiescent(&self.state, until),
             ReplicaRole::Secondary(_) | ReplicaRole::Unassigned => true,
             ReplicaRole::Learner(_) => false,
         };
-        is_settled && self.state.watch.is_none() && self.is_drained()
+        is_settled && self.is_drained()
+    }
+
+    /// Whether this replica keeps a watch history.
+    pub(crate) fn is_watched(&self) -> bool {
+        self.state.watch.is_some()
     }
 }
 

@@ -1,10 +1,14 @@
-//! Quiescence: a worker without requests stops renewing leases and slows its heartbeats (rule 27).
+//! Quiescence: a worker without requests stops renewing leases (rule 27).
 //!
 //! ```text
-//!   active --no work for a while--> ToMeta::Idle --echo--> idle --ToMeta::Idle--> ...
-//!     ^                                  | no echo          | any other input
-//!     +----------------------------------+------------------+
+//!   active --no work--> ToMeta::Idle --echo--> idle --ToMeta::Idle--> ...
+//!     ^                      | no echo          | any other input, or the end of a short period
+//!     +----------------------+------------------+
 //! ```
+//!
+//! An idle period is *short* at first: heartbeats keep their interval, and the worker runs its
+//! housekeeping about once per second. After `idle_after`, a worker without watches also slows its
+//! heartbeats.
 //!
 //! Safety does not depend on this: the first read waits one round trip for new leases.
 
@@ -15,17 +19,23 @@ use tandem_protocol::timing::IDLE_PAUSE;
 use super::Worker;
 use crate::effect::{WorkerEffect, WorkerInput};
 use crate::links::MetaLink;
+use crate::replica::Replica;
+
+/// Short idle periods start after this fraction of `idle_after`, so one setting disables both kinds.
+const SHORT_PERIOD_DIVISOR: u64 = 25;
 
 /// Whether a worker is idle, and when it may become idle.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
 pub struct IdleState {
-    /// How long the worker must be inactive before it proposes to be idle.
+    /// How long the worker must be inactive before it slows its heartbeats.
     idle_after: Span,
     last_activity: Time,
     /// When a primary last asked this worker for a lease.
     last_beacon: Time,
     proposal: Option<IdleProposal>,
     is_idle: bool,
+    /// When the current period ends, if it is a short one.
+    short_period_end: Option<Time>,
 }
 
 /// A `ToMeta::Idle` that the metaserver has not echoed yet.
@@ -43,13 +53,19 @@ impl IdleState {
             last_beacon: now,
             proposal: None,
             is_idle: false,
+            short_period_end: None,
         }
     }
 
-    /// Records activity. Returns whether the worker was idle.
-    fn wake(&mut self, now: Time) -> bool {
-        self.last_activity = now;
+    /// How long the worker must be inactive before it proposes to be idle.
+    fn delay(&self, lease: Span) -> Span {
+        self.idle_after.scaled(1, SHORT_PERIOD_DIVISOR).max(lease).min(self.idle_after)
+    }
+
+    /// Ends the idle period. Returns whether the worker was idle.
+    fn resume(&mut self) -> bool {
         self.proposal = None;
+        self.short_period_end = None;
         std::mem::take(&mut self.is_idle)
     }
 
@@ -62,7 +78,8 @@ impl IdleState {
     ) {
         // While a primary depends on this worker's leases, its failure must be detected quickly.
         let grants_leases = now.since(self.last_beacon) < lease;
-        let pause = if grants_leases { Span::ZERO } else { IDLE_PAUSE };
+        let keeps_interval = grants_leases || self.short_period_end.is_some();
+        let pause = if keeps_interval { Span::ZERO } else { IDLE_PAUSE };
         let sequence = meta.send_idle_heartbeat(pause, effects);
         self.proposal = Some(IdleProposal { sequence, pause });
     }
@@ -91,7 +108,8 @@ impl Worker {
             | WorkerInput::Sizes { .. }
             | WorkerInput::FromMeta(ToServer::Clock { .. })
             | WorkerInput::FromPeer {
-                message: PeerMessage::Grant { .. } | PeerMessage::Clock { .. },
+                message:
+                    PeerMessage::Grant { .. } | PeerMessage::Clock { .. } | PeerMessage::Watched { .. },
                 ..
             } => {}
             WorkerInput::FromPeer { message: PeerMessage::Beacon { .. }, .. } => {
@@ -107,7 +125,12 @@ impl Worker {
     }
 
     fn wake(&mut self, now: Time) {
-        if self.idle.as_mut().is_some_and(|idle| idle.wake(now)) {
+        self.idle.iter_mut().for_each(|idle| idle.last_activity = now);
+        self.resume_housekeeping(now);
+    }
+
+    fn resume_housekeeping(&mut self, now: Time) {
+        if self.idle.as_mut().is_some_and(IdleState::resume) {
             self.replicas.for_each(|replica| replica.on_wake(now));
             self.next_housekeeping = now;
             // The leases will have been renewed by then.
@@ -118,19 +141,31 @@ impl Worker {
     /// Called when a heartbeat is due: proposes to be idle until the next one.
     pub(super) fn propose_idle(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
         let Some(idle) = &self.idle else { return };
-        if now.since(idle.last_activity) < idle.idle_after {
+        let inactive = now.since(idle.last_activity);
+        if inactive < idle.delay(self.timing.lease) {
             return;
         }
-        if idle.proposal.is_some() || !self.is_quiescent(now) {
+        if idle.proposal.is_some() {
             return self.wake(now);
         }
+        let short_period_end = match idle.short_period_end {
+            Some(end) if now < end => Some(end),
+            None if self.is_quiescent(now) => {
+                // The timers of watches need housekeeping.
+                let is_short =
+                    inactive < idle.idle_after || self.replicas.iter().any(Replica::is_watched);
+                is_short.then_some(now + IDLE_PAUSE)
+            }
+            Some(_) | None => return self.resume_housekeeping(now),
+        };
         if let Some(idle) = &mut self.idle {
+            idle.short_period_end = short_period_end;
             idle.propose(now, self.timing.lease, &mut self.meta, effects);
         }
         self.sync_clock(now, effects);
     }
 
-    /// Whether housekeeping would only renew leases until the next idle heartbeat.
+    /// Whether housekeeping has nothing urgent to do for the length of an idle period.
     fn is_quiescent(&self, now: Time) -> bool {
         let next_heartbeat = now + self.timing.heartbeat + IDLE_PAUSE;
         let Some(until) = self.me.and_then(|me| self.clock.read(next_heartbeat, me)) else {

@@ -22,20 +22,28 @@ use crate::replica::state::ReplicaState;
 pub struct FailureDetectionTimers {
     /// Since when the primary has been unable to serve.
     paused_since: Option<Time>,
+    /// The pause started when the worker left the idle state.
+    follows_idle: bool,
     last_complaint: Time,
 }
 
 impl FailureDetectionTimers {
     pub fn new(now: Time) -> FailureDetectionTimers {
-        FailureDetectionTimers { paused_since: None, last_complaint: now }
+        FailureDetectionTimers { paused_since: None, follows_idle: false, last_complaint: now }
     }
 
     pub fn is_paused(&self) -> bool {
         self.paused_since.is_some()
     }
 
+    /// Whether the leases have lapsed only because the worker was idle until recently (rule 27).
+    pub fn is_renewing_after_idle(&self, now: Time, timing: &Timing) -> bool {
+        self.follows_idle && self.paused_since.is_some_and(|it| now.since(it) < timing.lease)
+    }
+
     pub fn end_pause(&mut self) {
         self.paused_since = None;
+        self.follows_idle = false;
     }
 
     /// State-space reduction: see `explore`.
@@ -122,6 +130,7 @@ impl Primary {
     /// The worker was idle, so silent followers and expired leases are not failures (rule 27).
     pub fn on_wake(&mut self, now: Time) {
         self.liveness.paused_since = Some(now);
+        self.liveness.follows_idle = true;
         self.followers.values_mut().for_each(|follower| follower.last_heard = now);
     }
 }

@@ -196,6 +196,9 @@ impl Primary {
         match self.phase {
             PrimaryPhase::Reconciling => ReplicaActivity::Reconciling,
             PrimaryPhase::Open if self.has_lease(now, timing) => ReplicaActivity::Open,
+            PrimaryPhase::Open if self.liveness.is_renewing_after_idle(now, timing) => {
+                ReplicaActivity::Open
+            }
             PrimaryPhase::Open => ReplicaActivity::Paused,
             PrimaryPhase::Resigned => ReplicaActivity::Resigned,
         }
