@@ -9,9 +9,12 @@
 //!                                           Runtime
 //! ```
 //!
-//! A driver runs on one thread. Connection readers call it directly, and it reads the clock for
-//! every input. The timer task flushes the output of a batch of inputs. It runs after all readers
-//! that are ready, so that their output shares messages.
+//! A driver runs on one thread, and connection readers call it directly. The timer task flushes the
+//! output of a batch of inputs. It runs after all readers that are ready, so that their output
+//! shares messages.
+//!
+//! Invariant: the time of an input is read after the input has arrived. In particular, the lease
+//! check of a read uses a time after its lookup (rule 2).
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -25,7 +28,7 @@ use tokio::sync::Notify;
 
 /// Performs a state machine's effects.
 pub trait EffectRuntime<M: Machine> {
-    /// Announces the time of the input whose effects follow, which saves a clock reading.
+    /// Announces the time of the inputs whose effects follow, which saves a clock reading.
     fn on_input(&mut self, _now: Time) {}
 
     /// Performs one effect. Synchronous completions are appended to `inputs`. Asynchronous ones
@@ -78,17 +81,26 @@ struct DriverTimer {
 }
 
 impl<M: Tickable, S: EffectRuntime<M>> Driver<M, S> {
-    /// Handles `input`, and then all synchronous completions of its effects.
-    fn process(&mut self, input: M::Input) {
-        self.handle(input);
-        while let Some(input) = self.inputs.pop_front() {
-            self.handle(input);
+    /// Handles `inputs`, and then all synchronous completions of their effects. Inputs that are
+    /// waiting at the same time share one clock reading.
+    fn process(&mut self, inputs: impl IntoIterator<Item = M::Input>) {
+        self.read_clock();
+        inputs.into_iter().for_each(|input| self.handle(input));
+        while !self.inputs.is_empty() {
+            self.read_clock();
+            for _ in 0..self.inputs.len() {
+                let Some(completion) = self.inputs.pop_front() else { break };
+                self.handle(completion);
+            }
         }
     }
 
-    fn handle(&mut self, input: M::Input) {
+    fn read_clock(&mut self) {
         self.now = clock::now();
         self.runtime.on_input(self.now);
+    }
+
+    fn handle(&mut self, input: M::Input) {
         self.machine.handle(self.now, input, &mut self.effects);
         for effect in self.effects.drain(..) {
             self.runtime.perform(effect, &mut self.inputs);
@@ -102,7 +114,7 @@ impl<M: Tickable, S: EffectRuntime<M>> Driver<M, S> {
             if self.machine.deadline().is_none_or(|deadline| deadline > clock::now()) {
                 break;
             }
-            self.process(M::tick());
+            self.process([M::tick()]);
         }
         self.runtime.settle();
         self.machine.deadline()
@@ -129,7 +141,12 @@ impl<M: Tickable + 'static, S: EffectRuntime<M> + 'static> DriverHandle<M, S> {
     /// # Panics
     /// If called while the driver is handling an input. A runtime must defer such calls.
     pub fn input(&self, input: M::Input) {
-        self.driver.borrow_mut().process(input);
+        self.inputs([input]);
+    }
+
+    /// Like `input`, for inputs that have all arrived. Their completions follow the last of them.
+    pub fn inputs(&self, inputs: impl IntoIterator<Item = M::Input>) {
+        self.driver.borrow_mut().process(inputs);
     }
 
     /// The time of the machine's last input, completions included.
@@ -197,5 +214,58 @@ impl<M: Tickable + 'static, S: EffectRuntime<M> + 'static> DriverHandle<M, S> {
                 () = sleep.as_mut() => slept_until = None,
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: inputs share a clock reading, but no completion has a time from before its effect.
+    //! Method: a machine whose inputs each cause a chain of synchronous completions.
+
+    use super::*;
+
+    /// An input is the number of completions that are left in its chain.
+    #[derive(Default)]
+    struct Chains {
+        handled: Vec<(u8, Time)>,
+    }
+
+    impl Machine for Chains {
+        type Input = (u8, Time);
+        type Effect = u8;
+
+        fn handle(&mut self, now: Time, (left, arrival): (u8, Time), effects: &mut Vec<u8>) {
+            assert!(arrival <= now, "the clock was read before the input arrived");
+            self.handled.push((left, now));
+            effects.extend(left.checked_sub(1));
+        }
+
+        fn deadline(&self) -> Option<Time> {
+            None
+        }
+    }
+
+    impl Tickable for Chains {
+        fn tick() -> (u8, Time) {
+            (0, Time(0))
+        }
+    }
+
+    struct Completer;
+
+    impl EffectRuntime<Chains> for Completer {
+        fn perform(&mut self, left: u8, inputs: &mut VecDeque<(u8, Time)>) {
+            inputs.push_back((left, clock::now()));
+        }
+    }
+
+    #[test]
+    fn each_round_of_completions_has_one_later_clock_reading() {
+        let driver = DriverHandle::new(Chains::default(), Completer);
+        driver.inputs([(2, clock::now()); 3]);
+        let handled = driver.with(|machine, _| machine.handled.clone());
+        let order: Vec<u8> = handled.iter().map(|&(left, _)| left).collect();
+        assert_eq!(order, [2, 2, 2, 1, 1, 1, 0, 0, 0]);
+        assert!(handled.chunks(3).all(|round| round.iter().all(|it| *it == round[0])));
     }
 }

@@ -25,6 +25,11 @@ use super::thread::WorkerDriver;
 /// The limit on prefetched writes among those that one message commits.
 const WRITES_MAX: usize = 8;
 
+/// Up to this many small requests form a run, which shares one clock reading before its lookups and
+/// one after them. With a reading per input, the clock took 4 % of the time of pipelined gets.
+const RUN_MAX: usize = 16;
+const SMALL_VALUE_BYTES_MAX: usize = 4 << 10;
+
 /// A batch yields once it has run for this long.
 const BATCH_TIME_MAX: Span = Span::from_millis(1);
 
@@ -100,22 +105,17 @@ impl InputBatch {
                 prefetch(machine, runtime, self.in_order());
             }
         });
-        let mut last = started;
-        for key in self.order.drain(..) {
-            if let Some(input) = self.inputs[key.index()].take() {
-                if let WorkerInput::Request { handle, request } = &input {
-                    driver.with(|_, runtime| {
-                        let command = &request.command;
-                        runtime.observer.on_dispatch(self.arrival, *handle, key.set(), command);
-                        if let Some(set) = key.set() {
-                            runtime.load.add(set, 1, command.bytes());
-                        }
-                    });
-                }
-                driver.input(input);
-            }
-            let now = driver.now();
-            if now.since(started) >= BATCH_TIME_MAX || now.since(last) >= INPUT_TIME_MAX {
+        let (mut last, mut rest) = (started, &self.order[..]);
+        while !rest.is_empty() {
+            let is_small =
+                |key: &&InputSortKey| self.inputs[key.index()].as_ref().is_some_and(is_small);
+            let count = rest.iter().take(RUN_MAX).take_while(is_small).count().max(1);
+            let run;
+            (run, rest) = rest.split_at(count);
+            driver.with(|_, runtime| run.iter().for_each(|&key| self.observe(runtime, key)));
+            driver.inputs(run.iter().filter_map(|key| self.inputs[key.index()].take()));
+            let (now, run_time_max) = (driver.now(), Span(INPUT_TIME_MAX.0 * count as u64));
+            if now.since(started) >= BATCH_TIME_MAX || now.since(last) >= run_time_max {
                 break;
             }
             last = now;
@@ -123,6 +123,17 @@ impl InputBatch {
         self.inputs.retain(Option::is_some);
         self.is_continued = self.is_behind();
         driver.settle();
+    }
+
+    /// Records a request in the statistics.
+    fn observe(&self, runtime: &mut WorkerRuntime, key: InputSortKey) {
+        let Some(WorkerInput::Request { handle, request }) = &self.inputs[key.index()] else {
+            return;
+        };
+        runtime.observer.on_dispatch(self.arrival, *handle, key.set(), &request.command);
+        if let Some(set) = key.set() {
+            runtime.load.add(set, 1, request.command.bytes());
+        }
     }
 
     fn sort(&mut self, partitioner: Partitioner) {
@@ -140,6 +151,16 @@ impl InputBatch {
     fn in_order(&self) -> impl Iterator<Item = (Option<KeySet>, &WorkerInput)> {
         let at = |it: &InputSortKey| Some((it.set(), self.inputs[it.index()].as_ref()?));
         self.order.iter().filter_map(at)
+    }
+}
+
+/// Whether `input` is a plain read or a small write, which takes a few microseconds.
+fn is_small(input: &WorkerInput) -> bool {
+    let WorkerInput::Request { request, .. } = input else { return false };
+    match &request.command {
+        Command::Get { .. } => true,
+        Command::Put { value, .. } => value.len() <= SMALL_VALUE_BYTES_MAX,
+        _ => false,
     }
 }
 

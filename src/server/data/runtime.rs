@@ -404,10 +404,12 @@ impl EffectRuntime<Worker> for WorkerRuntime {
         match effect {
             WorkerEffect::Read(read) => {
                 self.read_range = matches!(read, StoreRead::Range { .. });
+                let earlier = inputs.len();
                 if let Err(error) = self.engine.read(read, inputs) {
                     self.fail(error);
                 }
-                if let Some(WorkerInput::ReadDone { set, found: Some(found), .. }) = inputs.back() {
+                let completion = inputs.get(earlier);
+                if let Some(WorkerInput::ReadDone { set, found: Some(found), .. }) = completion {
                     self.load.add(*set, 0, found.value.len());
                 }
             }

@@ -243,7 +243,7 @@ async fn forward_disk_events(
 ) {
     while let Some(disk_events) = disk_events.recv().await {
         let done = driver.with(|machine, runtime| runtime.on_disk_event(disk_events, machine));
-        done.into_iter().for_each(|completion| driver.input(completion));
+        driver.inputs(done);
         driver.settle();
     }
 }
