@@ -9,37 +9,38 @@
 //! The worker tallies the second term (`tally`). For the third, another thread looks up each key of
 //! the memtable once, at the next count or checkpoint. A checkpoint *seals* the memtable: the sum
 //! becomes the first term, and is stored atomically with the records. If the first term is unknown,
-//! the next count scans the key set.
+//! the next count starts a scan of the key set. Until that ends, the first term and the results of
+//! counts are relative to the number that the scan will find.
 //!
 //! Jobs run in the order of their creation, and a checkpoint writes nothing before its seal has
 //! run. A job therefore sees the older layers as they were at its creation, without a snapshot.
+//! A scan is not a job, because a checkpoint must not wait for work that grows with the data.
 
+mod older;
 pub mod tally;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use tandem_protocol::database::KeyCounts;
 use tandem_protocol::types::{Key, KeySet};
 use tandem_replication::effect::{ReadToken, WorkerInput};
 
+use self::older::{OlderLayers, ScanStep};
 use self::tally::{KeyList, MemtableTally};
-use super::base::{BaseStore, BaseStoreError, ScanLimit, StoredCounts};
+use super::base::{BaseStore, BaseStoreError, StoredCounts};
 use super::io_probe::IoProbe;
 use super::layers::LayeredStore;
-use super::overlay::{KeySetChanges, Overlay};
-use super::store::rows::KEY_MAX;
+use super::overlay::Overlay;
 
 /// A seal stops counting once its lookups have read this much from the disk. Otherwise every
 /// overwrite of cold data would cost a random read, and the disk would limit the rate of writes.
+/// A key set that is being counted is exempt, because its next count would read far more.
 pub const SEAL_DISK_BYTES_MAX: u64 = 32 << 20;
 
 /// A seal measures its disk reads after this many lookups.
 const SEAL_STEP: usize = 256;
-
-/// Small, because completing a checkpoint waits for a running read, and requests queue behind that.
-const PAGE: ScanLimit = ScanLimit { rows: 1_024, bytes: 128 << 10 };
 
 /// The worker's handle, which creates the jobs.
 pub struct KeyCounter {
@@ -59,8 +60,12 @@ struct SharedCounter {
     state: Mutex<CounterState>,
 }
 
+#[derive(Default)]
 struct CounterState {
     sets: Vec<SetCounts>,
+    scans: BTreeMap<KeySet, KeyScan>,
+    /// The changes of the last seal. Once they are freed, the base store has them.
+    sealed: Weak<Overlay>,
     /// The number of completed jobs.
     done: u64,
     answers: Vec<CountAnswer>,
@@ -72,6 +77,16 @@ struct SetCounts {
     older: Option<KeyCounts>,
     /// The negated number of those keys that the memtable is known to shadow.
     shadowed: KeyCounts,
+    /// Whether there has been a count since the last seal.
+    is_counted: bool,
+}
+
+/// Counts the keys that the older layers had at its start.
+struct KeyScan {
+    from: Bound<Key>,
+    found: KeyCounts,
+    /// The answers to which `found` has yet to be added.
+    waiting: Vec<CountAnswer>,
 }
 
 enum CountJob {
@@ -122,7 +137,7 @@ impl KeyCounter {
                 counts.older = older;
             }
         }
-        let state = Mutex::new(CounterState { sets, done: 0, answers: Vec::new() });
+        let state = Mutex::new(CounterState { sets, ..CounterState::default() });
         let shared = Arc::new(SharedCounter { base, probe, queue: Mutex::default(), state });
         KeyCounter { shared, jobs: 0, has_new_counts: false }
     }
@@ -171,18 +186,38 @@ impl KeyCounter {
 }
 
 impl CountTask {
-    /// Runs the jobs, and returns the answers that no other task has returned. Blocks on disk I/O.
+    /// Runs the jobs and all scans, and returns the answers that no other task has returned. Blocks
+    /// on disk I/O. Only one thread may call this at a time.
     ///
     /// # Errors
     /// The store cannot be read.
     pub fn answers(self) -> Result<Vec<CountAnswer>, BaseStoreError> {
-        Ok(std::mem::take(&mut self.run()?.answers))
+        while self.scan_page()? {}
+        Ok(std::mem::take(&mut lock(&self.shared.state).answers))
+    }
+
+    /// Runs the jobs, and one page of a scan. Returns false if there is no scan.
+    pub(super) fn scan_page(&self) -> Result<bool, BaseStoreError> {
+        let state = self.run()?;
+        let Some((&set, scan)) = state.scans.first_key_value() else { return Ok(false) };
+        let (from, sealed, done) = (scan.from.clone(), state.sealed.upgrade(), state.done);
+        drop(state);
+        let frozen = sealed.as_deref().map(|it| it.set(set));
+        let step = OlderLayers { base: &*self.shared.base, set, frozen }.count_page(&from)?;
+        let mut state = lock(&self.shared.state);
+        // After a seal, the page may include changes that `frozen` lacks.
+        if state.done == done {
+            state.advance_scan(set, step);
+        }
+        Ok(true)
     }
 
     /// Runs the jobs, and returns the counts that the checkpoint stores.
     pub(super) fn sealed_counts(&self) -> Result<StoredCounts, BaseStoreError> {
         let state = self.run()?;
-        let sets = (0..).map(KeySet).zip(state.sets.iter().map(|it| it.older));
+        let sets = (0..).map(KeySet).zip(&state.sets);
+        let sets =
+            sets.map(|(set, it)| (set, it.older.filter(|_| !state.scans.contains_key(&set))));
         Ok(sets.filter(|it| it.1 != Some(KeyCounts::default())).collect())
     }
 
@@ -202,6 +237,21 @@ impl CountTask {
     }
 }
 
+impl CounterState {
+    fn advance_scan(&mut self, set: KeySet, step: ScanStep) {
+        let mut scan = self.scans.remove(&set).expect("the key set is being scanned");
+        scan.found += step.counts;
+        if let Some(from) = step.next {
+            self.scans.insert(set, KeyScan { from, ..scan });
+            return;
+        }
+        let older = &mut self.sets[usize::from(set.0)].older;
+        *older = older.map(|it| sum([it, scan.found]));
+        scan.waiting.iter_mut().for_each(|it| it.counts += scan.found);
+        self.answers.append(&mut scan.waiting);
+    }
+}
+
 impl SharedCounter {
     fn perform(&self, state: &mut CounterState, job: &CountJob) -> Result<(), BaseStoreError> {
         match *job {
@@ -209,27 +259,45 @@ impl SharedCounter {
                 let frozen = frozen.as_deref().map(|it| it.set(set));
                 let layers = OlderLayers { base: &*self.base, set, frozen };
                 let known = &mut state.sets[usize::from(set.0)];
-                let older = known.older.map_or_else(|| layers.scan(), Ok)?;
                 let shadowed = sum([known.shadowed, layers.shadowed(&tally.unchecked.sorted())?]);
-                *known = SetCounts { older: Some(older), shadowed };
+                if known.older.is_none() {
+                    let (from, found) = (Bound::Unbounded, KeyCounts::default());
+                    state.scans.insert(set, KeyScan { from, found, waiting: Vec::new() });
+                }
+                let older = known.older.unwrap_or_default();
+                *known = SetCounts { older: Some(older), shadowed, is_counted: true };
                 let counts = sum([older, shadowed, tally.live, tally.oversized]);
-                state.answers.push(CountAnswer { set, token, counts });
+                let scan = state.scans.get_mut(&set);
+                let answers = scan.map_or(&mut state.answers, |it| &mut it.waiting);
+                answers.push(CountAnswer { set, token, counts });
             }
             CountJob::Seal { ref changes, ref tallies } => {
                 let limit = (self.probe.disk_bytes)() + SEAL_DISK_BYTES_MAX;
-                let mut sealed = Vec::with_capacity(tallies.len());
+                let (mut sealed, mut steps) = (Vec::with_capacity(tallies.len()), Vec::new());
                 for (((set, changes), tally), known) in changes.sets().zip(tallies).zip(&state.sets)
                 {
+                    let layers = OlderLayers { base: &*self.base, set, frozen: None };
+                    let scan = state.scans.get(&set);
+                    if let Some(scan) = scan {
+                        steps.push((set, layers.compensate(&scan.from, changes)?));
+                    }
                     let older = match known.older {
                         _ if changes.cleared => Some(tally.live),
                         None => None,
-                        Some(older) => self
-                            .shadowed_within(set, &tally.unchecked, limit)?
-                            .map(|shadowed| sum([older, known.shadowed, shadowed, tally.live])),
+                        Some(older) => {
+                            let shadowed = if scan.is_some() {
+                                Some(layers.shadowed(&tally.unchecked.sorted())?)
+                            } else {
+                                let limit = if known.is_counted { u64::MAX } else { limit };
+                                self.shadowed_within(&layers, &tally.unchecked, limit)?
+                            };
+                            shadowed.map(|it| sum([older, known.shadowed, it, tally.live]))
+                        }
                     };
                     sealed.push(SetCounts { older, ..SetCounts::default() });
                 }
-                state.sets = sealed;
+                steps.into_iter().for_each(|(set, step)| state.advance_scan(set, step));
+                (state.sets, state.sealed) = (sealed, Arc::downgrade(changes));
             }
         }
         Ok(())
@@ -238,11 +306,10 @@ impl SharedCounter {
     /// As `OlderLayers::shadowed`, or `None` once `IoProbe::disk_bytes` exceeds `limit`.
     fn shadowed_within(
         &self,
-        set: KeySet,
+        layers: &OlderLayers<'_>,
         keys: &KeyList,
         limit: u64,
     ) -> Result<Option<KeyCounts>, BaseStoreError> {
-        let layers = OlderLayers { base: &*self.base, set, frozen: None };
         let mut shadowed = KeyCounts::default();
         for keys in keys.sorted().chunks(SEAL_STEP) {
             if (self.probe.disk_bytes)() > limit {
@@ -255,51 +322,6 @@ impl SharedCounter {
             }
         }
         Ok(Some(shadowed))
-    }
-}
-
-/// The layers below the memtable, for one key set. Their content is the same before, during and
-/// after the checkpoint of `frozen`.
-struct OlderLayers<'a> {
-    base: &'a dyn BaseStore,
-    set: KeySet,
-    frozen: Option<&'a KeySetChanges>,
-}
-
-impl OlderLayers<'_> {
-    /// The negated counts of those of `keys` that exist.
-    fn shadowed(&self, keys: &[&[u8]]) -> Result<KeyCounts, BaseStoreError> {
-        let mut counts = KeyCounts::default();
-        for key in keys {
-            let exists = match self.frozen.and_then(|it| it.get(key)) {
-                Some(version) => version.value.is_some(),
-                None => !self.is_cleared() && self.base.get(self.set, key)?.is_some(),
-            };
-            if exists {
-                counts.remove(key);
-            }
-        }
-        Ok(counts)
-    }
-
-    /// Counts all keys.
-    fn scan(&self) -> Result<KeyCounts, BaseStoreError> {
-        let changed = self.frozen.into_iter().flat_map(KeySetChanges::iter);
-        let live = changed.filter(|(key, it)| it.value.is_some() && key.len() <= KEY_MAX);
-        let mut counts: KeyCounts = live.map(|it| it.0).collect();
-        let mut next = (!self.is_cleared()).then_some(Bound::<Key>::Unbounded);
-        while let Some(from) = next {
-            let page = self.base.range(self.set, from.as_ref().map(|key| &key[..]), PAGE)?;
-            let keys = page.records.iter().map(|it| &it.key[..]);
-            let unchanged = keys.filter(|key| self.frozen.is_none_or(|it| it.get(key).is_none()));
-            counts += unchanged.collect::<KeyCounts>();
-            next = page.through.map(Bound::Excluded);
-        }
-        Ok(counts)
-    }
-
-    fn is_cleared(&self) -> bool {
-        self.frozen.is_some_and(|it| it.cleared)
     }
 }
 

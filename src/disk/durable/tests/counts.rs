@@ -2,7 +2,7 @@
 //! resyncs, restarts and rollbacks. It scans only if the stored counts are unknown.
 //! Method: random effects, with counts that complete late, are compared with a scan of the model.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -171,6 +171,65 @@ fn a_checkpoint_stops_counting_if_that_reads_too_much() {
     assert_eq!(counts.total(), 999);
     assert_eq!(checkpoint(&mut found), Some(vec![(SET, Some(counts))]));
     BYTES_PER_READ.set(0);
+}
+
+#[test]
+fn a_checkpoint_keeps_counting_for_a_key_set_that_is_being_counted() {
+    let mut found = open(&SimDisk::default()).expect("an empty disk");
+    found.engine.counter = KeyCounter::new(found.engine.base(), KEY_SETS, None, PROBE);
+    BYTES_PER_READ.set(SEAL_DISK_BYTES_MAX / 2);
+    assert_eq!(count(&mut found.engine).total(), 0);
+    let keys = || (0..1_000).map(|number| number.to_string());
+    for expected in [Some(KeyCounts::from_iter(keys())), None] {
+        keys().for_each(|key| write(&mut found.engine, key, true));
+        assert_eq!(checkpoint(&mut found), Some(vec![(SET, expected)]));
+    }
+    BYTES_PER_READ.set(0);
+}
+
+#[test]
+fn a_checkpoint_does_not_wait_for_a_scan() {
+    let directory = tempdir().expect("a temporary directory");
+    let mut found = open_on_disk(directory.path());
+    let key = |number: u32| format!("{number:05}");
+    let mut keys: BTreeSet<u32> = (0..20_000).step_by(2).collect();
+    keys.iter().for_each(|&number| write(&mut found.engine, key(number), true));
+    checkpoint(&mut found);
+    forget_counts(&mut found.engine);
+
+    // Each round starts a count, and scans one page during a checkpoint and one after it. The
+    // checkpoint changes keys on both sides of the scan's position.
+    let (mut rng, mut expected) = (TestRng(1), Vec::new());
+    let RecoveredEngine { engine, log, .. } = &mut found;
+    for token in (0..3).map(ReadToken) {
+        expected.push(keys.len() as u64);
+        assert!(engine.read(StoreRead::Count { set: SET, token }).expect("a count").is_none());
+        let task = engine.next_count().expect("the count is queued");
+        for _ in 0..3_000 {
+            let (number, is_put) = (rng.below(20_000) as u32, rng.below(3) > 0);
+            write(engine, key(number), is_put);
+            keys.remove(&number);
+            keys.extend(is_put.then_some(number));
+        }
+        let (_, mut checkpoint) = engine.begin_checkpoint(Model::new(KEY_SETS).holdings());
+        let from = log.cut().expect("the disk has space");
+        checkpoint.write(from).expect("the disk has space");
+        let stored = engine.base().meta().expect("the store is readable").counts;
+        assert!(stored.is_some_and(|it| it.contains(&(SET, None))), "the scan has not ended");
+        assert!(task.scan_page().expect("the store is readable"));
+        engine.end_checkpoint(from);
+        drop(checkpoint);
+        assert!(task.scan_page().expect("the store is readable"));
+    }
+    expected.push(keys.len() as u64);
+    assert!(engine.read(StoreRead::Count { set: SET, token: ReadToken(3) }).is_ok());
+    let total = |answer| match answer {
+        WorkerInput::CountDone { counts, .. } => counts.total(),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(Vec::from_iter(finish(engine).into_iter().map(total)), expected);
+    let counts = KeyCounts::from_iter(keys.into_iter().map(key));
+    assert!(checkpoint(&mut found).is_some_and(|it| it.contains(&(SET, Some(counts)))));
 }
 
 #[test]
