@@ -17,18 +17,24 @@ fn limit_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
         let (mount, files): (_, &[&str]) = if controllers.is_empty() {
             ("/sys/fs/cgroup", &["memory.max", "memory.high"])
         } else if controllers.split(',').any(|it| it == "memory") {
-            ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
+            ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes", "memory.stat"])
         } else {
             continue;
         };
         // A container may have its own group at the mount point, which is the last ancestor.
         for group in Path::new(group.trim_start_matches('/')).ancestors() {
             let texts = files.iter().filter_map(|it| read(&Path::new(mount).join(group).join(it)));
-            // A group without a limit has "max".
-            limits.extend(texts.filter_map(|it| it.trim().parse::<u64>().ok()));
+            limits.extend(texts.filter_map(|it| group_limit(&it)));
         }
     }
     limits.into_iter().min()
+}
+
+/// The limit in a file of a cgroup, or `None` for "max". In version 1, only `memory.stat` shows the
+/// limit of an ancestor outside the container, such as a pod.
+fn group_limit(text: &str) -> Option<u64> {
+    let inherited = text.lines().find_map(|it| it.strip_prefix("hierarchical_memory_limit "));
+    inherited.unwrap_or(text).trim().parse().ok()
 }
 
 /// The host's memory according to the text of `/proc/meminfo`.
@@ -64,5 +70,15 @@ mod tests {
         let mounted = |bytes| ("/sys/fs/cgroup/memory/memory.limit_in_bytes", bytes);
         assert_eq!(limit_with(&[container, mounted("100\n")]), Some(100));
         assert_eq!(limit_with(&[container, mounted("9223372036854771712\n")]), Some(8_192));
+    }
+
+    #[test]
+    fn the_limit_of_a_group_outside_the_container_applies() {
+        let files = [
+            ("/proc/self/cgroup", "4:memory:/ecs/task/container\n0::/\n"),
+            ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "9223372036854771712\n"),
+            ("/sys/fs/cgroup/memory/memory.stat", "rss 1\nhierarchical_memory_limit 100\nswap 0\n"),
+        ];
+        assert_eq!(limit_with(&files), Some(100));
     }
 }
