@@ -223,7 +223,16 @@ fn check_stored_layout(
 
 /// Divides the server's memory budget, and logs the result.
 fn worker_memory(config: &ClusterConfig, server: &ServerConfig) -> WorkerMemory {
-    let memory = config.worker_memory(server, memory::limit());
+    let host_bytes = memory::limit();
+    let memory = config.worker_memory(server, host_bytes);
+    if let Some((budget, host)) = config.memory_budget().zip(host_bytes).filter(|it| it.0 > it.1) {
+        tracing::warn!(
+            "memory_budget ({} MiB) exceeds the memory of this host or container ({} MiB): lower \
+             it, or the server can run out of memory",
+            budget >> 20,
+            host >> 20
+        );
+    }
     if config.engine() == Engine::Durable {
         tracing::info!(
             budget_mib = memory.budget >> 20,

@@ -50,3 +50,12 @@ fn a_count_is_refused_at_format_1() {
     let mut node = Node::with(ServerLimits::default(), FormatVersion::V1);
     assert_eq!(node.call(count(KeySet(0), None)), Reply::Refused(Refusal::FormatNotFinalized));
 }
+
+#[test]
+fn the_counts_that_wait_for_a_slow_store_are_limited() {
+    let mut node = Node::new();
+    node.held_reads = Some(Vec::new());
+    let requests: Vec<_> = (0..33).map(|_| node.send(count(KeySet(0), None))).collect();
+    assert_eq!(node.reply(requests[31]), None);
+    assert_eq!(node.reply(requests[32]), Some(Reply::Refused(Refusal::Busy)));
+}

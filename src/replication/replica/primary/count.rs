@@ -5,7 +5,7 @@
 //! (rule 2).
 
 use tandem_protocol::database::KeyCounts;
-use tandem_protocol::message::{Command, Reply};
+use tandem_protocol::message::{Command, Refusal, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
 
 use super::Primary;
@@ -14,6 +14,9 @@ use super::scan::is_blocked;
 use crate::effect::{ReadToken, StoreRead};
 use crate::replica::ReplicaContext;
 use crate::replica::state::ReplicaState;
+
+/// A store that has lost its counts must scan first. Further counts are refused in the meantime.
+const PENDING_MAX: usize = 32;
 
 impl Primary {
     pub(super) fn start_count(
@@ -26,6 +29,9 @@ impl Primary {
         if queued.scan == ScanProgress::New && is_blocked(state, &queued, started_at) {
             ctx.counters.transactions.lock_waits += 1;
             return self.requests.blocked_scans.push(ctx, started_at, queued);
+        }
+        if self.requests.reads.counts() >= PENDING_MAX {
+            return ctx.refuse(queued.handle, Refusal::Busy);
         }
         let read = PendingStoreRead::Count { queued: Box::new(queued), started_at };
         let token = self.requests.reads.start(ctx, read);

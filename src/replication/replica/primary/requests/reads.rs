@@ -53,7 +53,7 @@ pub enum PointRead {
     Stat,
 }
 
-/// The reads in progress, ordered by token. The in-memory engine never has more than one.
+/// The reads in progress, ordered by token.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct PendingStoreReads {
     reads: VecDeque<(ReadToken, PendingStoreRead)>,
@@ -80,8 +80,16 @@ impl PendingStoreReads {
         if let Some((_, read)) = self.reads.pop_back_if(|(last, _)| *last == token) {
             return Some(read);
         }
+        if let Some((_, read)) = self.reads.pop_front_if(|(first, _)| *first == token) {
+            return Some(read);
+        }
         let index = self.reads.binary_search_by_key(&token, |&(it, _)| it).ok()?;
         self.reads.remove(index).map(|(_, read)| read)
+    }
+
+    /// The number of counts in progress.
+    pub fn counts(&self) -> usize {
+        self.reads.iter().filter(|(_, read)| matches!(read, PendingStoreRead::Count { .. })).count()
     }
 
     pub fn has_garbage_read(&self) -> bool {
