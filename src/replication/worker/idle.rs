@@ -21,7 +21,7 @@ use crate::effect::{WorkerEffect, WorkerInput};
 use crate::links::MetaLink;
 use crate::replica::Replica;
 
-/// Short idle periods start after this fraction of `idle_after`, so one setting disables both kinds.
+/// Short idle periods start after this fraction of `idle_after`, so it controls both kinds.
 const SHORT_PERIOD_DIVISOR: u64 = 25;
 
 /// Whether a worker is idle, and when it may become idle.
@@ -32,6 +32,8 @@ pub struct IdleState {
     last_activity: Time,
     /// When a primary last asked this worker for a lease.
     last_beacon: Time,
+    /// The worker does not propose to be idle before this time.
+    active_until: Time,
     proposal: Option<IdleProposal>,
     is_idle: bool,
     /// When the current period ends, if it is a short one.
@@ -51,6 +53,7 @@ impl IdleState {
             idle_after,
             last_activity: now,
             last_beacon: now,
+            active_until: now,
             proposal: None,
             is_idle: false,
             short_period_end: None,
@@ -107,15 +110,19 @@ impl Worker {
             | WorkerInput::ClientDisconnected { .. }
             | WorkerInput::Sizes { .. }
             | WorkerInput::FromMeta(ToServer::Clock { .. })
-            | WorkerInput::FromPeer {
-                message:
-                    PeerMessage::Grant { .. } | PeerMessage::Clock { .. } | PeerMessage::Watched { .. },
-                ..
-            } => {}
+            | WorkerInput::FromPeer { message: PeerMessage::Grant { .. }, .. }
+            | WorkerInput::FromPeer { message: PeerMessage::Clock { .. }, .. }
+            | WorkerInput::FromPeer { message: PeerMessage::Watched { .. }, .. } => {}
             WorkerInput::FromPeer { message: PeerMessage::Beacon { .. }, .. } => {
                 idle.last_beacon = now;
                 let next = self.meta.next_heartbeat().min(now + self.timing.heartbeat);
                 self.meta.schedule_heartbeat(next);
+            }
+            WorkerInput::FromPeer { message: PeerMessage::ReadIndexRequest { .. }, .. } => {
+                // A primary without leases drops the request, and the secondary repeats it only at
+                // its next housekeeping. That is too slow for every occasional follower read.
+                idle.active_until = now + idle.idle_after;
+                self.wake(now);
             }
             WorkerInput::FromMeta(ToServer::HeartbeatEcho { sequence }) => {
                 idle.on_echo(*sequence, &mut self.meta);
@@ -133,8 +140,9 @@ impl Worker {
         if self.idle.as_mut().is_some_and(IdleState::resume) {
             self.replicas.for_each(|replica| replica.on_wake(now));
             self.next_housekeeping = now;
-            // The leases will have been renewed by then.
-            self.meta.schedule_heartbeat(now + self.timing.heartbeat.scaled(1, 5));
+            // A heartbeat may be due. The metaserver would take a delay for scheduling lag, and
+            // extend this server's failure detection timeout.
+            self.meta.schedule_heartbeat(now);
         }
     }
 
@@ -142,7 +150,7 @@ impl Worker {
     pub(super) fn propose_idle(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
         let Some(idle) = &self.idle else { return };
         let inactive = now.since(idle.last_activity);
-        if inactive < idle.delay(self.timing.lease) {
+        if inactive < idle.delay(self.timing.lease) || now < idle.active_until {
             return;
         }
         if idle.proposal.is_some() {

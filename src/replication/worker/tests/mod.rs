@@ -6,6 +6,7 @@ mod clock;
 mod confirmed_reads;
 mod follower_reads;
 mod halting;
+mod idle;
 mod leaving;
 mod losses;
 mod moves;
