@@ -35,11 +35,6 @@ const SCRIPT_TIME_MAX: Duration = Duration::from_secs(3_600);
 
 const THREADS_MAX: usize = 64;
 
-/// A sidecar shares its host with the application, so by default it has one thread for so many
-/// cores. The default has a low limit, because each thread connects to every worker.
-const CORES_PER_THREAD: usize = 4;
-const DEFAULT_THREADS_MAX: usize = 4;
-
 #[derive(Debug, clap::Args)]
 #[group(skip)]
 pub struct Args {
@@ -104,10 +99,10 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 10_000, help_heading = HEADING)]
     resp_clients: usize,
 
-    /// Number of threads that serve Redis connections, up to 64 [default: a quarter of the
-    /// available cores, from 1 to 4]
-    #[arg(long, value_name = "N", value_parser = thread_count, help_heading = HEADING)]
-    resp_threads: Option<NonZeroUsize>,
+    /// Number of threads that serve Redis connections, up to 64.
+    #[arg(long, value_name = "N", default_value = "1", value_parser = thread_count)]
+    #[arg(help_heading = HEADING)]
+    resp_threads: NonZeroUsize,
 }
 
 impl Args {
@@ -147,9 +142,7 @@ impl Args {
             script_time_max: self.resp_script_time.unwrap_or(DEFAULT_SCRIPT_TIME),
             slowlog_threshold: self.resp_slowlog.0,
             clients_max: self.resp_clients,
-            threads: self.resp_threads.unwrap_or_else(|| {
-                default_threads(std::thread::available_parallelism().map_or(1, NonZeroUsize::get))
-            }),
+            threads: self.resp_threads,
         }))
     }
 }
@@ -189,11 +182,6 @@ fn script_time(text: &str) -> Result<Duration, String> {
 fn thread_count(text: &str) -> Result<NonZeroUsize, String> {
     let count = text.trim().parse().ok().filter(|it: &NonZeroUsize| it.get() <= THREADS_MAX);
     count.ok_or_else(|| format!("expected a number of threads from 1 to {THREADS_MAX}"))
-}
-
-fn default_threads(cores: usize) -> NonZeroUsize {
-    let count = (cores / CORES_PER_THREAD).min(DEFAULT_THREADS_MAX);
-    NonZeroUsize::new(count).unwrap_or(NonZeroUsize::MIN)
 }
 
 /// `None` if the log is off.
@@ -395,8 +383,8 @@ mod tests {
     use crate::parser::testing::{error, task};
 
     #[test]
-    fn the_default_leaves_most_cores_to_the_application() {
-        assert_eq!([1, 7, 8, 16, 192].map(|it| default_threads(it).get()), [1, 1, 2, 4, 4]);
+    fn more_than_one_thread_must_be_requested() {
+        assert!(task("--resp 1").contains("threads: 1"));
         assert!(task("--resp 1 --resp-threads 64").contains("threads: 64"));
     }
 

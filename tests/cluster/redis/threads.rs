@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 
 use redis_protocol::resp2::types::OwnedFrame::{self, Array, BulkString, Integer};
 use rustix::process::{Pid, Signal, kill_process};
-use tandem_local::ports;
+use tandem_local::{Role, ports};
 
 use super::scan::page;
 use super::{Redis, Sidecar, TIMEOUT, assert_error, ok, small_cluster, text};
@@ -214,7 +214,7 @@ fn the_failure_of_one_thread_stops_the_sidecar() {
     let mut redis = sidecar.connect();
     assert_eq!(ask(&mut redis, "SET key 1"), ok());
 
-    cluster.kill_all().expect("the processes run");
+    cluster.kill_matching(|role| role != Role::Client).expect("the processes run");
     let config = cluster.config();
     let states = config.servers().iter().map(|it| &it.state).chain([&config.meta().state]);
     states.for_each(|state| std::fs::remove_dir_all(state).expect("it exists"));
