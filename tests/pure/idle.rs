@@ -143,16 +143,28 @@ fn a_cluster_is_idle_between_occasional_reads() {
 }
 
 #[test]
-fn short_idle_periods_do_not_delay_a_failover() {
-    let failover = |idle_after, tenths| {
-        let mut world = watched_world(idle_after);
-        world.run(SECOND.scaled(tenths, 10));
+fn short_idle_periods_do_not_lengthen_the_longest_write_of_a_failover() {
+    let write_all = |world: &mut World, client| {
         let start = world.now();
-        world.kill(FIRST);
-        assert!(world.run_until(LONG, |world| healed::unavailable(world).is_none()));
+        let put = |it| Command::Put { key: format!("k{it}").into(), value: "v".into() };
+        let writes: Vec<_> = (0..30).map(|it| world.submit(client, put(it), LONG)).collect();
+        assert!(world.run_until(LONG, |world| {
+            let outcomes = &world.clients[&client].running.outcomes;
+            writes.iter().all(|it| matches!(outcomes.get(it), Some(SessionCallOutcome::Done(_))))
+        }));
         world.now().since(start)
     };
-    let worst = |idle_after| (0..10).map(|it| failover(idle_after, it)).max().expect("ten runs");
+    let latency = |idle_after, run: u64| {
+        let mut world = watched_world(idle_after);
+        let client = world.add_client(None, None);
+        // Connects the client, so that its reconnect backoff is not measured.
+        write_all(&mut world, client);
+        world.run(SECOND + SECOND.scaled(run, 10));
+        world.kill(FIRST);
+        world.run(Span::from_millis(run * 30));
+        write_all(&mut world, client)
+    };
+    let worst = |idle_after| (0..10).map(|it| latency(idle_after, it)).max().expect("ten runs");
     let (active, idle) = (worst(None), worst(Some(SECOND)));
     // The phase of the heartbeats differs.
     assert!(idle <= active + Span::from_millis(50), "{idle:?} instead of {active:?}");
