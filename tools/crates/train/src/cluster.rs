@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use tandem_client::{Client, ClientOptions, ServerId};
-use tandem_local::{CLIENT, Cluster, ClusterPaths, ClusterSpec, Role, Testbed, restart, scratch};
+use tandem_local::{
+    ADMIN, CLIENT, Cluster, ClusterPaths, ClusterSpec, Role, Testbed, restart, scratch, wait,
+};
 
 const PROFILE_VARIABLE: &str = "LLVM_PROFILE_FILE";
 
@@ -75,12 +77,17 @@ impl TrainedCluster {
     /// Stops all processes gracefully, and fails unless each exits normally.
     pub fn stop(mut self) -> Result<()> {
         let cluster = &mut self.testbed.cluster;
-        cluster.terminate_matching(|_| true, STOP_TIMEOUT)?;
+        // After SIGTERM, the last replica of an in-memory key set would wait for a successor.
+        let stop =
+            cluster.client(ADMIN).args(["admin", "stop-cluster", "--accept-loss"]).output()?;
+        ensure!(stop.status.success(), "{}", String::from_utf8_lossy(&stop.stderr));
         let servers: Vec<Role> =
             cluster.config().servers().iter().map(|it| Role::Server(it.id)).collect();
         for role in servers.into_iter().chain([Role::Meta]) {
-            let status = cluster.exit_status(role);
-            ensure!(status.is_some_and(|it| it.success()), "{role:?} exited with {status:?}");
+            let status = wait::until("the exit of a process", STOP_TIMEOUT, || {
+                cluster.exit_status(role).ok_or_else(|| format!("{role:?} is running"))
+            })?;
+            ensure!(status.success(), "{role:?} exited with {status}");
         }
         Ok(())
     }
