@@ -37,7 +37,7 @@ pub const READS_IN_FLIGHT_MAX: usize = 16;
 /// clients.
 const WAITING_MAX: usize = 4_096;
 
-/// A faster inline read is not worth the system call that tells whether it reached the disk.
+/// The worker checks its disk I/O counter, which needs a system call, only after a read this slow.
 const SLOW_READ: Span = Span::from_micros(50);
 
 /// The worker reads inline again after this many consecutive disk reads were served from a cache.

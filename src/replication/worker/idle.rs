@@ -32,7 +32,7 @@ pub struct IdleState {
     last_activity: Time,
     /// When a primary last asked this worker for a lease.
     last_beacon: Time,
-    /// The worker does not propose to be idle before this time.
+    /// The earliest time at which the worker may propose to be idle.
     active_until: Time,
     proposal: Option<IdleProposal>,
     is_idle: bool,
