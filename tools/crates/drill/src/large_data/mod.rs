@@ -46,6 +46,10 @@ pub struct Options {
     /// Duration of a round.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..))]
     seconds: u16,
+    /// Duration of the reads that fill the caches before the first round.
+    #[arg(long, value_name = "SECONDS", default_value_t = 30,
+        value_parser = clap::value_parser!(u16).range(1..))]
+    warm_up: u16,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, ValueEnum)]
@@ -71,7 +75,8 @@ fn size(text: &str) -> Result<u64, &'static str> {
 impl Options {
     pub fn time_max(&self) -> Duration {
         let round = Duration::from_secs(self.seconds.into()) + reads::WARM_UP;
-        let of_size = |&keys: &u64| step_timeout(keys) * 8 + round * 2 * self.rounds.into();
+        let reads = Duration::from_secs(self.warm_up.into()) + round * self.rounds.into();
+        let of_size = |&keys: &u64| step_timeout(keys) * 8 + reads * 2;
         self.keys.iter().map(of_size).sum()
     }
 

@@ -19,8 +19,14 @@ const OUTSTANDING: usize = 16;
 
 pub const WARM_UP: Duration = Duration::from_secs(1);
 
-/// Records the median rate and the median p99 of each cluster.
+/// Records each cluster's rate while its caches fill, and then its median rate and median p99.
 pub fn measure(clusters: &mut [LoadedCluster], options: &Options) -> Result<()> {
+    for cluster in &mut *clusters {
+        let length = Duration::from_secs(options.warm_up.into());
+        let stats = on_this_thread(read(cluster, length, u64::MAX)).context("the warm-up")?;
+        let label = "Random reads per second, during the warm-up";
+        cluster.record("warm_up_reads_per_s", label, stats.per_second().round());
+    }
     let length = Duration::from_secs(options.seconds.into());
     let mut rounds = vec![Vec::new(); clusters.len()];
     for seed in 0..u64::from(options.rounds) {

@@ -105,7 +105,8 @@ impl OpGenerator {
     pub fn of_session(&self, number: usize, sessions: usize, seed: u64) -> OpGenerator {
         let (number, sessions) = (number as u64, sessions.max(1) as u64);
         let mut source = self.clone();
-        source.random = SplitMix(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        // Hashed, because states that differ by a few steps give the same sequence with an offset.
+        source.random = SplitMix(SplitMix(SplitMix(seed).next() ^ number).next());
         source.stride = sessions;
         source.inserted_next = source.keys + number;
         source.turn = number;
@@ -319,6 +320,18 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn sessions_and_seeds_draw_independent_keys() {
+        let keys = 1_000_000_000_000;
+        let all = OpGenerator::new(WorkloadKind::Get, KeyDistribution::Uniform, keys, Bytes::new());
+        let mut drawn = BTreeSet::new();
+        for (number, seed) in (0..50).flat_map(|number| (0..5).map(move |seed| (number, seed))) {
+            let mut source = all.of_session(number, 50, seed);
+            drawn.extend((0..100).map(|_| source.choose()));
+        }
+        assert_eq!(drawn.len(), 50 * 5 * 100);
     }
 
     #[test]
