@@ -324,6 +324,8 @@ mutants! {
         "a count includes the entries that have not committed";
     CountPassesIntent "count-passes-intent"
         "a count does not wait for intents";
+    PageDatedAtStart "page-dated-at-start"
+        "a page that a slow store has read contains writes that are later than its position";
 }
 
 #[cfg(feature = "mutants")]

@@ -135,10 +135,12 @@ pub enum WorkerInput {
         found: Option<StoredValue>,
     },
     /// A range read has completed. `records` is complete up to the key `through`, or to the end of
-    /// the range if that is `None`.
+    /// the range if that is `None`. It reflects the entries up to `applied`, which a slow store may
+    /// have applied after the read was issued.
     RangeDone {
         set: KeySet,
         token: ReadToken,
+        applied: Op,
         records: Vec<Row>,
         through: Option<Key>,
     },

@@ -91,6 +91,12 @@ impl ChangeLog {
         }
     }
 
+    /// The op of the latest write.
+    #[must_use]
+    pub fn newest(&self) -> Op {
+        self.newest
+    }
+
     /// Empties the log. Changes up to `at` become unknown.
     pub fn restart(&mut self, at: Op) {
         *self =

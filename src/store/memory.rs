@@ -160,7 +160,8 @@ impl MemoryEngine {
             StoreRead::Range { set, token, prefix, after, size } => {
                 let RangeReadPage { records, through } =
                     self.range(set, &prefix, after.as_deref(), size);
-                WorkerInput::RangeDone { set, token, records, through }
+                let applied = self.contents(set).change_log.newest();
+                WorkerInput::RangeDone { set, token, applied, records, through }
             }
             StoreRead::Changes { set, token, span, items_max, bytes_max } => {
                 let found = self.changes(set, span, items_max, bytes_max);

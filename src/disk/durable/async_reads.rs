@@ -84,6 +84,8 @@ struct RunningRead {
 pub struct DiskReadQueue {
     probe: IoProbe,
     allows_large: bool,
+    /// Whether reads are offloaded even if they do not reach the disk.
+    pub always_offloads: bool,
     /// The number of cached disk reads after which the worker reads inline again.
     offloaded_for: Cell<u32>,
     /// The latest reading of `IoProbe::disk_bytes` on the worker's thread.
@@ -101,6 +103,7 @@ impl DiskReadQueue {
         DiskReadQueue {
             probe,
             allows_large,
+            always_offloads: allows_large,
             offloaded_for: Cell::new(0),
             disk_bytes: Cell::new((probe.disk_bytes)()),
             running: BTreeMap::new(),
@@ -119,7 +122,7 @@ impl DiskReadQueue {
         layers: &LayeredStore,
         read: StoreRead,
     ) -> Result<Option<WorkerInput>, BaseStoreError> {
-        let is_inline = !self.allows_large && self.offloaded_for.get() == 0;
+        let is_inline = !self.always_offloads && self.offloaded_for.get() == 0;
         if is_inline || self.waiting.len() >= WAITING_MAX {
             return layers
                 .answer(&InlineReader { queue: self, base: &*layers.base }, &read)

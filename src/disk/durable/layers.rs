@@ -114,7 +114,8 @@ impl LayeredStore {
             StoreRead::Range { set, token, ref prefix, ref after, size } => {
                 let page = self.range_from(source, set, prefix, after.as_deref(), size)?;
                 let (records, through) = (page.records, page.through);
-                WorkerInput::RangeDone { set, token, records, through }
+                let applied = self.change_logs[usize::from(set.0)].newest();
+                WorkerInput::RangeDone { set, token, applied, records, through }
             }
             StoreRead::Changes { set, token, span, items_max, bytes_max } => {
                 let change_log = &self.change_logs[usize::from(set.0)];

@@ -293,6 +293,11 @@ impl DurableEngine {
         LogRecord::Identity(incarnation).encode(&mut self.batch);
     }
 
+    /// For tests: treats every read of the base store as one that waits for the disk.
+    pub fn always_offload_reads(&mut self) {
+        self.reads.always_offloads = true;
+    }
+
     /// Serves a read if that needs no other thread. Otherwise the caller runs the work that
     /// `next_lookup` and `next_count` return.
     ///

@@ -450,6 +450,7 @@ impl Replica {
         &mut self,
         ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
+        applied: Op,
         records: Vec<Row>,
         through: Option<Key>,
     ) {
@@ -458,7 +459,7 @@ impl Replica {
             return self.try_open(ctx);
         }
         self.if_primary(|primary, state| {
-            primary.on_range_done(state, ctx, token, records, through)
+            primary.on_range_done(state, ctx, token, applied, records, through)
         });
     }
 

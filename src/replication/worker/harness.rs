@@ -64,6 +64,8 @@ pub struct WorkerHarness {
     pub requests: u64,
     /// The store never completes a `Remember`.
     pub never_persists: bool,
+    /// The store never completes a `Get`.
+    pub never_reads: bool,
     /// The store never completes an `Append`.
     pub hangs: bool,
     /// Jumps of `now` count as stalls of the worker.
@@ -101,6 +103,7 @@ impl WorkerHarness {
             effects: Vec::new(),
             requests: 0,
             never_persists: false,
+            never_reads: false,
             hangs: false,
             stalls: false,
         }
@@ -127,7 +130,7 @@ impl WorkerHarness {
                         let (set, number) = (*set, *number);
                         inputs.push_back(WorkerInput::Persisted { set, number });
                     }
-                    WorkerEffect::Read(StoreRead::Get { set, token, key }) => {
+                    WorkerEffect::Read(StoreRead::Get { set, token, key }) if !self.never_reads => {
                         let (set, token, key) = (*set, *token, key.clone());
                         inputs.push_back(WorkerInput::ReadDone { set, token, key, found: None });
                     }
@@ -138,6 +141,7 @@ impl WorkerHarness {
                         inputs.push_back(WorkerInput::RangeDone {
                             set,
                             token,
+                            applied: Op(0),
                             records,
                             through: None,
                         });

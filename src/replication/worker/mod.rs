@@ -463,9 +463,9 @@ impl Machine for Worker {
                     it.on_read_done(ctx, token, key, found);
                 });
             }
-            WorkerInput::RangeDone { set, token, records, through } => {
+            WorkerInput::RangeDone { set, token, applied, records, through } => {
                 self.with_replica(set, now, effects, |it, ctx| {
-                    it.on_range_done(ctx, token, records, through);
+                    it.on_range_done(ctx, token, applied, records, through);
                 });
             }
             WorkerInput::ChangesDone { set, token, found } => {

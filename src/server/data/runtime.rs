@@ -18,7 +18,7 @@ use tandem_protocol::types::{Epoch, KeySet, LinkId, Member, WorkerId};
 use tandem_protocol::view::View;
 use tandem_protocol::wire;
 use tandem_replication::effect::{
-    PeerChannel, ResyncStats, StoreRead, WorkerEffect, WorkerEvent, WorkerInput,
+    PeerChannel, ResyncStats, WorkerEffect, WorkerEvent, WorkerInput,
 };
 use tandem_replication::worker::Worker;
 use tokio::sync::mpsc as queue;
@@ -85,8 +85,6 @@ pub struct WorkerRuntime {
     pub wanted: BTreeMap<Member, Rc<dial::LinkStopSignal>>,
     /// The number of key sets that paused in this batch.
     paused: usize,
-    /// The last read was a range read, so a page that follows belongs to a scan.
-    read_range: bool,
     /// The remainder of `SLOW_PAGES`.
     slow_pages: u8,
     knows_epoch: bool,
@@ -126,7 +124,6 @@ impl WorkerRuntime {
             meta: None,
             wanted: BTreeMap::new(),
             paused: 0,
-            read_range: false,
             slow_pages: 0,
             knows_epoch: false,
             failed: false,
@@ -226,7 +223,7 @@ impl WorkerRuntime {
             "answers"
         );
         let send = || super::codec::send_reply(connection, request, answer);
-        let is_scan = std::mem::take(&mut self.read_range) && matches!(answer, Reply::Page { .. });
+        let is_scan = matches!(answer, Reply::Page { .. });
         self.slow_pages = if is_scan { self.slow_pages.saturating_sub(1) } else { SLOW_PAGES };
         let sent =
             if is_scan && self.slow_pages > 0 { connection.send_paced(send) } else { send() };
@@ -326,10 +323,19 @@ impl WorkerRuntime {
         if self.failed {
             return Vec::new();
         }
-        self.engine.on_disk_event(event, machine).unwrap_or_else(|error| {
+        let completions = self.engine.on_disk_event(event, machine).unwrap_or_else(|error| {
             self.fail(error);
             Vec::new()
-        })
+        });
+        completions.iter().for_each(|it| self.count_read(it));
+        completions
+    }
+
+    /// Adds the value that a read has found to the load of its key set.
+    fn count_read(&mut self, completion: &WorkerInput) {
+        if let WorkerInput::ReadDone { set, found: Some(found), .. } = completion {
+            self.load.add(*set, 0, found.value.len());
+        }
     }
 
     /// Ends the process. Nothing may be acknowledged or answered after this.
@@ -403,14 +409,12 @@ impl EffectRuntime<Worker> for WorkerRuntime {
         }
         match effect {
             WorkerEffect::Read(read) => {
-                self.read_range = matches!(read, StoreRead::Range { .. });
                 let earlier = inputs.len();
                 if let Err(error) = self.engine.read(read, inputs) {
                     self.fail(error);
                 }
-                let completion = inputs.get(earlier);
-                if let Some(WorkerInput::ReadDone { set, found: Some(found), .. }) = completion {
-                    self.load.add(*set, 0, found.value.len());
+                if let Some(completion) = inputs.get(earlier) {
+                    self.count_read(completion);
                 }
             }
             WorkerEffect::Store(effect) => {

@@ -57,9 +57,10 @@ pub struct ExpiryProgress {
 }
 
 impl ExpiryProgress {
-    /// Makes the next turn read the index from its start.
+    /// Makes the next turn read the index from its start. A read in flight overwrites the cursor
+    /// and `next`, but not `added`.
     pub fn rewind(&mut self) {
-        (self.cursor, self.next) = (Key::new(), Some(Expiry(0)));
+        self.added = Some(Expiry(0));
     }
 
     fn next_deadline(&self) -> Option<Expiry> {
@@ -148,8 +149,9 @@ impl Primary {
         if !self.can_append(state, ctx) || self.expiry.is_reading {
             return;
         }
-        // A store that reads slowly must not accumulate tasks.
-        if self.requests.reads.len() < PAGE_ROWS_MIN.max(rows_max / 4) as usize {
+        // A store that reads slowly must not accumulate tasks. The reads of clients do not count,
+        // because they could suspend expiry indefinitely.
+        if self.requests.tasks.background_reads() < PAGE_ROWS_MIN.max(rows_max / 4) as usize {
             let now = ctx.ttl_time();
             let mut scheduled = self
                 .leases

@@ -117,7 +117,7 @@ impl Primary {
         ctx.pending.scans.on_page_started(ctx.now);
         let started_at = match queued.scan {
             ScanProgress::New | ScanProgress::Unblocked => committed,
-            ScanProgress::Continued(started_at) => started_at,
+            ScanProgress::Continued(read_at) => read_at,
         };
         self.requests
             .reads
@@ -130,6 +130,7 @@ impl Primary {
         state: &mut ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         token: ReadToken,
+        applied: Op,
         records: Vec<Row>,
         through: Option<Key>,
     ) {
@@ -138,7 +139,14 @@ impl Primary {
                 self.requests.queue.push(ctx, *queued);
             }
             Some(PendingStoreRead::Scan { queued, started_at }) => {
-                self.finish_page(state, ctx, *queued, started_at, records, through);
+                // A page has the position of the state that its first read saw (rule 2).
+                let is_first = !matches!(queued.scan, ScanProgress::Continued(_));
+                let read_at = if is_first && !planted(Mutant::PageDatedAtStart) {
+                    applied.min(state.log.committed()).max(started_at)
+                } else {
+                    started_at
+                };
+                self.finish_page(state, ctx, *queued, read_at, records, through);
             }
             Some(PendingStoreRead::RangeChunk { chunk, after }) => {
                 self.send_range_chunk(state, ctx, chunk, after, records, through);
@@ -170,7 +178,7 @@ impl Primary {
         state: &ReplicaState,
         ctx: &mut ReplicaContext<'_>,
         queued: QueuedRequest,
-        started_at: Op,
+        read_at: Op,
         mut rows: Vec<Row>,
         through: Option<Key>,
     ) {
@@ -192,11 +200,10 @@ impl Primary {
             } else {
                 through.clone()
             };
-            return self.continue_scan(ctx, queued, started_at, Some(through));
+            return self.continue_scan(ctx, queued, read_at, Some(through));
         }
         ctx.pending.scans.on_page_sent(rows.iter().map(|it| it.key.len() + it.value.len()).sum());
-        let (position, more, now) =
-            (state.position_at(started_at), through.is_some(), ctx.ttl_time());
+        let (position, more, now) = (state.position_at(read_at), through.is_some(), ctx.ttl_time());
         let reply = match command {
             Command::ScanRows { .. } => {
                 let event = |Row { key, mut value, revision, expiration, kind }| {
@@ -252,11 +259,11 @@ impl Primary {
         &mut self,
         ctx: &mut ReplicaContext<'_>,
         scan: QueuedRequest,
-        started_at: Op,
+        read_at: Op,
         scanned_through: Option<Key>,
     ) {
         let mut next = QueuedRequest::new(ctx, scan.handle, scan.request);
-        next.scan = ScanProgress::Continued(started_at);
+        next.scan = ScanProgress::Continued(read_at);
         if let Command::Scan { after, .. }
         | Command::ScanRows { after, .. }
         | Command::LeaseKeys { after, .. } = &mut next.request.command

@@ -232,7 +232,7 @@ fn only_resync_chunks_use_the_bulk_connection() {
     });
     let token = token.expect("the scan began");
     let (records, through) = (Vec::new(), None);
-    harness.input(WorkerInput::RangeDone { set: SET, token, records, through });
+    harness.input(WorkerInput::RangeDone { set: SET, token, applied: Op(0), records, through });
     for effect in &harness.effects {
         if let WorkerEffect::SendPeer { lane, message, .. } = effect {
             let is_chunk = matches!(message, PeerMessage::CopyChunk { .. });

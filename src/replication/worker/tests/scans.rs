@@ -44,7 +44,8 @@ fn a_scan_over_tombstones_continues_at_the_next_tick() {
     let found = |harness: &mut WorkerHarness, records, through: Option<&'static str>| {
         let token = range_reads(harness).1.expect("the scan began");
         let through = through.map(Key::from);
-        harness.input(WorkerInput::RangeDone { set: SET, token, records, through });
+        let applied = Op(u64::from(!Vec::is_empty(&records)));
+        harness.input(WorkerInput::RangeDone { set: SET, token, applied, records, through });
     };
     found(&mut harness, Vec::new(), Some("f"));
     assert_eq!(range_reads(&harness).0, [None], "others have their turn first");
@@ -61,6 +62,21 @@ fn a_scan_over_tombstones_continues_at_the_next_tick() {
     let Reply::Page { position, records, more, .. } = answer else { panic!("{answer:?}") };
     assert_eq!((records, more), (&vec![record.into()], &true));
     assert_eq!(position.op, Op(0), "the first read saw none of the later writes");
+}
+
+#[test]
+fn a_page_has_the_position_of_the_state_that_a_slow_store_read() {
+    let mut harness = open_primary(ServerLimits::default());
+    let request = harness.request(scan(1_000));
+    let token = range_reads(&harness).1.expect("the scan began");
+    for op in 1..=2 {
+        harness.put("written meanwhile");
+        harness.peer(10, harness.ack(1, op));
+    }
+    let (applied, records) = (Op(1), Vec::new());
+    harness.input(WorkerInput::RangeDone { set: SET, token, applied, records, through: None });
+    let position = harness.answer(request).and_then(Reply::position);
+    assert_eq!(position.map(|it| it.op), Some(Op(1)));
 }
 
 #[test]
@@ -96,7 +112,13 @@ fn a_page_that_waited_for_an_intent_has_the_position_of_its_read() {
     acknowledge(&mut harness, 3);
     harness.settle();
     let token = range_reads(&harness).1.expect("the scan began");
-    harness.input(WorkerInput::RangeDone { set: SET, token, records: Vec::new(), through: None });
+    harness.input(WorkerInput::RangeDone {
+        set: SET,
+        token,
+        applied: Op(0),
+        records: Vec::new(),
+        through: None,
+    });
     let answer = harness.answer(request);
     assert!(
         matches!(answer, Some(Reply::Page { position, .. }) if position.op == Op(3)),

@@ -148,7 +148,13 @@ fn a_full_learner_blocks_growth_only_once_it_is_proposed() {
     });
     let token = token.expect("a read");
     let records = Vec::new();
-    harness.input(WorkerInput::RangeDone { set: SET, token, records, through: None });
+    harness.input(WorkerInput::RangeDone {
+        set: SET,
+        token,
+        applied: Op(0),
+        records,
+        through: None,
+    });
     harness.peer(30, PeerMessage::ChunkStored { set: SET, run, through: None });
     let replica = harness.worker.replica(SET).expect("its only key set");
     let said = replica.state_report(harness.now, &Timing::default());

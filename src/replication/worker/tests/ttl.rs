@@ -58,6 +58,21 @@ fn a_key_is_deleted_when_its_ttl_expires() {
 }
 
 #[test]
+fn reads_that_wait_for_the_disk_do_not_delay_expiry() {
+    let mut harness = open_primary(ServerLimits::default());
+    wall_clock(&mut harness, 0);
+    put_for(&mut harness, "a", 10_000);
+    harness.peer(10, harness.ack(1, 1));
+    harness.never_reads = true;
+    for _ in 0..500 {
+        let get = harness.request(Command::Get { key: Bytes::from_static(b"cold") });
+        assert_eq!(harness.answer(get), None);
+    }
+    wall_clock(&mut harness, 12_000);
+    assert_eq!(deleted(&harness), ["a"]);
+}
+
+#[test]
 fn the_ttl_table_is_bounded_and_a_zero_ttl_is_refused() {
     let mut harness =
         open_primary(ServerLimits { expiries_bytes_max: 17, ..ServerLimits::default() });

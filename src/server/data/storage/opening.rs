@@ -100,7 +100,15 @@ pub fn open_once(
         }
     })?;
     let store = Arc::new(FjallStore::open(&directory.join("store"), resources)?);
-    DurableEngine::open(Box::new(log), store, key_sets, limits, file_bytes)
+    DurableEngine::open(Box::new(log), store, key_sets, limits, file_bytes).map(with_test_hooks)
+}
+
+/// In test builds, `TANDEM_OFFLOAD_READS` sends even cached reads to the read pool.
+fn with_test_hooks(mut opened: RecoveredEngine) -> RecoveredEngine {
+    if cfg!(feature = "hooks") && std::env::var_os("TANDEM_OFFLOAD_READS").is_some() {
+        opened.engine.always_offload_reads();
+    }
+    opened
 }
 
 /// Frees the reserved space of all workers under the state directory `state`. Returns whether there

@@ -45,6 +45,8 @@ pub struct ChaosCluster {
 
 struct Processes {
     cluster: Cluster,
+    /// The environment variables that all processes share.
+    environment: Vec<(String, OsString)>,
     /// The processes that should run.
     expected: BTreeSet<Role>,
     /// The expected processes that the last check did not find. One miss is tolerated, because a
@@ -68,7 +70,8 @@ impl ChaosCluster {
         let plan = ClusterSpec { spawn: false, hosts: Hosts::Each(hosts), ..plan };
         let cluster = Cluster::create(binary, directory, &plan)?;
         let config = cluster.config().clone();
-        let shared = Processes { cluster, expected: BTreeSet::new(), missed: BTreeSet::new() };
+        let (expected, missed) = (BTreeSet::new(), BTreeSet::new());
+        let shared = Processes { cluster, environment: Vec::new(), expected, missed };
         Ok(ChaosCluster { topology, config, shared: Arc::new(Mutex::new(shared)) })
     }
 
@@ -89,7 +92,13 @@ impl ChaosCluster {
     /// It cannot be started.
     pub fn start(&self, role: Role) -> Result<()> {
         let mut shared = self.lock();
+        let mut environment = shared.environment.clone();
+        // The data fits in the caches, so otherwise hardly any read would be overtaken by writes.
+        if matches!(role, Role::Server(id) if id.0 % 2 == 1) {
+            environment.push(("TANDEM_OFFLOAD_READS".to_owned(), "1".into()));
+        }
         let cluster = &mut shared.cluster;
+        cluster.set_environment(environment);
         match role {
             Role::Meta | Role::Standby(_) => {
                 self.topology.on(Node::Meta, || cluster.start_meta())??
@@ -170,7 +179,7 @@ impl ChaosCluster {
 
     /// Sets environment variables for all processes that are started later.
     pub fn set_environment(&self, environment: Vec<(String, OsString)>) {
-        self.lock().cluster.set_environment(environment);
+        self.lock().environment = environment;
     }
 
     /// Sends SIGTERM to `role`, and waits until it has exited.

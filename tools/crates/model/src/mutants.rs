@@ -175,5 +175,6 @@ pub fn reach(mutant: Mutant) -> Reach {
         | Mutant::MessagesNotBackfilled => Out("no client here uses a collection or a channel"),
         Mutant::FloorNotRepeated | Mutant::ExMemberKept => Out("min_write_copies is 1 here"),
         Mutant::CountIncludesWindow | Mutant::CountPassesIntent => Out("no client here counts"),
+        Mutant::PageDatedAtStart => Out("no page here is read slowly"),
     }
 }

@@ -64,10 +64,6 @@ impl PendingStoreReads {
         self.reads.is_empty()
     }
 
-    pub fn len(&self) -> usize {
-        self.reads.len()
-    }
-
     /// Registers a read, and returns the token for its `StoreRead`.
     pub fn start(&mut self, ctx: &mut ReplicaContext<'_>, read: PendingStoreRead) -> ReadToken {
         let token = ctx.counters.next_read();

@@ -51,6 +51,14 @@ impl LoadingTask {
     }
 }
 
+impl Tasks {
+    /// The store reads in flight of the tasks that no request waits for.
+    pub fn background_reads(&self) -> usize {
+        let background = self.loading.values().filter(|it| it.task.job.request().is_none());
+        background.map(|it| it.reads_in_flight).sum()
+    }
+}
+
 impl Primary {
     /// Latches the keys of a task, and reads its rows from `next_row` on and its wanted pages.
     pub(in crate::replica::primary) fn latch_and_read(

@@ -9,14 +9,14 @@
 //! their commit. Such a write may be lost, and does not order later operations until it commits.
 //! The primary's `get` of its key may return it.
 //!
-//! A slow store read returns the state at its completion, and so does a page that first skips the
-//! system rows. A page has no revision to show that, so it may match any state from its position
-//! up to the server's commit point when it replied.
+//! A page that skips system rows takes several reads, and has the position of the first (rule 47).
+//! It may match any state from that position up to the server's commit point when it replied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
 use tandem_protocol::message::{Command, Outcome, Reply};
+use tandem_protocol::system::{SYSTEM_END, SYSTEM_PREFIX};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::DRIFT_PPM;
 use tandem_protocol::types::{Key, KeySet, LossEpoch, Op, Position, Revision};
@@ -102,8 +102,8 @@ pub struct Linearizable {
     /// For each key set, the successive maxima of the order keys of completed operations. Each has
     /// the time when it became the maximum, and its operation's index.
     highest: BTreeMap<KeySet, Vec<(Time, OrderKey, usize)>>,
-    /// For the position of a slow read, the latest op that its result may reflect.
-    slow_reads: BTreeMap<(KeySet, Position), Op>,
+    /// For the position of a page, the server's latest commit point when it replied with one.
+    late_pages: BTreeMap<(KeySet, Position), Op>,
 }
 
 impl Invariant for Linearizable {
@@ -164,7 +164,7 @@ impl Invariant for Linearizable {
             } => {
                 let applied = truth.replicas.get(&(process, set)).map(|it| it.applied);
                 if let Some(applied) = applied.filter(|&it| it > position.op) {
-                    let latest = self.slow_reads.entry((set, position)).or_default();
+                    let latest = self.late_pages.entry((set, position)).or_default();
                     *latest = applied.max(*latest);
                 }
                 Ok(())
@@ -313,7 +313,7 @@ impl Linearizable {
         };
         if fits(command, answer, own_entry, state)
             || is_uncommitted()
-            || self.fits_slow_read(completed, state, truth)
+            || self.fits_later_read(completed, state, truth)
         {
             return Ok(());
         }
@@ -323,18 +323,22 @@ impl Linearizable {
         ))
     }
 
-    /// Whether a read matches a later state than `state`, which a slow store read may have seen.
-    fn fits_slow_read(
+    /// Whether a page that skips system rows matches a state that its later reads may have seen.
+    fn fits_later_read(
         &self,
         completed: &CompletedOperation,
         state: &State,
         truth: &GroundTruth,
     ) -> bool {
         let CompletedOperation { set, command, answer, .. } = completed;
-        let (Reply::Page { position, .. } | Reply::Rows { position, .. }) = *answer else {
-            return false;
+        let skips_system_rows = match command {
+            Command::Scan { prefix, after, .. } => {
+                SYSTEM_PREFIX.starts_with(prefix) && after.as_deref() < Some(SYSTEM_END)
+            }
+            _ => matches!(command, Command::ScanRows { .. }),
         };
-        let Some(&latest) = self.slow_reads.get(&(*set, position)) else { return false };
+        let Some(position) = answer.position().filter(|_| skips_system_rows) else { return false };
+        let Some(&latest) = self.late_pages.get(&(*set, position)) else { return false };
         let mut state = state.clone();
         let later = truth.writes_after(*set, position.revision());
         later.take_while(|(revision, _)| revision.op <= latest).any(|(revision, write)| {

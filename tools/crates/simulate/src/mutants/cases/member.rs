@@ -265,7 +265,13 @@ pub fn run_of_before_the_other_primary() -> Result<(), String> {
         _ => None,
     });
     let Some((set, token)) = read else { return Err("the set is not copied".to_owned()) };
-    harness.input(WorkerInput::RangeDone { set, token, records: Vec::new(), through: None });
+    harness.input(WorkerInput::RangeDone {
+        set,
+        token,
+        applied: Op(0),
+        records: Vec::new(),
+        through: None,
+    });
     let run = harness.sent().find_map(|message| match message {
         PeerMessage::CopyChunk { run, .. } => Some(*run),
         _ => None,
@@ -314,7 +320,7 @@ pub fn lease_over_while_reading() -> Result<(), String> {
     let token = token.ok_or("the scan did not begin")?;
     harness.now += Timing::default().lease;
     let (records, through) = (Vec::new(), None);
-    harness.input(WorkerInput::RangeDone { set: SET, token, records, through });
+    harness.input(WorkerInput::RangeDone { set: SET, token, applied: Op(0), records, through });
     ensure(harness.answer(request).is_none(), "answered a read after its lease had run out")
 }
 
