@@ -91,6 +91,9 @@ impl ServerContext {
         process: u32,
     ) -> Result<ServerContext> {
         let known = state.cluster()?;
+        if known.is_none() {
+            check_worker_count(config, server)?;
+        }
         check_stored_layout(config, server, state)?;
         let identity = config.server_identity(server.id);
         let files = config.credential_files(&identity);
@@ -183,6 +186,23 @@ pub fn lock(server: &ServerConfig) -> Result<StateDir> {
     }
 }
 
+/// Checks that a new server can replicate. Each worker connects to the workers with its own number,
+/// so servers divide the key sets in the same way only if they have equally many.
+fn check_worker_count(config: &ClusterConfig, server: &ServerConfig) -> Result<()> {
+    let count = server.workers.len();
+    match config.servers().iter().find(|it| it.workers.len() != count) {
+        Some(other) if config.replicas() > 1 => bail!(
+            "{} lists {count} `workers` for server {}, but {} for server {}: replication needs the \
+             same number of workers on every server",
+            config.path().display(),
+            server.id.0,
+            other.workers.len(),
+            other.id.0
+        ),
+        Some(_) | None => Ok(()),
+    }
+}
+
 /// Checks that the stored data fits the configuration. The data is partitioned by worker, so a
 /// different number of workers would not find it, and the in-memory engine would ignore it.
 ///
@@ -205,16 +225,15 @@ fn check_stored_layout(
         // A damaged file is reported and replaced where it is used.
         Ok(_) | Err(_) => {}
     }
-    let or = "or, if all of its key sets have replicas on other servers, move the directory \
-        elsewhere and the server will resync";
     match (config.engine(), state.workers()?) {
         (Engine::Durable, Some(stored)) if stored != count => bail!(
             "{file} lists {count} `workers` for server {id}, but the data in {directory} is \
-             partitioned for {stored}: list {stored} workers again; {or}"
+             partitioned for {stored}: list {stored} workers again"
         ),
         (Engine::Memory, Some(_)) => bail!(
             "{file} has engine = \"memory\", but {directory} contains durable data of server {id}: \
-             set engine = \"durable\" again; {or}"
+             set engine = \"durable\" again; or, if all of its key sets have replicas on other \
+             servers, move the directory elsewhere and the server will resync"
         ),
         (Engine::Durable, None) => Ok(state.store_workers(count)?),
         (Engine::Durable, Some(_)) | (Engine::Memory, None) => Ok(()),

@@ -131,18 +131,44 @@ fn a_durable_server_rejects_a_changed_worker_count_or_engine() {
     };
     let one_worker: String = right.lines().map(|line| one_worker(line) + "\n").collect();
     let in_memory = right.replace("\"durable\"", "\"memory\"");
-    let wrong = [(one_worker, "lists 1 `workers`"), (in_memory, "has engine = \"memory\"")];
-    for (text, named) in wrong {
+    let wrong = [
+        (one_worker, "lists 1 `workers`", "list 2 workers again"),
+        (in_memory, "has engine = \"memory\"", "will resync"),
+    ];
+    for (text, named, remedy) in wrong {
         assert_ne!(text, right);
         std::fs::write(&path, text).expect("the file can be written");
         for server in [1, 2].map(ServerId) {
             cluster.start_server(server).expect("the binary starts");
             let last = exit_message(&mut cluster, Role::Server(server));
-            assert!(last.contains(named) && last.contains("will resync"), "{last}");
+            assert!(last.contains(named) && last.contains(remedy), "{last}");
         }
     }
     std::fs::write(&path, right).expect("the file can be written");
     cluster.start_all().expect("the binary starts");
     until_healthy(&client);
     assert_filled(&session);
+}
+
+#[test]
+fn a_new_server_rejects_a_worker_count_that_differs_from_the_others() {
+    let plan = ClusterSpec { spawn: false, servers: 2, workers: 2, ..ClusterSpec::default() };
+    let mut cluster = TestCluster::start(&plan);
+    let client = client(&cluster);
+    until_healthy(&client);
+    cluster.kill_all().expect("the processes run");
+    let server = cluster.config().servers()[0].clone();
+    std::fs::remove_dir_all(&server.state).expect("the server's state");
+    let path = cluster.config().path().to_owned();
+    let right = std::fs::read_to_string(&path).expect("the cluster's file");
+    let line = right.lines().find(|it| it.starts_with("workers")).expect("the first server");
+    let (first, _) = line.split_once(", ").expect("two workers");
+    std::fs::write(&path, right.replace(line, &format!("{first}]"))).expect("a writable file");
+    cluster.start_server(server.id).expect("the binary starts");
+    let last = exit_message(&mut cluster, Role::Server(server.id));
+    assert!(last.contains("lists 1 `workers` for server 1, but 2 for server 2"), "{last}");
+
+    std::fs::write(&path, right).expect("the file can be written");
+    cluster.start_all().expect("the binary starts");
+    until_healthy(&client);
 }

@@ -293,9 +293,14 @@ async fn try_dial_peer(
     purpose: LinkPurpose,
 ) -> Result<QuicConnection> {
     let address = driver.with(|_, runtime| {
-        runtime.view.server(peer.server)?.workers.get(usize::from(runtime.worker().0)).copied()
-    });
-    let address = address.context("the metaserver has not announced the peer's address")?;
+        let entry = runtime.view.server(peer.server);
+        let workers =
+            &entry.context("the metaserver has not announced the peer's address")?.workers;
+        workers.get(usize::from(runtime.worker().0)).copied().context(
+            "it has fewer workers than this server, and replication needs the same number on \
+             every server",
+        )
+    })?;
     dial_worker(driver, peer, address, purpose).await
 }
 
