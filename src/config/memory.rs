@@ -50,19 +50,21 @@ pub(super) fn memory_budget(
 ) -> Result<Option<u64>, ConfigError> {
     let workers = servers.iter().map(|it| it.workers.len()).max().unwrap_or(1);
     let least = WORKER_BUDGET_MIN * workers as u64;
-    let wrong = |problem: &str| {
+    let wrong = |problem: &str, form: &str| {
         let (least, each) = (size_text(least), size_text(WORKER_BUDGET_MIN));
-        let remedy = format!("use a size of at least {least:?} ({each} for each worker)");
+        let remedy = format!("use {form} of at least {least:?} ({each} for each worker)");
         cluster.error(KEY, &cluster.span_of(KEY), problem, remedy)
     };
-    match cluster.capacity(KEY).map_err(|_| wrong("invalid or too small"))? {
+    let invalid =
+        |_| wrong("invalid size", "a whole number with the unit MiB, GiB or TiB, and a size");
+    match cluster.capacity(KEY).map_err(invalid)? {
         Some(_) if engine == Engine::Memory => Err(cluster.error(
             KEY,
             &cluster.span_of(KEY),
             "the in-memory engine has no memory budget",
             "remove this line, and limit the data with `memory_capacity` in [[server]]",
         )),
-        Some(bytes) if bytes < least => Err(wrong("too small")),
+        Some(bytes) if bytes < least => Err(wrong("too small", "a size")),
         budget => Ok(budget),
     }
 }
@@ -164,7 +166,9 @@ mod tests {
     fn an_unusable_budget_is_refused() {
         for (settings, expected) in [
             ("memory_budget = '255MiB'", "too small; use a size of at least \"256MiB\""),
-            ("memory_budget = 1", "too small; use a size of at least \"256MiB\""),
+            ("memory_budget = 1", "and a size of at least \"256MiB\""),
+            ("memory_budget = '512MB'", "invalid size; use a whole number with the unit MiB, GiB"),
+            ("memory_budget = '1.5GiB'", "invalid size; use a whole number with the unit MiB, GiB"),
             ("memory_budget = '1GiB'\nengine = 'memory'", "`memory_capacity`"),
         ] {
             let error = parse(settings).expect_err("the file is invalid");

@@ -55,7 +55,7 @@ server:
     storageClassName: ""
   # A CPU limit is not advisable: a throttled server misses heartbeats, which causes a failover.
   # A server uses up to a quarter of its memory limit, or else of the node's memory. Either set a
-  # memory limit of four times the request, or set the cluster's memory_budget to the request.
+  # memory limit of four times the request, or a memory_budget below the request, such as "768MiB".
   resources:
     requests: {cpu: "1", memory: 1Gi}
   nodeSelector: {}

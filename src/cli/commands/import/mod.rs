@@ -47,8 +47,8 @@ const TICK: Duration = Duration::from_millis(200);
 /// Load keys from a file, a directory, standard input or Redis.
 ///
 /// Reads TSV, CSV, JSON, Redis RDB files, and etcd or Consul exports. For a directory, each file
-/// is stored with its relative path as the key. An interrupted import reports how many keys it
-/// stored, and is safe to repeat.
+/// is stored with its relative path as the key. An import that fails reports how many keys it
+/// stored. An incomplete import is safe to repeat.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
