@@ -201,6 +201,9 @@ pub struct FaultState {
     pub other_files: BTreeMap<ServerId, u64>,
     /// A fault beyond the budget was injected, and replication has not been complete since.
     pub may_lose_sets: bool,
+    /// The replica count that the operator has set because a rebuild demanded it. That happens if
+    /// every key set has an extra member during a move.
+    pub rebuilt_copies: Option<usize>,
 }
 
 impl FaultState {

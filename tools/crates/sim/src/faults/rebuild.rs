@@ -176,7 +176,12 @@ impl World {
             | RebuildBlocker::Replaced { member, .. }
             | RebuildBlocker::NoCopy { member, .. } => lost.without.push(member.server),
             RebuildBlocker::DeclaredDead { member, .. } => self.kill(Node::Server(member.server)),
-            RebuildBlocker::Copies { fewest, .. } => lost.copies = fewest as u16,
+            RebuildBlocker::Copies { fewest, .. } => {
+                lost.copies = fewest as u16;
+                if let Some(fault_state) = &mut self.fault_state {
+                    fault_state.rebuilt_copies = Some(fewest);
+                }
+            }
             // The next run may succeed. If none does, the world never heals, which is a violation.
             RebuildBlocker::Nothing { .. }
             | RebuildBlocker::Clusters { .. }

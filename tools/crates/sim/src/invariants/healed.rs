@@ -87,7 +87,8 @@ pub fn under_replicated(world: &World) -> Option<String> {
         }
         let measured =
             world.fault_state.as_ref().is_some_and(|fault_state| !fault_state.levels.is_empty());
-        if measured && configuration.copies() > copies {
+        let raised = world.fault_state.as_ref().and_then(|fault_state| fault_state.rebuilt_copies);
+        if measured && configuration.copies() > raised.unwrap_or(copies) {
             return Some(format!("{set} has {} copies of {copies}", configuration.copies()));
         }
         if !world.members_agree(set, configuration) {
