@@ -6,7 +6,7 @@
 //!   base      records as of the last completed checkpoint    on disk
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter::Peekable;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -266,13 +266,16 @@ impl LayeredStore {
         records: &[Row],
     ) -> Result<(), BaseStoreError> {
         self.change_logs[usize::from(set.0)].forget(read_at.op);
-        for (key, revision) in self.outdated(set, range, read_at)? {
+        let (outdated, newer): (Vec<_>, Vec<_>) =
+            self.revisions_in(set, range)?.into_iter().partition(|it| it.1 <= read_at);
+        for (key, revision) in outdated {
             self.tombstones[usize::from(set.0)].remove(&key[..]);
             self.write(set, &key, KeyVersion::plain(None, revision));
         }
+        // A lookup per record would block the worker for longer than a lease in a large store.
+        let newer: BTreeSet<Bytes> = newer.into_iter().map(|(key, _)| key).collect();
         for record in records.iter().filter(|record| range.contains(&record.key)) {
-            // Any record that remains in the range is newer than the chunk.
-            if self.revision(set, &record.key)?.is_none() {
+            if !newer.contains(&record.key) {
                 self.write(set, &record.key, version_of(record));
             }
         }
@@ -338,31 +341,27 @@ impl LayeredStore {
         Ok(self.get(set, key)?.map(|it| it.revision))
     }
 
-    /// The keys of `range` whose record or tombstone is not newer than `read_at`.
-    fn outdated(
+    /// The keys of `range` that have a record or a tombstone, with its revision.
+    fn revisions_in(
         &self,
         set: KeySet,
         range: ChunkRange<'_>,
-        read_at: Revision,
     ) -> Result<Vec<(Bytes, Revision)>, BaseStoreError> {
-        let mut outdated = Vec::new();
+        let mut found = Vec::new();
         if range.is_empty() {
-            return Ok(outdated);
+            return Ok(found);
         }
         let from = range.after.map_or(Bound::Unbounded, Bound::Excluded);
         let through = range.through.map_or(Bound::Unbounded, Bound::Included);
         let mut scan = self.scan(&self.base, set, from, BASE_READ_LIMIT);
         while let Some(item) = scan.next()?.filter(|item| range.contains(item.key())) {
-            if let ScanItem::Record(record) = item
-                && record.revision <= read_at
-            {
-                outdated.push((record.key, record.revision));
+            if let ScanItem::Record(record) = item {
+                found.push((record.key, record.revision));
             }
         }
         let tombstones = self.tombstones[usize::from(set.0)].range::<[u8], _>((from, through));
-        let old = tombstones.filter(|&(_, &revision)| revision <= read_at);
-        outdated.extend(old.map(|(key, &revision)| (Bytes::copy_from_slice(key), revision)));
-        Ok(outdated)
+        found.extend(tombstones.map(|(key, &revision)| (Bytes::copy_from_slice(key), revision)));
+        Ok(found)
     }
 
     /// Iterates over the records in key order, starting at `from`. `limit` applies to each read of

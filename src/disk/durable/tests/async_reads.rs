@@ -3,11 +3,13 @@
 //! Method: the test runs the disk reads, interleaved with writes and checkpoints.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use tandem_protocol::types::{
-    EntryChange, Epoch, Key, KeySet, LossEpoch, Op, ReplicationLogEntry, Revision, Written,
+    EntryChange, Epoch, Key, KeySet, LossEpoch, Op, Record, ReplicationLogEntry, Revision, Written,
 };
 use tandem_replication::effect::{PageLimits, ReadToken, StoreRead, WorkerInput};
+use tandem_store::ChunkRange;
 
 use crate::durable::async_reads::{CACHED_STREAK, DiskReadQueue, READS_IN_FLIGHT_MAX};
 use crate::durable::base::CheckpointMeta;
@@ -196,4 +198,22 @@ fn long_reads_need_few_disk_reads() {
         assert_eq!(format!("{:?}", engine.settle()), format!("{:?}", [expected]));
         assert!(engine.disk_reads <= 5, "{} disk reads", engine.disk_reads);
     }
+}
+
+#[test]
+fn storing_a_chunk_looks_up_none_of_its_keys() {
+    let base = Arc::new(SimStore::open(SimDisk::default()).expect("an empty disk"));
+    let mut engine = Engine { layers: LayeredStore::new(1, base.clone()), ..Engine::new(false) };
+    engine.put("newer", 9);
+    engine.put("older", 1);
+    engine.checkpoint();
+    let revision = Revision { loss_epoch: LossEpoch(0), op: Op(5) };
+    let keys = ["absent", "newer", "older"];
+    let rows = keys.map(|key| Record { key: key.into(), value: "v".into(), revision }.into());
+    let (range, before) =
+        (ChunkRange { after: None, through: None }, base.lookups.load(Ordering::Relaxed));
+    engine.layers.store_chunk(SET, range, revision, &rows).expect("the store can be read");
+    assert_eq!(base.lookups.load(Ordering::Relaxed), before);
+    let stored = |key: &str| engine.layers.get(SET, key.as_bytes()).expect("the read succeeds");
+    assert_eq!(keys.map(|key| stored(key).map(|it| it.revision.op.0)), [Some(5), Some(9), Some(5)]);
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
@@ -24,6 +25,8 @@ type Encoded = (Records, u64, Option<Incarnation>, Vec<(KeySet, Vec<u8>)>, Optio
 pub struct SimStore {
     disk: SimDisk,
     state: Mutex<(Records, CheckpointMeta)>,
+    /// The number of point reads so far.
+    pub lookups: AtomicUsize,
 }
 
 impl SimStore {
@@ -48,7 +51,7 @@ impl SimStore {
             };
             renew().map_err(|error: io::Error| BaseStoreError::Io(error.to_string()))?;
         }
-        Ok(SimStore { disk, state: Mutex::new(state) })
+        Ok(SimStore { disk, state: Mutex::new(state), lookups: AtomicUsize::new(0) })
     }
 }
 
@@ -66,6 +69,7 @@ fn record(key: &[u8], stored: &(Vec<u8>, u64, Expiration)) -> Row {
 
 impl BaseStore for SimStore {
     fn get(&self, set: KeySet, key: &[u8]) -> Result<Option<StoredValue>, BaseStoreError> {
+        self.lookups.fetch_add(1, Ordering::Relaxed);
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let found = state.0.get(&(set.0, key.to_vec())).map(|stored| record(key, stored));
         Ok(found.map(StoredValue::from))
