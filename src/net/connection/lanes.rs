@@ -195,6 +195,7 @@ pub(crate) async fn read<H: FrameHandler>(
     let mut chunks: [Bytes; TURN_CHUNKS_MAX] = std::array::from_fn(|_| Bytes::new());
     // The remaining bytes of an oversized frame that is being skipped.
     let mut skip_bytes = 0;
+    let mut has_grown = false;
     loop {
         loop {
             let skipped = received.len().min(skip_bytes);
@@ -206,6 +207,10 @@ pub(crate) async fn read<H: FrameHandler>(
                 break;
             }
             tokio::task::yield_now().await;
+        }
+        // Otherwise every idle stream would retain a buffer for its largest frame.
+        if received.is_empty() && std::mem::take(&mut has_grown) {
+            received = BytesMut::new();
         }
         let count = match recv.read_chunks(&mut chunks).await {
             Ok(Some(count)) => count,
@@ -219,6 +224,7 @@ pub(crate) async fn read<H: FrameHandler>(
         let bytes_read: usize = chunks[..count].iter().map(Bytes::len).sum();
         let missing = decoder.missing(&received).map_or(0, |bytes| bytes + TURN_BYTES_MAX);
         received.reserve(bytes_read.max(missing));
+        has_grown |= received.capacity() > TURN_BYTES_MAX;
         for chunk in &mut chunks[..count] {
             received.extend_from_slice(&std::mem::take(chunk));
         }

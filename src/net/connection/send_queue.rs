@@ -72,8 +72,13 @@ impl SendQueue {
     }
 
     fn seal_chunk(&mut self) {
+        let is_oversized = self.current.capacity() > CHUNK_BYTES_MAX;
         if !self.current.is_empty() {
             self.chunks.push(self.current.split().freeze());
+        }
+        // The unused end would keep the whole allocation alive for as long as the lane is idle.
+        if is_oversized {
+            self.current = BytesMut::new();
         }
     }
 
@@ -154,6 +159,13 @@ mod tests {
         assert_eq!(outgoing.append(|_| Err("it is too long")), Err("it is too long"));
         append(&mut outgoing, b"after");
         assert_eq!(take(&mut outgoing).concat(), b"beforeafter");
+    }
+
+    #[test]
+    fn the_queue_does_not_retain_a_large_message() {
+        let mut outgoing = SendQueue::default();
+        append(&mut outgoing, &vec![7; 4 * CHUNK_BYTES_MAX]);
+        assert!(take(&mut outgoing)[0].is_unique());
     }
 
     #[test]
