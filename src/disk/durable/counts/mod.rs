@@ -311,7 +311,13 @@ impl SharedCounter {
         limit: u64,
     ) -> Result<Option<KeyCounts>, BaseStoreError> {
         let mut shadowed = KeyCounts::default();
-        for keys in keys.sorted().chunks(SEAL_STEP) {
+        let keys = keys.sorted();
+        // Resyncs and sorted imports write into gaps. One seek then replaces all lookups, which
+        // took a tenth of an import's CPU time. After an error, the lookups decide.
+        if keys.len() > SEAL_STEP && matches!(layers.is_gap(&keys), Ok(true)) {
+            return Ok(Some(shadowed));
+        }
+        for keys in keys.chunks(SEAL_STEP) {
             if (self.probe.disk_bytes)() > limit {
                 return Ok(None);
             }

@@ -40,6 +40,15 @@ impl OlderLayers<'_> {
         Ok(counts)
     }
 
+    /// Whether the base store has no row between the first and the last of the sorted `keys`.
+    pub fn is_gap(&self, keys: &[&[u8]]) -> Result<bool, BaseStoreError> {
+        let (Some(first), Some(last)) = (keys.first(), keys.last()) else { return Ok(true) };
+        let page =
+            self.base.range(self.set, Bound::Included(first), ScanLimit { rows: 1, ..PAGE })?;
+        let next = page.records.first().map(|it| &it.key).or(page.through.as_ref());
+        Ok(next.is_none_or(|key| key[..] > **last))
+    }
+
     /// Counts the keys of the page that starts at `from`. `frozen` does not clear the key set,
     /// because the counts are known after a clear.
     pub fn count_page(&self, from: &Bound<Key>) -> Result<ScanStep, BaseStoreError> {

@@ -161,6 +161,8 @@ fn stored_counts_are_ignored_after_a_checkpoint_of_an_older_version() {
 fn a_checkpoint_stops_counting_if_that_reads_too_much() {
     let mut found = open(&SimDisk::default()).expect("an empty disk");
     found.engine.counter = KeyCounter::new(found.engine.base(), KEY_SETS, None, PROBE);
+    write(&mut found.engine, "500", true);
+    checkpoint(&mut found);
     BYTES_PER_READ.set(SEAL_DISK_BYTES_MAX / 2);
     for number in 0..1_000 {
         write(&mut found.engine, number.to_string(), true);
@@ -177,8 +179,10 @@ fn a_checkpoint_stops_counting_if_that_reads_too_much() {
 fn a_checkpoint_keeps_counting_for_a_key_set_that_is_being_counted() {
     let mut found = open(&SimDisk::default()).expect("an empty disk");
     found.engine.counter = KeyCounter::new(found.engine.base(), KEY_SETS, None, PROBE);
+    write(&mut found.engine, "500", true);
+    checkpoint(&mut found);
     BYTES_PER_READ.set(SEAL_DISK_BYTES_MAX / 2);
-    assert_eq!(count(&mut found.engine).total(), 0);
+    assert_eq!(count(&mut found.engine).total(), 1);
     let keys = || (0..1_000).map(|number| number.to_string());
     for expected in [Some(KeyCounts::from_iter(keys())), None] {
         keys().for_each(|key| write(&mut found.engine, key, true));
@@ -247,4 +251,21 @@ fn an_oversized_key_is_counted_once() {
     assert_eq!(count(&mut found.engine).total(), 1);
     write(&mut found.engine, long, false);
     assert_eq!(count(&mut found.engine).total(), 0);
+}
+
+#[test]
+fn counts_are_exact_at_the_edges_of_a_gap() {
+    let key = |number: u32| format!("{number:04}");
+    for (stored, expected) in [(999, 501), (1_000, 500), (1_499, 500), (1_500, 501)] {
+        for tombstone in [None, Some(1_001)] {
+            let directory = tempdir().expect("a temporary directory");
+            let mut found = open_on_disk(directory.path());
+            write(&mut found.engine, key(stored), true);
+            tombstone.into_iter().for_each(|it| write(&mut found.engine, key(it), false));
+            checkpoint(&mut found);
+            (1_000..1_500).for_each(|it| write(&mut found.engine, key(it), true));
+            checkpoint(&mut found);
+            assert_eq!(count(&mut found.engine).total(), expected, "{stored}, {tombstone:?}");
+        }
+    }
 }
