@@ -13,7 +13,7 @@ use tandem_local::{CLIENT, ClusterPaths, ClusterSpec, Testbed, wait};
 use tandem_os::clock;
 use tandem_protocol::time::Span;
 
-use super::data_set::{DataSet, VALUE_BYTES};
+use super::data_set::DataSet;
 use super::peak_memory::PeakMemory;
 use super::step_timeout;
 use super::table::{Column, Figure};
@@ -36,26 +36,32 @@ pub struct LoadedCluster {
     pub data: DataSet,
     plan: ClusterSpec,
     memory: PeakMemory,
+    /// The highest anonymous RSS of a server in the completed steps, in bytes.
+    pub peak: u64,
     figures: Vec<Figure>,
 }
 
 impl LoadedCluster {
     /// Starts three empty servers with two replicas of each key set.
-    pub fn start(paths: &ClusterPaths, keys: u64, budget: Option<u64>) -> Result<LoadedCluster> {
+    pub fn start(
+        paths: &ClusterPaths,
+        data: DataSet,
+        budget: Option<u64>,
+    ) -> Result<LoadedCluster> {
         let settings = Vec::from_iter(budget.map(|it| format!("memory_budget = \"{it}B\"")));
         let plan =
             ClusterSpec { settings, key_sets: KEY_SETS, spawn: false, ..ClusterSpec::default() };
         let testbed = Testbed::start(paths, &plan)?;
         let memory = PeakMemory::start(&testbed.cluster);
-        let data = DataSet::new(keys);
-        let mut cluster = LoadedCluster { testbed, data, plan, memory, figures: Vec::new() };
+        let mut cluster =
+            LoadedCluster { testbed, data, plan, memory, peak: 0, figures: Vec::new() };
         let data_mib = (cluster.bytes_per_server() / MIB).round();
         cluster.record("data_per_server_mib", "Keys and values per server (MiB)", data_mib);
         Ok(cluster)
     }
 
     fn bytes_per_server(&self) -> f64 {
-        let bytes = self.data.keys as f64 * (KEY_BYTES + VALUE_BYTES) as f64;
+        let bytes = self.data.keys as f64 * (KEY_BYTES + self.data.value_bytes) as f64;
         bytes * f64::from(self.plan.replicas) / f64::from(self.plan.servers)
     }
 
@@ -67,6 +73,15 @@ impl LoadedCluster {
 
     pub fn record_seconds(&mut self, name: &str, label: &str, took: Span) {
         self.record(&format!("{name}_s"), &format!("{label} (s)"), hundredth(ms(took) / 1e3));
+    }
+
+    /// Adds the peak memory of the step that has just ended.
+    pub fn record_memory(&mut self, step: &str) -> Result<()> {
+        let peak = self.memory.take()?;
+        self.peak = self.peak.max(peak);
+        let label = format!("Peak anonymous RSS of a server: {step} (MiB)");
+        self.record(&format!("{step}_peak_mib"), &label, (peak as f64 / MIB).round());
+        Ok(())
     }
 
     /// Pipes the data set into `tandem import`.
@@ -139,24 +154,14 @@ impl LoadedCluster {
     /// Adds the figures of memory, stops the cluster, and deletes its data.
     pub fn finish(self, budget: Option<u64>) -> Result<Column> {
         let data_bytes = self.bytes_per_server();
-        let LoadedCluster { mut testbed, data, memory, mut figures, .. } = self;
-        let mut add = |name: String, label: String, value| {
-            figures.push(Figure { name, label, value });
-        };
-        let peaks = memory.finish()?;
-        for server in testbed.cluster.config().servers() {
-            let id = server.id.0;
-            let peak = peaks.get(&server.id).context("a server's memory was never sampled")?;
-            let label = format!("Peak anonymous RSS of server {id} (MiB)");
-            add(format!("server_{id}_peak_mib"), label, (*peak as f64 / MIB).round());
-        }
+        let LoadedCluster { mut testbed, data, peak, mut figures, .. } = self;
         if let Some(budget) = budget {
-            let highest = peaks.values().copied().max().unwrap_or_default() as f64;
             for (name, label, bytes) in
-                [("data", "Keys and values", data_bytes), ("peak", "Highest peak", highest)]
+                [("data", "Keys and values", data_bytes), ("peak", "Highest peak", peak as f64)]
             {
                 let label = format!("{label} / budget of {:.0} MiB", budget as f64 / MIB);
-                add(format!("{name}_to_budget"), label, hundredth(bytes / budget as f64));
+                let value = hundredth(bytes / budget as f64);
+                figures.push(Figure { name: format!("{name}_to_budget"), label, value });
             }
         }
         testbed.cluster.stop()?;

@@ -4,8 +4,6 @@ use std::io::{self, Write};
 
 use tandem_local::throughput;
 
-pub const VALUE_BYTES: usize = 100;
-
 pub const KEYS_MAX: u64 = 1_000_000_000;
 
 /// A prime above `KEYS_MAX`. Multiplying by it permutes the key numbers of any data set.
@@ -19,23 +17,24 @@ const ALPHABET: &[u8] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqr
 
 pub struct DataSet {
     pub keys: u64,
+    pub value_bytes: usize,
     /// Random text, of which each value is a slice.
     text: Vec<u8>,
 }
 
 impl DataSet {
-    pub fn new(keys: u64) -> DataSet {
+    pub fn new(keys: u64, value_bytes: usize) -> DataSet {
         let mut random = 0_u64;
         let letters = std::iter::repeat_with(|| {
             // Knuth's linear congruential generator.
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             ALPHABET[(random >> 32) as usize % ALPHABET.len()]
         });
-        DataSet { keys, text: letters.take(VALUES as usize + VALUE_BYTES).collect() }
+        DataSet { keys, value_bytes, text: letters.take(VALUES as usize + value_bytes).collect() }
     }
 
     pub fn value(&self, number: u64) -> &[u8] {
-        &self.text[(number * PRIME % VALUES) as usize..][..VALUE_BYTES]
+        &self.text[(number * PRIME % VALUES) as usize..][..self.value_bytes]
     }
 
     /// Every key number once, in a scattered order.
@@ -71,7 +70,7 @@ mod tests {
 
     #[test]
     fn a_shuffled_data_set_has_the_same_lines() {
-        let data = DataSet::new(1_000);
+        let data = DataSet::new(1_000, 100);
         let lines = |shuffle| {
             let mut text = Vec::new();
             data.write_tsv(shuffle, &mut text).expect("writing to memory");

@@ -21,17 +21,21 @@ use clap::{Args, ValueEnum};
 use tandem_local::ClusterPaths;
 
 use self::cluster::LoadedCluster;
-use self::data_set::KEYS_MAX;
+use self::data_set::{DataSet, KEYS_MAX};
 use crate::report::DrillReport;
 
 #[derive(Args, Debug)]
 pub struct Options {
-    /// The sizes of the data sets. A key has 16 bytes, and a value 100. A million keys need about
-    /// 250 MB of disk space, and more during compactions.
+    /// The sizes of the data sets. A key has 16 bytes. With the default values, a million keys need
+    /// about 250 MB of disk space, and more during compactions.
     #[arg(long, default_value = "1000000,10000000", value_delimiter = ',',
         value_parser = clap::value_parser!(u64).range(1_000..=KEYS_MAX))]
     keys: Vec<u64>,
-    /// The `memory_budget` of each server, such as 256MiB [default: the server's own default]
+    /// The length of each value.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1 << 20))]
+    value_bytes: u32,
+    /// The `memory_budget` of each server, such as 256MiB. The drill fails if a server exceeds it
+    /// [default: the server's own default]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     memory_budget: Option<u64>,
     /// Run only these steps. The import always runs [default: all]
@@ -100,27 +104,35 @@ fn step_timeout(keys: u64) -> Duration {
 }
 
 /// # Errors
-/// A request failed, a value or the count is wrong, or a step did not complete.
+/// A request failed, a value or the count is wrong, a step did not complete, or a server exceeded
+/// its memory budget.
 pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
     ensure!(options.keys.is_sorted_by(|a, b| a < b), "--keys must be in ascending order");
     let mut clusters = Vec::new();
     for (paths, &keys) in options.clusters(paths).iter().zip(&options.keys) {
-        let mut cluster = LoadedCluster::start(paths, keys, options.memory_budget)?;
+        let data = DataSet::new(keys, options.value_bytes as usize);
+        let mut cluster = LoadedCluster::start(paths, data, options.memory_budget)?;
         cluster.import(options.shuffle).with_context(|| format!("importing {keys} keys"))?;
         cluster.until_quiet()?;
         cluster.check_sample()?;
+        cluster.record_memory("import")?;
         clusters.push(cluster);
     }
     if options.includes(Step::Reads) {
         reads::measure(&mut clusters, options)?;
+        clusters.iter_mut().try_for_each(|it| it.record_memory("reads"))?;
     }
-    let mut columns = Vec::new();
+    let (mut columns, mut peak) = (Vec::new(), 0);
     for mut cluster in clusters {
         let keys = cluster.data.keys;
         run_steps(&mut cluster, options).with_context(|| format!("with {keys} keys"))?;
+        peak = cluster.peak.max(peak);
         columns.push(cluster.finish(options.memory_budget)?);
     }
     println!("\n{}", table::markdown(&columns));
+    if let Some(budget) = options.memory_budget {
+        ensure!(peak <= budget, "a server used {} MiB, which exceeds its budget", peak >> 20);
+    }
     let mut report = DrillReport::default();
     for column in &columns {
         report.metric(&format!("{}_keys", column.keys), table::json(column, &columns[0]));
@@ -130,25 +142,35 @@ pub fn run(paths: &ClusterPaths, options: &Options) -> Result<DrillReport> {
 
 /// The steps after the reads. The data is checked after each step that moves or reloads it.
 fn run_steps(cluster: &mut LoadedCluster, options: &Options) -> Result<()> {
-    let check = |cluster: &LoadedCluster| {
+    let check = |cluster: &mut LoadedCluster, step| {
         cluster.check_sample()?;
-        if options.includes(Step::Count) { cluster.count().map(drop) } else { Ok(()) }
+        if options.includes(Step::Count) {
+            cluster.count()?;
+        }
+        cluster.record_memory(step)
     };
     if options.includes(Step::Count) {
         let took = cluster.count()?;
         cluster.record("count_ms", "`count` (ms)", tandem_local::stats::ms(took));
+        cluster.record_memory("count")?;
     }
     if options.includes(Step::Restart) {
-        recovery::restart(cluster).and_then(|()| check(cluster)).context("the restart")?;
+        recovery::restart(cluster)
+            .and_then(|()| check(cluster, "restart"))
+            .context("the restart")?;
     }
     if options.includes(Step::Drain) {
-        recovery::drain(cluster).and_then(|()| check(cluster)).context("the drain")?;
+        recovery::drain(cluster).and_then(|()| check(cluster, "drain")).context("the drain")?;
         if options.includes(Step::Failover) {
-            recovery::undrain(cluster).context("the undrain")?;
+            recovery::undrain(cluster)
+                .and_then(|()| check(cluster, "undrain"))
+                .context("the undrain")?;
         }
     }
     if options.includes(Step::Failover) {
-        recovery::fail_over(cluster).and_then(|()| check(cluster)).context("the failover")?;
+        recovery::fail_over(cluster)
+            .and_then(|()| check(cluster, "failover"))
+            .context("the failover")?;
     }
     Ok(())
 }

@@ -2,27 +2,25 @@
 //!
 //! The kernel's own high-water mark includes mapped files, so it cannot be compared with a budget.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, ensure};
 use tandem_local::{Cluster, Process, Role};
-use tandem_protocol::types::ServerId;
 
 use crate::usage::anonymous_rss;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// The highest anonymous RSS of each server, in bytes.
-type Peaks = BTreeMap<ServerId, u64>;
-
 /// A sampling thread, which ends when this is dropped.
 pub struct PeakMemory {
-    stop: Sender<()>,
-    thread: JoinHandle<Result<Peaks>>,
+    _stop: Sender<()>,
+    thread: JoinHandle<Result<()>>,
+    peak: Arc<AtomicU64>,
 }
 
 impl PeakMemory {
@@ -30,33 +28,38 @@ impl PeakMemory {
         let config: PathBuf = cluster.config().path().to_owned();
         let servers = cluster.config().servers().len();
         let (stop, stopped) = mpsc::channel();
+        let peak = Arc::new(AtomicU64::new(0));
+        let shared = peak.clone();
         let thread = std::thread::spawn(move || {
-            let (mut peaks, mut processes) = (Peaks::new(), Vec::new());
+            let mut processes = Vec::new();
             loop {
                 // Listing all processes is too slow for every sample.
                 if processes.len() < servers {
                     processes = Process::all(&config)?;
                 }
-                processes.retain(|it| sample(it, &mut peaks));
+                processes.retain(|it| sample(it, &shared));
                 if stopped.recv_timeout(INTERVAL) != Err(RecvTimeoutError::Timeout) {
-                    return Ok(peaks);
+                    return Ok(());
                 }
             }
         });
-        PeakMemory { stop, thread }
+        PeakMemory { _stop: stop, thread, peak }
     }
 
-    pub fn finish(self) -> Result<Peaks> {
-        drop(self.stop);
-        self.thread.join().map_err(|_| anyhow!("the memory sampler panicked"))?
+    /// The highest anonymous RSS of any server since the last call, in bytes.
+    pub fn take(&self) -> Result<u64> {
+        // A short step gets a sample too.
+        std::thread::sleep(2 * INTERVAL);
+        let peak = self.peak.swap(0, Ordering::Relaxed);
+        ensure!(peak > 0 && !self.thread.is_finished(), "cannot sample the servers' memory");
+        Ok(peak)
     }
 }
 
 /// Returns whether `process` is a running server.
-fn sample(process: &Process, peaks: &mut Peaks) -> bool {
-    let Role::Server(id) = process.role else { return false };
+fn sample(process: &Process, peak: &AtomicU64) -> bool {
+    let Role::Server(_) = process.role else { return false };
     let Some(bytes) = anonymous_rss(process.pid) else { return false };
-    let peak = peaks.entry(id).or_default();
-    *peak = bytes.max(*peak);
+    peak.fetch_max(bytes, Ordering::Relaxed);
     true
 }

@@ -12,7 +12,6 @@ use tandem_local::throughput::{
 
 use super::Options;
 use super::cluster::{LoadedCluster, REQUEST_TIMEOUT};
-use super::data_set::VALUE_BYTES;
 
 const SESSIONS: usize = 50;
 const OUTSTANDING: usize = 16;
@@ -51,7 +50,7 @@ pub fn measure(clusters: &mut [LoadedCluster], options: &Options) -> Result<()> 
 async fn read(cluster: &LoadedCluster, length: Duration, seed: u64) -> Result<RunStats> {
     let client = cluster.testbed.connect_local(1)?;
     let sessions = (0..SESSIONS).map(|_| client.session().with_timeout(REQUEST_TIMEOUT));
-    let pipelines = sessions.map(|it| throughput::pipeline(it, VALUE_BYTES)).collect();
+    let pipelines = sessions.map(|it| throughput::pipeline(it, cluster.data.value_bytes)).collect();
     let keys = cluster.data.keys;
     let all = OpGenerator::new(WorkloadKind::Get, KeyDistribution::Uniform, keys, Bytes::new());
     let settings = RunSettings { outstanding: OUTSTANDING, rate: None, warm_up: WARM_UP, length };
