@@ -33,6 +33,7 @@ lease = "150ms"         # how long a primary may serve after a secondary's ackno
 grace = "200ms"         # how long a secondary waits before taking over; must exceed the lease
 queue = "10s"           # maximum time that a request waits for a primary
 stop_after = "30s"      # a server reports what blocks its graceful shutdown after this time
+# memory_budget = "4GiB" # per durable server; by default a quarter of the memory of its host
 
 [limits]
 key_bytes_max = "1KiB"

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! There are two memtables during a checkpoint. Each covers up to `checkpoint_log` plus the allowed
-//! lag, and a write takes about twice as much memory as log. So each of the two gets 1/16.
+//! lag, and takes at most twice as much memory as that log. So each of the two gets 1/16.
 
 use super::error::ConfigError;
 use super::section::{TomlSection, size_text};
@@ -17,8 +17,10 @@ const KEY: &str = "memory_budget";
 /// The smallest budget of a worker.
 const WORKER_BUDGET_MIN: u64 = 128 << 20;
 
-/// For the memory of a worker that no setting controls: size samples, deduplication and buffers.
-const RESERVED: u64 = 64 << 20;
+/// For the memory of a worker that no setting controls: size samples, deduplication, buffers, and
+/// freed memory. The allocator keeps that for a second, which was up to 48 MiB during resyncs.
+/// The smallest budgets reserve only 5/8 of their size.
+const RESERVED: u64 = 128 << 20;
 
 /// By default, the servers of a host use 1/`HOST_SHARE` of its memory. The rest is left to the page
 /// cache, which also serves their reads.
@@ -33,6 +35,8 @@ const HOST_BYTES_ASSUMED: u64 = 4 << 30;
 pub struct WorkerMemory {
     /// The worker's share of the server's budget.
     pub budget: u64,
+    /// The smallest share that leaves enough room for a busy worker, and for the largest values.
+    pub recommended: u64,
     /// The block cache.
     pub cache: u64,
     /// The growth of the log at which a checkpoint is due.
@@ -84,7 +88,7 @@ impl ClusterConfig {
         let shared = host_bytes.unwrap_or(HOST_BYTES_ASSUMED) / HOST_SHARE;
         let of_server = self.memory_budget.unwrap_or_else(|| shared / self.servers_on_host(server));
         let budget = (of_server / server.workers.len().max(1) as u64).max(WORKER_BUDGET_MIN);
-        let eighth = (budget - RESERVED) / 8;
+        let eighth = (budget - RESERVED.min(budget / 8 * 5)) / 8;
         // Whole MiB, because the log's files have half of this size.
         let log_max = eighth / 2 / (1 << 20) * (1 << 20);
         let checkpoint_log = match (self.checkpoint_log, self.memory_budget) {
@@ -92,10 +96,13 @@ impl ClusterConfig {
             _ => log_max.min(self.checkpoint_log().into()),
         };
         let history = self.server_limits().watch_history_bytes_max as u64;
-        let history_max = eighth.max(3 * u64::from(self.limits.value_bytes_max));
+        let history_min = 3 * u64::from(self.limits.value_bytes_max);
+        let history_max = eighth.max(history_min);
         WorkerMemory {
             budget,
-            cache: 3 * eighth,
+            recommended: RESERVED + RESERVED.max(8 * history_min),
+            // The allocator rounds a block of a little over 4 KiB up to 5 KiB.
+            cache: 3 * eighth / 5 * 4,
             checkpoint_log,
             // Small checkpoints get the lag of default ones, so that they do not slow writes down.
             checkpoint_lag: checkpoint_log.max(log_max.min(CHECKPOINT_LOG.into())),
@@ -148,18 +155,26 @@ mod tests {
     #[test]
     fn the_default_budget_is_shared_by_the_servers_and_workers_of_a_host() {
         for index in 0..3 {
-            assert_eq!(divided("", index, 16_384), [2_048, 744, 64, 64, 64]);
+            assert_eq!(divided("", index, 16_384), [2_048, 576, 64, 64, 64]);
         }
-        assert_eq!(divided("", 0, 256), [128, 24, 4, 4, 64]);
-        assert_eq!(divided("checkpoint_log = '256MiB'", 0, 256), [128, 24, 256, 256, 64]);
-        assert_eq!(divided("checkpoint_log = '1MiB'", 0, 16_384), [2_048, 744, 1, 64, 64]);
+        assert_eq!(divided("", 0, 256), [128, 14, 3, 3, 64]);
+        assert_eq!(divided("checkpoint_log = '256MiB'", 0, 256), [128, 14, 256, 256, 64]);
+        assert_eq!(divided("checkpoint_log = '1MiB'", 0, 16_384), [2_048, 576, 1, 64, 64]);
     }
 
     #[test]
     fn a_configured_budget_limits_the_other_settings() {
         let settings = "memory_budget = '256MiB'\ncheckpoint_log = '1GiB'";
-        assert_eq!(divided(settings, 0, 16_384), [256, 72, 12, 12, 24]);
-        assert_eq!(divided(settings, 2, 16_384), [128, 24, 4, 4, 8]);
+        assert_eq!(divided(settings, 0, 16_384), [256, 38, 8, 8, 16]);
+        assert_eq!(divided(settings, 2, 16_384), [128, 14, 3, 3, 6]);
+    }
+
+    #[test]
+    fn the_recommended_budget_grows_with_the_largest_value() {
+        for (settings, mib) in [("", 256), ("[limits]\nvalue_bytes_max = '16MiB'", 512)] {
+            let config = parse(settings).expect("the file is valid");
+            assert_eq!(config.worker_memory(&config.servers()[0], None).recommended, mib * MIB);
+        }
     }
 
     #[test]

@@ -326,6 +326,10 @@ mutants! {
         "a count does not wait for intents";
     PageDatedAtStart "page-dated-at-start"
         "a page that a slow store has read contains writes that are later than its position";
+    ResyncPauseIgnored "resync-pause-ignored"
+        "a primary sends chunks to a learner that has paused the resync";
+    ResyncNotResumed "resync-not-resumed"
+        "a primary does not continue a resync that its learner has resumed";
 }
 
 #[cfg(feature = "mutants")]

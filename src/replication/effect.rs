@@ -34,6 +34,17 @@ pub fn detach_value(value: &Value) -> Value {
     if value.len() > LARGE_BYTES { value.clone() } else { Value::copy_from_slice(value) }
 }
 
+/// How much resync traffic a store can absorb (rule 60).
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
+pub enum ResyncCapacity {
+    /// This many full resyncs at a time, and all incremental ones.
+    Available(usize),
+    /// No chunks, because a checkpoint is overdue.
+    Exhausted,
+    /// Not even the new writes of resyncing key sets, unless they slow down.
+    Overloaded,
+}
+
 /// Identifies a read from the store.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd, Hash)]
 pub struct ReadToken(pub u64);
@@ -188,6 +199,8 @@ pub enum WorkerInput {
     Space {
         space: SpaceUsage,
     },
+    /// A store with limited memory reports this at startup, and whenever it changes.
+    ResyncCapacity(ResyncCapacity),
     /// The sizes of this worker's replicas, where the engine knows them.
     Sizes {
         sizes: Vec<(KeySet, DataSize)>,
@@ -325,7 +338,8 @@ pub enum StoreEffect {
     /// key's revision is ignored.
     Apply { set: KeySet, revision: Revision, entry: Rc<ReplicationLogEntry>, keep_tombstone: bool },
     /// Replace the range `after < key <= through` by `records`, except for keys whose record or
-    /// tombstone is newer than `read_at`. `None` is an open end. Completes as `ChunkStored`.
+    /// tombstone is newer than `read_at`. `None` is an open end. All other tombstones of the key
+    /// set are dropped. Completes as `ChunkStored`.
     StoreChunk {
         set: KeySet,
         run: CopyRunId,
@@ -426,6 +440,10 @@ pub enum WorkerEvent {
         delay: RegistrationDelayReason,
     },
     DataInvalidated {
+        set: KeySet,
+    },
+    /// A learner restarts its resync, because its stale replica is of no use (rule 60).
+    StaleReplicaDiscarded {
         set: KeySet,
     },
     /// An intent in `set` was aborted because `record_set` is in a later loss epoch and has no

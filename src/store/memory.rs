@@ -304,7 +304,7 @@ impl MemoryEngine {
 
     /// Replaces the content of `range` with `records`, except for keys whose record or tombstone is
     /// newer than `read_at`, the sender's applied revision when it read them. Records outside the
-    /// range are ignored.
+    /// range are ignored. Later chunks are at least as new, so older tombstones are dropped.
     pub fn store_chunk(
         &mut self,
         set: KeySet,
@@ -314,6 +314,7 @@ impl MemoryEngine {
     ) {
         let contents = self.contents_mut(set);
         contents.change_log.forget(read_at.op);
+        contents.tombstones.retain(|_, revision| *revision > read_at);
         for key in contents.outdated(range, read_at) {
             contents.delete(&key);
         }
@@ -461,19 +462,15 @@ impl InMemoryKeySet {
         self.revision(key).is_none_or(|existing| existing <= read_at)
     }
 
-    /// The keys of `range` whose record or tombstone is not newer than `read_at`.
+    /// The keys of `range` whose record is not newer than `read_at`.
     fn outdated(&self, range: ChunkRange<'_>, read_at: Revision) -> Vec<Box<[u8]>> {
         if range.is_empty() {
             return Vec::new();
         }
         let from = range.after.map_or(Bound::Unbounded, Bound::Excluded);
-        let through = range.through.map_or(Bound::Unbounded, Bound::Included);
         let records = self.from(from).map(|stored| (stored.key(), stored.revision()));
         let records = records.take_while(|&(key, _)| range.contains(key));
-        let tombstones = self.tombstones.range::<[u8], _>((from, through));
-        let tombstones = tombstones.map(|(key, &revision)| (&key[..], revision));
         records
-            .chain(tombstones)
             .filter(|&(_, revision)| revision <= read_at)
             .map(|(key, _)| Box::from(key))
             .collect()

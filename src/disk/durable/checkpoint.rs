@@ -6,10 +6,12 @@
 //! ```
 //!
 //! A checkpoint may have to wait for a compaction. Until then, its changes stay in the log and in
-//! memory. Writers are throttled (`strain`) so that neither grows without bound.
+//! memory. Resyncs pause as soon as the next checkpoint is due (rule 60). If that is not enough,
+//! writers are throttled (`strain`).
 
 use std::sync::Arc;
 
+use tandem_replication::effect::ResyncCapacity;
 use tandem_replication::history::EpochHistory;
 use tandem_replication::recovered_replica::{RecoveredReplica, ReplicaSnapshots};
 
@@ -20,6 +22,13 @@ use super::{DurableEngine, GroupCommitBatch, Overlay};
 
 /// On a nearly full disk, a checkpoint starts once one in this many records has been deleted.
 const RECLAIM_DELETED_DIVISOR: u64 = 64;
+
+/// The memory budget allows this many bytes of memtable for each byte of log.
+const MEMTABLE_FACTOR: u64 = 2;
+
+/// The allowed lag for each full resync. The two chunks that can arrive after a pause take
+/// about half of this, so they do not cause writers to be throttled.
+const LAG_PER_RESYNC: u64 = 2 << 20;
 
 /// A checkpoint that is ready to be written.
 pub struct PreparedCheckpoint {
@@ -50,12 +59,33 @@ impl DurableEngine {
         self.lag_bytes = bytes;
     }
 
+    /// The size of the changes since the last checkpoint started, in bytes of log. Small rows count
+    /// by their memory instead, which is many times their size in the log.
+    #[must_use]
+    pub fn backlog(&self) -> u64 {
+        self.since_checkpoint.max(self.layers.recent_bytes as u64 / MEMTABLE_FACTOR)
+    }
+
+    /// The resync capacity (rule 60), if it has changed since the last call. The worker must get it
+    /// before any further completion of a chunk.
+    pub fn changed_resync_capacity(&mut self) -> Option<ResyncCapacity> {
+        let capacity = if self.layers.frozen.is_none() || self.backlog() < self.checkpoint_bytes {
+            let resyncs = (self.lag_bytes / LAG_PER_RESYNC) as usize;
+            ResyncCapacity::Available(resyncs.clamp(1, self.resyncs_max))
+        } else if self.strain() > 0.0 {
+            ResyncCapacity::Overloaded
+        } else {
+            ResyncCapacity::Exhausted
+        };
+        (self.reported_capacity.replace(capacity) != Some(capacity)).then_some(capacity)
+    }
+
     /// The degree of write throttling that lets checkpoints keep up with the log. It rises linearly
     /// from 0 at half of the allowed lag to 1 at the full lag.
     #[must_use]
     pub fn strain(&self) -> f64 {
         let half = (self.lag_bytes / 2).max(1);
-        let late = self.since_checkpoint.saturating_sub(self.checkpoint_bytes + half);
+        let late = self.backlog().saturating_sub(self.checkpoint_bytes + half);
         late.min(half) as f64 / half as f64
     }
 
@@ -69,7 +99,7 @@ impl DurableEngine {
     /// records were deleted. Only a checkpoint frees their space.
     #[must_use]
     pub fn wants_checkpoint(&self) -> bool {
-        let grown = self.since_checkpoint >= self.checkpoint_bytes;
+        let grown = self.backlog() >= self.checkpoint_bytes;
         self.layers.frozen.is_none() && (grown || self.reclaims())
     }
 

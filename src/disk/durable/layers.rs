@@ -34,12 +34,18 @@ const BASE_READ_LIMIT: ScanLimit = ScanLimit { rows: 256, bytes: 16 << 20 };
 const DELETED_MAX: usize = 1_024;
 const SCANNED_BYTES_MAX: usize = 1 << 20;
 
+/// The memory of a memtable entry without its key and value. B-tree nodes are only half full if
+/// keys ascend.
+const ENTRY_BYTES: usize = 2 * size_of::<(Box<[u8]>, KeyVersion)>();
+
 /// The keys of one key set that were deleted during a copy, with the revision of each delete.
 pub type Tombstones = BTreeMap<Box<[u8]>, Revision>;
 
 /// All layers of one worker.
 pub struct LayeredStore {
     pub recent: Overlay,
+    /// The estimated memory that writes have added to `recent`.
+    pub(super) recent_bytes: usize,
     pub frozen: Option<Arc<Overlay>>,
     pub base: Arc<dyn BaseStore>,
     /// Deletes during a copy, by key set. They stop older chunks from resurrecting keys.
@@ -60,6 +66,7 @@ impl LayeredStore {
         let sizes = KeySetSizeEstimator::new(count, base.count() == 0);
         LayeredStore {
             recent: Overlay::new(count),
+            recent_bytes: 0,
             frozen: None,
             base,
             tombstones,
@@ -72,7 +79,13 @@ impl LayeredStore {
     fn write(&mut self, set: KeySet, key: &[u8], version: KeyVersion) {
         self.sizes.record_write(set, key, version.value.as_ref().map(Value::len));
         let is_live = version.value.is_some();
-        let was_live = self.recent.insert(set, key, version).map(|it| it.value.is_some());
+        // The tally has a second copy of the key.
+        let bytes =
+            |it: &KeyVersion| ENTRY_BYTES + 2 * key.len() + it.value.as_ref().map_or(0, Value::len);
+        self.recent_bytes += bytes(&version);
+        let replaced = self.recent.insert(set, key, version);
+        self.recent_bytes = self.recent_bytes.saturating_sub(replaced.as_ref().map_or(0, bytes));
+        let was_live = replaced.map(|it| it.value.is_some());
         self.tallies[usize::from(set.0)].record(key, was_live, is_live);
     }
 
@@ -93,6 +106,7 @@ impl LayeredStore {
         for (set, Record { key, value, revision }) in frozen.oversized(KEY_MAX) {
             self.recent.insert(set, &key, KeyVersion::plain(Some(value), revision));
         }
+        self.recent_bytes = 0;
         self.frozen = Some(frozen.clone());
         frozen
     }
@@ -266,10 +280,10 @@ impl LayeredStore {
         records: &[Row],
     ) -> Result<(), BaseStoreError> {
         self.change_logs[usize::from(set.0)].forget(read_at.op);
+        self.tombstones[usize::from(set.0)].retain(|_, revision| *revision > read_at);
         let (outdated, newer): (Vec<_>, Vec<_>) =
             self.revisions_in(set, range)?.into_iter().partition(|it| it.1 <= read_at);
         for (key, revision) in outdated {
-            self.tombstones[usize::from(set.0)].remove(&key[..]);
             self.write(set, &key, KeyVersion::plain(None, revision));
         }
         // A lookup per record would block the worker for longer than a lease in a large store.

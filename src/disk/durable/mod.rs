@@ -55,23 +55,17 @@ pub use self::sizes::{RecountPageRequest, RecountPageResult};
 pub use self::store::compaction::RUNS_MAX;
 pub use self::store::manifest::runs_on_disk;
 pub use self::store::tables::StoreResourceLimits;
-use tandem_protocol::limits::ServerLimits;
+use tandem_protocol::limits::{CONCURRENT_COPIES_MAX, ServerLimits};
 use tandem_protocol::row::Row;
-use tandem_protocol::types::{EntryChange, Incarnation, KeySet};
+use tandem_protocol::types::{Incarnation, KeySet};
 use tandem_protocol::wire::VectoredBuffer;
-use tandem_replication::effect::{PageLimits, StoreEffect, StoreRead, WorkerInput};
+use tandem_replication::effect::{PageLimits, ResyncCapacity, StoreEffect, StoreRead, WorkerInput};
 use tandem_replication::recovered_replica::RecoveredReplica;
 use tandem_store::stored_replica::StoredReplica;
 use tandem_store::{ChunkRange, RangeReadPage};
 
 /// A checkpoint is due once the log has grown by this many files since the last one.
 pub const CHECKPOINT_FILES: u64 = 2;
-
-/// Each row of a format 2 entry or of a resync brings a checkpoint this much closer, in addition to
-/// its bytes in the log. A deleted index row takes about 30 bytes in the log, but five times that
-/// in the memtable. This is about the size of an entry's header, so the memtable gets no more rows
-/// than it would from single-key writes.
-const ROW_CHECKPOINT_BYTES: u64 = 48;
 
 /// An error from opening a worker's durable state.
 #[derive(Debug)]
@@ -165,11 +159,14 @@ pub struct DurableEngine {
     batches: u64,
     /// Pending completions, each with the number of the batch that it waits for.
     waiting: VecDeque<(u64, WorkerInput)>,
-    /// The bytes logged since the last checkpoint started, plus `ROW_CHECKPOINT_BYTES` per row.
+    /// The bytes logged since the last checkpoint started.
     since_checkpoint: u64,
     checkpoint_bytes: u64,
     /// How far the log may grow beyond `checkpoint_bytes` while a checkpoint waits.
     lag_bytes: u64,
+    resyncs_max: usize,
+    /// The resync capacity that the worker knows.
+    reported_capacity: Option<ResyncCapacity>,
     /// Deletes since the last checkpoint that reclaimed space.
     pending_deletes: UnreclaimedDeletes,
     /// The disk is nearly full, so the space of deleted records must be reclaimed soon.
@@ -266,6 +263,8 @@ impl DurableEngine {
             is_tight: false,
             checkpoint_bytes: CHECKPOINT_FILES * file_bytes,
             lag_bytes: CHECKPOINT_FILES * file_bytes,
+            resyncs_max: CONCURRENT_COPIES_MAX,
+            reported_capacity: None,
             log_from,
             found,
         };
@@ -296,6 +295,11 @@ impl DurableEngine {
     /// For tests: treats every read of the base store as one that waits for the disk.
     pub fn always_offload_reads(&mut self) {
         self.reads.always_offloads = true;
+    }
+
+    /// For tests: receives one resync at a time.
+    pub fn serialize_resyncs(&mut self) {
+        self.resyncs_max = 1;
     }
 
     /// Serves a read if that needs no other thread. Otherwise the caller runs the work that
@@ -345,21 +349,15 @@ impl DurableEngine {
             StoreEffect::Apply { set, revision, entry, keep_tombstone } => {
                 self.pending_deletes.keys +=
                     entry.changes().filter(|it| it.value.is_none()).count() as u64;
-                if let EntryChange::Rows(change) = &entry.change {
-                    self.since_checkpoint += ROW_CHECKPOINT_BYTES * change.rows.len() as u64;
-                }
                 layers.apply(set, revision, &entry, keep_tombstone)?;
             }
             StoreEffect::StoreChunk { set, run, after, through, read_at, records } => {
                 let range = ChunkRange { after: after.as_deref(), through: through.as_deref() };
                 layers.store_chunk(set, range, read_at, &records)?;
-                self.since_checkpoint += ROW_CHECKPOINT_BYTES * records.len() as u64;
                 self.wait(WorkerInput::ChunkStored { set, run, through });
             }
             StoreEffect::StoreChanges { set, run, through, read_at, records, deleted } => {
                 layers.store_changes(set, read_at, &records, &deleted)?;
-                let rows = records.len() + deleted.len();
-                self.since_checkpoint += ROW_CHECKPOINT_BYTES * rows as u64;
                 self.wait(WorkerInput::ChunkStored { set, run, through });
             }
             StoreEffect::DropTombstones { set } => layers.drop_tombstones(set),

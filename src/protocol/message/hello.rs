@@ -137,6 +137,9 @@ pub const FEATURE_CLIENT_LIMITS: u64 = 1 << 32;
 /// `ToServer::WriteFloor` and `ToServer::Replicas`.
 pub const FEATURE_REPLICATION: u64 = 1 << 33;
 
+/// A server that accepts `PeerMessage::ResyncFlow` and `PeerMessage::ResyncCancelled`.
+pub const FEATURE_RESYNC_FLOW: u64 = 1 << 34;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -170,6 +173,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_PING
     | FEATURE_CLIENT_LIMITS
     | FEATURE_REPLICATION
+    | FEATURE_RESYNC_FLOW
     | FEATURE_FORMAT_2
     | FEATURE_ACTIVITY;
 

@@ -67,9 +67,9 @@ pub use hello::{
     FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2, FEATURE_HISTORIES,
     FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OVERVIEW,
     FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX,
-    FEATURE_REPLICATION, FEATURE_RESTART, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES,
-    FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES, FEATURE_TRANSACTIONS, FEATURE_TTLS,
-    FEATURE_WATCHES, FEATURES, Hello, HelloAck, LinkPurpose,
+    FEATURE_REPLICATION, FEATURE_RESTART, FEATURE_RESYNC_FLOW, FEATURE_SET_SIZES, FEATURE_SETTINGS,
+    FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_STRICT_UPDATES,
+    FEATURE_TRANSACTIONS, FEATURE_TTLS, FEATURE_WATCHES, FEATURES, Hello, HelloAck, LinkPurpose,
 };
 pub use keys::{KeyRules, LostWrites, OnPending};
 pub use lease::{LeaseAction, LeaseCommand, LeaseInfo, LeaseKind, LeaseState};
@@ -83,7 +83,7 @@ pub use meta::{
 pub use metaservers::{MetaserverState, MetaserverStatus};
 pub use outcome::Outcome;
 pub use overview::{Overview, UnknownSection};
-pub use peer::{DedupRecord, DedupSnapshot, LeaseRequest, PeerMessage};
+pub use peer::{DedupRecord, DedupSnapshot, LeaseRequest, PeerMessage, ResyncFlowState};
 pub use reply::{ChangeEvent, Refusal, Rejection, Reply};
 pub use request::{AckLevel, ReadConsistency, Request};
 pub use revocation::{CertificateId, CertificateIdError, Revocations, RevokedCertificate};

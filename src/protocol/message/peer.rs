@@ -163,6 +163,20 @@ pub enum PeerMessage {
         records: Vec<Row>,
         deleted: Vec<Key>,
     },
+    /// The learner pauses or resumes the chunks of a resync (rule 60).
+    ResyncFlow { set: KeySet, run: CopyRunId, flow: ResyncFlowState },
+    /// The reply to `ResyncFlow` for a resync that the primary has ended.
+    ResyncCancelled { set: KeySet, run: CopyRunId },
+}
+
+/// The backpressure that a learner applies to a resync (rule 60).
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub enum ResyncFlowState {
+    Running,
+    /// The primary reads no further chunks.
+    Paused,
+    /// As `Paused`, and commits wait for the learner.
+    Throttled,
 }
 
 impl PeerMessage {
@@ -179,6 +193,8 @@ impl PeerMessage {
             | PeerMessage::CopyChunk { set, .. }
             | PeerMessage::LegacyCopyChunk { set, .. }
             | PeerMessage::ChunkStored { set, .. }
+            | PeerMessage::ResyncFlow { set, .. }
+            | PeerMessage::ResyncCancelled { set, .. }
             | PeerMessage::RunLost { set, .. }
             | PeerMessage::RunBase { set, .. }
             | PeerMessage::CopyChanges { set, .. }
@@ -213,6 +229,8 @@ impl PeerMessage {
             | PeerMessage::CopyChunk { .. }
             | PeerMessage::LegacyCopyChunk { .. }
             | PeerMessage::ChunkStored { .. }
+            | PeerMessage::ResyncFlow { .. }
+            | PeerMessage::ResyncCancelled { .. }
             | PeerMessage::RunLost { .. }
             | PeerMessage::RunBase { .. }
             | PeerMessage::CopyChanges { .. }

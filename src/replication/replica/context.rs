@@ -16,6 +16,7 @@ use tandem_protocol::types::{
 use tandem_protocol::view::View;
 
 use super::expiry_scheduler::ExpiryScheduler;
+use super::resync_scheduler::ResyncScheduler;
 use super::scan_scheduler::ScanScheduler;
 use crate::effect::{CallToken, PeerChannel, ReadToken, WorkerEffect, WorkerEvent};
 use crate::links::{MetaLink, PeerLinks, PeerMessageSource, PeerTimeouts};
@@ -108,8 +109,8 @@ impl WorkerCounters {
         ReadToken(self.reads)
     }
 
-    /// The id is unique across primaries: a learner distinguishes resyncs by their id alone, and a
-    /// slow store may still confirm chunks of an earlier resync.
+    /// The id is unique across the primaries of a key set: a learner distinguishes its resyncs by
+    /// their id alone, and a slow store may still confirm chunks of an earlier resync.
     pub fn next_resync(&mut self, me: Member) -> CopyRunId {
         self.resyncs += 1;
         CopyRunId(me.incarnation.0 << 32 | self.resyncs)
@@ -150,6 +151,7 @@ pub struct PendingWork {
     /// Primaries whose confirmed reads need a new beacon.
     pub leadership_checks: BTreeSet<KeySet>,
     pub scans: ScanScheduler,
+    pub resyncs: ResyncScheduler,
     pub expiry: ExpiryScheduler,
     /// The earliest end of a promise that keeps a primary from opening.
     pub retry_open_at: Option<Time>,

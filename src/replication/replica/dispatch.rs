@@ -113,6 +113,14 @@ impl Replica {
             (ReplicaRole::Primary(primary), PeerMessage::ChunkStored { run, through, .. }) => {
                 primary.on_chunk_acknowledged(state, ctx, sender, run, through.is_none());
             }
+            (ReplicaRole::Primary(primary), PeerMessage::ResyncFlow { run, flow, .. })
+                if primary.is_running_resync(sender, run) =>
+            {
+                primary.on_resync_flow(state, ctx, sender.member, flow);
+            }
+            (_, PeerMessage::ResyncFlow { set, run, .. }) => {
+                ctx.send(sender.link, set, PeerMessage::ResyncCancelled { set, run });
+            }
             (ReplicaRole::Primary(primary), PeerMessage::RunLost { run, .. }) => {
                 primary.on_resync_rejected(state, ctx, sender.member, run);
             }
@@ -160,6 +168,9 @@ impl Replica {
                 let changes = ChangedKeys { records, deleted, through: ends };
                 let chunk = DeltaChunk { resync: run, after, last_key: through, read_at, changes };
                 learner.on_delta_chunk(state, ctx, sender, chunk);
+            }
+            (_, PeerMessage::ResyncCancelled { set, run }) => {
+                ctx.pending.resyncs.on_cancelled(set, run)
             }
             (_, PeerMessage::CopyChunk { run, .. } | PeerMessage::CopyChanges { run, .. }) => {
                 reject_resync(ctx, state.set, sender.link, run);

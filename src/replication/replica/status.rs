@@ -68,6 +68,12 @@ impl Replica {
         matches!(self.role, ReplicaRole::Learner(_))
     }
 
+    /// Whether this is an incomplete learner that is still connected to its primary.
+    pub(crate) fn expects_chunks(&self) -> bool {
+        let ReplicaRole::Learner(learner) = &self.role else { return false };
+        !learner.is_complete() && learner.upstream.link().is_some()
+    }
+
     /// Whether the key set depends on this replica: it is primary, secondary or sealed.
     #[must_use]
     pub fn is_member(&self) -> bool {

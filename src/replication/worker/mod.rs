@@ -367,6 +367,7 @@ impl Worker {
         if let Some(set) = self.pending.expiry.next(now).filter(|_| !self.shutdown.is_halting()) {
             self.with_replica(set, now, effects, Replica::on_expiry_turn);
         }
+        self.schedule_resyncs(now, effects);
         let mut dirty = std::mem::take(&mut self.pending.dirty);
         if self.me.is_some() {
             self.storage.advance_disk_generation_if_due(now, !dirty.is_empty(), effects);
@@ -379,6 +380,11 @@ impl Worker {
             // Reuses the allocation.
             self.pending.dirty = dirty;
         }
+    }
+
+    fn schedule_resyncs(&mut self, now: Time, effects: &mut Vec<WorkerEffect>) {
+        let expects_chunks = |set| self.replicas.get(set).is_some_and(Replica::expects_chunks);
+        self.pending.resyncs.schedule(now, self.timing.stuck(), expects_chunks, effects);
     }
 
     fn on_space(&mut self, now: Time, space: SpaceUsage, effects: &mut Vec<WorkerEffect>) {
@@ -496,6 +502,10 @@ impl Machine for Worker {
                 self.on_disk_generation_synced(generation, asked, effects)
             }
             WorkerInput::Space { space } => self.on_space(now, space, effects),
+            WorkerInput::ResyncCapacity(capacity) => {
+                self.pending.resyncs.set_capacity(capacity);
+                self.schedule_resyncs(now, effects);
+            }
             WorkerInput::Sizes { sizes } => {
                 self.storage.on_sizes(sizes, &self.replicas, &self.meta, effects);
             }

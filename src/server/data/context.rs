@@ -240,7 +240,11 @@ fn check_stored_layout(
     }
 }
 
-/// Divides the server's memory budget, and logs the result.
+/// A worker with a smaller budget uses no transparent huge pages. With a budget of 128 MiB, they
+/// added 40 to 70 MiB to a server's memory, and no throughput.
+const HUGE_PAGES_BUDGET_MIN: u64 = 1 << 30;
+
+/// Divides the server's memory budget, configures the process for it, and logs the result.
 fn worker_memory(config: &ClusterConfig, server: &ServerConfig) -> WorkerMemory {
     let host_bytes = memory::limit();
     let memory = config.worker_memory(server, host_bytes);
@@ -252,11 +256,21 @@ fn worker_memory(config: &ClusterConfig, server: &ServerConfig) -> WorkerMemory 
             host >> 20
         );
     }
+    if config.memory_budget().is_some() && memory.budget < memory.recommended {
+        tracing::warn!(
+            "a busy server can exceed this memory_budget: raise it to {} MiB",
+            (memory.recommended * server.workers.len() as u64).div_ceil(1 << 20)
+        );
+    }
     if config.engine() == Engine::Durable {
+        if memory.budget < HUGE_PAGES_BUDGET_MIN {
+            crate::process::memory::disable_huge_pages();
+        }
         tracing::info!(
             budget_mib = memory.budget >> 20,
             block_cache_mib = memory.cache >> 20,
             checkpoint_log_kib = memory.checkpoint_log >> 10,
+            watch_history_kib = memory.watch_history >> 10,
             "memory budget of each worker"
         );
     }

@@ -41,6 +41,8 @@ pub struct WorkerMetrics {
     replicated: AtomicU64,
     copied: AtomicU64,
     pauses: AtomicU64,
+    checkpoint_backlog: AtomicU64,
+    is_throttling: AtomicU64,
     clients: AtomicU64,
     primaries: AtomicU64,
     open: AtomicU64,
@@ -124,6 +126,10 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
             metrics.open.store(count(|it| it.base().is_some()), Relaxed);
             metrics.secondaries.store(count(|it| it.is_secondary()), Relaxed);
             metrics.learners.store(count(|it| it.is_learner()), Relaxed);
+            if let Some(engine) = runtime.engine.durable() {
+                metrics.checkpoint_backlog.store(engine.backlog(), Relaxed);
+                metrics.is_throttling.store((engine.strain() > 0.0).into(), Relaxed);
+            }
             let watches: usize = replicas.iter().map(Replica::waiting_watches).sum();
             metrics.watches.store(watches as u64, Relaxed);
             let purposes = runtime.clients.values().map(|it| it.hello().purpose);
@@ -185,6 +191,10 @@ impl MetricsSource for ServerMetrics {
             durable";
         let syncs = workers().map(|it| it.syncs.counts()).sum();
         sheet.histograms("sync_seconds", help, "of", [("log", syncs)]);
+        let help = "Size of the writes that wait for the next checkpoint";
+        sheet.gauge("checkpoint_backlog_bytes", help, self.sum(|it| &it.checkpoint_backlog) as f64);
+        let help = "Workers that delay writes because their checkpoints are falling behind";
+        sheet.gauge("throttling_workers", help, self.sum(|it| &it.is_throttling) as f64);
         client_usage::add_metrics(&mut sheet, &self.0.client_labels, workers().map(|it| &it.usage));
         let help = "Watch requests that wait for a change, one for each watch and key set";
         sheet.gauge("watches", help, self.sum(|it| &it.watches) as f64);

@@ -551,6 +551,10 @@ fn log_note(note: WorkerEvent, paused: &mut usize) {
             let message = "this disk is missing acknowledged writes; resyncing from other replicas";
             summary::record(Level::ERROR, set, message.to_owned(), format_args!(""));
         }
+        WorkerEvent::StaleReplicaDiscarded { set } => {
+            let message = "an incremental resync is not possible; restarting it as a full copy";
+            summary::record(Level::INFO, set, message.to_owned(), format_args!(""));
+        }
         WorkerEvent::Kept { sets } => tracing::warn!(
             sets,
             "no other server can take over these key sets: they are unavailable until this server \

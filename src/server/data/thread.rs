@@ -207,6 +207,7 @@ fn spawn_tasks(
     context.format.follow(driver);
     driver.input(WorkerInput::WallClock { ahead_ms: clock::wall_ahead_ms() });
     driver.input(WorkerInput::MayIdle { after: context.idle_after });
+    driver.inputs(driver.with(|_, runtime| runtime.engine.changed_resync_capacity()));
     // The limits that worker 0 may have received before this worker started.
     driver.input(WorkerInput::FromMeta(ToServer::SizeLimits(context.accepts())));
     spawn_local(driver.clone().run_timer());

@@ -34,6 +34,11 @@ pub fn add_metrics(sheet: &mut MetricsSnapshot) {
     let open = fs::read_dir("/proc/self/fd").ok().map(|it| it.count() as f64);
     for (name, help, value) in [
         ("process_resident_memory_bytes", "Resident memory, in bytes", bytes("VmRSS:")),
+        (
+            "process_anonymous_memory_bytes",
+            "Resident memory without mapped files, in bytes",
+            bytes("RssAnon:"),
+        ),
         ("process_virtual_memory_bytes", "Virtual memory, in bytes", bytes("VmSize:")),
         ("process_start_time_seconds", "Start time, in seconds since the Unix epoch", start),
         ("process_open_fds", "Open file descriptors", open),

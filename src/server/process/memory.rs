@@ -1,4 +1,4 @@
-//! Memory settings for CLI commands.
+//! Memory settings of this process.
 
 /// Disables transparent huge pages. Zeroing them takes a fifth of a short command's time, and
 /// occupies a core for milliseconds during a bulk transfer.

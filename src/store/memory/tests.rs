@@ -137,7 +137,7 @@ impl Model {
     }
 
     fn store_chunk(&mut self, range: ChunkRange<'_>, read_at: Revision, records: &[Row]) {
-        self.0.retain(|row| !range.contains(&row.0) || row.2 > read_at);
+        self.0.retain(|row| row.1.is_some() && !range.contains(&row.0) || row.2 > read_at);
         for record in records {
             let newer = self.0.iter().any(|row| row.0 == record.key);
             if range.contains(&record.key) && !newer {

@@ -96,6 +96,8 @@ impl WeightedKeySample {
         self.threshold *= 2;
         let threshold = self.threshold;
         self.entries.retain(|&mut (hash, weight)| is_sampled(hash, weight, threshold));
+        // Removed entries keep their buckets occupied, which would make the table double.
+        self.entries.shrink_to_fit(|it| it.0);
         self.total = self.entries.iter().map(|it| it.1.max(threshold)).sum();
         self.thinned_to = self.entries.len();
     }

@@ -15,6 +15,7 @@ mod golden;
 mod interrupted_creation;
 mod limits;
 mod log_recovery;
+mod memory;
 mod model;
 mod sim_disk;
 mod sim_store;

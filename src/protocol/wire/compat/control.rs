@@ -14,8 +14,9 @@ use crate::message::{
     FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEY_RULES,
     FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OVERVIEW, FEATURE_PING,
     FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX, FEATURE_REPLICATION,
-    FEATURE_RESTART, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES, FEATURE_SIZES,
-    FEATURE_STORED_SETS, FEATURE_TTLS, FEATURE_WATCHES, MoveCommand, PeerMessage, ToMeta, ToServer,
+    FEATURE_RESTART, FEATURE_RESYNC_FLOW, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES,
+    FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TTLS, FEATURE_WATCHES, MoveCommand, PeerMessage,
+    ToMeta, ToServer,
 };
 use crate::row::Row;
 use crate::types::Op;
@@ -75,6 +76,7 @@ pub fn for_peer(features: u64, message: &PeerMessage) -> Option<Cow<'_, PeerMess
     let needed = match message {
         PeerMessage::Behind { .. } => FEATURE_DISKS,
         PeerMessage::RunHolds { .. } => FEATURE_HISTORIES,
+        PeerMessage::ResyncFlow { .. } | PeerMessage::ResyncCancelled { .. } => FEATURE_RESYNC_FLOW,
         PeerMessage::Clock { .. } => FEATURE_CLOCK,
         PeerMessage::History { .. } => FEATURE_PRIMARY_ONLY_WRITES,
         PeerMessage::Watched { .. }

@@ -324,6 +324,11 @@ fn peers() -> Vec<(&'static str, PeerMessage)> {
                 records: vec![record()],
             },
         ),
+        (
+            "peer.resync_flow",
+            PeerMessage::ResyncFlow { set, run, flow: ResyncFlowState::Throttled },
+        ),
+        ("peer.resync_cancelled", PeerMessage::ResyncCancelled { set, run }),
         ("peer.chunk_stored", PeerMessage::ChunkStored { set, run, through: Some(bytes("z")) }),
         ("peer.run_lost", PeerMessage::RunLost { set, run }),
         (

@@ -77,7 +77,8 @@ impl Learner {
     ) -> Learner {
         let set = state.set;
         state.begin_resync(ctx, start.committed, start.dedup);
-        if !state.resync_base().is_empty() {
+        let is_incremental = !state.resync_base().is_empty();
+        if is_incremental {
             let writes = state.resync_base().to_vec();
             ctx.send(sender.link, set, PeerMessage::RunHolds { set, run: start.id, writes });
         }
@@ -85,6 +86,7 @@ impl Learner {
         upstream.attach(sender.link);
         upstream.start_after(start.committed);
         upstream.schedule_ack(start.ask);
+        ctx.pending.resyncs.on_start(ctx.now, set, start.id, sender.link, is_incremental);
         ctx.note(WorkerEvent::ResyncStarted { set, learner: ctx.me });
         state.mark_dirty(ctx);
         Learner {
@@ -193,6 +195,13 @@ impl Learner {
         if !is_next || !self.expects_chunks_from(sender) {
             return reject_resync(ctx, state.set, sender.link, run);
         }
+        // The chunk could delete more stale records than fit in memory. Without a base, the next
+        // attempt clears the key set instead (rule 60).
+        if ctx.pending.resyncs.is_limited() && !state.resync_base().is_empty() {
+            state.invalidate_data(ctx);
+            ctx.note(WorkerEvent::StaleReplicaDiscarded { set: state.set });
+            return reject_resync(ctx, state.set, sender.link, run);
+        }
         if let Some(key) = &through {
             self.received = ResyncCoverage::KeysThrough(key.clone());
         }
@@ -241,6 +250,7 @@ impl Learner {
             return;
         }
         if through.is_some() {
+            ctx.pending.resyncs.on_chunk_stored(ctx.now, state.set);
             self.acknowledge_chunk(ctx, state.set, through);
         } else {
             self.is_complete = true;

@@ -1,7 +1,7 @@
 //! Counts acknowledgements, commits entries, and replies to the clients that wait for them.
 //!
 //! An entry commits once the primary's own log and every required follower have it, acknowledged in
-//! the current epoch (rule 1). There is no quorum.
+//! the current epoch (rule 1). There is no quorum. An overloaded learner can delay it (rule 60).
 
 use tandem_protocol::message::{AckLevel, Reply};
 use tandem_protocol::mutants::{Mutant, planted};
@@ -101,6 +101,10 @@ impl Primary {
         }
         self.send_primary_acks(state, ctx);
         let mut limit = state.log.appended();
+        // A handover admits no writes, so there is nothing to slow down.
+        if !self.membership.blocks_writes() {
+            limit = self.followers.throttle(ctx, limit);
+        }
         if let Some(cap) = self.membership.commit_cap()
             && state.is_below_write_floor(ctx.limits)
             && self.is_open()

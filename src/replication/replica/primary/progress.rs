@@ -22,6 +22,8 @@ pub struct Followers {
     by_member: MemberMap<FollowerProgress>,
     /// The learner whose addition was requested, while the outcome is unknown.
     pub proposed: Option<Member>,
+    /// A throttling learner held back the last attempt to commit (rule 60).
+    pub were_throttling: bool,
 }
 
 /// The primary's view of one follower.
@@ -121,6 +123,19 @@ impl Followers {
             .filter(|it| !(planted(Mutant::NoUnionOfAcks) && it.is_learner()))
             .filter(|_| !planted(Mutant::AckBeforeSecondary))
             .try_fold(limit, |op, it| it.has_joined.then(|| op.min(it.accepted)))
+    }
+
+    /// Lowers `limit` to the op that all throttling learners have accepted (rule 60). The write
+    /// window then adapts to their delayed syncs, as it does to those of a secondary.
+    pub fn throttle(&mut self, ctx: &ReplicaContext<'_>, limit: Op) -> Op {
+        let throttled = self
+            .values()
+            .filter(|it| it.resync.as_ref().is_some_and(Resync::is_throttled))
+            .filter(|it| it.has_joined && !it.is_full())
+            .filter(|it| ctx.now.since(it.last_heard) < ctx.timing.complain)
+            .fold(limit, |op, it| op.min(it.accepted));
+        self.were_throttling = throttled < limit;
+        throttled
     }
 
     /// Whether the lease of every required follower is valid at `now`. A sole member needs none.

@@ -17,7 +17,7 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use tandem_protocol::message::{DedupSnapshot, LeaseRequest, PeerMessage};
+use tandem_protocol::message::{DedupSnapshot, LeaseRequest, PeerMessage, ResyncFlowState};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Row;
 use tandem_protocol::system::is_system;
@@ -44,6 +44,7 @@ pub struct Resync {
     pub recovery: RecoveryId,
     id: CopyRunId,
     stage: ResyncStage,
+    flow: ResyncFlowState,
     /// When `RunStart` was sent. Replies to older messages belong to earlier attempts.
     started_at: Time,
     /// The entries above this op are in the replication stream.
@@ -116,6 +117,7 @@ impl Resync {
             recovery,
             id: CopyRunId(0),
             stage: ResyncStage::Idle { not_before },
+            flow: ResyncFlowState::Running,
             started_at: not_before,
             stream_start: Op(0),
             base: None,
@@ -138,6 +140,11 @@ impl Resync {
     /// Whether the learner has stored all chunks.
     pub fn is_complete(&self) -> bool {
         matches!(self.stage, ResyncStage::Complete { .. })
+    }
+
+    /// Whether the learner has asked that commits wait for it (rule 60).
+    pub fn is_throttled(&self) -> bool {
+        self.flow == ResyncFlowState::Throttled && matches!(self.stage, ResyncStage::Sending(_))
     }
 
     pub fn on_entries_sent(&mut self, through: Op, bytes: usize) {
@@ -288,7 +295,7 @@ impl Primary {
         }
         self.share_watch_history(state, ctx, learner);
         ctx.note(WorkerEvent::ResyncStarted { set, learner });
-        // Commits do not wait for a learner, so entries could leave the window before the flush.
+        // Commits do not wait for a new learner, so entries could leave the window before a flush.
         if let Some(follower) = self.followers.get_mut(learner) {
             send_new_entries(follower, state, ctx);
         }
@@ -377,6 +384,10 @@ impl Primary {
         for learner in idle {
             self.start_resync(state, ctx, learner);
         }
+        // No acknowledgement releases the commits if the throttling learner is gone.
+        if self.followers.were_throttling {
+            self.advance_commit_point(state, ctx);
+        }
         self.try_propose_learner(state, ctx);
     }
 }
@@ -444,6 +455,33 @@ impl Primary {
         }
     }
 
+    /// Whether `id` is the current attempt of the learner `sender`.
+    pub fn is_running_resync(&self, sender: PeerMessageSource, id: CopyRunId) -> bool {
+        let follower = self.followers.get(sender.member).filter(|it| it.link == Some(sender.link));
+        follower.and_then(|it| it.resync.as_ref()).is_some_and(|it| it.id == id)
+    }
+
+    /// The learner pauses or resumes the current attempt (rule 60).
+    pub fn on_resync_flow(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        learner: Member,
+        flow: ResyncFlowState,
+    ) {
+        let Some(resync) = self.resync_mut(learner) else { return };
+        if !planted(Mutant::ResyncPauseIgnored) {
+            resync.flow = flow;
+        }
+        // A pause is not a stall, but frequent pauses must not hide the loss of a chunk.
+        if resync.chunks().is_some_and(|it| it.in_flight == 0) {
+            resync.last_progress = ctx.now;
+        }
+        if !planted(Mutant::ResyncNotResumed) {
+            self.read_next_chunk(state, ctx, learner);
+        }
+    }
+
     /// Reads the next chunk if flow control allows it. A full learner pauses the resync.
     fn read_next_chunk(
         &mut self,
@@ -454,7 +492,8 @@ impl Primary {
         let follower = self.followers.get_mut(learner).filter(|it| !it.is_full());
         let Some(resync) = follower.and_then(|it| it.resync.as_mut()) else { return };
         let ResyncStage::Sending(chunks) = &mut resync.stage else { return };
-        if chunks.is_reading
+        if resync.flow != ResyncFlowState::Running
+            || chunks.is_reading
             || chunks.is_exhausted
             || chunks.in_flight >= ctx.limits.chunks_in_flight_max
         {

@@ -3,9 +3,11 @@
 //! Method: one worker becomes a learner. Its messages are passed to a primary that has the same
 //! writes, or different writes at the same ops.
 
+use tandem_protocol::message::ResyncFlowState;
 use tandem_protocol::types::{LogEntryId, Record, RecoveryId, Revision};
 
 use super::*;
+use crate::effect::ResyncCapacity;
 
 const RUN: CopyRunId = CopyRunId(1 << 32 | 1);
 
@@ -137,4 +139,59 @@ fn a_copy_is_complete_only_when_its_log_reaches_its_newest_record() {
     let feed = harness.prepare(5, vec![entry(5, 3)], 3);
     harness.peer(20, feed);
     assert_eq!(log_end(&harness), Some(Op(3)));
+}
+
+#[test]
+fn a_pause_precedes_the_first_acknowledgement() {
+    let mut harness = former_member(1);
+    harness.input(WorkerInput::ResyncCapacity(ResyncCapacity::Exhausted));
+    start_run(&mut harness, RUN, 2);
+    let sent: Vec<_> = harness.sent().collect();
+    assert!(
+        matches!(sent[..], [_, PeerMessage::ResyncFlow { .. }, PeerMessage::Ack { .. }]),
+        "{sent:?}"
+    );
+}
+
+#[test]
+fn a_store_with_limited_memory_clears_stale_records_before_a_full_resync() {
+    let mut harness = former_member(1);
+    harness.input(WorkerInput::ResyncCapacity(ResyncCapacity::Available(1)));
+    for (run, is_accepted) in [(RUN, false), (CopyRunId(RUN.0 + 1), true)] {
+        start_run(&mut harness, run, 2);
+        let (set, read_at, records) = (SET, Op(2), Vec::new());
+        let chunk =
+            PeerMessage::CopyChunk { set, run, after: None, through: None, read_at, records };
+        harness.peer(20, chunk);
+        let has = |wanted: fn(&WorkerEffect) -> bool| harness.effects.iter().any(wanted);
+        let cleared = has(|it| matches!(it, WorkerEffect::Store(StoreEffect::Clear { .. })));
+        let stored = has(|it| matches!(it, WorkerEffect::Store(StoreEffect::StoreChunk { .. })));
+        assert_eq!((cleared, stored), (is_accepted, is_accepted));
+        assert_ne!(harness.sent().any(|it| *it == PeerMessage::RunLost { set, run }), is_accepted);
+    }
+}
+
+#[test]
+fn commits_wait_for_a_throttling_learner_until_its_resync_ends() {
+    let mut harness = open_primary(ServerLimits::default());
+    harness.learn(configuration(2, 1, &[]), &[]);
+    let (recovery, sets) = (RecoveryId(1), vec![(SET, Epoch(2))]);
+    harness.input(WorkerInput::FromMeta(ToServer::Copy { recovery, learner: member(3), sets }));
+    harness.up(3, 30);
+    harness.peer(30, harness.ack(2, 0));
+    let throttle = PeerMessage::ResyncFlow { set: SET, run: RUN, flow: ResyncFlowState::Throttled };
+    harness.peer(30, throttle.clone());
+    let puts = [harness.put("first"), harness.put("second")];
+    let written =
+        |it: &WorkerHarness| puts.map(|put| matches!(it.answer(put), Some(Reply::Written { .. })));
+    assert_eq!(written(&harness), [false, false]);
+    harness.peer(30, harness.ack(2, 1));
+    assert_eq!(written(&harness), [true, false]);
+
+    harness.peer(30, PeerMessage::RunLost { set: SET, run: RUN });
+    harness.now = harness.now + Timing::default().heartbeat;
+    harness.input(WorkerInput::Tick);
+    assert_eq!(written(&harness), [true, true]);
+    harness.peer(30, throttle);
+    assert!(harness.sent().any(|it| *it == PeerMessage::ResyncCancelled { set: SET, run: RUN }));
 }

@@ -165,25 +165,33 @@ impl WorkerStorage {
         machine: &Worker,
     ) -> Result<Vec<WorkerInput>> {
         let WorkerStorage::Durable(engine, disk) = self else { return Ok(Vec::new()) };
-        match event {
-            DiskEvent::Synced(number) => {
-                let done = engine.synced(number).collect();
-                self.checkpoint_if_due(machine);
-                Ok(done)
-            }
+        let mut done = match event {
+            DiskEvent::Synced(number) => engine.synced(number).collect(),
             DiskEvent::Checkpointed(log_from) => {
                 let written = engine.frozen();
                 disk.forget_below(engine.end_checkpoint(log_from), written);
-                Ok(Vec::new())
+                Vec::new()
             }
             DiskEvent::Found(rows) => {
                 let done = engine.on_disk_read(rows)?;
                 disk.start_reads(engine)?;
-                Ok(done)
+                return Ok(done);
             }
-            DiskEvent::Counted(answers) => Ok(answers.into_iter().map(WorkerInput::from).collect()),
-            DiskEvent::Failed(error) => Err(error),
+            DiskEvent::Counted(answers) => {
+                return Ok(answers.into_iter().map(WorkerInput::from).collect());
+            }
+            DiskEvent::Failed(error) => return Err(error),
+        };
+        self.checkpoint_if_due(machine);
+        if let Some(capacity) = self.changed_resync_capacity() {
+            done.insert(0, capacity);
         }
+        Ok(done)
+    }
+
+    /// As `DurableEngine::changed_resync_capacity`. The in-memory engine has no limit.
+    pub fn changed_resync_capacity(&mut self) -> Option<WorkerInput> {
+        self.durable()?.changed_resync_capacity().map(WorkerInput::ResyncCapacity)
     }
 }
 

@@ -103,10 +103,14 @@ pub fn open_once(
     DurableEngine::open(Box::new(log), store, key_sets, limits, file_bytes).map(with_test_hooks)
 }
 
-/// In test builds, `TANDEM_OFFLOAD_READS` sends even cached reads to the read pool.
+/// In test builds, `TANDEM_OFFLOAD_READS` sends even cached reads to the read pool, and
+/// `TANDEM_SERIAL_RESYNCS` pauses all resyncs but one.
 fn with_test_hooks(mut opened: RecoveredEngine) -> RecoveredEngine {
     if cfg!(feature = "hooks") && std::env::var_os("TANDEM_OFFLOAD_READS").is_some() {
         opened.engine.always_offload_reads();
+    }
+    if cfg!(feature = "hooks") && std::env::var_os("TANDEM_SERIAL_RESYNCS").is_some() {
+        opened.engine.serialize_resyncs();
     }
     opened
 }

@@ -26,6 +26,7 @@ use tandem_disk::durable::{
     READS_IN_FLIGHT_MAX,
 };
 use tandem_os::clock;
+use tandem_protocol::time::{Span, Time};
 use tokio::sync::mpsc as queue;
 
 use super::pool::ThreadPool;
@@ -33,6 +34,9 @@ use crate::metrics::LatencyHistogram;
 
 /// The delay before retrying work that failed on a full disk.
 pub(super) const FULL_RETRY: Duration = Duration::from_millis(250);
+
+/// The shortest interval between two warnings about throttled writes.
+const WARNING_INTERVAL: Span = Span::from_millis(60_000);
 
 /// A task for the writer of a worker's log.
 enum LogWriterTask {
@@ -68,6 +72,8 @@ pub struct DiskThreads {
     counter: ThreadPool<DiskEvent>,
     /// The longest delay of a sync.
     hold_max: Duration,
+    /// When the longest delay was last logged.
+    warned_at: Option<Time>,
 }
 
 impl DiskThreads {
@@ -95,11 +101,18 @@ impl DiskThreads {
         thread
             .spawn(move || writer.run(&inbox))
             .context("cannot start the storage writer thread")?;
-        Ok(DiskThreads { work, readers, counter, hold_max })
+        Ok(DiskThreads { work, readers, counter, hold_max, warned_at: None })
     }
 
     /// Queues a batch. `strain` sets the delay of its sync, from 0 (no delay) to 1 (`hold_max`).
-    pub fn write(&self, batch: GroupCommitBatch, strain: f64) {
+    pub fn write(&mut self, batch: GroupCommitBatch, strain: f64) {
+        if strain >= 1.0 && self.warned_at.is_none_or(|at| at + WARNING_INTERVAL <= clock::now()) {
+            self.warned_at = Some(clock::now());
+            tracing::warn!(
+                "throttling writes because checkpoints are falling behind: if this persists, check \
+                 the disk or raise memory_budget"
+            );
+        }
         self.ask(LogWriterTask::Write(batch, self.hold_max.mul_f64(strain)));
     }
 

@@ -93,9 +93,11 @@ impl ChaosCluster {
     pub fn start(&self, role: Role) -> Result<()> {
         let mut shared = self.lock();
         let mut environment = shared.environment.clone();
-        // The data fits in the caches, so otherwise hardly any read would be overtaken by writes.
+        // The data fits in the caches, so otherwise hardly any read would be overtaken by writes,
+        // and hardly any resync would be paused.
         if matches!(role, Role::Server(id) if id.0 % 2 == 1) {
             environment.push(("TANDEM_OFFLOAD_READS".to_owned(), "1".into()));
+            environment.push(("TANDEM_SERIAL_RESYNCS".to_owned(), "1".into()));
         }
         let cluster = &mut shared.cluster;
         cluster.set_environment(environment);

@@ -176,5 +176,6 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::FloorNotRepeated | Mutant::ExMemberKept => Out("min_write_copies is 1 here"),
         Mutant::CountIncludesWindow | Mutant::CountPassesIntent => Out("no client here counts"),
         Mutant::PageDatedAtStart => Out("no page here is read slowly"),
+        Mutant::ResyncPauseIgnored | Mutant::ResyncNotResumed => Out("no resync here is paused"),
     }
 }

@@ -49,6 +49,8 @@ fn message(it: &PeerMessage) -> String {
         }
         PeerMessage::ChunkStored { run, .. } => format!("chunk of {run} stored"),
         PeerMessage::RunLost { run, .. } => format!("{run} is lost"),
+        PeerMessage::ResyncFlow { run, flow, .. } => format!("{run}: {flow:?}"),
+        PeerMessage::ResyncCancelled { run, .. } => format!("{run} cancelled"),
         PeerMessage::Space { level, .. } => format!("space: {level:?}"),
         PeerMessage::History { epoch, starts, .. } => {
             format!("the history of {epoch}, with {} epochs", starts.len())

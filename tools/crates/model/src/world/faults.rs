@@ -149,6 +149,8 @@ impl ModelWorld {
             | PeerMessage::RunStart { .. }
             | PeerMessage::CopyChunk { .. }
             | PeerMessage::ChunkStored { .. }
+            | PeerMessage::ResyncFlow { .. }
+            | PeerMessage::ResyncCancelled { .. }
             | PeerMessage::CopyChanges { .. }
             | PeerMessage::LegacyCopyChunk { .. }
             | PeerMessage::LegacyCopyChanges { .. }

@@ -297,6 +297,7 @@ impl ModelWorld {
                     WorkerEvent::MetaserverIgnored { .. }
                     | WorkerEvent::Delayed { .. }
                     | WorkerEvent::DataInvalidated { .. }
+                    | WorkerEvent::StaleReplicaDiscarded { .. }
                     | WorkerEvent::IntentOutlivedLossEpoch { .. }
                     | WorkerEvent::Kept { .. },
             }

@@ -16,6 +16,7 @@ use tandem_protocol::space::SpaceLevel;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::RequestHandle;
 use tandem_protocol::types::{KeySet, LinkId, LossEpoch, Member, ServerId};
+use tandem_replication::effect::ResyncCapacity;
 
 use super::world::{Event, World};
 use super::{Node, Process};
@@ -59,6 +60,8 @@ pub enum Fault {
     MendAll,
     /// Sets the disk usage level that the server measures.
     Space(ServerId, SpaceLevel),
+    /// Sets the resync capacity of the server's store.
+    ResyncCapacity(ServerId, ResyncCapacity),
     /// An operator drains the server, or cancels the drain.
     Drain(ServerId, bool),
     /// An operator sets the number of replicas.
@@ -155,7 +158,7 @@ impl Fault {
             Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => None,
             Fault::LoseState { .. } | Fault::Destroy(_) | Fault::Fence(_) => None,
             Fault::Recover(..) | Fault::Revive(_) | Fault::Raise(_) | Fault::Settings(_) => None,
-            Fault::FinalizeFormat | Fault::Replication(_) => None,
+            Fault::FinalizeFormat | Fault::Replication(_) | Fault::ResyncCapacity(..) => None,
         }
     }
 
@@ -175,7 +178,9 @@ impl Fault {
             }
             Fault::Power | Fault::Start(_) | Fault::Mend(..) | Fault::MendAll => [None, None],
             Fault::Space(..) | Fault::TakeImage(_) | Fault::Clone(_) => [None, None],
-            Fault::FinalizeFormat | Fault::Replication(_) => [None, None],
+            Fault::FinalizeFormat | Fault::Replication(_) | Fault::ResyncCapacity(..) => {
+                [None, None]
+            }
             Fault::Drain(..) | Fault::Copies(_) | Fault::Scale(_) | Fault::TakeOver(_) => {
                 [None, None]
             }
@@ -197,6 +202,8 @@ pub struct FaultState {
     pub leaving: BTreeSet<Process>,
     /// The disk usage level of each server; empty if the world does not measure space.
     pub levels: BTreeMap<ServerId, SpaceLevel>,
+    /// Empty if the stores of this world do not limit resyncs.
+    pub resync_capacities: BTreeMap<ServerId, ResyncCapacity>,
     /// The size of other files on a disk at level `Ok`, where it differs from the default.
     pub other_files: BTreeMap<ServerId, u64>,
     /// A fault beyond the budget was injected, and replication has not been complete since.
@@ -303,6 +310,12 @@ impl World {
                 }
                 self.measure(server);
             }
+            Fault::ResyncCapacity(server, capacity) => {
+                if let Some(fault_state) = &mut self.fault_state {
+                    fault_state.resync_capacities.insert(server, capacity);
+                }
+                self.report_resync_capacity(server);
+            }
             Fault::Drain(server, drained) => {
                 self.ask_metaserver(ClusterRequest::Drain { server, drained });
             }
@@ -365,6 +378,10 @@ impl World {
         let full: Vec<_> = levels.filter(|it| *it.1 > SpaceLevel::Ok).map(|it| *it.0).collect();
         for server in full {
             self.inject(Fault::Space(server, SpaceLevel::Ok));
+        }
+        let capacities = self.fault_state.iter().flat_map(|it| &it.resync_capacities);
+        for server in Vec::from_iter(capacities.map(|it| *it.0)) {
+            self.inject(Fault::ResyncCapacity(server, ResyncCapacity::Available(1)));
         }
         self.inject(Fault::MendAll);
         self.end_clones();

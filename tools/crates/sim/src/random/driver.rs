@@ -13,6 +13,7 @@ use tandem_protocol::row::FormatVersion;
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::ServerId;
 
+use super::backpressure::BackpressureFaults;
 use super::disasters::Disasters;
 use super::format::Finalization;
 use super::idle::IdlePeriods;
@@ -51,6 +52,7 @@ pub(super) struct RandomDriver<'a> {
     pub(super) power: Option<PowerCuts>,
     /// For a run in which servers fill up.
     pub(super) space_faults: Option<SpaceFaults>,
+    pub(super) backpressure: Option<BackpressureFaults>,
     /// For a run with disk rollbacks.
     pub(super) images: Option<Images>,
     /// For a run in which an administrator moves key sets.
@@ -160,6 +162,7 @@ impl RandomDriver<'_> {
                 if self.script.is_none() && !self.are_faults_paused() {
                     self.cut_power_if_due();
                     self.change_space_if_due();
+                    self.change_resync_capacity_if_due();
                     self.move_if_due();
                     self.raise_if_due();
                     self.edit_settings_if_due();

@@ -19,6 +19,9 @@ pub const FIRST_REPLICATION_SEED: u64 = 560;
 /// Lower seeds never draw `Feature::Counts`, for the same reason.
 pub const FIRST_COUNT_SEED: u64 = 570;
 
+/// Lower seeds never draw `Feature::Backpressure`, for the same reason.
+pub const FIRST_BACKPRESSURE_SEED: u64 = 580;
+
 /// Something that a random world may contain in addition to reads, writes and the basic faults.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Ord, PartialOrd)]
 pub enum Feature {
@@ -68,10 +71,12 @@ pub enum Feature {
     Replication,
     /// Clients count the keys of key sets.
     Counts,
+    /// Stores limit and pause the resyncs that they receive.
+    Backpressure,
 }
 
 impl Feature {
-    pub const ALL: [Feature; 23] = [
+    pub const ALL: [Feature; 24] = [
         Feature::Watches,
         Feature::Updates,
         Feature::Transactions,
@@ -95,6 +100,7 @@ impl Feature {
         Feature::Collections,
         Feature::Replication,
         Feature::Counts,
+        Feature::Backpressure,
     ];
 
     /// The name on the command line and in trace files.
@@ -124,6 +130,7 @@ impl Feature {
             Feature::Collections => "collections",
             Feature::Replication => "replication",
             Feature::Counts => "counts",
+            Feature::Backpressure => "backpressure",
         }
     }
 }
@@ -166,6 +173,7 @@ impl Features {
             Feature::Collections => seed >= FIRST_COLLECTION_SEED,
             Feature::Replication => seed >= FIRST_REPLICATION_SEED,
             Feature::Counts => seed >= FIRST_COUNT_SEED,
+            Feature::Backpressure => seed >= FIRST_BACKPRESSURE_SEED,
             _ => true,
         };
         Feature::ALL.into_iter().filter(may_draw).filter(|it| rng.chance(share_of(*it))).collect()
@@ -231,7 +239,7 @@ mod tests {
     fn every_pair_is_drawn_together_and_apart() {
         let mut rng = Rng::new(1);
         let drawn: Vec<Features> =
-            (0..200).map(|_| Features::draw(FIRST_COUNT_SEED, &mut rng)).collect();
+            (0..200).map(|_| Features::draw(FIRST_BACKPRESSURE_SEED, &mut rng)).collect();
         for one in Feature::ALL {
             for other in Feature::ALL.into_iter().filter(|it| *it != one) {
                 assert!(drawn.iter().any(|it| it.has(one) && it.has(other)));

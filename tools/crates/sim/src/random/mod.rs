@@ -8,6 +8,7 @@
 //! The same seed and options give the same run, input by input. All or some faults of a run can be
 //! replayed as a script, which is how a failing run is shrunk.
 
+mod backpressure;
 mod budget;
 mod clients;
 mod disasters;
@@ -150,6 +151,8 @@ pub fn simulate_with(
     }
     world.steps_max = options.steps_max;
     let swarm = Swarm::draw(&mut rng);
+    let backpressure =
+        has(Feature::Backpressure).then(|| backpressure::BackpressureFaults::new(seed, &mut world));
     let mut driver = RandomDriver {
         world,
         swarm,
@@ -158,6 +161,7 @@ pub fn simulate_with(
         features,
         power: PowerCuts::new(seed, options.power_cuts),
         space_faults: has(Feature::Space).then(|| SpaceFaults::new(seed)),
+        backpressure,
         images: has(Feature::Images).then(|| Images::new(seed)),
         moves: has(Feature::Moves).then(|| MoveFaults::new(seed)),
         standbys: has(Feature::Standbys).then(|| Standbys::new(seed)),

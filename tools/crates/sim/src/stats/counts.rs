@@ -67,6 +67,7 @@ counts! {
     Finalizations "finalizations";
     /// Store reads that completed after later ones.
     SlowReads "slow_reads";
+    ResyncPauses "resync_pauses";
     /// Requests that arrived after their retries, or again after their replies.
     LateRequests "late_requests";
     /// Transaction records that committed.

@@ -128,6 +128,8 @@ fn of_replication(from: Node, to: Node, message: &PeerMessage) -> Option<Milesto
         | PeerMessage::Resigned { .. }
         | PeerMessage::RunStart { .. }
         | PeerMessage::ChunkStored { .. }
+        | PeerMessage::ResyncFlow { .. }
+        | PeerMessage::ResyncCancelled { .. }
         | PeerMessage::Beacon { .. }
         | PeerMessage::Grant { .. }
         | PeerMessage::Space { .. }

@@ -38,6 +38,7 @@ impl World {
         let mut next = Some(input);
         while let Some(mut input) = next {
             self.take_request(server, process, &mut input);
+            self.observe_resync_capacity(server, &input);
             self.trace.step(self.events.now(), node, &input);
             let now = self.events.now();
             let windows = self.windows_of_full(server);
@@ -53,6 +54,7 @@ impl World {
                     return self.kill(node);
                 }
                 self.trace.log(now, || format!("    {node} {effect:?}"));
+                self.check_resync_flow(server, &effect);
                 self.perform_worker(server, process, effect);
                 if self.alive_at(node) != Some(process) {
                     return;
@@ -311,7 +313,9 @@ impl World {
             WorkerEvent::ResyncEnded { learner, .. } => {
                 Milestone::at("run ended", &[node, Node::Server(learner.server)])
             }
-            WorkerEvent::MetaserverIgnored { .. } | WorkerEvent::Delayed { .. } => return,
+            WorkerEvent::StaleReplicaDiscarded { .. }
+            | WorkerEvent::MetaserverIgnored { .. }
+            | WorkerEvent::Delayed { .. } => return,
             WorkerEvent::DataInvalidated { .. } => Milestone::at("disowned", &[node]),
             WorkerEvent::IntentOutlivedLossEpoch { .. } => {
                 Milestone::at("intent-outlived", &[node])

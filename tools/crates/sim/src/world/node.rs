@@ -25,6 +25,7 @@ use crate::clients::ClientProcess;
 use crate::invariants::ages_persisted::UnsavedAges;
 use crate::network::calls::Caller;
 use crate::oracle::primary_only::Uncommitted;
+use crate::storage::backpressure::ChunksWhilePaused;
 use crate::storage::meta_disk::{MetaDisk, StateDirectory};
 use crate::storage::server_disk::ServerDisk;
 use crate::world::event_queue::EventId;
@@ -107,6 +108,8 @@ pub struct ServerProcess {
     pub syncs: VecDeque<u64>,
     /// The last measurement of its disk.
     pub space: Option<SpaceUsage>,
+    /// `None` while its store has capacity for resyncs.
+    pub chunks_while_paused: Option<ChunksWhilePaused>,
     pub triggers: ProcessTriggers,
 }
 

@@ -116,6 +116,7 @@ impl World {
             completions: VecDeque::new(),
             completed_last: Time(0),
             space: None,
+            chunks_while_paused: None,
             syncs: VecDeque::new(),
             triggers: ProcessTriggers::default(),
         });
@@ -141,6 +142,7 @@ impl World {
             self.deliver_input(Node::Server(server), number, Input::Worker(rules));
         }
         self.measure(server);
+        self.report_resync_capacity(server);
         self.set_timer(Node::Server(server));
     }
 

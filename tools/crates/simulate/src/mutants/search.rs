@@ -6,7 +6,7 @@ use tandem_os::clock;
 use tandem_protocol::mutants::{Mutant, plant};
 use tandem_protocol::time::Span;
 use tandem_sim::random::features::{
-    FIRST_COLLECTION_SEED, FIRST_COUNT_SEED, FIRST_REPLICATION_SEED,
+    FIRST_BACKPRESSURE_SEED, FIRST_COLLECTION_SEED, FIRST_COUNT_SEED, FIRST_REPLICATION_SEED,
 };
 use tandem_sim::{SimulationOptions, simulate};
 
@@ -109,6 +109,7 @@ pub fn search(mutant: Mutant, limits: SearchLimits) -> MutantResult {
     let first = match mutant {
         Mutant::FloorNotRepeated => FIRST_REPLICATION_SEED,
         Mutant::CountIncludesWindow | Mutant::CountPassesIntent => FIRST_COUNT_SEED,
+        Mutant::ResyncPauseIgnored | Mutant::ResyncNotResumed => FIRST_BACKPRESSURE_SEED,
         _ if NEED_COLLECTIONS.contains(&mutant) => FIRST_COLLECTION_SEED,
         _ => 0,
     };
