@@ -84,6 +84,10 @@ impl DurableEngine {
     /// from 0 at half of the allowed lag to 1 at the full lag.
     #[must_use]
     pub fn strain(&self) -> f64 {
+        // After a restart the log is long, but no checkpoint is late.
+        if self.layers.frozen.is_none() {
+            return 0.0;
+        }
         let half = (self.lag_bytes / 2).max(1);
         let late = self.backlog().saturating_sub(self.checkpoint_bytes + half);
         late.min(half) as f64 / half as f64

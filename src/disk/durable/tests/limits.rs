@@ -131,6 +131,7 @@ fn writers_are_throttled_while_a_checkpoint_waits() {
     }
     drop(waits);
     engine.end_checkpoint(1);
+    assert!(engine.strain() <= 0.0, "no checkpoint is in progress");
     engine.begin_checkpoint(Model::new(KEY_SETS).holdings());
     assert!(engine.strain() <= 0.0, "the next checkpoint resets the lag");
 }
