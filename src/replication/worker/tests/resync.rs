@@ -189,7 +189,7 @@ fn commits_wait_for_a_throttling_learner_until_its_resync_ends() {
     assert_eq!(written(&harness), [true, false]);
 
     harness.peer(30, PeerMessage::RunLost { set: SET, run: RUN });
-    harness.now = harness.now + Timing::default().heartbeat;
+    harness.now += Timing::default().heartbeat;
     harness.input(WorkerInput::Tick);
     assert_eq!(written(&harness), [true, true]);
     harness.peer(30, throttle);
