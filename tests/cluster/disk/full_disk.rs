@@ -195,13 +195,14 @@ fn a_completely_full_disk_loses_no_write() {
         });
         let read = block_on(session.get(key(KEYS - 1))).expect("reads continue");
         assert_eq!(read.item.map(|it| it.value.len()), Some(VALUE_BYTES));
-        // Free enough space for the log, but not for a checkpoint.
+        // Free enough space for two log files, but not for a checkpoint.
         wait::until("a deferred checkpoint", RECOVERY_TIMEOUT, || {
             // A checkpoint may have been postponed earlier, so also wait for the blocked writes.
             if !overwrite() {
-                disk.give(11 << 20);
+                disk.give(21 << 20);
                 return Err("writes are blocked".to_owned());
             }
+            disk.take(100);
             let put_off = log_of_small(&cluster).contains("checkpoint postponed");
             put_off.then_some(()).ok_or_else(|| format!("{} bytes are foreign", disk.taken))
         });
@@ -211,6 +212,10 @@ fn a_completely_full_disk_loses_no_write() {
         cluster.kill(Role::Server(SMALL)).expect("a running server");
         cluster.start_server(SMALL).expect("the binary starts");
         until_healthy(&client);
+        // The overdue checkpoint must not block writes that fit in the log.
+        wait::until("a write on the full disk", RECOVERY_TIMEOUT, || {
+            overwrite().then_some(()).ok_or_else(|| "writes are blocked".to_owned())
+        });
         disk.give(u64::MAX);
         wait::until("free space, without intervention", RECOVERY_TIMEOUT, || {
             let stored = block_on(session.put(key(KEYS), value(KEYS, VALUE_BYTES)));

@@ -228,6 +228,12 @@ impl WriteAheadLog {
         synced.map_err(|error| io_error(&name_of(self.number), error))
     }
 
+    /// Whether the next file is preallocated, so that `cut` needs no free space.
+    #[must_use]
+    pub fn can_cut(&self) -> bool {
+        self.spare.is_some()
+    }
+
     /// Rotates to a new file and returns its number. All earlier frames are then durable, and are
     /// in older files.
     ///
@@ -270,7 +276,10 @@ impl WriteAheadLog {
     }
 
     /// Preallocates the next file and the reserve, as far as the disk has space.
-    fn preallocate(&mut self) -> Result<(), LogError> {
+    ///
+    /// # Errors
+    /// An I/O error other than a full disk.
+    pub fn preallocate(&mut self) -> Result<(), LogError> {
         let create = |name, bytes| match self.directory.create(name, bytes) {
             Ok(file) => Ok(Some(file)),
             Err(error) if is_full(&error) => Ok(None),

@@ -222,7 +222,11 @@ fn a_full_disk_rejects_batches_atomically_and_loses_none() {
     assert!(matches!(refused, LogError::Full { .. }), "{refused}");
     assert_eq!(log.number(), 2, "the second file had its space");
     assert!(matches!(log.cut(), Err(LogError::Full { .. })));
+    log.preallocate().expect("a full disk is not an error");
+    assert!(!log.can_cut());
     disk.fill(false);
+    log.preallocate().expect("the disk has space");
+    assert!(log.can_cut());
     taken.push(b"after the failure".to_vec());
     log.append(b"after the failure").expect("the disk has space");
     log.sync().expect("the disk is healthy");

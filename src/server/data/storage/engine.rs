@@ -127,10 +127,12 @@ impl WorkerStorage {
         }
     }
 
-    /// Starts a checkpoint if one is due and the replicas have taken over the recovered state.
+    /// Starts a checkpoint if one is due, the log has a file for it, and the replicas have taken
+    /// over the recovered state.
     pub fn checkpoint_if_due(&mut self, machine: &Worker) {
         if let WorkerStorage::Durable(engine, disk) = self
             && engine.wants_checkpoint()
+            && disk.can_checkpoint()
             && let Some(holdings) = machine.snapshot_replicas()
         {
             let (batch, checkpoint) = engine.begin_checkpoint(holdings);
@@ -196,114 +198,4 @@ impl WorkerStorage {
 }
 
 #[cfg(test)]
-mod tests {
-    //! Goal: no checkpoint starts before the replicas have taken over the recovered state.
-    //! Method: an unregistered worker recovers a log that makes a checkpoint due, on a nearly full
-    //! disk.
-
-    use std::rc::Rc;
-    use std::time::Duration;
-
-    use tandem_disk::durable::{RecoveredEngine, StoreResourceLimits};
-    use tandem_protocol::limits::ServerLimits;
-    use tandem_protocol::message::Registration;
-    use tandem_protocol::time::Time;
-    use tandem_protocol::timing::Timing;
-    use tandem_protocol::types::Member;
-    use tandem_protocol::types::{
-        ClusterId, EntryChange, Epoch, Key, Op, ReplicationLogEntry, ServerId, Value, WorkerId,
-        Written,
-    };
-    use tandem_protocol::view::View;
-    use tandem_replication::worker::{WorkerIdentitySource, WorkerSettings};
-    use tempfile::tempdir;
-    use tokio::sync::mpsc as queue;
-
-    use super::*;
-    use crate::data::storage::opening;
-
-    const KEY_SETS: u16 = 2;
-    const FILE_BYTES: u64 = 4 << 10;
-
-    fn open(directory: &std::path::Path) -> RecoveredEngine {
-        let resources = StoreResourceLimits { cache_bytes: 1 << 20, files: 32 };
-        let limits = ServerLimits::default();
-        let opened = opening::open(directory, KEY_SETS, &limits, FILE_BYTES, resources);
-        opened.expect("a private directory")
-    }
-
-    fn entry(op: u64) -> Rc<ReplicationLogEntry> {
-        let change = EntryChange::Put(Value::from(vec![1; 1_000]));
-        let (epoch, born, key) = (Epoch(1), Epoch(1), Key::from_static(b"key"));
-        let written = Written::Stored;
-        Rc::new(ReplicationLogEntry {
-            epoch,
-            first_epoch: born,
-            op: Op(op),
-            origin: None,
-            key,
-            change,
-            written,
-        })
-    }
-
-    #[test]
-    fn a_checkpoint_waits_for_the_replicas() {
-        let directory = tempdir().expect("a directory");
-        let RecoveredEngine { mut engine, mut log, .. } = open(directory.path());
-        engine.set_incarnation(Incarnation(1));
-        for op in 1..=12 {
-            let effect = StoreEffect::Append { set: KeySet(1), entries: vec![entry(op)] };
-            engine.perform(effect).expect("it can be read");
-            let batch = engine.next_batch().expect("something waits for it");
-            log.append(&batch.payload.joined()).expect("the disk has space");
-        }
-        log.sync().expect("this disk refuses nothing");
-        drop((engine, log));
-
-        let RecoveredEngine { engine, log, recovered_replica, .. } = open(directory.path());
-        let (event, mut heard) = queue::unbounded_channel();
-        let disk =
-            DiskThreads::start(log, engine.base(), event, Duration::ZERO, Default::default())
-                .expect("a thread");
-        let mut engine = WorkerStorage::Durable(Box::new(engine), disk);
-        let (server, incarnation) = (ServerId(1), Incarnation(2));
-        let registration = Registration {
-            server,
-            workers: Vec::new(),
-            cluster: None,
-            highest_epoch: Epoch(1),
-            inherits: Some(Incarnation(1)),
-            process: 1,
-        };
-        let worker = |start| {
-            let settings = WorkerSettings {
-                worker: WorkerId(0),
-                workers: 1,
-                timing: Timing::default(),
-                limits: ServerLimits::default(),
-                start,
-                recovered_replica: recovered_replica.clone(),
-                disk: None,
-                stored: Vec::new(),
-                written: None,
-            };
-            Worker::new(settings, Time(0))
-        };
-        let wants = |engine: &WorkerStorage| match engine {
-            WorkerStorage::Durable(engine, _) => engine.wants_checkpoint(),
-            WorkerStorage::Memory(_) => false,
-        };
-        engine.set_low_on_space(true);
-        assert!(wants(&engine), "the log is long enough");
-        engine.checkpoint_if_due(&worker(WorkerIdentitySource::Register(registration)));
-        assert!(wants(&engine), "no replica has adopted the recovered data");
-        let (cluster, member) = (ClusterId([1; 16]), Member { server, incarnation });
-        let view = View::unborn(cluster, KEY_SETS);
-        engine.checkpoint_if_due(&worker(WorkerIdentitySource::Attached { member, cluster, view }));
-        assert!(!wants(&engine), "it has begun");
-        // The disk's threads write until they have no work left.
-        drop(engine);
-        while heard.blocking_recv().is_some() {}
-    }
-}
+mod tests;

@@ -15,6 +15,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
@@ -74,6 +75,8 @@ pub struct DiskThreads {
     hold_max: Duration,
     /// When the longest delay was last logged.
     warned_at: Option<Time>,
+    /// The latest value of `WriteAheadLog::can_cut`.
+    can_cut: Arc<AtomicBool>,
 }
 
 impl DiskThreads {
@@ -96,12 +99,21 @@ impl DiskThreads {
         let thread = std::thread::Builder::new().name("log".to_owned());
         let readers = ThreadPool::new("read", READS_IN_FLIGHT_MAX, events.clone());
         let counter = ThreadPool::new("count", 1, events.clone());
-        let writer =
-            WalWriter { log, events, merges, waiting: VecDeque::new(), full: false, syncs };
+        let can_cut = Arc::new(AtomicBool::new(log.can_cut()));
+        let writer = WalWriter {
+            log,
+            events,
+            merges,
+            waiting: VecDeque::new(),
+            full: false,
+            syncs,
+            can_cut: can_cut.clone(),
+            preallocated_at: clock::now(),
+        };
         thread
             .spawn(move || writer.run(&inbox))
             .context("cannot start the storage writer thread")?;
-        Ok(DiskThreads { work, readers, counter, hold_max, warned_at: None })
+        Ok(DiskThreads { work, readers, counter, hold_max, warned_at: None, can_cut })
     }
 
     /// Queues a batch. `strain` sets the delay of its sync, from 0 (no delay) to 1 (`hold_max`).
@@ -114,6 +126,12 @@ impl DiskThreads {
             );
         }
         self.ask(LogWriterTask::Write(batch, self.hold_max.mul_f64(strain)));
+    }
+
+    /// Whether the log has the new file that a checkpoint needs. Without it, a checkpoint would
+    /// block the writes that still fit in the active file.
+    pub fn can_checkpoint(&self) -> bool {
+        self.can_cut.load(Ordering::Relaxed)
     }
 
     pub fn checkpoint(&self, batch: GroupCommitBatch, checkpoint: PreparedCheckpoint) {
@@ -185,12 +203,21 @@ struct WalWriter {
     full: bool,
     /// The latency of batches.
     syncs: LatencyHistogram,
+    /// Shared with `DiskThreads`.
+    can_cut: Arc<AtomicBool>,
+    /// The time of the last attempt to preallocate a missing next file.
+    preallocated_at: Time,
 }
 
 impl WalWriter {
     fn run(mut self, inbox: &mpsc::Receiver<LogWriterTask>) {
         loop {
-            let next = if self.full {
+            if let Err(error) = self.retry_preallocation() {
+                // The receiver is dropped only when the process exits.
+                let _ = self.events.send(DiskEvent::Failed(error.into()));
+                return;
+            }
+            let next = if self.full || !self.log.can_cut() {
                 inbox.recv_timeout(FULL_RETRY)
             } else {
                 inbox.recv().map_err(RecvTimeoutError::from)
@@ -258,7 +285,23 @@ impl WalWriter {
         if last.is_some() {
             self.log.sync()?;
         }
+        self.publish_can_cut();
         Ok(last)
+    }
+
+    /// Preallocates the log's next file if the disk was too full for it, once per `FULL_RETRY`.
+    fn retry_preallocation(&mut self) -> Result<(), LogError> {
+        if self.log.can_cut() || clock::now() < self.preallocated_at + Span::from(FULL_RETRY) {
+            return Ok(());
+        }
+        self.preallocated_at = clock::now();
+        self.log.preallocate()?;
+        self.publish_can_cut();
+        Ok(())
+    }
+
+    fn publish_can_cut(&self) {
+        self.can_cut.store(self.log.can_cut(), Ordering::Relaxed);
     }
 
     /// Performs the log operations of a task. Returns the number of the appended batch, if any.
