@@ -208,10 +208,18 @@ fn a_completely_full_disk_loses_no_write() {
         });
         assert_eq!(epochs(&client), before, "a full server is not a failed one");
         // A new process finds the reserved space.
+        let previous = incarnations(&client);
         disk.take(100);
         cluster.kill(Role::Server(SMALL)).expect("a running server");
         cluster.start_server(SMALL).expect("the binary starts");
-        until_healthy(&client);
+        // If a failover precedes the restart, the server regains its replicas only with free space.
+        wait::until("the new process, and no closed key set", RECOVERY_TIMEOUT, || {
+            let status = block_on(status::fetch(&client)).map_err(|error| error.to_string())?;
+            let is_back =
+                status.servers.iter().any(|it| !previous.contains(&(it.process, it.incarnation)));
+            let is_open = status.sets.iter().all(|it| it.open);
+            (is_back && is_open).then_some(()).ok_or_else(|| format!("{status:?}"))
+        });
         // The overdue checkpoint must not block writes that fit in the log.
         wait::until("a write on the full disk", RECOVERY_TIMEOUT, || {
             overwrite().then_some(()).ok_or_else(|| "writes are blocked".to_owned())
@@ -221,6 +229,7 @@ fn a_completely_full_disk_loses_no_write() {
             let stored = block_on(session.put(key(KEYS), value(KEYS, VALUE_BYTES)));
             stored.map_err(|error| error.to_string())
         });
+        until_healthy(&client);
         until_progress(&load, 100);
         // Everything is durable: check the only remaining server, and then the restarted cluster.
         for server in [1, 2] {
