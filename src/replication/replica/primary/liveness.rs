@@ -63,6 +63,10 @@ impl Primary {
             return;
         }
         self.complain_about_secondaries(state, ctx);
+        if ctx.level >= Some(SpaceLevel::Hard) {
+            // The time in which this server is full does not count as a stall.
+            self.local_log.on_progress(ctx.now);
+        }
         if self.should_yield_to_secondary(state, ctx) {
             return self.resign(state, ctx);
         }
@@ -106,7 +110,6 @@ impl Primary {
         self.local_log.is_hung(&state.log, ctx)
             && self.followers.secondaries().any(|it| it.accepted > state.log.appended())
             && ctx.meta.is_up()
-            && ctx.level < Some(SpaceLevel::Hard)
     }
 
     /// Records a follower's space level (rule 16).

@@ -164,6 +164,31 @@ fn a_full_learner_blocks_growth_only_once_it_is_proposed() {
     assert_eq!(harness.answer(refused).cloned(), full(3));
 }
 
+#[test]
+fn the_stall_timeout_of_a_full_primary_starts_when_it_has_space_again() {
+    let mut harness = open_primary(ServerLimits::default());
+    harness.hangs = true;
+    harness.put("waits for the primary's disk");
+    let ack = harness.ack(1, 1);
+    harness.peer(10, ack);
+    let mut resigns_within = |level, millis: u64| {
+        harness.input(measured(level));
+        for _ in 0..millis / 100 {
+            harness.now += Span::from_millis(100);
+            // A message from the metaserver shows that it is reachable.
+            harness.learn(configuration(1, 1, &[2]), &[]);
+            harness.settle();
+        }
+        harness
+            .effects
+            .iter()
+            .any(|it| matches!(it, WorkerEffect::Log { note: WorkerEvent::Resigned { .. } }))
+    };
+    assert!(!resigns_within(SpaceLevel::Hard, 5_000));
+    assert!(!resigns_within(SpaceLevel::High, 1_500), "the blocked write has yet to be retried");
+    assert!(resigns_within(SpaceLevel::High, 1_000));
+}
+
 fn levels(harness: &WorkerHarness) -> Vec<SpaceLevel> {
     let level = |message: &PeerMessage| match message {
         PeerMessage::Space { level, .. } => Some(*level),
