@@ -102,8 +102,10 @@ pub struct ServerLimits {
     /// Maximum number and bytes of write intents per key set (rule 36).
     pub intents_max: usize,
     pub intents_bytes_max: usize,
-    /// Maximum bytes of recorded outcomes, divided equally among the key sets (rule 49).
+    /// New batches wait while a key set has this many bytes of recorded outcomes (rule 49).
     pub outcomes_bytes_max: usize,
+    /// A full table drops the outcomes that their sessions have not claimed for this long.
+    pub outcome_timeout: Span,
     /// Maximum memory of the leases of one key set, in bytes (rule 45).
     pub leases_bytes_max: u32,
     /// Maximum number of index rows that the primary reads, and of keys that it deletes, at once.
@@ -166,6 +168,7 @@ impl Default for ServerLimits {
             intents_max: 1_024,
             intents_bytes_max: 16 << 20,
             outcomes_bytes_max: 64 << 20,
+            outcome_timeout: Span::from_millis(30_000),
             leases_bytes_max: 64 << 20,
             index_page_rows_max: 256,
             collection_page_entries_max: crate::collections::CollectionLimits::UNLIMITED

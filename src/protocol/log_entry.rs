@@ -157,12 +157,17 @@ impl ReplicationLogEntry {
         KeyChange { key, value, expiry, expiration: Expiration::Never, kind: ValueKind::String }
     }
 
+    /// Returns the reply that the entry records (rule 49).
+    #[must_use]
+    #[inline]
+    pub fn outcome(&self) -> Option<&Outcome> {
+        if let EntryChange::Rows(change) = &self.change { change.outcome.as_ref() } else { None }
+    }
+
     /// Returns all values in the entry, including those of its outcome.
     pub fn values(&self) -> impl Iterator<Item = &Value> {
-        let outcome =
-            if let EntryChange::Rows(it) = &self.change { it.outcome.as_ref() } else { None };
         let written = self.changes().chain(self.notifications()).filter_map(|it| it.value);
-        written.chain(outcome.into_iter().flat_map(Outcome::values))
+        written.chain(self.outcome().into_iter().flat_map(Outcome::values))
     }
 
     /// Returns the entry's effect on `key`, if any.

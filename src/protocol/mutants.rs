@@ -318,6 +318,12 @@ mutants! {
         "a new replica's watch history lacks the messages, so a failover loses them";
     FloorNotRepeated "floor-not-repeated"
         "a restarted server is not sent the min_write_copies that an administrator has set";
+    OutcomeEvicted "outcome-evicted"
+        "a full table drops outcomes that their clients still need, instead of delaying batches";
+    OutcomesNotCopied "outcomes-not-copied"
+        "a resync leaves the recorded outcomes behind";
+    OutcomesNotRecovered "outcomes-not-recovered"
+        "a restarted replica has no recorded outcomes";
     ExMemberKept "ex-member-kept"
         "a removed member is promoted although a lower min_write_copies has let writes pass it";
     CountIncludesWindow "count-includes-window"

@@ -10,8 +10,8 @@ use std::rc::Rc;
 use tandem_protocol::database::KeyCounts;
 use tandem_protocol::limits::LARGE_BYTES;
 use tandem_protocol::message::{
-    Command, DedupSnapshot, PeerMessage, RegistrationDelayReason, RegistrationRefusal, Reply,
-    Request, ToMeta, ToServer,
+    Command, DedupSnapshot, PeerMessage, RecordedOutcome, RegistrationDelayReason,
+    RegistrationRefusal, Reply, Request, ToMeta, ToServer,
 };
 use tandem_protocol::row::{FormatVersion, Row, StoredValue};
 use tandem_protocol::space::{DataSize, SpaceUsage};
@@ -94,9 +94,10 @@ pub enum WorkerInput {
     MetaUp,
     MetaDown,
     FromMeta(ToServer),
-    /// The peer supports multi-key entries. This input precedes `PeerUp`.
-    PeerSupportsTransactions {
+    /// The feature bits of a peer. This input precedes `PeerUp`.
+    PeerFeatures {
         peer: Member,
+        features: u64,
     },
     /// A link that was requested by `Connect` is up. The driver sends no second `PeerUp` for a link
     /// before its `PeerDown`.
@@ -366,6 +367,8 @@ pub enum StoreEffect {
     Rebase { set: KeySet, at: Op, dedup: DedupSnapshot },
     /// Add these keys to the TTL table during a resync.
     Expire { set: KeySet, keys: Vec<(Key, Expiry)> },
+    /// Add these recorded outcomes during a resync.
+    StoreOutcomes { set: KeySet, outcomes: Vec<RecordedOutcome> },
     /// Store the replica's persistent state. Completes as `Persisted`, after all earlier store
     /// effects.
     Persist { set: KeySet, number: u64, persistent_state: PersistentState },

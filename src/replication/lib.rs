@@ -9,6 +9,7 @@ pub mod history;
 pub mod lease;
 mod links;
 pub mod members;
+pub mod outcomes;
 pub mod recovered_replica;
 pub mod replica;
 pub mod stats;

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use serde::{Deserialize, Serialize};
-use tandem_protocol::message::{DedupSnapshot, LogEnd, StoredKeySetReport};
+use tandem_protocol::message::{DedupSnapshot, LogEnd, RecordedOutcome, StoredKeySetReport};
 use tandem_protocol::types::{Configuration, Epoch, Expiry, Key, KeySet, Op, ReplicationLogEntry};
 
 use super::history::EpochHistory;
@@ -39,6 +39,9 @@ pub struct RecoveredReplica {
     /// The epoch history up to the commit point. It is encoded after the expiries.
     #[serde(skip)]
     pub history: EpochHistory,
+    /// The outcomes that clients may still need. They are encoded after the history.
+    #[serde(skip)]
+    pub outcomes: Vec<RecordedOutcome>,
 }
 
 impl RecoveredReplica {

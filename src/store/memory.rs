@@ -198,7 +198,7 @@ impl MemoryEngine {
             StoreEffect::Clear { set, at, .. } => self.clear(set, at),
             StoreEffect::Rebase { set, at, .. } => self.rebase(set, at),
             // Expiries are stored only for recovery, which this engine does not support.
-            StoreEffect::Expire { .. } => {}
+            StoreEffect::Expire { .. } | StoreEffect::StoreOutcomes { .. } => {}
             // Nothing is persisted, so there is nothing to wait for.
             StoreEffect::Settle => return Some(WorkerInput::Settled),
             StoreEffect::Persist { set, number, .. } => {

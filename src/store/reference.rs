@@ -48,6 +48,9 @@ impl ReferenceStore {
             StoreEffect::Clear { set, at, dedup } | StoreEffect::Rebase { set, at, dedup } => {
                 replicas[index(set)].restart(*at, dedup.clone());
             }
+            StoreEffect::StoreOutcomes { set, outcomes } => {
+                replicas[index(set)].add_outcomes(outcomes.clone());
+            }
             StoreEffect::Expire { set, keys } => replicas[index(set)].expire(keys),
             StoreEffect::Persist { set, persistent_state, .. } => {
                 replicas[index(set)].remember(persistent_state.clone());

@@ -1,5 +1,6 @@
 //! The durable state of a replica apart from its records: the `PersistentState`, the commit point,
-//! the deduplication table, expiries and history as of the commit point, and the log above it.
+//! the deduplication table, outcomes, expiries and history as of the commit point, and the log
+//! above it.
 //!
 //! This state results from applying store effects in order. The reference store applies them
 //! directly, and the durable engine applies them during log replay.
@@ -7,12 +8,14 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use tandem_protocol::message::DedupSnapshot;
+use tandem_protocol::message::{DedupSnapshot, RecordedOutcome};
 use tandem_protocol::mutants::{Mutant, planted};
+use tandem_protocol::time::Time;
 use tandem_protocol::types::{Epoch, Expiry, Key, KeySet, Op, ReplicationLogEntry, Revision};
 use tandem_replication::dedup::DedupTable;
 use tandem_replication::expiries::ExpiryIndex;
 use tandem_replication::history::EpochHistory;
+use tandem_replication::outcomes::OutcomeTable;
 use tandem_replication::recovered_replica::{PersistentState, RecoveredReplica};
 
 /// The stored state of one key set's replica.
@@ -22,6 +25,8 @@ pub struct StoredReplica {
     committed: Op,
     committed_epoch: Epoch,
     dedup: DedupTable,
+    /// Their ages are not stored, so they start again after a restart.
+    outcomes: OutcomeTable,
     expiries: ExpiryIndex,
     history: EpochHistory,
     /// Entries above the commit point.
@@ -40,6 +45,7 @@ impl StoredReplica {
             committed: recovered_replica.committed,
             committed_epoch: recovered_replica.committed_epoch,
             dedup: DedupTable::from_snapshot(recovered_replica.dedup),
+            outcomes: OutcomeTable::from_snapshot(recovered_replica.outcomes, Time(0)),
             log: recovered_replica.window.into_iter().map(|entry| (entry.op, entry)).collect(),
         }
     }
@@ -72,6 +78,7 @@ impl StoredReplica {
         dedup_records_max: usize,
     ) {
         self.dedup.record(entry, revision.loss_epoch, dedup_records_max);
+        self.outcomes.record(entry, revision.loss_epoch, Time(0));
         self.expiries.record(entry);
         self.history.record(entry.id());
         self.committed = revision.op;
@@ -97,6 +104,11 @@ impl StoredReplica {
     /// Adds expiry times that the primary sent during a copy.
     pub fn expire(&mut self, keys: &[(Key, Expiry)]) {
         self.expiries.extend(keys);
+    }
+
+    /// Adds outcomes that the primary sent during a copy.
+    pub fn add_outcomes(&mut self, outcomes: Vec<RecordedOutcome>) {
+        self.outcomes.extend(outcomes, Time(0));
     }
 
     pub fn remember(&mut self, persistent_state: PersistentState) {
@@ -136,6 +148,7 @@ impl StoredReplica {
             window: self.log.values().cloned().collect(),
             expiries: self.expiries.snapshot(),
             history: self.history.clone(),
+            outcomes: self.outcomes.snapshot(),
         }
     }
 }

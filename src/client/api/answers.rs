@@ -125,9 +125,9 @@ impl ErrorContext {
             Command::FindLease { .. }
             | Command::LeaseKeys { .. }
             | Command::DeleteLeaseKeys { .. } => ("lease request under prefix", &EVERY_KEY),
-            Command::Resolve(_) | Command::QueryTransaction { .. } => {
-                ("transaction recovery under prefix", &EVERY_KEY)
-            }
+            Command::Resolve(_)
+            | Command::QueryTransaction { .. }
+            | Command::ReleaseOutcomes(_) => ("transaction recovery under prefix", &EVERY_KEY),
         };
         let other_keys = match command {
             Command::Transaction { updates } => updates.len().saturating_sub(1),

@@ -189,10 +189,15 @@ impl PreparedCheckpoint {
 pub fn encode_row(recovered_replica: &RecoveredReplica, tombstones: &Tombstones) -> Vec<u8> {
     let row =
         (recovered_replica, tombstones, &recovered_replica.expiries, &recovered_replica.history);
-    postcard::to_stdvec(&row).expect("encoding a row into memory cannot fail")
+    // Outcomes exist only at format 2, so a row of format 1 stays readable after a rollback.
+    let encoded = match &recovered_replica.outcomes[..] {
+        [] => postcard::to_stdvec(&row),
+        outcomes => postcard::to_stdvec(&(row, outcomes)),
+    };
+    encoded.expect("encoding a row into memory cannot fail")
 }
 
-/// Decodes a key set's checkpoint row. Older rows lack the history, or both history and expiries.
+/// Decodes a key set's checkpoint row. It may end before its expiries, history or outcomes.
 /// The store's checksums rule out corruption, so a decoding error or trailing bytes mean that a
 /// later version wrote the row.
 pub fn decode_row(row: &[u8]) -> Result<(RecoveredReplica, Tombstones), String> {
@@ -211,8 +216,13 @@ pub fn decode_row(row: &[u8]) -> Result<(RecoveredReplica, Tombstones), String> 
     }
     let (history, rest) = postcard::take_from_bytes(rest).map_err(unknown)?;
     recovered_replica.history = history;
+    if rest.is_empty() {
+        return Ok((recovered_replica, tombstones));
+    }
+    let (outcomes, rest) = postcard::take_from_bytes(rest).map_err(unknown)?;
+    recovered_replica.outcomes = outcomes;
     if !rest.is_empty() {
-        return Err("has trailing bytes after its history".to_owned());
+        return Err("has trailing bytes after its outcomes".to_owned());
     }
     Ok((recovered_replica, tombstones))
 }

@@ -366,8 +366,8 @@ impl DurableEngine {
                 layers.clear(set, at);
             }
             StoreEffect::Rebase { set, at, .. } => layers.rebase(set, at),
-            // The replica tracks expiries itself, and passes them to each checkpoint.
-            StoreEffect::Expire { .. } => {}
+            // The replica tracks these itself, and passes them to each checkpoint.
+            StoreEffect::Expire { .. } | StoreEffect::StoreOutcomes { .. } => {}
             StoreEffect::Persist { set, number, .. } => {
                 self.wait(WorkerInput::Persisted { set, number });
             }
@@ -491,6 +491,7 @@ impl LogReplay {
                 layers.store_changes(set, read_at, &rows, &deleted)?;
             }
             LogRecord::Expire { set, keys } => sets[index(set)].expire(&keys),
+            LogRecord::Outcomes { set, outcomes } => sets[index(set)].add_outcomes(outcomes),
             LogRecord::Remember { set, persistent_state } => {
                 sets[index(set)].remember(persistent_state)
             }

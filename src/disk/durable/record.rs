@@ -7,7 +7,7 @@
 use std::rc::Rc;
 
 use serde::{Deserialize, Serialize};
-use tandem_protocol::message::DedupSnapshot;
+use tandem_protocol::message::{DedupSnapshot, RecordedOutcome};
 use tandem_protocol::row::Row;
 use tandem_protocol::types::{
     Epoch, Expiry, Incarnation, Key, KeySet, Op, Record, ReplicationLogEntry, Revision,
@@ -88,6 +88,11 @@ pub enum LogRecord {
         rows: Vec<Row>,
         deleted: Vec<Key>,
     },
+    /// Recorded outcomes, as received during a copy. Format 2.
+    Outcomes {
+        set: KeySet,
+        outcomes: Vec<RecordedOutcome>,
+    },
 }
 
 impl LogRecord {
@@ -132,6 +137,9 @@ impl LogRecord {
             StoreEffect::Expire { set, keys } => {
                 LogRecord::Expire { set: *set, keys: keys.clone() }
             }
+            StoreEffect::StoreOutcomes { set, outcomes } => {
+                LogRecord::Outcomes { set: *set, outcomes: outcomes.clone() }
+            }
             StoreEffect::Persist { set, persistent_state, number: _ } => {
                 LogRecord::Remember { set: *set, persistent_state: persistent_state.clone() }
             }
@@ -153,6 +161,7 @@ impl LogRecord {
             | LogRecord::Remember { set, .. }
             | LogRecord::Rebase { set, .. }
             | LogRecord::Expire { set, .. }
+            | LogRecord::Outcomes { set, .. }
             | LogRecord::RowChunk { set, .. }
             | LogRecord::RowChanges { set, .. }
             | LogRecord::Changes { set, .. } => Some(set),

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Action, Batch, BatchCommand, BatchRole, KeyUpdate, LeaseAction, LeaseCommand, Only, Outcome,
-    Reply, ResolveCommand, SetRevision, Step, TransactionId, Update,
+    OutcomeRelease, Reply, ResolveCommand, SetRevision, Step, TransactionId, Update,
 };
 use crate::database::Database;
 use crate::placement::Partitioner;
@@ -87,6 +87,8 @@ pub enum Command {
     /// index row `after` (rule 45). The sender's commit point `cause` includes the revocation, so
     /// the deletion depends on it (rule 42).
     DeleteLeaseKeys { set: KeySet, lease: LeaseId, cause: SetRevision, after: Option<Key> },
+    /// Frees the outcomes that a session has received (rule 49). Needs `FEATURE_OUTCOMES`.
+    ReleaseOutcomes(Box<OutcomeRelease>),
 }
 
 /// The condition of a compare-and-swap.
@@ -213,9 +215,9 @@ impl Command {
             Command::Lease(_) | Command::FindLease { .. } | Command::LeaseKeys { .. } => {
                 CommandLabel::Lease
             }
-            Command::QueryTransaction { .. } | Command::DeleteLeaseKeys { .. } => {
-                CommandLabel::Internal
-            }
+            Command::QueryTransaction { .. }
+            | Command::DeleteLeaseKeys { .. }
+            | Command::ReleaseOutcomes(_) => CommandLabel::Internal,
         };
         label as usize
     }
@@ -260,6 +262,7 @@ impl Command {
                 LeaseAction::Await { .. } => KeyFootprint::Read(&it.key),
             },
             Command::Resolve(it) => KeyFootprint::ById { set: it.set },
+            Command::ReleaseOutcomes(it) => KeyFootprint::ById { set: it.set },
             Command::FindLease { lease } => KeyFootprint::ById { set: lease.set },
             Command::QueryTransaction { id, .. } => KeyFootprint::ById { set: id.record_set },
             Command::LeaseKeys { set, .. } | Command::DeleteLeaseKeys { set, .. } => {
@@ -314,6 +317,7 @@ impl Command {
             }
             Command::Batch(_)
             | Command::Resolve(_)
+            | Command::ReleaseOutcomes(_)
             | Command::QueryTransaction { .. }
             | Command::DeleteLeaseKeys { .. } => {
                 matches!(reply, Reply::Executed { .. })
@@ -342,6 +346,7 @@ impl Command {
                 | Command::AwaitChange { .. }
                 | Command::Batch(_)
                 | Command::Resolve(_)
+                | Command::ReleaseOutcomes(_)
                 | Command::Lease(_)
                 | Command::FindLease { .. }
                 | Command::LeaseKeys { .. }

@@ -140,6 +140,10 @@ pub const FEATURE_REPLICATION: u64 = 1 << 33;
 /// A server that accepts `PeerMessage::ResyncFlow` and `PeerMessage::ResyncCancelled`.
 pub const FEATURE_RESYNC_FLOW: u64 = 1 << 34;
 
+/// A server that accepts `Command::ReleaseOutcomes`, `PeerMessage::CopyOutcomes`,
+/// `PeerMessage::OutcomesCopied` and `PeerMessage::ReleaseOutcomes`.
+pub const FEATURE_OUTCOMES: u64 = 1 << 35;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -174,6 +178,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_CLIENT_LIMITS
     | FEATURE_REPLICATION
     | FEATURE_RESYNC_FLOW
+    | FEATURE_OUTCOMES
     | FEATURE_FORMAT_2
     | FEATURE_ACTIVITY;
 

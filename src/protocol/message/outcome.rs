@@ -2,8 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{LeaseInfo, StepResult};
-use crate::types::{Key, KeySet, Revision, Value};
+use super::{LeaseInfo, StepResult, bounded};
+use crate::types::{Key, KeySet, Position, RequestNumber, Revision, SessionId, Value};
+
+/// The most request numbers in one `OutcomeRelease`.
+pub const RELEASED_OUTCOMES_MAX: usize = 1_024;
 
 /// The content of `Reply::Executed`. Append-only, because it is stored in the log.
 #[derive(Clone, Debug, Eq, PartialEq, Ord, PartialOrd, Hash, Serialize, Deserialize)]
@@ -26,6 +29,26 @@ pub enum Outcome {
     Lease(Option<Box<LeaseInfo>>),
     /// A page of a lease's keys was deleted. If more may follow, they come after this index row.
     LeaseKeysDeleted { resume_after: Option<Key> },
+    /// The primary has dropped the outcomes that a session has received.
+    Released,
+}
+
+/// The reply to a write, which replicas keep until its session has received it (rule 49).
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct RecordedOutcome {
+    pub session: SessionId,
+    pub number: RequestNumber,
+    pub position: Position,
+    pub outcome: Outcome,
+}
+
+/// A session has received the outcomes of these writes to `set`.
+#[derive(Clone, Debug, Eq, PartialEq, Hash, Serialize, Deserialize)]
+pub struct OutcomeRelease {
+    pub set: KeySet,
+    pub session: SessionId,
+    #[serde(deserialize_with = "bounded::list::<_, _, RELEASED_OUTCOMES_MAX>")]
+    pub numbers: Vec<RequestNumber>,
 }
 
 impl Outcome {
@@ -56,6 +79,7 @@ impl Outcome {
             | Outcome::Committed { .. }
             | Outcome::Pending
             | Outcome::Resolved
+            | Outcome::Released
             | Outcome::Lease(None)
             | Outcome::LeaseKeysDeleted { resume_after: None } => 0,
         };

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::ChangeEvent;
+use super::{ChangeEvent, OutcomeRelease, RecordedOutcome};
 use crate::row::Row;
 use crate::space::SpaceLevel;
 use crate::time::{Span, Time};
@@ -167,6 +167,12 @@ pub enum PeerMessage {
     ResyncFlow { set: KeySet, run: CopyRunId, flow: ResyncFlowState },
     /// The reply to `ResyncFlow` for a resync that the primary has ended.
     ResyncCancelled { set: KeySet, run: CopyRunId },
+    /// A page of the outcomes from before the start of a resync (rule 49).
+    CopyOutcomes { set: KeySet, run: CopyRunId, outcomes: Vec<RecordedOutcome> },
+    /// The reply to `CopyOutcomes`.
+    OutcomesCopied { set: KeySet, run: CopyRunId },
+    /// The primary forwards a `Command::ReleaseOutcomes`.
+    ReleaseOutcomes(OutcomeRelease),
 }
 
 /// The backpressure that a learner applies to a resync (rule 60).
@@ -195,6 +201,9 @@ impl PeerMessage {
             | PeerMessage::ChunkStored { set, .. }
             | PeerMessage::ResyncFlow { set, .. }
             | PeerMessage::ResyncCancelled { set, .. }
+            | PeerMessage::CopyOutcomes { set, .. }
+            | PeerMessage::OutcomesCopied { set, .. }
+            | PeerMessage::ReleaseOutcomes(OutcomeRelease { set, .. })
             | PeerMessage::RunLost { set, .. }
             | PeerMessage::RunBase { set, .. }
             | PeerMessage::CopyChanges { set, .. }
@@ -231,6 +240,9 @@ impl PeerMessage {
             | PeerMessage::ChunkStored { .. }
             | PeerMessage::ResyncFlow { .. }
             | PeerMessage::ResyncCancelled { .. }
+            | PeerMessage::CopyOutcomes { .. }
+            | PeerMessage::OutcomesCopied { .. }
+            | PeerMessage::ReleaseOutcomes(_)
             | PeerMessage::RunLost { .. }
             | PeerMessage::RunBase { .. }
             | PeerMessage::CopyChanges { .. }

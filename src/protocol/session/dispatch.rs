@@ -153,7 +153,7 @@ impl SessionMachine {
         if call.is_write() {
             let origin = call.request.origin.get_or_insert_with(|| {
                 self.number_last = RequestNumber(self.number_last.0 + 1);
-                self.unanswered.add(self.number_last);
+                self.receipts.on_first_attempt(set, self.number_last);
                 Origin {
                     session: self.settings.session,
                     number: self.number_last,
@@ -161,8 +161,7 @@ impl SessionMachine {
                     base: self.bases.get(usize::from(set.0)).copied().unwrap_or_default(),
                 }
             });
-            let lowest = self.unanswered.lowest();
-            origin.answered_below = lowest.expect("a sent write is itself unanswered");
+            origin.answered_below = self.receipts.confirm(set);
         }
         self.attempt_last = AttemptId(self.attempt_last.0 + 1);
         let view = self.routes.view();

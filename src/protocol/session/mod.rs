@@ -29,10 +29,10 @@ use super::view::View;
 use call::{CallPhase, InFlightCall};
 use calls::InFlightCalls;
 use dispatch::ViewRefresh;
+use receipts::Receipts;
 use routes::RoutingTable;
 use slot_map::CallSlotIndex;
 use timers::CallTimers;
-use unanswered::UnansweredWrites;
 
 pub use host::{SessionEffect, SessionHost};
 
@@ -40,13 +40,13 @@ mod call;
 mod calls;
 mod dispatch;
 mod host;
+mod receipts;
 mod replies;
 mod routes;
 mod slot_map;
 #[cfg(test)]
 mod tests;
 mod timers;
-mod unanswered;
 
 /// The timer interval of a watch that waits for its reply.
 const WATCH_CHECK_INTERVAL: Span = Span::from_millis(60_000);
@@ -191,11 +191,9 @@ pub struct SessionMachine {
     attempts: CallSlotIndex,
     attempt_last: AttemptId,
     number_last: RequestNumber,
-    /// The numbers of writes that were sent and may still get a reply. A completed write stays
-    /// while it has an unanswered attempt on a live link.
-    unanswered: UnansweredWrites,
+    receipts: Receipts,
     /// Unanswered attempts of completed writes.
-    orphaned_attempts: BTreeMap<AttemptId, (LinkId, RequestNumber)>,
+    orphaned_attempts: BTreeMap<AttemptId, (LinkId, KeySet, RequestNumber)>,
     refresh: ViewRefresh,
     waits: OverloadTimeouts,
 }
@@ -219,7 +217,7 @@ impl SessionMachine {
             attempts: CallSlotIndex::default(),
             attempt_last: AttemptId(0),
             number_last: RequestNumber::NONE,
-            unanswered: UnansweredWrites::default(),
+            receipts: Receipts::default(),
             orphaned_attempts: BTreeMap::new(),
             refresh: ViewRefresh::default(),
             waits: OverloadTimeouts::default(),
@@ -266,6 +264,11 @@ impl SessionMachine {
     /// Replaces `SessionSettings::outstanding_max`, for a host whose operations make several calls.
     pub fn set_calls_max(&mut self, calls_max: usize) {
         self.settings.outstanding_max = calls_max;
+    }
+
+    /// Sets how many bytes of received outcomes the session releases at once (rule 49).
+    pub fn set_release_threshold(&mut self, bytes: usize) {
+        self.receipts.unconfirmed_bytes_max = bytes;
     }
 
     /// Sets the overload timeouts. They apply to waits that start from now on.
@@ -370,13 +373,13 @@ impl SessionMachine {
             attempts: _,
             attempt_last,
             number_last,
-            unanswered,
+            receipts,
             orphaned_attempts,
             refresh,
             waits,
         } = self;
         let counters = (jitter, attempt_last, number_last);
-        (settings, counters, routes, bases, calls, unanswered, orphaned_attempts, refresh, waits)
+        (settings, counters, routes, bases, calls, receipts, orphaned_attempts, refresh, waits)
     }
 
     fn backoff(&mut self, step: u32) -> Span {

@@ -5,7 +5,7 @@ use super::{
     AttemptId, CallId, NotDoneReason, SessionCallOutcome, SessionHost, SessionMachine,
     UnknownOutcomeReason,
 };
-use crate::message::{AckLevel, BatchRole, Command, Refusal, Reply};
+use crate::message::{AckLevel, BatchRole, Command, OutcomeRelease, Refusal, Reply, Request};
 use crate::mutants::{Mutant, planted};
 use crate::time::Time;
 use crate::types::{Configuration, KeySet, LinkId, Member, RequestNumber, Revision};
@@ -75,10 +75,28 @@ impl SessionMachine {
                 self.rebase(now, id, set, position.revision(), host);
             }
             answer => {
+                if let Reply::Executed { outcome, .. } = &answer
+                    && let Some(origin) = self.calls[id].request.origin
+                    && let Some(numbers) =
+                        self.receipts.on_outcome(set, origin.number, outcome.bytes())
+                {
+                    self.release(
+                        link,
+                        OutcomeRelease { set, session: origin.session, numbers },
+                        host,
+                    );
+                }
                 let outcome = outcome_of(&self.calls[id], attempt, answer);
                 self.complete(id, outcome, host);
             }
         }
+    }
+
+    /// Sends a release once, and ignores its reply. If it is lost, a later write replaces it.
+    fn release(&mut self, link: LinkId, release: OutcomeRelease, host: &mut impl SessionHost) {
+        self.attempt_last = AttemptId(self.attempt_last.0 + 1);
+        let request = Request::new(Command::ReleaseOutcomes(Box::new(release)));
+        host.send(link, self.attempt_last, &request);
     }
 
     /// A deposed primary had admitted the write. The attempt's outcome remains unknown, and the
@@ -216,18 +234,19 @@ impl SessionMachine {
         let call = self.calls.get(id).expect("a call completes once");
         self.timers.drop(call.timer, id);
         let origin = call.request.origin.filter(|_| call.is_write());
+        let write = origin.and_then(|it| Some((call.key_set(self.routes.spread())?, it.number)));
         let mut orphaned_attempts = false;
         for attempt in call.open.iter() {
             self.attempts.remove(attempt.id.0);
-            if let (Some(link), Some(origin)) = (attempt.link, origin) {
-                self.orphaned_attempts.insert(attempt.id, (link, origin.number));
+            if let (Some(link), Some((set, number))) = (attempt.link, write) {
+                self.orphaned_attempts.insert(attempt.id, (link, set, number));
                 orphaned_attempts = true;
             }
         }
-        if let Some(origin) = origin
+        if let Some((set, number)) = write
             && !orphaned_attempts
         {
-            self.unanswered.remove(origin.number);
+            self.receipts.on_finished(set, number);
         }
         host.complete(id, &call.request.command, outcome);
         self.calls.remove(id);
@@ -238,17 +257,17 @@ impl SessionMachine {
         &mut self,
         is_finished: impl Fn(AttemptId, LinkId) -> bool,
     ) {
-        let mut numbers: Vec<RequestNumber> = Vec::new();
-        self.orphaned_attempts.retain(|&attempt, &mut (link, number)| {
+        let mut writes: Vec<(KeySet, RequestNumber)> = Vec::new();
+        self.orphaned_attempts.retain(|&attempt, &mut (link, set, number)| {
             let is_gone = is_finished(attempt, link);
             if is_gone {
-                numbers.push(number);
+                writes.push((set, number));
             }
             !is_gone
         });
-        for number in numbers {
-            if self.orphaned_attempts.values().all(|&(_, other)| other != number) {
-                self.unanswered.remove(number);
+        for (set, number) in writes {
+            if self.orphaned_attempts.values().all(|&(_, _, other)| other != number) {
+                self.receipts.on_finished(set, number);
             }
         }
     }

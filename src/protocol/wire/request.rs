@@ -18,7 +18,7 @@ use super::raw::BorrowedBytes;
 use crate::database::Database;
 use crate::limits::LARGE_BYTES;
 use crate::message::{
-    AckLevel, BatchCommand, Command, Expect, KeyFootprint, KeyUpdate, LeaseCommand,
+    AckLevel, BatchCommand, Command, Expect, KeyFootprint, KeyUpdate, LeaseCommand, OutcomeRelease,
     ReadConsistency, Request, ResolveCommand, SetRevision, TRANSACTION_KEYS_MAX, TransactionId,
     Update, bounded,
 };
@@ -141,6 +141,7 @@ enum CommandHeader<'a> {
         set: KeySet,
         database: Option<Database>,
     },
+    ReleaseOutcomes(Cow<'a, OutcomeRelease>),
 }
 
 /// Appends the frame of a request. `id` matches the reply to the request.
@@ -235,6 +236,7 @@ fn split(request: &Request) -> (RequestHeader<'_>, Option<&Value>) {
         }
         Command::Batch(ref it) => (Header::Batch(Cow::Borrowed(it)), None),
         Command::Resolve(ref it) => (Header::Resolve(Cow::Borrowed(it)), None),
+        Command::ReleaseOutcomes(ref it) => (Header::ReleaseOutcomes(Cow::Borrowed(it)), None),
         Command::Lease(ref it) => (Header::Lease(Cow::Borrowed(it)), None),
         Command::Count { set, database } => (Header::Count { set, database }, None),
         Command::FindLease { lease } => (Header::FindLease { lease }, None),
@@ -307,6 +309,7 @@ pub fn decode_command<'a>(frame: impl Into<Frame<'a>>) -> Result<Request, WireEr
         }
         Header::Batch(it) => Command::Batch(Box::new(it.into_owned())),
         Header::Resolve(it) => Command::Resolve(Box::new(it.into_owned())),
+        Header::ReleaseOutcomes(it) => Command::ReleaseOutcomes(Box::new(it.into_owned())),
         Header::Lease(it) => Command::Lease(Box::new(it.into_owned())),
         Header::Count { set, database } => Command::Count { set, database },
         Header::FindLease { lease } => Command::FindLease { lease },

@@ -4,8 +4,9 @@
 //! primaries, and an inbound link from every primary that it follows. Only the newest link to a
 //! peer in each direction is current.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use tandem_protocol::message::FEATURE_TRANSACTIONS;
 use tandem_protocol::types::{LinkId, Member, WorkerId};
 
 use crate::effect::{WorkerEffect, WorkerEvent};
@@ -26,8 +27,8 @@ pub struct PeerLinks {
     inbound: BTreeMap<Member, LinkId>,
     /// The peers that the driver was asked to stay connected to, sorted.
     wanted: Vec<Member>,
-    /// The peers whose version can replicate multi-key entries.
-    with_transactions: BTreeSet<Member>,
+    /// The feature bits of the peers that this worker has dialled.
+    features: BTreeMap<Member, u64>,
 }
 
 impl PeerLinks {
@@ -53,11 +54,15 @@ impl PeerLinks {
     }
 
     pub fn supports_transactions(&self, peer: Member) -> bool {
-        self.with_transactions.contains(&peer)
+        self.supports(peer, FEATURE_TRANSACTIONS)
     }
 
-    pub fn on_transaction_support(&mut self, peer: Member) {
-        self.with_transactions.insert(peer);
+    pub fn supports(&self, peer: Member, feature: u64) -> bool {
+        self.features.get(&peer).is_some_and(|features| features & feature != 0)
+    }
+
+    pub fn on_features(&mut self, peer: Member, features: u64) {
+        self.features.insert(peer, features);
     }
 
     pub fn on_connected(&mut self, peer: Member, link: LinkId) {
@@ -95,7 +100,7 @@ impl PeerLinks {
         for &peer in self.wanted.iter().filter(|peer| !wanted.contains(peer)) {
             effects.push(WorkerEffect::Disconnect { peer });
         }
-        self.with_transactions.retain(|peer| wanted.contains(peer));
+        self.features.retain(|peer, _| wanted.contains(peer));
         self.wanted = wanted;
     }
 }

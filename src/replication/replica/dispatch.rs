@@ -81,6 +81,9 @@ impl Replica {
             (_, PeerMessage::Resigned { epoch, member, .. }) => {
                 self.on_resignation(ctx, epoch, member);
             }
+            (_, PeerMessage::ReleaseOutcomes(release)) => {
+                state.outcomes.release(release.session, &release.numbers);
+            }
             (_, PeerMessage::Watched { keep, .. }) => {
                 state.retain_watch_history(ctx, keep);
                 // After a failover, writes can precede the first request of a subscriber.
@@ -113,6 +116,11 @@ impl Replica {
             (ReplicaRole::Primary(primary), PeerMessage::ChunkStored { run, through, .. }) => {
                 primary.on_chunk_acknowledged(state, ctx, sender, run, through.is_none());
             }
+            (ReplicaRole::Primary(primary), PeerMessage::OutcomesCopied { run, .. })
+                if primary.is_running_resync(sender, run) =>
+            {
+                primary.copy_outcomes(state, ctx, sender.member);
+            }
             (ReplicaRole::Primary(primary), PeerMessage::ResyncFlow { run, flow, .. })
                 if primary.is_running_resync(sender, run) =>
             {
@@ -141,6 +149,9 @@ impl Replica {
             }
             (ReplicaRole::Secondary(secondary), PeerMessage::History { epoch, starts, .. }) => {
                 secondary.on_history(state, sender, epoch, &starts);
+            }
+            (ReplicaRole::Learner(learner), PeerMessage::CopyOutcomes { run, outcomes, .. }) => {
+                learner.on_outcomes(state, ctx, sender, run, outcomes);
             }
             (ReplicaRole::Learner(learner), PeerMessage::RunExpiries { run, keys, .. }) => {
                 learner.on_expiries(state, ctx, sender, run, keys);
@@ -172,7 +183,12 @@ impl Replica {
             (_, PeerMessage::ResyncCancelled { set, run }) => {
                 ctx.pending.resyncs.on_cancelled(set, run)
             }
-            (_, PeerMessage::CopyChunk { run, .. } | PeerMessage::CopyChanges { run, .. }) => {
+            (
+                _,
+                PeerMessage::CopyChunk { run, .. }
+                | PeerMessage::CopyChanges { run, .. }
+                | PeerMessage::CopyOutcomes { run, .. },
+            ) => {
                 reject_resync(ctx, state.set, sender.link, run);
             }
 
@@ -183,6 +199,7 @@ impl Replica {
                 | PeerMessage::Space { .. }
                 | PeerMessage::RunHolds { .. }
                 | PeerMessage::ChunkStored { .. }
+                | PeerMessage::OutcomesCopied { .. }
                 | PeerMessage::RunLost { .. }
                 | PeerMessage::History { .. }
                 | PeerMessage::RunExpiries { .. }

@@ -7,7 +7,7 @@ use tandem_protocol::message::{
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::Timing;
 use tandem_protocol::types::{
-    Configuration, Epoch, Expiry, KeySet, LinkId, Member, Position, Revision,
+    Configuration, Epoch, Expiry, KeySet, LinkId, Member, Origin, Position, Revision,
 };
 
 use super::context::MemoryUsage;
@@ -78,6 +78,15 @@ impl Replica {
     #[must_use]
     pub fn is_member(&self) -> bool {
         self.is_primary() || self.is_secondary() || self.state.sealed_for.is_some()
+    }
+
+    /// Whether the write `origin` is in the window, or has a recorded outcome or reply.
+    #[must_use]
+    pub fn has_logged(&self, origin: &Origin) -> bool {
+        let is_write = |it: Origin| (it.session, it.number) == (origin.session, origin.number);
+        self.state.dedup.contains(origin)
+            || self.state.outcomes.get(origin).is_some()
+            || self.log().window().any(|entry| entry.origin.is_some_and(is_write))
     }
 
     /// The state that a restart would recover if all pending store effects were durable.

@@ -41,6 +41,7 @@ impl Replica {
         let was_primary = matches!(role, ReplicaRole::Primary(_));
         let was_recovered = std::mem::take(&mut state.is_recovering) && state.is_complete();
         let sealed_for = state.sealed_for.take();
+        state.outcomes.on_new_epoch(ctx.now);
         let previous = state.configuration.replace(configuration.clone());
         // A rebuilt metaserver does not know about a seal, and may reopen the key set below it.
         let loss_epoch = Some(configuration.loss_epoch);

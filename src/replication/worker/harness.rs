@@ -7,8 +7,8 @@ use bytes::Bytes;
 use tandem_protocol::Machine;
 use tandem_protocol::limits::ServerLimits;
 use tandem_protocol::message::{
-    AckLevel, Command, KeyRules, KeyUpdate, LeaseRequest, OnPending, PeerMessage, ReadConsistency,
-    Reply, Request, ToServer,
+    AckLevel, Command, FEATURES, KeyRules, KeyUpdate, LeaseRequest, OnPending, PeerMessage,
+    ReadConsistency, Reply, Request, ToServer,
 };
 use tandem_protocol::system::{LEASE_INDEX_PREFIX, RESIDENT_PREFIX};
 use tandem_protocol::time::{Span, Time};
@@ -180,9 +180,9 @@ impl WorkerHarness {
         self.input(WorkerInput::PeerAccepted { peer: member(peer), link: LinkId(link) });
     }
 
-    /// Connects to a peer that supports transactions.
+    /// Connects to a peer of this version.
     pub fn up(&mut self, peer: u16, link: u64) {
-        self.input(WorkerInput::PeerSupportsTransactions { peer: member(peer) });
+        self.input(WorkerInput::PeerFeatures { peer: member(peer), features: FEATURES });
         self.up_to_older(peer, link);
     }
 

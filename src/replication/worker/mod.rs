@@ -435,9 +435,7 @@ impl Machine for Worker {
             WorkerInput::MetaDown => self.meta.on_down(),
             WorkerInput::FromMeta(message) => self.on_meta_message(now, message, effects),
 
-            WorkerInput::PeerSupportsTransactions { peer } => {
-                self.peers.on_transaction_support(peer)
-            }
+            WorkerInput::PeerFeatures { peer, features } => self.peers.on_features(peer, features),
             WorkerInput::PeerAccepted { peer, link } => self.peers.on_accepted(peer, link),
             WorkerInput::PeerUp { peer, link } => {
                 self.peers.on_connected(peer, link);

@@ -10,7 +10,7 @@ use std::fmt::Write;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use tandem_protocol::message::{DedupRecord, DedupSnapshot, Outcome};
+use tandem_protocol::message::{DedupRecord, DedupSnapshot, Outcome, RecordedOutcome};
 use tandem_protocol::row::{Expiration, LeaseId, Row, RowChange, StoredValue, ValueKind};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::*;
@@ -116,6 +116,7 @@ fn records() -> Vec<(&'static str, LogRecord)> {
                 deleted: vec![key.clone()],
             },
         ),
+        ("outcomes", LogRecord::Outcomes { set, outcomes: outcomes() }),
         ("expire", LogRecord::Expire { set, keys: vec![(key, Expiry(1_795_000_000_000))] }),
     ];
     records.extend(records_of_format_2());
@@ -158,6 +159,12 @@ fn records_of_format_2() -> Vec<(&'static str, LogRecord)> {
     ]
 }
 
+fn outcomes() -> Vec<RecordedOutcome> {
+    let position = Position { loss_epoch: REVISION.loss_epoch, epoch: Epoch(7), op: Op(999) };
+    let (session, number, outcome) = (SessionId(7), RequestNumber(300), Outcome::Aborted);
+    vec![RecordedOutcome { session, number, position, outcome }]
+}
+
 fn row() -> (RecoveredReplica, Tombstones) {
     let mut history = EpochHistory::default();
     history.record(LogEntryId { epoch: Epoch(6), op: Op(900) });
@@ -170,6 +177,7 @@ fn row() -> (RecoveredReplica, Tombstones) {
         window: vec![entry(1_001, EntryChange::Put(Bytes::from("value")))],
         expiries: vec![(Bytes::from("key"), Expiry(1_795_000_000_000))],
         history,
+        outcomes: Vec::new(),
     };
     (recovered_replica, Tombstones::from([(Box::from(&b"gone"[..]), REVISION)]))
 }
@@ -279,6 +287,15 @@ fn rows_of_earlier_versions_are_read() {
         .expect("encoding into memory cannot fail");
     let read = decode_row(&row).expect("a row without expiries");
     assert_eq!(read, (RecoveredReplica { expiries: Vec::new(), ..older }, tombstones));
+}
+
+#[test]
+fn a_row_keeps_its_outcomes() {
+    let (without, tombstones) = row();
+    let with = RecoveredReplica { outcomes: outcomes(), ..without.clone() };
+    let encoded = encode_row(&with, &tombstones);
+    assert!(encoded.starts_with(&encode_row(&without, &tombstones)));
+    assert_eq!(decode_row(&encoded), Ok((with, tombstones)));
 }
 
 #[test]

@@ -329,6 +329,16 @@ fn peers() -> Vec<(&'static str, PeerMessage)> {
             PeerMessage::ResyncFlow { set, run, flow: ResyncFlowState::Throttled },
         ),
         ("peer.resync_cancelled", PeerMessage::ResyncCancelled { set, run }),
+        (
+            "peer.copy_outcomes",
+            PeerMessage::CopyOutcomes {
+                set,
+                run,
+                outcomes: vec![transactions::recorded_outcome()],
+            },
+        ),
+        ("peer.outcomes_copied", PeerMessage::OutcomesCopied { set, run }),
+        ("peer.release_outcomes", PeerMessage::ReleaseOutcomes(transactions::outcome_release())),
         ("peer.chunk_stored", PeerMessage::ChunkStored { set, run, through: Some(bytes("z")) }),
         ("peer.run_lost", PeerMessage::RunLost { set, run }),
         (

@@ -4,7 +4,7 @@
 //! chunks must arrive without gaps; otherwise the learner rejects the resync, and the primary
 //! restarts it.
 
-use tandem_protocol::message::{DedupSnapshot, LeaseRequest, PeerMessage};
+use tandem_protocol::message::{DedupSnapshot, LeaseRequest, PeerMessage, RecordedOutcome};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Row;
 use tandem_protocol::types::{
@@ -176,6 +176,26 @@ impl Learner {
         }
         state.expiries.extend(&keys);
         ctx.effect(StoreEffect::Expire { set: state.set, keys });
+    }
+
+    /// Stores a page of outcomes. They are durable before the last chunk is acknowledged, because
+    /// the store keeps the order of its effects.
+    pub fn on_outcomes(
+        &self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        sender: PeerMessageSource,
+        run: CopyRunId,
+        outcomes: Vec<RecordedOutcome>,
+    ) {
+        let set = state.set;
+        if self.resync != run || !self.expects_chunks_from(sender) {
+            return reject_resync(ctx, set, sender.link, run);
+        }
+        state.outcomes.extend(outcomes.clone(), ctx.now);
+        state.expire_outcomes(ctx);
+        ctx.effect(StoreEffect::StoreOutcomes { set, outcomes });
+        ctx.send(sender.link, set, PeerMessage::OutcomesCopied { set, run });
     }
 
     pub fn on_range_chunk(

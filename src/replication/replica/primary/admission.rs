@@ -29,6 +29,9 @@ impl Primary {
             }
             Err(refusal) => return ctx.refuse(handle, refusal),
         }
+        if let Command::ReleaseOutcomes(release) = request.command {
+            return self.release_outcomes(state, ctx, handle, *release);
+        }
         let queued = QueuedRequest::new(ctx, handle, request);
         if matches!(queued.request.command, Command::Watch { .. } | Command::WatchRows { .. }) {
             self.on_watch(state, ctx, queued);

@@ -149,6 +149,9 @@ impl Primary {
     ) {
         self.maintain_watches(state, ctx, has_watch_expired);
         self.expire_queued(ctx);
+        if self.is_open() {
+            state.expire_outcomes(ctx);
+        }
         self.try_open(state, ctx);
         self.maintain_membership_change(state, ctx);
         self.maintain_resyncs(state, ctx);

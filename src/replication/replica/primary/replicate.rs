@@ -2,10 +2,10 @@
 
 use std::rc::Rc;
 
-use tandem_protocol::message::PeerMessage;
+use tandem_protocol::message::{Outcome, OutcomeRelease, PeerMessage, Reply};
 use tandem_protocol::time::Time;
 use tandem_protocol::timing::Timing;
-use tandem_protocol::types::{LinkId, Op, ReplicationLogEntry};
+use tandem_protocol::types::{LinkId, Op, ReplicationLogEntry, RequestHandle};
 
 use super::Primary;
 use super::progress::FollowerProgress;
@@ -74,6 +74,30 @@ impl Primary {
             send_new_entries(follower, state, ctx);
         }
         self.local_log.submit_new_entries(state, ctx);
+    }
+
+    /// Drops the outcomes that a session has received, on all replicas (rule 49). This needs no
+    /// entry, because a replica that misses it only keeps the outcomes for longer.
+    pub(super) fn release_outcomes(
+        &mut self,
+        state: &mut ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        handle: RequestHandle,
+        release: OutcomeRelease,
+    ) {
+        if state.outcomes.release(release.session, &release.numbers) {
+            // A follower has an outcome only once it has committed the entry.
+            self.broadcast_commit_point(state, ctx);
+            for link in
+                self.followers.values().filter(|it| it.is_streaming()).flat_map(|it| it.link)
+            {
+                ctx.send(link, state.set, PeerMessage::ReleaseOutcomes(release.clone()));
+            }
+        }
+        ctx.reply(
+            handle,
+            Reply::Executed { position: state.position(), outcome: Outcome::Released },
+        );
     }
 
     /// Sends the commit point to the followers that did not get it together with an entry.

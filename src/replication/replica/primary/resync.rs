@@ -1,9 +1,9 @@
 //! Resync: the primary copies its key set to a learner while it keeps serving (rule 5).
 //!
 //! ```text
-//!   Idle --link up--> Starting --first ack--> Sending --last chunk stored--> Complete
-//!    ^                    |                      |                              |
-//!    +----- link down, rejected, or too slow ----+------------------------------+
+//!   Idle --link up--> Starting --first ack--> Outcomes --> Sending --last chunk--> Complete
+//!    ^                    |                      |            |                       |
+//!    +----- link down, rejected, or too slow ----+------------+-----------------------+
 //! ```
 //!
 //! The learner gets the replication stream, starting with the whole window, before the first chunk
@@ -17,7 +17,9 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use tandem_protocol::message::{DedupSnapshot, LeaseRequest, PeerMessage, ResyncFlowState};
+use tandem_protocol::message::{
+    DedupSnapshot, FEATURE_OUTCOMES, LeaseRequest, PeerMessage, ResyncFlowState,
+};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::row::Row;
 use tandem_protocol::system::is_system;
@@ -69,6 +71,10 @@ enum ResyncStage {
     Starting {
         /// The TTL table follows `RunStart`, so only the reply to a later message counts.
         has_ttl_table: bool,
+    },
+    /// The recorded outcomes up to this op were sent. One page is in flight (rule 49).
+    Outcomes {
+        through: Op,
     },
     Sending(ChunkFlowControl),
     Complete {
@@ -421,7 +427,7 @@ impl Primary {
         }
     }
 
-    /// Starts the chunks when a learner has acknowledged the start of the resync, with its reply to
+    /// Starts to copy when a learner has acknowledged the start of the resync, with its reply to
     /// a message that was `sent` at this time. Chunks can overtake the replication stream.
     pub(super) fn start_sending_chunks(
         &mut self,
@@ -434,12 +440,40 @@ impl Primary {
         if let ResyncStage::Starting { has_ttl_table } = resync.stage
             && (!has_ttl_table || sent > resync.started_at)
         {
-            let cursor = resync.base.map_or(ResyncCursor::Records(None), ResyncCursor::Changes);
-            let chunks =
-                ChunkFlowControl { cursor, is_reading: false, is_exhausted: false, in_flight: 0 };
-            resync.stage = ResyncStage::Sending(chunks);
-            self.resume_resync(state, ctx, learner);
+            resync.stage = ResyncStage::Outcomes { through: Op(0) };
+            self.copy_outcomes(state, ctx, learner);
         }
+    }
+
+    /// Sends the next page of the outcomes that the replication stream lacks. After the last page,
+    /// starts the chunks.
+    pub fn copy_outcomes(
+        &mut self,
+        state: &ReplicaState,
+        ctx: &mut ReplicaContext<'_>,
+        learner: Member,
+    ) {
+        let Some(follower) = self.followers.get_mut(learner) else { return };
+        let (Some(link), Some(resync)) = (follower.link, &mut follower.resync) else { return };
+        let ResyncStage::Outcomes { through } = resync.stage else { return };
+        let (set, bytes_max) = (state.set, ctx.limits.chunk_bytes_max as usize);
+        let outcomes = state.outcomes.page(through, resync.stream_start, bytes_max);
+        if let Some(last) = outcomes.last()
+            && ctx.peers.supports(learner, FEATURE_OUTCOMES)
+            && !planted(Mutant::OutcomesNotCopied)
+        {
+            resync.stage = ResyncStage::Outcomes { through: last.position.op };
+            return ctx.send(
+                link,
+                set,
+                PeerMessage::CopyOutcomes { set, run: resync.id, outcomes },
+            );
+        }
+        let cursor = resync.base.map_or(ResyncCursor::Records(None), ResyncCursor::Changes);
+        let chunks =
+            ChunkFlowControl { cursor, is_reading: false, is_exhausted: false, in_flight: 0 };
+        resync.stage = ResyncStage::Sending(chunks);
+        self.resume_resync(state, ctx, learner);
     }
 
     /// Restarts the progress timer, and reads the next chunk.

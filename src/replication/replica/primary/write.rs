@@ -145,10 +145,11 @@ impl Primary {
                 Ok(()) => return true,
                 Err(refusal) => Reply::Refused(refusal),
             },
-            DedupLookup::Done(position, _) if request.command.needs_format_2() => {
-                let outcome = state.outcomes.get(position.op).cloned();
-                outcome.map_or_else(forgotten, |outcome| Reply::Executed { position, outcome })
+            // An outcome outlasts the eviction of its deduplication record (rule 49).
+            _ if let Some(recorded) = state.outcomes.get(&origin) => {
+                Reply::Executed { position: recorded.position, outcome: recorded.outcome.clone() }
             }
+            DedupLookup::Done(..) if request.command.needs_format_2() => forgotten(),
             DedupLookup::Done(position, written) => Reply::committed(position, written),
             DedupLookup::Forgotten => forgotten(),
             DedupLookup::NoBase => {
@@ -174,6 +175,11 @@ impl Primary {
                 check_ttl_allowed(state, ctx, key)
             }
             Command::Transaction { updates } => self.check_transaction(state, ctx, updates),
+            Command::Batch(_) if let Some(origin) = &request.origin => {
+                let uncommitted = state.log.outcome_bytes();
+                let has_space = state.outcomes.has_space_for(origin, uncommitted, ctx.limits);
+                if has_space { Ok(()) } else { Err(Refusal::Busy) }
+            }
             _ => Ok(()),
         }
     }

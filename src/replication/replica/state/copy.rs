@@ -13,11 +13,11 @@ use tandem_protocol::types::{LogEntryId, Op};
 use super::ReplicaState;
 use super::deletes::RecentDeletes;
 use super::log::ReplicaLog;
-use super::outcomes::RecordedOutcomes;
 use super::resident::ResidentRows;
 use crate::dedup::DedupTable;
 use crate::effect::StoreEffect;
 use crate::expiries::ExpiryIndex;
+use crate::outcomes::OutcomeTable;
 use crate::replica::ReplicaContext;
 
 /// A copy whose base would have more writes than this is replaced completely.
@@ -49,7 +49,7 @@ impl ReplicaState {
     fn restart_log(&mut self, log: ReplicaLog, dedup: DedupTable) {
         self.log = log;
         self.dedup = dedup;
-        self.outcomes = RecordedOutcomes::default();
+        self.outcomes = OutcomeTable::default();
         self.resident = ResidentRows::default();
         self.expiries = ExpiryIndex::default();
         self.deletes = RecentDeletes::default();

@@ -14,6 +14,7 @@ use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::types::{EntryChange, Epoch, KeyChange, LogEntryId, Op, ReplicationLogEntry};
 
 use crate::history::EpochHistory;
+use crate::outcomes;
 
 /// Invariant: the entries of the window are contiguous, and start at `committed + 1`.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
@@ -27,6 +28,8 @@ pub struct ReplicaLog {
     bytes: usize,
     /// The part of `bytes` that is in large entries: see `large_bytes`.
     large_bytes: usize,
+    /// The memory that the outcomes in the window will take once they commit.
+    outcome_bytes: usize,
     /// The store has confirmed all entries up to this op.
     appended: Op,
 }
@@ -131,6 +134,11 @@ impl ReplicaLog {
     }
 
     #[must_use]
+    pub fn outcome_bytes(&self) -> usize {
+        self.outcome_bytes
+    }
+
+    #[must_use]
     pub fn window_ops(&self) -> usize {
         self.window.len()
     }
@@ -231,12 +239,14 @@ impl ReplicaLog {
     fn add_bytes(&mut self, entry: &ReplicationLogEntry) {
         let bytes = entry_bytes(entry);
         self.bytes += bytes;
+        self.outcome_bytes += entry.outcome().map_or(0, outcomes::memory_bytes);
         self.large_bytes += large_bytes(entry, bytes);
     }
 
     fn subtract_bytes(&mut self, entry: &ReplicationLogEntry) {
         let bytes = entry_bytes(entry);
         self.bytes -= bytes;
+        self.outcome_bytes -= entry.outcome().map_or(0, outcomes::memory_bytes);
         self.large_bytes -= large_bytes(entry, bytes);
     }
 }

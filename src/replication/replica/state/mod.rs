@@ -6,7 +6,6 @@
 mod copy;
 mod deletes;
 pub mod log;
-mod outcomes;
 mod persistence;
 mod resident;
 mod watch;
@@ -28,7 +27,6 @@ use tandem_protocol::types::{
 
 use self::deletes::RecentDeletes;
 use self::log::ReplicaLog;
-use self::outcomes::RecordedOutcomes;
 use self::persistence::PersistentStateTracker;
 use self::resident::ResidentRows;
 use super::ReplicaContext;
@@ -37,6 +35,7 @@ use crate::dedup::DedupTable;
 use crate::effect::StoreEffect;
 use crate::expiries::ExpiryIndex;
 use crate::lease::LeasePromises;
+use crate::outcomes::OutcomeTable;
 
 /// The role-independent state of a replica.
 #[derive(Clone, Debug, Eq, PartialEq, Hash)]
@@ -46,7 +45,7 @@ pub struct ReplicaState {
     pub configuration: Option<Configuration>,
     pub log: ReplicaLog,
     pub dedup: DedupTable,
-    pub outcomes: RecordedOutcomes,
+    pub outcomes: OutcomeTable,
     pub resident: ResidentRows,
     /// The deadlines of format 1.
     pub expiries: ExpiryIndex,
@@ -79,7 +78,7 @@ impl ReplicaState {
             configuration: None,
             log: ReplicaLog::default(),
             dedup: DedupTable::default(),
-            outcomes: RecordedOutcomes::default(),
+            outcomes: OutcomeTable::default(),
             resident: ResidentRows::default(),
             expiries: ExpiryIndex::default(),
             deletes: RecentDeletes::default(),
@@ -191,9 +190,10 @@ impl ReplicaState {
         let entry = self.log.commit_next()?;
         let revision = self.revision_at(entry.op);
         self.dedup.record(&entry, revision.loss_epoch, ctx.limits.dedup_records_max);
-        self.outcomes.record(&entry, &self.dedup, || {
-            ctx.limits.outcomes_bytes_max / ctx.view.sets.len().max(1)
-        });
+        self.outcomes.record(&entry, revision.loss_epoch, ctx.now);
+        if entry.outcome().is_some() {
+            self.expire_outcomes(ctx);
+        }
         self.resident.record(&entry, revision);
         self.expiries.record(&entry);
         self.deletes.record(&entry, ctx.limits.recent_deletes_max / ctx.view.sets.len().max(1));
@@ -207,6 +207,10 @@ impl ReplicaState {
             keep_tombstone: self.tombstones_until.is_some() && !planted(Mutant::CopyResurrects),
         });
         Some(entry)
+    }
+
+    pub fn expire_outcomes(&mut self, ctx: &ReplicaContext<'_>) {
+        self.outcomes.expire(ctx.now, self.log.outcome_bytes(), ctx.limits);
     }
 
     /// The row that a change in the entry `op` leaves.

@@ -21,6 +21,7 @@ use crate::dedup::DedupTable;
 use crate::effect::StoreEffect;
 use crate::expiries::ExpiryIndex;
 use crate::lease::LeasePromises;
+use crate::outcomes::OutcomeTable;
 use crate::recovered_replica::{PersistentState, RecoveredReplica};
 use crate::replica::ReplicaContext;
 
@@ -59,10 +60,13 @@ impl ReplicaState {
             log.truncate(committed);
         }
         let promises = if planted(Mutant::BondsLost) { &[] } else { stored.persisted.as_slice() };
+        let outcomes =
+            if planted(Mutant::OutcomesNotRecovered) { Vec::new() } else { recovered.outcomes };
         ReplicaState {
             configuration: stored.configuration.clone(),
             log,
             dedup: DedupTable::from_snapshot(recovered.dedup),
+            outcomes: OutcomeTable::from_snapshot(outcomes, now),
             expiries: ExpiryIndex::from_snapshot(&recovered.expiries),
             promises: LeasePromises::inherited(promises, now),
             complete_at: stored.complete_at,
@@ -86,6 +90,7 @@ impl ReplicaState {
             window: self.log.window().cloned().collect(),
             expiries: self.expiries.snapshot(),
             history: self.log.history().clone(),
+            outcomes: self.outcomes.snapshot(),
         }
     }
 

@@ -8,7 +8,8 @@ use tandem_os::clock;
 use tandem_protocol::identity::Identity;
 use tandem_protocol::message::{
     AckLevel, ClusterAnswer, ClusterRefusal, ClusterRequest, ClusterRequestTarget,
-    FEATURE_KEY_RULES, Fate, Hello, HelloAck, LinkPurpose, PeerMessage, Refusal, Reply, ToMeta,
+    FEATURE_KEY_RULES, Fate, Hello, HelloAck, LinkPurpose, PeerMessage, Refusal, Reply, Request,
+    ToMeta,
 };
 use tandem_protocol::row::FormatVersion;
 use tandem_protocol::types::RequestHandle;
@@ -301,6 +302,17 @@ impl ClientReader {
         self.driver.with(|_, runtime| runtime.context().format.get())
     }
 
+    /// Whether `request` could add an entry here. A retry of a logged write needs its reply even at
+    /// the quota, and so may be redirected (rule 49).
+    fn is_new_write(&self, request: &Request) -> bool {
+        self.driver.with(|machine, _| {
+            let partitioner = machine.view().spread();
+            let set = (partitioner.count > 0).then(|| request.command.set_in(partitioner));
+            let primary = set.and_then(|set| machine.replica(set)).filter(|it| it.is_primary());
+            primary.is_some_and(|it| request.origin.is_none_or(|origin| !it.has_logged(&origin)))
+        })
+    }
+
     /// Sends a reply that needs no replica. Returns false if the connection is closed.
     fn send(&self, request: u64, answer: &Reply) -> bool {
         codec::send_reply(&self.connection, request, answer).is_ok()
@@ -342,7 +354,11 @@ impl FrameHandler for ClientReader {
         tracing::debug!(request = self.connection.request_name(frame.request),
             operation = request.command.name(), from = %self.connection.identity(), "received");
         let features = self.connection.hello().features;
-        let checked = self.authorizer.check(&self.connection, &request).and_then(|()| {
+        let authorized = match self.authorizer.check(&self.connection, &request) {
+            Err(Refusal::QuotaExceeded) if !self.is_new_write(&request) => Ok(()),
+            authorized => authorized,
+        };
+        let checked = authorized.and_then(|()| {
             wire::compat::check_backup_command(&request.command, features, || self.format())
         });
         if let Err(refusal) = checked {

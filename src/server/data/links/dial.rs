@@ -13,9 +13,7 @@ use tandem_net::{self as net, CloseReason, FrameHandler, QuicConnection, QuicEnd
 use tandem_os::clock;
 use tandem_protocol::identity::{Identity, IdentityRole};
 use tandem_protocol::message::FEATURES;
-use tandem_protocol::message::{
-    FEATURE_CREDENTIALS, FEATURE_TRANSACTIONS, Hello, LinkPurpose, ToMeta, ToServer,
-};
+use tandem_protocol::message::{FEATURE_CREDENTIALS, Hello, LinkPurpose, ToMeta, ToServer};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::types::{ClusterId, Member, WorkerId};
 use tandem_protocol::wire::{self, Frame, VERSION_MAX, VERSION_MIN};
@@ -242,9 +240,8 @@ pub async fn maintain_peer_link(driver: WorkerDriver, peer: Member, wanted: Rc<L
                     runtime.peers.insert(link, connection.clone());
                     link
                 });
-                if connection.ack().features & FEATURE_TRANSACTIONS != 0 {
-                    driver.submit(WorkerInput::PeerSupportsTransactions { peer });
-                }
+                let features = connection.ack().features;
+                driver.submit(WorkerInput::PeerFeatures { peer, features });
                 driver.submit(WorkerInput::PeerUp { peer, link });
                 let reader = PeerReader::new(driver.clone(), link);
                 let reason = tokio::select! {

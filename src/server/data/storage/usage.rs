@@ -104,6 +104,7 @@ impl WorkerQuotaUsage {
             | StoreEffect::DropTombstones { .. }
             | StoreEffect::Rebase { .. }
             | StoreEffect::Expire { .. }
+            | StoreEffect::StoreOutcomes { .. }
             | StoreEffect::Persist { .. }
             | StoreEffect::Settle => {}
         }

@@ -173,6 +173,9 @@ pub fn reach(mutant: Mutant) -> Reach {
         | Mutant::MessageOvertakes
         | Mutant::MessageEvictedSilently
         | Mutant::MessagesNotBackfilled => Out("no client here uses a collection or a channel"),
+        Mutant::OutcomeEvicted | Mutant::OutcomesNotCopied | Mutant::OutcomesNotRecovered => {
+            Out("no client here sends a batch")
+        }
         Mutant::FloorNotRepeated | Mutant::ExMemberKept => Out("min_write_copies is 1 here"),
         Mutant::CountIncludesWindow | Mutant::CountPassesIntent => Out("no client here counts"),
         Mutant::PageDatedAtStart => Out("no page here is read slowly"),

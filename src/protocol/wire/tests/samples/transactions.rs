@@ -7,8 +7,9 @@ use crate::collections::{KeyEvent, Operation, OperationReply};
 use crate::database::Database;
 use crate::message::{
     Batch, BatchCommand, BatchRole, Condition, Decision, KeyMetadata, LeaseAction, LeaseCommand,
-    LeaseInfo, LeaseKind, LeaseState, Outcome, Requirement, Resolution, ResolveCommand,
-    SetRevision, Step, StepAction, StepResult, TransactionId, TransactionNonce, Update,
+    LeaseInfo, LeaseKind, LeaseState, Outcome, OutcomeRelease, RecordedOutcome, Requirement,
+    Resolution, ResolveCommand, SetRevision, Step, StepAction, StepResult, TransactionId,
+    TransactionNonce, Update,
 };
 use crate::row::{LeaseId, ValueKind};
 
@@ -66,6 +67,7 @@ fn requests() -> Vec<(&'static str, Request)> {
         ("command.lease.renew", on_lease(LeaseAction::Renew)),
         ("command.lease.revoke", on_lease(LeaseAction::Revoke)),
         ("command.lease.await", on_lease(LeaseAction::Await { timeout_ms: 500 })),
+        ("command.release_outcomes", Command::ReleaseOutcomes(Box::new(outcome_release()))),
         ("command.find_lease", Command::FindLease { lease }),
         ("command.count", Command::Count { set, database: Database::new(3) }),
         ("command.lease_keys", Command::LeaseKeys { set, lease, after: Some(key()) }),
@@ -174,4 +176,14 @@ fn replies() -> Vec<(&'static str, Reply)> {
         ("reply.wrong_kind", Reply::Refused(Refusal::WrongKind { kind: ValueKind::Stream })),
         ("reply.too_many_leases", Reply::Refused(Refusal::TooManyLeases { bytes_max: 9 })),
     ]
+}
+
+pub(super) fn recorded_outcome() -> RecordedOutcome {
+    let (session, number) = (SessionId(7), RequestNumber(300));
+    RecordedOutcome { session, number, position: POSITION, outcome: Outcome::Released }
+}
+
+pub(super) fn outcome_release() -> OutcomeRelease {
+    let numbers = vec![RequestNumber(3), RequestNumber(300)];
+    OutcomeRelease { set: KeySet(5), session: SessionId(7), numbers }
 }

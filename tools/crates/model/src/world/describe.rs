@@ -51,6 +51,11 @@ fn message(it: &PeerMessage) -> String {
         PeerMessage::RunLost { run, .. } => format!("{run} is lost"),
         PeerMessage::ResyncFlow { run, flow, .. } => format!("{run}: {flow:?}"),
         PeerMessage::ResyncCancelled { run, .. } => format!("{run} cancelled"),
+        PeerMessage::CopyOutcomes { run, outcomes, .. } => {
+            format!("{} outcomes for {run}", outcomes.len())
+        }
+        PeerMessage::OutcomesCopied { run, .. } => format!("outcomes of {run} copied"),
+        PeerMessage::ReleaseOutcomes(release) => format!("release {:?}", release.numbers),
         PeerMessage::Space { level, .. } => format!("space: {level:?}"),
         PeerMessage::History { epoch, starts, .. } => {
             format!("the history of {epoch}, with {} epochs", starts.len())

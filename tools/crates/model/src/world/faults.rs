@@ -151,6 +151,9 @@ impl ModelWorld {
             | PeerMessage::ChunkStored { .. }
             | PeerMessage::ResyncFlow { .. }
             | PeerMessage::ResyncCancelled { .. }
+            | PeerMessage::CopyOutcomes { .. }
+            | PeerMessage::OutcomesCopied { .. }
+            | PeerMessage::ReleaseOutcomes(_)
             | PeerMessage::CopyChanges { .. }
             | PeerMessage::LegacyCopyChunk { .. }
             | PeerMessage::LegacyCopyChanges { .. }

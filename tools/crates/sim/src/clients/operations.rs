@@ -2,9 +2,10 @@
 
 use tandem_protocol::coordinator::CoordinatorCall;
 use tandem_protocol::message::{AckLevel, Command, Expect, ReadConsistency, Reply, Request};
-use tandem_protocol::session::{CallId, SessionCallOutcome, SessionInput};
+use tandem_protocol::session::{CallId, SessionCallOutcome, SessionInput, UnknownOutcomeReason};
 use tandem_protocol::time::{Span, Time};
 
+use crate::clients::ClientMachine;
 use crate::oracle::{Fact, OperationEnd, OperationId, WriteId};
 use crate::stats::counts::Count;
 use crate::world::World;
@@ -116,6 +117,9 @@ impl World {
     ) {
         let Some(running) = self.clients.get_mut(&client).map(|it| &mut it.running) else { return };
         let Some(in_flight) = running.in_flight.remove(&operation) else { return };
+        let is_forgotten = *outcome == SessionCallOutcome::Unknown(UnknownOutcomeReason::Forgotten)
+            && matches!(running.machine, ClientMachine::Session(_))
+            && in_flight.operation.needs_format_2();
         match (&mut running.workload, outcome) {
             (None, _) => drop(running.outcomes.insert(operation, outcome.clone())),
             (Some(workload), SessionCallOutcome::Done(answer)) => {
@@ -138,6 +142,11 @@ impl World {
             && let Some(count) = in_flight.count(answer)
         {
             self.counts.add(count, 1);
+        }
+        if let Some(write) = in_flight.write.filter(|_| is_forgotten) {
+            let set = in_flight.operation.key_set(self.settings.key_sets);
+            let timeout = self.settings.limits.outcome_timeout;
+            self.record(Fact::OutcomeForgotten { set, write, timeout });
         }
         self.record(Fact::Ended { operation, write: in_flight.write, ending });
         if let Some(coordinator) = in_flight.coordinator {

@@ -28,6 +28,7 @@ pub mod messages_once;
 pub mod monotonic;
 pub mod no_deadlock;
 pub mod one_primary;
+pub mod outcomes_kept;
 pub mod pages_owned;
 pub mod popped_once;
 pub mod quiescent;
@@ -102,6 +103,7 @@ pub struct Invariants {
     leases_disjoint: leases_disjoint::LeasesDisjoint,
     monotonic: monotonic::Monotonic,
     one_primary: one_primary::OnePrimary,
+    outcomes_kept: outcomes_kept::OutcomesKept,
     read_exclusion: read_exclusion::ReadExclusion,
     refusals_hold: refusals_hold::RefusalsHold,
     revisions_unique: revisions_unique::RevisionsUnique,
@@ -137,6 +139,7 @@ impl Invariants {
         check(&mut self.leases_disjoint, at, fact, truth)?;
         check(&mut self.monotonic, at, fact, truth)?;
         check(&mut self.one_primary, at, fact, truth)?;
+        check(&mut self.outcomes_kept, at, fact, truth)?;
         check(&mut self.read_exclusion, at, fact, truth)?;
         check(&mut self.refusals_hold, at, fact, truth)?;
         check(&mut self.revisions_unique, at, fact, truth)?;

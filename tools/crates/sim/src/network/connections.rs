@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use tandem_metaserver::effect::MetaInput;
-use tandem_protocol::message::LinkPurpose;
+use tandem_protocol::message::{FEATURES, LinkPurpose};
 use tandem_protocol::session::{AttemptId, SessionInput};
 use tandem_protocol::time::Span;
 use tandem_protocol::types::RequestHandle;
@@ -283,8 +283,8 @@ impl World {
             }
         };
         if let Target::Peer(peer) = target {
-            let versed = Input::Worker(WorkerInput::PeerSupportsTransactions { peer });
-            self.deliver_input(dialler.node, dialler.process, versed);
+            let features = Input::Worker(WorkerInput::PeerFeatures { peer, features: FEATURES });
+            self.deliver_input(dialler.node, dialler.process, features);
         }
         self.deliver_input(dialler.node, dialler.process, input);
         self.resume_link(link, Span::ZERO);

@@ -258,6 +258,13 @@ pub enum Fact<'a> {
         write: Option<WriteId>,
         ending: OperationEnd<'a>,
     },
+    /// A session could not learn the outcome of a batch or a lease request, although its retry
+    /// reached the primary. Replicas may drop an outcome that is older than `timeout`.
+    OutcomeForgotten {
+        set: KeySet,
+        write: WriteId,
+        timeout: Span,
+    },
     Watched {
         client: ClientId,
         step: WatchStep<'a>,
@@ -296,6 +303,7 @@ impl<'a> Fact<'a> {
             &StoreEffect::Rebase { set, at, .. } => Fact::Rebased { process, set, at },
             StoreEffect::DropTombstones { .. }
             | StoreEffect::Expire { .. }
+            | StoreEffect::StoreOutcomes { .. }
             | StoreEffect::Persist { .. }
             | StoreEffect::Settle => return None,
         })
@@ -474,6 +482,7 @@ impl GroundTruth {
             | Fact::Abandoned { .. }
             | Fact::Invoked { .. }
             | Fact::Ended { .. }
+            | Fact::OutcomeForgotten { .. }
             | Fact::Accused { .. }
             | Fact::LossReported { .. } => {}
         }

@@ -143,7 +143,11 @@ fn draw_limits(rng: &mut Rng, features: Features) -> ServerLimits {
         page_bytes_max: one_of(rng, [usual.page_bytes_max, 1, 24]),
         datagram_sets_max: one_of(rng, [usual.datagram_sets_max, usual.datagram_sets_max, 2]),
         intents_max: one_of(rng, [usual.intents_max, usual.intents_max, 2]),
-        outcomes_bytes_max: one_of(rng, [usual.outcomes_bytes_max, usual.outcomes_bytes_max, 1]),
+        outcomes_bytes_max: one_of(
+            rng,
+            [usual.outcomes_bytes_max, usual.outcomes_bytes_max, 4_000],
+        ),
+        outcome_timeout: Span::from_millis(2_000),
         leases_bytes_max: one_of(rng, [usual.leases_bytes_max, usual.leases_bytes_max, 2_000]),
         index_page_rows_max: one_of(rng, [usual.index_page_rows_max, 1, 2]),
         // Few elements then make a deep tree.

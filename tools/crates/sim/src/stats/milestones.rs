@@ -130,6 +130,9 @@ fn of_replication(from: Node, to: Node, message: &PeerMessage) -> Option<Milesto
         | PeerMessage::ChunkStored { .. }
         | PeerMessage::ResyncFlow { .. }
         | PeerMessage::ResyncCancelled { .. }
+        | PeerMessage::CopyOutcomes { .. }
+        | PeerMessage::OutcomesCopied { .. }
+        | PeerMessage::ReleaseOutcomes(_)
         | PeerMessage::Beacon { .. }
         | PeerMessage::Grant { .. }
         | PeerMessage::Space { .. }

@@ -315,7 +315,10 @@ impl World {
             Some(server) => ClientMachine::Pinned(Pinned::new(server, session)),
             None => {
                 let settings = SessionSettings::new(session, self.rng.next_u64());
-                ClientMachine::Session(Box::new(SessionMachine::new(settings)))
+                let mut machine = SessionMachine::new(settings);
+                // Simulated values are tiny. Some sessions release every outcome, and some few.
+                machine.set_release_threshold([1, 300, 3_000][(settings.seed % 3) as usize]);
+                ClientMachine::Session(Box::new(machine))
             }
         };
         self.insert_client(machine, workload)

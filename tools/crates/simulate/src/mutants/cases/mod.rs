@@ -13,6 +13,7 @@ mod format;
 mod member;
 mod metaserver;
 mod moves;
+mod outcomes;
 mod pipelines;
 mod replication;
 mod revisions;
@@ -420,6 +421,24 @@ pub const ALL: &[Case] = &[
         against: Mutant::PopAbandoned,
         check: "wakes-up",
         run: blocking::client_leaves_during_its_attempt,
+    },
+    Case {
+        name: "failover-with-full-outcomes",
+        against: Mutant::OutcomeEvicted,
+        check: "outcomes-kept",
+        run: outcomes::failover_with_a_full_table,
+    },
+    Case {
+        name: "both-replicas-replaced",
+        against: Mutant::OutcomesNotCopied,
+        check: "outcomes-kept",
+        run: outcomes::both_replicas_replaced,
+    },
+    Case {
+        name: "power-failure-after-a-pop",
+        against: Mutant::OutcomesNotRecovered,
+        check: "outcomes-kept",
+        run: outcomes::power_failure,
     },
     Case {
         name: "floor-lowered-after-a-removal",
