@@ -324,6 +324,10 @@ mutants! {
         "a resync leaves the recorded outcomes behind";
     OutcomesNotRecovered "outcomes-not-recovered"
         "a restarted replica has no recorded outcomes";
+    ExMemberOutlivesEpoch "ex-member-outlives-epoch"
+        "an ex-member stays promotable although a new primary has committed its inherited entries";
+    CommitCapDropped "commit-cap-dropped"
+        "a resigned primary commits above its cap in the epoch of the removal";
     ExMemberKept "ex-member-kept"
         "a removed member is promoted although a lower min_write_copies has let writes pass it";
     CountIncludesWindow "count-includes-window"

@@ -45,6 +45,7 @@ mod surplus;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tandem_protocol::message::{ReplicaActivity, ReplicaHeartbeat, StaleReplica};
+use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::Time;
 use tandem_protocol::types::{Configuration, KeySet, LossEpoch, Member, RecoveryId, ServerId};
 use tandem_protocol::view::{Resignation, SetState};
@@ -169,7 +170,6 @@ impl Repair {
         primary: Member,
         secondaries: Vec<Member>,
     ) -> Configuration {
-        let write_floor = crate::replication::guaranteed_write_floor(cx.options, cx.ledger);
         let row = cx.ledger.set_mut(set).expect("only created sets change");
         let old = row.configuration.as_ref().expect("a created set has a configuration");
         let (loss_epoch, epoch) = (old.loss_epoch, old.epoch.next());
@@ -179,7 +179,8 @@ impl Repair {
         row.configuration = Some(new.clone());
         row.state = SetState::Available;
         row.refused.clear();
-        if new.copies() >= write_floor {
+        // The primary of this epoch may commit inherited entries that the ex-member lacks.
+        if !planted(Mutant::ExMemberOutlivesEpoch) || new.copies() > 1 {
             row.ex_member = None;
         }
         self.set_mut(set).start_epoch();

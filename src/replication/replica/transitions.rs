@@ -279,6 +279,14 @@ impl ReplicaRole {
             }
         };
         if !is_uninterrupted || primary.has_resigned() {
+            if primary.has_capped_entries(state, ctx) {
+                // Opening would commit entries that the ex-member of this epoch lacks. The next
+                // epoch has no ex-member (rule 12).
+                primary.redirect_all(state, ctx);
+                primary = new(state.set, ctx.now);
+                primary.resign(state, ctx);
+                return ReplicaRole::Primary(primary);
+            }
             primary.start_reconciling(state, change.is_reset);
         }
         primary.begin_epoch(state, ctx);

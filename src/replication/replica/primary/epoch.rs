@@ -155,7 +155,9 @@ impl Primary {
         let followers = self.followers.select(|_, _| true);
         if !planted(Mutant::ReadsAfterResignation) {
             self.redirect_all(state, ctx);
-            *self = Primary { phase: PrimaryPhase::Resigned, ..Primary::new(state.set, ctx.now) };
+            let membership = self.membership.after_resignation(ctx.now);
+            let phase = PrimaryPhase::Resigned;
+            *self = Primary { phase, membership, ..Primary::new(state.set, ctx.now) };
             ctx.pending.followers_changed = true;
         }
         announce_resignation(ctx, state.set, state.epoch(), followers);

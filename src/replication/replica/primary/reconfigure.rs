@@ -95,6 +95,11 @@ impl MembershipChange {
         }
     }
 
+    /// Only the commit cap outlasts a resignation.
+    pub fn after_resignation(&self, now: Time) -> MembershipChange {
+        MembershipChange { commit_cap: self.commit_cap, ..MembershipChange::new(now) }
+    }
+
     pub fn is_idle(&self) -> bool {
         self.request.is_none() && self.handover.is_none()
     }
@@ -291,6 +296,14 @@ impl Primary {
             }
             self.membership.request(state, ctx, ReconfigurationKind::Reaffirm, Some(request.id));
         }
+    }
+
+    /// Whether the window has entries that must not commit while there are too few members.
+    pub fn has_capped_entries(&self, state: &ReplicaState, ctx: &ReplicaContext<'_>) -> bool {
+        self.membership.commit_cap.is_some_and(|cap| cap < state.log.prepared())
+            && state.log.window_ops() > 0
+            && state.is_below_write_floor(ctx.limits)
+            && !planted(Mutant::CommitCapDropped)
     }
 
     /// Returns the prepared op if this primary agrees to continue without `member` (rule 8).

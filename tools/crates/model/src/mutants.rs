@@ -176,7 +176,10 @@ pub fn reach(mutant: Mutant) -> Reach {
         Mutant::OutcomeEvicted | Mutant::OutcomesNotCopied | Mutant::OutcomesNotRecovered => {
             Out("no client here sends a batch")
         }
-        Mutant::FloorNotRepeated | Mutant::ExMemberKept => Out("min_write_copies is 1 here"),
+        Mutant::FloorNotRepeated
+        | Mutant::ExMemberKept
+        | Mutant::ExMemberOutlivesEpoch
+        | Mutant::CommitCapDropped => Out("min_write_copies is 1 here"),
         Mutant::CountIncludesWindow | Mutant::CountPassesIntent => Out("no client here counts"),
         Mutant::PageDatedAtStart => Out("no page here is read slowly"),
         Mutant::ResyncPauseIgnored | Mutant::ResyncNotResumed => Out("no resync here is paused"),

@@ -441,6 +441,18 @@ pub const ALL: &[Case] = &[
         run: outcomes::power_failure,
     },
     Case {
+        name: "restart-after-a-removal",
+        against: Mutant::ExMemberOutlivesEpoch,
+        check: "acknowledged-kept",
+        run: replication::restart_after_a_removal,
+    },
+    Case {
+        name: "resignation-during-a-removal",
+        against: Mutant::CommitCapDropped,
+        check: "acknowledged-kept",
+        run: replication::resignation_during_a_removal,
+    },
+    Case {
         name: "floor-lowered-after-a-removal",
         against: Mutant::ExMemberKept,
         check: "acknowledged-kept",
