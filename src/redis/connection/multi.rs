@@ -93,6 +93,11 @@ impl RespConnection {
             multi.selected = database(&args[1]).ok().or(multi.selected);
         }
         let database = multi.selected.unwrap_or(self.database);
+        // Redis would accept the key, so the other writes must not be applied without this one.
+        if command.is_write {
+            let mut keys = command.keys_of(&args);
+            keys.try_for_each(|key| self.server.check_key(database, key))?;
+        }
         multi.commands.push(QueuedCommand { command, args, database });
         Ok(())
     }

@@ -24,10 +24,15 @@ impl StepExecutor for TransactionExecutor<'_> {
         if let Some(undo) = self.undo.as_mut().filter(|_| step.is_write()) {
             undo.entry(step.key.clone()).or_insert_with(|| self.transaction.checkpoint(&step.key));
         }
-        self.transaction.try_step(&step).map_err(|missing| {
+        let result = self.transaction.try_step(&step).map_err(|missing| {
             self.missing = Some(missing);
             Interrupted
-        })
+        })?;
+        // Redis would have stored the value, so the other commands do not expect this error.
+        if result == StepResult::TooLong {
+            self.transaction.exceed_size_limit();
+        }
+        Ok(result)
     }
 }
 
@@ -77,7 +82,7 @@ pub fn try_apply(
     let undo = (!matches!(parsed, ParsedCommand::SingleKey(_))).then(BTreeMap::new);
     let mut executor = TransactionExecutor { transaction, undo, missing: None };
     let result = executor.run(parsed);
-    // A procedure can fail after its first write, as LMOVE does if its push exceeds a limit.
+    // A procedure can fail after its first write, as LMOVE does if its push is refused.
     let has_failed =
         matches!((parsed, &result), (ParsedCommand::Atomic(_), Ok(RespReply::Error(_))));
     if result.is_err() || has_failed {
@@ -86,7 +91,7 @@ pub fn try_apply(
     result
 }
 
-/// The data that `try_apply` would lack. Changes nothing.
+/// The data that `try_apply` would lack. Changes no key.
 pub fn find_missing(parsed: &ParsedCommand, transaction: &mut Transaction) -> Option<MissingData> {
     let mut executor =
         TransactionExecutor { transaction, undo: Some(BTreeMap::new()), missing: None };

@@ -10,6 +10,7 @@ mod databases;
 mod format1;
 mod groups;
 mod leases;
+mod limits;
 mod pipelines;
 mod revocation;
 mod scan;

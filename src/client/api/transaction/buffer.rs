@@ -118,6 +118,9 @@ struct BufferedWrite {
     /// No write has replaced the stored TTL or lease. `expiry` cannot show this, because a key with
     /// a lease in another key set is read without a TTL.
     keeps_expiration: bool,
+    /// The sum of the increments, if the writes only incremented an existing string or changed its
+    /// TTL. The commit then sends no value, which a quota or a full server could refuse.
+    increase: Option<i64>,
 }
 
 /// The local monotonic time, on which a transaction computes expiry times.
@@ -262,6 +265,7 @@ impl BufferedKey {
                 expiry: current.and_then(|it| it.expiry).filter(|_| keeps_key),
                 keeps_expiration: keeps_key
                     && self.write.as_ref().is_none_or(|it| it.keeps_expiration),
+                increase: None,
             };
             let replayed = cheaper.map_or_else(|| encoded.clone(), |it| it.encode());
             let replay = self.start_replay();
@@ -276,13 +280,13 @@ impl BufferedKey {
 
     /// The replay, which starts with the delete that is buffered so far, if there is one.
     fn start_replay(&mut self) -> &mut CollectionReplay {
-        let steps = if self.has_replay() { Vec::new() } else { self.steps() };
+        let steps = if self.has_replay() { Vec::new() } else { self.steps(false) };
         self.replay
             .get_or_insert_with(|| Box::new(CollectionReplay { steps, ..Default::default() }))
     }
 
-    /// The steps that the commit sends.
-    pub(super) fn steps(&self) -> Vec<StepAction> {
+    /// The steps that the commit sends. Unless `is_batch`, a string has at most one update.
+    pub(super) fn steps(&self, is_batch: bool) -> Vec<StepAction> {
         let update = |(action, operand)| StepAction::Update {
             update: Update { only: Only::Always, action },
             operand,
@@ -290,11 +294,11 @@ impl BufferedKey {
         if let Some(replay) = &self.replay {
             return replay.steps.clone();
         }
-        let Some((action, operand)) = self.action() else { return Vec::new() };
-        let events = self.events.as_slice();
-        let is_implied = events.is_empty() || events == action.events();
+        let (updates, events) = (self.updates(is_batch), self.events.as_slice());
+        let implied = updates.iter().flat_map(|(action, _)| action.events());
+        let is_implied = updates.is_empty() || events.is_empty() || events.iter().eq(implied);
         let describe = (!is_implied).then(|| StepAction::Describe(events.to_vec()));
-        [update((action, operand))].into_iter().chain(describe).collect()
+        updates.into_iter().map(update).chain(describe).collect()
     }
 
     fn current(&self) -> Option<CurrentValue<'_>> {
@@ -328,6 +332,7 @@ impl BufferedKey {
             };
             let keeps_expiration = update.action.keeps_expiration()
                 && self.write.as_ref().is_none_or(|it| it.keeps_expiration);
+            let increase = self.increase_after(&update.action).filter(|_| value.is_some());
             let kind = match update.action {
                 Action::Expire(ttl, _) if value.is_some() && self.kind().is_collection() => {
                     let update =
@@ -342,9 +347,20 @@ impl BufferedKey {
                     ValueKind::String
                 }
             };
-            self.write = Some(BufferedWrite { value, kind, expiry, keeps_expiration });
+            self.write = Some(BufferedWrite { value, kind, expiry, keeps_expiration, increase });
         }
         outcome
+    }
+
+    /// `BufferedWrite::increase` after one more write.
+    fn increase_after(&self, action: &Action) -> Option<i64> {
+        self.current()?;
+        let so_far = self.write.as_ref().map_or(Some(0), |it| it.increase)?;
+        match *action {
+            Action::Expire(..) => Some(so_far),
+            Action::Increment(by) => so_far.checked_add(by),
+            _ => None,
+        }
     }
 
     /// The condition that the key is as it was read. With `is_continuous`, an absent key must also
@@ -358,25 +374,33 @@ impl BufferedKey {
         })
     }
 
-    /// The put or delete that the primary must apply, if any, and its operand.
-    fn action(&self) -> Option<(Action, Value)> {
-        let write = self.write.as_ref()?;
+    /// The actions that the primary must apply, and their operands.
+    fn updates(&self, is_batch: bool) -> Vec<(Action, Value)> {
+        let Some(write) = &self.write else { return Vec::new() };
         let Some(value) = write.value.clone() else {
             let action = match &self.read {
                 Some(KeyRead { item: Some(_), .. }) => Action::Delete,
-                Some(_) if self.events.as_slice().is_empty() => return None,
+                Some(_) if self.events.as_slice().is_empty() => return Vec::new(),
                 // A key that was created and deleted again has changed, as far as `WATCH` is
                 // concerned.
                 Some(_) | None => Action::UNCONDITIONAL_DELETE,
             };
-            return Some((action, Value::new()));
+            return vec![(action, Value::new())];
         };
         let ttl = match write.expiry {
             _ if write.keeps_expiration => Ttl::Unchanged,
             Some(expiry) => Ttl::Milliseconds(remaining_ms(expiry)),
             None => Ttl::Endless,
         };
-        Some((Action::Put(ttl), value))
+        let expire = (Action::Expire(ttl, When::Always), Value::new());
+        match write.increase {
+            Some(0) => vec![expire],
+            Some(by) if is_batch => {
+                let expire = (!write.keeps_expiration).then_some(expire);
+                [(Action::Increment(by), Value::new())].into_iter().chain(expire).collect()
+            }
+            _ => vec![(Action::Put(ttl), value)],
+        }
     }
 }
 
@@ -397,7 +421,26 @@ mod tests {
         for action in actions {
             key.update(&Update { only: Only::Always, action: action.clone() }, &"1".into(), 100);
         }
-        key.action().map(|(action, _)| action)
+        key.updates(false).pop().map(|(action, _)| action)
+    }
+
+    #[test]
+    fn increments_and_ttl_changes_of_an_existing_key_send_no_value() {
+        let (persist, add) = (Action::Expire(Ttl::Endless, When::Always), Action::Increment);
+        let put = Action::Put(Ttl::Endless);
+        for (stored, actions, expected) in [
+            (Some("7"), vec![persist.clone()], vec![persist.clone()]),
+            (Some("7"), vec![add(2), add(3)], vec![add(5)]),
+            (Some("7"), vec![persist.clone(), add(3)], vec![add(3), persist.clone()]),
+            (Some("7"), vec![put.clone(), add(3), persist.clone()], vec![put.clone()]),
+            (Some("7"), vec![Action::Delete, add(3)], vec![put.clone()]),
+            (None, vec![add(3), persist.clone()], vec![put.clone()]),
+        ] {
+            let mut key = read(stored);
+            actions.iter().for_each(|it| apply(&mut key, it.clone()));
+            let sent = Vec::from_iter(key.updates(true).into_iter().map(|(action, _)| action));
+            assert_eq!(sent, expected, "{actions:?}");
+        }
     }
 
     #[test]
@@ -435,14 +478,14 @@ mod tests {
     fn merged_writes_keep_their_events() {
         let mut key = read(None);
         apply(&mut key, Action::UNCONDITIONAL_DELETE);
-        assert_eq!(key.steps(), []);
+        assert_eq!(key.steps(true), []);
         apply(&mut key, Action::Increment(1));
         key.events.start_command();
         apply(&mut key, Action::Delete);
         key.step(&StepAction::Describe(vec![KeyEvent::RenameFrom]), 100).expect("it is a string");
-        assert_eq!(key.action().map(|it| it.0), Some(Action::UNCONDITIONAL_DELETE));
+        assert_eq!(key.updates(true), [(Action::UNCONDITIONAL_DELETE, Value::new())]);
         let events = StepAction::Describe(vec![KeyEvent::Increment, KeyEvent::RenameFrom]);
-        assert_eq!(key.steps()[1..], [events]);
+        assert_eq!(key.steps(true)[1..], [events]);
     }
 
     #[test]

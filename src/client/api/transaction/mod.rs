@@ -19,10 +19,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use tandem_protocol::message::{
-    Action, Batch, Command, Condition, Only, Requirement, Step, TRANSACTION_KEYS_MAX, Ttl, Update,
-    UpdateOutcome,
+    Action, Batch, Command, Condition, Only, Refusal, Requirement, Step, TRANSACTION_KEYS_MAX, Ttl,
+    Update, UpdateOutcome,
 };
 use tandem_protocol::row::{LeaseId, ValueKind};
+use tandem_protocol::session::NotDoneReason;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Position, Value};
 
@@ -51,6 +52,8 @@ pub struct Transaction {
     /// The steps that publish messages, in order, and their size.
     messages: Vec<Step>,
     message_bytes: usize,
+    /// A write exceeded a size limit and is missing, so the other writes must not be committed.
+    is_oversized: bool,
 }
 
 /// The result of [`Transaction::commit`].
@@ -156,6 +159,7 @@ impl Session {
             stale: None,
             messages: Vec::new(),
             message_bytes: 0,
+            is_oversized: false,
         }
     }
 
@@ -226,7 +230,7 @@ impl Transaction {
 
     /// Discards the buffered writes. The commit still validates all reads.
     pub fn discard_writes(&mut self) {
-        (self.messages, self.message_bytes) = (Vec::new(), 0);
+        (self.messages, self.message_bytes, self.is_oversized) = (Vec::new(), 0, false);
         self.keys.retain(|_, buffered| {
             buffered.discard_write();
             buffered.read.is_some()
@@ -344,6 +348,26 @@ impl Transaction {
         &self,
         attempt: Attempt,
     ) -> std::result::Result<CommitOutcome, CommitError> {
+        if !self.is_oversized {
+            return self.send_commit(attempt).await;
+        }
+        // Inconsistent reads may be the cause, so they are validated first.
+        let mut reads = self.clone();
+        reads.discard_writes();
+        if let conflict @ CommitOutcome::Conflict { .. } =
+            Box::pin(reads.send_commit(attempt)).await?
+        {
+            return Ok(conflict);
+        }
+        let bytes_max = u32::try_from(self.session.value_bytes_max()).unwrap_or(u32::MAX);
+        let why = NotDoneReason::Refused(Refusal::ValueTooLarge { bytes_max }).into();
+        Err(Error::NotDone { what: "the transaction".to_owned(), why }.into())
+    }
+
+    async fn send_commit(
+        &self,
+        attempt: Attempt,
+    ) -> std::result::Result<CommitOutcome, CommitError> {
         if self.stale.is_some() {
             return Ok(CommitOutcome::Conflict { key: self.stale.clone() });
         }
@@ -352,14 +376,16 @@ impl Transaction {
         if self.is_snapshot(apart.is_none()) {
             return Ok(CommitOutcome::Done { position: None });
         }
-        let batch = match self.batch(apart.is_none()) {
+        let is_batch = attempt != Attempt::Manual && session.format().is_format_2();
+        let batch = match self.batch(apart.is_none(), is_batch) {
             Ok(batch) => batch,
             Err(key) => return Ok(CommitOutcome::Conflict { key: Some(key) }),
         };
-        let has_replay =
-            self.keys.values().any(BufferedKey::has_replay) || !self.messages.is_empty();
+        let needs_batch = is_batch
+            || self.keys.values().any(BufferedKey::has_replay)
+            || !self.messages.is_empty();
         let is_small = apart.is_none()
-            && !has_replay
+            && !needs_batch
             && self.keys.len() + self.guards.len() <= TRANSACTION_KEYS_MAX
             && batch.bytes() <= session.value_bytes_max();
         if !is_small || attempt != Attempt::Manual && !session.format().is_format_1() {
@@ -374,7 +400,7 @@ impl Transaction {
                     let key = batch.conditions.get(index).map(|it| it.key.clone());
                     return Ok(CommitOutcome::Conflict { key });
                 }
-                Err(error) if error.needs_format_2() && !has_replay => {
+                Err(error) if error.needs_format_2() && !needs_batch => {
                     session.format().on_format_1()
                 }
                 Err(error) => return Err(error.into()),
@@ -434,10 +460,10 @@ impl Transaction {
     }
 
     /// Returns the batch that commits the transaction, or a key whose read contradicts its guard.
-    fn batch(&self, has_one_key_set: bool) -> std::result::Result<Batch, Key> {
+    fn batch(&self, has_one_key_set: bool, is_batch: bool) -> std::result::Result<Batch, Key> {
         let mut batch = Batch::default();
         for (key, buffered) in &self.keys {
-            let steps = buffered.steps().into_iter();
+            let steps = buffered.steps(is_batch).into_iter();
             batch.steps.extend(steps.map(|action| Step { key: key.clone(), action }));
         }
         batch.steps.extend_from_slice(&self.messages);

@@ -58,6 +58,13 @@ impl Transaction {
         };
     }
 
+    /// Makes the commit fail as a whole, because a write has exceeded a size limit. `restore` does
+    /// not undo this.
+    #[doc(hidden)]
+    pub fn exceed_size_limit(&mut self) {
+        self.is_oversized = true;
+    }
+
     /// Takes over the reads of a clone of this transaction, but not its writes.
     #[doc(hidden)]
     pub fn adopt_reads(&mut self, clone: Transaction) {

@@ -125,7 +125,8 @@ impl Evaluator<'_> {
             && !matches!(*only, Only::AbsentSince(since) if !has_stayed_absent(since))
     }
 
-    /// Applies an update to a row.
+    /// Applies an update to a row. A size limit refuses the whole request, because its other
+    /// updates may depend on this one (rule 48).
     pub(super) fn update(
         &self,
         row: &mut TaskRow,
@@ -137,13 +138,14 @@ impl Evaluator<'_> {
         }
         let (bytes_max, old_length) =
             (self.ctx.policy.sizes.value_bytes_max as usize, row.length());
+        let too_large = Refusal::ValueTooLarge { bytes_max: bytes_max as u32 };
         let written = if update.action.is_edit() {
             let Some(length) = update
                 .action
                 .edited_length(old_length.unwrap_or(0), operand)
                 .filter(|it| *it <= bytes_max)
             else {
-                return Ok(StepResult::TooLong);
+                return Err(too_large);
             };
             // Editing in place keeps a batch of many small edits of one large value linear.
             let expiration = row.expiration();
@@ -171,7 +173,7 @@ impl Evaluator<'_> {
                 }
                 UpdateOutcome::Unchanged => return Ok(StepResult::Unchanged),
                 UpdateOutcome::Unmet => return Ok(StepResult::Unmet),
-                UpdateOutcome::TooLong => return Ok(StepResult::TooLong),
+                UpdateOutcome::TooLong => return Err(too_large),
                 UpdateOutcome::Rejected(reason) => return Ok(StepResult::Rejected(reason)),
             }
         };
@@ -191,7 +193,6 @@ impl Evaluator<'_> {
         row: &mut TaskRow,
         update: &KeyUpdate,
     ) -> Result<Option<Written>, NoLogEntryReason> {
-        let bytes_max = self.ctx.policy.sizes.value_bytes_max;
         if update.update.needs_string() {
             require_string(row)?;
         }
@@ -199,8 +200,8 @@ impl Evaluator<'_> {
             StepResult::Written(written) => Ok(Some(written)),
             StepResult::Unmet => Err(mismatch(row).into()),
             StepResult::Rejected(reason) => Err(UnchangedOutcome::Rejected(reason).into()),
-            StepResult::TooLong => Err(Refusal::ValueTooLarge { bytes_max }.into()),
             StepResult::Unchanged
+            | StepResult::TooLong
             | StepResult::Absent
             | StepResult::Found(..)
             | StepResult::Stat(_)
