@@ -11,6 +11,7 @@ use tandem_protocol::collections::{CollectionSummary, Operation, OperationReply,
 use tandem_protocol::message::{
     Batch, Command, Condition, KeyMetadata, Only, Step, StepAction, StepResult,
 };
+use tandem_protocol::row::LeaseId;
 use tandem_protocol::text;
 use tandem_protocol::types::{Key, Revision, Value};
 use tandem_server::Exit;
@@ -30,11 +31,25 @@ const READ_BYTES: u64 = 512 << 10;
 const READS_IN_FLIGHT_MAX: usize = 4;
 
 pub enum Downloaded {
-    Collection(Box<LocalCollection>, Revision),
-    String(Value, Revision),
+    Collection(Box<LocalCollection>, DownloadedVersion),
+    String(Value, DownloadedVersion),
     Absent,
     /// The collection changed between two reads.
     Changed,
+}
+
+/// The revision that was read, and its TTL or lease as in `KeyMetadata`.
+#[derive(Clone, Copy)]
+pub struct DownloadedVersion {
+    pub revision: Revision,
+    pub ttl_ms: Option<u64>,
+    pub lease: Option<LeaseId>,
+}
+
+impl DownloadedVersion {
+    fn of(revision: Revision, metadata: &KeyMetadata) -> DownloadedVersion {
+        DownloadedVersion { revision, ttl_ms: metadata.ttl_ms, lease: metadata.lease }
+    }
 }
 
 /// Reads a key without delaying its writers.
@@ -63,15 +78,17 @@ pub async fn download_in_turn(session: &Session, key: &Key) -> Result<Downloaded
 async fn read_whole(session: &Session, key: &Key) -> Result<Option<Downloaded>, CommandError> {
     let whole = RawOperation::Read { from: RawCursor::default(), bytes_max: WHOLE_BYTES_MAX };
     let action = StepAction::Collection(Operation::Raw(whole).encode());
-    let results = match read(session, key, None, vec![action]).await {
+    let results = match read(session, key, None, vec![StepAction::Stat, action]).await {
         Err(error) if error.kind() == ErrorKind::ValueTooLarge => return Ok(None),
         results => results?,
     };
-    let (reply, revision) = match results.as_deref() {
-        Some([StepResult::Collection(reply, Some(revision))]) => (reply.decode(), *revision),
-        Some([StepResult::Collection(_, None)]) => return Ok(Some(Downloaded::Absent)),
-        Some([StepResult::WrongKind(_)]) => return Ok(None),
-        Some([StepResult::Corrupt]) => return Err(failed(key, &LocalCollectionError::Invalid)),
+    let (reply, version) = match results.as_deref() {
+        Some([StepResult::Stat(metadata), StepResult::Collection(reply, Some(revision))]) => {
+            (reply.decode(), DownloadedVersion::of(*revision, metadata))
+        }
+        Some([_, StepResult::Collection(_, None)]) => return Ok(Some(Downloaded::Absent)),
+        Some([_, StepResult::WrongKind(_)]) => return Ok(None),
+        Some([.., StepResult::Corrupt]) => return Err(failed(key, &LocalCollectionError::Invalid)),
         _ => return Err(unexpected_reply().into()),
     };
     let Some(OperationReply::Raw(RawReply::Chunk { chunk, next })) = reply else {
@@ -83,7 +100,7 @@ async fn read_whole(session: &Session, key: &Key) -> Result<Option<Downloaded>, 
     let mut collection = Box::new(LocalCollection::new(usize::MAX));
     match collection.execute(&Operation::Raw(RawOperation::Append(chunk))) {
         Ok(OperationReply::Raw(RawReply::Appended)) => {
-            Ok(Some(Downloaded::Collection(collection, revision)))
+            Ok(Some(Downloaded::Collection(collection, version)))
         }
         Ok(_) => Err(unexpected_reply().into()),
         Err(error) => Err(failed(key, &error)),
@@ -94,22 +111,22 @@ async fn read_by_pages(session: &Session, key: &Key) -> Result<Downloaded, Comma
     // A batch with a condition and a read of pages prolongs a turn.
     let actions = vec![StepAction::Fetch, StepAction::Pages(Vec::new())];
     let results = read(session, key, Some(Only::Always), actions).await?;
-    let (value, kind, revision) = match results.as_deref() {
-        Some([StepResult::Found(value, KeyMetadata { kind, revision: Some(at), .. }), _]) => {
-            (value.clone(), *kind, *at)
-        }
+    let (value, kind, version) = match results.as_deref() {
+        Some(
+            [StepResult::Found(value, metadata @ KeyMetadata { kind, revision: Some(at), .. }), _],
+        ) => (value.clone(), *kind, DownloadedVersion::of(*at, metadata)),
         Some([StepResult::Absent, _]) => return Ok(Downloaded::Absent),
         _ => return Err(unexpected_reply().into()),
     };
     if !kind.is_collection() {
-        return Ok(Downloaded::String(value, revision));
+        return Ok(Downloaded::String(value, version));
     }
     let summary = CollectionSummary::of(&value);
     let summary = summary.ok_or_else(|| failed(key, &LocalCollectionError::Invalid))?;
-    let Some(pages) = read_pages(session, key, revision, &summary).await? else {
+    let Some(pages) = read_pages(session, key, version.revision, &summary).await? else {
         return Ok(Downloaded::Changed);
     };
-    Ok(Downloaded::Collection(Box::new(LocalCollection::of(kind, value, pages)), revision))
+    Ok(Downloaded::Collection(Box::new(LocalCollection::of(kind, value, pages)), version))
 }
 
 /// Reads all pages below a header. Returns `None` if the key no longer has `revision`.

@@ -46,11 +46,12 @@ fn export(cluster: &TestCluster) -> String {
     String::from_utf8(output.stdout).expect("JSON is text")
 }
 
-/// The lines of an export, without their revisions.
+/// The lines of an export, without their revisions and the lengths of their TTLs.
 fn content(cluster: &TestCluster) -> Vec<Value> {
     let parse = |line| {
         let mut line: Value = serde_json::from_str(line).expect("a line is JSON");
         line["revision"] = Value::Null;
+        line["ttl_ms"] = line["ttl_ms"].is_u64().into();
         line
     };
     export(cluster).lines().map(parse).collect()
@@ -177,6 +178,40 @@ fn an_rdb_file_is_imported_and_its_export_is_imported_again() {
     assert_eq!(String::from_utf8_lossy(&as_text(&["--strings-only"]).stdout).lines().count(), 1);
     let counts = done(&cluster, &["import", &unsupported, "--skip-unsupported"]);
     assert_eq!(counts, json!({ "done": 3, "not_done": 0, "unknown": 0, "skipped": 5 }));
+}
+
+#[test]
+fn ttls_are_exported_as_json_and_other_formats_warn() {
+    const CENTURY_MS: u64 = 3_155_760_000_000;
+    let cluster = small_cluster();
+    import_large(&cluster);
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let mut redis = sidecar.connect();
+    let long = format!("SET long v PX {CENTURY_MS}");
+    redis.pipeline(&[
+        "SET hour v EX 3600",
+        &long,
+        "SET kept v",
+        "RPUSH list a",
+        "EXPIRE list 3600",
+    ]);
+    let path = cluster.directory().join("export.jsonl");
+    fs::write(&path, export(&cluster)).expect("the directory is writable");
+    assert_eq!(redis.pipeline(&["DEL hour long kept list large"]), [OwnedFrame::Integer(5)]);
+    assert_eq!(done(&cluster, &["import", text(&path)])["done"], 5);
+    for key in ["hour", "list", "large"] {
+        assert!(matches!(redis.ask(&["TTL", key]), OwnedFrame::Integer(3_000..=3_600)), "{key}");
+    }
+    assert!(matches!(redis.ask(&["TTL", "long"]), OwnedFrame::Integer(3_000_000_000..)));
+    assert_eq!(redis.ask(&["TTL", "kept"]), OwnedFrame::Integer(-1));
+
+    for (key, warns) in [("hour", true), ("kept", false)] {
+        let output = cluster.client("ops").args(["--timeout", "20s", "export", key]).output();
+        let output = output.expect("the binary runs");
+        assert_eq!(String::from_utf8_lossy(&output.stdout), format!("{key}\tv\n"));
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(errors.contains("only -o json includes TTLs"), warns, "{errors}");
+    }
 }
 
 #[test]

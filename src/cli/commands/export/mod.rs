@@ -2,36 +2,36 @@
 
 mod collections;
 mod offline;
+mod printer;
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::path::PathBuf;
-use std::time::Duration;
 
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
-use tandem_client::{ScanOptions, Session, block_on};
-use tandem_os::clock;
-use tandem_protocol::text;
-use tandem_protocol::types::{Key, ServerId};
-use tandem_server::{Exit, print_stderr};
+use tandem_client::{ScanOptions, block_on};
+use tandem_protocol::types::ServerId;
+use tandem_server::Exit;
 
-use self::collections::CollectionFilter;
 use self::offline::OfflineExportTask;
+use self::printer::ExportPrinter;
 use crate::command::{
     CliCommand, ClientTask, CommandSyntax, KeyCompletion, TaskProfile, TaskWorkload, ValidatedTask,
 };
 use crate::context::CommandContext;
 use crate::failure::CommandError;
-use crate::output::{self, OutputFormat, counted};
 use crate::parser::globals::{GlobalOptions, ProcessRole};
 use crate::parser::options::KeyPrefixArgs;
-use crate::transfer::download::{Downloaded, download, download_in_turn};
+
+/// The limits on the keys whose TTLs are requested together.
+const BATCH_KEYS_MAX: usize = 1_024;
+const BATCH_BYTES_MAX: usize = 4 << 20;
 
 const OFFLINE: &str = "Offline export options (with --role server)";
 
 /// Print keys and values in a format that `import` reads.
 ///
-/// Keys and values are preserved byte for byte. TTLs are not exported. Collections need -o json.
+/// Keys and values are preserved byte for byte. Collections and TTLs need -o json.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
@@ -56,8 +56,7 @@ Examples:
 Offline export:
   As a last resort, keys can be read from the state directory of a stopped
   server, without a cluster. If the disk is failing, copy the directory first.
-  If several servers have the same key, use the highest revision. Unlike other
-  exports, an offline export with -o json includes TTLs.
+  If several servers have the same key, use the highest revision.
 
   tandem --role server export --state /var/lib/tandem/server-1";
 
@@ -123,66 +122,19 @@ impl ExportTask {
     ) -> Result<Exit, CommandError> {
         let session = context.session();
         let mut scan = session.scan(self.prefix.clone(), ScanOptions::default());
-        let mut filter = CollectionFilter::new(context.format, self.strings_only);
-        let mut out = io::BufWriter::new(io::stdout().lock());
-        let mut missing = 0_u64;
+        let out = io::BufWriter::new(io::stdout().lock());
+        let mut printer = ExportPrinter::new(context, self.strings_only, out);
+        let (mut batch, mut bytes) = (Vec::new(), 0);
         while let Some(record) = block_on(scan.next_key())? {
-            if !record.kind.is_collection() {
-                output::record(
-                    &mut out,
-                    context.format,
-                    &record.key,
-                    Some(&record.value),
-                    record.revision,
-                )?;
-            } else if filter.admits(&record.key, record.kind)?
-                && !print_collection(&mut out, &session, &record.key, context.timeout)?
-            {
-                missing += 1;
-                let key = text::in_quotes(&record.key);
-                print_stderr(format_args!("tandem: omitted {key}: it changed during every read"));
+            bytes += record.key.len() + record.value.len();
+            batch.push(record);
+            if batch.len() >= BATCH_KEYS_MAX || bytes >= BATCH_BYTES_MAX {
+                printer.print(std::mem::take(&mut batch))?;
+                bytes = 0;
             }
             progress.inc(1);
         }
-        out.flush()?;
-        filter.report();
-        if missing > 0 {
-            let message = format!(
-                "the export lacks {}; stop the writers, or use `tandem admin backup`",
-                counted(missing, "collection")
-            );
-            return Err(CommandError { exit: Exit::Unavailable, message });
-        }
-        Ok(Exit::Success)
+        printer.print(batch)?;
+        printer.finish()
     }
-}
-
-/// Prints the current value of a key that was a collection when it was scanned. Returns false if
-/// the key has changed during every read within `timeout`.
-fn print_collection(
-    out: &mut impl Write,
-    session: &Session,
-    key: &Key,
-    timeout: Duration,
-) -> Result<bool, CommandError> {
-    let mut downloaded = block_on(download(session, key))?;
-    let started = clock::now();
-    while matches!(downloaded, Downloaded::Changed)
-        && Duration::from(clock::now().since(started)) < timeout
-    {
-        downloaded = block_on(download_in_turn(session, key))?;
-    }
-    match downloaded {
-        Downloaded::Collection(collection, revision) => {
-            if let Some(view) = collection.view() {
-                collections::print(out, key, output::record_object(key, None, revision), &view)?;
-            }
-        }
-        Downloaded::String(value, revision) => {
-            output::record(out, OutputFormat::Json, key, Some(&value), revision)?;
-        }
-        Downloaded::Absent => {}
-        Downloaded::Changed => return Ok(false),
-    }
-    Ok(true)
 }

@@ -27,10 +27,14 @@ pub fn ttl(
     known: &[&str],
     out: &mut ImportItemQueue,
 ) -> Result<Option<Duration>, String> {
-    let mut ttl = None;
+    // A TTL that `export` has printed is not a timestamp, however long it is.
+    let exported_ms = object.fields.get("revision").and(object.fields.get("ttl_ms"));
+    let exported_ms = exported_ms.and_then(Value::as_u64).filter(|&it| it > 0);
+    let mut ttl = exported_ms.map(Duration::from_millis);
     let is_known = |name: &str| KNOWN.contains(&name) || known.contains(&name);
     for (name, content) in object.fields.iter().filter(|(name, _)| !is_known(name)) {
         match TtlFieldUnit::named(name) {
+            Some(_) if name == "ttl_ms" && exported_ms.is_some() => {}
             Some(field) => match (ttl, ttl_of(field, content)?) {
                 (Some(one), Some(other)) if one != other => {
                     return Err("has two different TTLs".to_owned());

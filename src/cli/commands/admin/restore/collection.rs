@@ -15,7 +15,7 @@ use super::key::{ATTEMPTS_MAX, RestoreOutcome, SkipReason};
 use super::writer::{POLL, SharedRestoreState};
 use crate::backup::positions::unexpected_reply;
 use crate::failure::CommandError;
-use crate::transfer::download::{Downloaded, download};
+use crate::transfer::download::{Downloaded, DownloadedVersion, download};
 use crate::transfer::local::{CollectionMatch, CollectionView};
 use crate::transfer::upload::CollectionUpload;
 
@@ -83,7 +83,8 @@ impl CollectionRestore<'_> {
     /// killed restore are replaced: they are too large to be a lock.
     async fn compare(&self) -> Result<Result<Only, RestoreOutcome>, CommandError> {
         let skipped = RestoreOutcome::Skipped(SkipReason::HasTtl);
-        let Downloaded::Collection(found, revision) = download(self.session, self.key).await?
+        let Downloaded::Collection(found, DownloadedVersion { revision, .. }) =
+            download(self.session, self.key).await?
         else {
             return Ok(Err(skipped));
         };

@@ -1,0 +1,193 @@
+//! Prints scanned keys with their TTLs.
+//!
+//! A scan returns no TTLs, so they are requested for a batch of keys at a time. A key that has
+//! changed in between is read again, so that a value is never printed with the TTL of another.
+
+use std::io::Write;
+use std::time::Duration;
+
+use serde_json::{Map, Value as JsonValue};
+use tandem_client::{Error, ErrorKind, Session, block_on};
+use tandem_os::clock;
+use tandem_protocol::message::{Command, Reply};
+use tandem_protocol::row::ScannedKey;
+use tandem_protocol::text;
+use tandem_protocol::types::{Key, Value};
+use tandem_server::{Exit, print_stderr};
+
+use super::collections::{self, CollectionFilter};
+use crate::backup::positions::unexpected_reply;
+use crate::context::CommandContext;
+use crate::failure::CommandError;
+use crate::output::{self, OutputFormat, counted};
+use crate::transfer::download::{Downloaded, DownloadedVersion, download, download_in_turn};
+
+pub struct ExportPrinter<W> {
+    session: Session,
+    format: OutputFormat,
+    timeout: Duration,
+    out: W,
+    filter: CollectionFilter,
+    /// Why the export lacks TTLs. No further TTLs are requested once this is known.
+    ttl_warning: Option<String>,
+    /// The collections that changed during every read.
+    missing: u64,
+}
+
+impl<W: Write> ExportPrinter<W> {
+    pub fn new(context: &CommandContext, strings_only: bool, out: W) -> ExportPrinter<W> {
+        ExportPrinter {
+            session: context.session(),
+            format: context.format,
+            timeout: context.timeout,
+            out,
+            filter: CollectionFilter::new(context.format, strings_only),
+            ttl_warning: None,
+            missing: 0,
+        }
+    }
+
+    pub fn print(&mut self, records: Vec<ScannedKey>) -> Result<(), CommandError> {
+        let mut stats = self.stat_strings(&records)?.into_iter();
+        for record in records {
+            if record.kind.is_collection() {
+                self.print_collection(&record)?;
+                continue;
+            }
+            let ScannedKey { key, value, revision, .. } = &record;
+            match stats.next() {
+                Some(Reply::Stat { revision: current, ttl_ms, lease, .. })
+                    if current == *revision =>
+                {
+                    let version = DownloadedVersion { revision: current, ttl_ms, lease };
+                    self.print_string(key, value, version)?;
+                }
+                Some(Reply::Absent { .. }) => {}
+                Some(_) => self.print_changed(record)?,
+                None => output::record(&mut self.out, self.format, key, Some(value), *revision)?,
+            }
+        }
+        Ok(())
+    }
+
+    pub fn finish(mut self) -> Result<Exit, CommandError> {
+        self.out.flush()?;
+        self.filter.report();
+        if let Some(warning) = self.ttl_warning {
+            print_stderr(format_args!("tandem: {warning}"));
+        }
+        if self.missing > 0 {
+            let message = format!(
+                "the export lacks {}; stop the writers, or use `tandem admin backup`",
+                counted(self.missing, "collection")
+            );
+            return Err(CommandError { exit: Exit::Unavailable, message });
+        }
+        Ok(Exit::Success)
+    }
+
+    /// The metadata of each string, or of none if the export lacks TTLs anyway.
+    fn stat_strings(&mut self, records: &[ScannedKey]) -> Result<Vec<Reply>, Error> {
+        if self.ttl_warning.is_some() {
+            return Ok(Vec::new());
+        }
+        let strings = records.iter().filter(|it| !it.kind.is_collection());
+        let commands = strings.map(|it| Command::Stat { key: it.key.clone() }).collect();
+        match block_on(self.session.execute_all(commands)).into_iter().collect::<Result<_, Error>>()
+        {
+            Err(error) if error.kind() == ErrorKind::Unsupported => {
+                let warning = "omitted any TTLs: servers of version 0.1.0 do not report them";
+                self.ttl_warning = Some(warning.to_owned());
+                Ok(Vec::new())
+            }
+            replies => replies,
+        }
+    }
+
+    /// Prints the current value of a key that was a string when it was scanned.
+    fn print_changed(&mut self, mut record: ScannedKey) -> Result<(), CommandError> {
+        let key = &record.key;
+        match block_on(self.session.execute(Command::GetWithTtl { key: key.clone() })) {
+            Ok(Reply::FoundWithTtl { revision, value, ttl_ms, lease, .. }) => {
+                self.print_string(key, &value, DownloadedVersion { revision, ttl_ms, lease })
+            }
+            Ok(Reply::Absent { .. }) => Ok(()),
+            Ok(_) => Err(unexpected_reply().into()),
+            Err(error) if error.kind() == ErrorKind::WrongType => {
+                let found = block_on(self.session.describe(key.clone()))?;
+                let Some(found) = found else { return Ok(()) };
+                record.kind = found.kind;
+                if found.kind.is_collection() {
+                    self.print_collection(&record)
+                } else {
+                    self.print_changed(record)
+                }
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn print_string(
+        &mut self,
+        key: &Key,
+        value: &Value,
+        version: DownloadedVersion,
+    ) -> Result<(), CommandError> {
+        if self.format == OutputFormat::Json {
+            let fields = self.json_fields(key, Some(value), version)?;
+            return Ok(writeln!(self.out, "{}", JsonValue::from(fields))?);
+        }
+        if version.ttl_ms.is_some() || version.lease.is_some() {
+            self.ttl_warning.get_or_insert_with(|| {
+                let key = text::in_quotes(key);
+                format!("omitted all TTLs, such as that of {key}: only -o json includes TTLs")
+            });
+        }
+        Ok(output::record(&mut self.out, self.format, key, Some(value), version.revision)?)
+    }
+
+    /// Prints the current value of a key that was a collection when it was last seen.
+    fn print_collection(&mut self, record: &ScannedKey) -> Result<(), CommandError> {
+        let key = &record.key;
+        if !self.filter.admits(key, record.kind)? {
+            return Ok(());
+        }
+        let mut downloaded = block_on(download(&self.session, key))?;
+        let started = clock::now();
+        while matches!(downloaded, Downloaded::Changed)
+            && Duration::from(clock::now().since(started)) < self.timeout
+        {
+            downloaded = block_on(download_in_turn(&self.session, key))?;
+        }
+        match downloaded {
+            Downloaded::Collection(collection, version) => {
+                if let Some(view) = collection.view() {
+                    let fields = self.json_fields(key, None, version)?;
+                    collections::print(&mut self.out, key, fields, &view)?;
+                }
+            }
+            Downloaded::String(value, version) => self.print_string(key, &value, version)?,
+            Downloaded::Absent => {}
+            Downloaded::Changed => {
+                self.missing += 1;
+                let key = text::in_quotes(key);
+                print_stderr(format_args!("tandem: omitted {key}: it changed during every read"));
+            }
+        }
+        Ok(())
+    }
+
+    /// A key that is attached to a lease gets the remaining TTL of the lease.
+    fn json_fields(
+        &self,
+        key: &Key,
+        value: Option<&Value>,
+        DownloadedVersion { revision, ttl_ms, lease }: DownloadedVersion,
+    ) -> Result<Map<String, JsonValue>, Error> {
+        let ttl = block_on(self.session.remaining_ttl(ttl_ms, lease))?;
+        let ttl_ms = ttl.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX).max(1));
+        let mut fields = output::record_object(key, value, revision);
+        fields.extend(ttl_ms.map(|it| ("ttl_ms".to_owned(), it.into())));
+        Ok(fields)
+    }
+}
