@@ -28,6 +28,7 @@ use crate::import::detect::{self, ImportReadOptions};
 use crate::import::item::{ImportItem, ImportItems, ImportRecord};
 use crate::import::live::url::RedisUrl;
 use crate::import::live::{self, LiveCopyMethod, SourceServer};
+use crate::import::rdb::RdbFile;
 use crate::import::{ImportTextFormat, LINE_OVERHEAD_BYTES, LeasedKeyPolicy, files, signature};
 use crate::output::{self, OutputFormat};
 use crate::parser::globals::GlobalOptions;
@@ -53,7 +54,8 @@ const TICK: Duration = Duration::from_millis(200);
 #[command(after_help = EXAMPLES)]
 pub struct Args {
     /// File or directory to import, - for standard input, or the URL of a Redis or Valkey
-    /// server: `redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE]`, or `rediss://` for TLS.
+    /// server: `redis://[[USER]:PASSWORD@]HOST[:PORT][/DATABASE]`, or `rediss://` for TLS. Any
+    /// node of a Redis Cluster stands for all of its shards.
     path: PathBuf,
     /// Prepend PREFIX to every key.
     #[arg(long, default_value = "")]
@@ -204,7 +206,7 @@ pub(super) struct ImportTask {
 /// An input that has been opened.
 enum ImportInput<'a> {
     Items(ImportItems<'a>),
-    Rdb(File),
+    Rdb(Vec<RdbFile>),
 }
 
 impl ImportTask {
@@ -224,8 +226,8 @@ impl ClientTask for ImportTask {
         progress.enable_steady_tick(TICK);
         let (items, prefix, ttl_start) = match input {
             ImportInput::Items(items) => (items, &self.prefix[..], TtlStart::WhenStored),
-            ImportInput::Rdb(file) => {
-                (rdb::checked_items(self, context, &file, &progress)?, &[][..], TtlStart::WhenRead)
+            ImportInput::Rdb(files) => {
+                (rdb::checked_items(self, context, files, &progress)?, &[][..], TtlStart::WhenRead)
             }
         };
         let session = context.session();
@@ -286,6 +288,8 @@ fn print_summary(
 ) -> io::Result<()> {
     let ImportCounts { done, not_done, unknown, skipped, .. } = tally;
     let keys = if *done == 1 { "key" } else { "keys" };
+    let omitted = if *skipped > 0 { format!(", {skipped} skipped") } else { String::new() };
+    let stored = format!("{done} {keys} stored{omitted}");
     match (context.format, stopped) {
         (OutputFormat::Json, _) => {
             let mut result = json!({
@@ -297,14 +301,13 @@ fn print_summary(
             output::json(&result)
         }
         (OutputFormat::Table, None) if not_done + unknown == 0 => {
-            output::line(format_args!("{done} {keys} stored"))
+            output::line(format_args!("{stored}"))
         }
         (OutputFormat::Table, Some(_)) if not_done + unknown == 0 => {
-            output::line(format_args!("{done} {keys} stored; the import is incomplete"))
+            output::line(format_args!("{stored}; the import is incomplete"))
         }
         (OutputFormat::Table, _) => output::line(format_args!(
-            "{done} {keys} stored, {not_done} failed, {unknown} unknown; it is safe to repeat the \
-             import"
+            "{stored}, {not_done} failed, {unknown} unknown; it is safe to repeat the import"
         )),
     }
 }
@@ -331,8 +334,11 @@ fn open<'a>(
 ) -> Result<ImportInput<'a>, String> {
     if let Some(server) = &import.server {
         style(progress, "{spinner} {bytes} received, {elapsed}");
-        let file = live::copy(server, context.timeout, progress);
-        return file.map(ImportInput::Rdb).map_err(|error| error.to_string());
+        let copy = live::copy(server, context.timeout, progress).map_err(|it| it.to_string())?;
+        if let Some(warning) = copy.warning {
+            warn(progress, warning);
+        }
+        return Ok(ImportInput::Rdb(copy.files));
     }
     let limits = &context.limits;
     let value_max = limits.value_bytes_max as usize;
@@ -373,7 +379,8 @@ fn open<'a>(
     {
         let file =
             if length.is_some() { File::open(path) } else { rdb::to_temporary_file(text.all) };
-        return file.map(ImportInput::Rdb).map_err(|error| error.to_string());
+        let file = file.map_err(|error| error.to_string())?;
+        return Ok(ImportInput::Rdb(vec![RdbFile { file, slots: None }]));
     }
     signature::refuse_database(&text.head)?;
     let ImportTask { encoding, leased, .. } = *import;

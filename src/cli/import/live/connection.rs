@@ -17,6 +17,9 @@ const LINE_BYTES_MAX: u64 = 4 << 10;
 /// The limit on a key name or a report.
 const STRING_BYTES_MAX: u64 = 1 << 20;
 
+/// The limit on the parts of a reply that is not streamed.
+const REPLY_VALUES_MAX: usize = 1_024;
+
 /// The variable from which redis-cli also takes a password.
 const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
 
@@ -121,8 +124,38 @@ impl SourceConnection {
         self.reply(marker)?.parse().map_err(|_| unexpected_reply())
     }
 
+    /// Runs a command. Returns the strings and numbers in its reply, or the server's error.
+    pub fn request(&mut self, arguments: &[&[u8]]) -> io::Result<Result<Vec<String>, String>> {
+        self.send(arguments)?;
+        let (mut values, mut unread) = (Vec::new(), 1_i64);
+        for _ in 0..REPLY_VALUES_MAX {
+            let line = self.line()?;
+            let length = |text: &str| text.parse::<i64>().map_err(|_| unexpected_reply());
+            match line.split_at_checked(1) {
+                Some(("-", error)) => return Ok(Err(error.to_owned())),
+                Some(("*", count)) => unread = unread.saturating_add(length(count)?.max(0)),
+                Some(("$", bytes)) => {
+                    let string = self.string_of(length(bytes)?)?;
+                    values.push(String::from_utf8_lossy(&string).into_owned());
+                }
+                Some(("+" | ":", text)) => values.push(text.to_owned()),
+                _ => break,
+            }
+            unread -= 1;
+            if unread == 0 {
+                return Ok(Ok(values));
+            }
+        }
+        Err(unexpected_reply())
+    }
+
     pub fn string(&mut self) -> io::Result<Vec<u8>> {
-        let length = u64::try_from(self.number('$')?).ok().filter(|it| *it <= STRING_BYTES_MAX);
+        let length = self.number('$')?;
+        self.string_of(length)
+    }
+
+    fn string_of(&mut self, length: i64) -> io::Result<Vec<u8>> {
+        let length = u64::try_from(length).ok().filter(|it| *it <= STRING_BYTES_MAX);
         let mut string = vec![0; length.ok_or_else(unexpected_reply)? as usize];
         self.stream.read_exact(&mut string)?;
         self.stream.read_exact(&mut [0; 2])?;

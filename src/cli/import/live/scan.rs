@@ -6,7 +6,10 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use super::connection::{SourceConnection, closed, unexpected_reply};
 use crate::backup::now_ms;
-use crate::import::rdb::{OPCODE_END, OPCODE_EXPIRY_MS, OPCODE_SELECT};
+use crate::import::rdb::slots::HashSlots;
+use crate::import::rdb::{
+    AUX_UNKNOWN_TYPE, OPCODE_AUX, OPCODE_END, OPCODE_EXPIRY_MS, OPCODE_SELECT, is_known_type,
+};
 
 /// The RDB version and a checksum.
 const FOOTER_BYTES: usize = 10;
@@ -19,12 +22,13 @@ const PIPELINE_KEYS_MAX: usize = 64;
 
 pub fn copy(
     server: &mut SourceConnection,
-    database: Option<u64>,
+    databases: &[u64],
+    slots: Option<&HashSlots>,
     out: &mut (impl Write + Seek),
 ) -> io::Result<()> {
     out.write_all(b"REDIS0009")?;
     let mut version = 0;
-    for database in database.map_or_else(|| databases(server), |it| Ok(vec![it]))? {
+    for &database in databases {
         // A server in cluster mode rejects SELECT.
         if database > 0 {
             server.send(&[b"SELECT", database.to_string().as_bytes()])?;
@@ -32,7 +36,7 @@ pub fn copy(
         }
         out.write_all(&[OPCODE_SELECT])?;
         write_length(out, database)?;
-        version = version.max(copy_database(server, out)?);
+        version = version.max(copy_database(server, slots, out)?);
     }
     // A checksum of zero is not verified.
     out.write_all(&[OPCODE_END, 0, 0, 0, 0, 0, 0, 0, 0])?;
@@ -43,23 +47,22 @@ pub fn copy(
     Ok(())
 }
 
-/// The databases that have keys, in ascending order.
-fn databases(server: &mut SourceConnection) -> io::Result<Vec<u64>> {
-    server.send(&[b"INFO", b"keyspace"])?;
-    let report = server.string()?;
-    let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
-    Ok(String::from_utf8_lossy(&report).lines().filter_map(number).collect())
-}
-
 /// Returns the highest RDB version among the values.
-fn copy_database(server: &mut SourceConnection, out: &mut impl Write) -> io::Result<u16> {
+fn copy_database(
+    server: &mut SourceConnection,
+    slots: Option<&HashSlots>,
+    out: &mut impl Write,
+) -> io::Result<u16> {
     let (mut cursor, mut version) = (b"0".to_vec(), 0);
     loop {
         server.send(&[b"SCAN", &cursor, b"COUNT", b"256"])?;
         server.number('*')?;
         cursor = server.string()?;
         let keys = (0..server.number('*')?).map(|_| server.string());
-        for keys in keys.collect::<io::Result<Vec<_>>>()?.chunks(PIPELINE_KEYS_MAX) {
+        let mut keys = keys.collect::<io::Result<Vec<_>>>()?;
+        // A node lists leftover keys of other nodes' slots, but refuses to read them.
+        keys.retain(|key| slots.is_none_or(|it| it.has_key(key)));
+        for keys in keys.chunks(PIPELINE_KEYS_MAX) {
             for key in keys {
                 server.send(&[b"PTTL", key])?;
                 server.send(&[b"DUMP", key])?;
@@ -74,7 +77,7 @@ fn copy_database(server: &mut SourceConnection, out: &mut impl Write) -> io::Res
     }
 }
 
-/// Reads the replies for one key. Returns its RDB version, or `None` if the key has been deleted.
+/// Reads the replies for one key. Returns its RDB version, or `None` if it has no record.
 fn copy_key(
     server: &mut SourceConnection,
     key: &[u8],
@@ -83,6 +86,16 @@ fn copy_key(
     let ttl_ms = server.number(':')?;
     let Ok(length) = u64::try_from(server.number('$')?) else { return Ok(None) };
     let value_bytes = length.checked_sub(1 + FOOTER_BYTES as u64).ok_or_else(unexpected_reply)?;
+    let (mut number, mut footer) = ([0], [0; FOOTER_BYTES + 2]);
+    server.input().read_exact(&mut number)?;
+    // Only here is the length of such a value known, so the file gets just the key's name.
+    if !is_known_type(number[0]) {
+        io::copy(&mut server.input().take(value_bytes), &mut io::sink())?;
+        server.input().read_exact(&mut footer)?;
+        out.write_all(&[OPCODE_AUX])?;
+        write_string(out, AUX_UNKNOWN_TYPE)?;
+        return write_string(out, key).map(|()| None);
+    }
     // -1 is no TTL. After -2 the key was created between the two replies, and its TTL is unknown.
     if ttl_ms != -1 {
         out.write_all(&[OPCODE_EXPIRY_MS])?;
@@ -90,16 +103,18 @@ fn copy_key(
         let deadline = now_ms().saturating_add_signed(ttl_ms).min(i64::MAX.unsigned_abs());
         out.write_all(&deadline.to_le_bytes())?;
     }
-    let (mut number, mut footer) = ([0], [0; FOOTER_BYTES + 2]);
-    server.input().read_exact(&mut number)?;
     out.write_all(&number)?;
-    write_length(out, key.len() as u64)?;
-    out.write_all(key)?;
+    write_string(out, key)?;
     if io::copy(&mut server.input().take(value_bytes), out)? < value_bytes {
         return Err(closed());
     }
     server.input().read_exact(&mut footer)?;
     Ok(Some(u16::from_le_bytes([footer[0], footer[1]])))
+}
+
+fn write_string(out: &mut impl Write, string: &[u8]) -> io::Result<()> {
+    write_length(out, string.len() as u64)?;
+    out.write_all(string)
 }
 
 fn write_length(out: &mut impl Write, length: u64) -> io::Result<()> {

@@ -11,11 +11,13 @@
 mod input;
 mod packed;
 pub mod plan;
+pub mod slots;
 mod stream;
 #[cfg(test)]
 mod tests;
 mod value;
 
+use std::fs::File;
 use std::io::Read;
 
 use bytes::Bytes;
@@ -23,21 +25,34 @@ use tandem_protocol::collections::ValueKind;
 use tandem_protocol::text;
 
 use self::input::RdbInput;
+use self::slots::HashSlots;
 use self::value::{RdbEncoding, ValueReader};
+use super::signature::REDIS_ADVICE;
 use crate::transfer::element::Element;
 
+const OPCODE_ENTERPRISE_LRU: u8 = 107;
+const OPCODE_ENTERPRISE_SLOT: u8 = 121;
 const OPCODE_VALKEY_SLOT_IMPORT: u8 = 243;
 const OPCODE_SLOT_INFO: u8 = 244;
 const OPCODE_FUNCTION: u8 = 245;
 const OPCODE_MODULE_AUX: u8 = 247;
 const OPCODE_IDLE: u8 = 248;
 const OPCODE_FREQUENCY: u8 = 249;
-const OPCODE_AUX: u8 = 250;
+pub const OPCODE_AUX: u8 = 250;
 const OPCODE_RESIZE: u8 = 251;
 pub const OPCODE_EXPIRY_MS: u8 = 252;
 const OPCODE_EXPIRY: u8 = 253;
 pub const OPCODE_SELECT: u8 = 254;
 pub const OPCODE_END: u8 = 255;
+
+/// An auxiliary field that `--scan` writes instead of a record. Its value is the key.
+pub const AUX_UNKNOWN_TYPE: &[u8] = b"tandem-unknown-type";
+
+/// The length of the random mark that ends a snapshot of unknown size.
+pub const MARK_BYTES: usize = 40;
+
+/// A message shows at most this many bytes of a key.
+const KEY_SHOWN_MAX: usize = 200;
 
 /// The first version with a checksum.
 const CHECKSUM_VERSION: u32 = 5;
@@ -47,6 +62,12 @@ const CHECKSUM_VERSION: u32 = 5;
 enum RdbDialect {
     Redis,
     Valkey,
+}
+
+pub struct RdbFile {
+    pub file: File,
+    /// For a shard of a cluster that is copied completely, the slots that it serves.
+    pub slots: Option<HashSlots>,
 }
 
 #[derive(Debug)]
@@ -72,6 +93,8 @@ pub enum RdbRecord {
     Key(RdbKey),
     /// Describes data outside of keys, which cannot be imported.
     Unsupported(String),
+    /// The start of a hash slot, which only the nodes of a Redis Cluster record.
+    Slot,
 }
 
 pub struct RdbReader<R> {
@@ -110,10 +133,16 @@ impl<R: Read> RdbReader<R> {
                 }
                 OPCODE_EXPIRY_MS => deadline_ms = Some(input.time_ms()?.unwrap_or(0)),
                 OPCODE_RESIZE => input.skip_lengths(2)?,
-                OPCODE_AUX => drop((input.string()?, input.string()?)),
+                OPCODE_AUX => {
+                    if let Some(record) = auxiliary_field(input, self.database)? {
+                        return Ok(Some(record));
+                    }
+                }
                 OPCODE_FREQUENCY => input.skip(1)?,
-                OPCODE_IDLE => input.skip_lengths(1)?,
-                OPCODE_SLOT_INFO => input.skip_lengths(3)?,
+                OPCODE_IDLE | OPCODE_ENTERPRISE_LRU | OPCODE_ENTERPRISE_SLOT => {
+                    input.skip_lengths(1)?
+                }
+                OPCODE_SLOT_INFO => return input.skip_lengths(3).map(|()| Some(RdbRecord::Slot)),
                 OPCODE_VALKEY_SLOT_IMPORT if self.dialect == RdbDialect::Valkey => {
                     input.string()?;
                     let ranges = input.length()?;
@@ -149,11 +178,12 @@ impl<R: Read> RdbReader<R> {
         ValueReader { input: &mut self.input, emit }.read(encoding)
     }
 
-    fn unknown_type(&self, number: u8) -> String {
+    fn unknown_type(&mut self, number: u8) -> String {
+        let name = self.input.name().map(|name| describe_key(&name, self.database));
         format!(
-            "{}, unless RDB version {} has added that type, which import cannot read or skip",
-            self.input.corrupt(&format!("a record has the unknown type {number}")),
-            self.version
+            "{} has the unknown type {number}, which import cannot read or skip: unless the file \
+             is corrupt, import from a running server with --scan --skip-unsupported",
+            name.unwrap_or_else(|_| "a record".to_owned())
         )
     }
 
@@ -165,12 +195,44 @@ impl<R: Read> RdbReader<R> {
         {
             return Err("it is corrupt: its checksum does not match".to_owned());
         }
-        if !self.input.is_at_end()? {
-            let advice = super::signature::REDIS_ADVICE;
-            return Err(format!(
-                "it continues after its RDB data, as an append-only file, {advice}"
-            ));
+        if self.input.is_at_end()? {
+            return Ok(());
         }
-        Ok(())
+        // `redis-cli --rdb -` cannot remove the mark of a diskless transfer from its output.
+        let mark = self.input.array::<MARK_BYTES>();
+        if mark.is_ok_and(|it| it.iter().all(u8::is_ascii_hexdigit)) && self.input.is_at_end()? {
+            return Ok(());
+        }
+        Err(format!("it continues after its RDB data, as an append-only file, {REDIS_ADVICE}"))
     }
+}
+
+/// Reads a name and a value, most of which only describe the server.
+fn auxiliary_field(
+    input: &mut RdbInput<impl Read>,
+    database: u64,
+) -> Result<Option<RdbRecord>, String> {
+    let (name, value) = (input.string()?.unwrap_or_default(), input.string()?.unwrap_or_default());
+    match &name[..] {
+        b"aof-base" if value != "0" => Err(format!(
+            "it lacks all writes since the last rewrite, because it is only the base file of an \
+             append-only directory, {REDIS_ADVICE}"
+        )),
+        b"slot-info" => Ok(Some(RdbRecord::Slot)),
+        AUX_UNKNOWN_TYPE => {
+            let key = describe_key(&value, database);
+            Ok(Some(RdbRecord::Unsupported(format!("{key}: it has an unknown type"))))
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Whether any dialect has a type with this number. Valkey uses a subset of Redis's numbers.
+pub fn is_known_type(number: u8) -> bool {
+    RdbEncoding::of(number, RdbDialect::Redis).is_some()
+}
+
+fn describe_key(name: &[u8], database: u64) -> String {
+    let name = text::in_quotes(&name[..name.len().min(KEY_SHOWN_MAX)]);
+    format!("the key {name} in database {database}")
 }

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use tandem_protocol::database::Database;
 use tandem_protocol::message::SizeLimits;
 use tandem_protocol::system::RESERVED_PREFIX;
-use tandem_protocol::text;
 
-use super::{RdbKey, RdbReader, RdbRecord, RdbValuePart};
+use super::slots::HashSlots;
+use super::{RdbKey, RdbReader, RdbRecord, RdbValuePart, describe_key};
 use crate::import::item::{
     self, ImportCollection, ImportFormatReader, ImportItem, ImportItemQueue, ImportItems,
     ImportRecord,
@@ -20,15 +20,14 @@ use crate::transfer::local::LocalCollectionError;
 /// A packed node holds many elements, so it may exceed the size of a value by this much.
 const NODE_OVERHEAD_BYTES: usize = 64 << 20;
 
-/// A message shows at most this many bytes of a key.
-const KEY_SHOWN_MAX: usize = 200;
-
 #[derive(Clone)]
 pub struct RdbImportOptions {
     /// Precedes each key within its database.
     pub prefix: Bytes,
     /// The keys of other databases are ignored.
     pub database: Option<u64>,
+    /// The keys of other slots are ignored, because another shard serves them.
+    pub slots: Option<HashSlots>,
     pub limits: SizeLimits,
     /// The current Unix time in milliseconds.
     pub now_ms: fn() -> u64,
@@ -54,6 +53,12 @@ impl<R: Read> ImportFormatReader for RdbItemReader<R> {
         match self.reader.record()? {
             None => return Ok(false),
             Some(RdbRecord::Unsupported(what)) => out.push(ImportItem::Missing(what)),
+            Some(RdbRecord::Slot) if self.options.slots.is_some() => {}
+            Some(RdbRecord::Slot) => out.note_once("shard", || {
+                "the file has only one shard of a Redis Cluster: import the file of each primary, \
+                 or the URL of any node"
+                    .to_owned()
+            }),
             Some(RdbRecord::Key(key)) => self.read_key(&key, out)?,
         }
         Ok(true)
@@ -63,6 +68,9 @@ impl<R: Read> ImportFormatReader for RdbItemReader<R> {
 impl<R: Read> RdbItemReader<R> {
     fn read_key(&mut self, source: &RdbKey, out: &mut ImportItemQueue) -> Result<(), String> {
         if self.options.database.is_some_and(|it| it != source.database) {
+            return self.reader.value(&mut drop);
+        }
+        if self.options.slots.as_ref().is_some_and(|it| !it.has_key(&source.name)) {
             return self.reader.value(&mut drop);
         }
         let value_max = self.options.limits.value_bytes_max as usize;
@@ -86,21 +94,23 @@ impl<R: Read> RdbItemReader<R> {
         }
         let ttl = left_ms.map(Duration::from_millis);
         let unsupported = |cause: &str| {
-            let name = text::in_quotes(&source.name[..source.name.len().min(KEY_SHOWN_MAX)]);
-            ImportItem::Missing(format!(
-                "the key {name} in database {}: it {cause}",
-                source.database
-            ))
+            let key = describe_key(&source.name, source.database);
+            ImportItem::Missing(format!("{key}: it {cause}"))
         };
         out.push(match (key, string, content) {
             (Err(cause), ..) => unsupported(&cause),
             (_, Some(value), _) if is_hyperloglog(&value) => unsupported("is a HyperLogLog"),
-            (_, Some(value), _) if value.len() > value_max => {
-                unsupported(&format!("has {} bytes, which exceeds value_bytes_max", value.len()))
-            }
+            (_, Some(value), _) if value.len() > value_max => unsupported(&format!(
+                "has {} bytes, which exceeds value_bytes_max {}",
+                value.len(),
+                limit_advice(value_max)
+            )),
             (Ok(key), Some(value), _) => ImportItem::Record(ImportRecord { key, value, ttl }),
             (.., Err(error @ LocalCollectionError::Io(_))) => {
                 return Err(format!("a {} {error}", source.kind));
+            }
+            (.., Err(error @ LocalCollectionError::ElementTooLarge)) => {
+                unsupported(&format!("{error} {}", limit_advice(value_max)))
             }
             (.., Err(error)) => unsupported(&error.to_string()),
             // Redis also ignores an empty collection, which some old versions saved.
@@ -118,17 +128,25 @@ impl<R: Read> RdbItemReader<R> {
             return Err(format!("is in a database above {}", Database::COUNT - 1));
         };
         let key = [database.prefix(), &self.options.prefix, &source.name].concat();
-        if key.is_empty() {
+        if key.len() == database.prefix().len() {
             return Err("is the empty key".to_owned());
         }
         if database == Database::DEFAULT && key.starts_with(RESERVED_PREFIX) {
             return Err("has a reserved prefix".to_owned());
         }
-        if key.len() > self.options.limits.key_bytes_max as usize {
-            return Err(format!("needs a key of {} bytes, which exceeds key_bytes_max", key.len()));
+        let key_max = self.options.limits.key_bytes_max as usize;
+        if key.len() > key_max {
+            let (bytes, advice) = (key.len(), limit_advice(key_max));
+            return Err(format!(
+                "needs a key of {bytes} bytes, which exceeds key_bytes_max {advice}"
+            ));
         }
         Ok(key.into())
     }
+}
+
+fn limit_advice(limit: usize) -> String {
+    format!("({limit} bytes; it can be raised in cluster.toml)")
 }
 
 /// Redis stores a HyperLogLog as a string with a header of 16 bytes.

@@ -33,6 +33,8 @@ pub fn read<R: Read>(reader: &mut ValueReader<'_, R>, version: u8) -> Result<(),
         let _first_id = read_id(reader.input)?;
         (max_deleted_id, entries_added) = (read_id(reader.input)?, reader.input.length()?);
     }
+    // `XSETID` of Redis 7.0 can lower the last ID below a deleted ID, which later versions refuse.
+    let max_deleted_id = max_deleted_id.min(last_id);
     reader.element(Element::Position { last_id, max_deleted_id, entries_added });
     reader.repeat(|reader| read_group(reader, version))?;
     if version >= 4 {

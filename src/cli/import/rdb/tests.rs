@@ -16,8 +16,13 @@ const NOW_MS: u64 = 4_102_444_799_000;
 /// The items of a file, sorted, and with single quotes.
 fn read(file: &[u8]) -> Vec<String> {
     let limits = SizeLimits { key_bytes_max: 32, value_bytes_max: 40 };
-    let options =
-        RdbImportOptions { prefix: Bytes::new(), database: None, limits, now_ms: || NOW_MS };
+    let options = RdbImportOptions {
+        prefix: Bytes::new(),
+        database: None,
+        slots: None,
+        limits,
+        now_ms: || NOW_MS,
+    };
     let items = items(file, options).unwrap_or_else(|it| Box::new(std::iter::once(Err(it))));
     let mut items: Vec<String> = items.map(|it| shown(it).replace('"', "'")).collect();
     items.sort();
@@ -36,7 +41,13 @@ fn assert_contain(items: &[String], parts: &[&str]) {
 #[test]
 fn the_encodings_of_valkey_are_read() {
     let limits = SizeLimits { key_bytes_max: 32, value_bytes_max: 64 };
-    let options = RdbImportOptions { prefix: "p/".into(), database: Some(3), limits, now_ms: || 0 };
+    let options = RdbImportOptions {
+        prefix: "p/".into(),
+        database: Some(3),
+        slots: None,
+        limits,
+        now_ms: || 0,
+    };
     let selected: Vec<String> =
         items(ENCODINGS, options).expect("it is valid").map(shown).collect();
     assert_contain(&selected, &["tandem{db3}/p/other"]);
@@ -75,7 +86,7 @@ fn the_encodings_of_valkey_are_read() {
 #[test]
 fn the_encodings_of_other_versions_are_read() {
     const ZIPLIST: &[u8] = b"\x10\x10\0\0\0\x0d\0\0\0\x02\0\0\x01a\x03\xf3\xff";
-    let cases: [(&[&[u8]], &str); 12] = [
+    let cases: [(&[&[u8]], &str); 18] = [
         (&[b"\x01\x01k\x02\x01a\xc0\x05"], "['a','5'],'type':'list'"),
         (&[b"\x03\x01k\x02\x01a\x031.5\x01b\xff"], "[['b','-inf'],['a','1.5']]"),
         (&[b"\x09\x01k\x08\x01\x01f\x01\x01v?\xff"], "[['f','v']]"),
@@ -88,6 +99,12 @@ fn the_encodings_of_other_versions_are_read() {
         (&[b"\x07\x01k\x81\x45\xe2\x52\x38\xdf\x91\x2c\x03\x05\x01a\x00"], "module type ReJSON-RL"),
         (&[b"\xfd\x01\0\0\0\x00\x01k\x01v"], "note: keys that have expired"),
         (&[b"\x63"], "unknown type 99"),
+        (&[b"\x63\x01k"], "the key 'k' in database 0 has the unknown type 99"),
+        (&[b"\x6b\x05\x79\x07\x00\x01k\x01v"], "k=v"),
+        (&[b"\x13\x01k\0\0\x01\0\0\0\x05\0\x01\0"], "'last_id':'1-0','max_deleted_id':'1-0'"),
+        (&[b"\xfe\x01\x00\x00\x01v"], "'' in database 1: it is the empty key"),
+        (&[b"\xf4\x01\x01\x00"], "note: the file has only one shard"),
+        (&[b"\xfa\x09slot-info\x051,1,0"], "note: the file has only one shard"),
     ];
     for (record, part) in cases {
         assert_contain(&read(&[b"REDIS0004", &record.concat()[..], b"\xff"].concat()), &[part]);
@@ -103,12 +120,29 @@ fn what_cannot_be_imported_is_named() {
             "missing: the function library '#!lua name=library'",
             "'' in database 0: it is the empty key",
             "'high' in database 16: it is in a database above 15",
-            "'large' in database 0: it has 41 bytes, which exceeds value_bytes_max",
+            "'large' in database 0: it has 41 bytes, which exceeds value_bytes_max (40 bytes",
             "'long' in database 0: it has an element that is longer than value_bytes_max",
             "'session' in database 0: it has fields with a TTL",
             "'visitors' in database 0: it is a HyperLogLog",
         ],
     );
+}
+
+#[test]
+fn the_base_file_of_an_append_only_directory_is_refused() {
+    let file = |flag: &[u8]| [b"REDIS0004\xfa\x08aof-base\xc0", flag, b"\0\x01k\x01v\xff"].concat();
+    assert_contain(&read(&file(b"\0")), &["k=v"]);
+    assert_contain(&read(&file(b"\x01")), &["error: it lacks all writes since the last rewrite"]);
+}
+
+#[test]
+fn only_the_mark_of_a_diskless_transfer_may_follow_the_data() {
+    let mark = "0123456789abcdef0123456789abcdef01234567";
+    let with = |rest: &str| read(&[ENCODINGS, rest.as_bytes()].concat());
+    assert_eq!(with(mark), read(ENCODINGS));
+    for rest in [&mark[1..], &format!("{mark}0"), &mark.replacen('0', "*", 1)] {
+        assert!(with(rest).iter().any(|it| it.contains("it continues after")), "{rest}");
+    }
 }
 
 #[test]

@@ -2,6 +2,8 @@
 //! password, and a snapshot is copied exactly or refused.
 //! Method: a table of URLs, and a scripted server on the loopback interface.
 
+mod sources;
+
 use std::io::{Read, Seek, Write};
 use std::net::{Shutdown, TcpListener};
 use std::sync::Arc;
@@ -16,8 +18,8 @@ use super::url::RedisUrl;
 use super::{LiveCopyMethod, SourceServer, copy};
 use crate::import::rdb::OPCODE_EXPIRY_MS;
 
-/// The replies to AUTH and PING.
-const GREETING: &str = "+OK\r\n+PONG\r\n";
+/// The replies to AUTH, PING and INFO.
+const GREETING: &str = "+OK\r\n+PONG\r\n$15\r\n# Keyspace\ndb0:\r\n";
 
 /// The replies to the three REPLCONF and to SYNC.
 const SNAPSHOT: &str = "+OK\r\n+OK\r\n+OK\r\n$4\r\ndata";
@@ -34,8 +36,9 @@ fn listen(start: &str, method: LiveCopyMethod) -> (TcpListener, SourceServer) {
 }
 
 fn content(source: &SourceServer) -> Result<Vec<u8>, String> {
-    let file = copy(source, Duration::from_secs(60), &ProgressBar::hidden());
-    let (mut file, mut bytes) = (file.map_err(|it| it.to_string())?, Vec::new());
+    let copied = copy(source, Duration::from_secs(60), &ProgressBar::hidden());
+    let mut file = copied.map_err(|it| it.to_string())?.files.remove(0).file;
+    let mut bytes = Vec::new();
     file.rewind().and_then(|()| file.read_to_end(&mut bytes)).expect("the file is readable");
     Ok(bytes)
 }
@@ -134,7 +137,7 @@ fn a_tls_server_needs_a_trusted_certificate() {
 #[test]
 fn the_largest_ttl_does_not_overflow_the_expiry_time() {
     let replies = format!(
-        "$4\r\ndb0:\r\n*2\r\n$1\r\n0\r\n*1\r\n$1\r\nk\r\n:{}\r\n$13\r\n\0\x01v{}\r\n",
+        "*2\r\n$1\r\n0\r\n*1\r\n$1\r\nk\r\n:{}\r\n$13\r\n\0\x01v{}\r\n$0\r\n\r\n",
         i64::MAX,
         "\0".repeat(10)
     );
@@ -155,6 +158,7 @@ fn a_snapshot_is_copied_completely_or_not_at_all() {
         ("$5\r\ndata", "closed"),
         (&format!("$EOF:{mark}\r\ndata"), "closed"),
         ("-NOPERM no\r\n", "(NOPERM no); allow SYNC"),
+        ("-NOMASTERLINK no\r\n", "import from the primary"),
         ("HTTP/1.1 400\r\n", "invalid reply"),
     ] {
         assert!(synced(reply).is_err_and(|it| it.contains(error)), "{reply}");
