@@ -29,6 +29,9 @@ use crate::durable::store::rows::KEY_MAX;
 /// The amount that a scan reads from the base store at a time.
 const BASE_READ_LIMIT: ScanLimit = ScanLimit { rows: 256, bytes: 16 << 20 };
 
+/// Fewer rows at a time would need too many reads to skip `DELETED_MAX` tombstones.
+const BASE_READ_ROWS_MIN: usize = 64;
+
 /// A page ends after this many tombstones or scanned bytes, even if it is empty. The caller
 /// requests the next page, so other requests are served in between.
 const DELETED_MAX: usize = 1_024;
@@ -194,10 +197,11 @@ impl LayeredStore {
             Some(_) | None => Bound::Included(prefix),
         };
         // Each read of the base store has a high fixed cost, so read ahead unless the rows are
-        // large.
+        // large, or only a few keys are wanted.
+        let rows = if size.keys_only { size.items_max as usize + 1 } else { usize::MAX };
         let limit = ScanLimit {
+            rows: rows.clamp(BASE_READ_ROWS_MIN, BASE_READ_LIMIT.rows),
             bytes: BASE_READ_LIMIT.bytes.min(size.bytes_max as usize),
-            ..BASE_READ_LIMIT
         };
         let scanned_max = SCANNED_BYTES_MAX.max(size.bytes_max as usize);
         let mut page = RangeReadPage::default();

@@ -1,9 +1,9 @@
 //! The cursors of `SCAN`.
 //!
 //! A cursor must be a number, so it cannot hold a key. It consists of a key set and the id of a
-//! bookmark, which the sidecar keeps in memory. A scan whose bookmark is unknown restarts its key
-//! set, and may return some keys twice, as `SCAN` allows. Ids start at a random number, so that a
-//! cursor from before a restart does not name another scan's bookmark.
+//! bookmark, which the sidecar keeps in memory. A scan whose bookmark is unknown restarts its first
+//! incomplete key set, and may return some keys twice, as `SCAN` allows. Ids start at a random
+//! number, so that a cursor from before a restart does not name another scan's bookmark.
 
 use std::collections::VecDeque;
 
@@ -17,16 +17,28 @@ const BOOKMARK_BYTES_MAX: usize = 16 << 20;
 const SET_BITS: u32 = 13;
 const ID_BITS: u32 = 40;
 
-/// Where a scan continues.
-#[derive(Clone, Debug, Eq, PartialEq)]
+/// Where a scan continues: in the key sets that it has `started`, and then at `next_set`.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct ScanPosition {
-    pub set: usize,
-    pub after: Option<Key>,
+    /// Key sets in ascending order, each with the last key that was read.
+    pub started: Vec<(usize, Key)>,
+    pub next_set: usize,
+}
+
+impl ScanPosition {
+    /// All key sets below this one have been read completely.
+    fn first_set(&self) -> usize {
+        self.started.first().map_or(self.next_set, |it| it.0)
+    }
+
+    fn key_bytes(&self) -> usize {
+        self.started.iter().map(|it| size_of_val(it) + it.1.len()).sum()
+    }
 }
 
 #[derive(Debug)]
 pub struct ScanCursorTable {
-    bookmarks: VecDeque<Key>,
+    bookmarks: VecDeque<ScanPosition>,
     bytes: usize,
     /// The id of the first bookmark. Id 0 stands for the start of a key set.
     first_id: u64,
@@ -39,35 +51,42 @@ impl ScanCursorTable {
         ScanCursorTable { bookmarks: VecDeque::new(), bytes: 0, first_id }
     }
 
-    pub fn issue(&mut self, ScanPosition { set, after }: ScanPosition) -> u64 {
-        let Some(after) = after else { return set as u64 };
-        self.bytes += after.len();
-        // Copied, because the key is a slice that would keep its scan page in memory.
-        self.bookmarks.push_back(Key::copy_from_slice(&after));
+    pub fn issue(&mut self, mut position: ScanPosition) -> u64 {
+        let set = position.first_set() as u64;
+        if position.started.is_empty() {
+            return set;
+        }
+        // Copied, because a key is a slice that would keep its scan page in memory.
+        position.started.iter_mut().for_each(|it| it.1 = Key::copy_from_slice(&it.1));
+        self.bytes += position.key_bytes();
+        self.bookmarks.push_back(position);
         while self.bookmarks.len() > BOOKMARKS_MAX || self.bytes > BOOKMARK_BYTES_MAX {
-            self.bytes -= self.bookmarks.pop_front().map_or(0, |it| it.len());
+            self.bytes -= self.bookmarks.pop_front().map_or(0, |it| it.key_bytes());
             self.first_id += 1;
         }
-        (self.first_id + self.bookmarks.len() as u64 - 1) << SET_BITS | set as u64
+        (self.first_id + self.bookmarks.len() as u64 - 1) << SET_BITS | set
     }
 
     #[must_use]
     pub fn find(&self, cursor: u64) -> ScanPosition {
+        let next_set = (cursor & ((1 << SET_BITS) - 1)) as usize;
         let index = (cursor >> SET_BITS).checked_sub(self.first_id);
-        let after = index.and_then(|it| self.bookmarks.get(usize::try_from(it).ok()?)).cloned();
-        ScanPosition { set: (cursor & ((1 << SET_BITS) - 1)) as usize, after }
+        let bookmark = index.and_then(|it| self.bookmarks.get(usize::try_from(it).ok()?));
+        bookmark.cloned().unwrap_or(ScanPosition { started: Vec::new(), next_set })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    //! Goal: a cursor resumes at its position or at the start of its key set, never past a key.
+    //! Goal: a cursor resumes at its position or at the start of its first key set, never past a
+    //! key.
     //! Method: more cursors than bookmarks, and cursors of another process.
 
     use super::*;
 
     fn position(number: usize) -> ScanPosition {
-        ScanPosition { set: number % 64, after: Some(Key::from(number.to_string())) }
+        let (set, key) = (number % 64, Key::from(number.to_string()));
+        ScanPosition { started: vec![(set, key.clone()), (set + 2, key)], next_set: set + 5 }
     }
 
     #[test]
@@ -77,11 +96,11 @@ mod tests {
         let issued: Vec<u64> =
             (0..BOOKMARKS_MAX + 10).map(|it| cursors.issue(position(it))).collect();
         assert!(issued.iter().all(|it| *it < 1 << 53));
-        assert_eq!(cursors.find(issued[3]), ScanPosition { set: 3, after: None });
+        assert_eq!(cursors.find(issued[3]), ScanPosition { started: Vec::new(), next_set: 3 });
         for number in [10, 700, BOOKMARKS_MAX + 9] {
             assert_eq!(cursors.find(issued[number]), position(number));
         }
         restarted.issue(position(64));
-        assert_eq!(restarted.find(issued[0]), ScanPosition { set: 0, after: None });
+        assert_eq!(restarted.find(issued[0]), ScanPosition::default());
     }
 }

@@ -2,8 +2,10 @@
 //!
 //! A numbered database is one range in one key set. Database 0 is in all key sets, and its scans
 //! skip the ranges of the other databases.
+//!
+//! Every page that is read is returned, and the position records the progress in each key set. A
+//! call reads further key sets concurrently only if the earlier ones had too few keys.
 
-use std::collections::VecDeque;
 use std::ops::Range;
 
 use tandem_client::{Error, Session};
@@ -20,10 +22,22 @@ const CONCURRENT_SETS: usize = 32;
 /// The keys per request of a complete scan.
 const LARGE_PAGE_KEYS: u32 = 1_024;
 
+/// After empty key sets, the next round reads this many times as many.
+const EMPTY_GROWTH: usize = 4;
+
 /// Stored keys, and where the next page starts; none at the end.
 pub type RangePage = (Vec<ScannedKey>, Option<ScanPosition>);
 
+/// The size of a `RangePage`.
+#[derive(Clone, Copy)]
+pub struct RangePageSize {
+    /// Further key sets are read until this many keys are found.
+    pub keys_wanted: u32,
+    pub keys_per_set_max: u32,
+}
+
 /// The keys of a database whose names have a prefix.
+#[derive(Clone)]
 pub struct DatabaseRange {
     database: Database,
     prefix: Key,
@@ -33,7 +47,7 @@ pub struct DatabaseRange {
 /// A scan of a whole range, in no particular order.
 pub struct DatabaseScan {
     range: DatabaseRange,
-    unread: VecDeque<ScanPosition>,
+    position: ScanPosition,
 }
 
 impl DatabaseRange {
@@ -57,66 +71,83 @@ impl DatabaseRange {
 
     #[must_use]
     pub fn scan(self) -> DatabaseScan {
-        let unread = self.sets.clone().map(|set| ScanPosition { set, after: None }).collect();
-        DatabaseScan { range: self, unread }
+        let position = ScanPosition { started: Vec::new(), next_set: self.sets.start };
+        DatabaseScan { range: self, position }
     }
 
-    /// Reads about `count` keys, in the order of their key sets.
+    /// The key sets from a random one on, and those before it.
+    #[must_use]
+    pub fn split_randomly(self, random: usize) -> [DatabaseRange; 2] {
+        let Range { start, end } = self.sets;
+        let middle = start + random % self.sets.len().max(1);
+        [middle..end, start..middle].map(|sets| DatabaseRange { sets, ..self.clone() })
+    }
+
+    /// Reads the next keys. The page is empty only at the end of the range.
     ///
     /// # Errors
     /// A read failed.
     pub async fn page(
         &self,
         session: &Session,
-        ScanPosition { set, mut after }: ScanPosition,
-        count: u32,
+        mut position: ScanPosition,
+        RangePageSize { keys_wanted, keys_per_set_max }: RangePageSize,
     ) -> Result<RangePage, Error> {
-        let mut found = Vec::new();
-        let sets = Vec::from_iter(set.max(self.sets.start)..self.sets.end);
-        for sets in sets.chunks(CONCURRENT_SETS) {
-            let starts = sets
-                .iter()
-                .map(|&it| ScanPosition { set: it, after: after.take_if(|_| it == set) });
-            for (&set, page) in sets.iter().zip(self.read(session, starts.collect(), count).await) {
-                let (keys, rest) = page?;
-                found.extend(keys);
-                if rest.is_some() || found.len() >= count as usize {
-                    let next_set = Some(set + 1).filter(|it| self.sets.contains(it));
-                    return Ok((
-                        found,
-                        rest.or(next_set.map(|set| ScanPosition { set, after: None })),
-                    ));
-                }
+        // A client may use a cursor in another database.
+        position.started.retain(|it| self.sets.contains(&it.0));
+        position.next_set = position.next_set.max(self.sets.start);
+        let (mut found, mut sets_read, mut sets) = (Vec::new(), 0, 1);
+        while !self.is_complete(&position) {
+            found.extend(self.read(session, &mut position, sets, keys_per_set_max).await?);
+            sets_read += sets;
+            let missing = (keys_wanted as usize).saturating_sub(found.len());
+            // A key set that has more keys has reached a limit on its page.
+            if !found.is_empty() && (missing == 0 || !position.started.is_empty()) {
+                break;
             }
+            let expected = (missing * sets_read).checked_div(found.len());
+            sets = expected.unwrap_or(EMPTY_GROWTH * sets_read).clamp(1, CONCURRENT_SETS);
         }
-        Ok((found, None))
+        Ok((found, Some(position).filter(|it| !self.is_complete(it))))
     }
 
-    /// Reads one page of each key set. Its position is that of the rest of the same key set.
+    fn is_complete(&self, position: &ScanPosition) -> bool {
+        position.started.is_empty() && position.next_set >= self.sets.end
+    }
+
+    /// Reads one page of each of the next `sets` key sets. Only success advances `position`.
     async fn read(
         &self,
         session: &Session,
-        starts: Vec<ScanPosition>,
+        position: &mut ScanPosition,
+        sets: usize,
         items_max: u32,
-    ) -> Vec<Result<RangePage, Error>> {
-        let scans = starts.iter().map(|start| Command::Scan {
-            set: KeySet(start.set as u16),
+    ) -> Result<Vec<ScannedKey>, Error> {
+        let resumed = position.started.iter().map(|(set, key)| (*set, Some(key.clone())));
+        let unread = (position.next_set..self.sets.end).map(|set| (set, None));
+        let starts: Vec<_> = resumed.chain(unread).take(sets).collect();
+        let scans = starts.iter().map(|(set, after)| Command::Scan {
+            set: KeySet(*set as u16),
             prefix: self.prefix.clone(),
-            after: start.after.clone(),
+            after: after.clone(),
             items_max,
             bytes_max: u32::MAX,
             keys_only: true,
         });
         let replies = session.execute_all(scans.collect()).await;
-        let page = |(start, reply): (ScanPosition, Result<Reply, Error>)| {
-            let Reply::Page { mut records, more, .. } = reply? else {
-                return Ok((Vec::new(), None));
-            };
-            let after = records.last().filter(|_| more).map(|it| self.resume_after(&it.key));
-            records.retain(|it| Database::split(&it.key).0 == self.database);
-            Ok((records, after.map(|key| ScanPosition { set: start.set, after: Some(key) })))
-        };
-        starts.into_iter().zip(replies).map(page).collect()
+        let (mut found, mut incomplete) = (Vec::new(), Vec::new());
+        for ((set, _), reply) in starts.iter().zip(replies) {
+            let Reply::Page { records, more, .. } = reply? else { continue };
+            let last = records.last().filter(|_| more);
+            incomplete.extend(last.map(|it| (*set, self.resume_after(&it.key))));
+            found.extend(
+                records.into_iter().filter(|it| Database::split(&it.key).0 == self.database),
+            );
+        }
+        let resumed = starts.len().min(position.started.len());
+        position.started.splice(..resumed, incomplete);
+        position.next_set += starts.len() - resumed;
+        Ok(found)
     }
 
     fn resume_after(&self, last: &Key) -> Key {
@@ -134,16 +165,10 @@ impl DatabaseScan {
     /// # Errors
     /// A read failed.
     pub async fn next(&mut self, session: &Session) -> Result<Option<Vec<Key>>, Error> {
-        if self.unread.is_empty() {
+        if self.range.is_complete(&self.position) {
             return Ok(None);
         }
-        let starts = self.unread.drain(..self.unread.len().min(CONCURRENT_SETS)).collect();
-        let mut keys = Vec::new();
-        for page in self.range.read(session, starts, LARGE_PAGE_KEYS).await {
-            let (records, rest) = page?;
-            keys.extend(records.into_iter().map(|it| it.key));
-            self.unread.extend(rest);
-        }
-        Ok(Some(keys))
+        let found = self.range.read(session, &mut self.position, CONCURRENT_SETS, LARGE_PAGE_KEYS);
+        Ok(Some(found.await?.into_iter().map(|it| it.key).collect()))
     }
 }

@@ -9,7 +9,7 @@ use tandem_protocol::database::Database;
 use tandem_protocol::types::Key;
 
 use super::cursors::{ScanCursorTable, ScanPosition};
-use super::database_range::{DatabaseRange, RangePage};
+use super::database_range::{DatabaseRange, RangePage, RangePageSize};
 use super::errors::{combine, error_reply};
 use crate::commands::parsed::KeyspaceCommand;
 use crate::glob;
@@ -17,6 +17,9 @@ use crate::resp::reply::RespReply;
 
 /// The maximum number of keys in a reply to `KEYS`, and the cap on the `COUNT` of `SCAN`.
 const KEYS_MAX: usize = 1 << 20;
+
+/// `RANDOMKEY` chooses among the first keys that it finds.
+const RANDOM_CANDIDATES: RangePageSize = RangePageSize { keys_wanted: 1, keys_per_set_max: 100 };
 
 /// # Errors
 /// The cluster did not serve a read or a delete.
@@ -83,21 +86,17 @@ async fn page(
     count: u32,
 ) -> Result<RangePage, Error> {
     let range = DatabaseRange::new(session, database, &glob::prefix(pattern)).await?;
-    range.page(session, start, count.min(KEYS_MAX as u32)).await
+    let count = count.min(KEYS_MAX as u32);
+    range.page(session, start, RangePageSize { keys_wanted: count, keys_per_set_max: count }).await
 }
 
 /// One of the first keys of a random key set.
 async fn random(session: &Session, database: Database) -> Result<RespReply, Error> {
-    let sets = usize::from(session.key_sets().await?).max(1);
-    let draw = random_number() as usize;
-    for set in [draw % sets, 0] {
-        let mut next = Some(ScanPosition { set, after: None });
-        while let Some(start) = next {
-            let found;
-            (found, next) = page(session, database, b"", start, 100).await?;
-            if !found.is_empty() {
-                return Ok(RespReply::Bulk(name_of(&found[draw / sets % found.len()].key)));
-            }
+    let range = DatabaseRange::new(session, database, b"").await?;
+    for range in range.split_randomly(random_number() as usize) {
+        let (found, _) = range.page(session, ScanPosition::default(), RANDOM_CANDIDATES).await?;
+        if let Some(index) = (random_number() as usize).checked_rem(found.len()) {
+            return Ok(RespReply::Bulk(name_of(&found[index].key)));
         }
     }
     Ok(RespReply::Null)

@@ -10,6 +10,9 @@
 //!   others:            | 8 x (time slice + average timer lag)  |           ...
 //! ```
 //!
+//! A small page with no other page behind it costs about as much as a point read, and causes no
+//! pause. Redis clients iterate in this way, with ten keys per page.
+//!
 //! Timer lag shows that the machine is short of CPU. It is a moving average at the scale of a
 //! millisecond, unlike the worst-case stalls that `PeerTimeouts` tracks for failure detection.
 
@@ -46,6 +49,10 @@ const UNTHROTTLED_AFTER: u32 = 64;
 /// The page size while scans are throttled: other requests wait while a page is read and sent.
 const THROTTLED_PAGE_BYTES: u32 = 48 << 10;
 
+/// The limits of a small page.
+const SMALL_PAGE_ROWS: usize = 16;
+const SMALL_PAGE_BYTES: usize = 16 << 10;
+
 /// The scan scheduler of one worker.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Hash)]
 pub struct ScanScheduler {
@@ -53,6 +60,8 @@ pub struct ScanScheduler {
     queue: VecDeque<KeySet>,
     /// When the last page started, until its time has been charged.
     page_started: Option<Time>,
+    /// Whether that page has been sent, and was small.
+    is_page_small: bool,
     /// The used part of the current time slice.
     spent: Span,
     /// The end of the last pause.
@@ -80,10 +89,12 @@ impl ScanScheduler {
 
     pub fn on_page_started(&mut self, now: Time) {
         self.page_started = Some(now);
+        self.is_page_small = false;
         self.consecutive_pages = (self.consecutive_pages + 1).min(UNTHROTTLED_AFTER);
     }
 
-    pub fn on_page_sent(&mut self, bytes: usize) {
+    pub fn on_page_sent(&mut self, rows: usize, bytes: usize) {
+        self.is_page_small = rows <= SMALL_PAGE_ROWS && bytes <= SMALL_PAGE_BYTES;
         self.spent = (self.spent + BYTE_COST.scaled(bytes as u64, 1)).min(PAGE_COST_MAX);
     }
 
@@ -101,7 +112,11 @@ impl ScanScheduler {
     /// The key set whose turn it is, if a page may start now.
     pub fn next(&mut self, now: Time) -> Option<KeySet> {
         if let Some(started) = self.page_started.take() {
-            self.spent = self.spent + now.since(started).min(PAGE_COST_MAX);
+            self.spent = if self.is_page_small && self.queue.is_empty() {
+                Span::ZERO
+            } else {
+                self.spent + now.since(started).min(PAGE_COST_MAX)
+            };
             if self.spent >= TIME_SLICE && self.is_throttled() {
                 let pause =
                     self.spent.scaled(PAUSE_FACTOR, 1) + self.timer_lag.scaled(LAG_FACTOR, 1);
@@ -209,10 +224,24 @@ mod tests {
     fn a_large_page_is_charged_for_its_bytes() {
         let mut scans = ScanScheduler::default();
         scans.on_page_started(Time(0));
-        scans.on_page_sent(1_000_000);
+        scans.on_page_sent(1, 1_000_000);
         scans.enqueue(KeySet(3));
         assert_eq!(scans.next(Time(0)), None);
         assert_eq!(scans.deadline(), Some(Time(24 * MS)));
+    }
+
+    #[test]
+    fn only_a_small_page_with_none_behind_it_causes_no_pause() {
+        for (rows, has_next, pauses) in [(10, false, false), (10, true, true), (100, false, true)] {
+            let mut scans = ScanScheduler::default();
+            scans.on_page_started(Time(0));
+            scans.on_page_sent(rows, 200);
+            if has_next {
+                scans.enqueue(KeySet(3));
+            }
+            assert_eq!(scans.next(Time(MS)), None);
+            assert_eq!(scans.resume_at > Time(MS), pauses, "{rows} rows");
+        }
     }
 
     #[test]

@@ -1,15 +1,15 @@
 //! Goal: a complete `SCAN` returns every key, also across a restart of the sidecar, and needs
-//! access only to the prefix of its pattern.
-//! Method: real processes.
+//! access only to the prefix of its pattern. No page that the servers read is discarded.
+//! Method: real processes, and the servers' request counts.
 
 use std::collections::BTreeSet;
 
 use redis_protocol::resp2::types::OwnedFrame::{Array, BulkString, Error};
 use redis_protocol::resp2::types::Resp2Frame;
-use tandem_local::CLIENT;
+use tandem_local::{CLIENT, ClusterSpec};
 
 use super::{Redis, Sidecar, TIMEOUT, small_cluster};
-use crate::cluster::harness::wait;
+use crate::cluster::harness::{client, metrics, until_healthy, wait};
 
 /// Adds a page to `keys`, and returns the next cursor.
 pub fn page(
@@ -50,4 +50,48 @@ fn a_scan_continues_after_a_restart_and_within_an_allowed_prefix() {
         cursor = page(&mut redis, &cursor, "MATCH app/* COUNT 50", &mut keys);
     }
     assert_eq!(keys.len(), 300);
+}
+
+#[test]
+fn a_scan_reads_each_page_once() {
+    const KEY_SETS: u16 = 64;
+    let plan =
+        ClusterSpec { servers: 1, replicas: 1, key_sets: KEY_SETS, ..ClusterSpec::default() };
+    let (cluster, port) = metrics::start(plan);
+    until_healthy(&client(&cluster));
+    let sidecar = Sidecar::start(&cluster, &["--timeout", "30s"]);
+    let mut redis = sidecar.connect();
+    let requests = || {
+        let count = metrics::metric(port + 1, "tandem_requests_total{operation=\"scan\"}");
+        count.expect("the server exports every label") as usize
+    };
+    // Returns the numbers of keys and calls.
+    let scan_all = |redis: &mut Redis| {
+        let mut keys = BTreeSet::new();
+        let (mut cursor, mut calls) = (page(redis, "0", "COUNT 10", &mut keys), 1);
+        while cursor != "0" {
+            (cursor, calls) = (page(redis, &cursor, "COUNT 10", &mut keys), calls + 1);
+        }
+        (keys.len(), calls)
+    };
+    let fill = |redis: &mut Redis, tag: &str, count: usize| {
+        let pairs: String = (0..count).map(|it| format!(" {tag}{it} 1")).collect();
+        redis.until_ok(&format!("MSET{pairs}"));
+    };
+    assert_eq!(scan_all(&mut redis), (0, 1));
+    fill(&mut redis, "sparse", 5);
+    assert_eq!(scan_all(&mut redis), (5, 1));
+    assert!(matches!(redis.ask(&["RANDOMKEY"]), BulkString(_)));
+
+    fill(&mut redis, "dense", 2_000);
+    let before = requests();
+    assert_eq!(scan_all(&mut redis).0, 2_005);
+    let pages = requests() - before;
+    assert!((200..=200 + 2 * usize::from(KEY_SETS)).contains(&pages), "{pages} pages");
+
+    let before = requests();
+    for _ in 0..10 {
+        assert!(matches!(redis.ask(&["RANDOMKEY"]), BulkString(_)));
+    }
+    assert!(requests() - before < 20);
 }

@@ -202,7 +202,8 @@ impl Primary {
             };
             return self.continue_scan(ctx, queued, read_at, Some(through));
         }
-        ctx.pending.scans.on_page_sent(rows.iter().map(|it| it.key.len() + it.value.len()).sum());
+        let bytes = rows.iter().map(|it| it.key.len() + it.value.len()).sum();
+        ctx.pending.scans.on_page_sent(rows.len(), bytes);
         let (position, more, now) = (state.position_at(read_at), through.is_some(), ctx.ttl_time());
         let reply = match command {
             Command::ScanRows { .. } => {
