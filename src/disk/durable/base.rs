@@ -134,6 +134,9 @@ pub trait BaseStore: Send + Sync {
     /// The approximate number of records.
     fn count(&self) -> u64;
 
+    /// The store's size on disk. This does not wait for the disk.
+    fn bytes(&self) -> u64;
+
     /// Compacts the sorted runs that checkpoints have added, if a compaction is due. This is slow.
     /// A checkpoint waits for it only if level 0 would exceed its run limit.
     fn merge(&self) -> Result<(), BaseStoreError>;

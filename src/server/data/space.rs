@@ -13,12 +13,14 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 use tandem_config::Engine;
 use tandem_disk::durable::files::{self, DiskSpaceUsage};
+use tandem_os::clock;
 use tandem_protocol::space::{Resource, SpaceLevel, SpaceThresholds, SpaceUsage};
 use tandem_protocol::types::WorkerId;
 use tandem_replication::effect::WorkerInput;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::context::ServerContext;
+use super::storage::reclaim::{ReclaimTrigger, StoreFootprint};
 use super::thread::WorkerDriver;
 
 /// The interval between measurements. An idle worker still measures, because other processes fill
@@ -119,6 +121,7 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
     let mut looks = interval(INTERVAL);
     looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut known: Option<SpaceUsage> = None;
+    let mut trigger = ReclaimTrigger::new(clock::now());
     loop {
         let _ = timeout(IDLE_INTERVAL, driver.until(|machine| !machine.is_idle())).await;
         looks.tick().await;
@@ -139,6 +142,7 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
         if is_low_on_space || before >= SpaceLevel::High {
             driver.with(|machine, runtime| runtime.set_low_on_space(machine, is_low_on_space));
         }
+        reclaim_if_due(&driver, &mut trigger, context.gauge.thresholds, &space);
         // Whole percents are shown, so smaller changes are not reported.
         let shown = |it: &SpaceUsage| (it.level, it.of, it.capacity, it.per_mille() / 10);
         if known.as_ref().map(shown) == Some(shown(&space)) {
@@ -151,6 +155,28 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
         context.metrics[usize::from(worker.0)].on_space(&space);
         driver.submit(WorkerInput::Space { space });
     }
+}
+
+/// Frees the space of deleted data, unless the second copy of the live data would make the server
+/// nearly full. On a server that is nearly full already, the engine does this after any deletes.
+fn reclaim_if_due(
+    driver: &WorkerDriver,
+    trigger: &mut ReclaimTrigger,
+    thresholds: SpaceThresholds,
+    space: &SpaceUsage,
+) {
+    driver.with(|machine, runtime| {
+        let Some(store) = runtime.engine.durable().and_then(|it| StoreFootprint::of(it)) else {
+            return;
+        };
+        let peak = thresholds.level(space.used + store.live_bytes, space.capacity, space.level);
+        if trigger.observe(clock::now(), store)
+            && peak < SpaceLevel::High
+            && runtime.engine.reclaim(machine)
+        {
+            trigger.on_started(store);
+        }
+    });
 }
 
 /// Logs a change of the level.

@@ -1,7 +1,8 @@
 //! The sizes of key sets in `status`, in the metrics and in placement.
 //!
 //! Goal: the sizes follow writes, deletes, expiry, replica transfers and restarts with both
-//! engines, and unrelated files on the disks do not prevent a repair.
+//! engines, and unrelated files on the disks do not prevent a repair. Deleted data leaves the
+//! disk without further writes.
 //! Method: real processes; the repair runs on a small tmpfs in a private mount namespace.
 
 use std::time::Duration;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use tandem::client::block_on;
+use tandem_disk::durable::files;
 use tandem_local::{CLIENT, ClusterSpec, Role};
 use tandem_protocol::types::ServerId;
 
@@ -104,4 +106,31 @@ fn a_replica_is_rebuilt_although_other_files_fill_most_of_the_disk() {
         assert!(configuration.members().all(|it| it.server != first), "{configuration:?}");
         until_size(&cluster, 1, 8);
     });
+}
+
+#[test]
+fn deleted_data_leaves_the_disk_without_further_writes() {
+    let settings = vec!["checkpoint_log = \"4MiB\"".to_owned()];
+    let plan = ClusterSpec { servers: 1, replicas: 1, key_sets: 4, ..ClusterSpec::default() };
+    let cluster = TestCluster::start(&ClusterSpec { settings, ..plan });
+    let client = client(&cluster);
+    until_healthy(&client);
+    let session = client.session().with_timeout(RECOVERY_TIMEOUT);
+    let store = cluster.config().servers()[0].state.join("worker-0/store");
+    let until_stored = |megabytes: std::ops::Range<u64>| {
+        wait::until("the size of the store", Duration::from_secs(60), || {
+            let held = files::held(&store).map_err(|error| error.to_string())? / 1_000_000;
+            megabytes.contains(&held).then_some(()).ok_or_else(|| format!("{held} MB"))
+        });
+    };
+    let value = Bytes::from(vec![7; 500_000]);
+    for key in 0..40 {
+        block_on(session.put(key.to_string(), value.clone())).expect("a put");
+    }
+    until_stored(12..u64::MAX);
+    for key in 1..40 {
+        block_on(session.delete(key.to_string())).expect("a delete");
+    }
+    until_stored(0..3);
+    until_size(&cluster, 1, 500_001);
 }

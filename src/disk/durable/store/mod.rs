@@ -78,12 +78,6 @@ impl FjallStore {
         })
     }
 
-    /// The store's size on disk, in bytes.
-    #[must_use]
-    pub fn bytes(&self) -> u64 {
-        self.with(|tables| Ok(tables.rows.disk_space())).unwrap_or_default()
-    }
-
     fn with<R>(
         &self,
         act: impl FnOnce(&FjallDatabase) -> Result<R, BaseStoreError>,
@@ -211,6 +205,10 @@ impl BaseStore for FjallStore {
 
     fn count(&self) -> u64 {
         self.read(|view| Ok(view.count())).unwrap_or_default()
+    }
+
+    fn bytes(&self) -> u64 {
+        self.read(|view| Ok(view.bytes())).unwrap_or_default()
     }
 
     fn merge(&self) -> Result<(), BaseStoreError> {

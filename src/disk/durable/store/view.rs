@@ -27,6 +27,7 @@ pub struct KeyspaceSnapshot {
     point: Box<GetFn>,
     span: Box<RangeFn>,
     count: u64,
+    bytes: u64,
 }
 
 impl KeyspaceSnapshot {
@@ -63,8 +64,8 @@ impl KeyspaceSnapshot {
             };
             Box::new(rows.map(move |it| it.map(row))) as RowIterator<'static>
         };
-        let count = rows.approximate_len() as u64;
-        Some(KeyspaceSnapshot { point: Box::new(point), span: Box::new(span), count })
+        let (count, bytes) = (rows.approximate_len() as u64, rows.disk_space());
+        Some(KeyspaceSnapshot { point: Box::new(point), span: Box::new(span), count, bytes })
     }
 
     /// Reads the value of a row.
@@ -84,5 +85,10 @@ impl KeyspaceSnapshot {
     /// The approximate number of rows.
     pub fn count(&self) -> u64 {
         self.count
+    }
+
+    /// The size of the tables.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
     }
 }

@@ -141,6 +141,10 @@ impl BaseStore for SimStore {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).0.len() as u64
     }
 
+    fn bytes(&self) -> u64 {
+        0
+    }
+
     fn merge(&self) -> Result<(), BaseStoreError> {
         Ok(())
     }

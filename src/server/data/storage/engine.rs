@@ -127,17 +127,29 @@ impl WorkerStorage {
         }
     }
 
-    /// Starts a checkpoint if one is due, the log has a file for it, and the replicas have taken
-    /// over the recovered state.
+    /// Starts a checkpoint if one is due and can start.
     pub fn checkpoint_if_due(&mut self, machine: &Worker) {
-        if let WorkerStorage::Durable(engine, disk) = self
-            && engine.wants_checkpoint()
-            && disk.can_checkpoint()
-            && let Some(holdings) = machine.snapshot_replicas()
-        {
-            let (batch, checkpoint) = engine.begin_checkpoint(holdings);
-            disk.checkpoint(batch, checkpoint);
+        if self.durable().is_some_and(|engine| engine.wants_checkpoint()) {
+            self.start_checkpoint(machine);
         }
+    }
+
+    /// Starts a checkpoint, so that the store has all deletes, and then a major compaction. Returns
+    /// false if no checkpoint can start now.
+    pub fn reclaim(&mut self, machine: &Worker) -> bool {
+        self.start_checkpoint(machine).map(DiskThreads::reclaim_after_checkpoint).is_some()
+    }
+
+    /// Starts a checkpoint if none is in progress, the log has a file for it, and the replicas have
+    /// taken over the recovered state. Returns the threads that write it.
+    fn start_checkpoint(&mut self, machine: &Worker) -> Option<&mut DiskThreads> {
+        let WorkerStorage::Durable(engine, disk) = self else { return None };
+        if engine.frozen().is_some() || !disk.can_checkpoint() {
+            return None;
+        }
+        let (batch, checkpoint) = engine.begin_checkpoint(machine.snapshot_replicas()?);
+        disk.checkpoint(batch, checkpoint);
+        Some(disk)
     }
 
     /// Whether writes are waiting to be submitted.
@@ -171,7 +183,7 @@ impl WorkerStorage {
             DiskEvent::Synced(number) => engine.synced(number).collect(),
             DiskEvent::Checkpointed(log_from) => {
                 let written = engine.frozen();
-                disk.forget_below(engine.end_checkpoint(log_from), written);
+                disk.on_checkpointed(engine.end_checkpoint(log_from), written);
                 Vec::new()
             }
             DiskEvent::Found(rows) => {

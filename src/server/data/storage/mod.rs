@@ -5,6 +5,7 @@
 //!   recovery  holds that data until the process knows whether it may recover from it
 //!   engine    performs the worker's store effects
 //!   writer    the threads that append to the log, write checkpoints and compact tables
+//!   reclaim   decides when to compact a store that has few writes
 //!   pool      the threads that read the disk and count keys
 //!   usage     counts stored bytes for quotas
 //! ```
@@ -12,6 +13,7 @@
 pub mod engine;
 pub mod opening;
 mod pool;
+pub mod reclaim;
 pub mod recovery;
 pub mod usage;
 pub mod writer;

@@ -77,6 +77,10 @@ pub struct DiskThreads {
     warned_at: Option<Time>,
     /// The latest value of `WriteAheadLog::can_cut`.
     can_cut: Arc<AtomicBool>,
+    /// Wakes the compaction thread.
+    merges: mpsc::Sender<bool>,
+    /// Whether a major compaction follows the checkpoint in progress.
+    is_reclaiming: bool,
 }
 
 impl DiskThreads {
@@ -103,7 +107,7 @@ impl DiskThreads {
         let writer = WalWriter {
             log,
             events,
-            merges,
+            merges: merges.clone(),
             waiting: VecDeque::new(),
             full: false,
             syncs,
@@ -113,7 +117,16 @@ impl DiskThreads {
         thread
             .spawn(move || writer.run(&inbox))
             .context("cannot start the storage writer thread")?;
-        Ok(DiskThreads { work, readers, counter, hold_max, warned_at: None, can_cut })
+        Ok(DiskThreads {
+            work,
+            readers,
+            counter,
+            hold_max,
+            warned_at: None,
+            can_cut,
+            merges,
+            is_reclaiming: false,
+        })
     }
 
     /// Queues a batch. `strain` sets the delay of its sync, from 0 (no delay) to 1 (`hold_max`).
@@ -138,9 +151,18 @@ impl DiskThreads {
         self.ask(LogWriterTask::Checkpoint(batch, checkpoint));
     }
 
+    /// Runs a major compaction when the checkpoint in progress has been written.
+    pub fn reclaim_after_checkpoint(&mut self) {
+        self.is_reclaiming = true;
+    }
+
     /// Removes the log files below `file`, and frees the overlay that a checkpoint has written.
-    pub fn forget_below(&self, file: u64, written: Option<Arc<Overlay>>) {
+    pub fn on_checkpointed(&mut self, file: u64, written: Option<Arc<Overlay>>) {
         self.ask(LogWriterTask::Forget(file, written));
+        if std::mem::take(&mut self.is_reclaiming) {
+            // The compaction thread exits only after it has reported its error.
+            let _ = self.merges.send(true);
+        }
     }
 
     /// Starts the disk reads and counts that `engine` is waiting for.

@@ -1,0 +1,154 @@
+//! Decides when a worker with few writes compacts its store to free the space of deleted data.
+//!
+//! Leveled compaction runs only as checkpoints add tables, so it stops with the writes. The trigger
+//! here is space amplification: the size of the store divided by the size of its live data. A major
+//! compaction therefore writes no more than it frees. The trigger needs no state on disk, so it
+//! also finds data that was deleted before a restart.
+//!
+//! A major compaction cannot be interrupted, and level 0 is not compacted while it runs. It waits
+//! for a quiet period that grows with the store.
+
+use tandem_disk::durable::DurableEngine;
+use tandem_protocol::time::{Span, Time};
+
+/// A compaction is due at this multiple of the space amplification that it can achieve.
+const AMPLIFICATION_FACTOR: f64 = 2.0;
+
+/// Upper estimates of the space that is not data: the header, index entry and filter bits of each
+/// key, and the replica states of a store.
+const KEY_OVERHEAD_BYTES: u64 = 64;
+const STORE_OVERHEAD_BYTES: u64 = 4 << 20;
+
+/// A worker is quiet below this write rate, at which level 0 takes more than an hour to fill.
+const QUIET_BYTES_PER_SECOND: u64 = 256 << 10;
+
+/// The shortest interval over which the write rate is measured.
+const RATE_INTERVAL: Span = Span::from_millis(1_000);
+
+/// The quiet period: a minimum, and about the time to read the store.
+const QUIET_MIN: Span = Span::from_millis(5_000);
+const QUIET_BYTES_PER_MS: u64 = 100_000;
+const QUIET_MAX: Span = Span::from_millis(600_000);
+
+/// A measurement of a durable engine.
+#[derive(Clone, Copy)]
+pub struct StoreFootprint {
+    stored_bytes: u64,
+    /// The estimated size of the store after a major compaction.
+    pub live_bytes: u64,
+    /// As `DurableEngine::backlog`.
+    backlog: u64,
+}
+
+impl StoreFootprint {
+    /// `None` until all key sets have been recounted after a restart.
+    pub fn of(engine: &DurableEngine) -> Option<StoreFootprint> {
+        let layers = engine.layers();
+        let mut live_bytes = STORE_OVERHEAD_BYTES;
+        for (set, _) in layers.recent.sets() {
+            let size = layers.size(set)?;
+            live_bytes += size.bytes + size.keys * KEY_OVERHEAD_BYTES;
+        }
+        let (stored_bytes, backlog) = (engine.base().bytes(), engine.backlog());
+        Some(StoreFootprint { stored_bytes, live_bytes, backlog })
+    }
+
+    fn amplification(self) -> f64 {
+        self.stored_bytes as f64 / self.live_bytes as f64
+    }
+}
+
+/// The state of the trigger for one worker.
+pub struct ReclaimTrigger {
+    /// The start of the current interval, and the backlog at that time.
+    measured_at: Time,
+    backlog: u64,
+    quiet_since: Time,
+    /// The lowest amplification since the last compaction started, and at least 1. A compaction
+    /// that is still running, or that could not free the space, is therefore not repeated.
+    achievable: f64,
+}
+
+impl ReclaimTrigger {
+    pub fn new(now: Time) -> ReclaimTrigger {
+        ReclaimTrigger { measured_at: now, backlog: 0, quiet_since: now, achievable: 1.0 }
+    }
+
+    /// Records a measurement, and returns whether a major compaction is due.
+    pub fn observe(&mut self, now: Time, store: StoreFootprint) -> bool {
+        let interval = now.since(self.measured_at);
+        if interval < RATE_INTERVAL {
+            return false;
+        }
+        // A checkpoint resets the backlog.
+        let written = store.backlog.abs_diff(self.backlog);
+        if written > QUIET_BYTES_PER_SECOND * interval.as_millis() / 1_000 {
+            self.quiet_since = now;
+        }
+        (self.measured_at, self.backlog) = (now, store.backlog);
+        self.achievable = self.achievable.min(store.amplification()).max(1.0);
+        let quiet = QUIET_MIN + Span::from_millis(store.stored_bytes / QUIET_BYTES_PER_MS);
+        now.since(self.quiet_since) >= quiet.min(QUIET_MAX)
+            && store.amplification() >= AMPLIFICATION_FACTOR * self.achievable
+    }
+
+    pub fn on_started(&mut self, store: StoreFootprint) {
+        self.achievable = store.amplification();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    //! Goal: only a quiet store that is mostly garbage is compacted, and a compaction that frees
+    //! nothing is not repeated.
+    //! Method: one measurement per second of a manually advanced clock.
+
+    use super::*;
+
+    const MB: u64 = 1_000_000;
+
+    struct ObservedStore {
+        trigger: ReclaimTrigger,
+        now: Time,
+        backlog: u64,
+    }
+
+    impl ObservedStore {
+        fn new() -> ObservedStore {
+            ObservedStore { trigger: ReclaimTrigger::new(Time(0)), now: Time(0), backlog: 0 }
+        }
+
+        /// The seconds until a compaction starts, if that happens within an hour.
+        fn run(&mut self, stored_mb: u64, live_mb: u64, bytes_per_second: u64) -> Option<u64> {
+            (1..=3_600).find(|_| {
+                self.now += RATE_INTERVAL;
+                self.backlog = (self.backlog + bytes_per_second) % (64 * MB);
+                let (stored_bytes, live_bytes) = (stored_mb * MB, live_mb * MB);
+                let store = StoreFootprint { stored_bytes, live_bytes, backlog: self.backlog };
+                let is_due = self.trigger.observe(self.now, store);
+                if is_due {
+                    self.trigger.on_started(store);
+                }
+                is_due
+            })
+        }
+    }
+
+    #[test]
+    fn a_compaction_needs_garbage_and_a_quiet_period() {
+        assert_eq!(ObservedStore::new().run(200, 5, 0), Some(7));
+        assert_eq!(ObservedStore::new().run(200, 5, 1_000), Some(7));
+        assert_eq!(ObservedStore::new().run(500_000, 5, 0), Some(600));
+        assert_eq!(ObservedStore::new().run(200, 5, MB), None);
+        assert_eq!(ObservedStore::new().run(200, 101, 0), None);
+    }
+
+    #[test]
+    fn a_compaction_is_repeated_only_for_new_garbage() {
+        let mut store = ObservedStore::new();
+        assert!(store.run(900, 100, 0).is_some());
+        assert_eq!(store.run(900, 100, 0), None, "it is running, or has freed nothing");
+        assert_eq!(store.run(100, 100, 0), None);
+        assert!(store.run(100, 50, 0).is_some());
+    }
+}
