@@ -18,6 +18,7 @@ use tandem_replication::effect::WorkerInput;
 use tandem_replication::worker::Worker;
 
 use super::client_usage::ClientSlot;
+use super::links::delivery_times::date_deliveries;
 use super::request_observer::RequestArrival;
 use super::runtime::WorkerRuntime;
 use super::thread::WorkerDriver;
@@ -84,7 +85,12 @@ impl InputBatch {
         InputBatch { arrival, ..InputBatch::default() }
     }
 
-    pub fn push(&mut self, input: WorkerInput) {
+    pub fn push(&mut self, mut input: WorkerInput) {
+        if let WorkerInput::Request { request, .. } = &mut input
+            && let Command::Batch(command) = &mut request.command
+        {
+            date_deliveries(&mut command.batch);
+        }
         self.inputs.push(Some(input));
     }
 

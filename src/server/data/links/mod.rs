@@ -10,5 +10,6 @@
 pub mod accept;
 pub mod bulk;
 pub mod calls;
+pub mod delivery_times;
 pub mod dial;
 mod failures;
