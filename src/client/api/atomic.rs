@@ -124,10 +124,15 @@ impl Session {
     pub fn execute_batch_within(
         &self,
         batch: Batch,
-        limits: TransactionLimits,
+        mut limits: TransactionLimits,
     ) -> impl Future<Output = Result<BatchOutcome>> + use<> {
         let subject = ErrorContext::of_batch(&batch);
-        let by = clock::now() + Span::from(self.timeout());
+        let mut timeout = Span::from(self.timeout());
+        if let Some(commit_timeout) = self.commit_timeout.filter(|_| !batch.is_read_only()) {
+            limits.patience.get_or_insert(timeout);
+            timeout = commit_timeout;
+        }
+        let by = clock::now() + timeout;
         let submitted = match self.mailbox().partitioner.get() {
             Some(_) => Ok(SubmittedTransaction::new(self.clone(), batch, limits, by)),
             None => Err((self.clone(), batch)),

@@ -98,7 +98,8 @@ impl Client {
     fn handle_to(&self, slot: SessionSlot) -> Session {
         let batch_permits = Semaphore::new((self.shared.outstanding_max / 2).max(1));
         let open = Arc::new(SessionGuard { client: self.clone(), slot, batch_permits });
-        Session { open, timeout: self.shared.timeout, terms: ConsistencyOptions::default() }
+        let (timeout, terms) = (self.shared.timeout, ConsistencyOptions::default());
+        Session { open, timeout, commit_timeout: None, terms }
     }
 
     /// Returns the cluster's maximum key and value sizes. A client without a `cluster.toml` gets
@@ -277,6 +278,8 @@ impl Drop for SessionGuard {
 pub struct Session {
     open: Arc<SessionGuard>,
     timeout: Span,
+    /// See `with_commit_timeout`.
+    pub(super) commit_timeout: Option<Span>,
     terms: ConsistencyOptions,
 }
 
@@ -342,6 +345,14 @@ impl Session {
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Session {
         Session { timeout: timeout.into(), ..self.clone() }
+    }
+
+    /// Returns a handle whose transactions last up to `timeout` instead of the handle's timeout,
+    /// but only while a server may have applied their commit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_commit_timeout(&self, timeout: Duration) -> Session {
+        Session { commit_timeout: Some(timeout.into()), ..self.clone() }
     }
 
     /// The timeout of this handle's operations.

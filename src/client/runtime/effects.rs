@@ -53,6 +53,7 @@ impl<T: Transport> SessionEffectExecutor<'_, T> {
 
     /// Submits the calls of coordinators, to which the session's limit does not apply.
     pub(super) fn submit_transaction_calls(&mut self, machine: &mut SessionMachine) {
+        self.withdraw_commits(machine);
         machine.set_calls_max(usize::MAX);
         while let Some(next) = self.transactions.next_call(self.now) {
             let TransactionCall { command, deadline, reply_to } = next;
@@ -62,6 +63,21 @@ impl<T: Transport> SessionEffectExecutor<'_, T> {
             self.feed(machine, SessionInput::Submit { call, request, deadline });
         }
         machine.set_calls_max(self.transactions.session_calls_max());
+    }
+
+    fn withdraw_commits(&mut self, machine: &mut SessionMachine) {
+        let overdue = self.transactions.take_withdrawals();
+        if overdue.is_empty() {
+            return;
+        }
+        let is_overdue = |call: &CallId| {
+            matches!(self.pending_replies.get(*call), Some(ReplyTo::Coordinator { transaction, .. })
+                if overdue.contains(transaction))
+        };
+        for call in Vec::from_iter(self.pending_replies.calls().filter(is_overdue)) {
+            machine.withdraw(call, self);
+        }
+        self.feed(machine, SessionInput::Tick);
     }
 }
 

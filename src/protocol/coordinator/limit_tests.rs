@@ -38,16 +38,20 @@ fn outcome(it: &mut Coordinator, now: Time, input: CoordinatorInput) -> Option<T
 
 /// The first key set replies with one result.
 fn reply(result: StepResult) -> CoordinatorInput {
+    reply_from(0, result)
+}
+
+fn reply_from(set: u16, result: StepResult) -> CoordinatorInput {
     let reply =
         Reply::Executed { position: Position::default(), outcome: Outcome::Results(vec![result]) };
     CoordinatorInput::Completed {
-        call: CoordinatorCall(0),
+        call: CoordinatorCall(set),
         outcome: SessionCallOutcome::Done(reply),
     }
 }
 
 #[test]
-fn patience_ends_with_the_commit() {
+fn patience_ends_with_the_commit_which_waits_for_the_record_key_set() {
     let delete = Update { only: Only::Always, action: Action::Delete };
     let steps = [0, 1].map(|set| Step::update(key_in(set), delete.clone(), Value::new()));
     let limits = TransactionLimits { patience: Some(PATIENCE), read_bytes_max: None };
@@ -59,8 +63,14 @@ fn patience_ends_with_the_commit() {
     assert_eq!(aborted, Some(TransactionOutcome::NotDone(timed_out(Waiting::Turn))));
 
     assert_eq!(outcome(&mut committing, Time(1), reply(StepResult::Unmet)), None);
-    assert_eq!(committing.deadline(), None);
+    let mut unanswered = committing.clone();
+    assert_eq!(outcome(&mut unanswered, end, CoordinatorInput::Tick), aborted);
+
+    assert_eq!(outcome(&mut committing, Time(2), reply_from(1, StepResult::Absent)), None);
+    assert!(!committing.wants_withdrawal());
     assert_eq!(outcome(&mut committing, end, CoordinatorInput::Tick), None);
+    assert!(committing.wants_withdrawal());
+    assert_eq!(committing.deadline(), Some(end + WITHDRAWAL_INTERVAL));
 }
 
 #[test]

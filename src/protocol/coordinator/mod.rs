@@ -37,6 +37,9 @@ use crate::types::{KeySet, Position, Revision};
 const BACKOFF_MIN: Span = Span::from_millis(1);
 const BACKOFF_MAX: Span = Span::from_millis(100);
 
+/// How often the host tries to withdraw an overdue commit.
+const WITHDRAWAL_INTERVAL: Span = Span::from_millis(100);
+
 /// The parameters of a transaction.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Hash)]
 pub struct TransactionSettings {
@@ -50,8 +53,9 @@ pub struct TransactionSettings {
 /// Optional limits of a transaction.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Hash)]
 pub struct TransactionLimits {
-    /// The transaction aborts if it has not sent its commit within this time. A commit that was
-    /// sent still has until the deadline, because giving up would make its outcome unknown.
+    /// The transaction aborts after this time, unless a server may have applied its commit. Such a
+    /// commit still has until the deadline, because giving up would make its outcome unknown. The
+    /// transaction therefore commits only after its record key set has answered a read.
     pub patience: Option<Span>,
     /// A read that needs several replies is refused once its values exceed this size.
     pub read_bytes_max: Option<usize>,
@@ -140,6 +144,8 @@ pub struct Coordinator {
     jitter: u64,
     /// See `TransactionLimits`.
     commit_by: Option<Time>,
+    /// The patience has ended, or the application no longer waits.
+    has_given_up: bool,
     read_bytes_max: Option<usize>,
 }
 
@@ -171,6 +177,7 @@ impl Coordinator {
             calls_in_flight: 0,
             jitter: settings.nonce.0 as u64,
             commit_by: None,
+            has_given_up: false,
             read_bytes_max: None,
         }
     }
@@ -182,10 +189,21 @@ impl Coordinator {
         Coordinator { commit_by, read_bytes_max: limits.read_bytes_max, ..self }
     }
 
-    /// Whether the transaction has neither sent its commit nor ended.
+    /// Whether the transaction has neither sent a commit that writes, nor ended.
     fn can_abort(&self) -> bool {
-        use CoordinatorPhase::{Committing, Complete, Executing};
-        !matches!(self.phase, Executing | Committing | Complete)
+        match self.phase {
+            CoordinatorPhase::Executing | CoordinatorPhase::Complete => false,
+            // Its intents change nothing, so both decisions have the same effect.
+            CoordinatorPhase::Committing => self.is_read_only,
+            _ => true,
+        }
+    }
+
+    /// Whether the host should withdraw the commit in flight (`SessionMachine::withdraw`), which
+    /// succeeds only while no server can have applied it. Ask after each input.
+    #[must_use]
+    pub fn wants_withdrawal(&self) -> bool {
+        self.has_given_up && self.commit_by.is_some() && self.phase != CoordinatorPhase::Complete
     }
 
     fn next_attempt_at(&self) -> Option<Time> {
@@ -251,6 +269,9 @@ impl Coordinator {
             CoordinatorPhase::Reading | CoordinatorPhase::Validating => {
                 self.on_read_outcome(now, part, outcome, effects);
             }
+            CoordinatorPhase::Preparing if part + 1 == self.parts.len() => {
+                self.on_probe_outcome(now, outcome, effects);
+            }
             CoordinatorPhase::Preparing
             | CoordinatorPhase::Aborting { .. }
             | CoordinatorPhase::Complete => self.on_prepare_outcome(now, part, outcome, effects),
@@ -313,12 +334,14 @@ impl Machine for Coordinator {
     type Effect = CoordinatorEffect;
 
     fn handle(&mut self, now: Time, input: CoordinatorInput, effects: &mut Vec<CoordinatorEffect>) {
-        let gives_up =
-            input == CoordinatorInput::Cancel || self.commit_by.is_some_and(|it| it <= now);
+        self.has_given_up |= input == CoordinatorInput::Cancel;
+        if self.commit_by.is_some_and(|it| it <= now) {
+            (self.has_given_up, self.commit_by) = (true, Some(now + WITHDRAWAL_INTERVAL));
+        }
         if let CoordinatorInput::Completed { call, outcome } = input {
             self.on_completed(now, usize::from(call.0), outcome, effects);
         }
-        if gives_up && self.can_abort() {
+        if self.has_given_up && self.can_abort() {
             self.fail(now, timed_out(Waiting::Turn), effects);
         }
         if self.next_attempt_at().is_some_and(|start| start <= now) {
@@ -327,7 +350,7 @@ impl Machine for Coordinator {
     }
 
     fn deadline(&self) -> Option<Time> {
-        let commit_by = self.commit_by.filter(|_| self.can_abort());
+        let commit_by = self.commit_by.filter(|_| self.phase != CoordinatorPhase::Complete);
         self.next_attempt_at().into_iter().chain(commit_by).min()
     }
 }

@@ -6,8 +6,8 @@ use super::{
 };
 use crate::limits::{INTENT_TIMEOUT_MAX, INTENT_TIMEOUT_MIN};
 use crate::message::{
-    BatchRole, Command, Decision, Outcome, Resolution, ResolveCommand, SetRevision, TransactionId,
-    TransactionNonce,
+    Batch, BatchRole, Command, Decision, Outcome, Resolution, ResolveCommand, SetRevision, Step,
+    TransactionId, TransactionNonce,
 };
 use crate::mutants::{Mutant, planted};
 use crate::session::{NotDoneReason, SessionCallOutcome, UnknownOutcomeReason};
@@ -21,6 +21,32 @@ impl Coordinator {
         self.id = Some(TransactionId { nonce, record_set, start: self.record_revision });
         self.phase = CoordinatorPhase::Preparing;
         self.send_next_round(effects);
+        if self.commit_by.is_some() {
+            self.probe_record_set(effects);
+        }
+    }
+
+    /// A commit that is sent to an unavailable key set keeps all intents locked until that key set
+    /// returns. So the first round includes a read of the record key set.
+    fn probe_record_set(&mut self, effects: &mut Vec<CoordinatorEffect>) {
+        let index = self.record_part();
+        let key = self.parts[index].batch.keys().next().expect("a part has a key").clone();
+        let probe = Batch { conditions: Vec::new(), steps: vec![Step::stat(key)] };
+        self.submit(index, probe, BatchRole::Standalone, effects);
+    }
+
+    /// A refusal is an answer too: the client may have permission only to write.
+    pub(super) fn on_probe_outcome(
+        &mut self,
+        now: Time,
+        outcome: SessionCallOutcome,
+        effects: &mut Vec<CoordinatorEffect>,
+    ) {
+        if let SessionCallOutcome::NotDone(reason @ NotDoneReason::Deadline { .. }) = outcome {
+            self.fail(now, reason, effects);
+        } else if self.calls_in_flight == 0 {
+            self.send_next_round(effects);
+        }
     }
 
     fn record_part(&self) -> usize {

@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 
-use super::{AttemptId, CallId, SessionCallOutcome};
+use super::{AttemptId, CallId, SessionCallOutcome, SessionMachine};
 use crate::message::{Command, Request};
 use crate::types::{LinkId, Member, WorkerId};
 
@@ -43,6 +43,16 @@ pub trait SessionHost {
     /// attempt.
     fn is_wanted(&self, _call: CallId) -> bool {
         true
+    }
+}
+
+impl SessionMachine {
+    /// Ends a call as if it had timed out, unless it is a write that may have been applied. The
+    /// host must feed the session an input afterwards.
+    pub fn withdraw(&mut self, call: CallId, host: &mut impl SessionHost) {
+        if self.calls.get(call).is_some_and(|it| !it.may_be_applied()) {
+            self.on_deadline(call, host);
+        }
     }
 }
 

@@ -89,6 +89,14 @@ impl Session {
     }
 }
 
+impl Transaction {
+    /// The keys and channels that the commit will name.
+    #[doc(hidden)]
+    pub fn committed_keys(&self) -> impl Iterator<Item = &Key> {
+        self.keys.keys().chain(self.guards.keys()).chain(self.messages.iter().map(|it| &it.key))
+    }
+}
+
 fn apart(one: &Key, other: &Key) -> Error {
     let (one, other) = (describe("transaction on", one), describe("and", other));
     let why = NotDoneReason::Refused(Refusal::FormatNotFinalized).into();

@@ -65,6 +65,8 @@ pub(crate) struct SessionTransactions {
     queued: VecDeque<TransactionIndex>,
     timers: BTreeSet<(Time, TransactionIndex)>,
     unsent: VecDeque<TransactionCall>,
+    /// The transactions whose commits should be withdrawn.
+    withdrawals: BTreeSet<TransactionIndex>,
     /// The transactions whose outcome has not been reported.
     unreported: usize,
     /// The calls that are unsent or in flight, including resolutions.
@@ -87,6 +89,7 @@ impl SessionTransactions {
             queued: VecDeque::new(),
             timers: BTreeSet::new(),
             unsent: VecDeque::new(),
+            withdrawals: BTreeSet::new(),
             unreported: 0,
             calls: 0,
             reserved_calls: 0,
@@ -166,6 +169,11 @@ impl SessionTransactions {
         }
         self.has_changed = !self.unsent.is_empty();
         self.unsent.pop_front()
+    }
+
+    /// See `Coordinator::wants_withdrawal`.
+    pub(crate) fn take_withdrawals(&mut self) -> BTreeSet<TransactionIndex> {
+        std::mem::take(&mut self.withdrawals)
     }
 
     pub(crate) fn on_completed(
@@ -250,6 +258,11 @@ impl SessionTransactions {
             };
             self.calls += 1;
             self.unsent.push_back(TransactionCall { command, deadline, reply_to });
+        }
+        if transaction.coordinator.wants_withdrawal() {
+            self.withdrawals.insert(index);
+        } else {
+            self.withdrawals.remove(&index);
         }
         let due = transaction.coordinator.deadline();
         if let Some(old) = std::mem::replace(&mut transaction.timer, due) {
