@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::Cancellation;
+use super::{Cancellation, RecentKeySets};
 use crate::message::{Step, StepResult};
 use crate::placement::Partitioner;
 use crate::types::{Key, KeySet};
@@ -81,6 +81,7 @@ pub struct OrderedPipeline<E> {
     /// So many of the next commands run one at a time, to find the one that is refused.
     singles: usize,
     may_join_groups: bool,
+    recent_sets: RecentKeySets,
     /// The last command was refused. Its connection may run it in another way, before the next.
     is_paused: bool,
     cancellation: Cancellation,
@@ -99,12 +100,25 @@ impl<E: Clone> OrderedPipeline<E> {
             steps: VecDeque::with_capacity(steps),
             singles: 0,
             may_join_groups: true,
+            recent_sets: RecentKeySets::default(),
             is_paused: false,
             cancellation: Cancellation::default(),
             outcomes: VecDeque::with_capacity(steps),
             results: VecDeque::with_capacity(steps),
             result_bytes: 0,
         }
+    }
+
+    /// Continues the history of the connection's earlier pipelines. Call this before `push`.
+    #[must_use]
+    pub fn with_recent_sets(self, recent_sets: RecentKeySets) -> OrderedPipeline<E> {
+        OrderedPipeline { recent_sets, ..self }
+    }
+
+    /// The history for the connection's next pipeline.
+    #[must_use]
+    pub fn into_recent_sets(self) -> RecentKeySets {
+        self.recent_sets
     }
 
     /// Appends a command.
@@ -116,6 +130,8 @@ impl<E: Clone> OrderedPipeline<E> {
             let set = self.partitioner.key_set(&step.key);
             let (bytes, is_write) = (step.data_bytes(), step.is_write());
             self.steps.push_back(step);
+            self.recent_sets.advance(self.partitioner.count);
+            self.recent_sets.insert(set);
             Extent { steps: 1, bytes, is_write, lowest: set, highest: set }
         });
         let command = extents.reduce(Extent::union).expect("a command has a step");
@@ -187,6 +203,10 @@ impl<E: Clone> OrderedPipeline<E> {
     /// The key set of each of those steps.
     pub(super) fn sets(&self) -> impl Iterator<Item = KeySet> {
         self.steps.iter().map(|it| self.partitioner.key_set(&it.key))
+    }
+
+    pub(super) fn has_used(&self, set: KeySet) -> bool {
+        self.recent_sets.contains(set)
     }
 
     /// Whether the remaining commands may run in a group, and gain from it.

@@ -27,12 +27,14 @@ mod commands;
 mod group_size;
 mod health;
 mod key_queues;
+mod recent_sets;
 mod scheduler;
 #[cfg(test)]
 mod tests;
 
 pub use cancellation::Cancellation;
 pub use commands::{BatchFailure, CommandOutcome, OrderedPipeline, fits_in_group};
+pub use recent_sets::RecentKeySets;
 pub use scheduler::{
     BatchId, BatchOwner, ConnectionId, PipelineScheduler, SchedulerEffect, SchedulerInput,
 };

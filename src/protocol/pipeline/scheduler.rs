@@ -3,7 +3,7 @@
 //! Invariant: a pipeline is with its connection, waiting for a batch, or in exactly one batch.
 //! Order follows from that alone. Everything else here concerns speed and fault isolation.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::commands::{BatchFailure, Extent, OrderedPipeline, fits_in_group};
 use super::group_size::GroupSizeLimit;
@@ -13,7 +13,7 @@ use crate::Machine;
 use crate::message::{Batch, StepResult};
 use crate::mutants::{Mutant, planted};
 use crate::time::{Span, Time, backoff};
-use crate::types::Key;
+use crate::types::{Key, KeySet};
 
 /// The **patience** is how long a group may delay other connections. It is a multiple of the
 /// smoothed latency of writes, so that groups also succeed on slow disks and networks.
@@ -84,6 +84,15 @@ impl<E: Clone> BatchMember<E> {
         let commands = pipeline.next_run();
         BatchMember { connection, extent: pipeline.extent(commands), pipeline, commands }
     }
+
+    /// Whether the member may share a commit in the key set `record`.
+    fn may_depend_on(&self, record: KeySet) -> bool {
+        self.extent.highest == record || self.pipeline.has_used(record)
+    }
+
+    fn keys(&self) -> impl Iterator<Item = &Key> {
+        self.pipeline.steps().take(self.extent.steps).map(|it| &it.key)
+    }
 }
 
 #[derive(Debug)]
@@ -96,6 +105,20 @@ struct RunningBatch<E> {
     queue: Option<Key>,
 }
 
+/// Splits pipelines into groups whose members all use the group's record key set, which is its
+/// highest. Reads need no record. The group with the oldest pipeline comes first.
+fn split_by_record_set<E: Clone>(members: Vec<BatchMember<E>>) -> Vec<Vec<BatchMember<E>>> {
+    let (mut rest, mut groups) = (Vec::from_iter(members.into_iter().enumerate()), Vec::new());
+    while let Some(all) = rest.iter().map(|(_, member)| member.extent).reduce(Extent::union) {
+        let joining =
+            rest.extract_if(.., |(_, member)| !all.is_write || member.may_depend_on(all.highest));
+        let (ranks, group): (Vec<usize>, Vec<_>) = joining.unzip();
+        groups.push((ranks[0], group));
+    }
+    groups.sort_by_key(|(oldest, _)| *oldest);
+    groups.into_iter().map(|(_, group)| group).collect()
+}
+
 /// The scheduler of one sidecar. `E` is the type of its errors.
 #[derive(Debug)]
 pub struct PipelineScheduler<E> {
@@ -105,8 +128,11 @@ pub struct PipelineScheduler<E> {
     next_id: BatchId,
     /// The running batches before this one are overdue.
     first_on_time: BatchId,
-    /// The group that the next one waits for. With one at a time, groups do not conflict.
-    group: Option<BatchId>,
+    /// The groups that the next ones wait for. They have no key in common, so they do not conflict.
+    /// Their size and the backoff adapt as if they were one group.
+    groups: BTreeSet<BatchId>,
+    /// The steps with which `groups` have started.
+    group_steps: usize,
     group_size: GroupSizeLimit,
     suspects: SuspectSets,
     suspended_until: Time,
@@ -129,13 +155,13 @@ impl<E: Clone> Machine for PipelineScheduler<E> {
             SchedulerInput::Executed { id, result } => self.on_executed(now, id, result, effects),
             SchedulerInput::Tick => {
                 self.note_overdue(now, effects);
-                self.start_group(now, effects);
+                self.start_groups(now, effects);
             }
         }
     }
 
     fn deadline(&self) -> Option<Time> {
-        if self.group.is_none() && !self.waiting.is_empty() {
+        if self.groups.is_empty() && !self.waiting.is_empty() {
             return Some(Time(0));
         }
         let oldest = self.running.range(self.first_on_time..).next();
@@ -153,7 +179,8 @@ impl<E: Clone> PipelineScheduler<E> {
             running: BTreeMap::new(),
             next_id: BatchId::default(),
             first_on_time: BatchId::default(),
-            group: None,
+            groups: BTreeSet::new(),
+            group_steps: 0,
             group_size: GroupSizeLimit::new(),
             suspects: SuspectSets::default(),
             suspended_until: Time(0),
@@ -234,11 +261,38 @@ impl<E: Clone> PipelineScheduler<E> {
         self.start(now, BatchOwner::Connection(connection), vec![member], effects);
     }
 
-    /// Concatenates the waiting pipelines, oldest first, as far as they fit.
-    fn start_group(&mut self, now: Time, effects: &mut Vec<SchedulerEffect<E>>) {
-        if self.group.is_some() {
+    /// Starts a group for each record key set that the oldest pipelines need. A group that has a
+    /// key in common with an older one keeps waiting.
+    fn start_groups(&mut self, now: Time, effects: &mut Vec<SchedulerEffect<E>>) {
+        if !self.groups.is_empty() {
             return;
         }
+        let groups = split_by_record_set(self.take_waiting(now, effects));
+        let (has_several, mut used, mut deferred) = (groups.len() > 1, BTreeSet::new(), Vec::new());
+        self.group_steps = 0;
+        for members in groups {
+            if has_several {
+                let keys = || members.iter().flat_map(BatchMember::keys);
+                if keys().any(|key| used.contains(key)) {
+                    deferred.extend(members);
+                    continue;
+                }
+                used.extend(keys().cloned());
+            }
+            self.group_steps += members.iter().map(|it| it.extent.steps).sum::<usize>();
+            let owner = BatchOwner::Group { patience: self.patience() };
+            let id = self.start(now, owner, members, effects);
+            self.groups.insert(id);
+        }
+        deferred.into_iter().rev().for_each(|member| self.waiting.push_front(member));
+    }
+
+    /// Takes the waiting pipelines, oldest first, as far as they fit in one group.
+    fn take_waiting(
+        &mut self,
+        now: Time,
+        effects: &mut Vec<SchedulerEffect<E>>,
+    ) -> Vec<BatchMember<E>> {
         let is_write = self.waiting.iter().any(|it| it.extent.is_write);
         let (mut members, mut steps, mut bytes) = (Vec::new(), 0, 0);
         while let Some(next) = self.waiting.pop_front() {
@@ -257,10 +311,7 @@ impl<E: Clone> PipelineScheduler<E> {
             }
             members.push(next);
         }
-        if !members.is_empty() {
-            let owner = BatchOwner::Group { patience: self.patience() };
-            self.group = Some(self.start(now, owner, members, effects));
-        }
+        members
     }
 
     fn start(
@@ -293,7 +344,7 @@ impl<E: Clone> PipelineScheduler<E> {
         effects: &mut Vec<SchedulerEffect<E>>,
     ) {
         let batch = self.running.remove(&id).expect("a batch is executed once");
-        let is_current_group = self.group.take_if(|it| *it == id).is_some();
+        let is_current_group = self.groups.remove(&id);
         match batch.queue {
             Some(key) if matches!(result, Ok(_) | Err(BatchFailure::Refused(_))) => {
                 let members = self.key_queues.next_batch(&key);
@@ -307,13 +358,14 @@ impl<E: Clone> PipelineScheduler<E> {
                 assert_eq!(results.len(), batch.extent.steps, "every step has a result");
                 self.suspects.clear(batch.extent);
                 let latency = now.since(batch.started_at);
-                if is_current_group && 2 * latency.0 <= self.patience().0 {
+                let is_last_group = is_current_group && self.groups.is_empty();
+                if is_last_group && 2 * latency.0 <= self.patience().0 {
                     self.group_size.on_fast_group();
                 }
                 if batch.extent.is_write {
                     self.note_write_latency(latency);
                 }
-                self.failures = self.failures.saturating_sub(u32::from(is_current_group));
+                self.failures = self.failures.saturating_sub(u32::from(is_last_group));
                 let mut results = results.into_iter();
                 for BatchMember { connection, mut pipeline, commands, .. } in batch.members {
                     pipeline.complete(commands, &mut results);
@@ -324,8 +376,7 @@ impl<E: Clone> PipelineScheduler<E> {
                 if !matches!(failure, BatchFailure::Refused(_)) {
                     self.suspects.suspect(batch.extent);
                     if is_current_group {
-                        self.group_size.on_slow_group(batch.extent.steps);
-                        self.suspend(now);
+                        self.on_slow_group(now);
                     }
                 }
                 for member in batch.members {
@@ -375,14 +426,19 @@ impl<E: Clone> PipelineScheduler<E> {
             let (extent, queue) = (batch.extent, batch.queue.take());
             self.first_on_time = BatchId(id.0 + 1);
             self.suspects.suspect(extent);
-            if self.group.take_if(|it| *it == id).is_some() {
-                self.group_size.on_slow_group(extent.steps);
-                self.suspend(now);
+            if self.groups.remove(&id) {
+                self.on_slow_group(now);
             }
             if let Some(key) = queue {
                 self.release_queue(now, &key, effects);
             }
         }
+    }
+
+    fn on_slow_group(&mut self, now: Time) {
+        self.groups.clear();
+        self.group_size.on_slow_group(self.group_steps);
+        self.suspend(now);
     }
 
     /// Large groups of different sidecars can conflict every time, so retrying does not help.

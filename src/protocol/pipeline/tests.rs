@@ -1,5 +1,5 @@
 //! Goal: a long pipeline keeps using groups on a cluster that is too slow for the largest ones, and
-//! writes of one key share batches.
+//! writes of one key share batches. A group has only connections that use its record key set.
 //! Method: a scheduler whose batches the test completes, also slowly or with an error. The
 //! simulator's case `random-pipelines` checks order and failures.
 
@@ -8,7 +8,7 @@ use crate::Machine;
 use crate::message::{Step, StepResult};
 use crate::placement::Partitioner;
 use crate::time::{Span, Time};
-use crate::types::Key;
+use crate::types::{Key, KeySet};
 
 const COMMANDS: usize = 4_096;
 
@@ -80,4 +80,70 @@ fn writes_of_one_key_share_a_batch_unless_it_is_refused_or_slow() {
     assert_eq!(started(scheduler, now, [refused, write(6), write(7)]).1, [2, 1, 1, 1]);
     let late = now + Span::from_millis(3_000);
     assert_eq!(started(scheduler, late, [SchedulerInput::Tick, write(8)]).1, [1, 1, 1]);
+}
+
+/// The pipeline of a connection that writes the key `name` in each of `sets`.
+fn writes(
+    connection: u64,
+    name: &str,
+    sets: [u16; 3],
+    recent: RecentKeySets,
+) -> SchedulerInput<()> {
+    let partitioner = Partitioner::from(64);
+    let mut pipeline = OrderedPipeline::new(partitioner, sets.len()).with_recent_sets(recent);
+    for set in sets {
+        let mut keys = (0..).map(|it: u32| Key::from(format!("{name}{it}")));
+        let key = keys.find(|it| partitioner.key_set(it) == KeySet(set)).expect("it has keys");
+        pipeline.push([Step::publish(key, "value".into())]);
+    }
+    SchedulerInput::Submit { connection: ConnectionId(connection), pipeline }
+}
+
+#[test]
+fn a_connection_shares_only_commits_in_key_sets_that_it_uses() {
+    let (none, mut recent) = (RecentKeySets::default, RecentKeySets::default());
+    recent.insert(KeySet(63));
+    let mut expired = recent.clone();
+    (0..2 * 8 * 64).for_each(|_| expired.advance(64));
+    let inputs = [
+        writes(0, "a", [1, 2, 3], none()),
+        writes(1, "b", [1, 2, 63], none()),
+        writes(2, "c", [1, 2, 3], recent),
+        writes(3, "d", [1, 2, 3], expired),
+        writes(4, "e", [0, 2, 3], none()),
+        // Its group would conflict with that of the first connection.
+        writes(5, "a", [1, 2, 9], none()),
+        SchedulerInput::Tick,
+    ];
+    assert_eq!(started(&mut PipelineScheduler::new(1), Time(0), inputs).1, [9, 6]);
+}
+
+#[test]
+fn connections_that_write_random_keys_end_up_in_one_group() {
+    let mut histories = vec![RecentKeySets::default(); 50];
+    let mut groups = Vec::new();
+    for round in 0..100 {
+        let submit = |(connection, recent): (u64, &mut RecentKeySets)| {
+            let mut pipeline = OrderedPipeline::new(Partitioner::from(64), 16)
+                .with_recent_sets(std::mem::take(recent));
+            for key in (0..16).map(|index| Key::from(format!("{round}/{connection}/{index}"))) {
+                pipeline.push([Step::publish(key, "value".into())]);
+            }
+            SchedulerInput::Submit { connection: ConnectionId(connection), pipeline }
+        };
+        let inputs = (0..).zip(&mut histories).map(submit).chain([SchedulerInput::Tick]);
+        let scheduler = &mut PipelineScheduler::new(1);
+        let (ids, steps) = started(scheduler, Time(0), inputs);
+        groups.push(ids.len());
+        let mut effects = Vec::new();
+        for (id, steps) in ids.into_iter().zip(steps) {
+            let result = Ok(vec![StepResult::Unchanged; steps]);
+            scheduler.handle(Time(0), SchedulerInput::Executed { id, result }, &mut effects);
+        }
+        for effect in effects {
+            let SchedulerEffect::Return { connection, pipeline } = effect else { panic!() };
+            histories[connection.0 as usize] = pipeline.into_recent_sets();
+        }
+    }
+    assert!(groups[50..].iter().sum::<usize>() <= 52, "{groups:?}");
 }
