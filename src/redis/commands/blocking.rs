@@ -52,17 +52,29 @@ pub struct BlockingPop {
     pub undo: fn(&[Bytes], &RespReply) -> Option<Vec<Bytes>>,
 }
 
-/// A command that reads from all of its keys. Both methods are called at the start, and again
-/// whenever a key has changed.
+/// A command that reads from all of its keys. `probes` and `attempt` are called at the start, and
+/// again whenever a key has changed or an attempt has failed.
 pub trait BlockingRead {
     /// The read-only steps to run before the next attempt.
     fn probes(&self) -> Vec<Step>;
 
     /// Given the results of `probes`, returns the attempt, or `None` to keep waiting.
     fn attempt(&mut self, probed: Vec<StepResult>) -> Option<Vec<Bytes>>;
+
+    /// An attempt has found nothing, so the command starts to wait.
+    fn on_wait(&mut self);
 }
 
 impl BlockingPlan {
+    /// The key to which the command moves an element.
+    #[must_use]
+    pub fn destination(&self) -> Option<&Bytes> {
+        match &self.mode {
+            BlockingMode::Pop(pop) => pop.destination.as_ref(),
+            BlockingMode::Read(_) => None,
+        }
+    }
+
     /// Replaces the names in `keys` and `destination` by stored keys. Attempts keep using names.
     pub fn bind(&mut self, database: Database) {
         let destination = match &mut self.mode {

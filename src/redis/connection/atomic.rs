@@ -25,7 +25,7 @@ impl RespConnection {
     /// Runs a compound command, an atomic command or a script. It neither depends on `WATCH` nor
     /// ends it.
     pub(super) async fn run_atomically(
-        &mut self,
+        &self,
         command: &'static CommandSpec,
         args: &[Bytes],
         parsed: ParsedCommand,

@@ -5,9 +5,11 @@
 //!                                                       ^---------'
 //! ```
 //!
-//! Only a wait is ever interrupted. An attempt runs until its outcome is known, because it may
-//! have removed an element.
+//! An attempt times out like any command, until a server may have applied its write. It then runs
+//! until its outcome is known, because it may have removed an element. `abandonment.rs` ends the
+//! attempts of clients that have left.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,11 +26,12 @@ use super::push_back::PushBack;
 use crate::commands::blocking::{BlockingMode, BlockingPlan, BlockingPop, BlockingRead};
 use crate::commands::parsed::ParsedCommand;
 use crate::commands::{CommandSpec, find, is_keyword, number};
-use crate::execution::blocked_clients::{RETRY_DELAY, WaiterSignal};
+use crate::execution::blocked_clients::{BlockedClient, RETRY_DELAY, WaiterSignal};
 use crate::execution::errors::{error_reply, is_unavailable, wrong_type};
 use crate::resp::reply::RespReply;
 
-/// How long an attempt is retried, whatever the timeouts of its command and of the sidecar.
+/// How long a write that may have been applied is retried, whatever the timeouts of its command and
+/// of the sidecar.
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The limit on the keys of one command, each of which needs a poll.
@@ -38,7 +41,7 @@ const KEYS_MAX: usize = 16_384;
 pub(super) const PIPELINED_BYTES_MAX: usize = 64 << 20;
 
 /// The reply that ends a blocking command.
-struct BlockingReply {
+pub(super) struct BlockingReply {
     reply: RespReply,
     /// Set if the reply has the only copy of popped elements.
     push_back: Option<PushBack>,
@@ -51,7 +54,7 @@ impl From<RespReply> for BlockingReply {
 }
 
 /// The result of an attempt.
-enum BlockingProgress {
+pub(super) enum BlockingProgress {
     Done(BlockingReply),
     Empty,
     /// The cluster was unavailable, and nothing was applied.
@@ -105,23 +108,63 @@ impl RespConnection {
         let deadline = plan.timeout.map(|it| clock::now() + Span::from(it));
         let id = self.server.blocked.next_id();
         plan.bind(self.database);
+        let (mut client, mut retry_deadline) = (None::<BlockedClient>, None);
         loop {
-            let progress = match &mut plan.mode {
-                BlockingMode::Pop(pop) => self.pop_first(pop, &plan.keys).await,
-                BlockingMode::Read(read) => self.attempt_read(read.as_mut()).await,
-            };
-            match progress {
-                BlockingProgress::Done(reply) => return Some(reply),
-                BlockingProgress::Empty => break,
+            let mut turn = None;
+            if let Some(client) = &client {
+                match self.wait_for_signal(client, deadline).await? {
+                    WaiterSignal::End(reply) => return Some(reply.into()),
+                    WaiterSignal::Attempt(key) => turn = Some(key),
+                }
+            }
+            if plan.destination().is_some_and(|it| self.is_suspect(it)) {
+                (client, turn) = (None, None);
+            }
+            let attempt =
+                self.attempt_while_connected(&mut plan, turn.as_ref(), &mut client, retry_deadline);
+            let outcome = match attempt.await? {
+                BlockingProgress::Done(error) if matches!(error.reply, RespReply::Error(_)) => {
+                    return Some(error);
+                }
+                BlockingProgress::Done(reply) => {
+                    client.inspect(|it| it.report(AttemptOutcome::Served));
+                    return Some(reply);
+                }
+                BlockingProgress::Empty if turn.is_some() && has_passed(deadline) => {
+                    return Some(RespReply::NullArray.into());
+                }
+                BlockingProgress::Empty => AttemptOutcome::Empty,
                 // Nothing shows that the keys are empty.
                 BlockingProgress::Failed(error) if has_passed(deadline) => {
                     return Some(error.into());
                 }
-                BlockingProgress::Failed(_) if !self.may_wait() => return None,
-                BlockingProgress::Failed(_) => tokio::time::sleep(RETRY_DELAY).await,
+                BlockingProgress::Failed(_) => {
+                    tokio::time::sleep(RETRY_DELAY).await;
+                    if !self.may_wait() {
+                        return None;
+                    }
+                    AttemptOutcome::Failed
+                }
+            };
+            // Only a retry is cut short, so a short timeout does not fail on a healthy cluster.
+            retry_deadline = deadline.filter(|_| outcome == AttemptOutcome::Failed);
+            if let Some(client) = &client {
+                client.report(outcome);
+            } else if outcome == AttemptOutcome::Empty {
+                if let BlockingMode::Read(read) = &mut plan.mode {
+                    read.on_wait();
+                }
+                client = Some(self.server.blocked.join(id, self.id, &plan));
             }
         }
-        let client = self.server.blocked.join(id, self.id, &plan);
+    }
+
+    /// Returns `None` if the connection must close.
+    async fn wait_for_signal(
+        &mut self,
+        client: &BlockedClient,
+        deadline: Option<Time>,
+    ) -> Option<WaiterSignal> {
         while self.may_wait() && self.input.buffered_bytes() <= PIPELINED_BYTES_MAX {
             let left = deadline.map(|it| Duration::from(it.since(clock::now())));
             let signal = tokio::select! {
@@ -133,37 +176,30 @@ impl RespConnection {
                 }
             };
             self.unanswered.on_unblocked();
-            let progress = match (signal, &mut plan.mode) {
-                (WaiterSignal::End(reply), _) => return Some(reply.into()),
-                (WaiterSignal::Attempt(key), BlockingMode::Pop(pop)) => {
-                    self.pop_in_turn(pop, &key).await
-                }
-                (WaiterSignal::Attempt(_), BlockingMode::Read(read)) => {
-                    self.attempt_read(read.as_mut()).await
-                }
-            };
-            match progress {
-                BlockingProgress::Done(error) if matches!(error.reply, RespReply::Error(_)) => {
-                    return Some(error);
-                }
-                BlockingProgress::Done(reply) => {
-                    client.report(AttemptOutcome::Served);
-                    return Some(reply);
-                }
-                BlockingProgress::Empty if has_passed(deadline) => {
-                    return Some(RespReply::NullArray.into());
-                }
-                BlockingProgress::Empty => client.report(AttemptOutcome::Empty),
-                BlockingProgress::Failed(error) if has_passed(deadline) => {
-                    return Some(error.into());
-                }
-                BlockingProgress::Failed(_) => {
-                    tokio::time::sleep(RETRY_DELAY).await;
-                    client.report(AttemptOutcome::Failed);
-                }
-            }
+            return Some(signal);
         }
         None
+    }
+
+    /// Whether a transaction on the key set of `key` has stalled. A client that moves elements
+    /// there stays out of the queues until the key set answers, or it would hold up later clients.
+    fn is_suspect(&self, key: &Bytes) -> bool {
+        self.server.shared.key_locks.suspects_any(&self.sets_of([key].into_iter()))
+    }
+
+    /// Runs the command once without blocking. `turn` is the key that has woken the client.
+    /// `is_popping` is set while a pop is in flight whose elements only its reply will have.
+    pub(super) async fn attempt(
+        &self,
+        plan: &mut BlockingPlan,
+        turn: Option<&Bytes>,
+        is_popping: &Cell<bool>,
+    ) -> BlockingProgress {
+        match (&mut plan.mode, turn) {
+            (BlockingMode::Pop(pop), None) => self.pop_first(pop, &plan.keys, is_popping).await,
+            (BlockingMode::Pop(pop), Some(key)) => self.pop_in_turn(pop, key, is_popping).await,
+            (BlockingMode::Read(read), _) => self.attempt_read(read.as_mut()).await,
+        }
     }
 
     /// As in Redis, the end of the input ends a wait, also after a half-close.
@@ -174,12 +210,23 @@ impl RespConnection {
 
     /// Pops from the first key that has more elements than blocked clients. It reads the keys
     /// first, because a pop is logged even if it finds nothing (rule 49).
-    async fn pop_first(&mut self, pop: &BlockingPop, keys: &[Bytes]) -> BlockingProgress {
+    async fn pop_first(
+        &self,
+        pop: &BlockingPop,
+        keys: &[Bytes],
+        is_popping: &Cell<bool>,
+    ) -> BlockingProgress {
+        if let Some(destination) = pop.destination.as_ref().filter(|it| self.is_suspect(it)) {
+            if let Err(error) = self.session.execute(observe(destination.clone())).await {
+                return BlockingProgress::of_error(&error);
+            }
+            self.server.shared.key_locks.clear_suspicion(&self.sets_of([destination].into_iter()));
+        }
         let blocked = self.server.blocked.clone();
         let is_ready =
             |key: &&Bytes| blocked.has_backlog(key) && blocked.consumers(key, pop.kind) == 0;
         if let Some(key) = keys.first().filter(is_ready) {
-            match self.attempt_pop(pop, key).await {
+            match self.attempt_pop(pop, key, is_popping).await {
                 BlockingProgress::Empty => blocked.set_backlog(key, false),
                 progress => return progress,
             }
@@ -196,7 +243,7 @@ impl RespConnection {
             }
             if len > blocked.consumers(key, kind) {
                 blocked.set_backlog(key, len > pop.count);
-                match self.attempt_pop(pop, key).await {
+                match self.attempt_pop(pop, key, is_popping).await {
                     BlockingProgress::Empty => {}
                     progress => return progress,
                 }
@@ -206,8 +253,13 @@ impl RespConnection {
     }
 
     /// As in Redis, a blocked client keeps waiting if its key gets another type.
-    async fn pop_in_turn(&mut self, pop: &BlockingPop, key: &Bytes) -> BlockingProgress {
-        let progress = self.attempt_pop(pop, key).await;
+    async fn pop_in_turn(
+        &self,
+        pop: &BlockingPop,
+        key: &Bytes,
+        is_popping: &Cell<bool>,
+    ) -> BlockingProgress {
+        let progress = self.attempt_pop(pop, key, is_popping).await;
         if !matches!(&progress, BlockingProgress::Done(it) if it.reply == wrong_type()) {
             return progress;
         }
@@ -220,7 +272,12 @@ impl RespConnection {
 
     /// Pops from one key. A pop that may have to be reverted also reads the key's TTL, because
     /// removing the last element deletes the key.
-    async fn attempt_pop(&mut self, pop: &BlockingPop, key: &Bytes) -> BlockingProgress {
+    async fn attempt_pop(
+        &self,
+        pop: &BlockingPop,
+        key: &Bytes,
+        is_popping: &Cell<bool>,
+    ) -> BlockingProgress {
         let name = key.slice_ref(Database::split(key).1);
         let attempt = pop.attempt(&name);
         let mut parsed = self.parse_attempt(&attempt);
@@ -230,7 +287,10 @@ impl RespConnection {
         }
         let read_ttl = self.parse_attempt(&["pttl".into(), name.clone()]);
         parsed = ParsedCommand::Transaction(vec![read_ttl, parsed]);
-        let (popped, ttl_ms) = match self.run_to_completion(&attempt, parsed).await {
+        is_popping.set(true);
+        let reply = self.run_to_completion(&attempt, parsed).await;
+        is_popping.set(false);
+        let (popped, ttl_ms) = match reply {
             RespReply::Array(mut both) => match (both.remove(1), both.remove(0)) {
                 (popped, RespReply::Integer(ttl_ms @ 0..)) => (popped, Some(ttl_ms)),
                 (popped, _) => (popped, None),
@@ -246,7 +306,7 @@ impl RespConnection {
         }
     }
 
-    async fn attempt_read(&mut self, read: &mut dyn BlockingRead) -> BlockingProgress {
+    async fn attempt_read(&self, read: &mut dyn BlockingRead) -> BlockingProgress {
         let bind = |step: Step| Step { key: self.database.key(&step.key), ..step };
         let steps = read.probes().into_iter().map(bind).collect();
         let probes = Batch { conditions: Vec::new(), steps };
@@ -268,18 +328,15 @@ impl RespConnection {
         self.parse(command_of(args), args)
     }
 
-    /// Runs a command without blocking, and retries its requests until their outcome is known. It
-    /// joins no group (rules 44 and 58), whose timeout is that of the sidecar.
-    async fn run_to_completion(&mut self, args: &[Bytes], parsed: ParsedCommand) -> RespReply {
-        let patient = self.session.with_timeout(ATTEMPT_TIMEOUT);
-        let session = std::mem::replace(&mut self.session, patient);
+    /// Runs a command without blocking. It joins no group (rules 44 and 58), whose commit has the
+    /// timeout of the sidecar.
+    async fn run_to_completion(&self, args: &[Bytes], parsed: ParsedCommand) -> RespReply {
         // Boxed, so that blocked connections do not hold the memory of these large futures.
         let reply = match parsed {
             ParsedCommand::Reply(reply) => Ok(reply),
             parsed if parsed.consists_of_steps() => Box::pin(self.run_compound(parsed)).await,
             parsed => Box::pin(self.run_atomically(command_of(args), args, parsed)).await,
         };
-        self.session = session;
         reply.unwrap_or_else(|error| error)
     }
 

@@ -1,5 +1,6 @@
 //! One client's connection: its state, and the loop that reads commands and writes replies.
 
+mod abandonment;
 mod atomic;
 mod backlog;
 mod blocking;
@@ -17,6 +18,7 @@ mod scripts;
 mod subscriptions;
 mod yielding;
 
+use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 use std::time::Duration;
@@ -24,8 +26,10 @@ use std::time::Duration;
 use tandem_client::{CommandPipeline, Session};
 use tandem_os::clock;
 use tandem_protocol::database::Database;
+use tandem_protocol::pipeline::RecentKeySets;
 use tandem_protocol::time::{Span, Time};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::execution::coalescing::CoalescedCommands;
 use crate::execution::script_groups::OptimisticCommands;
@@ -75,6 +79,10 @@ pub struct RespConnection {
     pub scripts: OptimisticCommands,
     /// The cluster refused a command of the latest pipeline.
     pub was_refused: bool,
+    /// The key sets whose commits the connection may share with others.
+    recent_sets: RefCell<RecentKeySets>,
+    /// The connection's share of `--resp-clients`.
+    pub slot: Option<OwnedSemaphorePermit>,
     pub backlog: BacklogAfterFailure,
     awaited_keys: AwaitedKeys,
     pub input: ConnectionReader,
@@ -114,6 +122,8 @@ impl RespConnection {
             coalesced: CoalescedCommands::default(),
             scripts: OptimisticCommands::default(),
             was_refused: false,
+            recent_sets: RefCell::default(),
+            slot: None,
             backlog: BacklogAfterFailure::default(),
             awaited_keys: AwaitedKeys::default(),
             input: ConnectionReader::new(reader, RequestParser::new(server.limits(), needs_auth)),

@@ -8,12 +8,15 @@
 //! The commit validates all reads, also if nothing was written or a script has failed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::time::Duration;
 
 use bytes::Bytes;
-use tandem_client::{Commit, CommitError, Only, Transaction};
+use tandem_client::{Commit, CommitError, Only, Session, Transaction};
 use tandem_os::clock;
 use tandem_protocol::message::{BATCH_STEPS_MAX, TRANSACTION_KEYS_MAX};
 use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::KeySet;
 
 use super::multi::QueuedCommand;
 use super::{POLL_INTERVAL, RespConnection};
@@ -31,9 +34,15 @@ const READ_BYTES_MAX: usize = 1 << 30;
 /// The keys that are read before their size is checked.
 const KEYS_PER_READ: usize = 256;
 
+/// The range of `stall_timeout`.
+const STALL_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+const STALL_TIMEOUT_MAX: Duration = Duration::from_secs(2);
+
 /// The sidecar's locks on the keys of a transaction, and the end of its last attempt.
 pub(super) struct HeldKeys<'a> {
     pub locks: Vec<KeyLock<'a>>,
+    /// The key sets of the keys, whether they are locked or not.
+    pub sets: BTreeSet<KeySet>,
     pub deadline: Time,
 }
 
@@ -67,20 +76,56 @@ impl RespConnection {
             let parse = |it: &QueuedCommand| self.parse_in(it.database, it.command, &it.args);
             self.apply_all(commands.iter().map(parse), transaction).await
         };
-        self.commit_with_retries(&mut held, &guards, apply).await
+        self.commit_with_retries(&self.session, &mut held, &guards, apply).await
     }
 
     pub(super) async fn lock_keys(&self, keys: BTreeSet<Bytes>) -> Result<HeldKeys<'_>, RespReply> {
         let deadline = clock::now() + Span::from(self.server.options.timeout);
-        Ok(HeldKeys {
-            locks: until(deadline, self.server.shared.key_locks.lock(keys)).await?,
-            deadline,
-        })
+        self.lock_keys_by(keys, deadline).await
+    }
+
+    pub(super) async fn lock_keys_by(
+        &self,
+        keys: BTreeSet<Bytes>,
+        deadline: Time,
+    ) -> Result<HeldKeys<'_>, RespReply> {
+        let sets = self.sets_of(keys.iter());
+        let locks = self.server.shared.key_locks.lock_unless_suspect(keys, &sets);
+        Ok(HeldKeys { locks: until(deadline, locks).await?, sets, deadline })
+    }
+
+    /// The key sets of stored keys, or none if the sidecar has not reached the cluster yet.
+    pub(super) fn sets_of<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> BTreeSet<KeySet> {
+        let partitioner = self.server.known_spread();
+        keys.filter_map(|key| Some(partitioner?.key_set(key))).collect()
+    }
+
+    /// How long a transaction may keep other connections waiting for the cluster.
+    pub(super) fn stall_timeout(&self) -> Duration {
+        (self.server.options.timeout / 10).clamp(STALL_TIMEOUT_MIN, STALL_TIMEOUT_MAX)
+    }
+
+    /// Waits for `work`, and releases the locks if it stalls.
+    async fn release_on_stall<T>(
+        &self,
+        held: &mut HeldKeys<'_>,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let mut work = pin!(work);
+        if !held.locks.is_empty() {
+            if let Ok(output) = tokio::time::timeout(self.stall_timeout(), &mut work).await {
+                return output;
+            }
+            self.server.shared.key_locks.suspect(&held.sets);
+            held.locks.clear();
+        }
+        work.await
     }
 
     /// Commits what `apply` does to a transaction. Returns none if a guard does not hold.
     pub(super) async fn commit_with_retries<'a>(
         &'a self,
+        session: &Session,
         held: &mut HeldKeys<'a>,
         guards: &BTreeMap<Bytes, Only>,
         apply: impl AsyncFn(&mut Transaction) -> Result<Vec<ParsedCommand>, RespReply>,
@@ -89,23 +134,30 @@ impl RespConnection {
             guards.iter().for_each(|(key, only)| transaction.guard(key.clone(), only.clone()));
             transaction
         };
-        let mut attempts = self.session.transaction_attempts();
+        let mut attempts = session.transaction_attempts();
         loop {
-            // At format 2, a retry queues for the contended key at its primary (rule 37). Without
-            // that queue, a backoff would only let another sidecar win every race.
-            let mut transaction = guarded(match self.server.is_format_2() {
-                true => attempts.begin().await.map_err(|error| error_reply(&error))?,
-                false => self.session.transaction(),
-            });
-            let results = match apply(&mut transaction).await {
-                Err(_) if transaction.is_stale() => Vec::new(),
-                results => results?,
+            let evaluate = async {
+                // At format 2, a retry queues for the contended key at its primary (rule 37).
+                // Without that queue, a backoff would only let another sidecar win every race.
+                let mut transaction = guarded(match self.server.is_format_2() {
+                    true => attempts.begin().await.map_err(|error| error_reply(&error))?,
+                    false => session.transaction(),
+                });
+                match apply(&mut transaction).await {
+                    Err(_) if transaction.is_stale() => Ok((transaction, Vec::new())),
+                    results => results.map(|results| (transaction, results)),
+                }
             };
+            let (transaction, results) = self.release_on_stall(held, Box::pin(evaluate)).await?;
             let mut keys: BTreeSet<Bytes> = transaction.keys().cloned().collect();
-            if is_committed(attempts.commit(transaction).await)? {
+            let commit = Box::pin(attempts.commit(transaction));
+            let has_committed = is_committed(self.release_on_stall(held, commit).await)?;
+            self.server.shared.key_locks.clear_suspicion(&held.sets);
+            if has_committed {
                 return Ok(Some(results));
             }
-            if !is_committed(guarded(self.session.transaction()).commit().await)? {
+            let check_guards = Box::pin(guarded(session.transaction()).commit());
+            if !is_committed(self.release_on_stall(held, check_guards).await)? {
                 return Ok(None);
             }
             if clock::now() >= held.deadline {
@@ -115,7 +167,7 @@ impl RespConnection {
             keys.extend(held.locks.iter().map(|it| it.key().clone()));
             if held.locks.len() < keys.len() {
                 held.locks.clear();
-                held.locks = until(held.deadline, self.server.shared.key_locks.lock(keys)).await?;
+                *held = self.lock_keys_by(keys, held.deadline).await?;
             }
             self.server.refresh_format();
         }

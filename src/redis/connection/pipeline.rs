@@ -117,7 +117,8 @@ impl RespConnection {
     async fn run_pipeline(&mut self, steps: usize) {
         let mut commands = std::mem::take(&mut self.queue.commands);
         let partitioner = self.server.known_spread().expect("it is known before the format");
-        let mut pipeline = RespPipeline::new(partitioner, steps);
+        let mut pipeline =
+            RespPipeline::new(partitioner, steps).with_recent_sets(self.recent_sets.take());
         for command in commands.iter().filter(|it| it.operations().next().is_some()) {
             pipeline.push(command.steps());
         }
@@ -172,6 +173,7 @@ impl RespConnection {
             }
         }
         self.queue.commands = commands;
+        self.recent_sets.replace(pipeline.into_recent_sets());
     }
 
     fn failure_reply(&mut self, error: &Error, is_write: bool) -> RespReply {

@@ -2,15 +2,17 @@
 //!
 //! ```text
 //!   pipelined scripts --> offer --+-- gets the locks: runs its own and the waiting scripts
-//!                                 +-- is taken by another connection: waits for the replies
+//!                                 +-- is taken by another connection: waits for the replies,
+//!                                     or runs its scripts itself if that group is disbanded
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tandem_client::Transaction;
 use tandem_os::clock;
-use tandem_protocol::time::Span;
+use tandem_protocol::time::{Span, Time};
+use tandem_protocol::types::KeySet;
 
 use super::RespConnection;
 use super::backlog::cancelled;
@@ -19,7 +21,7 @@ use super::optimistic::HeldKeys;
 use crate::commands::CommandSpec;
 use crate::commands::parsed::{AtomicCommand, ParsedCommand};
 use crate::execution::errors::{contended, is_unavailable};
-use crate::execution::script_groups::{GROUP_COMMANDS_MAX, GroupMember, OptimisticCommands};
+use crate::execution::script_groups::{GROUP_COMMANDS_MAX, GroupResults, OptimisticCommands};
 use crate::resp::parser::Args;
 use crate::resp::reply::RespReply;
 
@@ -57,7 +59,9 @@ impl RespConnection {
 
     /// Runs the buffered scripts, and buffers their replies.
     pub(super) async fn flush_scripts(&mut self) {
-        let scripts = std::mem::take(&mut self.scripts);
+        let mut scripts = std::mem::take(&mut self.scripts);
+        scripts.sets = self.sets_of(scripts.keys.iter());
+        scripts.recent_sets = self.recent_sets.borrow().clone();
         let replies = self.run_in_group(scripts).await;
         if replies.iter().any(|(_, has_failed)| *has_failed) && !self.is_cancelled(None) {
             self.note_failure(None).await;
@@ -69,28 +73,13 @@ impl RespConnection {
 
     /// Returns the reply of each command, and whether it is a timeout or an unknown outcome.
     async fn run_in_group(&self, own: OptimisticCommands) -> Vec<(RespReply, bool)> {
-        let (timeout, count) = (self.server.options.timeout, own.commands.len());
-        let deadline = clock::now() + Span::from(timeout);
-        let mut offer = self.server.shared.waiting_scripts.offer(own.clone());
-        let locks =
-            tokio::time::timeout(timeout, self.server.shared.key_locks.lock(own.keys.clone()));
-        let role = tokio::select! {
-            biased;
-            Ok(replies) = &mut offer.taken => Err(replies),
-            locks = locks => Ok(locks),
-        };
-        // Another thread may have taken the commands since the offer was checked.
-        let role = role.and_then(|locks| offer.withdraw().map_or(Ok(locks), Err));
-        drop(offer);
-        let results = match role {
-            Ok(Ok(locks)) => {
-                let members = self.server.shared.waiting_scripts.take_overlapping(&own);
-                self.lead_group(own, members, HeldKeys { locks, deadline }).await
-            }
-            Ok(Err(_)) => vec![Err(contended()); count],
-            Err(replies) => replies.await.unwrap_or_else(|_| {
-                vec![Err(RespReply::error("UNCERTAIN the sidecar is shutting down")); count]
-            }),
+        let deadline = clock::now() + Span::from(self.server.options.timeout);
+        let results = match self.lead_or_follow(&own, deadline).await {
+            Some(results) => results,
+            None => match self.lock_keys(own.keys.clone()).await {
+                Ok(mut held) => Box::pin(self.run_own(&own, &mut held)).await,
+                Err(error) => vec![Err(error); own.commands.len()],
+            },
         };
         let reply = |result: Result<_, _>| match result {
             Ok(reply) => (reply, false),
@@ -99,33 +88,73 @@ impl RespConnection {
         results.into_iter().map(reply).collect()
     }
 
+    async fn lead_or_follow(&self, own: &OptimisticCommands, deadline: Time) -> GroupResults {
+        let mut offer = self.server.shared.waiting_scripts.offer(own.clone());
+        let role = tokio::select! {
+            biased;
+            Ok(replies) = &mut offer.taken => Err(replies),
+            held = self.lock_keys_by(own.keys.clone(), deadline) => Ok(held),
+        };
+        // Another thread may have taken the commands since the offer was checked.
+        let role = role.and_then(|held| offer.withdraw().map_or(Ok(held), Err));
+        drop(offer);
+        let fail = |error| Some(vec![Err(error); own.commands.len()]);
+        match role {
+            Ok(Ok(held)) => self.lead_group(own, held).await,
+            Ok(Err(error)) => fail(error),
+            Err(replies) => replies.await.unwrap_or_else(|_| {
+                fail(RespReply::error("UNCERTAIN the sidecar is shutting down"))
+            }),
+        }
+    }
+
+    /// Runs the connection's commands together with those that wait for the same keys.
     async fn lead_group<'a>(
         &'a self,
-        own: OptimisticCommands,
-        members: Vec<GroupMember>,
+        own: &OptimisticCommands,
         mut held: HeldKeys<'a>,
-    ) -> Vec<Result<RespReply, RespReply>> {
-        let (count, mut all) = (own.commands.len(), own);
-        for member in &members {
-            all.commands.extend(member.commands.commands.iter().cloned());
-            all.keys.extend(member.commands.keys.iter().cloned());
-        }
-        let mut results = match self.run_together(&all, &mut held).await {
-            Ok(replies) => replies.into_iter().map(Ok).collect(),
-            // Nothing was applied, and the cause may concern only one command.
-            Err(error) if all.commands.len() > 1 && !is_unavailable(&error) => {
-                self.run_each(all.commands, &mut held).await
-            }
-            Err(error) => vec![Err(error); all.commands.len()],
+    ) -> GroupResults {
+        let shared = &self.server.shared;
+        let members = match held.locks.is_empty() {
+            true => Vec::new(),
+            false => shared.waiting_scripts.take_overlapping(own, &shared.key_locks),
         };
-        let mut others = results.split_off(count).into_iter();
+        if members.is_empty() {
+            return Some(self.run_own(own, &mut held).await);
+        }
+        let parts = Vec::from_iter([own].into_iter().chain(members.iter().map(|it| &it.commands)));
+        held.sets.extend(parts.iter().flat_map(|it| &it.sets));
+        let count = parts.iter().map(|it| it.commands.len()).sum();
+        let mut results = match self.run_together(&parts, &mut held).await {
+            Ok(replies) => Some(Vec::from_iter(replies.into_iter().map(Ok)).into_iter()),
+            Err(error) if is_uncertain(&error) => Some(vec![Err(error); count].into_iter()),
+            // Nothing was applied, and the cause may concern only one connection.
+            Err(_) => None,
+        };
+        let mut share =
+            |part: &OptimisticCommands| Some(results.as_mut()?.take(part.commands.len()).collect());
+        let own_results = share(own);
         for member in members {
             // The member's connection may have been closed.
-            drop(
-                member.replies.send(others.by_ref().take(member.commands.commands.len()).collect()),
-            );
+            drop(member.replies.send(share(&member.commands)));
         }
-        results
+        own_results
+    }
+
+    /// Runs the connection's commands without those of other connections.
+    async fn run_own<'a>(
+        &'a self,
+        own: &OptimisticCommands,
+        held: &mut HeldKeys<'a>,
+    ) -> Vec<Result<RespReply, RespReply>> {
+        match self.run_together(&[own], held).await {
+            Ok(replies) => replies.into_iter().map(Ok).collect(),
+            // Nothing was applied, and the cause may concern only one command.
+            Err(error) if own.commands.len() > 1 && !is_unavailable(&error) => {
+                self.run_each(own.commands.clone(), held).await
+            }
+            Err(error) => vec![Err(error); own.commands.len()],
+        }
     }
 
     /// Runs each command as its own transaction. None runs after a timeout (rule 44).
@@ -139,25 +168,52 @@ impl RespConnection {
             let alone = OptimisticCommands { commands: vec![command], ..Default::default() };
             results.push(match results.last() {
                 Some(Err(error)) if is_unavailable(error) => Err(cancelled()),
-                _ => self.run_together(&alone, held).await.map(|mut it| it.remove(0)),
+                _ => self.run_together(&[&alone], held).await.map(|mut it| it.remove(0)),
             });
         }
         results
     }
 
+    /// Runs the commands of one or more connections in one transaction. With several, it fails with
+    /// no effect rather than wait for a key set that one of them may not use.
     async fn run_together<'a>(
         &'a self,
-        group: &OptimisticCommands,
+        parts: &[&OptimisticCommands],
         held: &mut HeldKeys<'a>,
     ) -> Result<Vec<RespReply>, RespReply> {
-        let keys = Vec::from_iter(group.keys.iter().cloned());
+        let is_shared = parts.len() > 1;
+        let keys = BTreeSet::from_iter(parts.iter().flat_map(|it| &it.keys));
+        let keys = Vec::from_iter(keys.into_iter().cloned());
         let apply = async |transaction: &mut Transaction| {
             self.read_in_advance(&keys, transaction).await?;
-            self.apply_all(group.commands.iter().cloned(), transaction).await
+            let commands = parts.iter().flat_map(|it| &it.commands).cloned();
+            let results = self.apply_all(commands, transaction).await?;
+            // A script may have used keys that it did not declare.
+            let sets = self.sets_of(transaction.committed_keys());
+            if !is_shared {
+                self.note_used(&sets);
+            } else if sets.last().is_some_and(|&set| parts.iter().any(|it| !it.may_depend_on(set)))
+            {
+                return Err(contended());
+            }
+            Ok(results)
         };
-        let results = self.commit_with_retries(held, &BTreeMap::new(), apply).await?;
+        let mut session = self.session.clone();
+        if is_shared {
+            let timeout = self.server.options.timeout;
+            session = session.with_timeout(self.stall_timeout()).with_commit_timeout(timeout);
+        }
+        let results = self.commit_with_retries(&session, held, &BTreeMap::new(), apply).await?;
         let results = results.expect("no key is watched").into_iter();
         Ok(results.map(|it| it.reply(&mut std::iter::empty())).collect())
+    }
+
+    /// A transaction counts as one key, because most keys of a script are the same every time.
+    fn note_used(&self, sets: &BTreeSet<KeySet>) {
+        let Some(partitioner) = self.server.known_spread() else { return };
+        let mut recent_sets = self.recent_sets.borrow_mut();
+        recent_sets.advance(partitioner.count);
+        sets.iter().for_each(|&set| recent_sets.insert(set));
     }
 
     /// Runs a command that a primary has refused as too large. Its reads then take several
@@ -169,6 +225,10 @@ impl RespConnection {
         let keys = command.operations().map(|it| it.key.clone()).collect();
         let mut held = self.lock_keys(keys).await?;
         let alone = OptimisticCommands { commands: vec![command], ..Default::default() };
-        self.run_together(&alone, &mut held).await.map(|mut it| it.remove(0))
+        self.run_together(&[&alone], &mut held).await.map(|mut it| it.remove(0))
     }
+}
+
+fn is_uncertain(error: &RespReply) -> bool {
+    matches!(error, RespReply::Error(message) if message.starts_with("UNCERTAIN"))
 }

@@ -2,6 +2,10 @@
 //!
 //! Without it, n concurrent transactions on a hot key would run about n² / 2 times. With the queue,
 //! only those of different sidecars conflict. Correctness never depends on it.
+//!
+//! A transaction that waits for an unavailable key set must not hold up those that share only its
+//! healthy keys. So a stalled transaction releases its locks, and its key sets become *suspect*.
+//! Transactions on a suspect key set take no locks, until one of them has completed an attempt.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -9,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tandem_protocol::types::KeySet;
 use tokio::sync::OwnedMutexGuard;
 
 use crate::commands::parsed::ParsedCommand;
@@ -19,6 +24,7 @@ pub struct KeyLocks {
     queues: Mutex<HashMap<Bytes, KeyLockQueue>>,
     /// Whether `queues` has an entry. Plain writes check this without taking the mutex.
     is_in_use: AtomicBool,
+    suspects: Mutex<BTreeSet<KeySet>>,
 }
 
 #[derive(Debug, Default)]
@@ -53,6 +59,35 @@ impl KeyLocks {
 
     fn is_locked(&self, key: &Bytes) -> bool {
         self.queues.lock().contains_key(key)
+    }
+
+    /// A transaction on these key sets has stalled. Any of them may be the cause.
+    pub fn suspect(&self, sets: &BTreeSet<KeySet>) {
+        self.suspects.lock().extend(sets);
+    }
+
+    /// These key sets have answered.
+    pub fn clear_suspicion(&self, sets: &BTreeSet<KeySet>) {
+        self.suspects.lock().retain(|it| !sets.contains(it));
+    }
+
+    #[must_use]
+    pub fn suspects_any(&self, sets: &BTreeSet<KeySet>) -> bool {
+        !self.suspects.lock().is_disjoint(sets)
+    }
+
+    /// Locks keys, or returns no locks if one of their key sets `sets` is suspect.
+    pub async fn lock_unless_suspect(
+        &self,
+        keys: BTreeSet<Bytes>,
+        sets: &BTreeSet<KeySet>,
+    ) -> Vec<KeyLock<'_>> {
+        if self.suspects_any(sets) {
+            return Vec::new();
+        }
+        let locks = self.lock(keys).await;
+        // The previous holder may have stalled.
+        if self.suspects_any(sets) { Vec::new() } else { locks }
     }
 
     /// Locks keys in ascending order, which prevents deadlocks.

@@ -43,11 +43,11 @@ struct PipelineOwner {
 }
 
 impl PipelineRunner {
-    /// Starts the task. Groups run on `session`.
+    /// Starts the task. Groups run on `session`, whose timeout is `timeout`.
     #[must_use]
-    pub fn spawn(session: Session, reply_bytes_max: usize) -> PipelineRunner {
+    pub fn spawn(session: Session, timeout: Duration, reply_bytes_max: usize) -> PipelineRunner {
         let (submissions, receiver) = mpsc::unbounded_channel();
-        spawn_local(drive(receiver, session, reply_bytes_max));
+        spawn_local(drive(receiver, session, timeout, reply_bytes_max));
         PipelineRunner { submissions }
     }
 
@@ -68,6 +68,7 @@ impl PipelineRunner {
 async fn drive(
     mut submissions: mpsc::UnboundedReceiver<PipelineSubmission>,
     group_session: Session,
+    group_timeout: Duration,
     reply_bytes_max: usize,
 ) {
     let mut scheduler = PipelineScheduler::new(random_number());
@@ -99,6 +100,8 @@ async fn drive(
                         BatchOwner::SameKey => (&group_session, None),
                         BatchOwner::Group { patience } => (&group_session, Some(patience)),
                     };
+                    // A slow participant must leave time for the commit, or its outcome is unknown.
+                    let patience = patience.map(|it| it.min((group_timeout / 2).into()));
                     let limits = transaction_limits(session, reply_bytes_max);
                     let limits = TransactionLimits { patience, ..limits };
                     running.push(execute(session.clone(), id, batch, limits));

@@ -140,7 +140,7 @@ impl RespServer {
         addresses: ClientSocketAddresses,
     ) {
         let (reader, mut writer) = halves;
-        let Ok(permit) = self.shared.connection_permits.try_acquire() else {
+        let Ok(permit) = self.shared.connection_permits.clone().try_acquire_owned() else {
             self.stats.borrow_mut().counters.rejected_connections += 1;
             let mut out = BytesMut::new();
             RespReply::error("ERR max number of clients reached")
@@ -160,10 +160,10 @@ impl RespServer {
         let (reader, writer) = (Box::new(reader), Box::new(writer));
         let mut connection =
             RespConnection::new(self.clone(), record.clone(), session.clone(), reader, writer);
+        connection.slot = Some(permit);
         if let Err(error) = connection.serve().await {
             tracing::debug!(client = connection.id, "a Redis connection failed: {error}");
         }
-        drop(permit);
         drop(connection);
         self.registry.remove(&record);
         self.sessions.borrow_mut().push(session);

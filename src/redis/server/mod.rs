@@ -135,7 +135,11 @@ impl RespServer {
         let scope = |database| CommandScope { database, subscribers: shared.pubsub.counts.clone() };
         Rc::new(RespServer {
             blocked: BlockedClients::new(shared.wait_queues.clone(), &session),
-            pipelines: PipelineRunner::spawn(session.clone(), options.reply_bytes_max),
+            pipelines: PipelineRunner::spawn(
+                session.clone(),
+                options.timeout,
+                options.reply_bytes_max,
+            ),
             format: KnownFormat::new(session.clone()),
             scopes: Database::ALL.map(scope),
             shared,

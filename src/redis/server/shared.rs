@@ -40,7 +40,7 @@ pub struct SharedSidecar {
     pub(crate) port: AtomicU16,
     pub(super) last_client_id: AtomicU64,
     /// Each connection holds a permit, also after it was killed and until it has ended.
-    pub(super) connection_permits: Semaphore,
+    pub(super) connection_permits: Arc<Semaphore>,
     /// Each TLS handshake in progress holds a permit.
     pub(super) handshake_permits: Semaphore,
     /// The sum of all `BufferReservation`s.
@@ -74,7 +74,7 @@ impl SharedSidecar {
             run_id: random_number(),
             port: AtomicU16::new(0),
             last_client_id: AtomicU64::new(0),
-            connection_permits: Semaphore::new(permits),
+            connection_permits: Arc::new(Semaphore::new(permits)),
             handshake_permits: Semaphore::new(permits),
             buffered_bytes: AtomicUsize::new(0),
             is_draining: AtomicBool::new(false),

@@ -15,7 +15,7 @@ fn texts(items: &[&str]) -> OwnedFrame {
     OwnedFrame::Array(items.iter().copied().map(text).collect())
 }
 
-fn until_blocked(redis: &mut Redis, count: usize) {
+pub(super) fn until_blocked(redis: &mut Redis, count: usize) {
     wait::until("the blocked clients", TIMEOUT, || {
         let info = String::from_utf8_lossy(&redis.ask_raw(&["INFO", "clients"])).into_owned();
         if info.contains(&format!("\nblocked_clients:{count}\r")) { Ok(()) } else { Err(info) }

@@ -11,6 +11,7 @@ mod format1;
 mod groups;
 mod leases;
 mod limits;
+mod outages;
 mod pipelines;
 mod revocation;
 mod scan;

@@ -2,6 +2,8 @@
 //!
 //! The first attempt always runs, to report errors and to create the consumer. Later attempts run
 //! only if a read-only probe has found work, so that waiting consumers do not wake each other.
+//! Every delivery follows a probe, so that none is sent to a key set that has stopped answering,
+//! where it could run after its client has left.
 
 use bytes::Bytes;
 use tandem_protocol::collections::stream::{StreamOperation, StreamReadStart, StreamReply};
@@ -51,7 +53,8 @@ impl BlockingRead for BlockedStreamRead {
     fn probes(&self) -> Vec<Step> {
         let streams = self.options.streams(&self.args);
         let is_relative = |(_, id): (_, &Bytes)| matches!(&id[..], b"$" | b"+");
-        if self.is_first_attempt && !self.options.streams(&self.args).any(is_relative) {
+        let is_relative = self.options.streams(&self.args).any(is_relative);
+        if self.is_first_attempt && !is_relative && self.options.group.is_none() {
             return Vec::new();
         }
         let probe = |(key, id): (&Bytes, &Bytes)| {
@@ -68,7 +71,7 @@ impl BlockingRead for BlockedStreamRead {
     }
 
     fn attempt(&mut self, probed: Vec<StepResult>) -> Option<Vec<Bytes>> {
-        if std::mem::take(&mut self.is_first_attempt) {
+        if self.is_first_attempt {
             for (id, result) in self.args[self.options.keys.end..].iter_mut().zip(&probed) {
                 if let (b"$" | b"+", Some(StreamReply::Read { after, .. })) =
                     (&id[..], stream_reply(result))
@@ -83,5 +86,9 @@ impl BlockingRead for BlockedStreamRead {
         }
         let has_work = probed.iter().any(|it| stream_reply(it) != Some(StreamReply::Count(0)));
         has_work.then(|| self.args.clone())
+    }
+
+    fn on_wait(&mut self) {
+        self.is_first_attempt = false;
     }
 }

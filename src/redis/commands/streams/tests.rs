@@ -55,7 +55,9 @@ impl MemoryStreams {
     /// The reply of an attempt, or `None` if the read keeps waiting without one.
     fn wake(&mut self, read: &mut dyn BlockingRead) -> Option<String> {
         let probed = self.steps(read.probes());
-        read.attempt(probed).map(|args| self.run(&args))
+        let attempt = read.attempt(probed);
+        read.on_wait();
+        attempt.map(|args| self.run(&args))
     }
 }
 

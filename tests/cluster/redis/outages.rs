@@ -1,0 +1,162 @@
+//! Goal: during an outage, the clients of healthy key sets keep working (rules 44 and 58), commands
+//! do not outlive their clients (rule 55), and a delivery is dated when it is made (rule 53).
+//! Method: two servers without replicas. The one with the highest key set is paused.
+
+use std::io::Read;
+use std::net::Shutdown;
+
+use redis_protocol::resp2::types::OwnedFrame::{Array, Integer};
+use tandem_local::key_in;
+use tandem_protocol::types::{KeySet, ServerId};
+
+use super::blocking::until_blocked;
+use super::*;
+use crate::cluster::harness::pause;
+
+const KEY_SETS: u16 = 8;
+const STALLED: KeySet = KeySet(KEY_SETS - 1);
+
+struct Outage {
+    cluster: TestCluster,
+    server: ServerId,
+    healthy: Vec<KeySet>,
+}
+
+impl Outage {
+    fn prepare() -> Outage {
+        let (servers, replicas, key_sets) = (2, 1, KEY_SETS);
+        let plan = ClusterSpec { servers, replicas, key_sets, spawn: false, ..Default::default() };
+        let cluster = TestCluster::start(&plan);
+        let client = client(&cluster);
+        until_healthy(&client);
+        let view = tandem_client::block_on(client.view(TIMEOUT)).expect("a view");
+        let primary = |set| view.configuration(set).expect("it is healthy").primary.server;
+        let server = primary(STALLED);
+        let healthy = (0..KEY_SETS).map(KeySet).filter(|&set| primary(set) != server).collect();
+        Outage { cluster, server, healthy }
+    }
+
+    /// A sidecar that knows the format, and has a connection to each server.
+    fn sidecar(&self, timeout: &str) -> Sidecar {
+        let sidecar = Sidecar::start_named(&self.cluster, timeout, &["--timeout", timeout]);
+        let pairs = (0..KEY_SETS).map(|set| format!(" {} 1", key_in(KeySet(set), KEY_SETS, "up")));
+        sidecar.connect().until_ok(&format!("MSET{}", String::from_iter(pairs)));
+        sidecar
+    }
+
+    fn healthy_key(&self, index: usize, name: &str) -> String {
+        key_in(self.healthy[index], KEY_SETS, name)
+    }
+
+    fn start(&self) {
+        let process = self.cluster.process(Role::Server(self.server)).expect("it runs");
+        pause(process, self.cluster.config().path());
+    }
+
+    fn end(&self) {
+        let process = self.cluster.process(Role::Server(self.server)).expect("it runs");
+        process.resume(self.cluster.config().path()).expect("it may continue");
+    }
+}
+
+fn stalled_key(name: &str) -> String {
+    key_in(STALLED, KEY_SETS, name)
+}
+
+/// Ends the client's input, and waits until the sidecar closes the connection without a reply.
+fn leave(mut redis: Redis) {
+    redis.stream.shutdown(Shutdown::Write).expect("it is open");
+    let mut reply = String::new();
+    redis.stream.read_to_string(&mut reply).expect("the sidecar closes the connection");
+    assert_eq!(reply, "");
+}
+
+#[test]
+fn a_pipeline_that_uses_an_unavailable_key_set_leaves_no_locks() {
+    let outage = Outage::prepare();
+    let sidecar = outage.sidecar("2s");
+    let keys = [outage.healthy_key(0, "a"), outage.healthy_key(1, "b"), stalled_key("c")];
+    outage.start();
+    let commands = keys.each_ref().map(|key| format!("INCR {key}"));
+    let replies = sidecar.connect().pipeline(&commands.each_ref().map(String::as_str));
+    assert_eq!(replies[..2], [Integer(1), Integer(1)]);
+    assert_eq!(sidecar.connect().ask(&["GET", &keys[0]]), text("1"));
+    outage.end();
+}
+
+#[test]
+fn a_move_to_an_unavailable_key_set_does_not_hold_up_its_source() {
+    let outage = Outage::prepare();
+    // The sidecar's timeout exceeds that of the test's connections.
+    let sidecar = outage.sidecar("1h");
+    let (queue, own) = (outage.healthy_key(0, "queue"), outage.healthy_key(1, "own"));
+    let [mut stuck, mut worker, mut producer] = [(); 3].map(|()| sidecar.connect());
+    stuck.send(&["BLMOVE", &queue, &stalled_key("own"), "RIGHT", "LEFT", "0"]);
+    until_blocked(&mut producer, 1);
+    worker.send(&["BLMOVE", &queue, &own, "RIGHT", "LEFT", "0"]);
+    until_blocked(&mut producer, 2);
+    outage.start();
+    assert_eq!(producer.ask(&["LPUSH", &queue, "first"]), Integer(1));
+    assert_eq!(worker.receive(), text("first"));
+    assert_eq!(producer.ask(&["LPUSH", &queue, "second"]), Integer(1));
+    leave(stuck);
+    outage.end();
+    assert_eq!(producer.ask(&["LLEN", &stalled_key("own")]), Integer(0));
+    assert_eq!(producer.ask(&["RPOP", &queue]), text("second"));
+}
+
+#[test]
+fn scripts_do_not_depend_on_the_key_sets_of_other_connections() {
+    const SCRIPT: &str = "redis.call('incr', ARGV[1]) return redis.call('incr', KEYS[1])";
+    let outage = Outage::prepare();
+    let sidecar = outage.sidecar("1h");
+    let (shared, own) = (outage.healthy_key(0, "shared"), outage.healthy_key(0, "own"));
+    let mut connections = [(); 12].map(|()| sidecar.connect());
+    outage.start();
+    // The key is not declared, so the sidecar cannot tell which scripts will stall.
+    let second_keys = [own.clone(), own, stalled_key("own")];
+    for (redis, key) in connections.iter_mut().zip(second_keys.iter().cycle()) {
+        redis.send(&["EVAL", SCRIPT, "1", &shared, key]);
+    }
+    let (stuck, healthy): (Vec<_>, Vec<_>) =
+        connections.iter_mut().enumerate().partition(|(index, _)| index % 3 == 2);
+    let receive = |(_, redis): (_, &mut Redis)| assert!(matches!(redis.receive(), Integer(_)));
+    healthy.into_iter().for_each(receive);
+    outage.end();
+    stuck.into_iter().for_each(receive);
+    assert_eq!(connections[0].ask(&["GET", &shared]), text("12"));
+}
+
+#[test]
+fn a_stream_read_ends_with_its_client_and_is_dated_at_its_delivery() {
+    let outage = Outage::prepare();
+    let (patient, hasty) = (outage.sidecar("1h"), outage.sidecar("2s"));
+    let (stream, mut late) = (stalled_key("stream"), patient.connect());
+    assert_eq!(late.ask(&["XGROUP", "CREATE", &stream, "group", "0", "MKSTREAM"]), ok());
+    for id in ["1-0", "2-0"] {
+        assert_eq!(late.ask(&["XADD", &stream, id, "job", "1"]), text(id));
+    }
+    let read = |consumer, options: &[&'static str]| {
+        let start = ["XREADGROUP", "GROUP", "group", consumer, "COUNT", "1"];
+        [&start[..], options, &["STREAMS", &stream, ">"]].concat()
+    };
+    outage.start();
+    late.send(&read("late", &[]));
+    let mut gone = patient.connect();
+    gone.send(&read("gone", &["BLOCK", "0"]));
+    leave(gone);
+    assert_error(&hasty.connect().ask(&read("hasty", &["BLOCK", "100"])), "TRYAGAIN");
+    let Array(time) = patient.connect().ask(&["TIME"]) else { panic!("TIME returns an array") };
+    outage.end();
+    assert!(matches!(late.receive(), Array(_)));
+
+    let info =
+        String::from_utf8(late.ask_raw(&["XINFO", "STREAM", &stream, "FULL"])).expect("text");
+    assert!(!info.contains("gone") && !info.contains("hasty"), "{info}");
+    // The first pending entry is listed as its ID, its consumer and its delivery time.
+    let delivered_ms = info.split("late\r\n:").nth(1).and_then(|it| it.lines().next());
+    let OwnedFrame::BulkString(seconds) = &time[0] else { panic!("{time:?}") };
+    let number = |text: &str| text.parse::<u64>().expect("a number");
+    let ended_ms = 1_000 * number(&String::from_utf8_lossy(seconds));
+    assert!(number(delivered_ms.expect("an entry is pending")) >= ended_ms, "{info}");
+}
