@@ -5,7 +5,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use tandem_config::ClusterConfig;
 use tandem_net::TlsCredentials;
 use tandem_protocol::identity::Identity;
@@ -26,24 +26,25 @@ pub fn metaserver(
     id: Option<u16>,
     overrides: &process_config::ConfigOverrides,
 ) -> Exit {
-    let run = |config: &ClusterConfig| {
-        meta::run(&process_config::for_metaserver(config, id, overrides)?, id)
-            .map(|()| Exit::Success)
-    };
-    let (file, overrides) = (path.to_owned(), overrides.clone());
-    let load = move || {
+    let (file, own_overrides) = (path.to_owned(), overrides.clone());
+    let load = move || -> Result<_> {
         let config = ClusterConfig::load(&file)?;
-        process_config::for_metaserver(&config, id, &overrides)?;
+        let own = process_config::for_metaserver(&config, id, &own_overrides)?;
         check_credentials(&config, &config.meta_identity())?;
-        Ok(config)
+        Ok((config, own))
     };
-    check_before_restart(load.clone());
+    let run = |config: &ClusterConfig| {
+        let config = process_config::for_metaserver(config, id, overrides)?;
+        let (running, load) = (config.clone(), load.clone());
+        check_before_restart(move || meta::check_restart(&running, &load()?.1));
+        meta::run(&config, id).map(|()| Exit::Success)
+    };
     if !process::was_restarted() {
         return run_stateful(path, run);
     }
     // A metaserver cannot refuse to step down, so it waits here instead.
     start_logs();
-    match until_valid(load) {
+    match until_valid(|| Ok(load()?.0)) {
         Ok(config) => run_logged(&config, run),
         Err(error) => {
             print_stderr(format_args!("tandem: {error:#}"));
@@ -57,15 +58,15 @@ pub fn metaserver(
 pub fn server(path: &Path, id: ServerId, overrides: &process_config::ConfigOverrides) -> Exit {
     let run = |config: &ClusterConfig| {
         let config = process_config::for_server(config, id, overrides)?;
+        let (file, own_overrides, running) = (path.to_owned(), overrides.clone(), config.clone());
+        check_before_restart(move || {
+            let next =
+                process_config::for_server(&ClusterConfig::load(&file)?, id, &own_overrides)?;
+            server::check_restart(&running, &next, id)?;
+            check_credentials(&next, &next.server_identity(id))
+        });
         server::run(&config, id, overrides.stop_wait).map(|()| Exit::Success)
     };
-    let (file, overrides) = (path.to_owned(), overrides.clone());
-    check_before_restart(move || {
-        let config = ClusterConfig::load(&file)?;
-        ensure!(config.server(id).is_some(), "{} does not list server {}", file.display(), id.0);
-        check_credentials(&config, &config.server_identity(id))?;
-        process_config::for_server(&config, id, &overrides)
-    });
     run_stateful(path, run)
 }
 
@@ -109,8 +110,8 @@ fn check_credentials(config: &ClusterConfig, identity: &Identity) -> Result<()> 
     Ok(())
 }
 
-fn check_before_restart(load: impl Fn() -> Result<ClusterConfig> + Send + Sync + 'static) {
-    process::set_config_check(move || load().map(drop).map_err(|error| format!("{error:#}")));
+fn check_before_restart(check: impl Fn() -> Result<()> + Send + Sync + 'static) {
+    process::set_config_check(move || check().map_err(|error| format!("{error:#}")));
 }
 
 /// Retries `load` until it succeeds, and logs each new error once.

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use tandem_config::{AddressBook, ClusterConfig, Engine, ServerConfig, WorkerMemory};
 use tandem_disk::durable::log::is_full;
 use tandem_disk::durable::{CHECKPOINT_FILES, StoreResourceLimits};
@@ -16,7 +16,7 @@ use tandem_protocol::message::{DiskIdentity, Registration, SizeLimits};
 use tandem_protocol::settings::SettingsCache;
 use tandem_protocol::time::Span;
 use tandem_protocol::timing::Timing;
-use tandem_protocol::types::Epoch;
+use tandem_protocol::types::{Epoch, ServerId};
 
 use super::access::AccessControl;
 use super::client_usage::ClientLabels;
@@ -28,7 +28,7 @@ use super::slow_log::SlowRequestLog;
 use super::storage::opening;
 use super::{files, settings, space};
 use crate::process::notify::Watchdog;
-use crate::process::{StateDir, StateDirError, StoredIdentity, open_files};
+use crate::process::{StateDir, StateDirError, StoredLayout, open_files, restart_check};
 
 /// The state that all workers of a process share.
 pub struct ServerContext {
@@ -94,7 +94,11 @@ impl ServerContext {
         if known.is_none() {
             check_worker_count(config, server)?;
         }
-        check_stored_layout(config, server, state)?;
+        let stored = StoredLayout::read(state.path())?;
+        check_stored_layout(config, server, stored)?;
+        if config.engine() == Engine::Durable && stored.workers.is_none() {
+            state.store_workers(server.workers.len())?;
+        }
         let identity = config.server_identity(server.id);
         let files = config.credential_files(&identity);
         let credentials = LiveCredentials::load(&config.ca_file(), &files.certificate, &files.key)?;
@@ -186,6 +190,38 @@ pub fn lock(server: &ServerConfig) -> Result<StateDir> {
     }
 }
 
+/// Checks that server `id`, which runs with `running`, could start with `next` and would be
+/// accepted by the metaserver.
+///
+/// # Errors
+/// The reason why the server would exit instead.
+pub fn check_restart(running: &ClusterConfig, next: &ClusterConfig, id: ServerId) -> Result<()> {
+    let file = next.path().display();
+    let servers = running.server(id).zip(next.server(id));
+    let (old, new) = servers.with_context(|| format!("{file} does not list server {}", id.0))?;
+    restart_check::fixed_settings(running, next)?;
+    let (workers, count) = (old.workers.len(), new.workers.len());
+    ensure!(
+        count == workers,
+        "{file} lists {count} `workers` for server {}, but the number cannot change while the \
+         cluster runs: list {workers} workers again",
+        id.0
+    );
+    restart_check::addresses(&old.workers, &new.workers)?;
+    let stored = StoredLayout::read(&new.state)?;
+    if restart_check::changes_directory(&old.state, &new.state)? {
+        match stored.cluster {
+            None => check_worker_count(next, new)?,
+            Some(cluster) => ensure!(
+                StoredLayout::read(&old.state)?.cluster == Some(cluster),
+                "{} belongs to another cluster: set `state` in {file} to an empty directory",
+                new.state.display()
+            ),
+        }
+    }
+    check_stored_layout(next, new, stored)
+}
+
 /// Checks that a new server can replicate. Each worker connects to the workers with its own number,
 /// so servers divide the key sets in the same way only if they have equally many.
 fn check_worker_count(config: &ClusterConfig, server: &ServerConfig) -> Result<()> {
@@ -211,21 +247,19 @@ fn check_worker_count(config: &ClusterConfig, server: &ServerConfig) -> Result<(
 fn check_stored_layout(
     config: &ClusterConfig,
     server: &ServerConfig,
-    state: &StateDir,
+    stored: StoredLayout,
 ) -> Result<()> {
     let count = server.workers.len();
-    let (file, directory) = (config.path().display(), state.path().display());
+    let (file, directory) = (config.path().display(), server.state.display());
     let id = server.id.0;
-    match state.identity() {
-        Ok(Some(StoredIdentity { member, .. })) if member.server != server.id => bail!(
+    if let Some(owner) = stored.server.filter(|&it| it != server.id) {
+        bail!(
             "{directory} is the state directory of server {}, not of server {id}: check whether \
              two disks, or two `state` settings in {file}, were swapped. Nothing was changed",
-            member.server.0
-        ),
-        // A damaged file is reported and replaced where it is used.
-        Ok(_) | Err(_) => {}
+            owner.0
+        );
     }
-    match (config.engine(), state.workers()?) {
+    match (config.engine(), stored.workers) {
         (Engine::Durable, Some(stored)) if stored != count => bail!(
             "{file} lists {count} `workers` for server {id}, but the data in {directory} is \
              partitioned for {stored}: list {stored} workers again"
@@ -235,8 +269,7 @@ fn check_stored_layout(
              set engine = \"durable\" again; or, if all of its key sets have replicas on other \
              servers, move the directory elsewhere and the server will resync"
         ),
-        (Engine::Durable, None) => Ok(state.store_workers(count)?),
-        (Engine::Durable, Some(_)) | (Engine::Memory, None) => Ok(()),
+        (Engine::Durable, _) | (Engine::Memory, None) => Ok(()),
     }
 }
 

@@ -54,6 +54,7 @@ use tandem_protocol::view::View;
 use tokio::sync::mpsc;
 
 use self::context::ServerContext;
+pub(crate) use self::context::check_restart;
 use self::redundancy::RedundancyMonitor;
 pub use self::runtime::ANSWERS_BYTES_MAX;
 use crate::process::notify::Watchdog;

@@ -60,7 +60,7 @@ use self::settings::quotas::QuotaMetrics;
 use crate::console::events::EventLog;
 use crate::finish_logs;
 use crate::process::notify::Watchdog;
-use crate::process::{self, inherited, open_files};
+use crate::process::{self, inherited, open_files, restart_check};
 use state::MetaState;
 
 pub use rebuild::{WAIT as REBUILD_WAIT, run as rebuild};
@@ -135,6 +135,28 @@ pub fn run(config: &ClusterConfig, id: Option<u16>) -> Result<()> {
             ended.map(drop)
         }
     }
+}
+
+/// Checks that a metaserver that runs with `running` could start with `next`, and find its state.
+///
+/// # Errors
+/// The reason why the metaserver would exit instead, or start without its state.
+pub(crate) fn check_restart(running: &ClusterConfig, next: &ClusterConfig) -> Result<()> {
+    restart_check::fixed_settings(running, next)?;
+    let (old, new, file) = (running.meta(), next.meta(), next.path().display());
+    restart_check::addresses(&[old.listen, old.client_listen], &[new.listen, new.client_listen])?;
+    ensure!(
+        running.is_meta_in_etcd() == next.is_meta_in_etcd(),
+        "{file} has another `store` in [meta]: stop the metaserver, and move its state with \
+         `tandem admin meta migrate`"
+    );
+    ensure!(
+        !restart_check::changes_directory(&old.state, &new.state)? || next.is_meta_in_etcd(),
+        "{file} has another `state` in [meta]: stop the metaserver, and move {} to {}",
+        old.state.display(),
+        new.state.display()
+    );
+    Ok(())
 }
 
 /// Returns only on failure.

@@ -29,12 +29,13 @@ pub mod open_files;
 mod ownership;
 pub mod proof;
 pub mod relay;
+pub mod restart_check;
 pub mod spawner;
 pub mod state_dir;
 
 pub use proof::DeathUnproven;
 pub use spawner::{ServerExitEvent, ServerLaunchSpec, ServerSpawner, SpawnError};
-pub use state_dir::{KnownCluster, StateDir, StateDirError, StoredIdentity};
+pub use state_dir::{KnownCluster, StateDir, StateDirError, StoredIdentity, StoredLayout};
 
 #[cfg(test)]
 mod tests;

@@ -89,6 +89,28 @@ pub struct StoredIdentity {
     pub memory: Incarnation,
 }
 
+/// The facts in a state directory that the configuration of a server must match.
+#[derive(Clone, Copy, Debug)]
+pub struct StoredLayout {
+    pub cluster: Option<ClusterId>,
+    pub server: Option<ServerId>,
+    /// The number of workers that store data in the directory, if any ever did.
+    pub workers: Option<usize>,
+}
+
+impl StoredLayout {
+    /// Reads the directory without its lock. Each file is replaced atomically.
+    pub fn read(directory: &Path) -> Result<StoredLayout, StateDirError> {
+        // A damaged identity is reported and replaced where it is used.
+        let identity = read_identity(directory).ok().flatten();
+        Ok(StoredLayout {
+            cluster: read_cluster(directory)?.map(|it| it.cluster),
+            server: identity.map(|it| it.member.server),
+            workers: read_workers(directory)?,
+        })
+    }
+}
+
 /// Why a state directory cannot be used.
 #[derive(Debug)]
 pub enum StateDirError {
@@ -205,18 +227,7 @@ impl StateDir {
 
     /// The cluster that this directory belongs to, if it ever joined one.
     pub fn cluster(&self) -> Result<Option<KnownCluster>, StateDirError> {
-        self.read(CLUSTER, |text| {
-            let (cluster, epoch, format) = match fields(text, ["cluster", "highest_epoch"]) {
-                Some([cluster, epoch]) => (cluster, epoch, FormatVersion::V1),
-                None => {
-                    let [cluster, epoch, format] =
-                        fields(text, ["cluster", "highest_epoch", "format"])?;
-                    (cluster, epoch, FormatVersion::from_number(format.parse().ok()?)?)
-                }
-            };
-            let highest_epoch = Epoch(epoch.parse().ok()?);
-            Some(KnownCluster { cluster: parse_cluster(cluster)?, highest_epoch, format })
-        })
+        read_cluster(&self.path)
     }
 
     /// Stores the cluster durably. Versions that know only format 1 read this file before any data,
@@ -233,12 +244,7 @@ impl StateDir {
 
     /// The identity with which this directory's last process was registered, if it was.
     pub fn identity(&self) -> Result<Option<StoredIdentity>, StateDirError> {
-        self.read(IDENTITY, |text| {
-            let [server, incarnation, memory] = fields(text, ["server", "incarnation", "memory"])?;
-            let server = ServerId(server.parse().ok()?);
-            let member = Member { server, incarnation: Incarnation(incarnation.parse().ok()?) };
-            Some(StoredIdentity { member, memory: Incarnation(memory.parse().ok()?) })
-        })
+        read_identity(&self.path)
     }
 
     /// Durably stores the identity under which this process has registered.
@@ -261,7 +267,7 @@ impl StateDir {
     }
 
     fn read_generation(&self) -> Result<Option<(DiskGeneration, Option<i64>)>, StateDirError> {
-        self.read(AGE, |text| {
+        read(&self.path, AGE, |text| {
             if let Some([generation, written]) = fields(text, ["age", "written"]) {
                 return Some((
                     DiskGeneration(generation.parse().ok()?),
@@ -292,7 +298,7 @@ impl StateDir {
 
     /// The number of workers that store data here, if any ever did.
     pub fn workers(&self) -> Result<Option<usize>, StateDirError> {
-        self.read(WORKERS, |text| fields(text, ["workers"])?[0].parse().ok())
+        read_workers(&self.path)
     }
 
     /// Stores the number of workers durably.
@@ -302,7 +308,7 @@ impl StateDir {
 
     /// The encoded cluster settings that were stored last, if any.
     pub fn settings(&self) -> Result<Option<Vec<u8>>, StateDirError> {
-        self.read(SETTINGS, |text| {
+        read(&self.path, SETTINGS, |text| {
             let [data, checksum] = fields(text, ["settings-1", "checksum"])?;
             let data = STANDARD.decode(data).ok()?;
             (checksum.parse() == Ok(xxh3_128(&data))).then_some(data)
@@ -319,7 +325,7 @@ impl StateDir {
     /// replaced, so peers detect that one restart more slowly.
     pub fn reset_seed(&self) -> Result<[u8; 32], StateDirError> {
         let path = self.path.join(RESET_SEED);
-        let known = self.read(RESET_SEED, |text| parse_hex(fields(text, ["seed"])?[0]));
+        let known = read(&self.path, RESET_SEED, |text| parse_hex(fields(text, ["seed"])?[0]));
         match known {
             Ok(Some(seed)) => return Ok(seed),
             Ok(None) | Err(StateDirError::Corrupt { .. }) => {}
@@ -338,28 +344,6 @@ impl StateDir {
         Ok(seed)
     }
 
-    fn read<T>(
-        &self,
-        name: &str,
-        parse: impl Fn(&str) -> Option<T>,
-    ) -> Result<Option<T>, StateDirError> {
-        let path = self.path.join(name);
-        match fs::read_to_string(&path) {
-            Ok(text) => match parse(&text) {
-                Some(found) => Ok(Some(found)),
-                None if has_unknown_fields(&text, &parse) => {
-                    Err(StateDirError::UnsupportedFormat { path })
-                }
-                None => Err(StateDirError::Corrupt { path }),
-            },
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                Err(StateDirError::Corrupt { path })
-            }
-            Err(error) => Err(failed(&path, error)),
-        }
-    }
-
     fn write(&self, name: &str, text: &str) -> Result<(), StateDirError> {
         let path = self.path.join(name);
         let replaced = persist::replace(&path, text, FileReadPermission::All, SyncPolicy::Durable);
@@ -370,6 +354,56 @@ impl StateDir {
 impl Drop for StateDir {
     fn drop(&mut self) {
         unlock(&self.lock);
+    }
+}
+
+fn read_cluster(directory: &Path) -> Result<Option<KnownCluster>, StateDirError> {
+    read(directory, CLUSTER, |text| {
+        let (cluster, epoch, format) = match fields(text, ["cluster", "highest_epoch"]) {
+            Some([cluster, epoch]) => (cluster, epoch, FormatVersion::V1),
+            None => {
+                let [cluster, epoch, format] =
+                    fields(text, ["cluster", "highest_epoch", "format"])?;
+                (cluster, epoch, FormatVersion::from_number(format.parse().ok()?)?)
+            }
+        };
+        let highest_epoch = Epoch(epoch.parse().ok()?);
+        Some(KnownCluster { cluster: parse_cluster(cluster)?, highest_epoch, format })
+    })
+}
+
+fn read_identity(directory: &Path) -> Result<Option<StoredIdentity>, StateDirError> {
+    read(directory, IDENTITY, |text| {
+        let [server, incarnation, memory] = fields(text, ["server", "incarnation", "memory"])?;
+        let server = ServerId(server.parse().ok()?);
+        let member = Member { server, incarnation: Incarnation(incarnation.parse().ok()?) };
+        Some(StoredIdentity { member, memory: Incarnation(memory.parse().ok()?) })
+    })
+}
+
+fn read_workers(directory: &Path) -> Result<Option<usize>, StateDirError> {
+    read(directory, WORKERS, |text| fields(text, ["workers"])?[0].parse().ok())
+}
+
+fn read<T>(
+    directory: &Path,
+    name: &str,
+    parse: impl Fn(&str) -> Option<T>,
+) -> Result<Option<T>, StateDirError> {
+    let path = directory.join(name);
+    match fs::read_to_string(&path) {
+        Ok(text) => match parse(&text) {
+            Some(found) => Ok(Some(found)),
+            None if has_unknown_fields(&text, &parse) => {
+                Err(StateDirError::UnsupportedFormat { path })
+            }
+            None => Err(StateDirError::Corrupt { path }),
+        },
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            Err(StateDirError::Corrupt { path })
+        }
+        Err(error) => Err(failed(&path, error)),
     }
 }
 

@@ -3,11 +3,14 @@
 //! Goal: no process starts with a setting that contradicts the stored data. The error names the
 //! correct setting, and after the file is corrected, every acknowledged write is readable.
 //! Method: start each role with a smaller and then a larger value than the cluster was created
-//! with, and wait for the process to exit.
+//! with, and wait for the process to exit. A running process must refuse to restart instead.
 
-use tandem::client::{Session, block_on};
-use tandem_local::{ClusterSpec, Role};
-use tandem_protocol::types::ServerId;
+use std::net::UdpSocket;
+
+use tandem::client::{Client, ClientOptions, Session, block_on};
+use tandem_local::{ADMIN, ClusterSpec, Role};
+use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
+use tandem_protocol::types::{Member, ServerId};
 
 use crate::cluster::harness::{RECOVERY_TIMEOUT, TestCluster, client, until_healthy, wait};
 
@@ -125,11 +128,7 @@ fn a_durable_server_rejects_a_changed_worker_count_or_engine() {
     cluster.kill_all().expect("the processes run");
     let path = cluster.config().path().to_owned();
     let right = std::fs::read_to_string(&path).expect("the cluster's file");
-    let one_worker = |line: &str| match line.split_once(", ") {
-        Some((first, _)) if line.starts_with("workers") => format!("{first}]"),
-        _ => line.to_owned(),
-    };
-    let one_worker: String = right.lines().map(|line| one_worker(line) + "\n").collect();
+    let one_worker = with_one_worker(&right);
     let in_memory = right.replace("\"durable\"", "\"memory\"");
     let wrong = [
         (one_worker, "lists 1 `workers`", "list 2 workers again"),
@@ -171,4 +170,69 @@ fn a_new_server_rejects_a_worker_count_that_differs_from_the_others() {
     std::fs::write(&path, right).expect("the file can be written");
     cluster.start_all().expect("the binary starts");
     until_healthy(&client);
+}
+
+/// `text` with only the first worker of each server.
+fn with_one_worker(text: &str) -> String {
+    let shorten = |line: &str| match line.split_once(", ") {
+        Some((first, _)) if line.starts_with("workers") => format!("{first}]\n"),
+        _ => format!("{line}\n"),
+    };
+    text.lines().map(shorten).collect()
+}
+
+/// Waits until the log `name` has a line with all of `parts`.
+fn until_logged(cluster: &TestCluster, name: &str, parts: &[&str]) {
+    let path = cluster.directory().join(format!("logs/{name}.log"));
+    wait::until(&format!("{parts:?} in the log"), RECOVERY_TIMEOUT, || {
+        let text = std::fs::read_to_string(&path).map_err(|error| error.to_string())?;
+        let is_logged = text.lines().any(|line| parts.iter().all(|it| line.contains(it)));
+        if is_logged { Ok(()) } else { Err(text) }
+    });
+}
+
+#[test]
+fn a_process_refuses_a_restart_that_it_would_not_survive() {
+    let plan = ClusterSpec { spawn: false, servers: 2, workers: 2, ..ClusterSpec::default() };
+    let cluster = TestCluster::start(&plan);
+    let options = ClientOptions::from_config(cluster.config(), ADMIN).expect("it is listed");
+    let admin = Client::connect(options).expect("a client");
+    let first = until_healthy(&admin).servers.remove(0);
+    let ask = |request| block_on(admin.request(request, RECOVERY_TIMEOUT)).expect("a response");
+    let path = cluster.config().path();
+    let right = std::fs::read_to_string(path).expect("the cluster's file");
+    let occupied = UdpSocket::bind("127.0.0.1:0").expect("a free port");
+    let occupied = occupied.local_addr().expect("it is bound").to_string();
+    let second_worker = cluster.config().servers()[0].workers[1].to_string();
+    let key_sets = right.replace("key_sets = 16", "key_sets = 32");
+    let wrong = [
+        (with_one_worker(&right), "list 2 workers again"),
+        (right.replace("\"durable\"", "\"memory\""), "has engine = \"memory\""),
+        (right.replace(&second_worker, &occupied), "cannot listen on"),
+        (key_sets, "set key_sets = 16"),
+    ];
+    for (text, cause) in wrong {
+        std::fs::write(path, text).expect("the file can be written");
+        let member = Member { server: first.id, incarnation: first.incarnation };
+        assert_eq!(ask(ClusterRequest::Restart { member }), ClusterAnswer::Noted);
+        until_logged(&cluster, "server-1", &["restart refused", cause]);
+    }
+    let running = ask(ClusterRequest::RestartSelf { run: None });
+    let ClusterAnswer::Runs { run } = running else { panic!("{running:?}") };
+    let refused = ask(ClusterRequest::RestartSelf { run: Some(run) });
+    assert_eq!(refused, ClusterAnswer::Refused(ClusterRefusal::NoProgram));
+    until_logged(&cluster, "meta", &["restart refused", "set key_sets = 16"]);
+    assert_eq!(until_healthy(&admin).servers[0].incarnation, first.incarnation);
+
+    for (text, named) in [
+        (right.replace("key_sets = 16", "key_sets = 32"), "! key_sets is 32 in the file, but 16"),
+        (with_one_worker(&right), "! the number of workers of server 1 is 1 in the file, but 2"),
+    ] {
+        std::fs::write(path, text).expect("the file can be written");
+        let diff = cluster.client(ADMIN).args(["admin", "config", "diff"]).output();
+        let diff = diff.expect("the binary runs");
+        let text = String::from_utf8_lossy(&diff.stdout);
+        assert!(text.contains(named) && !text.contains("matches"), "{diff:?}");
+        assert_eq!(diff.status.code(), Some(1));
+    }
 }

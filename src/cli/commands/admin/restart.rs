@@ -228,8 +228,9 @@ fn restart_server(
         .min(clock::now() + Span::from(HANDOVER_TIMEOUT) + context.limits.large_write_allowance());
     let not_restarted = || {
         format!(
-            "server {server} did not restart; check its log. The installed binary may not run, or \
-             its cluster.toml may be invalid"
+            "server {server} did not restart and keeps running; its log has the cause after \
+             \"restart refused\". The installed binary may not run, or its cluster.toml may be \
+             invalid or change a fixed setting such as `workers` or `key_sets`"
         )
     };
     let mut is_requested = false;

@@ -6,7 +6,7 @@ use tandem_protocol::message::{Revocations, SettingsRequest};
 use tandem_protocol::wire::{Kind, Limits};
 use tandem_server::Exit;
 
-use super::{SCOPE, load, print_changes};
+use super::{LoadedFile, SCOPE, load, print_changes};
 use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
@@ -39,7 +39,7 @@ impl ClientTask for Args {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let file = load(context, self.file.as_deref())?;
+        let LoadedFile { settings: file, fixed } = load(context, self.file.as_deref())?;
         let refuse = |message: String| Err(CommandError { exit: Exit::Refused, message });
         let before = metaserver::settings(context, SettingsRequest::Show)?.current;
         let admin = &context.credentials.identity.id;
@@ -64,7 +64,7 @@ impl ClientTask for Args {
         let version = metaserver::settings(context, apply)?.current.version;
         let summary = if changes.is_empty() { "nothing to apply" } else { "applied" };
         let summary = format!("{summary}: the cluster settings{SCOPE} are at version {version}");
-        print_changes(context, version, &changes, &summary)?;
+        print_changes(context, version, &changes, &fixed, &summary)?;
         Ok(Exit::Success)
     }
 }

@@ -5,16 +5,20 @@ use std::path::PathBuf;
 use tandem_protocol::message::SettingsRequest;
 use tandem_server::Exit;
 
-use super::{SCOPE, load, print_changes};
+use super::{LoadedFile, SCOPE, load, print_changes};
 use crate::command::{CliCommand, ClientTask, TaskProfile, ValidatedTask};
 use crate::context::CommandContext;
 use crate::failure::CommandError;
 use crate::metaserver;
 use crate::parser::globals::GlobalOptions;
 
+const FIXED_ONLY: &str = "the file differs from the cluster in settings that cannot be changed: \
+                          correct the file, or restore a backup into a new cluster";
+
 /// Print the changes that `apply` would make.
 ///
-/// Exits with 1 if the file differs from the current settings.
+/// Exits with 1 if the file differs from the current settings, or in a setting that cannot be
+/// changed, such as `key_sets`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Configuration file to compare [default: the --config file]
@@ -33,13 +37,16 @@ impl ClientTask for Args {
     }
 
     fn run(&self, context: &CommandContext) -> Result<Exit, CommandError> {
-        let file = load(context, self.file.as_deref())?;
+        let LoadedFile { settings: file, fixed } = load(context, self.file.as_deref())?;
         let current = metaserver::settings(context, SettingsRequest::Show)?.current;
         let changes = current.settings.difference(&file);
-        let summary = if changes.is_empty() { "the file matches" } else { "the file differs from" };
-        let summary =
-            format!("{summary} version {} of the cluster settings{SCOPE}", current.version);
-        print_changes(context, current.version, &changes, &summary)?;
-        Ok(if changes.is_empty() { Exit::Success } else { Exit::NotFound })
+        let settings = format!("version {} of the cluster settings{SCOPE}", current.version);
+        let (summary, exit) = match (changes.is_empty(), fixed.is_empty()) {
+            (true, true) => (format!("the file matches {settings}"), Exit::Success),
+            (true, false) => (FIXED_ONLY.to_owned(), Exit::NotFound),
+            (false, _) => (format!("the file differs from {settings}"), Exit::NotFound),
+        };
+        print_changes(context, current.version, &changes, &fixed, &summary)?;
+        Ok(exit)
     }
 }

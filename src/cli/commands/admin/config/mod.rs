@@ -2,6 +2,7 @@
 
 mod apply;
 mod diff;
+mod fixed;
 mod show;
 
 use std::path::Path;
@@ -37,8 +38,15 @@ pub const COMMANDS: &[CommandEntry] = &[
 
 const SCOPE: &str = " (servers, zones, clients, access, keys and elastic)";
 
-/// Loads the settings in `file`, or in the client's own `cluster.toml`.
-fn load(context: &CommandContext, file: Option<&Path>) -> Result<ClusterSettings, CommandError> {
+/// The contents of a configuration file that these commands compare with the cluster.
+struct LoadedFile {
+    settings: ClusterSettings,
+    /// The differences that `apply` cannot remove.
+    fixed: Vec<String>,
+}
+
+/// Loads `file`, or the client's own `cluster.toml`.
+fn load(context: &CommandContext, file: Option<&Path>) -> Result<LoadedFile, CommandError> {
     let Some(path) = file.or(context.config.cluster().map(ClusterConfig::path)) else {
         let message = "this command needs a complete cluster.toml, or the output of `tandem admin \
                        config show --toml`; pass its path as FILE";
@@ -56,16 +64,24 @@ fn load(context: &CommandContext, file: Option<&Path>) -> Result<ClusterSettings
         )));
     }
     loaded.warnings.iter().for_each(|it| print_stderr(format_args!("tandem: warning: {it}")));
-    Ok(loaded.settings)
+    Ok(LoadedFile { settings: loaded.settings, fixed: fixed::differences(context, path)? })
 }
 
 fn print_changes(
     context: &CommandContext,
     version: u64,
     changes: &SettingsDiff,
+    fixed: &[String],
     summary: &str,
 ) -> std::io::Result<()> {
-    let lines: Vec<String> = changes.lines().chain([summary.to_owned()]).collect();
-    let json = || json!({ "version": version, "removed": changes.removed, "added": changes.added });
+    let lines: Vec<String> = changes
+        .lines()
+        .chain(fixed.iter().map(|it| format!("! {it}")))
+        .chain([summary.to_owned()])
+        .collect();
+    let json = || {
+        let SettingsDiff { removed, added, .. } = changes;
+        json!({ "version": version, "removed": removed, "added": added, "fixed": fixed })
+    };
     context.print(json, &lines.join("\n"))
 }
