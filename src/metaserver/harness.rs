@@ -40,7 +40,11 @@ const STEPS_MAX: usize = 2_000;
 /// A fake server.
 pub struct FakeServer {
     pub member: Member,
+    /// The link of worker 0, which reports on all key sets.
     pub link: LinkId,
+    /// The links of the other workers, once the server is registered.
+    other_links: Vec<LinkId>,
+    pub workers: u16,
     pub view: View,
     /// It sends heartbeats and replies to queries.
     pub up: bool,
@@ -85,6 +89,8 @@ pub struct MetaHarness {
     /// Set by `MayExit`: the servers that may still run.
     pub exited: Option<Vec<ServerId>>,
     pub link_last: u64,
+    /// The number of workers of the servers that start from now on.
+    pub workers: u16,
     /// Measures the time that the metaserver takes.
     pub clock: Option<fn() -> Time>,
     /// Whether the measurement includes the handling of heartbeats.
@@ -132,6 +138,7 @@ impl MetaHarness {
             replies: Vec::new(),
             exited: None,
             link_last: 0,
+            workers: 1,
             clock: None,
             counts_heartbeats: true,
             spent: Span::ZERO,
@@ -240,7 +247,10 @@ impl MetaHarness {
         let port = 4_000 + server.0;
         Registration {
             server,
-            workers: vec![SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port)],
+            workers: vec![
+                SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port);
+                self.workers.into()
+            ],
             cluster: None,
             highest_epoch: Epoch(0),
             inherits: None,
@@ -267,6 +277,8 @@ impl MetaHarness {
         let fake = FakeServer {
             member,
             link,
+            other_links: Vec::new(),
+            workers: self.workers,
             view: View::unborn(CLUSTER, self.settings.key_sets),
             up: true,
             receives_heartbeats: BTreeSet::new(),
@@ -284,6 +296,17 @@ impl MetaHarness {
         self.servers.insert(server, fake);
         self.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
         self.input(MetaInput::FromServer { link, message: registers });
+        self.connect_other_workers(server);
+    }
+
+    fn connect_other_workers(&mut self, server: ServerId) {
+        let FakeServer { member, workers, .. } = *self.fake(server.0);
+        self.fake(server.0).other_links.clear();
+        for worker in (1..workers).map(WorkerId).filter(|_| member.is_registered()) {
+            let link = self.new_link();
+            self.fake(server.0).other_links.push(link);
+            self.input(MetaInput::ServerUp { link, member, worker });
+        }
     }
 
     pub fn new_link(&mut self) -> LinkId {
@@ -305,6 +328,7 @@ impl MetaHarness {
             let link = self.new_link();
             self.fake(member.server.0).link = link;
             self.input(MetaInput::ServerUp { link, member, worker: WorkerId(0) });
+            self.connect_other_workers(member.server);
         }
     }
 
@@ -315,9 +339,10 @@ impl MetaHarness {
         let sent = std::mem::take(&mut self.sent);
         for fake in self.servers.values_mut().filter(|it| it.up) {
             fake.heartbeat(&mut messages);
-            let own = fake.link;
-            for (_, message) in sent.iter().filter(|(link, _)| *link == own) {
-                fake.answer(message, &mut messages);
+            for (link, message) in &sent {
+                if *link == fake.link || fake.other_links.contains(link) {
+                    fake.answer(*link, message, &mut messages);
+                }
             }
         }
         for (link, message) in messages {
@@ -451,10 +476,12 @@ impl FakeServer {
         if self.member.is_registered() {
             let message = ToMeta::Heartbeat { sequence: self.sequence, sets: self.reports() };
             messages.push((self.link, message));
+            let empty = ToMeta::Heartbeat { sequence: self.sequence, sets: Vec::new() };
+            messages.extend(self.other_links.iter().map(|&link| (link, empty.clone())));
         }
     }
 
-    fn answer(&mut self, message: &ToServer, messages: &mut Vec<(LinkId, ToMeta)>) {
+    fn answer(&mut self, link: LinkId, message: &ToServer, messages: &mut Vec<(LinkId, ToMeta)>) {
         let answer = match message {
             ToServer::Probe { nonce, suspect, sets } => {
                 let report = |&(set, epoch): &(KeySet, Epoch)| ProbeReport {
@@ -492,7 +519,7 @@ impl FakeServer {
             }
             _ => None,
         };
-        messages.extend(answer.map(|message| (self.link, message)));
+        messages.extend(answer.map(|message| (link, message)));
         if !self.obeys {
             return;
         }
@@ -506,7 +533,7 @@ impl FakeServer {
         for &(set, epoch) in sets {
             self.number += 1;
             let id = ReconfigurationId { member: self.member, number: self.number };
-            messages.push((self.link, ToMeta::Change { id, set, epoch, kind }));
+            messages.push((link, ToMeta::Change { id, set, epoch, kind }));
         }
     }
 }

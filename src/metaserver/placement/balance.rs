@@ -4,7 +4,8 @@
 //! available.
 //!
 //! Invariant: a move for load makes the loads more even, and no move for counts makes them less
-//! even. So under a steady load, rebalancing terminates.
+//! even. An exchange for workers changes no count, and makes no server hot. So under a steady load,
+//! rebalancing terminates.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -16,6 +17,7 @@ use tandem_protocol::types::{KeySet, ServerId};
 use super::load::DebounceTimer;
 use super::shares::{ServerAllocation, ServerAllocations};
 use super::targets::without;
+use super::workers::WorkerShares;
 use super::{Placement, PlacementPass};
 use crate::state::Ledger;
 
@@ -47,6 +49,10 @@ impl Balancer {
 
     pub(super) fn pin(&mut self, set: KeySet) {
         self.pinned.insert(set);
+    }
+
+    pub(super) fn is_pinned(&self, set: KeySet) -> bool {
+        self.pinned.contains(&set)
     }
 }
 
@@ -96,7 +102,8 @@ impl Placement {
             0 | 1 => 1,
             _ => shares.initial_spread(pass.cx.ledger, &self.zones).max(1),
         };
-        for count in 0..limit {
+        let mut count = 0;
+        while count < limit {
             let mut moved = None;
             if shares.spread(|it| it.replicas) > tolerated_spread {
                 moved = self.even_replicas(pass, &movable, shares);
@@ -107,10 +114,18 @@ impl Placement {
             if moved.is_none() && goal == BalanceGoal::CountsAndLoad {
                 moved = self.even_load(pass, &movable, shares);
             }
-            let Some(set) = moved else { return count };
-            movable.retain(|&it| it != set);
+            let moved = match moved {
+                Some(set) => vec![set],
+                None if limit - count >= 2 => self.even_workers(pass.cx.ledger, &movable, shares),
+                None => Vec::new(),
+            };
+            if moved.is_empty() {
+                break;
+            }
+            movable.retain(|it| !moved.contains(it));
+            count += moved.len();
         }
-        limit
+        count
     }
 
     /// Moves one replica from the server with the most to the server with the fewest that has
@@ -162,7 +177,7 @@ impl Placement {
     }
 
     /// A key set that can move from one server to another, preferably one that also evens out their
-    /// primary counts.
+    /// primary counts, and then the shares of their workers.
     fn set_to_move(
         &self,
         ledger: &Ledger,
@@ -181,9 +196,16 @@ impl Placement {
                     || loads.tolerates_move(self.loads.of(set), from.server, to.server))
         };
         let mut sets = sets.iter().copied().filter(may_move).peekable();
-        let first = *sets.peek()?;
+        sets.peek()?;
         let prefers_primary = from.primaries > to.primaries;
-        Some(sets.find(|&set| moves_primary(set) == prefers_primary).unwrap_or(first))
+        let workers = WorkerShares::new(ledger, &[from.server, to.server]);
+        sets.min_by_key(|&set| {
+            let excess = match moves_primary(set) {
+                true => workers.excess_primaries(set, from.server, to.server),
+                false => workers.excess_replicas(set, from.server, to.server),
+            };
+            (moves_primary(set) != prefers_primary, Reverse(excess))
+        })
     }
 
     /// Makes another server of one target the preferred primary, if it has at least two fewer
@@ -196,7 +218,7 @@ impl Placement {
     ) -> Option<KeySet> {
         let primaries = |server| shares.of(server).map_or(0, |share| share.primaries);
         let loads = self.loads.by_server(ledger);
-        let mut unpinned = movable.iter().filter(|set| !self.balancer.pinned.contains(set));
+        let mut unpinned = movable.iter().filter(|set| !self.balancer.is_pinned(**set));
         let (set, from, index) = unpinned.find_map(|&set| {
             let target = ledger.target(set);
             let from = *target.first()?;
@@ -243,7 +265,7 @@ impl Placement {
         let loads = self.loads.by_server(ledger);
         let from = loads.hot_server(shares.all().len())?;
         let mut moves = Vec::new();
-        for &set in movable.iter().filter(|set| !self.balancer.pinned.contains(set)) {
+        for &set in movable.iter().filter(|set| !self.balancer.is_pinned(**set)) {
             let target = ledger.target(set).split_first();
             let Some((_, secondaries)) = target.filter(|it| *it.0 == from) else { continue };
             let load = self.loads.of(set);

@@ -8,7 +8,7 @@ use tandem_protocol::time::Span;
 use tandem_protocol::types::{Configuration, Epoch, LossEpoch, ServerId};
 use tandem_protocol::view::SetState;
 
-use super::Placement;
+use super::{Placement, workers};
 use crate::context::{ClusterStateRef, MetaContext};
 use crate::effect::MetaEvent;
 
@@ -25,8 +25,10 @@ impl Placement {
             return false;
         }
         let Some(servers) = self.initial_servers(cx.state()) else { return false };
-        for set in cx.ledger.key_sets() {
-            let target = self.zones.initial_target(set, &servers, copies.into());
+        let positions =
+            workers::positions(sets, workers::count(cx.ledger, servers.iter().copied()));
+        for (set, position) in cx.ledger.key_sets().zip(positions) {
+            let target = self.zones.initial_target(position, &servers, copies.into());
             let mut members = target.iter().filter_map(|&server| cx.state().available(server));
             let Some(primary) = members.next() else { return false };
             let (loss_epoch, epoch, secondaries) = (LossEpoch(0), Epoch(1), members.collect());

@@ -82,6 +82,11 @@ impl ServerLoads {
     pub(super) fn tolerates_move(&self, load: u64, from: ServerId, to: ServerId) -> bool {
         load == 0 || self.of(to) + load <= self.of(from).max(LOAD_MIN - 1)
     }
+
+    /// Whether `server` stays below the threshold of `hot_server` with an additional `load`.
+    pub(super) fn has_headroom(&self, server: ServerId, load: u64, servers: usize) -> bool {
+        (self.of(server) + load) * 100 < self.mean(servers) * HOT_PERCENT
+    }
 }
 
 /// Debounces a condition: fires each time that the condition has held for a given duration.

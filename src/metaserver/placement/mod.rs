@@ -8,6 +8,7 @@
 //! | `offload` | a server is nearly full |
 //! | `zones` | two replicas are in the same zone |
 //! | `balance` | servers differ in their number of replicas or in their load |
+//! | `workers` | the primaries of a server are unevenly spread over its workers |
 //! | `scaling` | the cluster needs more or fewer active servers |
 //! | `commands`, `dry_run` | an administrator requests it, or asks what a request would change |
 //!
@@ -28,6 +29,7 @@ mod scaling;
 mod shares;
 mod targets;
 mod usage;
+mod workers;
 mod zones;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -34,14 +34,15 @@ impl Zones {
         self.0.contains_key(&server) && !self.conflicts(server, servers)
     }
 
-    /// The target of `set` in a new cluster of `servers`.
+    /// The target of the key set at `position` (see `workers::positions`) in a new cluster of
+    /// `servers`.
     pub(super) fn initial_target(
         &self,
-        set: KeySet,
+        position: KeySet,
         servers: &[ServerId],
         replicas: usize,
     ) -> Vec<ServerId> {
-        target_across_zones(set, servers, replicas, &self.0)
+        target_across_zones(position, servers, replicas, &self.0)
     }
 }
 

@@ -24,3 +24,4 @@ mod shutdown;
 mod sizes;
 mod space;
 mod targets;
+mod workers;

@@ -1,0 +1,95 @@
+//! Goal: the primaries of each server are spread over its workers.
+//! Method: fake servers with several workers, in new clusters and in the layout of older versions.
+
+use tandem_protocol::message::{ClusterAnswer, ClusterRequest, ElasticRequest, KeySetLoad, ToMeta};
+use tandem_protocol::records::MetaRecord;
+use tandem_protocol::time::Span;
+use tandem_protocol::types::ServerId;
+
+use super::cluster::{MetaHarness, settings};
+use super::targets::{assert_even, is_settled};
+
+const SETS: u16 = 64;
+
+fn new_cluster(servers: u16, workers: u16) -> MetaHarness {
+    let mut cluster = MetaHarness::empty(settings(servers, SETS, 2));
+    cluster.workers = workers;
+    (1..=servers).for_each(|id| cluster.start(ServerId(id)));
+    cluster
+}
+
+/// A cluster whose key sets were dealt to the servers by their number.
+fn old_cluster(servers: u16, workers: u16) -> MetaHarness {
+    let mut cluster = MetaHarness::initialized(settings(servers, SETS, 2));
+    for record in &mut cluster.disk {
+        if let MetaRecord::Server(row) = record {
+            row.entry.workers = vec![row.entry.workers[0]; workers.into()];
+        }
+    }
+    cluster.servers.values_mut().for_each(|it| it.workers = workers);
+    cluster.restart_meta();
+    cluster
+}
+
+/// The greatest difference between the numbers of primaries of two workers of one server.
+fn spread(cluster: &mut MetaHarness, workers: u16) -> usize {
+    let mut counts = vec![vec![0; workers.into()]; cluster.servers.len()];
+    for set in 0..SETS {
+        let server = cluster.configuration(set).primary.server;
+        counts[usize::from(server.0 - 1)][usize::from(set % workers)] += 1;
+    }
+    let spread = |it: &Vec<usize>| Some(it.iter().max()? - it.iter().min()?);
+    counts.iter().filter_map(spread).max().expect("there are servers")
+}
+
+fn assert_rebalanced(cluster: &mut MetaHarness, workers: u16) {
+    cluster.until("the rebalance ends", |it| {
+        let answer = it.ask(ClusterRequest::Elastic(ElasticRequest::Rebalance));
+        answer == ClusterAnswer::Moving { left: 0 } && is_settled(it)
+    });
+    assert!(spread(cluster, workers) <= 2, "{workers} workers: {:?}", cluster.status().sets);
+    let servers: Vec<_> = cluster.servers.keys().map(|it| it.0).collect();
+    assert_even(cluster, &servers);
+}
+
+#[test]
+fn a_new_cluster_is_even_and_stays_as_it_is() {
+    for (servers, workers) in [(2, 2), (3, 2), (4, 2), (3, 3), (8, 4), (4, 7)] {
+        let mut cluster = new_cluster(servers, workers);
+        assert!(spread(&mut cluster, workers) <= 2, "{servers} servers of {workers}");
+        cluster.run(Span::from_millis(2_000));
+        let changed = (0..SETS).filter(|&set| cluster.configuration(set).epoch.0 > 1).count();
+        assert!(changed == 0 || !SETS.is_multiple_of(servers), "{servers} servers of {workers}");
+        assert_rebalanced(&mut cluster, workers);
+    }
+}
+
+#[test]
+fn balancing_evens_out_the_workers_of_a_running_cluster() {
+    for (servers, workers) in [(2, 2), (4, 2), (3, 3), (4, 4)] {
+        let mut cluster = old_cluster(servers, workers);
+        assert!(spread(&mut cluster, workers) >= 16);
+        assert_rebalanced(&mut cluster, workers);
+    }
+}
+
+#[test]
+fn an_even_load_does_not_prevent_the_exchanges() {
+    let mut cluster = old_cluster(4, 2);
+    cluster.until("the workers are even", |cluster| {
+        for it in cluster.status().sets {
+            let load = KeySetLoad { requests: 1_000 + u64::from(it.set.0), bytes: 0 };
+            let primary = it.configuration.expect("it was created").primary;
+            cluster.send(primary.server.0, ToMeta::Load(vec![(it.set, load)]));
+        }
+        spread(cluster, 2) <= 2
+    });
+}
+
+#[test]
+fn a_new_server_gets_primaries_on_all_of_its_workers() {
+    let mut cluster = new_cluster(3, 4);
+    cluster.until("all key sets are open", is_settled);
+    cluster.start(ServerId(4));
+    assert_rebalanced(&mut cluster, 4);
+}
