@@ -13,7 +13,7 @@ use tandem_protocol::message::{
 use tandem_protocol::records::SetRow;
 use tandem_protocol::status::{ServerState, ServerStatus, SetStatus, Status};
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{Incarnation, KeySet, ServerId};
+use tandem_protocol::types::{Configuration, Incarnation, KeySet, ServerId};
 use tandem_protocol::view::SetState;
 
 use crate::context::{ClusterStateRef, saturating_u16};
@@ -65,6 +65,7 @@ impl StatusReporter<'_> {
         Overview {
             server_details: status.servers.iter().map(|it| server_details(state, it.id)).collect(),
             cluster_details: Some(cluster),
+            paused_sets: state.ledger.key_sets().filter(|&set| is_paused(state, set)).collect(),
             status,
             losses: repair.losses(state),
             lost_writes: repair.lost_writes(),
@@ -117,12 +118,15 @@ impl StatusReporter<'_> {
             ShortageAction::Waited
         } else if state.available(server).is_some() {
             ShortageAction::Copied
-        } else if self.placement.is_vacating(state, server) {
-            ShortageAction::NoRoom
-        } else {
+        } else if !self.placement.is_vacating(state, server) {
             let within =
                 Span(state.options.replace_after.0.saturating_sub(state.downtime(server).0));
             ShortageAction::Replaced { within }
+        } else if state.in_grace_period() {
+            // Placement has not looked for other servers yet.
+            ShortageAction::Replaced { within: state.detector.grace_ends().since(state.now) }
+        } else {
+            ShortageAction::NoRoom
         }
     }
 }
@@ -171,13 +175,26 @@ fn server_details(state: ClusterStateRef, id: ServerId) -> ServerDetails {
     }
 }
 
+/// Whether `set` is not open, but only delays its requests: it was open a moment ago, and no member
+/// has failed. Every change of epoch looks like this, and so does a restart of the metaserver,
+/// until the primary's next heartbeat (rule 52).
+fn is_paused(state: ClusterStateRef, set: KeySet) -> bool {
+    let is_intact = |it: &Configuration| it.members().all(|member| state.is_up(member));
+    let is_recent = |at| state.now.since(at) < state.options.timing.stuck();
+    !state.is_open(set)
+        && state.ledger.configuration(set).is_some_and(is_intact)
+        && state.detector.last_open(set).is_some_and(is_recent)
+}
+
 fn set_status(state: ClusterStateRef, set: KeySet) -> SetStatus {
     let row = state.ledger.set(set).filter(|row| row.configuration.is_some());
     SetStatus {
         set,
         configuration: row.and_then(|row| row.configuration.clone()),
         state: match row.map_or(SetState::Unborn, |row| row.state) {
-            SetState::Available if !state.is_serving(set) => SetState::Unavailable,
+            SetState::Available if !state.is_serving(set) && !is_paused(state, set) => {
+                SetState::Unavailable
+            }
             stored => stored,
         },
         redundant: state.is_fully_replicated(set),

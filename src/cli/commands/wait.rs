@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::json;
 use tandem_client::block_on;
 use tandem_os::clock;
-use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest};
+use tandem_protocol::message::{ClusterAnswer, ClusterRefusal, ClusterRequest, Overview};
 use tandem_protocol::time::Span;
 use tandem_server::{Exit, print_stderr};
 
@@ -71,7 +71,9 @@ impl ClientTask for Args {
                 }
                 Ok(status) => {
                     (last, has_responded) = (Some(status::summary(&status)), true);
-                    exit = if self.health.exit_code { status::health(&status) } else { exit };
+                    if self.health.exit_code {
+                        exit = status::health(&Overview { status, ..Overview::default() });
+                    }
                 }
                 Err(failure) if context.client.revocation().is_some() => return Err(failure),
                 Err(CommandError { exit: Exit::Unavailable | Exit::Refused, message }) => {
@@ -81,6 +83,13 @@ impl ClientTask for Args {
                 Err(failure) => return Err(failure),
             }
             thread::sleep(metaserver::POLL_INTERVAL.min(deadline.since(clock::now()).into()));
+        }
+        // Only the overview distinguishes a handover from an outage.
+        if exit == Exit::KeySetsUnavailable
+            && let Ok(overview) = block_on(status::fetch(context, EXPLANATION_TIMEOUT))
+            && status::health(&overview) == Exit::UnderReplicated
+        {
+            exit = Exit::UnderReplicated;
         }
         let mut message = format!(
             "timed out waiting for the cluster to become ready: {}",

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tandem_client::{ClientBuilder, ClientCredentials, ConnectError, ScanOptions, block_on};
 use tandem_config::{RequiredRole, ResolvedClientConfig};
-use tandem_protocol::message::{ClusterAnswer, ClusterRequest};
 use tandem_server::Exit;
 
 use crate::command::ClientTask;
@@ -77,13 +76,13 @@ impl<'a> ClientsByIdentity<'a> {
         let Some(AuthenticatedClient { client, .. }) = self.reader(RequiredRole::Any) else {
             return Some("no client".to_owned());
         };
-        match block_on(client.request(ClusterRequest::Status, PROMPT_TIMEOUT)) {
-            Ok(ClusterAnswer::Status(it)) => match status::health(&it) {
+        match block_on(status::fetch_with(async |it| client.request(it, PROMPT_TIMEOUT).await)) {
+            Ok(overview) => match status::health(&overview) {
                 Exit::Success => None,
                 Exit::UnderReplicated => Some("under-replicated".to_owned()),
                 _ => Some("key sets unavailable".to_owned()),
             },
-            _ => Some("no metaserver".to_owned()),
+            Err(_) => Some("no metaserver".to_owned()),
         }
     }
 

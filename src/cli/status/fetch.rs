@@ -17,10 +17,11 @@ use crate::metaserver;
 
 /// Fetches all sections of the status. `timeout` applies to each request.
 pub async fn fetch(context: &CommandContext, timeout: Duration) -> Result<Overview, CommandError> {
-    overview(async |it| context.client.request(it, timeout).await).await
+    fetch_with(async |it| context.client.request(it, timeout).await).await
 }
 
-async fn overview(
+/// Like `fetch`, with requests that `send` makes.
+pub async fn fetch_with(
     mut send: impl AsyncFnMut(ClusterRequest) -> Result<ClusterAnswer, AskError>,
 ) -> Result<Overview, CommandError> {
     let answer = match send(ClusterRequest::Overview).await {
@@ -118,7 +119,7 @@ mod tests {
         failure: &Result<ClusterAnswer, AskError>,
     ) -> Overview {
         let older = Ok(ClusterAnswer::Refused(ClusterRefusal::Older));
-        let overview = block_on(overview(async |request| match request {
+        let overview = block_on(fetch_with(async |request| match request {
             ClusterRequest::Status => Ok(ClusterAnswer::Status(Box::default())),
             _ if request == *failing => failure.clone(),
             _ => older.clone(),
@@ -136,7 +137,7 @@ mod tests {
         ];
         for (answer, succeeds) in answers {
             let mut requests = Vec::new();
-            let overview = block_on(overview(async |request| {
+            let overview = block_on(fetch_with(async |request| {
                 requests.push(request);
                 answer.clone()
             }));

@@ -21,30 +21,34 @@ mod tests;
 mod transactions;
 
 use tandem_protocol::message::Overview;
-use tandem_protocol::status::{SetStatus, Status};
+use tandem_protocol::status::SetStatus;
 use tandem_protocol::view::SetState;
 use tandem_server::Exit;
+use tandem_server::status::is_available;
 
 pub use tandem_server::status::is_ready;
 pub use tandem_server::status::json::{self, overview as json};
 
-pub use self::fetch::fetch;
+pub use self::fetch::{fetch, fetch_with};
 pub use self::table::{server_list, summary, table};
 
 /// The health of all key sets as an exit code.
-pub fn health(status: &Status) -> Exit {
-    let is_served = |it: &SetStatus| it.state == SetState::Available && it.open;
-    match status.sets.iter().all(is_served) {
-        _ if is_ready(status) => Exit::Success,
-        true if !status.sets.is_empty() => Exit::UnderReplicated,
-        _ => Exit::KeySetsUnavailable,
+pub fn health(overview: &Overview) -> Exit {
+    let sets = &overview.status.sets;
+    let is_served = |it: &SetStatus| it.state == SetState::Available && is_available(overview, it);
+    if sets.is_empty() || !sets.iter().all(is_served) {
+        Exit::KeySetsUnavailable
+    } else if sets.iter().all(|it| it.redundant) {
+        Exit::Success
+    } else {
+        Exit::UnderReplicated
     }
 }
 
 /// The exit code of `status`. With `--exit-code`, bad health takes precedence over a missing
 /// section.
 pub fn exit(overview: &Overview, checks_health: bool) -> Exit {
-    match health(&overview.status) {
+    match health(overview) {
         bad @ (Exit::UnderReplicated | Exit::KeySetsUnavailable) if checks_health => bad,
         _ if overview.unknown.iter().any(|it| it.is_error) => Exit::Unavailable,
         _ => Exit::Success,

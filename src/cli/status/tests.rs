@@ -60,6 +60,15 @@ fn an_incomplete_status_fails() {
 }
 
 #[test]
+fn a_paused_key_set_is_healthy() {
+    let mut overview = Overview { status: healthy(), ..Overview::default() };
+    overview.status.sets[1].open = false;
+    assert_eq!(exit(&overview, true).code(), 7);
+    overview.paused_sets = vec![KeySet(1)];
+    assert_eq!(exit(&overview, true).code(), 0);
+}
+
+#[test]
 fn the_table_shows_servers_losses_and_the_time_of_each_step() {
     let mut status = healthy();
     status.sets[1].state = SetState::Lost;

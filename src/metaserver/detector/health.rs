@@ -239,10 +239,12 @@ impl ServerHealth {
         valid_at: Time,
         age_max: Span,
         until: Time,
+        mut on_renewed: impl FnMut(ReplicaHeartbeat),
     ) {
         for report in self.reports.iter_mut().flatten() {
             if report.link == link && valid_at.since(report.at) <= age_max {
                 report.at = until;
+                on_renewed(report.report);
             }
         }
     }

@@ -17,11 +17,11 @@ mod health;
 
 use std::net::SocketAddr;
 
-use tandem_protocol::message::{ReplicaHeartbeat, ToServer};
+use tandem_protocol::message::{ReplicaActivity, ReplicaHeartbeat, ToServer};
 use tandem_protocol::mutants::{Mutant, planted};
 use tandem_protocol::time::{Span, Time};
 use tandem_protocol::timing::{IDLE_PAUSE, Timing};
-use tandem_protocol::types::{KeySet, Member, ServerId, WorkerId};
+use tandem_protocol::types::{Configuration, KeySet, Member, ServerId, WorkerId};
 
 use crate::effect::MetaEffect;
 use crate::state::{Ledger, Outbox, ServerMap};
@@ -43,6 +43,8 @@ const IDLE_RECONNECT_WAIT: Span = Span::from_millis(2_000);
 pub(crate) struct FailureDetector {
     timing: Timing,
     servers: ServerMap<ServerHealth>,
+    /// When the primary of each key set was last known to be open. Indexed by key set.
+    last_open: Vec<Option<Time>>,
     started: Time,
     grace_ends: Time,
     /// The time of the metaserver's previous input, to detect its own stalls.
@@ -85,7 +87,10 @@ impl FailureDetector {
             servers.insert(row.entry.id, ServerHealth::new(now));
         }
         let grace_ends = now + timing.grace + timing.reconnect;
-        FailureDetector { timing, servers, started: now, grace_ends, last_input: now }
+        // Key sets stay open while the metaserver restarts.
+        let last_open =
+            ledger.key_sets().map(|set| ledger.configuration(set).map(|_| now)).collect();
+        FailureDetector { timing, servers, last_open, started: now, grace_ends, last_input: now }
     }
 
     /// Extends the grace period while the servers create the key sets of a new cluster.
@@ -148,6 +153,12 @@ impl FailureDetector {
         accepted.is_from_suspect = health.suspected_since().is_some();
         for &report in reports.iter().filter(|it| it.set.0 < ledger.cluster().sets) {
             let Some(is_changed) = health.record_report(now, heartbeat, report) else { continue };
+            let is_current = |it: &Configuration| it.epoch == report.epoch;
+            if report.activity == ReplicaActivity::Open
+                && ledger.configuration(report.set).is_some_and(is_current)
+            {
+                self.last_open[usize::from(report.set.0)] = Some(now);
+            }
             accepted.reports.push(report);
             if is_changed {
                 accepted.changed.push(report.set);
@@ -178,7 +189,11 @@ impl FailureDetector {
             health.pause(heartbeat.worker, until);
             echo(outbox, heartbeat);
         }
-        health.renew_reports(heartbeat.link, previous, self.timing.suspect, until);
+        health.renew_reports(heartbeat.link, previous, self.timing.suspect, until, |report| {
+            if report.activity == ReplicaActivity::Open {
+                self.last_open[usize::from(report.set.0)] = Some(until);
+            }
+        });
         previous > now
     }
 
@@ -319,6 +334,12 @@ impl FailureDetector {
     ) -> Option<ReplicaHeartbeat> {
         let health = self.servers.get(&member.server).filter(|_| ledger.is_live(member))?;
         health.recent_report(now, set, &self.timing)
+    }
+
+    /// When the primary of `set` was last known to be open. While the primary's worker is idle,
+    /// that is the end of its pause.
+    pub(crate) fn last_open(&self, set: KeySet) -> Option<Time> {
+        *self.last_open.get(usize::from(set.0))?
     }
 
     /// The latest report of `server` on its replica of `set`, regardless of its age.

@@ -2,6 +2,7 @@
 
 use crate::harness as cluster;
 
+mod availability;
 mod causes;
 mod clock;
 mod cluster_stop;

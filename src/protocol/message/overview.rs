@@ -104,6 +104,9 @@ sections! {
     46 "cluster_details" cluster_details: Option<ClusterDetails>,
     /// The key sets with the most requests per second, in descending order.
     47 "hottest" hottest: Vec<(KeySet, KeySetLoad)>,
+    /// The key sets that are not open for a moment, as in a handover, in ascending order. Their
+    /// requests wait, so these key sets count as available.
+    48 "paused_sets" paused_sets: Vec<KeySet>,
 }
 
 /// A section that the reader could not get.

@@ -68,7 +68,7 @@ fn problem(it: &Problem) -> Value {
 fn key_set(overview: &Overview, it: &SetStatus) -> Value {
     let state = match it.state {
         SetState::Lost => "lost",
-        _ if !it.open => "unavailable",
+        _ if !status::is_available(overview, it) => "unavailable",
         _ if !it.redundant => "under-replicated",
         _ => "healthy",
     };

@@ -17,6 +17,7 @@ use tandem_replication::replica::Replica;
 
 use super::activity::WorkerActivity;
 use super::client_usage::{self, ClientSlot, ClientUsage};
+use super::closed_primaries::ClosedPrimaries;
 use super::context::ServerContext;
 use super::thread::WorkerDriver;
 use super::transaction_stats;
@@ -46,6 +47,8 @@ pub struct WorkerMetrics {
     clients: AtomicU64,
     primaries: AtomicU64,
     open: AtomicU64,
+    /// See `ClosedPrimaries`.
+    unserved: AtomicU64,
     secondaries: AtomicU64,
     learners: AtomicU64,
     is_registered: AtomicU64,
@@ -117,6 +120,7 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
     // The bytes that each peer link had sent at the last update.
     let mut sent: BTreeMap<LinkId, u64> = BTreeMap::new();
     let mut warmup = Warmup::default();
+    let mut closed_primaries = ClosedPrimaries::default();
     loop {
         driver.with(|machine, runtime| {
             let replicas = machine.replicas();
@@ -124,6 +128,11 @@ pub async fn watch(driver: WorkerDriver, context: Arc<ServerContext>, worker: Wo
                 |is: fn(&Replica) -> bool| replicas.iter().filter(|it| is(it)).count() as u64;
             metrics.primaries.store(count(|it| it.is_primary()), Relaxed);
             metrics.open.store(count(|it| it.base().is_some()), Relaxed);
+            if machine.member().is_some() {
+                let closed = replicas.iter().filter(|it| it.is_primary() && it.base().is_none());
+                let unserved = closed_primaries.sample(closed.map(Replica::set).collect());
+                metrics.unserved.store(unserved as u64, Relaxed);
+            }
             metrics.secondaries.store(count(|it| it.is_secondary()), Relaxed);
             metrics.learners.store(count(|it| it.is_learner()), Relaxed);
             if let Some(engine) = runtime.engine.durable() {
@@ -253,8 +262,9 @@ impl MetricsSource for ServerMetrics {
         if !self.0.metrics[0].is_warm.load(Relaxed) {
             return Err("still receiving its replicas".to_owned());
         }
-        let (primaries, open) = (self.sum(|it| &it.primaries), self.sum(|it| &it.open));
-        if open < primaries {
+        let (primaries, unserved) = (self.sum(|it| &it.primaries), self.sum(|it| &it.unserved));
+        if unserved > 0 {
+            let open = primaries.saturating_sub(unserved);
             return Err(format!(
                 "serving only {open} of the {primaries} key sets for which this server is primary"
             ));

@@ -12,6 +12,7 @@ mod access;
 mod activity;
 mod batch;
 mod client_usage;
+mod closed_primaries;
 mod codec;
 mod context;
 mod failovers;

@@ -75,6 +75,7 @@ pub fn overview(overview: &Overview) -> Value {
                 "configuration": it.configuration.as_ref().map(configuration),
                 "redundant": it.redundant,
                 "open": it.open,
+                "available": super::is_available(overview, it),
                 "data": key_set_size(overview, it.set),
                 "loss": overview.losses.iter().find(|loss| loss.set == it.set).map(loss),
             })

@@ -22,6 +22,16 @@ pub fn is_ready(status: &Status) -> bool {
     !status.sets.is_empty() && status.sets.iter().all(ready)
 }
 
+/// Whether a key set is open, or only delays its requests for a moment, as in a handover.
+pub fn is_available(overview: &Overview, set: &SetStatus) -> bool {
+    set.open || overview.paused_sets.binary_search(&set.set).is_ok()
+}
+
+/// The key sets whose requests fail, including the lost ones.
+pub fn unavailable_sets(overview: &Overview) -> impl Iterator<Item = &SetStatus> {
+    overview.status.sets.iter().filter(|it| !is_available(overview, it))
+}
+
 /// The entry of `server` in a section that lists servers.
 pub fn of_server<T: Copy>(section: &[(ServerId, T)], server: ServerId) -> Option<T> {
     section.iter().find(|(id, _)| *id == server).map(|(_, it)| *it)
@@ -47,8 +57,9 @@ pub fn last_backup(overview: &Overview) -> Option<OffsetDateTime> {
 /// The key sets that reject writes, because they have fewer replicas than `min_write_copies`.
 pub fn read_only_sets(overview: &Overview) -> Vec<KeySet> {
     let floor = overview.cluster_details.as_ref().map_or(0, |it| it.min_write_copies.into());
-    let is_read_only =
-        |set: &&SetStatus| set.open && set.configuration.iter().any(|it| it.copies() < floor);
+    let is_read_only = |set: &&SetStatus| {
+        is_available(overview, set) && set.configuration.iter().any(|it| it.copies() < floor)
+    };
     overview.status.sets.iter().filter(is_read_only).map(|it| it.set).collect()
 }
 

@@ -20,7 +20,7 @@ use super::counted;
 use crate::safety::ETCD_REMEDY;
 use crate::status::{
     CertificateStatusReport, READ_ONLY_REMEDY, STATE_LOST, STATE_LOST_REMEDY, expiry_warning,
-    is_in_etcd, is_state_lost, last_backup, read_only_sets,
+    is_in_etcd, is_state_lost, last_backup, read_only_sets, unavailable_sets,
 };
 
 const DAY_SECONDS: i64 = 86_400;
@@ -96,7 +96,7 @@ pub fn find(overview: &Overview, now: i64) -> Vec<Problem> {
 pub fn headline(overview: &Overview) -> String {
     let sets = &overview.status.sets;
     let all = counted(sets.len(), "key set");
-    let unavailable = sets.iter().filter(|it| !it.open).count();
+    let unavailable = unavailable_sets(overview).count();
     let short = sets.iter().filter(|it| !it.redundant).count();
     let with_losses = overview.losses.iter().filter(|it| it.gone.is_some()).count();
     let read_only = read_only_sets(overview).len();
@@ -129,7 +129,7 @@ fn unavailable(overview: &Overview) -> Option<Problem> {
         let remedy = "Start the servers. The metaserver creates the key sets when they register.";
         return Some(Problem::warning("unborn", "The cluster is not initialized.".into(), remedy));
     }
-    let closed = sets.iter().filter(|it| !it.open && it.state != SetState::Lost);
+    let closed = unavailable_sets(overview).filter(|it| it.state != SetState::Lost);
     let closed: Vec<KeySet> = closed.map(|it| it.set).collect();
     let awaited = overview.shortages.iter().filter(|it| it.next == ShortageAction::Waited);
     let awaited: Vec<String> = awaited.map(|it| it.server.0.to_string()).collect();

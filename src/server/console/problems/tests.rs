@@ -161,3 +161,14 @@ fn a_backup_is_old_after_two_days() {
     let found = find(&Overview { cluster_details: backup(3), ..healthy() }, NOW);
     assert_eq!(found[0].summary, "The last backup is 3 days old.");
 }
+
+#[test]
+fn a_paused_key_set_is_no_problem() {
+    let mut overview = healthy();
+    overview.status.sets[0].open = false;
+    assert_eq!(headline(&overview), "1 of 1 key set unavailable");
+    assert_eq!(find(&overview, NOW)[0].severity, Critical);
+    overview.paused_sets = vec![KeySet(0)];
+    assert_eq!(headline(&overview), headline(&healthy()));
+    assert!(find(&overview, NOW).is_empty());
+}

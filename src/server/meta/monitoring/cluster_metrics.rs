@@ -171,7 +171,7 @@ impl MetricsSource for ClusterMetrics {
         sheet.gauge(
             "key_sets_unserved",
             "Key sets without a responsive primary",
-            count(&|it| !it.open),
+            status::unavailable_sets(&overview).count() as f64,
         );
         let missing = count(&|it| !it.redundant);
         sheet.gauge(
@@ -270,10 +270,10 @@ impl MetricsSource for ClusterMetrics {
     }
 
     async fn readiness(&self) -> Result<(), String> {
-        let Some(status) = self.status().await else {
+        let Some(overview) = self.ask_overview().await else {
             return Err(NO_STATUS.to_owned());
         };
-        let unserved = status.sets.iter().filter(|it| !it.open).count();
+        let (status, unserved) = (&overview.status, status::unavailable_sets(&overview).count());
         match (status.sets.is_empty(), unserved) {
             (true, _) => Err("the cluster has no key sets yet".to_owned()),
             (false, 0) => Ok(()),

@@ -100,6 +100,7 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
         ("overview.server_details", with(|it| it.server_details = vec![details])),
         ("overview.cluster_details", with(|it| it.cluster_details = Some(cluster))),
         ("overview.hottest", with(|it| it.hottest = vec![(SET, load)])),
+        ("overview.paused_sets", with(|it| it.paused_sets = vec![SET])),
         ("to_meta.activity", Message::ToMeta(ToMeta::Activity(Box::new(activity)))),
     ]
 }
