@@ -93,8 +93,9 @@ impl Placement {
     /// Reassigns the replicas of the servers that are being vacated.
     pub(super) fn reassign_replicas(&self, pass: &mut PlacementPass) {
         let state = pass.state();
-        let vacating: BTreeSet<_> =
-            state.ledger.server_ids().filter(|&id| self.is_vacating(state, id)).collect();
+        // After a rebuild, a target can name a server that has no row in the ledger (rule 17).
+        let mut vacating: BTreeSet<_> = pass.rows().flat_map(|row| &row.target).copied().collect();
+        vacating.retain(|&id| self.is_vacating(state, id));
         if vacating.is_empty() {
             return;
         }

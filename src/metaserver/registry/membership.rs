@@ -123,10 +123,13 @@ impl Registry {
 
     /// The listed servers and the unlisted ones that still hold replicas, in ascending order.
     pub(crate) fn servers_in_use(&self, ledger: &Ledger) -> Vec<ServerId> {
-        let unlisted = ledger.server_ids().filter(|&id| !self.is_listed(id));
-        let holders = unlisted.filter(|&id| ledger.replica_count(id) > 0);
-        let mut servers: Vec<_> = self.listed().chain(holders).collect();
+        let configurations = ledger.sets().filter_map(|row| row.configuration.as_ref());
+        let members = configurations.flat_map(|it| it.members()).map(|it| it.server);
+        let holders = ledger.sets().flat_map(|row| &row.target).copied().chain(members);
+        let unlisted = holders.filter(|&id| !self.is_listed(id));
+        let mut servers: Vec<_> = self.listed().chain(unlisted).collect();
         servers.sort_unstable();
+        servers.dedup();
         servers
     }
 }

@@ -16,6 +16,7 @@ mod full_disk;
 mod generations;
 mod losses;
 mod membership;
+mod missing_server;
 mod offload;
 mod raise;
 mod registration;

@@ -21,7 +21,7 @@ fn down(overview: &Overview, server: &ServerStatus) -> Option<Problem> {
     let state = match ServerSummary::of(overview, server).health {
         ServerCondition::Up | ServerCondition::Leaving => return None,
         ServerCondition::Stopped => "stopped gracefully and has not returned",
-        ServerCondition::Expected => "has never started",
+        ServerCondition::Expected => "has not registered with the metaserver",
         ServerCondition::Suspected => "does not respond",
         ServerCondition::Dead => "is dead",
     };

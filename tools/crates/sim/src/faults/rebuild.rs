@@ -33,7 +33,7 @@ const POLL: Span = Span::from_millis(100);
 #[derive(Clone, Debug)]
 pub(crate) struct LostState {
     /// The servers that the operator gives up.
-    without: Vec<ServerId>,
+    pub(crate) without: Vec<ServerId>,
     /// The number of replicas in `cluster.toml`.
     copies: u16,
     pub(crate) running: Option<RebuildProcess>,

@@ -74,7 +74,8 @@ fn serves(world: &World, set: KeySet, primary: Member) -> bool {
 #[must_use]
 pub fn under_replicated(world: &World) -> Option<String> {
     let alive = world.servers.keys().filter(|&&id| world.alive_at(Node::Server(id)).is_some());
-    let copies = usize::from(world.settings.copies).min(alive.count());
+    let alive = alive.count();
+    let copies = usize::from(world.settings.copies).min(alive);
     for row in world.meta.disk.sets() {
         let set = row.set;
         let Some(configuration) = &row.configuration else { continue };
@@ -100,6 +101,11 @@ pub fn under_replicated(world: &World) -> Option<String> {
         };
         if let Some(server) = row.target.iter().find(is_missing) {
             return Some(format!("{set}: {server} should hold it, and does not"));
+        }
+        let is_down = |it: &&ServerId| world.alive_at(Node::Server(**it)).is_none();
+        if let Some(server) = row.target.iter().find(is_down).filter(|_| row.target.len() <= alive)
+        {
+            return Some(format!("{set}: {server} is down, and no other server has taken over"));
         }
         if row.target.first() != Some(&configuration.primary.server) {
             return Some(format!("{set}: {} is not its preferred primary", configuration.primary));

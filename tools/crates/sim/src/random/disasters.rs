@@ -78,6 +78,11 @@ impl Disasters {
         self.isolation.is_some()
     }
 
+    /// Whether the operator both rebuilds the state and reopens key sets.
+    pub fn accepts_host_loss(&self) -> bool {
+        self.kinds.contains(&Feature::Rebuild) && self.reopens()
+    }
+
     /// Whether the operator accepts the loss of key sets.
     fn reopens(&self) -> bool {
         self.kinds != [Feature::Rebuild]

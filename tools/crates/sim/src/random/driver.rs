@@ -81,6 +81,8 @@ pub(super) struct RandomDriver<'a> {
     pub(super) starts: Vec<(Node, Time)>,
     /// The servers that remain in a rolling restart.
     pub(super) rolling: Vec<ServerId>,
+    /// A server that is not started again.
+    pub(super) lost_server: Option<ServerId>,
 }
 
 impl RandomDriver<'_> {
@@ -251,7 +253,8 @@ impl RandomDriver<'_> {
             return;
         }
         let now = self.world.now();
-        let nodes: Vec<Node> = self.world.servers.keys().copied().map(Node::Server).collect();
+        let servers = self.world.servers.keys().copied().filter(|&it| Some(it) != self.lost_server);
+        let nodes: Vec<Node> = servers.map(Node::Server).collect();
         for node in nodes.into_iter().chain([Node::Meta]) {
             let known = self.starts.iter().position(|(it, _)| *it == node);
             if self.world.alive_at(node).is_some() {

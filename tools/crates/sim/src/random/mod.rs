@@ -17,6 +17,7 @@ mod divergence;
 mod driver;
 pub mod features;
 mod format;
+mod host_loss;
 mod idle;
 pub(crate) mod maintenance;
 mod moves;
@@ -180,12 +181,14 @@ pub fn simulate_with(
         clients: Vec::new(),
         starts: Vec::new(),
         rolling: Vec::new(),
+        lost_server: None,
     };
     driver.begin();
     let state = has(Feature::Images).then(|| driver.world.meta.disk.clone());
     driver.run_fault_phase();
     driver.heal();
     driver.check_sizes();
+    driver.lose_host();
     if has(Feature::Images) {
         driver.restore_old_state(seed, state);
         driver.diverge_histories(seed);
