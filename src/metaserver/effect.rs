@@ -118,7 +118,8 @@ pub enum MetaEffect {
 
 /// An event for the log. The driver formats the message.
 ///
-/// - `Unfit`: the metaserver refuses a server whose state is newer than its own.
+/// - `Unfit`: the metaserver refuses a server whose state is newer than its own, or whose number of
+///   workers differs from that of the others.
 /// - `RolledBack`: a server's disk and process were rolled back together.
 /// - `Outdated`: a server knows a configuration that this metaserver never installed.
 /// - `NeverIssued`: a server has an incarnation that this metaserver never issued.

@@ -43,7 +43,7 @@ pub struct FakeServer {
     /// The link of worker 0, which reports on all key sets.
     pub link: LinkId,
     /// The links of the other workers, once the server is registered.
-    other_links: Vec<LinkId>,
+    pub other_links: Vec<LinkId>,
     pub workers: u16,
     pub view: View,
     /// It sends heartbeats and replies to queries.
@@ -148,7 +148,12 @@ impl MetaHarness {
 
     /// An initialized cluster whose servers are all up and whose preferred primaries are open.
     pub fn initialized(settings: MetaOptions) -> MetaHarness {
+        MetaHarness::initialized_with_workers(settings, 1)
+    }
+
+    pub fn initialized_with_workers(settings: MetaOptions, workers: u16) -> MetaHarness {
         let mut cluster = MetaHarness::empty(settings);
+        cluster.workers = workers;
         for (server, _) in cluster.settings.servers.clone() {
             cluster.start(server);
         }

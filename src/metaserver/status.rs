@@ -158,7 +158,11 @@ fn server_status(state: ClusterStateRef, id: ServerId) -> ServerStatus {
         status.primary_of += u16::from(configuration.primary == member);
         status.secondary_of += u16::from(configuration.secondaries.contains(&member));
     }
-    let is_learner = |it: &ReplicaHeartbeat| matches!(it.activity, ReplicaActivity::Learner { .. });
+    // A server stops reporting a copy that it has deleted.
+    let is_learner = |it: &ReplicaHeartbeat| {
+        matches!(it.activity, ReplicaActivity::Learner { .. })
+            && state.report(member, it.set).is_some()
+    };
     status.learner_of = saturating_u16(state.detector.last_reports(id).filter(is_learner).count());
     status
 }

@@ -11,7 +11,7 @@ use super::MetaServer;
 use crate::detector::{HeartbeatHeader, HeartbeatOutcome};
 use crate::effect::MetaInput;
 use crate::registry::{ControlLink, PendingRegistration};
-use crate::repair::ConfigChangeRequest;
+use crate::repair::{CancelledCopies, ConfigChangeRequest};
 use crate::retry::QueryAttemptId;
 use crate::{catch_up, registry};
 
@@ -192,6 +192,11 @@ impl MetaServer {
                     self.placement.usage_mut().on_replica_added(now, learner.server, set);
                 }
                 is_granted
+            }
+            ToMeta::CopyCancelled { learner, last_run, sets } => {
+                let cancelled = CancelledCopies { primary: member, learner, last_run, sets };
+                self.repair.on_copies_cancelled(cx, &self.placement, cancelled);
+                false
             }
             ToMeta::StaleReplicas { copies } => {
                 self.repair.on_stale_replicas(member.server, copies);

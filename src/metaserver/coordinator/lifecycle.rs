@@ -131,7 +131,9 @@ impl MetaServer {
             return false;
         }
         let (server, is_outdated) = (registration.server, self.catch_up.is_some());
-        let Some(refusal) = self.registry.refusal(&self.ledger, link, registration, is_outdated)
+        let refusal = self.registry.refusal(&self.ledger, link, registration, is_outdated);
+        let Some(refusal) =
+            refusal.or_else(|| registry::check_workers(self.state(now), registration))
         else {
             return true;
         };

@@ -30,7 +30,7 @@ pub(crate) use admission::{
     PendingRegistration, RegistrationDecision, check_disk_generation, has_latest_data,
 };
 pub(crate) use links::ControlLink;
-pub(crate) use registration::{mark_dead, on_leaving, refuse};
+pub(crate) use registration::{check_workers, mark_dead, on_leaving, refuse};
 
 #[derive(Clone, Debug, Hash)]
 pub(crate) struct Registry {

@@ -9,6 +9,7 @@ use tandem_protocol::view::ServerEntry;
 use super::Registry;
 use super::links::ControlLink;
 use super::membership::may_join;
+use crate::context::{ClusterStateRef, saturating_u16};
 use crate::effect::MetaEvent;
 use crate::state::{Ledger, Outbox};
 
@@ -91,6 +92,32 @@ impl Registry {
     }
 }
 
+/// Refuses a server that could not replicate with the others: a worker connects only to the workers
+/// with its own number (rule 29).
+pub(crate) fn check_workers(
+    state: ClusterStateRef,
+    registration: &Registration,
+) -> Option<RegistrationRefusal> {
+    let (ledger, count) = (state.ledger, registration.workers.len());
+    // With one replica, or after an older metaserver, the counts may already differ. A server that
+    // may have the only replica of a key set must be able to return.
+    let is_returning = ledger.server(registration.server).is_some_and(|row| {
+        row.entry.workers.len() == count && ledger.is_member_of_any(row.entry.member())
+    });
+    let has_replicas = |member| match ledger.cluster() {
+        cluster if !cluster.initialized => cluster.replicas > 1 && state.is_up(member),
+        _ if state.options.durable => {
+            (ledger.is_live(member) || state.may_return(member)) && ledger.is_member_of_any(member)
+        }
+        _ => state.is_up(member) && ledger.is_member_of_any(member),
+    };
+    let mut others =
+        ledger.servers().map(|row| &row.entry).filter(|it| it.id != registration.server);
+    let other = others.find(|it| it.workers.len() != count && has_replicas(it.member()))?;
+    let workers = saturating_u16(other.workers.len());
+    (!is_returning).then_some(RegistrationRefusal::WorkerCount { other: other.id, workers })
+}
+
 /// The earlier incarnations that had the same data as a process that recovered `inherits`.
 fn equivalent_incarnations(latest: &ServerRow, inherits: Option<Incarnation>) -> Vec<Incarnation> {
     let own = latest.entry.incarnation;
@@ -104,7 +131,7 @@ fn equivalent_incarnations(latest: &ServerRow, inherits: Option<Incarnation>) ->
     all
 }
 
-/// Refuses the process at `link`, and logs refusals that point to a problem of this metaserver.
+/// Refuses the process at `link`, and logs the refusals that the process may not log itself.
 pub(crate) fn refuse(
     outbox: &mut Outbox,
     link: LinkId,
@@ -112,7 +139,9 @@ pub(crate) fn refuse(
     reason: RegistrationRefusal,
 ) {
     match reason {
-        RegistrationRefusal::MetaserverEmpty | RegistrationRefusal::MetaserverOutdated => {
+        RegistrationRefusal::MetaserverEmpty
+        | RegistrationRefusal::MetaserverOutdated
+        | RegistrationRefusal::WorkerCount { .. } => {
             outbox.log(MetaEvent::Unfit { server, reason });
         }
         RegistrationRefusal::UnknownServer

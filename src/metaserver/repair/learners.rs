@@ -62,6 +62,7 @@ impl Repair {
         let mut queue = ReplicaCopyQueue::default();
         let (now, timing) = (cx.now, &cx.options.timing);
         for set in agenda.sets() {
+            self.cancel_abandoned_copies(cx.state(), placement, set, batch);
             let learner = self.choose_learner(cx.state(), placement, set);
             self.cancel_obsolete_copy(cx.state(), set, learner, batch);
             let Some(learner) = learner else { continue };
@@ -91,6 +92,7 @@ impl Repair {
     ) {
         let command = RetriedCommand::new(state.now, learner, &state.options.timing);
         self.epoch_mut(set).copy = Some(command);
+        self.epoch_mut(set).learners.entry(learner).or_default();
         send_copy(state, set, learner, batch);
     }
 

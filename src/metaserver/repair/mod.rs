@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `recovery`, `causes` | the durable record of each recovery; failure or planned work |
 //! | `learners` | the copy commands that steps 2 and 3 share |
+//! | `abandoned` | deleting the data of copies that were cancelled |
 //! | `changes` | configuration changes that primaries request |
 //! | `surplus` | removing the old replica after a move |
 //! | `restart` | servers that restart with their data |
@@ -27,6 +28,7 @@
 //! Invariant: every change of a configuration goes through `Repair::install`, which advances the
 //! epoch and discards all queries and commands of the previous epoch.
 
+mod abandoned;
 mod batch;
 mod causes;
 mod changes;
@@ -61,6 +63,7 @@ use lost_writes::LostWriteLog;
 use set_state::{EpochRepairState, KeySetRepairState};
 use surplus::SurplusReplicaNotices;
 
+pub(crate) use abandoned::CancelledCopies;
 pub(crate) use causes::{causes_report, expire_outcomes, failures, record_failure, record_stop};
 pub(crate) use changes::ConfigChangeRequest;
 pub(crate) use losses::accept_loss;
@@ -142,6 +145,7 @@ impl Repair {
                 self.set_mut(report.set).recovered_logs.clear();
             }
             self.track_commit_point(cx, member, report);
+            self.track_learner(member, report);
         }
         let mut has_resigned = false;
         for &ReplicaHeartbeat { set, epoch, activity, .. } in reports {

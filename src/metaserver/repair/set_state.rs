@@ -67,6 +67,8 @@ pub(super) struct EpochRepairState {
     pub(super) notified_target: Option<Vec<ServerId>>,
 
     pub(super) copy: Option<RetriedCommand>,
+    /// The servers that may have data of a copy, with the timer of its cancellation.
+    pub(super) learners: BTreeMap<Member, ResendThrottle>,
     pub(super) handover: Option<RetriedCommand>,
     /// The member that was asked to keep its stale replica of this lost key set.
     pub(super) take_back: Option<(Member, ResendThrottle)>,

@@ -65,6 +65,7 @@ impl InputSchedulingClass {
             MetaInput::FromServer { message, .. } => match message {
                 ToMeta::Heartbeat { .. } => (true, true),
                 ToMeta::Idle { .. }
+                | ToMeta::CopyCancelled { .. }
                 | ToMeta::Load(_)
                 | ToMeta::SetSizes(_)
                 | ToMeta::Clock { .. }

@@ -2,11 +2,11 @@
 //! versions.
 //! Method: fake servers stop, crash or move replicas; the rows are edited to match other versions.
 
-use tandem_protocol::message::{CausesReport, ClusterAnswer, ClusterRequest, Registration, ToMeta};
+use tandem_protocol::message::{CausesReport, ClusterAnswer, ClusterRequest, ToMeta};
 use tandem_protocol::records::{MetaRecord, PlannedCause};
 use tandem_protocol::status::ServerState;
 use tandem_protocol::time::Span;
-use tandem_protocol::types::{KeySet, ServerId, WorkerId};
+use tandem_protocol::types::{KeySet, ServerId};
 
 use super::cluster::{MetaHarness, settings};
 use crate::effect::{MetaEvent, MetaInput};
@@ -98,17 +98,10 @@ fn a_crash_at_the_end_of_a_handover_is_one_failure() {
 
 #[test]
 fn a_worker_that_has_shut_down_does_not_time_out() {
-    let mut cluster = MetaHarness::initialized(settings(3, 6, 2));
+    let mut cluster = MetaHarness::initialized_with_workers(settings(3, 6, 2), 2);
     hand_over(&mut cluster, 1);
-    cluster.send(1, ToMeta::Left);
-    let one = cluster.registration(ServerId(1), 500);
-    cluster.start_as(ServerId(1), Registration { workers: one.workers.repeat(2), ..one });
-    let (link, member) = (cluster.new_link(), cluster.member(1));
-    cluster.input(MetaInput::ServerUp { link, member, worker: WorkerId(1) });
-    cluster.send(1, ToMeta::Leaving);
-    for message in [ToMeta::Heartbeat { sequence: 1, sets: Vec::new() }, ToMeta::Left] {
-        cluster.input(MetaInput::FromServer { link, message });
-    }
+    let link = cluster.fake(1).other_links.remove(0);
+    cluster.input(MetaInput::FromServer { link, message: ToMeta::Left });
     cluster.run(Span::from_millis(5_000));
     assert_eq!(cluster.status().servers[0].state, ServerState::Leaving);
     assert_eq!(failures(&mut cluster), (0, 0));

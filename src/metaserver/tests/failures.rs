@@ -38,13 +38,11 @@ fn promotion_waits_while_a_member_reaches_the_primary() {
 
 #[test]
 fn no_promotion_while_heartbeats_name_the_primary_as_serving() {
-    let mut cluster = cluster();
+    let mut cluster = MetaHarness::initialized_with_workers(settings(3, 3, 2), 2);
     // The server is suspected because one of its two workers never sent a heartbeat. The other
     // worker serves its key sets throughout.
-    let mut registration = cluster.registration(ServerId(1), 77);
-    let second = registration.workers[0];
-    registration.workers.push(second);
-    cluster.start_as(ServerId(1), registration);
+    cluster.start(ServerId(1));
+    cluster.fake(1).other_links.clear();
     cluster.until("1 is back in set 0", |it| it.configuration(0).primary == it.member(1));
     let epoch = cluster.configuration(0).epoch;
     cluster.until("1 is suspected", |it| it.status().servers[0].state == ServerState::Suspected);

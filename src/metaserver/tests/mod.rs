@@ -2,6 +2,7 @@
 
 use crate::harness as cluster;
 
+mod abandoned;
 mod availability;
 mod causes;
 mod clock;

@@ -1,13 +1,17 @@
-//! Goal: the primaries of each server are spread over its workers.
+//! Goal: the primaries of each server are spread over its workers, and a server with another
+//! number of workers is refused.
 //! Method: fake servers with several workers, in new clusters and in the layout of older versions.
 
-use tandem_protocol::message::{ClusterAnswer, ClusterRequest, ElasticRequest, KeySetLoad, ToMeta};
+use tandem_protocol::message::{
+    ClusterAnswer, ClusterRequest, ElasticRequest, KeySetLoad, RegistrationRefusal, ToMeta,
+    ToServer,
+};
 use tandem_protocol::records::MetaRecord;
 use tandem_protocol::time::Span;
 use tandem_protocol::types::ServerId;
 
 use super::cluster::{MetaHarness, settings};
-use super::targets::{assert_even, is_settled};
+use super::targets::{assert_even, is_settled, kill};
 
 const SETS: u16 = 64;
 
@@ -92,4 +96,39 @@ fn a_new_server_gets_primaries_on_all_of_its_workers() {
     cluster.until("all key sets are open", is_settled);
     cluster.start(ServerId(4));
     assert_rebalanced(&mut cluster, 4);
+}
+
+/// Starts `server` with `workers`, and returns the metaserver's refusal.
+fn refusal(cluster: &mut MetaHarness, server: u16, workers: u16) -> Option<RegistrationRefusal> {
+    cluster.workers = workers;
+    cluster.sent.clear();
+    cluster.start(ServerId(server));
+    let link = cluster.fake(server).link;
+    cluster.sent.iter().find_map(|it| match *it {
+        (to, ToServer::RegistrationRefused(refusal)) if to == link => Some(refusal),
+        _ => None,
+    })
+}
+
+#[test]
+fn a_server_with_another_number_of_workers_is_refused() {
+    let refused = Some(RegistrationRefusal::WorkerCount { other: ServerId(1), workers: 2 });
+    let mut cluster = MetaHarness::empty(settings(2, SETS, 2));
+    assert_eq!(refusal(&mut cluster, 1, 2), None);
+    assert_eq!(refusal(&mut cluster, 2, 1), refused, "before the key sets are created");
+    assert_eq!(refusal(&mut cluster, 2, 2), None);
+    cluster.until("all key sets are open", is_settled);
+    assert_eq!(refusal(&mut cluster, 3, 4), refused, "a new server");
+    assert_eq!(refusal(&mut cluster, 2, 4), refused, "a known server");
+    assert_eq!(cluster.status().servers.len(), 2);
+    kill(&mut cluster, 1);
+    assert_eq!(refusal(&mut cluster, 2, 4), None, "no other server has a replica");
+}
+
+#[test]
+fn servers_that_never_replicate_may_differ() {
+    let mut cluster = MetaHarness::empty(settings(2, SETS, 1));
+    for (server, workers) in [(1, 2), (2, 3), (2, 3)] {
+        assert_eq!(refusal(&mut cluster, server, workers), None);
+    }
 }

@@ -13,8 +13,8 @@ use crate::settings::VersionedSettings;
 use crate::space::{DataSize, SpaceUsage};
 use crate::time::Span;
 use crate::types::{
-    ClusterId, Configuration, DiskGeneration, Epoch, Expiry, Incarnation, KeySet, LossEpoch,
-    Member, Op, Position, RecoveryId, ServerId, StateDirectoryId,
+    ClusterId, Configuration, CopyRunId, DiskGeneration, Epoch, Expiry, Incarnation, KeySet,
+    LossEpoch, Member, Op, Position, RecoveryId, ServerId, StateDirectoryId,
 };
 use crate::view::{View, ViewUpdate};
 
@@ -240,6 +240,13 @@ pub enum ToMeta {
     /// This worker's version, uptime and requests: on a new link, and every second while it has
     /// requests. Requires `FEATURE_ACTIVITY`.
     Activity(Box<ActivityReport>),
+    /// The response to `CancelCopy`: in these epochs, the primary will never propose `learner` for
+    /// a copy up to `last_run`. Requires `FEATURE_ABANDONED_COPIES`.
+    CopyCancelled {
+        learner: Member,
+        last_run: CopyRunId,
+        sets: Vec<(KeySet, Epoch)>,
+    },
 }
 
 /// A member stops serving in `epoch`, and keeps its data in `loss_epoch` (rule 31).
@@ -344,6 +351,9 @@ pub enum RegistrationRefusal {
     Superseded,
     /// The metaserver's state predates this incarnation: it was restored from a backup, or rebuilt.
     MetaserverOutdated,
+    /// The server could not replicate with `other`, which has a different number of `workers`.
+    /// Requires `FEATURE_ABANDONED_COPIES`.
+    WorkerCount { other: ServerId, workers: u16 },
 }
 
 /// A message from the metaserver to a server.
@@ -466,4 +476,10 @@ pub enum ToServer {
     /// The replication factor, for the server's probes. Sent to worker 0 on every link and after
     /// each change. Requires `FEATURE_REPLICATION`.
     Replicas(u16),
+    /// Forwards `CopyCancelled` to the learner, which deletes the copy (rule 5). Requires
+    /// `FEATURE_ABANDONED_COPIES`.
+    DropCopy {
+        last_run: CopyRunId,
+        sets: Vec<(KeySet, Epoch)>,
+    },
 }

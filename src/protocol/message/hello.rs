@@ -144,6 +144,10 @@ pub const FEATURE_RESYNC_FLOW: u64 = 1 << 34;
 /// `PeerMessage::OutcomesCopied` and `PeerMessage::ReleaseOutcomes`.
 pub const FEATURE_OUTCOMES: u64 = 1 << 35;
 
+/// A metaserver that accepts `ToMeta::CopyCancelled`; a server that accepts `ToServer::DropCopy`
+/// and `RegistrationRefusal::WorkerCount`.
+pub const FEATURE_ABANDONED_COPIES: u64 = 1 << 39;
+
 /// All features of this build.
 pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_DISKS
@@ -179,6 +183,7 @@ pub const FEATURES: u64 = FEATURE_CREDENTIALS
     | FEATURE_REPLICATION
     | FEATURE_RESYNC_FLOW
     | FEATURE_OUTCOMES
+    | FEATURE_ABANDONED_COPIES
     | FEATURE_FORMAT_2
     | FEATURE_ACTIVITY;
 

@@ -375,8 +375,18 @@ impl Replica {
         });
     }
 
-    pub(crate) fn remove_learner(&mut self, ctx: &mut ReplicaContext<'_>, learner: Member) {
-        self.if_primary(|primary, _| primary.remove_learner(ctx, learner));
+    /// Returns the epoch if this primary can no longer propose `learner` for any resync so far. A
+    /// proposed learner remains a follower, and a primary that has resigned no longer knows it.
+    pub(crate) fn remove_learner(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        learner: Member,
+    ) -> Option<Epoch> {
+        self.if_primary(|primary, state| {
+            primary.remove_learner(ctx, learner);
+            let is_removed = primary.followers().all(|it| it != learner);
+            (is_removed && primary.is_open()).then(|| state.epoch())
+        })?
     }
 
     pub(crate) fn hand_over(&mut self, ctx: &mut ReplicaContext<'_>, epoch: Epoch, to: Member) {

@@ -6,14 +6,14 @@
 //! | any role, with a complete copy | `Secondary` | a new configuration names it secondary |
 //! | `Primary`, `Secondary` | `Unassigned` | it is removed or sealed, or its log is incomplete |
 //! | `Unassigned`, `Learner` | `Learner` | the primary starts a resync (rule 5) |
-//! | `Learner` | `Unassigned` | the primary changes, or the resync is superseded |
+//! | `Learner` | `Unassigned` | the primary changes, or the resync is superseded or cancelled |
 //!
 //! A replica obeys the newest configuration that it has seen, whether that came in a view update,
 //! in the reply to its own request, or from a peer. It rejects all older ones.
 
 use tandem_protocol::message::KeySetSeal;
 use tandem_protocol::mutants::{Mutant, planted};
-use tandem_protocol::types::{Configuration, Epoch, LossEpoch, Member, Op};
+use tandem_protocol::types::{Configuration, CopyRunId, Epoch, LossEpoch, Member, Op};
 use tandem_protocol::view::SetState;
 
 use super::follower::{EpochStart, Learner, ResyncStart, Secondary, reject_resync};
@@ -189,6 +189,30 @@ impl Replica {
                 .protocol_violation(sender, "copy sent to a server that is already a member");
         }
         self.role = ReplicaRole::Learner(Learner::start(&mut self.state, ctx, sender, start));
+    }
+
+    /// The primary of `epoch` has cancelled its resyncs of this replica up to `last_run`. Deletes
+    /// what they, or earlier resyncs, have left behind. A complete stale replica stays (rule 5).
+    pub(crate) fn drop_copy(
+        &mut self,
+        ctx: &mut ReplicaContext<'_>,
+        epoch: Epoch,
+        last_run: CopyRunId,
+    ) {
+        let state = &mut self.state;
+        let is_abandoned = match &self.role {
+            ReplicaRole::Learner(learner) => learner.is_up_to(last_run),
+            ReplicaRole::Unassigned => !state.is_complete(),
+            ReplicaRole::Primary(_) | ReplicaRole::Secondary(_) => false,
+        };
+        if is_abandoned
+            && epoch == state.epoch()
+            && !state.is_member(ctx.me)
+            && !state.is_recovering
+        {
+            self.role = ReplicaRole::Unassigned;
+            state.drop_data(ctx);
+        }
     }
 
     /// Prepares this member to keep its data in a higher loss epoch (rule 31). The metaserver

@@ -91,8 +91,13 @@ impl Worker {
                 }
             }
             ToServer::CancelCopy { learner, sets } => {
-                for set in sets {
-                    self.with_replica(set, now, effects, |it, ctx| it.remove_learner(ctx, learner));
+                self.cancel_copies(now, learner, sets, effects)
+            }
+            ToServer::DropCopy { last_run, sets } => {
+                for (set, epoch) in sets {
+                    self.with_replica(set, now, effects, |it, ctx| {
+                        it.drop_copy(ctx, epoch, last_run)
+                    });
                 }
             }
             ToServer::HandOver { to, sets } => {
@@ -194,6 +199,28 @@ impl Worker {
         self.replicas.for_each(Replica::finish_recovery);
     }
 
+    /// Stops copying `sets` to `learner`, and confirms that where it is final (rule 5).
+    fn cancel_copies(
+        &mut self,
+        now: Time,
+        learner: Member,
+        sets: Vec<KeySet>,
+        effects: &mut Vec<WorkerEffect>,
+    ) {
+        let cancel = |set| {
+            let epoch =
+                self.with_replica(set, now, effects, |it, ctx| it.remove_learner(ctx, learner));
+            Some((set, epoch??))
+        };
+        let sets: Vec<_> = sets.into_iter().filter_map(cancel).collect();
+        if let Some(me) = self.me.filter(|_| !sets.is_empty()) {
+            // An unused id: all earlier runs have lower ones, and all later runs higher ones.
+            let last_run = self.counters.next_resync(me);
+            let message = ToMeta::CopyCancelled { learner, last_run, sets };
+            effects.push(WorkerEffect::SendMeta { message });
+        }
+    }
+
     /// `sets` are now placed on other servers. Requests the removal of this server's secondaries.
     fn on_not_in_target(
         &mut self,
@@ -221,6 +248,7 @@ fn on_refused(reason: RegistrationRefusal) -> WorkerEffect {
         }
         RegistrationRefusal::UnknownServer
         | RegistrationRefusal::OtherCluster { .. }
+        | RegistrationRefusal::WorkerCount { .. }
         | RegistrationRefusal::Superseded => WorkerEffect::Deposed { reason },
     }
 }

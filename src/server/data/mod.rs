@@ -463,6 +463,12 @@ fn refusal_message(reason: RegistrationRefusal) -> String {
              metaserver that has the most recent state"
                 .to_owned()
         }
+        RegistrationRefusal::WorkerCount { other, workers } => format!(
+            "the metaserver refuses this server: replication needs the same number of workers on \
+             every server, and server {} has {workers}. List {workers} `workers` in cluster.toml, \
+             and start this server with an empty state directory",
+            other.0
+        ),
         RegistrationRefusal::Superseded => {
             "this incarnation of the server was declared dead or replaced: restart the server to \
              rejoin as a new incarnation"

@@ -124,6 +124,17 @@ pub fn log_note(note: MetaEvent) {
                  restore its state or run `tandem --role meta rebuild`"
             );
         }
+        MetaEvent::Unfit {
+            server,
+            reason: RegistrationRefusal::WorkerCount { other, workers },
+        } => {
+            tracing::error!(
+                %server,
+                "refused a server whose number of workers differs from that of server {}: list \
+                 {workers} `workers` in its cluster.toml",
+                other.0
+            );
+        }
         MetaEvent::Unfit { server, reason } => tracing::warn!(
             %server,
             ?reason,

@@ -236,3 +236,19 @@ fn a_process_refuses_a_restart_that_it_would_not_survive() {
         assert_eq!(diff.status.code(), Some(1));
     }
 }
+
+#[test]
+fn the_metaserver_refuses_a_server_with_another_worker_count() {
+    let plan = ClusterSpec { spawn: false, workers: 2, ..ClusterSpec::default() };
+    let mut cluster = TestCluster::start(&plan);
+    until_healthy(&client(&cluster));
+    let server = cluster.config().servers()[2].clone();
+    cluster.terminate(Role::Server(server.id), RECOVERY_TIMEOUT).expect("it stops gracefully");
+    std::fs::remove_dir_all(&server.state).expect("the server's state");
+    let path = cluster.config().path().to_owned();
+    let right = std::fs::read_to_string(&path).expect("the cluster's file");
+    std::fs::write(&path, with_one_worker(&right)).expect("the file can be written");
+    cluster.start_server(server.id).expect("the binary starts");
+    let last = exit_message(&mut cluster, Role::Server(server.id));
+    assert!(last.contains("same number of workers") && last.contains("server 1 has 2"), "{last}");
+}

@@ -8,15 +8,15 @@ use std::borrow::Cow;
 use super::released::MetaRefusal;
 use super::replies::{downgrade_event, upgrade_events};
 use crate::message::{
-    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, FEATURE_ACCESS,
-    FEATURE_ACTIVITY, FEATURE_CLIENT_LIMITS, FEATURE_CLOCK, FEATURE_CLOCK_RELAY, FEATURE_COMMANDS,
-    FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_ELASTIC, FEATURE_FAILOVER_POLL,
-    FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2, FEATURE_HISTORIES, FEATURE_IDLE, FEATURE_KEY_RULES,
-    FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OUTCOMES, FEATURE_OVERVIEW, FEATURE_PING,
-    FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX, FEATURE_REPLICATION,
-    FEATURE_RESTART, FEATURE_RESYNC_FLOW, FEATURE_SET_SIZES, FEATURE_SETTINGS, FEATURE_SHORTAGES,
-    FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TTLS, FEATURE_WATCHES, MoveCommand, PeerMessage,
-    ToMeta, ToServer,
+    ClusterAnswer, ClusterRefusal, ClusterRequest, ElasticRequest, FEATURE_ABANDONED_COPIES,
+    FEATURE_ACCESS, FEATURE_ACTIVITY, FEATURE_CLIENT_LIMITS, FEATURE_CLOCK, FEATURE_CLOCK_RELAY,
+    FEATURE_COMMANDS, FEATURE_CREDENTIALS, FEATURE_DISKS, FEATURE_DRAIN, FEATURE_ELASTIC,
+    FEATURE_FAILOVER_POLL, FEATURE_FAILURE_TIMEOUTS, FEATURE_FORMAT_2, FEATURE_HISTORIES,
+    FEATURE_IDLE, FEATURE_KEY_RULES, FEATURE_LOSSES, FEATURE_MEMBERSHIP, FEATURE_OUTCOMES,
+    FEATURE_OVERVIEW, FEATURE_PING, FEATURE_PRIMARY_ONLY_WRITES, FEATURE_RAISE, FEATURE_READ_INDEX,
+    FEATURE_REPLICATION, FEATURE_RESTART, FEATURE_RESYNC_FLOW, FEATURE_SET_SIZES, FEATURE_SETTINGS,
+    FEATURE_SHORTAGES, FEATURE_SIZES, FEATURE_STORED_SETS, FEATURE_TTLS, FEATURE_WATCHES,
+    MoveCommand, PeerMessage, RegistrationRefusal, ToMeta, ToServer,
 };
 use crate::row::Row;
 use crate::types::Op;
@@ -44,6 +44,7 @@ pub fn for_metaserver(features: u64, message: &ToMeta) -> Option<Cow<'_, ToMeta>
         ToMeta::SetSizes(_) if features & FEATURE_SET_SIZES == 0 => None,
         ToMeta::Transactions(_) if features & FEATURE_FORMAT_2 == 0 => None,
         ToMeta::Activity(_) if features & FEATURE_ACTIVITY == 0 => None,
+        ToMeta::CopyCancelled { .. } if features & FEATURE_ABANDONED_COPIES == 0 => None,
         ToMeta::SizeLimits { .. } if features & FEATURE_SIZES == 0 => None,
         ToMeta::StaleReplicas { .. } | ToMeta::StaleReplicaKept { .. }
             if features & FEATURE_LOSSES == 0 =>
@@ -184,6 +185,11 @@ pub fn is_for_server(features: u64, message: &ToServer) -> bool {
         ToServer::Settings(_) => features & FEATURE_SETTINGS != 0,
         ToServer::WriteFloor(_) | ToServer::Replicas(_) => features & FEATURE_REPLICATION != 0,
         ToServer::Seal { .. } => features & FEATURE_RAISE != 0,
+        // Without the refusal, the server keeps waiting. The metaserver logs the reason.
+        ToServer::DropCopy { .. }
+        | ToServer::RegistrationRefused(RegistrationRefusal::WorkerCount { .. }) => {
+            features & FEATURE_ABANDONED_COPIES != 0
+        }
         _ => true,
     }
 }
@@ -287,13 +293,30 @@ mod tests {
 
     use super::*;
     use crate::message::{FEATURES, KeySetSeal};
-    use crate::types::{Epoch, Expiry, Incarnation, KeySet, LossEpoch, Op};
+    use crate::types::{
+        CopyRunId, Epoch, Expiry, Incarnation, KeySet, LossEpoch, Member, Op, ServerId,
+    };
 
     #[test]
     fn activity_goes_only_to_metaservers_that_know_it() {
         let message = ToMeta::Activity(Box::default());
         assert!(for_metaserver(FEATURES & !FEATURE_ACTIVITY, &message).is_none());
         assert!(for_metaserver(FEATURES, &message).is_some());
+    }
+
+    #[test]
+    fn messages_about_abandoned_copies_and_workers_go_only_to_sides_that_know_them() {
+        let (server, last_run) = (ServerId(1), CopyRunId(1));
+        let learner = Member::unregistered(server);
+        let cancelled = ToMeta::CopyCancelled { learner, last_run, sets: Vec::new() };
+        let refusal = RegistrationRefusal::WorkerCount { other: server, workers: 2 };
+        for (features, knows) in [(FEATURES & !FEATURE_ABANDONED_COPIES, false), (FEATURES, true)] {
+            assert_eq!(for_metaserver(features, &cancelled).is_some(), knows);
+            let drop = ToServer::DropCopy { last_run, sets: Vec::new() };
+            for message in [drop, ToServer::RegistrationRefused(refusal)] {
+                assert_eq!(is_for_server(features, &message), knows, "{message:?}");
+            }
+        }
     }
 
     #[test]

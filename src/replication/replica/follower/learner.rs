@@ -107,6 +107,11 @@ impl Learner {
         self.is_complete
     }
 
+    /// Whether this resync is `last` or an earlier one of the same primary.
+    pub fn is_up_to(&self, last: CopyRunId) -> bool {
+        self.resync.0 <= last.0
+    }
+
     /// Whether this learner's primary has started the other resync `next`.
     pub fn is_superseded_by(&self, primary: Member, next: CopyRunId) -> bool {
         self.primary == primary && self.resync != next

@@ -1,6 +1,9 @@
 //! Goal: when a key set is placed elsewhere, a secondary requests its removal, a non-member drops
 //! its data, and other roles do neither.
 //! Method: one worker receives `NotInTarget` in every role, for a stale epoch and the current one.
+//! A learner receives `DropCopy`, and a primary `CancelCopy`.
+
+use tandem_protocol::types::RecoveryId;
 
 use super::*;
 use crate::recovered_replica::PersistentState;
@@ -90,4 +93,82 @@ fn a_primary_stays() {
     let mut harness = open_primary(ServerLimits::default());
     not_in_target(&mut harness, 1);
     assert!(!departs(&harness) && !clears(&harness));
+}
+
+fn drop_copy(harness: &mut WorkerHarness, epoch: u64, last_run: u64) {
+    harness.effects.clear();
+    let (last_run, sets) = (CopyRunId(last_run), vec![(SET, Epoch(epoch))]);
+    harness.input(WorkerInput::FromMeta(ToServer::DropCopy { last_run, sets }));
+}
+
+/// Server 1 as a learner of server 9 in epoch 2, in the run 7.
+fn learner() -> WorkerHarness {
+    let mut harness = secondary();
+    let start = PeerMessage::RunStart {
+        set: SET,
+        run: CopyRunId(7),
+        configuration: configuration(2, 9, &[3]),
+        committed: Op(5),
+        dedup: Default::default(),
+        lease_request: harness.ask(),
+    };
+    harness.peer(20, start);
+    harness.settle();
+    harness
+}
+
+#[test]
+fn a_learner_drops_only_a_copy_that_was_cancelled() {
+    let is_learner = |it: &WorkerHarness| it.worker.replica(SET).is_some_and(|it| it.is_learner());
+    let mut harness = learner();
+    for (epoch, last_run) in [(1, 7), (2, 6)] {
+        drop_copy(&mut harness, epoch, last_run);
+        assert!(!clears(&harness) && is_learner(&harness), "the run may be proposed");
+    }
+    drop_copy(&mut harness, 2, 7);
+    assert!(clears(&harness) && !is_learner(&harness));
+}
+
+#[test]
+fn a_non_member_drops_a_partial_copy_but_keeps_a_stale_replica() {
+    let mut harness = learner();
+    harness.learn(configuration(3, 3, &[]), &[]);
+    drop_copy(&mut harness, 3, 0);
+    assert!(clears(&harness));
+    let mut harness = secondary();
+    drop_copy(&mut harness, 1, 7);
+    assert!(!clears(&harness), "a member");
+    harness.learn(configuration(2, 9, &[3]), &[]);
+    drop_copy(&mut harness, 2, 7);
+    assert!(!clears(&harness), "a lost key set can be recovered from it");
+}
+
+/// The last run that the primary confirms as cancelled.
+fn cancel(harness: &mut WorkerHarness, learner: u16) -> Option<CopyRunId> {
+    harness.effects.clear();
+    let cancel = ToServer::CancelCopy { learner: member(learner), sets: vec![SET] };
+    harness.input(WorkerInput::FromMeta(cancel));
+    harness.effects.iter().find_map(|it| match it {
+        WorkerEffect::SendMeta { message: ToMeta::CopyCancelled { last_run, .. } } => {
+            Some(*last_run)
+        }
+        _ => None,
+    })
+}
+
+#[test]
+fn a_primary_confirms_a_cancellation_only_if_it_is_final() {
+    let mut harness = open_primary(ServerLimits::default());
+    let (recovery, sets) = (RecoveryId(1), vec![(SET, Epoch(1))]);
+    harness.input(WorkerInput::FromMeta(ToServer::Copy { recovery, learner: member(3), sets }));
+    harness.up(3, 30);
+    let started = harness.sent().find_map(|it| match it {
+        PeerMessage::RunStart { run, .. } => Some(*run),
+        _ => None,
+    });
+    assert!(started.is_some());
+    assert!(cancel(&mut harness, 3).map(|it| it.0) >= started.map(|it| it.0));
+    assert_eq!(cancel(&mut harness, 2), None, "a member");
+    harness.input(WorkerInput::FromMeta(ToServer::Resign { sets: vec![(SET, Epoch(1))] }));
+    assert_eq!(cancel(&mut harness, 3), None, "it has forgotten its proposals");
 }

@@ -1,6 +1,7 @@
 //! The category and the sentence for each event of the metaserver.
 
 use tandem_metaserver::effect::MetaEvent;
+use tandem_protocol::message::RegistrationRefusal;
 use tandem_protocol::message::StopPhase;
 use tandem_protocol::records::PlannedCause;
 use tandem_protocol::types::{KeySet, ServerId};
@@ -108,6 +109,9 @@ pub fn describe(event: &MetaEvent) -> Option<(EventMessage, EventSubject)> {
         E::WritesLost { set, .. } => (Failure, "{} lost acknowledged writes", Set(set)),
         E::LostWrite { set, .. } => {
             (Failure, "{} lost a write with primary-only acknowledgement", Set(set))
+        }
+        E::Unfit { server, reason: RegistrationRefusal::WorkerCount { .. } } => {
+            (Failure, "Refused {}: all servers need the same number of workers", Server(server))
         }
         E::Unfit { server, .. } => {
             (Failure, "Refused {}: this metaserver's state is empty or stale", Server(server))

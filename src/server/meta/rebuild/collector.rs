@@ -157,6 +157,7 @@ impl RebuildReportCollector {
             | ToMeta::SetSizes(_)
             | ToMeta::Transactions(_)
             | ToMeta::Activity(_)
+            | ToMeta::CopyCancelled { .. }
             | ToMeta::LostWrite { .. }
             | ToMeta::Clock { .. }
             | ToMeta::Idle { .. }

@@ -127,6 +127,28 @@ pub(super) fn all() -> Vec<(&'static str, Message)> {
             answer(ClusterAnswer::Patience(vec![(ServerId(1), Span::from_millis(250))])),
         ),
         ("meta_answer.shortages", answer(ClusterAnswer::Shortages(next.map(shortage).to_vec()))),
+        (
+            "to_meta.copy_cancelled",
+            Message::ToMeta(ToMeta::CopyCancelled {
+                learner: member(3),
+                last_run: CopyRunId(7),
+                sets: vec![(SET, Epoch(4))],
+            }),
+        ),
+        (
+            "to_server.drop_copy",
+            Message::ToServer(ToServer::DropCopy {
+                last_run: CopyRunId(7),
+                sets: vec![(SET, Epoch(4))],
+            }),
+        ),
+        (
+            "to_server.worker_count",
+            Message::ToServer(ToServer::RegistrationRefused(RegistrationRefusal::WorkerCount {
+                other: ServerId(3),
+                workers: 2,
+            })),
+        ),
         ("meta_answer.replaced", answer(ClusterAnswer::Replaced)),
         ("meta_answer.endings", answer(ClusterAnswer::Endings(vec![ending]))),
         (

@@ -345,6 +345,7 @@ impl ModelWorld {
             | ToMeta::Left
             | ToMeta::Space(_)
             | ToMeta::RequestRemoval { .. }
+            | ToMeta::CopyCancelled { .. }
             | ToMeta::StateReport(_)
             | ToMeta::Quiesced
             | ToMeta::Halted

@@ -1,11 +1,13 @@
 //! Liveness: once the cluster has healed and the clients have stopped, nothing is left half done.
 //!
 //! There is no intent, transaction record, revoked lease or garbage. No key or lease is past its
-//! deadline, no key belongs to a lease that does not exist, and nobody waits for a free lock.
+//! deadline, no key belongs to a lease that does not exist, and nobody waits for a free lock. No
+//! server is a learner, or has data of a key set of which it is not a member.
 
 use tandem_protocol::message::LeaseState;
 use tandem_protocol::row::Expiration;
-use tandem_protocol::types::{Expiry, KeySet};
+use tandem_protocol::space::DataSize;
+use tandem_protocol::types::{Configuration, Expiry, KeySet, ServerId};
 
 use crate::oracle::GroundTruth;
 use crate::world::World;
@@ -16,10 +18,23 @@ pub const NAME: &str = "quiescent";
 #[must_use]
 pub fn obstacle(world: &World) -> Option<String> {
     world.truth.configurations.iter().find_map(|(&set, configuration)| {
+        if let Some(server) = abandoned_copy(world, set, configuration) {
+            return Some(format!("{server} still has a copy of {set}, but is not a member"));
+        }
         let Some(now) = world.ttl_clock(configuration.primary.server) else {
             return Some(format!("the primary of {set} has no TTL clock"));
         };
         leftover(set, now, &world.truth).map(|it| format!("{set} still has {it} at {now:?}"))
+    })
+}
+
+fn abandoned_copy(world: &World, set: KeySet, configuration: &Configuration) -> Option<ServerId> {
+    let is_outside = |id: &ServerId| configuration.members().all(|it| it.server != *id);
+    world.servers.keys().copied().filter(is_outside).find(|&id| {
+        world.running(id).is_some_and(|running| {
+            running.worker.replica(set).is_some_and(|it| it.is_learner())
+                || running.engine.set_stats(set) != DataSize::default()
+        })
     })
 }
 

@@ -63,6 +63,7 @@ fn of_message_to_meta(from: Node, message: &ToMeta) -> Option<Milestone> {
         | ToMeta::SetSizes(_)
         | ToMeta::Transactions(_)
         | ToMeta::Activity(_)
+        | ToMeta::CopyCancelled { .. }
         | ToMeta::LostWrite { .. }
         | ToMeta::Clock { .. }
         | ToMeta::Sealed { .. }
@@ -90,6 +91,7 @@ fn of_message_to_server(to: Node, message: &ToServer) -> Option<Milestone> {
         | ToServer::Probe { .. }
         | ToServer::Copy { .. }
         | ToServer::CancelCopy { .. }
+        | ToServer::DropCopy { .. }
         | ToServer::ReportState { .. }
         | ToServer::Quiesce
         | ToServer::Delayed(_)

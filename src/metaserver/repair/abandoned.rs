@@ -1,0 +1,111 @@
+//! Abandoned copies: frees the space of a learner whose copy will not be completed (rule 5).
+//!
+//! ```text
+//!   `CancelCopy` to the primary, retried --> `CopyCancelled` --> `DropCopy` to the learner
+//! ```
+//!
+//! The learner cannot simply be told to delete its data, because its primary may have proposed it
+//! as a member by the time that the message arrives. Only the primary knows which runs have ended.
+//!
+//! Invariant: a learner that keeps its role is reported by every heartbeat, so neither a lost
+//! message nor a restart of the metaserver leaves its data behind.
+
+use std::collections::BTreeMap;
+
+use tandem_protocol::message::{ReplicaActivity, ReplicaHeartbeat, ToServer};
+use tandem_protocol::space::SpaceLevel;
+use tandem_protocol::types::{CopyRunId, Epoch, KeySet, LinkId, Member, ServerId};
+
+use super::Repair;
+use super::batch::{BatchHeader, MessageBatch};
+use crate::context::{ClusterStateRef, MetaContext};
+use crate::placement::Placement;
+
+/// A primary's confirmation that the copies to `learner` up to `last_run` have ended.
+#[derive(Clone, Debug)]
+pub(crate) struct CancelledCopies {
+    pub(crate) primary: Member,
+    pub(crate) learner: Member,
+    pub(crate) last_run: CopyRunId,
+    pub(crate) sets: Vec<(KeySet, Epoch)>,
+}
+
+impl Repair {
+    /// Records `member` if it reports that it is a learner.
+    pub(super) fn track_learner(&mut self, member: Member, report: ReplicaHeartbeat) {
+        if matches!(report.activity, ReplicaActivity::Learner { .. }) {
+            self.epoch_mut(report.set).learners.entry(member).or_default();
+        }
+    }
+
+    /// Asks the primary of `set` to confirm the end of each abandoned copy.
+    pub(super) fn cancel_abandoned_copies(
+        &mut self,
+        state: ClusterStateRef,
+        placement: &Placement,
+        set: KeySet,
+        batch: &mut MessageBatch,
+    ) {
+        // A partial copy from an earlier epoch is not reported. Outside the target, `NotInTarget`
+        // deletes it. In the target, it could keep its server too full for the next copy.
+        let full = state.ledger.target(set).iter().filter(|&&it| is_full(placement, it));
+        let full = full.filter_map(|&it| state.available(it));
+        let mut abandoned: Vec<_> = self.epoch(set).learners.keys().copied().chain(full).collect();
+        abandoned.retain(|&it| self.is_abandoned(state, placement, set, it));
+        let learners = &mut self.epoch_mut(set).learners;
+        learners.retain(|&it, _| state.ledger.is_live(it));
+        for learner in abandoned {
+            if learners.entry(learner).or_default().allow(state.now, state.options.timing.retry) {
+                batch.add_for_primary(state, set, |link| BatchHeader::CancelCopy { link, learner });
+            }
+        }
+    }
+
+    /// Lets the learner delete the copies that are still abandoned.
+    pub(crate) fn on_copies_cancelled(
+        &mut self,
+        cx: &mut MetaContext,
+        placement: &Placement,
+        CancelledCopies { primary, learner, last_run, sets }: CancelledCopies,
+    ) {
+        let state = cx.state();
+        let mut by_link: BTreeMap<LinkId, Vec<(KeySet, Epoch)>> = BTreeMap::new();
+        for (set, epoch) in sets {
+            let configuration = state.ledger.configuration(set);
+            if configuration.is_some_and(|it| it.epoch == epoch && it.primary == primary)
+                && self.is_abandoned(state, placement, set, learner)
+                && let Some(link) = state.link_to(learner, set)
+            {
+                by_link.entry(link).or_default().push((set, epoch));
+                // A server in the target keeps its entry, which limits the rate of these messages.
+                if state.is_outsider(set, learner.server) {
+                    self.epoch_mut(set).learners.remove(&learner);
+                }
+            }
+        }
+        for (link, sets) in by_link {
+            cx.outbox.send(link, ToServer::DropCopy { last_run, sets });
+        }
+    }
+
+    /// Whether no copy of `set` to `learner` is in progress, and none is about to start.
+    fn is_abandoned(
+        &self,
+        state: ClusterStateRef,
+        placement: &Placement,
+        set: KeySet,
+        learner: Member,
+    ) -> bool {
+        let Some(configuration) = state.ledger.configuration(set) else { return false };
+        let may_substitute = state.ledger.is_leaving(configuration.primary.server);
+        let is_wanted = may_substitute || state.ledger.target(set).contains(&learner.server);
+        state.ledger.is_live(learner)
+            && configuration.members().all(|it| it.server != learner.server)
+            && self.epoch(set).copy.is_none_or(|it| it.subject != learner)
+            && (!is_wanted || is_full(placement, learner.server))
+    }
+}
+
+fn is_full(placement: &Placement, server: ServerId) -> bool {
+    placement.usage().level(server) >= SpaceLevel::Hard
+}
